@@ -13,6 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from kvnode.admin.formatting import named
 from kvnode.log.directory import LOCK, contains_data, is_ignored_file, is_kvnode_file, is_unexpected_file, owners
 from kvnode.log.discard import DISCARDED
 from kvnode.log.errors import LogError
@@ -105,12 +106,6 @@ def require_data_directory(path: Path) -> None:
             f"{path} is a log segment, not a data directory; use {path.parent} instead. "
             "`kvnode inspect-log` reads a single segment."
         )
-
-
-def named(things: list[str], separator: str = ", ") -> str:
-    """Join the first 10 items and say how many more there are."""
-    more = [f"and {len(things) - 10} more"] if len(things) > 10 else []
-    return separator.join(things[:10] + more)
 
 
 def _is_zeros(path: Path) -> bool:

@@ -16,13 +16,23 @@ from __future__ import annotations
 import ssl
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
 
-from kvnode.admin.records_client import RecordsClient, RecordsError, Unreachable
+from kvnode.admin.connector import Connector
+from kvnode.admin.directory_info import find_holder, require_data_directory
+from kvnode.admin.errors import Denied, Failure, NoAnswer, Refusal
+from kvnode.admin.records_client import ClientPort, RecordsClient, RecordsError, TlsRefused, Unreachable
+from kvnode.admin.reporter import Progress, Reporter
+from kvnode.config.config import PEER_PORT_OFFSET
 from kvnode.config.members import Address
 from kvnode.log.damage import Hole, entries
-from kvnode.log.errors import DoesNotFit
+from kvnode.log.directory import LOCK, check_file_types, owners, read_identity, segment_paths
+from kvnode.log.errors import DoesNotFit, LogError
+from kvnode.log.files import REAL
 from kvnode.log.identity import Identity
+from kvnode.log.record import BadRecord
 from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.repair.filler import select_missing_records
 from kvnode.node.disk.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
@@ -32,6 +42,7 @@ from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
 PATIENCE_S = 10.0
 """How long to keep reconnecting to a member after its connection is lost."""
 PAUSE_S = 0.2
+INFO_S = 2.0
 _WHY = {
     ENDS: "its log ends before these entries",
     DIFFERS: "its log has diverged",
@@ -87,26 +98,33 @@ class Source:
 class Repair:
     """Fills the gaps of a corrupt log from `sources`, which are tried in order.
 
-    `closed` lists the repaired gaps, and `given` counts the entries in them that each member supplied. `bytes` is the
-    total size of the fetched records, and is passed to `progress` whenever it grows.
+    `holes` lists the gaps at the start and `closed` the repaired ones. `given` counts the entries in them that each
+    member supplied. `bytes` is the total size of the fetched records, and `bytes_expected` estimates its final value
+    from the average size of the readable entries.
     """
 
-    def __init__(self, log: DamagedLog, sources: Sequence[Source], progress: Callable[[int], None]) -> None:
+    def __init__(self, log: DamagedLog, sources: Sequence[Source], node_id: str, log_bytes: int) -> None:
+        self.node_id = node_id
+        self.holes = tuple(log.holes)
+        missing = sum(len(range(hole.first_seq, hole.last_seq + 1)) for hole in self.holes)
+        self.bytes_expected = log_bytes * missing // max(log.last_seq - missing, 1)
         self.closed: list[Hole] = []
         self.given: Counter[Address] = Counter()
         self.bytes = 0
         self._log = log
         self._sources = sources
-        self._progress = progress
 
-    def run(self) -> None:
-        """Fill all gaps in order. Raises `RecordsUnavailableError` or LogError; filled gaps stay repaired."""
+    def run(self, progress: Progress) -> None:
+        """Fill all gaps in order. Raises `RecordsUnavailableError` or Failure; filled gaps stay repaired."""
         while self._log.holes:
             hole = self._log.holes[0]
-            self._close(hole)
+            try:
+                self._close(hole, progress)
+            except LogError as error:
+                raise Failure(str(error)) from None
             self.closed.append(hole)
 
-    def _close(self, hole: Hole) -> None:
+    def _close(self, hole: Hole, progress: Progress) -> None:
         if hole.first_seq > hole.last_seq:
             self._log.repair([], is_first=True)  # No entries are missing: only stray bytes or a header are corrupt.
             return
@@ -114,11 +132,11 @@ class Repair:
         # The first source may supply uncommitted records from a diverged log. If the gap cannot be completed, start
         # again without that source.
         for first in range(len(self._sources)):
-            if self._fill(hole, self._sources[first:], answers):
+            if self._fill(hole, self._sources[first:], answers, progress):
                 return
         raise RecordsUnavailableError(hole, answers)
 
-    def _fill(self, hole: Hole, sources: Sequence[Source], answers: dict[Address, str]) -> bool:
+    def _fill(self, hole: Hole, sources: Sequence[Source], answers: dict[Address, str], progress: Progress) -> bool:
         """Fill the gap from its start, moving to the next source whenever one fails. Return whether it succeeded."""
         at = hole.before
         given: Counter[Address] = Counter()
@@ -143,6 +161,88 @@ class Repair:
             self.bytes += sum(record.size for record in records)
             given[source.address] += end.seq - at.seq
             at = end
-            self._progress(self.bytes)
+            progress.of(self.bytes, self.bytes_expected)
         self.given += given
         return True
+
+
+@contextmanager
+def open_repair(connector: Connector, data: Path, addresses: Sequence[Address], reporter: Reporter) -> Iterator[Repair]:
+    """Connect to the members and read the log, which stays locked until the block ends. Raises Refusal."""
+    with ExitStack() as stack:
+        try:
+            require_data_directory(data)
+            check_file_types(REAL, data)
+            whose = _read_owner(data)
+            if (holder := find_holder(data / LOCK)) is not None:  # `DamagedLog.open` takes the lock later.
+                raise Refusal(
+                    f"{data} is in use by process {holder}: node {whose.node_id} is running. A node repairs its log "
+                    "automatically; to repair it manually, stop the node first."
+                )
+            sources = _reach(connector, addresses, whose, reporter)
+            for source in sources:
+                stack.callback(source.close)
+            size = sum(path.stat().st_size for _, path in segment_paths(REAL, data))
+            with reporter.progress("reading", size) as progress:
+                log = DamagedLog.open(
+                    data,
+                    cluster_id=whose.cluster_id,
+                    node_id=whose.node_id,
+                    members=whose.members,
+                    progress=progress.of,
+                )
+        except LogError as error:
+            raise Refusal(str(error)) from None
+        except OSError as error:
+            raise Refusal(f"cannot read {error.filename or data}: {error.strerror}.") from None
+        stack.callback(log.close)
+        yield Repair(log, sources, whose.node_id, size)
+
+
+def _read_owner(data: Path) -> Identity:
+    """Return the node metadata. If `identity` is unreadable, use the segment headers. Raises Refusal or LogError."""
+    try:
+        return read_identity(REAL, data)
+    except BadRecord as bad:
+        found = set(owners(REAL, data))
+        if len(found) != 1:
+            raise Refusal(
+                f"{data}: the identity file cannot be read ({bad.reason}), and the segments do not identify one node."
+            ) from None
+        return Identity(*found.pop(), members=(), may_vote=False)
+
+
+def _reach(connector: Connector, addresses: Sequence[Address], whose: Identity, reporter: Reporter) -> list[Source]:
+    """Connect to the members and report those that are unreachable. Raises Refusal if all are."""
+    tls = connector.peer_context(reporter)
+    sources = []
+    problems = []
+    for address in addresses:
+        try:
+            try:
+                sources.append(Source(address, whose, tls))
+            except ClientPort:
+                peer = Address(address.host, _peer_port(connector, address, reporter))
+                reporter.note(f"{address} is a client port; using the peer port {peer} instead")
+                sources.append(Source(peer, whose, tls))
+        except TlsRefused as error:
+            advice = connector.certificate_advice(f"the certificate of member {whose.node_id}")
+            problems.append(f"{error}. {advice}")
+        except RecordsError as error:
+            problems.append(str(error))
+    if not sources:
+        raise Refusal("; ".join(problems))
+    for problem in problems:
+        reporter.note(problem)
+    return sources
+
+
+def _peer_port(connector: Connector, address: Address, reporter: Reporter) -> int:
+    """Return the peer port of the node with this client address, or the default if the node does not report it."""
+    try:
+        return int(connector.info(str(address), "server raft", INFO_S)["peer_port"])
+    except Denied as error:
+        reporter.note(f"cannot ask for the peer port of {error}")
+    except (NoAnswer, LookupError, ValueError):
+        pass
+    return address.port + PEER_PORT_OFFSET

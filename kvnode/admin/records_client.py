@@ -25,7 +25,7 @@ from kvnode.config.members import MEMBER_URI, Address
 from kvnode.net.frames import FrameError, Frames, frame, unpack
 from kvnode.node.checkpoints.messages import CheckpointPiece, FetchCheckpoint
 from kvnode.node.peers import wire
-from kvnode.node.peers.links import TLS_REQUIRED
+from kvnode.node.peers.links import TLS_REQUIRED, WRONG_CERTIFICATE
 from kvnode.node.repair.messages import Fetch, Fetched
 from kvnode.runtime.peers.dialing import look_up
 from kvnode.runtime.tls.contexts import uris_of
@@ -64,6 +64,10 @@ class TlsRefused(Refused):
     """One side did not accept the other's certificate, or only one side uses TLS."""
 
 
+class CertificateRefused(HandshakeRefused, TlsRefused):
+    """The certificate is valid, but is not that of this member or of backups."""
+
+
 class ClientPort(Refused):
     """The other side replied in RESP, so the address is a client port."""
 
@@ -81,7 +85,7 @@ class RecordsClient:
     ) -> None:
         """Connect and perform the handshake. `node_id` is "" if the caller is not a member. Raises RecordsError.
 
-        `tls` comes from `peer_client_context` in tls.py."""
+        `tls` comes from `peer_client_context` in runtime/tls/contexts.py."""
         self.address = address
         self._frames = Frames(wire.HELLO_BYTES_MAX)
         self._bodies: list[bytes] = []
@@ -161,7 +165,8 @@ class RecordsClient:
             reason = str(answer[1]) if answer[:1] == ["refused"] and len(answer) > 1 else "no reason given"
             if reason == TLS_REQUIRED:
                 raise TlsRefused(f"the member at {self.address} requires TLS with a member or backup certificate")
-            raise HandshakeRefused(f"the member at {self.address} refused the handshake: {reason:.300}")
+            kind = CertificateRefused if reason.startswith(WRONG_CERTIFICATE) else HandshakeRefused
+            raise kind(f"the member at {self.address} refused the handshake: {reason:.300}")
         self._frames.frame_bytes_max = RECORD_BYTES_MAX + wire.ENVELOPE_BYTES_MAX
 
     def _ask(self, question: bytes) -> bytes:

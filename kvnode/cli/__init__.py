@@ -14,17 +14,20 @@ from typing import Any
 import click
 
 from kvclient.cli.streams import standard_streams
+from kvclient.cli.terminal import echo
 from kvnode import __version__
+from kvnode.admin.errors import Failure, Refusal
 from kvnode.cli.cluster.checkpoint import checkpoint
 from kvnode.cli.cluster.cluster import cluster as cluster_command
 from kvnode.cli.cluster.replace_member import replace_member
 from kvnode.cli.cluster.start import start
 from kvnode.cli.cluster.status import status
 from kvnode.cli.cluster.transfer_leader import transfer_leader
-from kvnode.cli.common import Refusal
+from kvnode.cli.common import FAILED, REFUSED
 from kvnode.cli.data.backup import backup
+from kvnode.cli.data.repair import repair
 from kvnode.cli.data.restore import restore
-from kvnode.cli.data.verify import repair, verify
+from kvnode.cli.data.verify import verify
 from kvnode.cli.inspect_log.inspect_log import inspect_log as inspect_log_command
 from kvnode.cli.security.cert import cert
 from kvnode.cli.security.init import init
@@ -39,10 +42,15 @@ class Group(click.Group):
             return super().main(*args, **extra)
 
     def invoke(self, context: click.Context) -> Any:
+        """Run the command. This is where errors become messages and exit codes."""
         try:
             return super().invoke(context)
         except ConfigError as error:
-            raise Refusal(f"bad configuration: {error}") from None
+            message, code = f"bad configuration: {error}", REFUSED
+        except Failure as error:
+            message, code = str(error), REFUSED if isinstance(error, Refusal) else FAILED
+        echo(f"kvnode: {message}", err=True)
+        raise click.exceptions.Exit(code)
 
 
 @click.group(cls=Group, context_settings={"help_option_names": ["-h", "--help"]})

@@ -1,4 +1,4 @@
-"""Errors, options and helpers that the commands share."""
+"""Exit codes, options and helpers that the commands share."""
 
 from __future__ import annotations
 
@@ -17,31 +17,20 @@ import click
 from click.decorators import FC
 
 from kvclient.cli.terminal import echo
+from kvnode.admin.errors import Refusal
 from kvnode.config.config import DEFAULT_CLUSTER, MIB, SETTINGS, WITHOUT_EFFECT
+from kvnode.config.parsing import clean
 
+FAILED = 1
+REFUSED = 2
 INTERRUPTED = 130
-"""The exit code after Ctrl-C."""
+"""The exit codes after a Failure, a Refusal and Ctrl-C."""
 
 
 @cache
 def warn(text: str) -> None:
     """Print a warning once, even if the configuration that causes it is loaded repeatedly."""
     echo(f"kvnode: warning: {text}", err=True)
-
-
-class Failure(click.ClickException):
-    """The command failed. Prints the message on standard error and exits with 1."""
-
-    exit_code = 1
-
-    def show(self, file: object = None) -> None:
-        echo(f"kvnode: {self.message}", err=True)
-
-
-class Refusal(Failure):
-    """The command could not start. Prints the message on standard error and exits with 2."""
-
-    exit_code = 2
 
 
 def exit_on_signal(number: int, frame: FrameType | None) -> NoReturn:
@@ -107,3 +96,15 @@ def describe_default(name: str, value: object) -> str:
     if "bytes" not in name or not isinstance(value, int):
         return str(value)
     return f"{value // MIB}MiB" if value % MIB == 0 else f"{value // 1024}KiB"
+
+
+def path_of(text: str) -> Path:
+    """Resolve a path argument, following a symbolic link. Raises Refusal.
+
+    Surrounding whitespace and quotes are stripped unless a file with the literal name exists.
+    """
+    try:
+        path = Path(text) if text and Path(text).exists() else Path(clean(text)).expanduser()
+        return path.resolve() if path.is_symlink() else path
+    except (OSError, RuntimeError) as error:  # The name is too long, or ~user does not exist.
+        raise Refusal(f"{text}: {error.strerror if isinstance(error, OSError) else error}") from None

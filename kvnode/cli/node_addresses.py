@@ -10,7 +10,7 @@ import click
 from click.decorators import FC
 
 from kvclient.nodes import CLUSTER_VARIABLE, NODES_VARIABLE, clean, parse_nodes
-from kvnode.cli.common import Refusal
+from kvnode.admin.errors import Refusal
 from kvnode.config.config import config_file, parse_address
 from kvnode.config.members import Address
 

@@ -16,6 +16,7 @@ from typing import Self
 import click
 
 from kvclient.cli.terminal import Escaped, echo
+from kvnode.cli.common import warn
 
 PATIENCE_SECONDS = 1.0
 ERASE = "\r\033[K\033[?25h"
@@ -59,3 +60,19 @@ class Bar:
         if self._is_shown:
             self._is_shown = False
             echo(Escaped(ERASE), nl=False, err=True)
+
+
+class StderrReporter:
+    """The Reporter of the command line."""
+
+    def progress(self, what: str, total_bytes: int = 0) -> Bar:
+        return Bar(what, total_bytes)
+
+    def note(self, text: str) -> None:
+        echo(f"kvnode: {text}", err=True)
+
+    def warn(self, text: str) -> None:
+        warn(text)
+
+
+REPORTER = StderrReporter()

@@ -11,9 +11,9 @@ from dataclasses import replace
 
 import pytest
 
-from kvnode.admin.backup.bootstrap import create_member
 from kvnode.admin.backup.build import Summary, write_initial_checkpoint
 from kvnode.admin.backup.data_dir import read_copy
+from kvnode.admin.restore.bootstrap import create_member
 from kvnode.log.errors import LogError
 from kvnode.log.identity import Identity, cluster_id
 from kvnode.log.record import SEQ_MAX

@@ -18,7 +18,7 @@ from typing import Final, TypeVar
 
 from kvnode.admin.backup.file import BackupWriter
 from kvnode.admin.backup.source import Source
-from kvnode.admin.records_client import RecordsClient, RecordsError, Refused
+from kvnode.admin.records_client import RecordsClient, RecordsError, Refused, TlsRefused
 from kvnode.config.members import Address
 from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.record import BadRecord, Record, split, why_not_next
@@ -65,7 +65,8 @@ class Members:
                     self.skip_member()
             refusals = sum(isinstance(problem, Refused) for problem in problems)
             if time.monotonic() >= patience_ends or refusals == len(problems):
-                raise (Refused if refusals else RecordsError)("; ".join(map(str, problems)))
+                is_tls = any(isinstance(problem, TlsRefused) for problem in problems)
+                raise (TlsRefused if is_tls else RecordsError)("; ".join(map(str, problems)))
             time.sleep(PAUSE_S)
 
     def skip_member(self) -> Address:

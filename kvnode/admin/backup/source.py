@@ -1,8 +1,8 @@
-"""The input of a backup or restore, and the choice between several inputs."""
+"""The input of a backup or restore."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import chain, takewhile
 from pathlib import Path
@@ -41,30 +41,3 @@ def identity_of(source: Source) -> str:
     preamble = takewhile(lambda entry: entry[0] in PREAMBLE, state)
     entries = chain(preamble, chain.from_iterable(record.entries for record in source.records()))
     return next((str(entry[1], "ascii", "replace") for entry in entries if entry[0] == "IDENTITY"), "")
-
-
-def latest(sources: Iterable[Source]) -> Source:
-    """Return the source with the most up-to-date log.
-
-    Safety: Logs are compared by (term, seq), as in a Raft election. If the sources come from a quorum of members, the
-    result therefore contains every committed entry.
-    """
-    return max(sources, key=lambda source: (source.end.term, source.end.seq))
-
-
-def contradicts(best: Source, other: Source, commit_seq: int) -> bool:
-    """Whether `best`, which `latest` chose, lacks entries that `other` has committed up to `commit_seq`.
-
-    This happens only if the logs have diverged. Divergence may go undetected if the sources' ranges do not overlap.
-    """
-    if commit_seq > best.end.seq:
-        return True
-    if commit_seq < max(1, best.begin.seq, other.begin.seq):
-        return False
-    return _checksum_at(best, commit_seq) != _checksum_at(other, commit_seq)
-
-
-def _checksum_at(source: Source, seq: int) -> int:
-    if seq == source.begin.seq:
-        return source.begin.checksum
-    return next((record.checksum for record in source.records() if record.last_seq >= seq), source.end.checksum)

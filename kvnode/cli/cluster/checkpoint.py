@@ -12,9 +12,11 @@ from kvclient import KVError
 from kvclient.cli.status import size
 from kvclient.cli.terminal import echo
 from kvclient.requests import command
+from kvnode.admin.connector import Connector
+from kvnode.admin.errors import Failure, NoAnswer
 from kvnode.cli.cluster.status import ask_members, members_option, refuse_if_denied
-from kvnode.cli.common import INTERRUPTED, Failure, cluster_option, config_option
-from kvnode.cli.connecting import Connect, Connector, NoAnswer, connection_options
+from kvnode.cli.common import INTERRUPTED, cluster_option, config_option
+from kvnode.cli.connecting import Connect, connection_options
 
 REQUEST_TIMEOUT_S = 5.0
 POLL_S = 0.2

@@ -18,7 +18,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from itertools import cycle
 from pathlib import Path
@@ -31,24 +31,20 @@ from kvclient.cli.security_options import SecurityOptions
 from kvclient.cli.streams import exit_if_output_closed
 from kvclient.cli.terminal import Escaped, echo, styled
 from kvclient.requests import command
+from kvnode.admin.connector import Connector
+from kvnode.admin.errors import Denied, NoAnswer, Refusal
 from kvnode.cli.cluster.cluster_access import ClusterAccess, access_options, choose_access
-from kvnode.cli.cluster.cluster_http import choose_addresses, describe_pages
-from kvnode.cli.common import (
-    INTERRUPTED,
-    Refusal,
-    cluster_option,
-    config_option,
-    exit_on_signal,
-    warn,
-)
-from kvnode.cli.connecting import Connector, Denied, NoAnswer
+from kvnode.cli.common import INTERRUPTED, cluster_option, config_option, exit_on_signal, warn
 from kvnode.config.config import LOG_LEVELS, Member, load, load_members, parse_http, without_ignored
+from kvnode.config.members import Address, parse_address
+from kvnode.runtime.listening import listen
 
 POLL_SECONDS = 0.05
 REPORT_INTERVAL_SECONDS = 5.0
 STOP_SECONDS_MAX = 10.0
 PROBE_SECONDS = 10.0
 """A local node responds or refuses at once. The long timeout allows for slow DNS resolution."""
+HTTP_PORTS_TRIED_MAX = 100
 COLORS = ("cyan", "magenta", "yellow", "green", "blue")
 
 
@@ -149,7 +145,7 @@ def cluster(
     options: dict[str, object] = {"cluster": cluster, "cluster_name": cluster_name, "log_level": log_level}
     first_http = _first_http_address(http, options | {"id": members[0].id}, file)
     _check(members, data, options | {"http": "off"}, file)
-    http_addresses = choose_addresses(first_http, members, say) if first_http else {}
+    http_addresses = choose_http_addresses(first_http, members, say) if first_http else {}
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, exit_on_signal)
     arguments = ["--cluster", ",".join(map(str, members)), *access.node_arguments]
@@ -177,7 +173,7 @@ def cluster(
                 raise
             say("the nodes are running; to see the leader here, pass --user and --password-file")
         if http_addresses:
-            say(describe_pages(http_addresses))
+            say(_describe_pages(http_addresses))
         code = _run_shell(nodes, data, access) if shell else _watch(nodes)
     except KeyboardInterrupt:
         code = INTERRUPTED
@@ -325,3 +321,52 @@ def _run_shell(nodes: Sequence[Node], data: Path, access: ClusterAccess) -> int:
             shell.terminate()
             shell.wait()
     return return_code if return_code >= 0 else 128 - return_code
+
+
+# HTTP ports. A port that is taken does not keep a local cluster from running.
+
+
+def choose_http_addresses(first: str, members: Sequence[Member], say: Callable[[str], None]) -> dict[str, Address]:
+    """Map the member ids to consecutive free ports from `first` on. The result is empty if there are too few."""
+    host, start = parse_address(first)
+    reserved = {port for member in members for port in (member.client_port, member.peer_port)}
+    free: list[Address] = []
+    taken: list[int] = []
+    try:
+        for port in range(start, min(start + len(members) + HTTP_PORTS_TRIED_MAX, 65536)):
+            if port in reserved or _is_taken(host, port):
+                taken.append(port)
+            else:
+                free.append(Address(host, port))
+            if len(free) == len(members):
+                if taken:
+                    which = f"port {taken[0]} is" if len(taken) == 1 else f"ports {', '.join(map(str, taken))} are"
+                    say(f"{which} taken, so HTTP uses the next free ports")
+                return {member.id: address for member, address in zip(members, free, strict=True)}
+        reason = "too few of the ports from there on are free"
+    except OSError as error:
+        reason = error.strerror or str(error)
+    say(f"running without HTTP: cannot listen on {first}: {reason}")
+    return {}
+
+
+def _is_taken(host: str, port: int) -> bool:
+    """Raises OSError if no port of this host can be used."""
+    try:
+        for listener in listen(host, port):
+            listener.close()
+    except OSError as error:
+        if error.errno != errno.EADDRINUSE:
+            raise
+        return True
+    return False
+
+
+def _describe_pages(addresses: dict[str, Address]) -> str:
+    """Name every node's URL, because any of the nodes may be the one that gets killed."""
+    first, *others = [f"http://{_for_browser(address)}/ ({id})" for id, address in addresses.items()]
+    return f"live page: {first}" + (f", also at {', '.join(others)}" if others else "")
+
+
+def _for_browser(address: Address) -> Address:
+    return Address("127.0.0.1", address.port) if address.host in ("0.0.0.0", "::") else address

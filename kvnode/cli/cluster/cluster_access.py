@@ -16,8 +16,9 @@ import click
 from kvclient import credentials
 from kvclient.cli.security_options import SecurityOptions, security_options
 from kvclient.tls import TLS_VARIABLE
-from kvnode.cli.common import Refusal
-from kvnode.cli.connecting import Connector, asks_for_tls, given_credentials, is_stream, or_node_password
+from kvnode.admin.connector import Connector
+from kvnode.admin.errors import Refusal
+from kvnode.cli.connecting import asks_for_tls, given_credentials, is_stream, or_node_password
 from kvnode.config.config import PASSWORD_VARIABLE, load_access_files
 
 _LOGIN_VARIABLES = (credentials.USER_VARIABLE, credentials.PASSWORD_VARIABLE, credentials.PASSWORD_FILE_VARIABLE)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 
 import click
@@ -12,8 +12,11 @@ import click
 from kvclient import KVError
 from kvclient.cli.terminal import echo
 from kvclient.requests import command
-from kvnode.cli.common import Failure, Refusal, cluster_option, config_option, interruptible, warn
-from kvnode.cli.connecting import Connect, Connector, Denied, NoAnswer, connection_options
+from kvnode.admin.connector import Connector
+from kvnode.admin.errors import Denied, Failure, NoAnswer, Refusal
+from kvnode.admin.replace_member import Fields, plan_changes
+from kvnode.cli.common import cluster_option, config_option, interruptible, warn
+from kvnode.cli.connecting import Connect, connection_options
 from kvnode.cli.node_addresses import node_option, parse_addresses, refuse_node_and_cluster
 from kvnode.config.config import Member, load_members, parse_members
 
@@ -21,9 +24,6 @@ REQUEST_TIMEOUT_S = 5.0
 START_TIMEOUT_S = 10.0
 """Time for a replacement that was started just before this command to begin answering."""
 POLL_S = 0.2
-
-Fields = Mapping[str, str | int]
-"""A node's `INFO raft`."""
 
 
 @click.command("replace-member", short_help="Replace a dead member's machine with a new one.")
@@ -73,7 +73,7 @@ def replace_member(
             changes = plan_changes(members, infos, ids)
         except Failure as error:
             kind = Refusal if isinstance(error, Denied) else Failure
-            raise kind(f"{error.message}. Nothing was changed.") from None
+            raise kind(f"{error}. Nothing was changed.") from None
         if not changes:
             echo("No address has changed.")
         for member, wanted in changes.items():
@@ -99,44 +99,6 @@ def _members_of_replacement(
     if "members" not in fields:
         raise Failure(f"{fields['node']} runs an earlier release; upgrade it first")
     return parse_members(str(fields["members"]))
-
-
-def plan_changes(
-    members: Sequence[Member], infos: Mapping[str, Fields], ids: Collection[str]
-) -> dict[Member, list[Member]]:
-    """Return the new member list for each member that needs one. Raises Failure if the replacement is not safe.
-
-    A node keeps its own peer addresses for the members that stay, because these may differ from node to node."""
-    given = {member.id: member for member in members}
-    changes = {}
-    for member in members:
-        info = infos[member.id]
-        listed = parse_members(str(info["members"]))
-        if [each.id for each in listed] != list(given):
-            raise Failure(f"{member.id} at {member.client_address} belongs to a cluster with other members")
-        wanted = [given[each.id] if each.id in ids and member.id not in ids else each for each in listed]
-        for old, new in zip(listed, wanted, strict=True):
-            if new.client_address != given[new.id].client_address:
-                raise Failure(
-                    f"{member.id} has {new.id} at {new.client_address}, but the given member list has it at "
-                    f"{given[new.id].client_address}. Correct the list, or pass {new.id} too if it is being replaced"
-                )
-            if old == new:
-                continue
-            changes[member] = wanted
-            if old.peer_address == new.peer_address:  # The members connect to the new node without being told.
-                if not infos[new.id]["leader"]:
-                    raise Failure(f"{new.id} keeps its peer address, but follows no leader yet. Try again once it does")
-                continue
-            if "alive=1" in str(info[f"member_{old.id}"]).split(","):
-                raise Failure(
-                    f"{old.id} is not dead: {member.id} is connected to it at {old.peer_address}. Check the ID, or "
-                    "shut down that machine"
-                )
-            # Safety: a voter may be a machine that was replaced earlier, and would lack acknowledged writes.
-            if infos[new.id]["may_vote"]:
-                raise Failure(f"{new.id} at {new.client_address} is already a voter; start it with an empty directory")
-    return changes
 
 
 def _wait_for_info(connector: Connector, address: str, deadline_s: float) -> Fields:
@@ -179,7 +141,7 @@ def _wait_until_voter(connector: Connector, member: Member, deadline_s: float) -
         except Denied:
             raise
         except Failure as error:  # The node answers -LOADING while it installs a checkpoint.
-            reason = error.message
+            reason = str(error)
         if time.monotonic() >= deadline_s:
             raise Failure(f"{member.id} does not vote yet: {reason}. Run the command again to keep waiting.")
         time.sleep(POLL_S)

@@ -11,8 +11,10 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from kvclient import KVError
+from kvclient.errors import code_of
 from kvclient.requests import command
-from kvnode.cli.connecting import Connector, Denied
+from kvnode.admin.connector import Connector, explain
+from kvnode.admin.errors import Denied
 from kvnode.config.config import ConfigError, parse_members
 from kvnode.config.members import is_loopback
 
@@ -141,9 +143,9 @@ def _ask_users(connector: Connector, address: str, timeout: float) -> dict[str, 
     try:
         lines = connector.execute(address, command("ACL", "LIST"), timeout)
     except Denied as error:
-        return "this user may not run ACL LIST (+acl|list)" if error.reason.startswith("NOPERM") else error.reason
+        return "this user may not run ACL LIST (+acl|list)" if code_of(error.reason) == "NOPERM" else error.reason
     except KVError as error:
-        return error.text.rpartition(f"{address}: ")[2]
+        return explain(error)
     users = {}
     for line in lines:
         _, name, *rules = bytes(line).decode("utf-8", "backslashreplace").split(" ")

@@ -22,9 +22,11 @@ from kvclient.cli.status import OTHER_CLUSTER, checked_state, details, state_lab
 from kvclient.cli.terminal import echo, joined, styled
 from kvclient.errors import code_of
 from kvclient.nodes import NODES_VARIABLE
+from kvnode.admin.connector import SENTINEL_PORT, Connector
+from kvnode.admin.errors import Denied, NoAnswer, Refusal
 from kvnode.cli.cluster.security_status import compare_users, security_warnings, without_own_connection
-from kvnode.cli.common import Refusal, cluster_option, config_option, warn
-from kvnode.cli.connecting import SENTINEL_PORT, Connect, Connector, Denied, NoAnswer, connection_options
+from kvnode.cli.common import REFUSED, cluster_option, config_option, warn
+from kvnode.cli.connecting import Connect, connection_options
 from kvnode.cli.node_addresses import node_option, nodes_in_environment, parse_addresses, refuse_node_and_cluster
 from kvnode.config.config import ConfigError, load_members, parse_members
 
@@ -94,7 +96,7 @@ def status(
     else:
         echo(joined([table(statuses, leader), "", summary(statuses, leader), *security]))
     if _is_denied(statuses):
-        sys.exit(Refusal.exit_code)
+        sys.exit(REFUSED)
     is_mixed = any(member.get("state") == OTHER_CLUSTER for member in statuses)
     sys.exit(0 if leader and not is_mixed and not (wants_writes and why_no_writes) else 1)
 

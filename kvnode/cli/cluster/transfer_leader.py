@@ -12,9 +12,11 @@ from kvclient import KVError
 from kvclient.cli.status import why_no_leader
 from kvclient.cli.terminal import echo
 from kvclient.requests import command
+from kvnode.admin.connector import Connector
+from kvnode.admin.errors import Denied, Failure, NoAnswer, Refusal
 from kvnode.cli.cluster.status import Status, ask_members, find_leader, members_option, refuse_if_denied
-from kvnode.cli.common import Failure, Refusal, cluster_option, config_option, interruptible
-from kvnode.cli.connecting import Connect, Connector, Denied, NoAnswer, connection_options
+from kvnode.cli.common import cluster_option, config_option, interruptible
+from kvnode.cli.connecting import Connect, connection_options
 from kvnode.config.config import parse_members
 
 INFO_TIMEOUT_S = 1.0

@@ -5,16 +5,26 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
+from kvclient.cli.terminal import echo
 from kvclient.nodes import NODES_VARIABLE
-from kvnode.cli.common import Refusal, cluster_option, config_option, interruptible, warn
-from kvnode.cli.connecting import Connect, Connector, connection_options, is_url
+from kvnode.admin.connector import Connector
+from kvnode.admin.errors import Refusal
+from kvnode.admin.formatting import count, moment
+from kvnode.cli.common import cluster_option, config_option, interruptible, path_of, warn
+from kvnode.cli.connecting import Connect, connection_options, is_url
 from kvnode.cli.node_addresses import node_option, nodes_in_environment, parse_addresses, refuse_node_and_cluster
+from kvnode.cli.progress import REPORTER
 from kvnode.config.config import load_members
 from kvnode.config.members import Address
+
+if TYPE_CHECKING:
+    from kvnode.admin.backup.create import Backup
 
 _HAS_PORT = re.compile(r":[0-9]+$")
 _NUMERIC_ADDRESS = re.compile(r"(\[.*\]|[0-9]+(\.[0-9]+){3}|localhost)?:[0-9]+")
@@ -58,8 +68,7 @@ def backup(
       2    invalid usage, access was denied, SOURCE cannot provide a backup, or FILE needs --replace
       130  interrupted by Ctrl-C (143: by SIGTERM)
     """
-    from kvnode.cli.data.backing_up import back_up_cluster, back_up_directory
-    from kvnode.cli.data.backup_file import path_of
+    from kvnode.admin.backup.create import back_up_cluster, back_up_directory
 
     if len(paths) > 2:
         raise click.UsageError("Too many arguments: expected at most SOURCE and FILE.")
@@ -71,10 +80,17 @@ def backup(
         raise Refusal("SOURCE cannot be combined with --node or --cluster")
     with interruptible("no backup was written"):
         if sources and os.path.exists(path_of(sources[0])):  # noqa: PTH110 (Path.exists quotes a long URL in an error)
-            back_up_directory(path_of(sources[0]), target, with_log=with_log, replace=replace)
+            back_up = partial(back_up_directory, path_of(sources[0]))
         else:
-            connector, addresses = _locate(connect, sources, cluster, file, nodes)
-            back_up_cluster(connector, addresses, target, with_log=with_log, replace=replace)
+            back_up = partial(back_up_cluster, *_locate(connect, sources, cluster, file, nodes))
+        path = _target_path(target)
+        _print_backup(back_up(path, REPORTER, with_log=with_log, replace=replace), path)
+
+
+def _target_path(text: str) -> Path:
+    if text == "-" or (text.endswith("/") and not Path(text).is_dir()):
+        raise Refusal(f"{text}: expected a file name for the backup")
+    return path_of(text)
 
 
 def _is_meant_as_source(text: str, is_cluster_named: bool) -> bool:
@@ -99,3 +115,15 @@ def _locate(
     connector = connect(())
     members = load_members({"cluster": cluster}, os.environ, file, warn)
     return connector, [Address(member.host, member.client_port) for member in members]
+
+
+def _print_backup(made: Backup, path: Path) -> None:
+    summary = made.summary
+    since = f", with the log from seq {summary.log[0]:,}" if summary.log else ""
+    state = f"{count(summary.keys, 'key')} at seq {summary.end.seq} ({moment(summary.time_ms)})"
+    echo(f"{path}: {state}{since}; {count(summary.size, 'byte')}")
+    if made.kept:
+        echo(made.kept)
+    echo(f"digest {summary.digest}")
+    if made.warning:
+        warn(made.warning)

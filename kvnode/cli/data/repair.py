@@ -1,132 +1,79 @@
-"""The implementation of `kvnode repair`: fill the gaps in a stopped node's log with records from running members."""
+"""`kvnode repair`: fill the gaps in a stopped node's log with records from running members, then verify it."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import ExitStack
+import sys
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-from kvclient.cli.terminal import echo
-from kvnode.admin.directory_info import find_holder, require_data_directory
-from kvnode.admin.offline_repair import RecordsUnavailableError, Repair, Source
-from kvnode.admin.records_client import ClientPort, RecordsError
-from kvnode.cli.common import Failure, Refusal, warn_if_not_owner
-from kvnode.cli.connecting import Connector, Denied, NoAnswer
-from kvnode.cli.inspect_log.views import count
-from kvnode.cli.progress import Bar
-from kvnode.config.config import PEER_PORT_OFFSET
-from kvnode.config.members import Address
-from kvnode.log.directory import LOCK, check_file_types, owners, read_identity, segment_paths
-from kvnode.log.errors import LogError
-from kvnode.log.files import REAL
-from kvnode.log.identity import Identity
-from kvnode.log.record import BadRecord
-from kvnode.log.repair.damaged import DamagedLog
+import click
 
-INFO_S = 2.0
+from kvclient.cli.terminal import echo, joined
+from kvnode.admin.formatting import count
+from kvnode.cli.common import INTERRUPTED, config_option, warn_if_not_owner
+from kvnode.cli.connecting import Connect, connection_options
+from kvnode.cli.data.verify import directory_lines, exit_code_of
+from kvnode.cli.node_addresses import node_option, parse_addresses
+from kvnode.cli.progress import REPORTER, Bar
+
+if TYPE_CHECKING:
+    from kvnode.admin.offline_repair import Repair
 
 
-def repair_log(connector: Connector, data: Path, addresses: Sequence[Address]) -> None:
-    """Repair as many gaps as possible and print the result.
+@click.command(short_help="Repair a stopped node's log from running members.")
+@click.argument("data", type=click.Path(path_type=Path, readable=False))
+@node_option("A running member, with its client port or its peer port. May be repeated.", "--from", required=True)
+@config_option
+@connection_options
+def repair(connect: Connect, data: Path, nodes: tuple[str, ...], file: Path | None) -> None:
+    """Repair the log in DATA with entries fetched from running members.
 
-    Raises Refusal if the repair cannot start, or Failure after a disk error.
+    The node that owns DATA must be stopped. Fetched entries must match the checksums on both sides of the corrupt or
+    missing range, so any member is a safe source. An interrupted repair resumes when you run it again.
+
+    `kvnode start` does the same repair automatically. Only `kvnode start` can repair the end of the log, the metadata
+    files (ballot, mark, identity) and checkpoints.
+
+    If the members require TLS, pass the --config of the node that owns DATA, or its certificate with the --tls options.
+    No user is needed, unless --node names a client port.
+
+    \b
+    Exit codes:
+      0    no corruption remains
+      1    some corruption remains, or a disk I/O error occurred
+      2    invalid usage, the node is running, or no member is reachable and grants access
+      130  interrupted by Ctrl-C
     """
-    with ExitStack() as stack:
-        try:
-            require_data_directory(data)
-            check_file_types(REAL, data)
-            whose = _read_owner(data)
-            if (holder := find_holder(data / LOCK)) is not None:  # `DamagedLog.open` takes the lock later.
-                raise Refusal(
-                    f"{data} is in use by process {holder}: node {whose.node_id} is running. A node repairs its log "
-                    "automatically; to repair it manually, stop the node first."
-                )
-            sources = _reach(connector, addresses, whose)
-            for source in sources:
-                stack.callback(source.close)
-            size = sum(path.stat().st_size for _, path in segment_paths(REAL, data))
-            with Bar("reading", size) as report:
-                log = DamagedLog.open(
-                    data,
-                    cluster_id=whose.cluster_id,
-                    node_id=whose.node_id,
-                    members=whose.members,
-                    progress=report.of,
-                )
-        except LogError as error:
-            raise Refusal(str(error)) from None
-        except OSError as error:
-            raise Refusal(f"cannot read {error.filename or data}: {error.strerror}.") from None
-        stack.callback(log.close)
-        holes = log.holes
-        what = f"{count(len(holes), 'range')} to repair" if holes else "nothing to fetch"
-        echo("\n  ".join([f"{data}: node {whose.node_id}, {what}", *map(str, holes)]))
-        missing = sum(len(range(hole.first_seq, hole.last_seq + 1)) for hole in holes)
-        # Estimate the total from the average size of the readable entries.
-        with Bar("fetching", size * missing // max(log.last_seq - missing, 1)) as report:
-            work = Repair(log, sources, report)
-            try:
-                work.run()
-            except RecordsUnavailableError as error:
-                report.hide()
-                echo(f"kvnode: {error}", err=True)
-            except LogError as error:
-                raise Failure(str(error)) from None
-        _print_result(work, len(holes))
-        if work.closed:
-            warn_if_not_owner(data)
+    from kvnode.admin.offline_repair import open_repair
+    from kvnode.admin.verify import verify_directory
 
-
-def _read_owner(data: Path) -> Identity:
-    """Return the node metadata. If `identity` is unreadable, use the segment headers. Raises Refusal or LogError."""
+    addresses = parse_addresses("--node", nodes)
     try:
-        return read_identity(REAL, data)
-    except BadRecord as bad:
-        found = set(owners(REAL, data))
-        if len(found) != 1:
-            raise Refusal(
-                f"{data}: the identity file cannot be read ({bad.reason}), and the segments do not identify one node."
-            ) from None
-        return Identity(*found.pop(), members=(), may_vote=False)
+        with open_repair(connect(nodes, as_member=True), data, addresses, REPORTER) as work:
+            _run(work, data)
+        report = verify_directory(data, REPORTER)
+    except KeyboardInterrupt:
+        echo("kvnode: interrupted. Completed repairs are kept; run the command again to continue.", err=True)
+        sys.exit(INTERRUPTED)
+    echo(joined(directory_lines(report, only_bad=True)))
+    sys.exit(exit_code_of(report))
 
 
-def _reach(connector: Connector, addresses: Sequence[Address], whose: Identity) -> list[Source]:
-    """Connect to the members and report those that are unreachable. Raises Refusal if all are."""
-    tls = connector.peer_context()
-    sources = []
-    problems = []
-    for address in addresses:
-        try:
-            try:
-                sources.append(Source(address, whose, tls))
-            except ClientPort:
-                peer = Address(address.host, _peer_port(connector, address))
-                echo(f"kvnode: {address} is a client port; using the peer port {peer} instead", err=True)
-                sources.append(Source(peer, whose, tls))
-        except RecordsError as error:
-            advice = connector.peer_advice(str(error), f"the certificate of member {whose.node_id}")
-            problems.append(f"{error}. {advice}" if advice else str(error))
-    if not sources:
-        raise Refusal("; ".join(problems))
-    for problem in problems:
-        echo(f"kvnode: {problem}", err=True)
-    return sources
+def _run(work: Repair, data: Path) -> None:
+    """Repair as many gaps as possible, and print the result."""
+    from kvnode.admin.offline_repair import RecordsUnavailableError
 
-
-def _peer_port(connector: Connector, address: Address) -> int:
-    """Return the peer port of the node with this client address, or the default if the node does not report it."""
+    ranges = count(len(work.holes), "range")
+    what = f"{ranges} to repair" if work.holes else "nothing to fetch"
+    echo("\n  ".join([f"{data}: node {work.node_id}, {what}", *map(str, work.holes)]))
     try:
-        return int(connector.info(str(address), "server raft", INFO_S)["peer_port"])
-    except Denied as error:
-        echo(f"kvnode: cannot ask for the peer port of {error.message}", err=True)
-    except (NoAnswer, LookupError, ValueError):
-        pass
-    return address.port + PEER_PORT_OFFSET
-
-
-def _print_result(work: Repair, holes: int) -> None:
-    if not holes:
-        return
-    given = [f"{count(number, 'entry', 'entries')} from {member}" for member, number in work.given.items()]
-    fetched = f": {', '.join(given)}, {count(work.bytes, 'byte')}" if given else ""
-    echo(f"repaired {len(work.closed):,} of {count(holes, 'range')}{fetched}")
+        with Bar("fetching", work.bytes_expected) as bar:
+            work.run(bar)
+    except RecordsUnavailableError as error:
+        REPORTER.note(str(error))
+    if work.holes:
+        given = [f"{count(number, 'entry', 'entries')} from {member}" for member, number in work.given.items()]
+        fetched = f": {', '.join(given)}, {count(work.bytes, 'byte')}" if given else ""
+        echo(f"repaired {len(work.closed):,} of {ranges}{fetched}")
+    if work.closed:
+        warn_if_not_owner(data)

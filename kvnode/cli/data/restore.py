@@ -3,12 +3,26 @@
 from __future__ import annotations
 
 import os
+import shlex
+from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
-from kvnode.cli.common import Refusal, cluster_option, config_option, interruptible, warn
-from kvnode.config.config import config_file, load
+from kvclient.cli.terminal import echo
+from kvnode.admin.errors import Refusal
+from kvnode.admin.formatting import count, moment
+from kvnode.cli.common import cluster_option, config_option, interruptible, path_of, warn, warn_if_not_owner
+from kvnode.cli.progress import REPORTER, Bar
+from kvnode.config.config import Config, config_file, load
+
+if TYPE_CHECKING:
+    from kvnode.admin.backup.build import Summary
+    from kvnode.admin.backup.data_dir import Copy
+    from kvnode.admin.restore.restore import Plan
+
+ENTRY_WIDTH = 160
 
 
 @click.command(short_help="Restore a node from a backup or copied data directories.")
@@ -53,11 +67,12 @@ def restore(
       2    invalid usage, an unusable source, or DIR is not empty
       130  interrupted by Ctrl-C (143: by SIGTERM)
     """
-    from kvnode.cli.data.restoring import refuse_import_files, restore_member
+    from kvnode.admin.restore.restore import plan_restore, possible_losses, refuse_import_files, restore_member
     from kvnode.cli.timestamps import parse_moment
     from kvnode.log.record import SEQ_MAX
 
-    refuse_import_files(sources)
+    paths = [path_of(text) for text in sources]
+    refuse_import_files(paths)
     try:
         time_ms = None if until_time is None else parse_moment(until_time)
     except ValueError as error:
@@ -73,4 +88,66 @@ def restore(
     again = [*sources, *(str(word) for item in given.items() if item[1] is not None for word in item)]
     with interruptible("nothing was restored"):
         config = load(options, os.environ, file, warn)
-        restore_member(sources, until_seq or SEQ_MAX, time_ms, config, again, has_config_file=is_own)
+        plan = plan_restore(paths, config, until_seq, time_ms, REPORTER)
+        for copy in plan.copies:
+            echo(_describe_copy(copy))
+        with Bar("restoring", plan.source.size) as bar:
+            summary = restore_member(plan, bar.add)
+        _print_summary(config, plan, summary)
+        if plan.until_seq != SEQ_MAX:
+            _print_restore_point(plan, time_ms)
+            # The other members get the seq, because a time may be read differently on another machine.
+            again += ["--until-seq", str(plan.until_seq)]
+        if plan.copies:
+            echo(f"\nAll entries up to seq {summary.end.seq} were restored. The following may be missing:")
+            echo("\n".join(f"- {loss}" for loss in possible_losses(plan)))
+        echo("\n".join(_next_steps(config, again, has_config_file=is_own)))
+        warn_if_not_owner(config.data)
+
+
+def _describe_copy(copy: Copy) -> str:
+    source = copy.source
+    why = f", followed by a gap: {copy.why}" if copy.why else ""
+    return f"{source.path}: node {copy.node_id}, up to seq {source.end.seq} ({moment(source.end_ms)}){why}"
+
+
+def _print_summary(config: Config, plan: Plan, summary: Summary) -> None:
+    echo(f"{config.data}: member {config.id} of the new cluster {config.cluster_name!r}")
+    echo(f"{count(summary.keys, 'key')} from {plan.source.path} at seq {summary.end.seq}, {moment(summary.time_ms)}")
+    echo(f"digest {summary.digest}")
+
+
+def _print_restore_point(plan: Plan, time_ms: int | None) -> None:
+    """Print what the operator needs to check that the restore stopped at the intended point."""
+    from kvnode.cli.inspect_log import entries
+
+    source, record = plan.source, plan.left_out
+    echo()
+    if time_ms is not None:
+        echo(f"--until-time was read as {moment(time_ms)} (UTC).")
+    if record is not None:
+        entry = entries.line(record, plan.until_seq + 1 - record.first_seq, ENTRY_WIDTH)
+        echo(f"First entry left out:\n{entries.HEADING}\n{entry}")
+        return
+    hint = "" if time_ms is None else " A time without a zone is UTC; add the offset if you meant local time."
+    echo(
+        f"kvnode: warning: nothing was left out: the usable log of {source.path} ends at seq {source.end.seq}, "
+        f"written at {moment(source.end_ms)}.{hint}",
+        err=True,
+    )
+
+
+def _next_steps(config: Config, again: Sequence[str], *, has_config_file: bool) -> Iterator[str]:
+    """`again` holds the arguments that restore the other members from the same sources."""
+    name, members = shlex.quote(config.cluster_name), config.member_ids
+    yield ""
+    if len(members) > 1:
+        yield f"Restore a quorum of the members ({len(members) // 2 + 1} of {', '.join(members)}) in the same way:"
+        yield f"  kvnode restore {shlex.join(again)} {'--config FILE' if has_config_file else '--id ID --data DIR'}"
+        if has_config_file:
+            yield "FILE is that member's own configuration file."
+        yield f"Then start all members with --cluster-name {name}. Those not restored start with an empty directory."
+        yield "They wait for each other. If one is gone for good, start the others with --gone-members ID."
+        yield "Once this cluster has accepted writes, a member that loses its disk must start empty: do not restore it."
+    else:
+        yield f"Now start the node with --cluster-name {name}."

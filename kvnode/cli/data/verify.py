@@ -1,23 +1,21 @@
-"""`kvnode verify` and `kvnode repair`.
-
-`verify` checks a data directory or a backup. It is read-only and takes no lock, so the node may be running. `repair`
-fixes a stopped node's log with records from running members, then verifies it.
-"""
+"""`kvnode verify`: check a data directory or a backup. It writes nothing and takes no lock, so the node may run."""
 
 from __future__ import annotations
 
 import json
-import os
 import sys
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any
 
 import click
 
-from kvclient.cli.terminal import echo, joined
-from kvnode.cli.common import INTERRUPTED, Refusal, config_option
-from kvnode.cli.connecting import Connect, connection_options
-from kvnode.cli.node_addresses import node_option, parse_addresses
+from kvclient.cli.terminal import echo, joined, styled
+from kvnode.admin.formatting import count, moment, named
+from kvnode.cli.common import FAILED, path_of
+from kvnode.cli.progress import REPORTER
+
+COLORS = {"OK": "green", "WARNING": "yellow", "FAILURE": "red"}
 
 
 @click.command(short_help="Check a data directory or a backup for corruption.")
@@ -38,70 +36,66 @@ def verify(data: Path, as_json: bool) -> None:
       1  at least one check reported FAILURE
       2  invalid usage, or DATA is not a readable data directory or backup
     """
-    if os.path.isfile(data):  # noqa: PTH113 (Path.is_file raises if a parent directory is unreadable)
-        from kvnode.cli.data.backup_file import path_of, seems_backup, verify_file
+    from kvnode.admin.verify import seems_backup, verify_backup, verify_directory
 
-        if seems_backup(data):
-            sys.exit(verify_file(path_of(str(data)), as_json=as_json))
-    show(verify_directory(data), as_json=as_json)
-
-
-@click.command(short_help="Repair a stopped node's log from running members.")
-@click.argument("data", type=click.Path(path_type=Path, readable=False))
-@node_option("A running member, with its client port or its peer port. May be repeated.", "--from", required=True)
-@config_option
-@connection_options
-def repair(connect: Connect, data: Path, nodes: tuple[str, ...], file: Path | None) -> None:
-    """Repair the log in DATA with entries fetched from running members.
-
-    The node that owns DATA must be stopped. Fetched entries must match the checksums on both sides of the corrupt or
-    missing range, so any member is a safe source. An interrupted repair resumes when you run it again.
-
-    `kvnode start` does the same repair automatically. Only `kvnode start` can repair the end of the log, the metadata
-    files (ballot, mark, identity) and checkpoints.
-
-    If the members require TLS, pass the --config of the node that owns DATA, or its certificate with the --tls options.
-    No user is needed, unless --node names a client port.
-
-    \b
-    Exit codes:
-      0    no corruption remains
-      1    some corruption remains, or a disk I/O error occurred
-      2    invalid usage, the node is running, or no member is reachable and grants access
-      130  interrupted by Ctrl-C
-    """
-    from kvnode.cli.data.repair import repair_log
-
-    addresses = parse_addresses("--node", nodes)
-    try:
-        repair_log(connect(nodes, as_member=True), data, addresses)
-        verdict = verify_directory(data)
-    except KeyboardInterrupt:
-        echo("kvnode: interrupted. Completed repairs are kept; run the command again to continue.", err=True)
-        sys.exit(INTERRUPTED)
-    show(verdict, only_bad=True)
+    if seems_backup(data):
+        report = verify_backup(path_of(str(data)), REPORTER)
+        lines = _backup_lines(report)
+    else:
+        report = verify_directory(data, REPORTER)
+        lines = directory_lines(report)
+    echo(json.dumps(report, indent=2) if as_json else joined(lines))
+    sys.exit(exit_code_of(report))
 
 
-def verify_directory(data: Path) -> dict[str, Any]:
-    """Verify a directory with a progress bar and return the JSON report. Raises Refusal if it cannot be read."""
-    from kvnode.admin.directory_info import require_data_directory
-    from kvnode.cli.data.verify_report import examine
-    from kvnode.cli.progress import Bar
-    from kvnode.log.errors import LogError
-
-    try:
-        require_data_directory(data)
-        with Bar("verifying", 0) as report:
-            return examine(data, report.of)
-    except LogError as error:
-        raise Refusal(str(error)) from None
-    except OSError as error:
-        raise Refusal(f"cannot read {error.filename or data}: {error.strerror}.") from None
+def exit_code_of(report: dict[str, Any]) -> int:
+    return FAILED if report["status"] == "FAILURE" else 0
 
 
-def show(verdict: dict[str, Any], *, as_json: bool = False, only_bad: bool = False) -> NoReturn:
-    """Print the report and exit. `only_bad` omits the checks that passed."""
-    from kvnode.cli.data.verify_report import lines
+def directory_lines(report: dict[str, Any], *, only_bad: bool = False) -> Iterator[str]:
+    """Yield the report as colored text: one line per check with its details below, then what a start would do."""
+    shown = [check for check in report["checks"] if check["status"] != "OK" or not only_bad]
+    for check in shown:
+        status = check["status"]
+        yield styled(f"{status:<8}", f" {check['check']:<10} {check['summary']}", fg=COLORS[status])
+        if status != "OK":
+            yield from (f"{'':10}{place}" for place in _places(Path(report["directory"]), check))
+    if shown:
+        yield ""
+    yield report["start"]["text"]
 
-    echo(json.dumps(verdict, indent=2) if as_json else joined(lines(verdict, only_bad=only_bad)))
-    sys.exit(1 if verdict["status"] == "FAILURE" else 0)
+
+def _places(directory: Path, check: dict[str, Any]) -> Iterator[str]:
+    from kvnode.admin.verify import format_range
+
+    readable = [format_range(place) for place in check["ranges"] if place["status"] == "readable"]
+    if readable:
+        yield f"{'readable':<9} {named(readable)}"
+    others = [place for place in check["ranges"] if place["status"] != "readable"] + check["findings"]
+    for place in others:
+        entries = f"{place['status']:<9} {format_range(place)}  " if "status" in place else ""
+        path, offset = Path(place["path"]), place["offset"]
+        where = f"{path.name} at offset {offset}: " if offset else f"{path.name}: "
+        yield f"{entries}{where if path != directory else ''}{place['reason']}"
+
+
+def _backup_lines(report: dict[str, Any]) -> Iterator[str]:
+    if report["damage"] is not None:
+        where = f"corrupt at offset {report['damage']['offset']}: {report['damage']['reason']}"
+        yield styled("FAILURE ", f" file       {where}", fg="red")
+        yield ""
+        yield "This backup cannot be restored. Copy the file again or take a new backup."
+        return
+    log = report["log"]
+    state = (
+        f"{count(report['keys'], 'key')} at seq {report['seq']} of term {report['term']}, {moment(report['time_ms'])}"
+    )
+    rows = {
+        "file": f"intact, {count(report['bytes'], 'byte')}",
+        "cluster": report["cluster_id"],
+        "state": state,
+        "digest": report["digest"],
+        "log": f"from seq {log['first_seq']} to {log['last_seq']}" if log else "not included",
+    }
+    for name, text in rows.items():
+        yield styled("OK      ", f" {name:<10} {text}", fg="green")

@@ -21,20 +21,19 @@ import base64
 import re
 import sys
 from collections.abc import Iterable, Sequence
-from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from typing import Any
 
 import click
 from rich.cells import cell_len, set_cell_size
 
+from kvnode.admin.formatting import moment
 from kvnode.log.record import Record
 from kvnode.store.keyspace import EFFECTS
 
 SEQ_WIDTH = 8
 TERM_WIDTH = 4
 VERB_WIDTH = 8
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _NAMED = {"\n": "\\n", "\r": "\\r", "\t": "\\t", "\\": "\\\\"}
 _MEANT = {"n": "\n", "r": "\r", "t": "\t", "\\": "\\", '"': '"'}
 _ESCAPED = re.compile(r'(?s)\\(?:([nrt\\"])|x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|.?)')
@@ -67,15 +66,6 @@ def as_object(record: Record, position: int) -> dict[str, Any]:
 def time_text(time_ms: int) -> str:
     """Return `moment(time_ms)`, padded to the width of the time column."""
     return f"{moment(time_ms):<24}"
-
-
-def moment(time_ms: int) -> str:
-    """Format a time as UTC with milliseconds, or as a plain number if it is out of range."""
-    try:
-        time = _EPOCH + timedelta(milliseconds=time_ms)
-    except OverflowError:
-        return str(time_ms)
-    return f"{time:%Y-%m-%dT%H:%M:%S}.{time.microsecond // 1000:03}Z"
 
 
 def escape(data: object, limit: int | None = None) -> str:

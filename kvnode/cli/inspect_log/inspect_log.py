@@ -8,7 +8,9 @@ from pathlib import Path
 
 import click
 
-from kvnode.cli.common import INTERRUPTED, Failure, Refusal
+from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.formatting import count
+from kvnode.cli.common import INTERRUPTED
 
 EXCLUDED = {
     "--diff": ("--records", "--segments", "--follow", "--from", "--to", "--last", "--key", "--verb", "--term"),
@@ -152,7 +154,7 @@ def inspect_log(
     from kvnode.cli.inspect_log.diff_view import show_diff
     from kvnode.cli.inspect_log.filters import Choice
     from kvnode.cli.inspect_log.state_view import show_state
-    from kvnode.cli.inspect_log.views import count, show, show_segments
+    from kvnode.cli.inspect_log.views import show, show_segments
     from kvnode.log.errors import LogError
     from kvnode.log.viewing.listing import list_log
     from kvnode.log.viewing.reader import find_last_seq

@@ -17,7 +17,8 @@ from typing import Any
 
 from rich.cells import cell_len
 
-from kvnode.cli.inspect_log.entries import IN_DATABASE, cut, joined, moment, named_operands, plain, quoted
+from kvnode.admin.formatting import moment
+from kvnode.cli.inspect_log.entries import IN_DATABASE, cut, joined, named_operands, plain, quoted
 from kvnode.cli.inspect_log.stream_view import stream_object, stream_text
 from kvnode.store.effects import Entry, unwrap
 from kvnode.store.types.registry import TYPES

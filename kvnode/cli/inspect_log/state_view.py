@@ -8,8 +8,9 @@ from collections.abc import Iterator
 from itertools import groupby
 from pathlib import Path
 
+from kvnode.admin.formatting import count
 from kvnode.cli.inspect_log.key_view import key_line, key_object
-from kvnode.cli.inspect_log.views import count, terminal_width, write
+from kvnode.cli.inspect_log.views import terminal_width, write
 from kvnode.cli.progress import Bar
 from kvnode.log.backup_format import Backup
 from kvnode.log.checkpoint import StoredState, checkpoint_path, checkpoint_seqs, key_entries, place_of, read_checkpoint

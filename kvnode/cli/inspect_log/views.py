@@ -15,6 +15,7 @@ from typing import Any
 
 from kvclient.cli.streams import exit_if_output_closed
 from kvclient.cli.terminal import echo, escaped
+from kvnode.admin.formatting import count
 from kvnode.cli.inspect_log import entries
 from kvnode.cli.inspect_log.filters import Choice
 from kvnode.cli.inspect_log.key_view import key_line, key_object
@@ -247,11 +248,6 @@ def describe(log: Listing) -> str:
         f"{log.path}: node {node_id} of cluster {cluster_id}, {count(len(log.segments), 'segment')} "
         f"from seq {log.segments[0].first_seq}, {count(log.size, 'byte')}"
     )
-
-
-def count(number: int, one: str, many: str = "") -> str:
-    """Format a number with its noun, such as "1 entry" or "2,000 entries"."""
-    return f"{number:,} {one if number == 1 else many or one + 's'}"
 
 
 def heading(values: dict[str, Any]) -> str:

@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
-from kvnode.cli.common import Refusal, interruptible
+from kvclient.cli.terminal import echo
+from kvnode.admin.errors import Refusal
+from kvnode.cli.common import interruptible, warn
 from kvnode.cli.security.cert_options import ca_days_option, days_option, path_type
+
+if TYPE_CHECKING:
+    from kvnode.access.certificates import Summary
 
 _ca_option = click.option(
     "--ca",
@@ -47,9 +54,9 @@ def ca(folder: Path, days: int) -> None:
       3. Replace every CA file with the new ca.crt.
     """
     with interruptible("nothing was written"):
-        from kvnode.cli.security.cert_actions import write_ca
+        from kvnode.admin.security.issuing import write_ca
 
-        write_ca(folder, days)
+        _report(write_ca(folder, days), days)
 
 
 @cert.command(short_help="Issue a certificate with a new key.")
@@ -84,9 +91,9 @@ def issue(
     if member is None and hosts:
         raise Refusal("--host applies only to --member")
     with interruptible("nothing was written"):
-        from kvnode.cli.security.cert_actions import write_certificate
+        from kvnode.admin.security.issuing import write_certificate
 
-        write_certificate(ca, out, member=member, hosts=hosts, client=client, replace=replace, days=days)
+        _report(write_certificate(ca, out, member=member, hosts=hosts, client=client, replace=replace, days=days), days)
 
 
 @cert.command(short_help="Renew certificates in place.")
@@ -100,15 +107,45 @@ def renew(ca: Path, files: tuple[Path, ...], days: int) -> None:
     use `kvnode cert issue --replace`. FILE may be expired or from another CA, so renew only files that you trust.
     """
     with interruptible("nothing was written"):
-        from kvnode.cli.security.cert_actions import renew_files
+        from kvnode.admin.security.issuing import renew_files
 
-        renew_files(ca, files, days)
+        _report(renew_files(ca, files, days), days)
 
 
 @cert.command(short_help="Show the names and the expiry of certificates.")
 @click.argument("files", metavar="FILE...", nargs=-1, required=True, type=path_type)
 def show(files: tuple[Path, ...]) -> None:
     """Show the role, hosts, issuer and validity of each certificate in each FILE."""
-    from kvnode.cli.security.cert_actions import show_files
+    from kvnode.admin.security.issuing import read_summaries
 
-    show_files(files)
+    echo("\n\n".join(_describe(path, summary) for path in files for summary in read_summaries(path)))
+
+
+def _describe(path: Path, summary: Summary) -> str:
+    now = datetime.now(UTC)
+    days_left = (summary.not_after - now).days
+    state = "EXPIRED" if days_left < 0 else f"in {days_left} day{'' if days_left == 1 else 's'}"
+    rows = {
+        "role": summary.role,
+        "hosts": ", ".join(summary.hosts),
+        "subject": summary.subject,
+        "issuer": summary.issuer,
+        "serial": f"{summary.serial:x}",
+        "starts": f"{summary.not_before:%Y-%m-%d %H:%M} UTC" + (" (NOT VALID YET)" if now < summary.not_before else ""),
+        "expires": f"{summary.not_after:%Y-%m-%d %H:%M} UTC ({state})",
+    }
+    lines = [f"  {name:<9}{_printable(text)}" for name, text in rows.items() if text]
+    return "\n".join([click.format_filename(path), *lines])
+
+
+def _printable(text: str) -> str:
+    """A certificate from elsewhere may contain terminal control characters."""
+    return text if text.isprintable() else repr(text)
+
+
+def _report(written: dict[Path, Summary], days: int) -> None:
+    for path, summary in written.items():
+        until = f"{summary.not_after:%Y-%m-%d}"
+        echo(f"Wrote {click.format_filename(path)} ({_printable(summary.role)}), valid until {until}.")
+        if summary.not_after - summary.not_before < timedelta(days=days - 1):
+            warn(f"the CA expires on {until}, which limits the validity; see `kvnode cert ca --help`")

@@ -56,7 +56,7 @@ def init(
       130  interrupted by Ctrl-C (143: by SIGTERM)
     """
     with interruptible("nothing was written"):
-        from kvnode.cli.security.init_folders import configure, next_steps, write_folders
+        from kvnode.admin.security.init_folders import configure, next_steps, write_folders
 
         configs = configure(cluster, data, listen, cluster_name, http)
         write_folders(out, configs, hosts, days, ca_days)

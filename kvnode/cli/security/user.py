@@ -15,16 +15,19 @@ import click
 from click.decorators import FC
 
 from kvclient.cli.terminal import echo, escaped
-from kvnode.cli.common import Failure, Refusal, config_option, warn
+from kvnode.admin.errors import Failure, Refusal
+from kvnode.cli.common import config_option, warn, warn_if_not_owner
 from kvnode.config.config import PASSWORD_VARIABLE, load_access_files
 from kvnode.config.parsing import PASSWORD_BYTES_MAX, decode_file, parse_password
 
 if TYPE_CHECKING:
     from kvnode.access.users import User
-    from kvnode.cli.security.user_file import UserFile
+    from kvnode.admin.security.acl_file import AclFile
 
 GENERATED_BYTES = 32
 SHORT_PASSWORD_BYTES = 16
+APPLICATION_RULES = b"~* &* +@all -@admin -flushall -flushdb -swapdb +role"
+"""`-@dangerous` would also deny INFO and KEYS, which client libraries and job queues need."""
 EXIT_CODES = """\b
 Exit codes:
   0  success
@@ -100,14 +103,12 @@ def add(
       kvnode user add default off
     """
     from kvnode.access.users import DEFAULT
-    from kvnode.cli.security.user_file import editing
-    from kvnode.cli.security.user_guards import confirm_if_last_admin
-    from kvnode.cli.security.user_rules import build_user, parse_name, split_rules
+    from kvnode.admin.security.acl_file import editing
 
     if "-h" in (name, *rules):
         echo(click.get_current_context().get_help())
         return
-    words, username = split_rules(rules), parse_name(name)
+    words, username = _split_rules(rules), _parse_name(name)
     path, node_password_file = _paths(acl_file, file)
     if username == DEFAULT and node_password_file:
         raise Refusal("password_file already defines the default user, and a node refuses to have it in both places")
@@ -119,7 +120,7 @@ def add(
                 f"the user {name} already exists in {path}. Use --keep-passwords to change its rules, --replace to "
                 "change its password too, or `kvnode user rotate` to change the password without downtime"
             )
-        new = build_user(username, words, old)
+        new = _build_user(username, words, old)
         has_password_rule = bool(new.hashes) or not new.needs_password or (keep_passwords and b"resetpass" in words)
         if has_password_rule + keep_passwords + bool(given) > 1:
             raise Refusal("use only one of --password-file, --keep-passwords and a rule about passwords")
@@ -130,7 +131,7 @@ def add(
             generated = b"" if given else _generate_password()
             new = _with_password(new, given or generated)
         if not (yes or node_password_file):
-            confirm_if_last_admin(acl, username, new)
+            _confirm_if_last_admin(acl, username, new)
         _save(acl, new, generated, save_password)
     _say(f"{'Added' if old is None else 'Replaced'} the user {name} in {path}: {_summary(new)}")
     if old is None and not words:
@@ -163,7 +164,7 @@ def rotate(
     Once every node has the file and every client has the new password, run the command again with --finish. Nodes then
     close the connections that logged in with an old password.
     """
-    from kvnode.cli.security.user_file import editing
+    from kvnode.admin.security.acl_file import editing
 
     if finish and password_file is not None:
         raise Refusal("--finish and --password-file are mutually exclusive")
@@ -190,14 +191,13 @@ def rotate(
 @_file_options
 def remove(name: str, yes: bool, acl_file: str | None, file: Path | None) -> None:
     """Remove a user. Nodes then close its connections."""
-    from kvnode.cli.security.user_file import editing
-    from kvnode.cli.security.user_guards import confirm_if_last_admin
+    from kvnode.admin.security.acl_file import editing
 
     path, node_password_file = _paths(acl_file, file)
     with editing(path) as acl:
         username = _existing(acl, name).name
         if not (yes or node_password_file):
-            confirm_if_last_admin(acl, username, None)
+            _confirm_if_last_admin(acl, username, None)
         acl.write(username, None)
     _say(f"Removed the user {name} from {path}.")
     if name == "default" and not node_password_file:
@@ -214,10 +214,10 @@ def remove(name: str, yes: bool, acl_file: str | None, file: Path | None) -> Non
 @_file_options
 def list_users(as_json: bool, acl_file: str | None, file: Path | None) -> None:
     """List the users and their rules, without password hashes."""
-    from kvnode.cli.security.user_file import UserFile
+    from kvnode.admin.security.acl_file import AclFile
 
     path, node_password_file = _paths(acl_file, file)
-    acl = UserFile(path)
+    acl = AclFile(path)
     users = list(acl.users.values())
     if as_json:
         echo(json.dumps([_as_json(each) for each in users], indent=2))
@@ -239,11 +239,87 @@ def _paths(acl_file: str | None, file: Path | None) -> tuple[Path, str]:
     return Path(paths["acl_file"]), paths["password_file"]
 
 
-def _existing(acl: UserFile, name: str) -> User:
+def _existing(acl: AclFile, name: str) -> User:
     found = acl.users.get(os.fsencode(name))
     if found is None:
         raise Failure(f"there is no user {name} in {acl.path}")
     return found
+
+
+def _confirm_if_last_admin(acl: AclFile, name: bytes, new: User | None) -> None:
+    """Ask before a change that leaves no admin. Raises Failure unless the answer is yes."""
+    from kvnode.admin.security.acl_guards import why_last_admin
+
+    problem = why_last_admin(acl, name, new)
+    if not problem:
+        return
+    if not sys.stdin.isatty():
+        raise Refusal(f"{problem}. Add another admin first, or confirm with --yes")
+    # `click.confirm` would write to standard output, which is reserved for the password.
+    echo(f"kvnode: {problem}. Continue? [y/N] ", nl=False, err=True)
+    if sys.stdin.buffer.readline().strip().lower() not in (b"y", b"yes"):
+        raise Failure("nothing was changed")
+
+
+# Names and rules
+
+
+def _parse_name(text: str) -> bytes:
+    if text.startswith("-"):
+        raise Refusal("the user's name must come before the rules, and cannot begin with '-'")
+    if text.startswith((">", "<", "~", "%", "&", "+", "/", "#", "(")):
+        raise Refusal("the user's name must come before the rules, and cannot look like a rule")
+    if not text or not text.isprintable() or " " in text:
+        raise Refusal("a user's name must not be empty, and cannot contain spaces or control characters")
+    return text.encode()
+
+
+def _split_rules(arguments: tuple[str, ...]) -> list[bytes]:
+    """An argument may hold several rules. Safety: No error repeats a word that could be a password."""
+    if not all(argument.strip() for argument in arguments):
+        raise Refusal("a rule is empty; check for a shell variable that is not set")
+    rules = [rule for argument in arguments for rule in os.fsencode(argument).split()]
+    for rule in rules:
+        if rule.startswith((b">", b"<")):
+            raise Refusal(
+                "a password on the command line ends up in the shell's history, so treat this one as exposed. Leave it "
+                "out to get a generated password, or use --password-file"
+            )
+        if rule.startswith(b"--"):
+            option = os.fsdecode(rule.partition(b"=")[0])
+            raise Refusal(f"there is no option {option}; see `kvnode user add --help`")
+        if rule.startswith(b"/"):
+            raise Refusal("a rule is a path, so the shell has probably expanded a `~`; quote patterns, as in '~app:*'")
+    for argument in arguments:
+        if argument.startswith("~") and "*" not in argument and os.path.lexists(argument):
+            raise Refusal(
+                f"{argument} is a file in this directory, so the shell has probably expanded a `*`; quote patterns, as "
+                "in '~*'. If you do mean this key, run the command in another directory"
+            )
+    return rules
+
+
+def _build_user(name: bytes, rules: list[bytes], old: User | None) -> User:
+    """Return the user that the rules describe. It has only the passwords that they name.
+
+    Safety: What the rules leave out comes from the existing user if there is one, so that replacing a restricted user
+    never grants it the defaults."""
+    from kvnode.access.rules import AclError, parse_permissions, parse_user
+
+    words = [rule.lower() for rule in rules]
+    base = parse_permissions(APPLICATION_RULES) if old is None else old.permissions
+    if any(word.startswith((b"+", b"(")) or word == b"allcommands" for word in words):
+        inherited = b""
+    elif any(word.startswith((b"~", b"%", b"&")) or word in (b"allkeys", b"allchannels") for word in words):
+        inherited = base.selectors[0].commands_text
+    else:
+        inherited = b"" if old is None and words == [b"off"] else base.text
+    state = b"on" if old is None or old.is_on else b"off"
+    try:
+        parse_user(name, rules)  # An error then counts the rules as they were typed.
+        return parse_user(name, [state, *inherited.split(), *rules])
+    except AclError as error:
+        raise Refusal(f"cannot add this user: {error}") from None
 
 
 # Passwords
@@ -282,14 +358,17 @@ def _with_password(old: User, password: bytes) -> User:
     return replace(old, hashes=(*(each for each in old.hashes if each != new), new))
 
 
-def _save(acl: UserFile, new: User, generated: bytes, save_password: str | None) -> None:
+def _save(acl: AclFile, new: User, generated: bytes, save_password: str | None) -> None:
     from kvnode.access.rules import describe
-    from kvnode.cli.security.user_guards import PasswordFile
+    from kvnode.admin.security.acl_guards import PasswordFile
 
     if save_password is not None and not generated:
         raise Refusal("this command generates no password, so --save-password has nothing to save")
     target = None if save_password is None else PasswordFile(save_password, acl, new)
     acl.write(new.name, describe(new))
+    if acl.is_new:
+        _say(f"Created the ACL file {acl.path}. It has no other users.")
+        warn_if_not_owner(acl.path.parent)
     try:
         if target is not None:
             target.write(generated)
@@ -342,7 +421,7 @@ def _warn_about_rules(new: User) -> None:
         warn("anyone can log in as this user, because it has the nopass rule")
 
 
-def _warn_if_open(acl: UserFile, node_password_file: str) -> None:
+def _warn_if_open(acl: AclFile, node_password_file: str) -> None:
     default = acl.users.get(b"default")
     if default is not None and default.accepts(""):
         warn("the default user is open, so clients need no password; run `kvnode user add default off --replace`")
@@ -353,7 +432,7 @@ def _warn_if_open(acl: UserFile, node_password_file: str) -> None:
         )
 
 
-def _conclude(acl: UserFile, node_password_file: str, *, warns: bool = True) -> None:
+def _conclude(acl: AclFile, node_password_file: str, *, warns: bool = True) -> None:
     _say("Every node needs this change. Copy the file to the others; each reloads it within two seconds.")
     if warns:
         _warn_if_open(acl, node_password_file)

@@ -69,6 +69,8 @@ ANOTHER_IDENTITY: Final = "another cluster with the same name and member ids: th
 UNCONFIRMED: Final = "the sender does not answer at the member's address, so it may belong to another cluster"
 DUPLICATE_ID: Final = "another process with this member id answers at the member's address"
 TLS_REQUIRED: Final = "this peer port requires TLS with a member or backup certificate"
+WRONG_CERTIFICATE: Final = "the certificate names"
+"""A refusal has no code, so the tools recognize these two by their text."""
 WRONG_PORT: Final = b"-ERR this is a kvnode peer port; use the node's client port\r\n"
 
 
@@ -416,7 +418,7 @@ class Links:
         _, version, its_cluster, sender, receiver, channel = hello[:6]
         if uris is not None and not self._is_certified(uris, sender, channel):
             wanted = f"not member {sender!r:.80}" if sender != "" else "but this needs a member or backup certificate"
-            return f"the certificate names {_describe_uris(uris)}, {wanted}"
+            return f"{WRONG_CERTIFICATE} {_describe_uris(uris)}, {wanted}"
         if type(version) is not int or version != wire.VERSION:
             return f"unsupported protocol version {version!r:.20}: this node uses {wire.VERSION}"
         if its_cluster != self._cluster_id:

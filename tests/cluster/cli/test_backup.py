@@ -14,10 +14,11 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from kvnode.admin.backup import download
+from kvnode.admin.backup import create, download
+from kvnode.admin.backup.choose_node import choose_node
+from kvnode.admin.connector import Connector
 from kvnode.cli import main
-from kvnode.cli.connecting import Connector
-from kvnode.cli.data import backing_up
+from kvnode.cli.progress import REPORTER
 from kvnode.config.members import Address
 from tests.support.cluster.fixtures import MakeCluster, started
 from tests.support.cluster.harness import Cluster, eventually
@@ -149,7 +150,7 @@ def test_the_last_node_that_runs_gives_what_it_has(make_cluster: MakeCluster, tm
     assert run.returncode == 0, run.stderr
     assert "may lack some acknowledged writes (CLUSTERDOWN " in run.stderr
     assert f"digest {digest}\n" in run.stdout
-    node = backing_up._choose_node(Connector(), Address(*cluster.address("C")))
+    node = choose_node(Connector(), Address(*cluster.address("C")), REPORTER)
     assert len(node.addresses) == 1, "no other member may supply its log"
 
 
@@ -205,8 +206,8 @@ def test_backup_fails_if_only_a_deposed_leader_remains(
         cluster.start(deposed)
         download.fetch_backup(*arguments, **options)
 
-    monkeypatch.setattr(backing_up, "fetch_backup", fetch_after_the_source_dies)
-    monkeypatch.setattr(backing_up, "NICENESS", 0)
+    monkeypatch.setattr(create, "fetch_backup", fetch_after_the_source_dies)
+    monkeypatch.setattr(create, "NICENESS", 0)
     monkeypatch.setattr(download, "PATIENCE_S", 0)
     result = CliRunner().invoke(main, ["backup", address(cluster, source), str(tmp_path / "monday")])
     assert result.exit_code == 1, result.output

@@ -9,8 +9,8 @@ import pytest
 from click.testing import CliRunner
 
 from kvclient.cli.commands import main as kvclient_main
+from kvnode.admin.backup import create
 from kvnode.cli import main
-from kvnode.cli.data import backing_up
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import Cluster, free_ports
 
@@ -25,7 +25,7 @@ TOOLS = [
 
 @pytest.fixture(autouse=True)
 def _in_process(monkeypatch, tmp_path):
-    monkeypatch.setattr(backing_up, "NICENESS", 0)
+    monkeypatch.setattr(create, "NICENESS", 0)
     monkeypatch.chdir(tmp_path)
     for name in [name for name in os.environ if name.startswith(("KVNODE_", "KVCLIENT_"))]:
         monkeypatch.delenv(name)

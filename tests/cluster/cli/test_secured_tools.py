@@ -15,10 +15,10 @@ from click.testing import CliRunner
 
 from kvclient.cli.commands import main as kvclient_main
 from kvclient.cli.security_options import SecurityOptions
+from kvnode.admin.backup import create
 from kvnode.cli import main
 from kvnode.cli.cluster.cluster_access import choose_access
 from kvnode.cli.common import warn
-from kvnode.cli.data import backing_up
 from tests.support.certificates import Authority
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import HANG_S, Cluster, eventually, free_ports, node_environment, program
@@ -38,7 +38,7 @@ SLOW = ("--timeout", "10")
 
 @pytest.fixture(autouse=True)
 def _in_process(monkeypatch, tmp_path):
-    monkeypatch.setattr(backing_up, "NICENESS", 0)
+    monkeypatch.setattr(create, "NICENESS", 0)
     monkeypatch.chdir(tmp_path)
     for name in [name for name in os.environ if name.startswith(("KVNODE_", "KVCLIENT_"))]:
         monkeypatch.delenv(name)

@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from kvnode.cli.inspect_log.entries import moment
+from kvnode.admin.formatting import moment
 from kvnode.cli.timestamps import parse_moment
 
 SPELLINGS = {

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.admin.backup.data_dir import read_copy
-from kvnode.admin.backup.source import latest
+from kvnode.admin.restore.source_conflicts import latest
 from kvnode.log.checkpoint import checkpoint_path, write_checkpoint
 from kvnode.log.errors import LogError
 from kvnode.log.identity import cluster_id

@@ -6,7 +6,7 @@ import pytest
 from click.testing import CliRunner
 
 from kvnode.cli import main
-from kvnode.cli.cluster.cluster_http import choose_addresses
+from kvnode.cli.cluster.cluster import choose_http_addresses
 from kvnode.config.config import DEFAULT_CLUSTER, ConfigError, load, parse_members
 
 
@@ -50,7 +50,7 @@ def test_an_invalid_address_is_explained(given, message):
 @pytest.mark.system
 def test_a_local_cluster_runs_without_http_if_too_few_ports_are_left():
     said = []
-    assert choose_addresses("127.0.0.1:65535", parse_members(DEFAULT_CLUSTER), said.append) == {}
+    assert choose_http_addresses("127.0.0.1:65535", parse_members(DEFAULT_CLUSTER), said.append) == {}
     assert said[0].startswith("running without HTTP")
 
 

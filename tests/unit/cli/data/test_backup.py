@@ -16,8 +16,9 @@ from typing import Any
 
 import pytest
 
-from kvnode.admin.backup.bootstrap import create_member
-from kvnode.cli.data import backing_up, restoring
+from kvnode.admin.backup import create
+from kvnode.admin.restore import restore
+from kvnode.admin.restore.bootstrap import create_member
 from kvnode.cli.inspect_log.entries import time_text
 from kvnode.cli.timestamps import parse_moment
 from kvnode.log.directory import lock
@@ -135,7 +136,7 @@ def test_two_restores_into_one_directory(monkeypatch: pytest.MonkeyPatch) -> Non
         return create_member(*_)  # type: ignore[arg-type]
 
     held: list[int] = []
-    monkeypatch.setattr(restoring, "create_member", begun)
+    monkeypatch.setattr(restore, "create_member", begun)
     result = run("restore", "one", *NEW, "--data", "new")
     assert (result.exit_code, "in use by another process" in result.stderr) == (2, True)
     assert [path.name for path in place.iterdir()] == ["lock"]
@@ -208,14 +209,14 @@ def test_an_uncommitted_suffix_is_not_a_different_history():
 
 
 def test_a_terminated_backup_leaves_no_files(monkeypatch):
-    monkeypatch.setattr(backing_up, "summarize", lambda *_: signal.raise_signal(signal.SIGTERM))
+    monkeypatch.setattr(create, "summarize", lambda *_: signal.raise_signal(signal.SIGTERM))
     assert run("backup", "A", "one").exit_code == 128 + signal.SIGTERM
     assert not list(Path().glob("one*"))
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_an_interrupted_restore_leaves_no_files(monkeypatch, number):
-    write = restoring.write_initial_checkpoint
+    write = restore.write_initial_checkpoint
 
     def write_then_signal(*arguments):
         write(*arguments)
@@ -223,7 +224,7 @@ def test_an_interrupted_restore_leaves_no_files(monkeypatch, number):
         assert signal.getsignal(signal.SIGTERM) is not handler  # The default action would kill pytest.
         signal.raise_signal(number)
 
-    monkeypatch.setattr(restoring, "write_initial_checkpoint", write_then_signal)
+    monkeypatch.setattr(restore, "write_initial_checkpoint", write_then_signal)
     handler = signal.getsignal(signal.SIGTERM)
     previous = signal.signal(signal.SIGINT, signal.default_int_handler)  # Background jobs ignore SIGINT.
     try:

@@ -15,8 +15,8 @@ import pytest
 from click.testing import CliRunner, Result
 
 from kvnode.admin import directory_info as surroundings
+from kvnode.admin.verify import examine
 from kvnode.cli import main
-from kvnode.cli.data.verify_report import examine
 from kvnode.log.damage import FAILURE
 from kvnode.log.errors import DamageError, LogError
 from kvnode.log.identity import cluster_id

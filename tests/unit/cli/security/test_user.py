@@ -17,9 +17,10 @@ from click.testing import CliRunner
 
 from kvnode.access.rules import FILE_BYTES_MAX, parse_users
 from kvnode.access.users import hash_password
+from kvnode.admin.errors import Failure
+from kvnode.admin.security import acl_file
 from kvnode.cli import main
-from kvnode.cli.common import Failure, warn
-from kvnode.cli.security import user_file
+from kvnode.cli.common import warn
 from kvnode.store.command_table import resolve
 from tests.support.cli.terminal import Terminal
 from tests.support.cluster.harness import node_environment, program
@@ -377,7 +378,7 @@ def test_the_new_file_is_synced_before_the_rename_and_the_directory_after_it(mon
 @pytest.mark.system
 def test_concurrent_edits_are_all_kept() -> None:
     def add(number: int) -> None:
-        with user_file.editing(FILE, may_be_missing=True) as acl:
+        with acl_file.editing(FILE, may_be_missing=True) as acl:
             acl.write(b"u%d" % number, b"user u%d" % number)
 
     with ThreadPoolExecutor(8) as pool:
@@ -387,13 +388,13 @@ def test_concurrent_edits_are_all_kept() -> None:
 
 @pytest.mark.system
 def test_a_held_lock_is_not_waited_for_indefinitely(monkeypatch) -> None:
-    with user_file.editing(FILE, may_be_missing=True):
-        monkeypatch.setattr(user_file, "LOCK_TIMEOUT_S", 0.05)
+    with acl_file.editing(FILE, may_be_missing=True):
+        monkeypatch.setattr(acl_file, "LOCK_TIMEOUT_S", 0.05)
         assert "has locked" in run("add", "app", code=1).stderr
 
 
 def test_a_change_by_an_editor_is_not_overwritten() -> None:
-    with user_file.editing(FILE, may_be_missing=True) as acl:
+    with acl_file.editing(FILE, may_be_missing=True) as acl:
         FILE.write_text("user edited\n")
         with pytest.raises(Failure, match="another program changed"):
             acl.write(b"app", b"user app")

@@ -5,10 +5,10 @@ from functools import cache
 
 import pytest
 
-from kvnode.admin.backup.bootstrap import create_member
 from kvnode.admin.backup.build import write_initial_checkpoint
 from kvnode.admin.backup.data_dir import read_copy
 from kvnode.admin.backup.source import identity_of
+from kvnode.admin.restore.bootstrap import create_member
 from kvnode.log.directory import read_identity
 from kvnode.log.identity import EMPTY_ORIGIN, Identity
 from tests.support.small_cluster import DIRECTORY, Cluster, led_by

@@ -1,12 +1,12 @@
-"""The report of `kvnode verify`: named checks, ranges of entries, and what `kvnode start` would do.
+"""Checks a data directory or a backup file, and builds the JSON report of `kvnode verify`.
 
-`examine` builds the JSON report from a survey of the log and of the directory's other files. `lines` formats it as
-text. WARNING means that the node fixes the problem at startup or that an operator should take a look. FAILURE means
-that data is corrupt or missing.
+A directory's report has named checks, ranges of entries, and what `kvnode start` would do. WARNING means that the node
+fixes the problem at startup or that an operator should take a look. FAILURE means that data is corrupt or missing.
 """
 
 from __future__ import annotations
 
+import tempfile
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -14,9 +14,12 @@ from itertools import chain, groupby
 from pathlib import Path
 from typing import Any
 
-from kvclient.cli.terminal import styled
-from kvnode.admin.directory_info import DirectoryInfo, inspect_directory, named
-from kvnode.cli.inspect_log.views import count
+from kvnode.admin.backup.build import summarize
+from kvnode.admin.directory_info import DirectoryInfo, inspect_directory, require_data_directory
+from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.formatting import count, named
+from kvnode.admin.reporter import Reporter
+from kvnode.log.backup_format import is_backup
 from kvnode.log.checkpoint import blocks, checkpoint_path, checkpoint_seqs, key_entries, place_of
 from kvnode.log.damage import FAILURE, WARNING, Damage
 from kvnode.log.directory import check_file_types
@@ -29,14 +32,62 @@ from kvnode.log.repair.survey import survey as survey_log
 from kvnode.log.segment import first_seq_of
 
 OK = "OK"
-COLORS = {OK: "green", WARNING: "yellow", FAILURE: "red"}
-"""The color of each status, ordered from best to worst."""
+STATUSES = (OK, WARNING, FAILURE)
+"""Ordered from best to worst."""
 
 Place = dict[str, Any]
 """A range of entries or a finding, in JSON form.
 
 `last_seq` is None if the end is unknown, and `first_seq - 1` if no entry is affected.
 """
+
+
+def seems_backup(path: Path) -> bool:
+    """Whether `path` is a backup file, even a corrupt one."""
+    try:
+        return path.is_file() and is_backup(REAL, path.resolve())
+    except OSError:
+        return False
+
+
+def verify_backup(path: Path, reporter: Reporter) -> dict[str, Any]:
+    """Return the report on a backup file. Raises Refusal or Failure if it cannot be read."""
+    try:
+        size = path.stat().st_size
+        with (
+            tempfile.TemporaryDirectory(prefix="kvnode-verify-") as place,
+            reporter.progress("verifying", size) as progress,
+        ):
+            return _backup_report(path, Path(place) / "log", progress.add)
+    except LogError as error:
+        raise Refusal(str(error)) from None
+    except OSError as error:
+        raise Failure(f"cannot read {error.filename or path}: {error.strerror}") from None
+
+
+def _backup_report(path: Path, place: Path, report: Callable[[int], None]) -> dict[str, Any]:
+    fields = ("cluster_id", "seq", "term", "time_ms", "keys", "bytes", "digest", "log", "damage")
+    try:
+        found = summarize(REAL, path, place, report)
+    except BadRecord as bad:
+        damage = {"offset": bad.offset, "reason": bad.reason}
+        return {"file": str(path), "status": FAILURE, **dict.fromkeys(fields), "damage": damage}
+    log = None if found.log is None else {"first_seq": found.log[0], "last_seq": found.log[1]}
+    end = found.end.seq, found.end.term, found.time_ms
+    values = (found.cluster_id, *end, found.keys, found.size, found.digest, log, None)
+    return {"file": str(path), "status": OK, **dict(zip(fields, values, strict=True))}
+
+
+def verify_directory(data: Path, reporter: Reporter) -> dict[str, Any]:
+    """Return the report on a data directory. Raises Refusal if it cannot be read."""
+    try:
+        require_data_directory(data)
+        with reporter.progress("verifying") as progress:
+            return examine(data, progress.of)
+    except LogError as error:
+        raise Refusal(str(error)) from None
+    except OSError as error:
+        raise Refusal(f"cannot read {error.filename or data}: {error.strerror}.") from None
 
 
 def examine(data: Path, progress: Callable[[int, int], None] | None = None) -> dict[str, Any]:
@@ -51,7 +102,7 @@ def examine(data: Path, progress: Callable[[int, int], None] | None = None) -> d
         state = _state(data)
         try:
             check_file_types(REAL, data)  # Opening a FIFO would block forever.
-            around = inspect_directory(data)
+            info = inspect_directory(data)
             found = survey_log(data, progress=progress)
         except (LogError, FileNotFoundError) as error:
             # A running node may have deleted a file after the directory was listed.
@@ -60,7 +111,7 @@ def examine(data: Path, progress: Callable[[int, int], None] | None = None) -> d
             raise
         failures = [finding for finding in found.findings if finding.severity == FAILURE]
         if failures in ([], before) or _state(data) == state:
-            return build_report(found, around)
+            return build_report(found, info)
         before = failures
 
 
@@ -74,21 +125,21 @@ def _state(directory: Path) -> set[tuple[str, int, int, int]]:
     return state
 
 
-def build_report(survey: Survey, around: DirectoryInfo) -> dict[str, Any]:
+def build_report(survey: Survey, info: DirectoryInfo) -> dict[str, Any]:
     """Build the JSON report."""
     identity, mark, hard_state = survey.identity, survey.mark, survey.hard_state
-    checks = [_check(survey, around, *judged) for judged in _check_all(survey, around)]
-    outcome, text = _start(survey, around)
-    subject = "`kvnode start`" if around.holder is None else "The node is running. The next `kvnode start`"
+    checks = [_check(survey, info, *result) for result in _check_all(survey, info)]
+    outcome, text = _start(survey, info)
+    subject = "`kvnode start`" if info.holder is None else "The node is running. The next `kvnode start`"
     return {
         "directory": str(survey.directory),
-        "status": max((check["status"] for check in checks), key=list(COLORS).index),
+        "status": max((check["status"] for check in checks), key=STATUSES.index),
         "node": identity and identity.node_id,
         "cluster_id": identity and identity.cluster_id,
         "members": identity and list(identity.members),
         "may_vote": identity and identity.may_vote,
         "set_aside": identity and identity.set_aside,
-        "process_id": around.holder,
+        "process_id": info.holder,
         "term": hard_state and hard_state.term,
         "vote": hard_state and hard_state.vote,
         "mark_seq": mark and mark.seq,
@@ -101,69 +152,44 @@ def build_report(survey: Survey, around: DirectoryInfo) -> dict[str, Any]:
     }
 
 
-def lines(verdict: dict[str, Any], *, only_bad: bool = False) -> Iterator[str]:
-    """Yield the report as colored text: one line per check with its details below, then what a start would do."""
-    shown = [check for check in verdict["checks"] if check["status"] != OK or not only_bad]
-    for check in shown:
-        status = check["status"]
-        yield styled(f"{status:<8}", f" {check['check']:<10} {check['summary']}", fg=COLORS[status])
-        if status != OK:
-            yield from (f"{'':10}{place}" for place in _places(Path(verdict["directory"]), check))
-    if shown:
-        yield ""
-    yield verdict["start"]["text"]
-
-
-def _places(directory: Path, check: dict[str, Any]) -> Iterator[str]:
-    readable = [_range(place) for place in check["ranges"] if place["status"] == "readable"]
-    if readable:
-        yield f"{'readable':<9} {named(readable)}"
-    others = [place for place in check["ranges"] if place["status"] != "readable"] + check["findings"]
-    for place in others:
-        entries = f"{place['status']:<9} {_range(place)}  " if "status" in place else ""
-        path, offset = Path(place["path"]), place["offset"]
-        where = f"{path.name} at offset {offset}: " if offset else f"{path.name}: "
-        yield f"{entries}{where if path != directory else ''}{place['reason']}"
-
-
 # The checks
 
-Judged = Iterator[tuple[str, str, str]]
+Results = Iterator[tuple[str, str, str]]
 """A sequence of (check, status, summary)."""
 
 
-def _check_all(survey: Survey, around: DirectoryInfo) -> Judged:
-    yield from _check_identity(survey, around)
+def _check_all(survey: Survey, info: DirectoryInfo) -> Results:
+    yield from _check_identity(survey, info)
     yield from _check_metadata(survey)
-    yield "lock", OK, "not locked" if around.holder is None else f"locked by process {around.holder}"
-    yield "files", WARNING if around.remarks else OK, named(list(around.remarks), "; ") or "no unexpected files"
+    yield "lock", OK, "not locked" if info.holder is None else f"locked by process {info.holder}"
+    yield "files", WARNING if info.remarks else OK, named(list(info.remarks), "; ") or "no unexpected files"
     yield from _check_log(survey)
     yield from _check_checkpoints(survey)
-    yield "tail", *_check_tail(survey, is_open=around.holder is not None)
-    files, size = around.discarded
+    yield "tail", *_check_tail(survey, is_open=info.holder is not None)
+    files, size = info.discarded
     what = f"{count(files, 'file')}, {count(size, 'byte')} removed from the log; the node does not use them"
     yield "discarded", OK, what if files else "empty"
 
 
-def _check(survey: Survey, around: DirectoryInfo, name: str, status: str, summary: str) -> dict[str, Any]:
+def _check(survey: Survey, info: DirectoryInfo, name: str, status: str, summary: str) -> dict[str, Any]:
     """Build the JSON object for one check."""
     findings = [finding for finding in survey.findings if finding.check == name]
     if name == "tail" and survey.tail is not None:
         findings = [survey.tail]
     ranges = list(_ranges(survey)) if name == "records" else []
-    if around.is_new and (findings or name in ("records", "tail")):
+    if info.is_new and (findings or name in ("records", "tail")):
         status, summary = WARNING, "not created yet: initialization of this directory was interrupted"
         findings, ranges = [], []
     # The other checks already give their findings in the summary or the ranges.
-    is_said = status == OK or name not in ("segments", "chain", "tail")
-    places = [] if is_said else [_place(finding) for finding in findings]
+    is_reported = status == OK or name not in ("segments", "chain", "tail")
+    places = [] if is_reported else [_place(finding) for finding in findings]
     return {"check": name, "status": status, "summary": summary, "findings": places, "ranges": ranges}
 
 
-def _check_identity(survey: Survey, around: DirectoryInfo) -> Judged:
+def _check_identity(survey: Survey, info: DirectoryInfo) -> Results:
     identity = survey.identity
     if identity is None:
-        owners = named(sorted({node_id for _, node_id in around.owners}))
+        owners = named(sorted({node_id for _, node_id in info.owners}))
         remark = f"; its segments belong to node {owners}" if owners else ""
         yield "identity", FAILURE, f"cannot be read: {_worst(survey)['identity'].reason}{remark}"
         yield "vote", WARNING, "unknown without the identity file"
@@ -177,7 +203,7 @@ def _check_identity(survey: Survey, around: DirectoryInfo) -> Judged:
         yield "vote", WARNING, "non-voter until the cluster is bootstrapped or it has caught up with a leader"
 
 
-def _check_metadata(survey: Survey) -> Judged:
+def _check_metadata(survey: Survey) -> Results:
     ballot, mark, worst = survey.hard_state, survey.mark, _worst(survey)
     if "ballot" in worst:
         yield "ballot", worst["ballot"].severity, worst["ballot"].reason
@@ -198,7 +224,7 @@ def _worst(survey: Survey) -> dict[str, Damage]:
     return {finding.check: finding for finding in sorted(survey.findings, key=lambda each: each.severity == FAILURE)}
 
 
-def _check_log(survey: Survey) -> Judged:
+def _check_log(survey: Survey) -> Results:
     segments, kept = survey.segments, survey.layout.kept
     bad = Counter(finding.check for finding in survey.findings)
     bad["records"] = sum(place["status"] in ("damaged", "missing") for place in _ranges(survey))
@@ -219,7 +245,7 @@ def _check_log(survey: Survey) -> Judged:
     )
 
 
-def _check_checkpoints(survey: Survey) -> Judged:
+def _check_checkpoints(survey: Survey) -> Results:
     """Check the checkpoints, and the retained log before the checkpoint that a start would load."""
     origin, directory = survey.origin, survey.directory
     seqs = checkpoint_seqs(REAL, directory)
@@ -298,7 +324,7 @@ def _place(damage: Damage) -> Place:
     return {**fields, "path": str(damage.path)}
 
 
-def _range(place: Place) -> str:
+def format_range(place: Place) -> str:
     """Format a range as "17-18", "17", "17-" (unknown end) or "no entry" (empty)."""
     first_seq, last_seq = place["first_seq"], place["last_seq"]
     if last_seq is None:
@@ -321,17 +347,17 @@ def _torn_bytes(survey: Survey) -> int:
 _METADATA_FILES = {"identity": "its identity file", "ballot": "its ballot file", "mark": "its mark file"}
 
 
-def _start(survey: Survey, around: DirectoryInfo) -> tuple[Outcome, str]:
-    if around.is_new:
+def _start(survey: Survey, info: DirectoryInfo) -> tuple[Outcome, str]:
+    if info.is_new:
         return Outcome.STARTS, "initialize this directory again, because nothing was ever written to it"
-    if (why_foreign := _why_foreign(survey, around)) is not None:
+    if (why_foreign := _why_foreign(survey, info)) is not None:
         return Outcome.REFUSES, f"refuse this directory: {why_foreign}"
     outcome = survey.outcome(len(survey.identity.members) if survey.identity else 0)
     forgotten = [each.check for each in survey.forgotten if each is not survey.tail_damage]
     things = [thing for check, thing in _METADATA_FILES.items() if check in forgotten]
     things += ["the end of its log"] if survey.tail_damage else []
     until = " as a non-voter until it has caught up with a leader, because it lost " + " and ".join(things)
-    if outcome is Outcome.CUTS and around.holder is not None:  # The torn tail is a write in progress.
+    if outcome is Outcome.CUTS and info.holder is not None:  # The torn tail is a write in progress.
         outcome = Outcome.STARTS
     if outcome is Outcome.STARTS and things:
         return outcome, "recreate the ballot file, which is safe in a single-node cluster, and start this node"
@@ -346,16 +372,16 @@ def _start(survey: Survey, around: DirectoryInfo) -> tuple[Outcome, str]:
     return outcome, texts[outcome]
 
 
-def _why_foreign(survey: Survey, around: DirectoryInfo) -> str | None:
+def _why_foreign(survey: Survey, info: DirectoryInfo) -> str | None:
     """Return why the directory cannot be attributed to a single node, or None if it can."""
     identity = survey.identity
-    owners = ", ".join(sorted({node_id for _, node_id in around.owners}))
+    owners = ", ".join(sorted({node_id for _, node_id in info.owners}))
     if identity is None:
-        if len(around.owners) == 1:
+        if len(info.owners) == 1:
             return None
         whose = f"its segments belong to several nodes ({owners})" if owners else "no segment identifies the node"
         return f"its identity file cannot be read, and {whose}"
-    if not around.owners or (identity.cluster_id, identity.node_id) in around.owners:
+    if not info.owners or (identity.cluster_id, identity.node_id) in info.owners:
         return None
     return f"it belongs to node {identity.node_id}, but its log belongs to another node or cluster ({owners})"
 
@@ -365,5 +391,5 @@ def _describe_repair(survey: Survey) -> str:
     if not missing:
         return "rewrite the corrupt parts of the log (no entries are missing)"
     is_one = len(missing) == 1 and missing[0].first_seq == missing[0].last_seq
-    ranges = named([_range(_place(hole)) for hole in missing])
+    ranges = named([format_range(_place(hole)) for hole in missing])
     return f"fetch {'entry' if is_one else 'entries'} {ranges} from the other members"

@@ -1,4 +1,4 @@
-"""Gives a new backup its name, and keeps the backup that had that name."""
+"""Decides whether a new backup may replace an existing file, and keeps the backup that it replaces."""
 
 from __future__ import annotations
 
@@ -10,34 +10,51 @@ from pathlib import Path
 
 from kvnode.admin.backup.file import read_backup
 from kvnode.admin.backup.source import Source, identity_of
-from kvnode.cli.common import Failure, Refusal, warn
-from kvnode.cli.data.backup_file import refuse_bad_target
-from kvnode.cli.inspect_log.views import count
+from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.formatting import count
+from kvnode.admin.reporter import Reporter
+from kvnode.log.backup_format import is_backup
 from kvnode.log.checkpoint import key_entries
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL
+from kvnode.log.identity import NAME as IDENTITY
 from kvnode.log.record import BadRecord
 
 ADVICE = "Check the source, use another file name, or pass --replace"
 
 
-def publish(made: Path, target: Path, *, replace: bool, is_leaderless: bool) -> str:
+def refuse_bad_target(path: Path) -> None:
+    """Raise Refusal if a backup cannot be written to `path`."""
+    if path.is_dir():
+        raise Refusal(f"{path} is a directory; expected a file name for the backup")
+    if not path.parent.is_dir():
+        raise Refusal(f"the target directory {path.parent} does not exist")
+    if (path.parent / IDENTITY).exists():
+        raise Refusal(f"{path.parent} is a data directory; write the backup elsewhere")
+    try:
+        if path.exists() and not (path.is_file() and is_backup(REAL, path.resolve())):
+            raise Refusal(f"{path} exists and is not a backup; refusing to overwrite it")
+    except OSError as error:
+        raise Refusal(f"cannot read {path}: {error.strerror}") from None
+
+
+def publish(made: Path, target: Path, reporter: Reporter, *, replace: bool, is_leaderless: bool) -> str:
     """Rename `made`, and return a line about the backup that was kept, or "". Raises Failure, LogError or OSError."""
-    note = _keep_old(read_backup(REAL, made), target, replace, is_leaderless) if target.exists() else ""
+    note = _keep_old(read_backup(REAL, made), target, replace, is_leaderless, reporter) if target.exists() else ""
     REAL.rename(made, target)
     REAL.fsync_dir(target.parent)
     return note
 
 
-def _keep_old(new: Source, target: Path, replace: bool, is_leaderless: bool) -> str:
+def _keep_old(new: Source, target: Path, replace: bool, is_leaderless: bool, reporter: Reporter) -> str:
     previous, corrupt = (target.with_name(f"{target.name}.{suffix}") for suffix in ("previous", "corrupt"))
     try:
         old = read_backup(REAL, target)
     except BadRecord as bad:  # Safety: It must not displace an intact backup.
         if not replace and (earlier := _intact(previous)):
-            _check_succession(earlier, new, is_leaderless)
+            _check_succession(earlier, new, is_leaderless, reporter)
         _duplicate(target, corrupt, new.path.parent)
-        warn(f"the replaced file is corrupt ({bad.reason}), and is kept as {corrupt}")
+        reporter.warn(f"the replaced file is corrupt ({bad.reason}), and is kept as {corrupt}")
         return ""
     except LogError as error:
         if not replace:
@@ -45,14 +62,14 @@ def _keep_old(new: Source, target: Path, replace: bool, is_leaderless: bool) -> 
         _duplicate(target, previous, new.path.parent)
         return f"the replaced backup is kept as {previous}"
     if not replace:
-        _check_succession(old, new, is_leaderless)
+        _check_succession(old, new, is_leaderless, reporter)
     if (why := _why_dispensable(old, new)) and (earlier := _intact(previous)):
         return f"the replaced backup ({_describe(old)}) {why}, so {previous} is unchanged: {_describe(earlier)}"
     _duplicate(target, previous, new.path.parent)
     return f"the replaced backup is kept as {previous}: {_describe(old)}"
 
 
-def _check_succession(old: Source, new: Source, is_leaderless: bool) -> None:
+def _check_succession(old: Source, new: Source, is_leaderless: bool, reporter: Reporter) -> None:
     """A backup without an identity may come from the same cluster, before its upgrade to cluster version 3."""
     if old.cluster_id != new.cluster_id or identity_of(old) not in ("", identity_of(new)):
         raise Refusal(f"{old.path} is a backup of another cluster ({_describe(old)}), so nothing was written. {ADVICE}")
@@ -63,7 +80,7 @@ def _check_succession(old: Source, new: Source, is_leaderless: bool) -> None:
             f"backup failed: the node has no leader and its log ends at seq {new.end.seq}, but {old.path} goes "
             f"up to seq {old.end.seq}. Use another file name"
         )
-    warn("the new backup ends before the one that it replaces, so its source is behind or is another cluster")
+    reporter.warn("the new backup ends before the one that it replaces, so its source is behind or is another cluster")
 
 
 def _why_dispensable(old: Source, new: Source) -> str:

@@ -1,4 +1,4 @@
-"""Writes the files of `kvnode init` and `kvnode cert`: all of them or none, and readable only by their owner."""
+"""Writes keys, certificates and passwords: all of the files or none, and readable only by their owner."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from kvnode.cli.common import Failure, Refusal
+from kvnode.admin.errors import Failure, Refusal
 from kvnode.log.files import RealFiles
 
 _GITIGNORE: Final = b"# This folder contains secrets.\n*\n"

@@ -13,9 +13,9 @@ from typing import Final
 
 from kvnode.access.certificates import create_ca, issue
 from kvnode.access.users import hash_password
-from kvnode.cli.common import Refusal
-from kvnode.cli.security.cert_files import refuse_existing, write_files
-from kvnode.cli.security.cert_options import CA_CERT, CA_KEY, member_hosts
+from kvnode.admin.errors import Refusal
+from kvnode.admin.security.issuing import CA_CERT, CA_KEY, member_hosts
+from kvnode.admin.security.secret_files import refuse_existing, write_files
 from kvnode.config.config import Config, load, load_members
 from kvnode.config.members import PEER_PORT_OFFSET, Address, Member, is_loopback, parse_address
 from kvnode.config.parsing import clean

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import os
 import shlex
-import sys
 from contextlib import suppress
 from pathlib import Path
 
-from kvclient.cli.terminal import echo
 from kvnode.access.users import DEFAULT, OPEN, User, hash_password
-from kvnode.cli.common import Failure, Refusal
-from kvnode.cli.security.cert_files import write_files
-from kvnode.cli.security.user_file import UserFile
+from kvnode.admin.errors import Refusal
+from kvnode.admin.security.acl_file import AclFile
+from kvnode.admin.security.secret_files import write_files
 from kvnode.config.parsing import PASSWORD_BYTES_MAX, decode_file, parse_password
 from kvnode.store.command_table import resolve
 
@@ -29,7 +27,7 @@ class PasswordFile:
 
     Raises Refusal if the file has anything but a password of this user, or if saving would erase a valid password."""
 
-    def __init__(self, name: str, acl: UserFile, new: User) -> None:
+    def __init__(self, name: str, acl: AclFile, new: User) -> None:
         if name.strip() in ("", "-"):
             raise Refusal("--save-password needs the name of a file; without the option, the password is printed")
         self._path, self._previous = Path(name), Path(f"{name}.previous")
@@ -85,11 +83,11 @@ def _is_password_of(user: User | None, data: bytes) -> bool:
         return False
 
 
-def confirm_if_last_admin(acl: UserFile, name: bytes, new: User | None) -> None:
-    """Ask before a change after which no user in the file may run an admin command. `new` is None for a removal.
+def why_last_admin(acl: AclFile, name: bytes, new: User | None) -> str:
+    """Describe the admin commands that no user may run after a change, or return "". `new` is None for a removal.
 
     A default user that the file omits is an admin that can be lost, but it does not make up for another one, because
-    a protected node refuses it. A file without users is new, and has no admin to lose. Raises Failure."""
+    a protected node refuses it. A file without users is new, and has no admin to lose."""
     old = acl.users.get(name, OPEN.by_name[DEFAULT] if name == DEFAULT and acl.users else None)
     remaining = {**acl.users, name: new}.values()
 
@@ -100,17 +98,11 @@ def confirm_if_last_admin(acl: UserFile, name: bytes, new: User | None) -> None:
     if not lost and any(is_lost(request, [b"INFO"]) for request in ADMIN_REQUESTS.values()):
         lost = ["INFO together with the admin commands"]  # A tool sends both as one user.
     if not lost:
-        return
-    problem = (
+        return ""
+    return (
         f"the user {os.fsdecode(name)} is the last admin: after this change, no user in {acl.path} may run "
         f"{' or '.join(lost)}"
     )
-    if not sys.stdin.isatty():
-        raise Refusal(f"{problem}. Add another admin first, or confirm with --yes")
-    # `click.confirm` would write to standard output, which is reserved for the password.
-    echo(f"kvnode: {problem}. Continue? [y/N] ", nl=False, err=True)
-    if sys.stdin.buffer.readline().strip().lower() not in (b"y", b"yes"):
-        raise Failure("nothing was changed")
 
 
 def _may_run(user: User | None, *requests: list[bytes]) -> bool:

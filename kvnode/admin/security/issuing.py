@@ -1,32 +1,32 @@
-"""What the subcommands of `kvnode cert` do."""
+"""Creates, renews and reads certificate files, and checks that the cluster can use a new certificate."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from datetime import UTC, datetime, timedelta
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
-import click
-
-from kvclient.cli.terminal import echo
 from kvnode.access import certificates
 from kvnode.access.certificates import CertificateError, Credential, Summary, summarize
-from kvnode.cli.common import Refusal, warn
-from kvnode.cli.security.cert_files import write_files
-from kvnode.cli.security.cert_options import CA_CERT, CA_KEY, member_hosts
-from kvnode.config.members import why_invalid_id
-from kvnode.config.parsing import MIB, decode_file
+from kvnode.admin.errors import Refusal
+from kvnode.admin.security.secret_files import write_files
+from kvnode.config.members import is_ipv6, parse_host, why_invalid_id
+from kvnode.config.parsing import MIB, clean, decode_file
 
+CA_CERT: Final = "ca.crt"
+CA_KEY: Final = "ca.key"
+_LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
+_HOST_CHARS_MAX: Final = 253
 _FILE_BYTES_MAX: Final = MIB
 
 
-def write_ca(folder: Path, days: int) -> None:
+def write_ca(folder: Path, days: int) -> dict[Path, Summary]:
     ca = certificates.create_ca("kvnode", days)
     write_files({folder / CA_KEY: ca.key_pem, folder / CA_CERT: ca.cert_pem})
-    _report(folder / CA_CERT, ca.cert_pem, days)
+    return {folder / CA_CERT: summarize(ca.cert_pem)[0]}
 
 
 def write_certificate(
@@ -38,7 +38,7 @@ def write_certificate(
     client: str | None,
     replace: bool,
     days: int,
-) -> None:
+) -> dict[Path, Summary]:
     """Issue a certificate for `member` or `client`, or for backups if both are None."""
     ca = _read_ca(ca_folder)
     if member is not None:
@@ -56,10 +56,10 @@ def write_certificate(
     _check_trust(ca, out)
     trusted = {} if os.path.lexists(out / CA_CERT) else {out / CA_CERT: ca.cert_pem}
     write_files(pair | trusted, replace=pair if replace else ())
-    _report(cert_file, new.cert_pem, days)
+    return {cert_file: summarize(new.cert_pem)[0]}
 
 
-def renew_files(ca_folder: Path, paths: Sequence[Path], days: int) -> None:
+def renew_files(ca_folder: Path, paths: Sequence[Path], days: int) -> dict[Path, Summary]:
     ca = _read_ca(ca_folder)
     renewed = {}
     for path in paths:
@@ -69,46 +69,12 @@ def renew_files(ca_folder: Path, paths: Sequence[Path], days: int) -> None:
             raise Refusal(f"cannot renew {path}: it is not a regular file")
         _check_trust(ca, path.parent)
     write_files(renewed, replace=renewed)
-    for path, pem in renewed.items():
-        _report(path, pem, days)
+    return {path: summarize(pem)[0] for path, pem in renewed.items()}
 
 
-def show_files(paths: Sequence[Path]) -> None:
-    blocks = []
-    for path in paths:
-        with _refusing(f"cannot read {path}"):
-            blocks += [_describe(path, summary) for summary in summarize(_read(path))]
-    echo("\n\n".join(blocks))
-
-
-def _describe(path: Path, summary: Summary) -> str:
-    now = datetime.now(UTC)
-    days_left = (summary.not_after - now).days
-    state = "EXPIRED" if days_left < 0 else f"in {days_left} day{'' if days_left == 1 else 's'}"
-    rows = {
-        "role": summary.role,
-        "hosts": ", ".join(summary.hosts),
-        "subject": summary.subject,
-        "issuer": summary.issuer,
-        "serial": f"{summary.serial:x}",
-        "starts": f"{summary.not_before:%Y-%m-%d %H:%M} UTC" + (" (NOT VALID YET)" if now < summary.not_before else ""),
-        "expires": f"{summary.not_after:%Y-%m-%d %H:%M} UTC ({state})",
-    }
-    lines = [f"  {name:<9}{_printable(text)}" for name, text in rows.items() if text]
-    return "\n".join([click.format_filename(path), *lines])
-
-
-def _printable(text: str) -> str:
-    """A certificate from elsewhere may contain terminal control characters."""
-    return text if text.isprintable() else repr(text)
-
-
-def _report(path: Path, pem: bytes, days: int) -> None:
-    summary = summarize(pem)[0]
-    role = _printable(summary.role)
-    echo(f"Wrote {click.format_filename(path)} ({role}), valid until {summary.not_after:%Y-%m-%d}.")
-    if summary.not_after - summary.not_before < timedelta(days=days - 1):
-        warn(f"the CA expires on {summary.not_after:%Y-%m-%d}, which limits the validity; see `kvnode cert ca --help`")
+def read_summaries(path: Path) -> Sequence[Summary]:
+    with _refusing(f"cannot read {path}"):
+        return summarize(_read(path))
 
 
 def _check_trust(ca: Credential, folder: Path) -> None:
@@ -153,3 +119,35 @@ def _refusing(what: str) -> Iterator[None]:
         yield
     except CertificateError as error:
         raise Refusal(f"{what}: {error}") from None
+
+
+def member_hosts(hosts: Iterable[str]) -> list[str]:
+    """Return the hosts for a member's certificate: `hosts` and the loopback names. Raises Refusal."""
+    return [*(_checked_host(clean(host)) for host in hosts), *_LOOPBACK]
+
+
+def _checked_host(text: str) -> str:
+    wildcard = "*." if text.startswith("*.") else ""
+    try:
+        host = text if is_ipv6(text) else wildcard + parse_host(text.removeprefix(wildcard))
+    except ValueError as error:
+        reason = "give one hostname or IP address, without a port" if {*text} & {*":,"} or not text else f"it {error}"
+    else:
+        reason = _why_unusable(host)
+    if reason:
+        raise Refusal(f"cannot put {text!r} in a certificate: {reason}")
+    return host
+
+
+def _why_unusable(host: str) -> str:
+    try:
+        address = ip_address(host)
+    except ValueError:
+        pass
+    else:
+        return "clients cannot connect to it; use the machine's own address" if address.is_unspecified else ""
+    if host.endswith("."):
+        return "many TLS clients reject a name that ends with a dot; remove the dot"
+    if host.startswith("-") or len(host) > _HOST_CHARS_MAX or host.rpartition(".")[2].isdigit():
+        return "it is neither a hostname nor an IP address"
+    return ""

@@ -18,15 +18,14 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import kvnode.node.commands.table  # noqa: F401 - Rules may name the session commands, which this registers.
-from kvclient.cli.terminal import echo
 from kvnode.access.rules import FILE_BYTES_MAX, AclError, as_utf8, parse_users, words_of
-from kvnode.cli.common import Failure, Refusal, warn_if_not_owner
+from kvnode.admin.errors import Failure, Refusal
 
 LOCK_TIMEOUT_S = 10.0
 LOCK_POLL_S = 0.02
 
 
-class UserFile:
+class AclFile:
     """`users` are those that the file defines. Raises Refusal if it is unreadable or invalid."""
 
     def __init__(self, path: Path, *, may_be_missing: bool = False) -> None:
@@ -41,6 +40,11 @@ class UserFile:
         except AclError as error:
             raise Refusal(f"cannot use the ACL file {path}: {error}") from None
 
+    @property
+    def is_new(self) -> bool:
+        """Whether the file did not exist before this edit."""
+        return self._original is None
+
     def write(self, name: bytes, line: bytes | None) -> None:
         """Add or replace the user's line, or remove it if `line` is None. Call this inside `editing`."""
         data = self._changed(name, line)
@@ -52,9 +56,6 @@ class UserFile:
             self._replace(data)
         except OSError as error:
             raise Failure(f"cannot write the ACL file {self.path}: {error.strerror}") from None
-        if self._data is None:
-            echo(f"Created the ACL file {self.path}. It has no other users.", err=True)
-            warn_if_not_owner(self.path.parent)
         self._data, self.users = data, users
 
     def revert(self) -> None:
@@ -104,14 +105,14 @@ class UserFile:
 
 
 @contextmanager
-def editing(path: Path, *, may_be_missing: bool = False) -> Iterator[UserFile]:
+def editing(path: Path, *, may_be_missing: bool = False) -> Iterator[AclFile]:
     """Read the file, and keep other `kvnode user` commands from changing it until the block ends."""
     with ExitStack() as stack:
         try:
             _lock(stack.enter_context(_directory_of(path)), path)
         except OSError as error:
             raise Refusal(f"cannot open the directory of the ACL file {path}: {error.strerror}") from None
-        yield UserFile(path, may_be_missing=may_be_missing)
+        yield AclFile(path, may_be_missing=may_be_missing)
 
 
 @contextmanager

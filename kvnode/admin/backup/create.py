@@ -1,0 +1,167 @@
+"""Creates a backup: reads a data directory or fetches from a running node, verifies the result and renames it."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from kvnode.admin.backup.build import Summary, summarize, write_backup
+from kvnode.admin.backup.choose_node import CERTIFICATE, Node, choose_node
+from kvnode.admin.backup.data_dir import read_copy
+from kvnode.admin.backup.download import Members, fetch_backup
+from kvnode.admin.backup.file import BackupWriter, read_backup
+from kvnode.admin.backup.replacing import publish, refuse_bad_target
+from kvnode.admin.connector import Connector
+from kvnode.admin.directory_info import require_data_directory
+from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.records_client import RecordsError, TlsRefused
+from kvnode.admin.reporter import Reporter
+from kvnode.config.members import Address
+from kvnode.log.directory import LOCK, lock
+from kvnode.log.errors import LockedError, LogError
+from kvnode.log.files import REAL
+from kvnode.log.record import BadRecord
+
+NICENESS = 10
+TRIES = 3
+"""The number of attempts if a running node deletes files while its directory is read."""
+
+
+@dataclass(frozen=True, slots=True)
+class Backup:
+    """A backup that has been written and verified."""
+
+    summary: Summary
+    kept: str
+    """A line about the backup that it replaced, or ""."""
+    warning: str
+    """Not empty if its log starts later than the node reported."""
+
+
+def back_up_directory(directory: Path, file: Path, reporter: Reporter, *, with_log: bool, replace: bool) -> Backup:
+    """Back up one node's log. Raises Refusal if the backup cannot start, or Failure if it fails later."""
+    refuse_bad_target(file)
+    return _back_up(Connector(), directory, file, reporter, with_log=with_log, replace=replace)
+
+
+def back_up_cluster(
+    connector: Connector, addresses: Sequence[Address], file: Path, reporter: Reporter, *, with_log: bool, replace: bool
+) -> Backup:
+    """Back up through the first of `addresses` that can provide a backup. Raises Refusal or Failure."""
+    refuse_bad_target(file)
+    problems = []
+    for address in addresses:
+        try:
+            node = choose_node(connector, address, reporter)
+        except Refusal as error:
+            problems.append(str(error))
+        else:
+            return _back_up(connector, node, file, reporter, with_log=with_log, replace=replace)
+    raise Refusal("\nkvnode: ".join(dict.fromkeys(problems)))
+
+
+def _back_up(
+    connector: Connector, source: Path | Node, file: Path, reporter: Reporter, *, with_log: bool, replace: bool
+) -> Backup:
+    node = source if isinstance(source, Node) else None
+    with suppress(OSError):  # Give priority to any nodes on this machine.
+        os.nice(NICENESS)
+    target = file.resolve()
+    try:
+        with _staging_directory(target) as place:
+            made = place / "backup"
+            if isinstance(source, Path):
+                _read(source, made, reporter, with_log=with_log)
+            else:
+                _fetch(source, made, place / "fetched", reporter, with_log=with_log)
+            with reporter.progress("verifying", made.stat().st_size) as progress:
+                summary = summarize(REAL, made, made, progress.add)
+            is_leaderless = node is not None and not node.is_committed
+            kept = publish(made, target, reporter, replace=replace, is_leaderless=is_leaderless)
+    except LogError as error:
+        raise Refusal(str(error)) from None
+    except TlsRefused as error:
+        raise Refusal(f"{error}. {connector.certificate_advice(CERTIFICATE)}") from None
+    except (BadRecord, RecordsError) as error:
+        raise Failure(f"backup failed: {error}") from None
+    except OSError as error:
+        raise Failure(f"backup failed: {error.filename or target}: {error.strerror or error}") from None
+    warning = ""
+    if node and summary.log and 0 < node.restorable_seq < summary.log[0] - 1:
+        warning = (
+            f"the backup can be restored only from seq {summary.log[0] - 1}, although the node reported seq "
+            f"{node.restorable_seq}. If you need the earlier entries, try again or back up a data directory"
+        )
+    return Backup(summary, kept, warning)
+
+
+@contextmanager
+def _staging_directory(path: Path) -> Iterator[Path]:
+    """Yield a locked staging directory next to `path`, and remove it afterwards.
+
+    Files left there by a killed process are removed first. Raises Refusal, LockedError or OSError.
+    """
+    place = path.with_name(f"{path.name}.unfinished")
+    place.mkdir(mode=0o700, exist_ok=True)
+    if (names := REAL.listdir(place)) and LOCK not in names:
+        raise Refusal(f"{place} exists and was not created by `kvnode backup`; move it away or use another file name")
+    try:
+        lock_fd = lock(REAL, place)
+    except LockedError:
+        raise LockedError(f"another process is writing {path}") from None
+    try:
+        for name in REAL.listdir(place):
+            if name != LOCK:
+                REAL.unlink(place / name)
+        yield place
+    finally:
+        shutil.rmtree(place, ignore_errors=True)
+        REAL.unlock(lock_fd)
+
+
+def _read(directory: Path, made: Path, reporter: Reporter, *, with_log: bool) -> None:
+    require_data_directory(directory)
+    for tries_left in reversed(range(TRIES)):
+        try:
+            with reporter.progress("reading") as progress:
+                copy = read_copy(REAL, directory, progress=progress.of, from_oldest=with_log)
+            with reporter.progress("saving", copy.source.size) as progress:
+                write_backup(REAL, made, copy.source, with_log=with_log, report=progress.add)
+        except (BadRecord, FileNotFoundError):
+            if not tries_left:
+                raise
+        else:
+            break
+    if copy.why:
+        reporter.note(
+            f"the backup ends at seq {copy.source.end.seq} because {directory} has a gap: {copy.why}. Other "
+            "members may have later entries"
+        )
+
+
+def _fetch(node: Node, made: Path, fetched: Path, reporter: Reporter, *, with_log: bool) -> None:
+    path = made if with_log else fetched
+    fd = REAL.create(path)
+
+    def begin() -> BackupWriter:
+        REAL.truncate(fd, 0)
+        return BackupWriter(REAL, path, fd)
+
+    try:
+        with (
+            closing(Members(node.addresses, node.cluster_id, node.tls)) as members,
+            reporter.progress("fetching") as progress,
+        ):
+            about = {"from_oldest": with_log, "has_all": node.has_all, "is_committed": node.is_committed}
+            fetch_backup(members, begin, node.target, restorable_seq=node.restorable_seq, report=progress.of, **about)
+        REAL.fsync(fd)
+    finally:
+        REAL.close(fd)
+    if not with_log:
+        source = read_backup(REAL, path)
+        with reporter.progress("saving", source.size) as progress:
+            write_backup(REAL, made, source, with_log=False, report=progress.add)

@@ -1,0 +1,196 @@
+"""Restores one member. `plan_restore` only reads the sources and decides, and `restore_member` writes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from kvnode.admin.backup.build import Summary, write_initial_checkpoint
+from kvnode.admin.backup.data_dir import Copy, NoStateError, read_copy
+from kvnode.admin.backup.file import read_backup
+from kvnode.admin.backup.source import Source
+from kvnode.admin.directory_info import require_data_directory
+from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.formatting import moment
+from kvnode.admin.reporter import Reporter
+from kvnode.admin.restore.bootstrap import create_member, require_empty_directory
+from kvnode.admin.restore.restore_point import record_after, seq_at
+from kvnode.admin.restore.source_conflicts import choose_source, source_of
+from kvnode.config.config import Config
+from kvnode.log.backup_format import is_backup, refuse_imports
+from kvnode.log.checkpoint import DIRECTORY as CHECKPOINTS
+from kvnode.log.directory import LOCK
+from kvnode.log.discard import DISCARDED
+from kvnode.log.errors import LockedError, LogError
+from kvnode.log.files import REAL, read_piece
+from kvnode.log.identity import Identity, cluster_id
+from kvnode.log.record import SEQ_MAX, BadRecord, Record
+
+ARCHIVES = {0: (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh", b"PK\x03\x04"), 257: (b"ustar",)}
+"""The magic numbers of tar, zip and compressed files, by offset."""
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """What a restore will write, and where."""
+
+    directory: Path
+    identity: Identity
+    source: Source
+    until_seq: int
+    """The last entry to restore, or SEQ_MAX for all of them."""
+    left_out: Record | None
+    """The record with the entry after `until_seq`, if the source has one."""
+    copies: tuple[Copy, ...]
+    """The data directories among all usable sources."""
+
+
+def refuse_import_files(paths: Sequence[Path]) -> None:
+    """Raise Refusal for a source that needs `kvclient import`, before the user is asked for any missing option."""
+    for path in paths:
+        try:
+            with suppress(OSError):  # `plan_restore` reports an unreadable source.
+                if path.is_file():
+                    refuse_imports(REAL, path)
+        except LogError as error:
+            raise Refusal(str(error)) from None
+
+
+def plan_restore(
+    paths: Sequence[Path], config: Config, until_seq: int | None, time_ms: int | None, reporter: Reporter
+) -> Plan:
+    """Choose the source and the restore point. Raises Refusal, or Failure if a source changes while it is read."""
+    if not config.cluster_name:
+        raise Refusal("--cluster-name is missing: the new cluster needs a different name from the old one")
+    new_id = cluster_id(config.member_ids, config.cluster_name)
+    try:
+        require_empty_directory(REAL, config.data)
+        read = _read_all(paths, until_seq or SEQ_MAX, time_ms, reporter)
+        best = choose_source([each for each, _ in read], new_id)
+        seq = next(seq for each, seq in read if source_of(each) is best)
+        left_out = record_after(best, seq)
+    except BadRecord as bad:
+        raise Failure(f"nothing was restored: {bad}") from None
+    except LogError as error:
+        raise Refusal(str(error)) from None
+    except OSError as error:
+        raise Refusal(f"cannot read {error.filename or paths[0]}: {error.strerror or error}") from None
+    identity = Identity(new_id, config.id, config.member_ids, may_vote=False)
+    return Plan(config.data, identity, best, seq, left_out, tuple(each for each, _ in read if isinstance(each, Copy)))
+
+
+def restore_member(plan: Plan, report: Callable[[int], None]) -> Summary:
+    """Create the data directory. `report` gets the size of each piece processed. Raises Refusal or Failure."""
+    directory, new_id = plan.directory, plan.identity.cluster_id
+
+    def write() -> Summary:
+        return write_initial_checkpoint(REAL, directory, new_id, plan.source, plan.until_seq, report)
+
+    try:
+        with _remove_on_failure(directory):
+            return create_member(REAL, directory, plan.identity, write)
+    except LogError as error:
+        raise Refusal(str(error)) from None
+    except BadRecord as bad:
+        raise Failure(f"nothing was restored: {bad}") from None
+    except OSError as error:
+        raise Failure(f"nothing was restored: {error.filename or directory}: {error.strerror or error}") from None
+
+
+def possible_losses(plan: Plan) -> Iterator[str]:
+    """Describe the writes that a restore from copied directories may lack. `plan.copies` must not be empty."""
+    copies, source, seq = plan.copies, plan.source, plan.source.end.seq
+    known_seq = max(copy.known_seq for copy in copies)
+    if known_seq > seq:
+        yield f"entries after seq {seq}: the log reached at least seq {known_seq}, but no copy has them"
+    members = {member for copy in copies for member in copy.members}
+    voters = {copy.node_id for copy in copies if copy.may_vote}
+    if 2 * len(voters) > len(members) > 0:
+        yield "writes acknowledged after the copying began"
+        yield (
+            f"all writes after {moment(source.end_ms)}, even those acknowledged before the copying began, if "
+            "files vanished during the copy (rsync and tar report this). In that case, copy again or use "
+            "`kvnode backup`"
+        )
+        return
+    agreed_seq = max((copy.commit_seq for copy in copies if copy.source is source), default=seq)
+    here = {copy.node_id for copy in copies}
+    reasons = [f"no copy of {', '.join(sorted(members - here)) or 'other members'} was given"] * (here != members)
+    reasons += [f"{node_id} was a non-voter (it was new or had lost data)" for node_id in sorted(here - voters)]
+    yield f"writes committed after seq {agreed_seq}: {'; '.join(reasons)}"
+
+
+@contextmanager
+def _remove_on_failure(directory: Path) -> Iterator[None]:
+    """Remove `directory` if the block created it and then failed, unless another process has locked it.
+
+    `create_member` has already deleted the files that it wrote.
+    """
+    was_there = directory.exists()
+    try:
+        yield
+    except LockedError:
+        raise
+    except BaseException:
+        if not was_there:
+            with suppress(OSError):
+                for name in (CHECKPOINTS, DISCARDED):
+                    if (directory / name).exists():
+                        (directory / name).rmdir()
+                if REAL.listdir(directory) == [LOCK]:
+                    (directory / LOCK).unlink()
+                directory.rmdir()
+        raise
+
+
+def _read_all(
+    paths: Sequence[Path], until_seq: int, time_ms: int | None, reporter: Reporter
+) -> list[tuple[Source | Copy, int]]:
+    """Read all sources, skipping those without a restorable state. Raises NoStateError if none has one."""
+    found: list[tuple[Source | Copy, int]] = []
+    errors: list[NoStateError] = []
+    for path in paths:
+        try:
+            found.append(_read(path, until_seq, time_ms, reporter))
+        except NoStateError as error:
+            errors.append(error)
+    if not found:
+        raise errors[0]
+    for each in errors:
+        reporter.note(f"{each} This source is ignored.")
+    return found
+
+
+def _read(path: Path, until_seq: int, time_ms: int | None, reporter: Reporter) -> tuple[Source | Copy, int]:
+    """Return the source and the seq at which to stop. Raises Refusal, LogError, BadRecord, OSError."""
+    found: Source | Copy | None = None
+    if path.is_dir():
+        require_data_directory(path)
+    else:
+        found = _read_file(path)
+    seq = until_seq if time_ms is None else seq_at(path, time_ms, until_seq, reporter)
+    if found is None:
+        with reporter.progress(f"reading {path}") as progress:
+            found = read_copy(REAL, path, seq, progress.of)
+    # If a copy has a gap before the requested time, it is restored up to the gap, which is reported.
+    return found, seq if seq == until_seq else min(seq, source_of(found).end.seq)
+
+
+def _read_file(path: Path) -> Source:
+    _refuse_other_files(path)
+    try:
+        return read_backup(REAL, path)
+    except BadRecord as bad:
+        raise Refusal(f"{path} is corrupt: {bad}. Copy the file again or use another backup") from None
+
+
+def _refuse_other_files(path: Path) -> None:
+    """Raise Refusal unless `path` is a backup file, even a corrupt one. May also raise OSError."""
+    if is_backup(REAL, path):
+        return
+    head = read_piece(REAL, path, 0, 512)
+    if any(head[at:].startswith(signs) for at, signs in ARCHIVES.items()):
+        raise Refusal(f"{path} is an archive; unpack it first")
+    raise Refusal(f"{path} is not a backup, or its header is corrupt")

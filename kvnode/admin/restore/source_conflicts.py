@@ -1,0 +1,81 @@
+"""Refuses restore sources that belong to different clusters or have diverged, and chooses the most up-to-date one."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from kvnode.admin.backup.data_dir import Copy
+from kvnode.admin.backup.source import Source, identity_of
+from kvnode.admin.errors import Refusal
+
+
+def choose_source(found: Sequence[Source | Copy], new_id: str) -> Source:
+    """Return the most up-to-date source. Raises Refusal if the sources conflict or the new cluster has the old id."""
+    sources = [source_of(each) for each in found]
+    first = sources[0]
+    for other in sources:
+        if other.cluster_id != first.cluster_id:
+            raise Refusal(f"{first.path} and {other.path} belong to different clusters")
+    identities = {identity: each.path for each in sources if len(sources) > 1 and (identity := identity_of(each))}
+    if len(identities) > 1:
+        paths = " and ".join(map(str, identities.values()))
+        raise Refusal(f"{paths} belong to different clusters with the same name: their cluster identities differ")
+    origins = {each.source.path: each.restored_from for each in found if isinstance(each, Copy) and each.restored_from}
+    if len(set(origins.values())) > 1:
+        listed = "; ".join(f"{path} started from {origin}" for path, origin in origins.items())
+        raise Refusal(f"these directories have diverged: {listed}. Pass only those that you want to keep")
+    if first.cluster_id == new_id:
+        raise Refusal(
+            "--cluster-name: that is the name of the old cluster; choose a new one, so that members of the old cluster "
+            "cannot join"
+        )
+    best = latest(sources)
+    if best.end.seq == 0:
+        raise Refusal(f"{best.path}: the log is empty, so there is nothing to restore")
+    for each in found:
+        other = source_of(each)
+        # Safety: unrelated clusters with the same name and members have the same id, and either may have a higher term.
+        if other is not best and contradicts(best, other, _commit_seq(each)):
+            raise Refusal(
+                f"{best.path} and {other.path} have diverged: the first lacks entries that the second has committed. "
+                "They may be from unrelated clusters. Pass only the sources that you want to keep"
+            )
+    return best
+
+
+def source_of(found: Source | Copy) -> Source:
+    return found.source if isinstance(found, Copy) else found
+
+
+def latest(sources: Iterable[Source]) -> Source:
+    """Return the source with the most up-to-date log.
+
+    Safety: Logs are compared by (term, seq), as in a Raft election. If the sources come from a quorum of members, the
+    result therefore contains every committed entry.
+    """
+    return max(sources, key=lambda source: (source.end.term, source.end.seq))
+
+
+def contradicts(best: Source, other: Source, commit_seq: int) -> bool:
+    """Whether `best`, which `latest` chose, lacks entries that `other` has committed up to `commit_seq`.
+
+    This happens only if the logs have diverged. Divergence may go undetected if the sources' ranges do not overlap.
+    """
+    if commit_seq > best.end.seq:
+        return True
+    if commit_seq < max(1, best.begin.seq, other.begin.seq):
+        return False
+    return _checksum_at(best, commit_seq) != _checksum_at(other, commit_seq)
+
+
+def _checksum_at(source: Source, seq: int) -> int:
+    if seq == source.begin.seq:
+        return source.begin.checksum
+    return next((record.checksum for record in source.records() if record.last_seq >= seq), source.end.checksum)
+
+
+def _commit_seq(found: Source | Copy) -> int:
+    """Return the seq up to which a source is known to be committed."""
+    if isinstance(found, Copy):
+        return found.commit_seq
+    return max(found.begin.seq, min(found.end.seq, max((record.commit_seq for record in found.records()), default=0)))
