@@ -1,32 +1,24 @@
-"""Follows "Replace a machine" in docs/operate/TROUBLESHOOTING.md under load, with the mistakes that the page lists."""
+"""Follows "Replace a machine" in docs/operate/MEMBERS.md under load, with the mistakes that the page lists."""
 
 from __future__ import annotations
 
 import re
 import shlex
 import subprocess
-import textwrap
 from pathlib import Path
 
 import pytest
 import redis
 
 from kvnode.node.peers.links import DUPLICATE_ID
+from tests.support.cluster.deployments import manual_commands
 from tests.support.cluster.fixtures import MakeCluster, started
 from tests.support.cluster.harness import ROOT, Cluster, eventually, node_environment, program
 from tests.support.cluster.load import load
 from tests.support.cluster.names import Names
 
-PROCEDURE = (
-    (ROOT / "docs/operate/TROUBLESHOOTING.md").read_text().partition("## Replace a machine\n")[2].partition("\n## ")[0]
-)
 CONFIG_FILE = "/etc/kvnode/kvnode.toml"
 SYSTEMD_UNIT = (ROOT / "deploy/systemd/kvnode.service").read_text()
-
-
-def block(language: str) -> str:
-    (text,) = re.findall(rf"```{language}\n(.*?)```", PROCEDURE, re.DOTALL)
-    return textwrap.dedent(text)
 
 
 class Machines(Cluster):
@@ -72,20 +64,15 @@ def lose_machine(cluster: Cluster, make_cluster: MakeCluster, id: str) -> Cluste
 
 
 def follow_procedure(cluster: Machines, id: str) -> None:
-    """Write the documented file and run the documented commands, with `id` in the role of C."""
-    names = dict(zip("ABC", [*(other for other in cluster.ids if other != id), id], strict=True))
-
-    def member(match: re.Match[str]) -> str:
-        name = names[match[1]]
-        return f'{name} = "{cluster.host}:{cluster.client_ports[name]}/{cluster.peer_ports[name]}"'
-
-    text = re.sub(r'^([ABC]) = ".*"', member, block("toml"), flags=re.MULTILINE).replace('id = "C"', f'id = "{id}"')
-    cluster.config_file(id).write_text(text.replace("/var/lib/kvnode", str(cluster.data(id))))
-    for line in block("sh").splitlines():
-        if line == "systemctl start kvnode":
-            cluster.launch(id)  # Like systemd, this does not wait until the node is ready.
-            continue
-        words = [{"C": id, CONFIG_FILE: str(cluster.config_file(id))}.get(word, word) for word in line.split()]
+    """Start `id` in the role of C and run the documented tools. test_deploy.py also runs the steps for TLS."""
+    file = cluster.config_file(id)
+    file.write_text(f'id = "{id}"\ncluster = "{cluster.spec}"\ndata = "{cluster.data(id)}"\n')
+    cluster.launch(id)  # Like systemd, this does not wait until the node is ready.
+    commands = manual_commands("Replace a machine", "MEMBERS.md")
+    for line in commands[commands.index(". operator/env.sh") + 1 :]:
+        words = [
+            {"C": id, "node-C/kvnode.toml": str(file)}.get(word, word) for word in shlex.split(line, comments=True)
+        ]
         assert words[0] == "kvnode"
         done = kvnode(*words[1:])
         assert done.returncode == 0, done

@@ -17,7 +17,7 @@ import redis
 
 from kvnode.config.config import load
 from tests.support.cluster import deployments as files
-from tests.support.cluster.deployments import Compose, Deployment, Kubernetes, Systemd, unit_values
+from tests.support.cluster.deployments import Compose, Deployment, Kubernetes, Systemd, manual_commands, unit_values
 from tests.support.cluster.harness import HANG_S, ROOT, Cluster, eventually
 
 GIB = 1024**3
@@ -118,6 +118,65 @@ def test_systemd(tmp_path: Path, clusters: list[Cluster]) -> None:
     assert [machines.stop(id) for id in machines.ids] == [0, 0, 0]
 
 
+def test_a_machine_of_a_secured_cluster_is_replaced(tmp_path: Path, clusters: list[Cluster]) -> None:
+    clusters.append(machines := Systemd(tmp_path))
+    machines.follow()
+    machines.kill("C")
+    shutil.rmtree(tmp_path / "data/C")
+    shutil.rmtree(machines.config("C"))
+    machines.hosts["C"] = machines.local("10.0.0.9")
+    machines.follow(manual_commands("Replace a machine", "MEMBERS.md"))
+    assert_is_secured(machines)
+
+    written = (machines.config("C") / "kvnode.toml").read_text().splitlines()
+    for line in manual_commands("Replace a machine", "MEMBERS.md", "toml"):
+        assert machines.local(line) in written or line.startswith("cluster_name = ")
+    machines.kill("A")
+    machines.wait_for_leader()
+    machines.check("kvclient --node 10.0.0.9:3000 --user app --password-file app.password get greeting")
+    assert machines.printed.endswith("goodbye\n")
+
+
+def test_the_nightly_backup_prunes_only_after_a_success_and_reports_problems(
+    tmp_path: Path, clusters: list[Cluster]
+) -> None:
+    clusters.append(machines := Systemd(tmp_path))
+    machines.follow()
+    folder = tmp_path / "backups"
+    machines.replacements |= {"/etc/kvnode-backup": str(tmp_path / "credentials"), "/var/backups/kvnode": str(folder)}
+    machines.follow(manual_commands("Back up every night", "BACKUP.md", "bash"))
+    *variables, schedule = manual_commands("Back up every night", "BACKUP.md", "crontab")
+    job, _, count = schedule.partition(" root ")[2].rpartition(" ")
+
+    def run_job(count: str) -> tuple[int, str]:
+        done = machines.run(f'env -i PYTHONPATH="$PYTHONPATH" {shlex.join(variables)} {job} {count}')
+        return done.returncode, done.stdout + done.stderr
+
+    assert run_job(count) == (0, "")
+    (first,) = folder.iterdir()
+    assert first.stat().st_mode & 0o077 == 0
+    machines.check(f"kvnode restore /var/backups/kvnode/{first.name} --cluster-name new --id A --data restored")
+    machines.check("kvnode inspect-log restored --key greeting  # prints goodbye")
+
+    oldest = first.rename(folder / "nightly-20000101T030000Z.backup")
+    corrupt, unrelated = folder / "nightly-20000102T030000Z.backup", folder / "incident.backup"
+    corrupt.write_bytes(oldest.read_bytes()[:-1])
+    unrelated.touch()
+    code, output = run_job("2")
+    assert (code, f"kvnode verify {corrupt} failed" in output) == (1, True), output
+    kept = set(folder.iterdir())
+    assert (len(kept), oldest in kept, unrelated in kept) == (3, False, True)
+
+    assert [run_job(count)[0] for count in ("0", "many", "")] == [2, 2, 2]
+    machines.kill("B", "C")
+    machines.wait_for_info("A", leader="")
+    code, output = run_job("1")
+    assert (code, "may lack some acknowledged writes" in output) == (1, True), output
+    machines.kill("A")
+    assert run_job("1")[0] == 2
+    assert kept < set(folder.iterdir())
+
+
 @pytest.mark.skipif(not (shutil.which("strace") and shutil.which("systemd-analyze")), reason="needs strace and systemd")
 def test_the_unit_allows_every_system_call_of_a_node(tmp_path: Path, clusters: list[Cluster]) -> None:
     clusters.append(machines := Systemd(tmp_path))
@@ -131,7 +190,7 @@ def test_the_unit_allows_every_system_call_of_a_node(tmp_path: Path, clusters: l
     assert client.eval("return redis.call('incr', KEYS[1])", 1, "counter") == 1
     machines.check("kvnode checkpoint")
     machines.check(f"kvnode backup {machines.hosts[leader]}:3000 kvnode.admin.backup")
-    machines.check(f"kvnode cert renew --ca kvnode-cluster/operator {files.CONFIG}/node.crt", leader)
+    machines.check(f"kvnode cert renew --ca operator {files.CONFIG}/node.crt", leader)
     eventually(lambda: "TLS reloaded" in machines.log_text(leader), "the certificate is reloaded")
     machines.stop(follower)
     shutil.rmtree(tmp_path / "data" / follower)

@@ -1,7 +1,7 @@
-"""Follows docs/operate/DEPLOYMENT.md, and runs the nodes that the files in deploy/ define as plain processes.
+"""Follows the pages in docs/operate, and runs the nodes that the files in deploy/ define as plain processes.
 
-These classes stand in for systemd, Docker and the kubelet. They take each node's command, variables, files and probes
-from the shipped files. Paths are mapped to a temporary directory, and hostnames and ports to loopback.
+These classes stand in for SSH, systemd, Docker and the kubelet. They take each node's command, variables, files and
+probes from the shipped files. Paths are mapped to a temporary directory, and hostnames and ports to loopback.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from tests.support.cluster.harness import (
     node_environment,
     program,
 )
+from tests.support.cluster.manual import blocks
 from tests.support.cluster.names import Names
 
 DEPLOY = ROOT / "deploy"
@@ -48,9 +49,12 @@ POD = STATEFUL_SET["template"]["spec"]
 CONFIG, DATA = "/etc/kvnode", "/var/lib/kvnode"
 
 
-def manual_commands(heading: str) -> list[str]:
-    section = (ROOT / "docs/operate/DEPLOYMENT.md").read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
-    return "".join(re.findall(r"```sh\n(.*?)```", section, re.DOTALL)).replace("\\\n", "").splitlines()
+def manual_commands(heading: str, page: str = "DEPLOYMENT.md", language: str = "sh") -> list[str]:
+    """Return the commands of a section, or of the whole page if `heading` is empty."""
+    text = (ROOT / "docs/operate" / page).read_text()
+    if heading:
+        text = text.split(f"\n## {heading}\n")[1].partition("\n## ")[0]
+    return "".join(re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL)).replace("\\\n", "").splitlines()
 
 
 def unit_values(name: str) -> list[str]:
@@ -71,7 +75,8 @@ IMAGE_HEALTH_CHECK = json.loads(image_instruction("HEALTHCHECK").partition(" CMD
 class Deployment(Cluster):
     """`follow` runs the commands of the manual's section `heading`. `perform` emulates those that need the platform."""
 
-    heading: str
+    page = "DEPLOYMENT.md"
+    heading = ""
 
     def __init__(self, directory: Path, hosts: dict[str, str]) -> None:
         super().__init__(directory, hosts)
@@ -141,15 +146,16 @@ class Deployment(Cluster):
     def check(self, line: str, id: str = "") -> None:
         done = self.run(line, id)
         assert done.returncode == 0, f"{line}\n{done.stdout}{done.stderr}"
+        assert line.partition("# prints ")[2] in done.stdout, f"{line}\n{done.stdout}"
         self.printed += done.stdout
 
-    def follow(self) -> None:
-        for line in manual_commands(self.heading):
+    def follow(self, commands: list[str] | None = None) -> None:
+        for line in manual_commands(self.heading, self.page) if commands is None else commands:
             if line.startswith("cd "):
                 self.working_directory /= line.removeprefix("cd ")
             elif line.startswith(". "):
                 self._sourced += line + "\n"
-            elif line.startswith(("kvnode ", "kvclient ", "echo ")):
+            elif line.startswith(("kvnode ", "kvclient ", "echo ", "sed ", "install ")):
                 self.check(line)
             else:
                 self.perform(line)
@@ -172,32 +178,78 @@ class Deployment(Cluster):
 
 
 class Systemd(Deployment):
-    heading = "systemd"
+    page = "THREE_MACHINES.md"
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory, {id: f"127.0.40.{number}" for number, id in enumerate("ABC", 1)})
         self.use_one_port_for_all()
-        self.replacements["10.0.0."] = "127.0.40."
+        self.replacements |= {"10.0.0.": "127.0.40.", "/opt/kvnode/bin": str(directory / "bin")}
+        self._enabled: set[str] = set()
+
+    @property
+    def operator(self) -> Path:
+        return self.directory / "kvnode-cluster/operator"
 
     def command(self, id: str, **options: object) -> list[str]:
         (line,) = unit_values("ExecStart")
         executable, *arguments = shlex.split(self.local(line, id))
-        assert executable == "/opt/kvnode/bin/kvnode"
+        assert executable == self.local("/opt/kvnode/bin/kvnode")
         return [*self.prefixes.get(id, []), "kvnode", *arguments]
 
-    def perform(self, line: str) -> None:
-        if line.endswith(f" node-A {CONFIG}"):
-            for id in self.ids:
-                self.check(line.replace("node-A", f"kvnode-cluster/node-{id}"), id)
-                file = self.config(id) / "kvnode.toml"
-                file.write_text(file.read_text().replace("0.0.0.0:8080", self.local("0.0.0.0:8080", id)))
-        elif line.startswith("systemctl enable --now "):
-            self.start_all()
+    def member_at(self, host: str) -> str:
+        (id,) = [id for id in self.ids if self.hosts[id] == self.local(host)]
+        return id
+
+    def push(self) -> None:
+        """Run the manual's push.sh, and wait until the running nodes have its users."""
+        script = self.working_directory / "push.sh"
+        if not script.exists():
+            (text,) = blocks(f"docs/operate/{self.page}", "bash")
+            script.write_text(self.local(text))
+        (user,) = unit_values("User")
+        for line in script.read_text().splitlines():
+            if found := re.fullmatch(rf"rsync -ac --chown={user}:{user} (\S+)/ root@(\S+):{CONFIG}", line):
+                self.copy_folder(self.working_directory / found[1], self.member_at(found[2]))
+            else:
+                assert line.startswith("for folder in ")
+                self.check(line)
+        users = re.findall(r"^user ", (self.operator / "users.acl").read_text(), re.MULTILINE)
+        for id in self.running:
+            self.wait_for_info(id, "security", acl_users=len(users))
+
+    def copy_folder(self, folder: Path, id: str) -> None:
+        self.config(id).mkdir(exist_ok=True)
+        for file in folder.iterdir():
+            copy = Path(shutil.copy(file, self.config(id) / ".copy"))
+            copy.write_text(file.read_text().replace("0.0.0.0:8080", self.local("0.0.0.0:8080", id)))
+            copy.replace(self.config(id) / file.name)
+
+    def systemctl(self, id: str, command: str) -> None:
+        if command == "'systemctl kill --signal=KILL kvnode; systemctl stop kvnode'":
+            self.kill(id)
+            self.wait_for_leader()
+        elif command == "systemctl start kvnode":
+            self.start(id)
         else:
+            assert command == "systemctl enable --now kvnode"
+            self._enabled.add(id)
+            if self.running:
+                self.start(id)
+            elif self._enabled == set(self.ids):
+                self.start_all()
+
+    def perform(self, line: str) -> None:
+        if line == "sh push.sh":
+            self.push()
+        elif found := re.fullmatch(r"ssh root@(\S+) (.*)", line):
+            self.systemctl(self.member_at(found[1]), found[2])
+        elif not line.startswith(("ufw allow ", "sleep ")):
             (user,) = unit_values("User")
             assert line in (
-                f"useradd --system {user}",
-                f"chown -R {user}: {CONFIG}",
+                "python3 -m venv /opt/kvnode",
+                "/opt/kvnode/bin/pip install .",
+                'export PATH="$PATH:/opt/kvnode/bin"',
+                f"useradd --system --user-group {user}",
                 f"cp {UNIT.relative_to(ROOT)} /etc/systemd/system",
             )
 
