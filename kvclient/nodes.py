@@ -167,15 +167,18 @@ def _without_peer(address: str) -> str:
     return address if re.fullmatch(r".*://.*/[0-9]{1,2}", address) else _PEER.sub(r"\1", address)
 
 
+def address_variables(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return KVCLIENT_NODES and KVNODE_CLUSTER, in this order, leaving out one that is unset or blank."""
+    return {name: environment[name] for name in (NODES_VARIABLE, CLUSTER_VARIABLE) if clean(environment.get(name, ""))}
+
+
 def default_nodes(environment: Mapping[str, str]) -> tuple[Node, ...]:
     """Return the nodes in KVCLIENT_NODES, else those in KVNODE_CLUSTER, else the three nodes of a local cluster."""
-    for variable in (NODES_VARIABLE, CLUSTER_VARIABLE):
-        text = environment.get(variable, "")
-        if clean(text):
-            try:
-                return parse_nodes(text)
-            except ValueError as error:
-                raise ValueError(f"{variable}: {error}") from None
+    for variable, text in address_variables(environment).items():
+        try:
+            return parse_nodes(text)
+        except ValueError as error:
+            raise ValueError(f"{variable}: {error}") from None
     return DEFAULT_NODES
 
 

@@ -72,7 +72,7 @@ class SecurityOptions:
     ) -> KVClient:
         """Create a client. Raises click.UsageError if an option, a variable, a file or an address is invalid."""
         try:
-            tls = self.tls_files() if self._asks_for_tls() else None
+            tls = self.tls_files() if self.asks_for_tls() else None
             return KVClient(nodes, db=db, timeouts=timeouts, username=self.user, password=self.password(), tls=tls)
         except ValueError as error:
             raise click.UsageError(str(error)) from None
@@ -101,7 +101,8 @@ class SecurityOptions:
         except ValueError as error:
             raise click.UsageError(str(error)) from None
 
-    def _asks_for_tls(self) -> bool:
+    def asks_for_tls(self) -> bool:
+        """Whether any TLS option was given."""
         files = (self.tls_ca_file, self.tls_cert_file, self.tls_key_file)
         return self.tls or self.tls_insecure or any(file is not None for file in files)
 

@@ -105,21 +105,16 @@ def is_stream(path: str) -> bool:
     return path.startswith(("/dev/stdin", "/dev/fd/", "/proc/self/")) or Path(path).is_fifo()
 
 
-def asks_for_tls(security: SecurityOptions) -> bool:
-    files = security.tls_ca_file, security.tls_cert_file, security.tls_key_file
-    return security.tls or security.tls_insecure or any(file is not None for file in files)
-
-
 def _choose_tls(
     security: SecurityOptions, no_tls: bool, url: Node, files: Mapping[str, str], as_member: bool
 ) -> TLS | None:
     """Options override the KVCLIENT variables, which override the node's `files`. A URL can only turn TLS on."""
     if no_tls:
-        if asks_for_tls(security) or url.tls:
+        if security.asks_for_tls() or url.tls:
             raise ValueError("--no-tls cannot be combined with other TLS options or a rediss:// URL")
         return None
     ca_file, cert_file, key_file = (files.get(f"tls_{name}_file") or None for name in ("ca", "cert", "key"))
-    if not asks_for_tls(security) and choose_tls(None, url, os.environ) is None:
+    if not security.asks_for_tls() and choose_tls(None, url, os.environ) is None:
         is_turned_off = clean(os.environ.get(TLS_VARIABLE, ""))
         if is_turned_off or not (ca_file or cert_file):
             return None

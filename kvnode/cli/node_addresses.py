@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 from click.decorators import FC
 
-from kvclient.nodes import CLUSTER_VARIABLE, NODES_VARIABLE, clean, parse_nodes
+from kvclient.nodes import CLUSTER_VARIABLE, address_variables, parse_nodes
 from kvnode.admin.errors import Refusal
 from kvnode.config.config import config_file, parse_address
 from kvnode.config.members import Address
@@ -45,6 +45,6 @@ def refuse_node_and_cluster(nodes: Sequence[str], cluster: str | None) -> None:
 
 def nodes_in_environment(cluster: str | None, file: Path | None) -> list[str]:
     """Return KVCLIENT_NODES in a list, unless it is unset or an option or a node's variable names the members."""
-    is_named = cluster is not None or config_file(os.environ, file) or clean(os.environ.get(CLUSTER_VARIABLE, ""))
-    text = os.environ.get(NODES_VARIABLE, "")
-    return [text] if clean(text) and not is_named else []
+    variables = address_variables(os.environ)
+    is_named = cluster is not None or config_file(os.environ, file) or CLUSTER_VARIABLE in variables
+    return [] if is_named else list(variables.values())

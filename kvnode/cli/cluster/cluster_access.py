@@ -18,7 +18,7 @@ from kvclient.cli.security_options import SecurityOptions, security_options
 from kvclient.tls import TLS_VARIABLE
 from kvnode.admin.connector import Connector
 from kvnode.admin.errors import Refusal
-from kvnode.cli.connecting import asks_for_tls, given_credentials, is_stream, or_node_password
+from kvnode.cli.connecting import given_credentials, is_stream, or_node_password
 from kvnode.config.config import PASSWORD_VARIABLE, load_access_files
 
 _LOGIN_VARIABLES = (credentials.USER_VARIABLE, credentials.PASSWORD_VARIABLE, credentials.PASSWORD_FILE_VARIABLE)
@@ -57,7 +57,7 @@ def access_options(command: Callable[..., Any]) -> Callable[..., Any]:
 def choose_access(security: SecurityOptions, acl_file: str | None, file: Path | None) -> ClusterAccess:
     """Raises Refusal, ConfigError or click.UsageError."""
     files = load_access_files(os.environ, file)
-    if asks_for_tls(security) or any(path for name, path in files.items() if name.startswith("tls_")):
+    if security.asks_for_tls() or any(path for name, path in files.items() if name.startswith("tls_")):
         raise Refusal(
             "`kvnode cluster` does not support TLS, because each member needs its own certificate. Create the nodes' "
             "files with `kvnode init`, and run `kvnode start --config` for each"
