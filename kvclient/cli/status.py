@@ -156,27 +156,31 @@ def _lost_quorum(members: Sequence[Fields], non_voters: Sequence[Fields]) -> str
 
 
 def details(members: Sequence[Fields], main: Fields) -> list[str]:
-    """Return the last lines of both status commands. `main` is the leader, if there is one."""
+    """Return the last lines of both status commands, with problems first. `main` is the leader, if there is one."""
     conflicts = main.get("incompatible_members") if main.get("leader") else None
     lines = [f"Incompatible members: {conflicts}"] if conflicts else []
     for fields in members:
         if needed := int(fields.get("disk_bytes_needed", 0)):
             lines.append(f"{fields['node']} needs {size(needed)} more disk space.")
-    lines += usage_lines(main) + _memory_limit(members, main) + _redelivery(members)
+    lines += _differing_limits(members) + _redelivery(members)
+    lines += usage_lines(main) + _memory_usage(main)
     return lines + _restorable(main) + _clock_skew(members) + _versions(members)
 
 
-def _memory_limit(members: Sequence[Fields], main: Fields) -> list[str]:
-    """Return the usage of `maxmemory`, if it is set, and a warning if a failover could change the limit."""
-    lines = []
-    if limit := int(main.get("maxmemory_bytes", 0)):
-        used = int(main["dataset_bytes"])
-        lines.append(f"Data: {size(used)} of {size(limit)} maxmemory ({used / limit:.0%}).")
+def _memory_usage(fields: Fields) -> list[str]:
+    if not (limit := int(fields.get("maxmemory_bytes", 0))):
+        return []
+    used = int(fields["dataset_bytes"])
+    return [f"Data: {size(used)} of {size(limit)} maxmemory ({used / limit:.0%})."]
+
+
+def _differing_limits(members: Sequence[Fields]) -> list[str]:
+    """Return a warning if a failover could change `maxmemory`."""
     limits = {fields["node"]: int(fields.get("maxmemory_bytes", 0)) for fields in members}
-    if len(set(limits.values())) > 1:
-        each = ", ".join(f"{node} {size(limit) if limit else 'none'}" for node, limit in limits.items())
-        lines.append(f"maxmemory differs between members, and only the leader's applies: {each}.")
-    return lines
+    if len(set(limits.values())) <= 1:
+        return []
+    each = ", ".join(f"{node} {size(limit) if limit else 'none'}" for node, limit in limits.items())
+    return [f"maxmemory differs between members, and only the leader's applies: {each}."]
 
 
 def _redelivery(members: Sequence[Fields]) -> list[str]:

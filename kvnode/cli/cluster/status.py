@@ -94,7 +94,7 @@ def status(
         about = {"leader": leader, "why_no_writes": why_no_writes, "members": statuses, "security_warnings": security}
         echo(json.dumps(about, indent=2))
     else:
-        echo(joined([table(statuses, leader), "", summary(statuses, leader), *security]))
+        echo(joined([table(statuses, leader), "", summary(statuses, leader, security)]))
     if _is_denied(statuses):
         sys.exit(REFUSED)
     is_mixed = any(member.get("state") == OTHER_CLUSTER for member in statuses)
@@ -236,12 +236,12 @@ def table(statuses: Sequence[Status], leader: str | None) -> str:
     return joined(lines)
 
 
-def summary(statuses: Sequence[Status], leader: str | None) -> str:
-    """Format the lines below the table: the leader, any problems, and the size of the data."""
+def summary(statuses: Sequence[Status], leader: str | None, warnings: Sequence[str] = ()) -> str:
+    """Format the lines below the table: the leader, any problems and `warnings`, and then the size of the data."""
     alive = [member for member in statuses if member["alive"]]
     denied = sum("denied" in member for member in statuses)
     if reason := _why_unknown(statuses):
-        return "\n".join([f"The state of the cluster is unknown, because {reason}.", *_problems(statuses)])
+        return "\n".join([f"The state of the cluster is unknown, because {reason}.", *_problems(statuses), *warnings])
     who = f"{leader} is the leader" if leader else "There is no leader"
     count = f"{len(alive)} of {len(statuses)} {'members' if len(statuses) != 1 else 'member'} up"
     lines = [f"{who}; {count}, and no access to {denied} more." if denied else f"{who}; {count}."]
@@ -258,7 +258,7 @@ def summary(statuses: Sequence[Status], leader: str | None) -> str:
         lines.append(f"Start {', '.join(silent)}." if silent else "The nodes will join after loading their logs.")
     leading = next((member for member in alive if member["id"] == leader), None)
     largest = max(alive, key=lambda member: int(member["last_seq"]), default={})
-    return "\n".join(lines + details(alive, leading or largest))
+    return "\n".join([*lines, *warnings, *details(alive, leading or largest)])
 
 
 def _why_unknown(statuses: Sequence[Status]) -> str:

@@ -240,6 +240,11 @@ def test_repair_uses_the_certificate_of_the_member(secured):
     assert (code, "repaired 1 of 1 range" in text) == (0, True), text
 
 
+def problem_lines(status):
+    """Return the lines between the one that names the leader and the routine ones."""
+    return status.partition(" members up.\n")[2].partition("Keys: ")[0].splitlines()
+
+
 def test_status_reports_different_users_and_a_failed_reload(secured):
     def status():
         return kvnode("status", *SLOW, *secured.config("A"))[1]
@@ -249,7 +254,7 @@ def test_status_reports_different_users_and_a_failed_reload(secured):
     files[1].write_text(USERS.replace(f"app on >{PASSWORD}", "app on >other"))
     try:
         eventually(lambda: "Users differ" in (text := status()) and "reload" in text, "the files are read", poll_s=0.2)
-        assert status().splitlines()[-2:] == [
+        assert problem_lines(status()) == [
             "B failed to reload its users and keeps the previous state; see its server log.",
             "Users differ between A+B and C: app.",
         ]
@@ -285,7 +290,7 @@ def test_status_shows_what_is_still_plain_or_anonymous(migrating):
     with migrating.connect("B") as client:
         client.ask(b"PING\r\n")
         code, text = kvnode("status", *SLOW, *migrating.config("A"), "--no-tls")
-    expiry, *lines = text.splitlines()[-7:]
+    expiry, *lines = problem_lines(text)
     assert code == 0
     assert expiry.startswith("The certificate at B expires in 9 days (")
     assert [re.sub(r"[1-9]\d* plain links", "N plain links", line) for line in lines] == [

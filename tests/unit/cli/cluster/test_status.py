@@ -174,6 +174,13 @@ def test_the_summary_shows_disk_space_restorable_time_clock_skew_and_versions():
     ]
 
 
+def test_problems_come_before_the_routine_lines():
+    usage = {"keys": 1, "log_bytes": 1, "dataset_bytes": 1, "maxmemory_bytes": 1024, "redeliver_keys": "b"}
+    statuses = [member("A", "follower") | {"redeliver_keys": "a"}, member("B", "leader") | usage, silent("C")]
+    lines = summary(statuses, "B", ["Reload failed."]).splitlines()
+    assert [line.split()[0] for line in lines] == ["B", "C", "Reload", "maxmemory", "redeliver_keys", "Keys:", "Data:"]
+
+
 def test_the_table_shows_standard_terms_for_states():
     statuses = [
         member("A", "follower") | {"state": "cut off, disk full, no vote"},
