@@ -2,7 +2,7 @@
 
 The two threads alternate anyway because of the GIL. The kernel prefers to wake a thread on an idle CPU, which is slower
 than a switch on the same CPU and starts with cold caches. For measurements, see "Built-in optimizations" in
-docs/reference/BENCHMARKS.md.
+docs/internals/PERFORMANCE.md.
 
 The kernel still chooses the CPU. The threads are pinned for `cpu_stay_ms` and then briefly released. At the next write,
 they are pinned to the CPU on which the event loop is running. If either thread had to wait for the CPU, the machine is

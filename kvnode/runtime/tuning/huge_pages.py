@@ -1,7 +1,7 @@
 """Moves the process's memory into 2 MiB huge pages (Linux 6.1 or newer).
 
 With 4 KiB pages, random access to a large keyspace causes frequent TLB misses, which are especially expensive in a
-virtual machine. For measurements, see "Built-in optimizations" in docs/reference/BENCHMARKS.md.
+virtual machine. For measurements, see "Built-in optimizations" in docs/internals/PERFORMANCE.md.
 
 Python allocates memory in 1 MiB arenas, so the kernel cannot back them with a huge page on first use. It can merge the
 pages later with MADV_COLLAPSE. Whenever the process has grown, a background thread requests this for one 2 MiB region
