@@ -163,7 +163,7 @@ def test_memory_that_may_not_be_there_does_not_hold_up_the_rest(memory: Memory) 
 def test_what_the_kernel_refuses_stays_as_it_was() -> None:
     program = """
 import ctypes
-from kvnode.runtime.huge_pages import HugePages, can_use_huge_pages
+from kvnode.runtime.tuning.huge_pages import HugePages, can_use_huge_pages
 from tests.support.runtime.mapped_memory import Memory
 
 PR_SET_THP_DISABLE = 41
