@@ -8,8 +8,10 @@ from tests.support.cluster.fixtures import (
     is_timed,
     leader,
     make_cluster,
+    node,
     pytest_runtest_makereport,
     shared,
+    single,
 )
 
 __all__ = [
@@ -20,6 +22,8 @@ __all__ = [
     "is_timed",
     "leader",
     "make_cluster",
+    "node",
     "pytest_runtest_makereport",
     "shared",
+    "single",
 ]

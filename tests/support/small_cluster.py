@@ -180,6 +180,10 @@ class Host(Machine):
     def hang_up(self, connection: Link | Client) -> None:
         connection.close()
 
+    def logged(self, event: str) -> list[dict[str, Any]]:
+        """Return the fields of each server log line with this event."""
+        return [fields for _, name, fields in self.log_events if name == event]
+
     # Disk
 
     def work_on_disk(self, count: int | None = None) -> bool:

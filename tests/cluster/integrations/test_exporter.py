@@ -20,11 +20,6 @@ net_input_bytes_total net_output_bytes_total up uptime_in_seconds
 """
 
 
-@pytest.fixture(params=["leader", "follower"])
-def node(request: pytest.FixtureRequest, shared: Cluster) -> str:
-    return shared.wait_for_leader() if request.param == "leader" else shared.followers()[0]
-
-
 @pytest.fixture
 def exporter(node: str, shared: Cluster, tmp_path: Path) -> Iterator[Exporter]:
     exporter = Exporter(shared.address(node), tmp_path / "exporter.out")

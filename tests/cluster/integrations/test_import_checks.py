@@ -17,11 +17,6 @@ from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import HOST, free_ports
 
 
-@pytest.fixture
-def single(make_cluster):
-    return started(make_cluster("A"))
-
-
 def disabled(*commands):
     return [word for command in commands for word in ("--rename-command", command, "")]
 

@@ -24,11 +24,6 @@ from tests.support.cluster.harness import HOST, eventually
 
 
 @pytest.fixture
-def single(make_cluster):
-    return started(make_cluster("A"))
-
-
-@pytest.fixture
 def old(tmp_path):
     with redis_server(tmp_path) as server:
         yield server

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import dropwhile
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -121,10 +120,6 @@ def check_dropped(played: PlayedMember, node: str, channel_name: str, arrays: li
         with played.dial(node, channel_name) as channel:
             channel.send(array)
             assert channel.wire.rest() == b"", array
-
-
-def descriptors(cluster: Cluster, node: str) -> int:
-    return len(list(Path(f"/proc/{cluster.pid(node)}/fd").iterdir()))
 
 
 # Invalid requests
@@ -270,7 +265,7 @@ def test_a_hundred_connections_that_ask_at_once(played: PlayedMember, leader: st
     cluster, node = played.cluster, leader
     term = cluster.info(node)["term"]
     played.hears(m.Heartbeat)
-    before = descriptors(cluster, node)
+    before = cluster.descriptors(node)
     question = Fetch(1, 0, 0, MIB) if channel_name == RECORDS else m.LogPosition(term, 0, 0, 0, voting=True)
     channels = [Channel(cluster.connect_to_peer_port(node)) for _ in range(HUNDRED)]
     try:
@@ -279,7 +274,7 @@ def test_a_hundred_connections_that_ask_at_once(played: PlayedMember, leader: st
             channel.send(question)
         for channel in channels[:-1]:
             channel.wire.rest()
-        eventually(lambda: descriptors(cluster, node) <= before + 2, "connections that were replaced are closed")
+        eventually(lambda: cluster.descriptors(node) <= before + 2, "connections that were replaced are closed")
         if channel_name == RECORDS:
             assert channels[-1].take_array()[:2] == ["welcome", 1]
             assert split(channels[-1].take().records)[0].first_seq == 1

@@ -18,6 +18,7 @@ import uvloop
 
 from kvnode.config.config import MIB
 from tests.support.cluster.harness import PRODUCT_TIMEOUTS, eventually
+from tests.support.every_command import as_array
 
 pytestmark = pytest.mark.timing
 
@@ -28,7 +29,7 @@ IDLE_S = 8
 
 def request(*words):
     words = [word if isinstance(word, bytes) else str(word).encode() for word in words]
-    return b"*%d\r\n" % len(words) + b"".join([b"$%d\r\n%b\r\n" % (len(word), word) for word in words])
+    return as_array(words)
 
 
 @dataclass

@@ -11,6 +11,7 @@ import redis
 from kvnode.config.config import MIB
 from tests.support.cluster.fixtures import MakeCluster
 from tests.support.cluster.harness import eventually
+from tests.support.every_command import as_array
 
 MAXMEMORY = 256 * MIB
 FIELDS = tuple(word for number in range(5) for word in (b"field%d" % number, b"x" * 16))
@@ -26,10 +27,6 @@ WRITERS: dict[str, tuple[int, Callable[[bytes], tuple[bytes, ...]]]] = {
 }
 
 
-def encode(command: tuple[bytes, ...]) -> bytes:
-    return b"*%d\r\n" % len(command) + b"".join([b"$%d\r\n%b\r\n" % (len(word), word) for word in command])
-
-
 @pytest.mark.long
 @pytest.mark.parametrize("name", WRITERS)
 def test_an_endless_writer_crashes_no_member(make_cluster: MakeCluster, name: str) -> None:
@@ -39,7 +36,7 @@ def test_an_endless_writer_crashes_no_member(make_cluster: MakeCluster, name: st
     client = cluster.client(cluster.wait_for_leader(), socket_timeout=90)
     connection = client.connection_pool.make_connection()
     length, command = WRITERS[name]
-    template = encode(command(b"key:############")).replace(b"############", b"%012d")
+    template = as_array(command(b"key:############")).replace(b"############", b"%012d")
     numbers, refused = itertools.count(), 0
     while refused < 10 * length:
         connection.send_packed_command([b"".join([template % next(numbers) for _ in range(length)])])

@@ -25,11 +25,6 @@ pytestmark = pytest.mark.skipif(
 )
 
 
-@pytest.fixture(params=["leader", "follower"])
-def node(request: pytest.FixtureRequest, shared: Cluster) -> str:
-    return shared.wait_for_leader() if request.param == "leader" else shared.followers()[0]
-
-
 def run(cluster: Cluster, node: str, *arguments: str, stdin: str | None = None, tool: str = "redis-cli") -> str:
     host, port = cluster.address(node)
     done = subprocess.run(

@@ -34,11 +34,6 @@ def _many_files() -> Iterator[None]:
     resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-@pytest.fixture(params=["leader", "follower"])
-def node(request: pytest.FixtureRequest, shared: Cluster) -> str:
-    return shared.wait_for_leader() if request.param == "leader" else shared.followers()[0]
-
-
 def slowest_s(cluster: Cluster, node: str, count: int = 50) -> float:
     """Return the highest latency that a well-behaved client sees for a write followed by a read."""
     client, slowest = cluster.client(node), 0.0

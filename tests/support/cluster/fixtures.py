@@ -106,6 +106,18 @@ def follower(shared: Cluster) -> str:
     return shared.followers()[0]
 
 
+@pytest.fixture(params=["leader", "follower"])
+def node(request: pytest.FixtureRequest, shared: Cluster) -> str:
+    """Runs a test twice: with the leader of `shared`, and with a follower."""
+    return shared.wait_for_leader() if request.param == "leader" else shared.followers()[0]
+
+
+@pytest.fixture
+def single(make_cluster: MakeCluster) -> Cluster:
+    """A new, running cluster whose only node is A."""
+    return started(make_cluster("A"))
+
+
 @pytest.fixture(params=[pytest.param(False, id="untimed"), pytest.param(True, id="timed", marks=pytest.mark.timing)])
 def is_timed(request: pytest.FixtureRequest) -> bool:
     """Runs a test twice: in its own suite, and in `timing`. Only the second run may assert a time or a rate."""

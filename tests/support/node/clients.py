@@ -131,6 +131,22 @@ def info(cluster: Cluster, at: str) -> dict[str, Any]:
     return parse_info(cluster.client(at).ask("INFO raft").decode())
 
 
+def info_fields(client: Client, section: str = "") -> dict[str, str]:
+    """Return the fields of an INFO reply as unparsed strings."""
+    lines = client.ask(f"INFO {section}").decode().splitlines()
+    return dict(line.split(":", 1) for line in lines if ":" in line)
+
+
+def codes(replies: list[Any]) -> list[Any]:
+    """Shorten each error reply to its code, such as "-UNKNOWN"."""
+    return [reply.split()[0] if isinstance(reply, str) else reply for reply in replies]
+
+
+def script(source: str) -> list[bytes]:
+    """Return an EVAL request without keys."""
+    return [b"EVAL", source.encode(), b"0"]
+
+
 def check_converged(cluster: Cluster, within_ms: float = 300) -> None:
     """Let time pass, and check that all running nodes have applied the same log to its end and have the same data."""
     cluster.run(within_ms)

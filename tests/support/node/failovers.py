@@ -2,6 +2,8 @@
 
 import pytest
 
+from kvnode.raft.messages import TimeoutNow
+
 
 def crash(cluster):
     cluster.crash("A")
@@ -35,3 +37,14 @@ def break_replies(cluster):
 
 FAULTS = [crash, crash_and_lead, freeze, break_requests, break_replies]
 any_fault = pytest.mark.parametrize("fault", FAULTS)
+
+
+def drop_timeout_now(cluster):
+    """Make A's leader transfers fail by dropping the message that starts the successor's election."""
+    send = cluster["A"].peers.send
+
+    def lossy(peer, message):
+        if not isinstance(message, TimeoutNow):
+            send(peer, message)
+
+    cluster["A"].peers.send = lossy

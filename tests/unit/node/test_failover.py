@@ -6,17 +6,13 @@ from typing import Any
 
 import pytest
 
-from tests.support.node.clients import Writers, check_converged, info
+from tests.support.node.clients import Writers, check_converged, codes, info
 from tests.support.small_cluster import Cluster, led_by
 
 FAILOVER_MS = 3000
 REQUEST_TIMEOUT_MS = 1500
 LATE_MS = 100
 """How long after a request's timeout its error may arrive."""
-
-
-def codes(replies: list[Any]) -> list[Any]:
-    return [reply.split()[0] if isinstance(reply, str) else reply for reply in replies]
 
 
 def check_answered_at_the_timeout(cluster: Cluster, at: str, requests: list[str], expected: list[Any]) -> None:

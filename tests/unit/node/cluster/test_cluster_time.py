@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from kvnode.node.peers import wire
 from tests.support.forms import size
+from tests.support.node.clients import info_fields
 from tests.support.small_cluster import EPOCH_MS, Cluster, led_by
 
 HOUR_MS = 3_600_000
@@ -39,15 +40,6 @@ def drift(cluster: Cluster, member: str, seconds: int) -> None:
         cluster.run(250)
 
 
-def info(cluster: Cluster, member: str) -> dict[str, str]:
-    lines = cluster.client(member).ask("INFO raft").decode().splitlines()
-    return dict(line.split(":", 1) for line in lines if ":" in line)
-
-
-def logged(cluster: Cluster, member: str, event: str) -> list[dict[str, object]]:
-    return [fields for _, text, fields in cluster.hosts[member].log_events if text == event]
-
-
 def drop_readings(cluster: Cluster, member: str) -> None:
     for kind in (wire.ClockReading, wire.ClockReply):
         cluster[member]._message_handlers[kind] = lambda peer, message: None
@@ -61,7 +53,7 @@ def test_correct_clocks_give_correct_timestamps(version: int) -> None:
         cluster.run(777)
         cluster.elect(leader)
         assert error_ms(cluster) == 0
-        assert logged(cluster, leader, "cluster time corrected") == []
+        assert cluster.hosts[leader].logged("cluster time corrected") == []
 
 
 @both_versions
@@ -245,7 +237,7 @@ def test_clocks_that_are_wrong_one_after_the_other_are_no_quorum() -> None:
     for member in "CBACAB":
         set_clocks(cluster, member, HOUR_MS)
         cluster.hosts[member].wall_offset_ms = 0
-    assert logged(cluster, "A", "cluster time corrected") == []
+    assert cluster.hosts["A"].logged("cluster time corrected") == []
 
 
 def test_delayed_readings_do_not_move_time_back() -> None:
@@ -256,7 +248,7 @@ def test_delayed_readings_do_not_move_time_back() -> None:
     cluster.now_ms += 50
     cluster.release("B>A C>A")
     cluster.settle()
-    assert info(cluster, "A")["clock_skew_ms"] == "0"
+    assert info_fields(cluster.client("A"), "raft")["clock_skew_ms"] == "0"
 
 
 def test_a_reply_that_waited_for_a_paused_leader_does_not_count() -> None:
@@ -270,7 +262,7 @@ def test_a_reply_that_waited_for_a_paused_leader_does_not_count() -> None:
     cluster["A"].current_turn.now_ms += 5000
     for member, reply in replies:
         cluster["A"].on_peer_message(member, reply)
-    assert info(cluster, "A")["clock_skew_ms"] == "0"
+    assert info_fields(cluster.client("A"), "raft")["clock_skew_ms"] == "0"
 
 
 @pytest.mark.parametrize("command", ["SET other v EX 10", "GET k", "TTL k", "KEYS *"])
@@ -283,7 +275,7 @@ def test_a_leader_without_readings_neither_computes_nor_applies_expiry_times(com
     cluster.run(4100)
     assert str(client.take()[0]).startswith("-CLUSTERDOWN")
     assert cluster.log("B")[-1] == ("NOOP",)
-    assert "clock readings" in info(cluster, "B")["why_no_writes"]
+    assert "clock readings" in info_fields(cluster.client("B"), "raft")["why_no_writes"]
 
 
 def test_a_follower_without_readings_forwards_reads_of_keys_with_a_ttl() -> None:
@@ -321,15 +313,15 @@ def test_time_is_corrected_on_full_disks() -> None:
     set_clocks(cluster, "ABC", HOUR_MS)
     cluster.fill_disk(*"ABC")
     set_clocks(cluster, "ABC", 0)
-    assert [info(cluster, member)["clock_skew_ms"] for member in "ABC"] == ["0"] * 3
+    assert [info_fields(cluster.client(member), "raft")["clock_skew_ms"] for member in "ABC"] == ["0"] * 3
 
 
 def test_skew_and_corrections_are_reported() -> None:
     cluster = led_by("A")
     set_clocks(cluster, "B", -5000)
     cluster.run(6000)
-    assert [info(cluster, member)["clock_skew_ms"] for member in "ABC"] == ["0", "-5000", "0"]
-    assert logged(cluster, "B", "wall clock differs from cluster time") == [{"skew_ms": -5000}]
+    assert [info_fields(cluster.client(member), "raft")["clock_skew_ms"] for member in "ABC"] == ["0", "-5000", "0"]
+    assert cluster.hosts["B"].logged("wall clock differs from cluster time") == [{"skew_ms": -5000}]
     set_clocks(cluster, "C", -3000)
-    assert logged(cluster, "A", "cluster time corrected") == [{"by_ms": -3000}]
-    assert info(cluster, "A")["cluster_time_ms"] == str(true_ms(cluster) - 3000)
+    assert cluster.hosts["A"].logged("cluster time corrected") == [{"by_ms": -3000}]
+    assert info_fields(cluster.client("A"), "raft")["cluster_time_ms"] == str(true_ms(cluster) - 3000)

@@ -16,12 +16,9 @@ from kvnode.log.directory import segment_paths
 from kvnode.node.repair.messages import Resync
 from kvnode.raft import messages as m
 from tests.support.forms import size
+from tests.support.node.clients import codes, info_fields
 from tests.support.node.stale_directories import FORGOTTEN, OLD, set_back, write
-from tests.support.small_cluster import DIRECTORY, Cluster, Host, led_by
-
-
-def notes(host: Host, event: str) -> list[dict[str, Any]]:
-    return [fields for _, name, fields in host.log_events if name == event]
+from tests.support.small_cluster import DIRECTORY, Cluster, led_by
 
 
 def heard(cluster: Cluster, member: str, ms: int) -> set[Any]:
@@ -31,7 +28,7 @@ def heard(cluster: Cluster, member: str, ms: int) -> set[Any]:
         clients.append(cluster.client(member).send("GET k"))
         cluster.run(20)
     replies = [reply for client in clients for reply in client.take()]
-    return {reply.split()[0] if isinstance(reply, str) else reply for reply in replies}
+    return set(codes(replies))
 
 
 def is_one(cluster: Cluster, *members: str) -> bool:
@@ -108,9 +105,9 @@ def test_it_says_so_and_why_and_the_leader_says_who_is_right() -> None:
         "this node has committed entries up to seq 22, but leader A has different or no entries after seq 11"
     )
     cluster.run(3000)
-    (lacks,) = notes(cluster.hosts["C"], "the leader lacks entries that are committed here")
+    (lacks,) = cluster.hosts["C"].logged("the leader lacks entries that are committed here")
     assert lacks == {"leader": "A", "its_seq": 11, "commit_seq": 22}
-    (differ,) = notes(cluster.hosts["A"], "histories differ")
+    (differ,) = cluster.hosts["A"].logged("histories differ")
     assert differ["verdict"] == "C has diverged from the quorum (A, B) and will resync automatically"
     assert (differ["member"], differ["seq"]) == ("C", 12)
 
@@ -126,7 +123,7 @@ def test_it_serves_nothing_and_says_why() -> None:
         cluster.run(20)
     text = str(cluster["C"].raft.divergence)
     cluster.crash("B")  # Without B, no quorum can resolve the divergence.
-    told = dict(line.split(":", 1) for line in client.ask("INFO").decode().splitlines() if ":" in line)
+    told = info_fields(client)
     assert (told["strays"], told["serving"], told["master_link_status"]) == (text, "0", "down")
     commands = ("GET k", "SET k v", "KEYS *", "WAIT 1 0")
     client.send(*commands)
@@ -182,7 +179,7 @@ def test_a_leader_that_lacks_what_the_majority_has_sets_itself_aside() -> None:
     assert heard(cluster, "A", 5000) - {"-CLUSTERDOWN"} == {FORGOTTEN}
     assert is_one(cluster, "A", "B", "C")
     assert cluster.local("A", "k") == FORGOTTEN
-    assert notes(cluster.hosts["A"], "set aside: this log is not the cluster's")
+    assert cluster.hosts["A"].logged("set aside: this log is not the cluster's")
 
 
 def test_without_a_majority_on_one_side_nothing_is_cut_and_the_line_says_who_is_missing() -> None:
@@ -195,7 +192,7 @@ def test_without_a_majority_on_one_side_nothing_is_cut_and_the_line_says_who_is_
     cluster.start("C")
     assert heard(cluster, "C", 10_000) == {"-CLUSTERDOWN"}
     assert cluster.hosts["C"].raws == before
-    verdicts = [each["verdict"] for host in cluster.hosts.values() for each in notes(host, "histories differ")]
+    verdicts = [each["verdict"] for host in cluster.hosts.values() for each in host.logged("histories differ")]
     assert set(verdicts) == {
         "no quorum agrees on one log, so nothing is truncated; unreachable or non-voting members: B"
         " (see docs/operate/TROUBLESHOOTING.md)"

@@ -9,6 +9,7 @@ import pytest
 from kvnode.node.commands import clients
 from kvnode.node.commands.table import WORDS_MAX
 from kvnode.store.keyspace import KeySpace
+from tests.support.node.clients import info_fields
 from tests.support.small_cluster import Client, Cluster, led_by
 
 INTEGERS = "id age idle db sub psub multi qbuf qbuf-free obl argv-mem oll omem tot-mem"
@@ -19,26 +20,20 @@ SLAVE = ("slave", "slave", "replica", "1")
 CUT_OFF = ("slave", "slave", "replica", "0")
 
 
-def fields(client: Client, section: str = "replication") -> dict[str, str]:
-    """A section of INFO."""
-    text = client.ask(f"INFO {section}").decode()
-    return dict(each.split(":", 1) for each in text.splitlines() if ":" in each)
-
-
 # Roles
 
 
 def roles(cluster: Cluster, at: str) -> tuple[str, str, str, str]:
     """Return the role according to INFO, ROLE and HELLO, and the `serving` field that load balancers check."""
     client = cluster.client(at)
-    info, role, hello = fields(client), client.ask("ROLE"), client.ask("HELLO 2")
+    info, role, hello = info_fields(client, "replication"), client.ask("ROLE"), client.ask("HELLO 2")
     return info["role"], role[0].decode(), hello[hello.index(b"role") + 1].decode(), info["serving"]
 
 
 def test_the_leader_is_master_and_the_others_are_its_slaves() -> None:
     cluster = led_by("A")
     assert [roles(cluster, at) for at in "ABC"] == [MASTER, SLAVE, SLAVE]
-    master, slave = fields(cluster.client("A")), fields(cluster.client("B"))
+    master, slave = info_fields(cluster.client("A"), "replication"), info_fields(cluster.client("B"), "replication")
     assert (master["connected_slaves"], slave["connected_slaves"]) == ("2", "0")
     assert master["slave0"] == "ip=host,port=3001,state=online,offset=1,lag=0"
     assert (slave["master_host"], slave["master_port"], slave["master_link_status"]) == ("host", "3000", "up")
@@ -51,7 +46,7 @@ def test_who_is_cut_off_is_no_master_and_serves_nobody() -> None:
     cluster.hold("A")
     cluster.run(3000)
     assert roles(cluster, "A") == CUT_OFF
-    info = fields(cluster.client("A"))
+    info = info_fields(cluster.client("A"), "replication")
     assert (info["master_host"], info["master_link_status"], info["connected_slaves"]) == ("", "down", "0")
     assert cluster.client("A").ask("ROLE") == [b"slave", b"", 0, b"connect", 1]
     assert sorted(roles(cluster, at) for at in "BC") == [MASTER, SLAVE]
@@ -91,7 +86,7 @@ def test_load_balancers_leave_a_node_that_shuts_down() -> None:
     client = cluster.client("B")
     cluster.settle()
     cluster.hosts["B"].post("on_shutdown")
-    assert fields(client)["serving"] == "0"
+    assert info_fields(client, "replication")["serving"] == "0"
 
 
 # Connections
@@ -119,7 +114,7 @@ def test_client_info_has_what_old_clients_read() -> None:
     info = line(client.ask("CLIENT INFO"))
     assert all(int(info[name]) >= -1 for name in INTEGERS.split())
     assert (info["cmd"], info["user"], info["resp"], info["lib-name"]) == ("client|info", "default", "2", "redis-py")
-    assert fields(client, "clients")["blocked_clients"] == "0"
+    assert info_fields(client, "clients")["blocked_clients"] == "0"
 
 
 def test_client_list_shows_those_that_are_asked_for() -> None:

@@ -8,7 +8,8 @@ import pytest
 
 from kvnode import log_events
 from kvnode.node.disk.disk_health import FREE_SPACE_STABLE_MS, TRANSFER_RETRY_MS
-from kvnode.raft import messages as m
+from tests.support.node.clients import info_fields
+from tests.support.node.failovers import drop_timeout_now
 from tests.support.small_cluster import Client, Cluster, led_by
 
 UNKNOWN = "-UNKNOWN the command may or may not have been applied: the leader was lost or the request timed out"
@@ -36,15 +37,6 @@ def all_full(**settings: Any) -> tuple[Cluster, Client]:
     return cluster, fill_all(cluster)
 
 
-def notes(cluster: Cluster, member_id: str, text: str) -> list[dict[str, object]]:
-    return [fields for _, event, fields in cluster.hosts[member_id].log_events if event == text]
-
-
-def info(cluster: Cluster, member_id: str, section: str) -> dict[str, str]:
-    text = cluster.client(member_id).ask(f"INFO {section}").decode()
-    return dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
-
-
 # Another member can lead
 
 
@@ -60,8 +52,10 @@ def test_a_leader_without_room_hands_over_and_nobody_notices() -> None:
     replies = [client.take() for client in clients]
     assert sorted(reply for of_client in replies for reply in of_client[::2]) == list(range(1, 21))
     assert all(int(read) >= wrote for of_client in replies for wrote, read in zip(*[iter(of_client)] * 2, strict=True))
-    assert notes(cluster, "A", log_events.DISK_FULL) == [{"reason": "No space left on device"}]
-    assert notes(cluster, "A", "handing over leadership") == [{"to": cluster.leaders[0], "because": "the disk is full"}]
+    assert cluster.hosts["A"].logged(log_events.DISK_FULL) == [{"reason": "No space left on device"}]
+    assert cluster.hosts["A"].logged("handing over leadership") == [
+        {"to": cluster.leaders[0], "because": "the disk is full"}
+    ]
 
 
 def test_what_is_evaluated_but_in_no_record_is_the_successors() -> None:
@@ -101,7 +95,7 @@ def test_a_successor_that_fills_up_as_well_is_not_waited_for() -> None:
     cluster.fill_disk("A", "B")
     clients = [cluster.client(at).send("SET k 1") for at in "AE"]
     cluster.run(300)
-    assert [fields["to"] for fields in notes(cluster, "A", "handing over leadership")] == ["B", "C"]
+    assert [fields["to"] for fields in cluster.hosts["A"].logged("handing over leadership")] == ["B", "C"]
     assert cluster.leaders == ["C"]
     assert [client.take() for client in clients] == [[b"OK"]] * 2
 
@@ -132,13 +126,13 @@ def test_after_a_failure_it_is_tried_again_but_not_at_once() -> None:
     assert cluster.leaders == ["A"]
     assert cluster.client("B").ask("SET k 1") == NODE_A_FULL
     cluster.run(TRANSFER_RETRY_MS - 500)
-    assert len(notes(cluster, "A", "handing over leadership")) == 1
+    assert len(cluster.hosts["A"].logged("handing over leadership")) == 1
     assert cluster.client("A").ask("SET k 1") == NODE_A_FULL
     del cluster["A"].peers.send  # type: ignore[attr-defined]
     cluster.run(500)
     assert cluster.leaders == ["B"]
     assert cluster.client("A").ask("SET k 2") == b"OK"
-    assert len(notes(cluster, "A", "writes are refused")) == 1
+    assert len(cluster.hosts["A"].logged("writes are refused")) == 1
 
 
 def test_while_it_is_tried_again_writes_wait_again() -> None:
@@ -179,7 +173,7 @@ def test_a_leader_that_fills_up_again_hands_over_again() -> None:
         cluster.run(FREE_SPACE_STABLE_MS + 200)
         cluster.elect("A")
         cluster.run(120)
-    assert notes(cluster, "A", "writes are refused") == []
+    assert cluster.hosts["A"].logged("writes are refused") == []
 
 
 def test_what_was_refused_in_an_earlier_term_is_taken_in_another() -> None:
@@ -208,16 +202,6 @@ def test_a_leader_that_lacks_room_logs_nothing_before_it_knows_what_to_do() -> N
     cluster.run(60)
     assert cluster.leaders == ["B"]
     assert write.take() == [b"OK"]
-
-
-def drop_timeout_now(cluster: Cluster) -> None:
-    send = cluster["A"].peers.send
-
-    def lossy(peer: str, message: Any) -> None:
-        if not isinstance(message, m.TimeoutNow):
-            send(peer, message)
-
-    cluster["A"].peers.send = lossy  # type: ignore[method-assign]
 
 
 # All disks are full
@@ -408,8 +392,12 @@ def test_writes_go_on_by_themselves() -> None:
     assert cluster.client("A").ask("SET k 2") == ALL_FULL
     cluster.run(200)
     assert [cluster.client(at).ask("INCR n") for at in "ABC"] == [1, 2, 3]
-    assert len(notes(cluster, "A", log_events.DISK_FULL)) == len(notes(cluster, "A", log_events.DISK_HAS_SPACE)) == 1
-    assert notes(cluster, "A", "writes are taken again") == [{}]
+    assert (
+        len(cluster.hosts["A"].logged(log_events.DISK_FULL))
+        == len(cluster.hosts["A"].logged(log_events.DISK_HAS_SPACE))
+        == 1
+    )
+    assert cluster.hosts["A"].logged("writes are taken again") == [{}]
 
 
 def test_leadership_goes_to_members_that_have_room_again() -> None:
@@ -438,8 +426,8 @@ def test_room_that_does_not_last_moves_nothing() -> None:
     assert cluster.leaders == ["A"]
     assert cluster["A"].raft.term == 1
     assert cluster.client("A").ask("SET k 2") == ALL_FULL
-    assert len(notes(cluster, "B", log_events.DISK_FULL)) == 1
-    assert notes(cluster, "B", log_events.DISK_HAS_SPACE) == []
+    assert len(cluster.hosts["B"].logged(log_events.DISK_FULL)) == 1
+    assert cluster.hosts["B"].logged(log_events.DISK_HAS_SPACE) == []
 
 
 def test_in_a_cluster_of_one() -> None:
@@ -500,7 +488,7 @@ def test_a_majority_without_room_refuses_writes_at_a_leader_with_room() -> None:
     assert open_batch.take() == [refused, b"1"]
     assert [cluster.client(at).ask("SET k 2") for at in "AB"] == [refused] * 2
     assert [cluster.client(at).ask("MGET k stuck") for at in "AB"] == [[b"1", None]] * 2
-    assert notes(cluster, "A", "writes are refused") == [{"answer": refused[1:]}]
+    assert cluster.hosts["A"].logged("writes are refused") == [{"answer": refused[1:]}]
     cluster.free_disk("C")
     cluster.run(FREE_SPACE_STABLE_MS + 200)
     assert stuck.take() == [b"OK"]
@@ -612,9 +600,9 @@ def test_info_tells_of_room() -> None:
     cluster.fill_disk("B")
     cluster.client("A").ask("SET k 1")
     cluster.run(150)
-    assert [info(cluster, at, "persistence")["disk_full"] for at in "ABC"] == ["0", "1", "0"]
-    raft = info(cluster, "A", "raft")
+    assert [info_fields(cluster.client(at), "persistence")["disk_full"] for at in "ABC"] == ["0", "1", "0"]
+    raft = info_fields(cluster.client("A"), "raft")
     assert [raft[f"member_{at}"].split("room=")[1] for at in "ABC"] == ["1", "0", "1"]
-    raft = info(cluster, "B", "raft")
+    raft = info_fields(cluster.client("B"), "raft")
     assert raft["member_B"].endswith("room=0")
     assert "room" not in raft["member_A"]

@@ -2,19 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
-from kvnode.raft import messages as m
 from tests.support.forms import size
+from tests.support.node.failovers import drop_timeout_now
 from tests.support.small_cluster import Cluster, led_by
 
 HAND_OVER = "handing over leadership"
-
-
-def notes(cluster: Cluster, member_id: str, text: str) -> list[dict[str, Any]]:
-    return [fields for _, event, fields in cluster.hosts[member_id].log_events if event == text]
 
 
 def stalled_ms(cluster: Cluster, member_id: str) -> int:
@@ -37,7 +31,7 @@ def test_a_stalled_leader_makes_way_after_an_election_timeout() -> None:
     assert 470 <= stalled_ms(cluster, "A") <= 480
     cluster.run(90)
     assert cluster.leaders == ["B"]
-    (told,) = notes(cluster, "A", HAND_OVER)
+    (told,) = cluster.hosts["A"].logged(HAND_OVER)
     assert told["to"] == "B"
     assert 500 < told["ms"] <= 560
     assert "the disk is slow" in told["because"]
@@ -81,7 +75,7 @@ def test_followers_are_not_lost_meanwhile() -> None:
         assert [cluster.client(at).ask("GET k") for at in "ABC"] == [b"0"] * 3
     assert cluster.leaders == ["A"]
     assert cluster["A"].raft.term == 1
-    assert notes(cluster, "A", HAND_OVER) == []
+    assert cluster.hosts["A"].logged(HAND_OVER) == []
     cluster.start_disk("B")
     cluster.run(300)
     assert cluster.leaders == ["A"]  # An election needs a second working disk to save its vote.
@@ -114,25 +108,19 @@ def test_a_disk_that_stalls_again_makes_way_again() -> None:
         cluster.start_disk("A")
         cluster.run(100)
         cluster.elect("A")
-    assert len(notes(cluster, "A", HAND_OVER)) == 2
-    assert notes(cluster, "A", "stepping down") == []
+    assert len(cluster.hosts["A"].logged(HAND_OVER)) == 2
+    assert cluster.hosts["A"].logged("stepping down") == []
 
 
 def test_if_handing_over_fails_it_steps_down_and_leaves_the_election_to_others() -> None:
     cluster = led_by("A")
-    send = cluster["A"].peers.send
-
-    def lossy(peer: str, message: Any) -> None:
-        if not isinstance(message, m.TimeoutNow):
-            send(peer, message)
-
-    cluster["A"].peers.send = lossy  # type: ignore[method-assign]
+    drop_timeout_now(cluster)
     write_behind_a_stalled_disk(cluster)
     cluster.run(1500)
     assert cluster.leaders == ["A"]
     cluster.run(100)
     assert cluster.leaders == []
-    (told,) = notes(cluster, "A", "stepping down")
+    (told,) = cluster.hosts["A"].logged("stepping down")
     assert told["ms"] > 1500
     cluster.run(1100)
     assert cluster.leaders in (["B"], ["C"])

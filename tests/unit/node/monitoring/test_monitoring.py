@@ -11,17 +11,13 @@ import pytest
 
 from kvnode.node.monitoring.command_stats import RUNS_PER_SAMPLE, CommandStats
 from kvnode.store.execution.scanning import SCAN_SLICE
+from tests.support.node.clients import info_fields
 from tests.support.small_cluster import Client, Cluster, led_by
-
-
-def fields(client: Client, section: str) -> dict[str, str]:
-    text = client.ask(f"INFO {section}").decode()
-    return dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
 
 
 def stats(cluster: Cluster, at: str, command: str) -> dict[str, float]:
     """Return a command's fields in INFO commandstats. The result is empty if the command was never called."""
-    line = fields(cluster.client(at), "commandstats").get(f"cmdstat_{command}", "")
+    line = info_fields(cluster.client(at), "commandstats").get(f"cmdstat_{command}", "")
     return {name: float(value) for name, value in (pair.split("=") for pair in line.split(",") if pair)}
 
 
@@ -30,7 +26,7 @@ def calls(cluster: Cluster, at: str, *commands: str) -> list[float]:
 
 
 def lookups(cluster: Cluster, at: str) -> tuple[int, int]:
-    told = fields(cluster.client(at), "stats")
+    told = info_fields(cluster.client(at), "stats")
     return int(told["keyspace_hits"]), int(told["keyspace_misses"])
 
 
@@ -124,18 +120,18 @@ def test_sections_of_info() -> None:
 def test_bytes_and_rates() -> None:
     cluster = led_by("A")
     client = cluster.client("A")
-    before = fields(client, "stats")
+    before = info_fields(client, "stats")
     ask_all(client, ["GET a"] * 100)
-    after = fields(client, "stats")
+    after = info_fields(client, "stats")
     received, sent = (
         int(after[name]) - int(before[name]) for name in ("total_net_input_bytes", "total_net_output_bytes")
     )
     assert received == 100 * len("GET a\r\n") + len("*2\r\n$4\r\nINFO\r\n$5\r\nstats\r\n")
     assert sent > 100 * len("$-1\r\n")
     cluster.run(1100)
-    assert int(fields(client, "stats")["instantaneous_ops_per_sec"]) >= 100
+    assert int(info_fields(client, "stats")["instantaneous_ops_per_sec"]) >= 100
     cluster.run(2200)
-    assert int(fields(client, "stats")["instantaneous_ops_per_sec"]) <= 1
+    assert int(info_fields(client, "stats")["instantaneous_ops_per_sec"]) <= 1
 
 
 # Slow commands

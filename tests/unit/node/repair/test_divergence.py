@@ -29,13 +29,9 @@ def forge(cluster: Cluster, member: str, seq: int, value: str = "forged") -> Non
     host.records = forged(host.records, seq, value)
 
 
-def notes(host: Host, event: str) -> list[dict[str, Any]]:
-    return [fields for _, name, fields in host.log_events if name == event]
-
-
 def errors(host: Host, event: str = "histories differ") -> list[dict[str, Any]]:
     assert {level for level, name, _ in host.log_events if name == event} <= {"error"}
-    return notes(host, event)
+    return host.logged(event)
 
 
 def was_set_aside(cluster: Cluster, member: str) -> bool:
@@ -103,7 +99,7 @@ def test_a_leader_that_differs_sets_itself_aside_and_another_is_elected() -> Non
     assert error["seq"] == 7
     assert not was_set_aside(cluster, "B")
     assert not was_set_aside(cluster, "C")
-    assert not notes(cluster.hosts["A"], "handing over leadership")
+    assert not cluster.hosts["A"].logged("handing over leadership")
     assert len(cluster.leaders) == 1
     assert agree(cluster, "A", "B", "C")
     assert cluster.local("A", "k") == b"20"
@@ -290,7 +286,7 @@ def test_what_another_term_replaces_is_no_difference() -> None:
     cluster.heal()
     cluster.run(3000)
     assert agree(cluster, "A", "B", "C")
-    assert notes(cluster.hosts["A"], "conflicting suffix cut")
+    assert cluster.hosts["A"].logged("conflicting suffix cut")
     assert not any(errors(host) for host in cluster.hosts.values())
 
 

@@ -11,6 +11,7 @@ from kvnode.node.service.leader import EXPIRED_KEYS_MAX
 from kvnode.store.commands import transactions
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE
 from tests.support.key_space import content
+from tests.support.node.clients import info_fields, script
 from tests.support.small_cluster import Cluster, led_by
 
 anywhere = pytest.mark.parametrize("at", ["A", "B"])
@@ -34,10 +35,6 @@ def values(cluster):
     first, *others = [content(cluster[member].applier.keyspace) for member in "ABC"]
     assert others == [first, first]
     return {key: value for key, (value, _) in first.items()}
-
-
-def script(source):
-    return [b"EVAL", source.encode(), b"0"]
 
 
 @anywhere
@@ -212,7 +209,7 @@ def test_commands_in_transactions_and_scripts_are_counted_once(monkeypatch, is_r
     client = cluster.client("A")
     calls = script("redis.call('SET', 'b', 'x') redis.call('KEYS', '*') return redis.pcall('INCR', 'b')")
     ask_all(client, "MULTI", "SET a 1", "GET a", "GET none", calls, "MGET a none", "PING", "EXEC", calls)
-    fields = dict(line.split(":", 1) for line in client.ask("INFO all").decode().splitlines() if ":" in line)
+    fields = info_fields(client, "all")
     counted = {name[8:]: int(text.split(",")[0][6:]) for name, text in fields.items() if name.startswith("cmdstat_")}
     assert counted == {"multi": 1, "exec": 1, "set": 3, "get": 2, "mget": 1, "ping": 1, "eval": 2, "keys": 2, "incr": 2}
     assert fields["cmdstat_incr"].endswith("failed_calls=2")

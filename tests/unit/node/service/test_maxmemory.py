@@ -5,6 +5,7 @@ import pytest
 from kvclient.cli.status import details
 from kvclient.errors import NotApplied, from_reply
 from kvnode.config.config import MIB, ConfigError, load
+from tests.support.node.clients import info_fields, script
 from tests.support.small_cluster import led_by
 
 OOM = "-OOM command not allowed when used memory > 'maxmemory'."
@@ -29,16 +30,8 @@ def last_reply(client, *commands):
     return client.take()[-1]
 
 
-def script(source):
-    return [b"EVAL", source.encode(), b"0"]
-
-
 def wide_mset(count, value=b"v"):
     return [b"MSET", *(word for number in range(count) for word in (b"k%d" % number, value))]
-
-
-def info(client, section):
-    return dict(line.split(":", 1) for line in text(client.ask(f"INFO {section}")).splitlines() if ":" in line)
 
 
 def text(reply):
@@ -75,8 +68,8 @@ def test_a_member_applies_the_log_beyond_its_own_limit_and_enforces_it_as_leader
     cluster.client("B").ask("CONFIG SET maxmemory 1")
     assert [cluster.client("B").ask(f"INCR k{number}") for number in range(3)] == [1, 1, 1]
     cluster.run(500)
-    assert info(cluster.client("B"), "memory")["used_memory_dataset"] != "0"
-    assert len({info(cluster.client(member), "memory")["used_memory_dataset"] for member in "ABC"}) == 1
+    assert info_fields(cluster.client("B"), "memory")["used_memory_dataset"] != "0"
+    assert len({info_fields(cluster.client(member), "memory")["used_memory_dataset"] for member in "ABC"}) == 1
     cluster.crash("A")
     cluster.elect("B")
     cluster.run(200)
@@ -122,7 +115,7 @@ def test_a_command_that_goes_far_beyond_the_limit_is_rolled_back(commands):
     client = led_by("A", maxmemory=MIB, script_time_max_ms=10_000).client("A")
     assert last_reply(client, *commands) == OOM
     assert client.ask("DBSIZE") == 0
-    assert info(client, "memory")["used_memory_dataset"] == "0"
+    assert info_fields(client, "memory")["used_memory_dataset"] == "0"
 
 
 def test_padding_that_the_journal_holds_counts_as_uncommitted_data():
@@ -148,11 +141,11 @@ def test_far_above_the_limit_a_script_may_write_only_if_it_frees_more():
 
 def test_config_set_changes_the_limit():
     client = full_cluster().client("A")
-    assert "exceeds maxmemory" in info(client, "raft")["why_no_writes"]
+    assert "exceeds maxmemory" in info_fields(client, "raft")["why_no_writes"]
     client.ask("CONFIG SET maxmemory 100mb maxmemory-policy NOEVICTION")
     assert text(client.ask("CONFIG GET maxmemory")[1]) == "104857600"
-    assert info(client, "memory")["maxmemory_human"] == "100.00M"
-    assert info(client, "raft")["why_no_writes"] == ""
+    assert info_fields(client, "memory")["maxmemory_human"] == "100.00M"
+    assert info_fields(client, "raft")["why_no_writes"] == ""
     assert client.ask("INCR n") == 1
     assert "the only policy is noeviction" in client.ask("CONFIG SET maxmemory 1 maxmemory-policy allkeys-lru")
     assert client.ask("INCR n") == 2

@@ -5,6 +5,7 @@ import pytest
 from kvnode.access.throttle import BURST, INTERVAL_MS
 from kvnode.node.sessions.gate import TOO_MUCH_INPUT, UNAUTHENTICATED_MS_MAX, changes_user
 from tests.support.every_command import SPECS, USERS, as_array
+from tests.support.node.clients import codes
 from tests.support.node.secured import load_users, log_in, pipeline, secured
 from tests.support.small_cluster import led_by
 
@@ -12,10 +13,6 @@ at_any_node = pytest.mark.parametrize("id", ["A", "B"], ids=["leader", "follower
 NO_AUTH = "-NOAUTH Authentication required."
 WRONG = "-WRONGPASS invalid username-password pair or user is disabled."
 APP = b"user app on >app-pw ~* &* +@all\n"
-
-
-def codes(replies):
-    return [reply.split()[0] if isinstance(reply, str) else reply for reply in replies]
 
 
 def session_of(client):

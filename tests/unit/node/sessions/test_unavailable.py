@@ -3,6 +3,7 @@
 import pytest
 
 from kvnode.node.sessions.unavailable import replies_before_closing
+from tests.support.node.clients import codes
 from tests.support.node.secured import log_in, secured
 from tests.support.small_cluster import led_by
 
@@ -22,7 +23,7 @@ def regain_quorum(cluster):
 
 
 def outcome(client):
-    return [reply.split()[0] if isinstance(reply, str) else reply for reply in client.take()], client.is_closed
+    return codes(client.take()), client.is_closed
 
 
 # Blocking commands
