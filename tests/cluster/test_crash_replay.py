@@ -31,18 +31,18 @@ def test_killed_node_replays_its_log_and_fetches_only_missed_entries(cluster: Cl
         eventually(lambda: cluster.info(node)["durable_seq"] >= committed, f"{node} has stored these writes")
         cluster.kill(node)
         writers.wait_for(2000)
-        told = writers.stop()
+        outcomes = writers.stop()
     cluster.wait_until_equal(*others)
     end = cluster.info(others[0])["last_seq"]
     log = cluster.log_text(node)
     cluster.start(node)
-    check_everywhere(cluster, told)
-    assert len(told.acknowledged) >= 3000
+    check_everywhere(cluster, outcomes)
+    assert len(outcomes.acknowledged) >= 3000
     # The node must receive exactly the entries that were not in its own log, each of them once. A leader may have been
     # killed after it wrote entries and before it sent them. It must truncate those.
     restart_log = cluster.log_text(node)[len(log) :]
-    cut = re.search(r"records cut.* after_seq=(\d+)", restart_log) if killed == "leader" else None
-    recovered = int(cut[1]) if cut else recovered_seq(restart_log)
+    truncation = re.search(r"records cut.* after_seq=(\d+)", restart_log) if killed == "leader" else None
+    recovered = int(truncation[1]) if truncation else recovered_seq(restart_log)
     missed = cluster.info(node)["applied_seq"] - recovered
     assert recovered >= committed >= 1000
     assert missed >= 1500
@@ -80,16 +80,16 @@ def test_acknowledged_writes_survive_killing_all_nodes(cluster: Cluster) -> None
                 cluster.kill(*order[1:])
             else:
                 cluster.kill(*order)
-            told = writers.stop()
-        all_rounds.acknowledged |= told.acknowledged
-        all_rounds.refused |= told.refused
-        all_rounds.faults += told.faults
+            outcomes = writers.stop()
+        all_rounds.acknowledged |= outcomes.acknowledged
+        all_rounds.refused |= outcomes.refused
+        all_rounds.faults += outcomes.faults
         rng.shuffle(order)
         for id in order:
             cluster.start(id)
         cluster.wait_for_leader()
         # Check this round's writes with linearizable reads. All rounds are checked periodically and at the end.
-        told.check(cluster.client(rng.choice(cluster.ids)))
+        outcomes.check(cluster.client(rng.choice(cluster.ids)))
         if number % 10 == 9 or number == ROUNDS - 1:
             check_everywhere(cluster, all_rounds)
     assert all_rounds.acknowledged
@@ -102,14 +102,14 @@ def test_node_killed_during_catch_up_recovers(cluster: Cluster) -> None:
     cluster.kill(node)
     with load(cluster, "key", *others, pipeline=64, value_bytes=2000) as writers:
         writers.wait_for(4000)
-        told = writers.stop()
+        outcomes = writers.stop()
     end = cluster.info(others[0])["last_seq"]
     rng = random.Random(7)
     for _ in range(3):
         cluster.start(node)
-        begun = cluster.info(node)["last_seq"]
-        goal = min(end, begun + rng.randrange(1, 1000))
+        start_seq = cluster.info(node)["last_seq"]
+        goal = min(end, start_seq + rng.randrange(1, 1000))
         eventually(lambda goal=goal: cluster.info(node)["last_seq"] >= goal, "catch-up advances")  # type: ignore[misc]
         cluster.kill(node)
     cluster.start(node)
-    check_everywhere(cluster, told)
+    check_everywhere(cluster, outcomes)

@@ -31,7 +31,7 @@ class FakeNames:
         """Answer only the pending lookup. Later lookups block again."""
         self.tell(host, *addresses)
         with self._changed:
-            assert self._changed.wait_for(lambda: host in self._answered, 10), f"{host}: nobody waits"
+            assert self._changed.wait_for(lambda: host in self._answered, 10), f"{host}: no lookup is pending"
         self.fall_silent(host)
 
     def fall_silent(self, host: str) -> None:

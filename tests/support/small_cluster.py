@@ -9,7 +9,7 @@
 Tests reach intermediate states and inject faults with these methods:
 
     hold, release             delay and release the messages from one node to another
-    cut_off, heal             close and reconnect links
+    partition, heal           close and reconnect links
     stop_disk, start_disk     pause and resume disk operations
     slow_disk                 add latency to disk operations
     fill_disk, free_disk      remove and restore the free space for records
@@ -50,13 +50,13 @@ from tests.crash.memory_disk import MemoryDisk
 from tests.simulation.machine import EPOCH_MS, Machine
 
 DIRECTORY = Path("/data")
-RECORDS_AT_ONCE = 1000
-ROUNDS_MAX = 5000
+RECORDS_PER_APPEND = 1000
+STEPS_MAX = 5000
 """A cluster that is still busy after this many steps, without time passing, is in a livelock."""
 
 
 @cache
-def _disk_with_a_past(id: str, members: tuple[Member, ...]) -> MemoryDisk:
+def _voter_disk(id: str, members: tuple[Member, ...]) -> MemoryDisk:
     """Return the disk of a voter that has an empty log and has not voted yet."""
     machine = Machine(id, members, MemoryDisk(), DIRECTORY)
     log = open_log(DIRECTORY, **machine.whose, options=LogOptions(reserve_bytes=0), files=machine.disk).log
@@ -71,7 +71,7 @@ class Link:
     def __init__(self, sender: Host, receiver: Host, channel: str) -> None:
         self.sender, self.receiver, self.channel = sender, receiver, channel
         self.ids = {sender: sender.next_id(), receiver: receiver.next_id()}
-        self.on_its_way: dict[Host, deque[bytes]] = {sender: deque(), receiver: deque()}
+        self.in_flight: dict[Host, deque[bytes]] = {sender: deque(), receiver: deque()}
         sender.connections[self.ids[sender]] = receiver.connections[self.ids[receiver]] = self
         sender.post("on_dialed", self.ids[sender], receiver.id, channel, receiver.id)
         receiver.post("on_accepted", self.ids[receiver], sender.id)
@@ -83,7 +83,7 @@ class Link:
         for host, link_id in self.ids.items():
             if host.connections.pop(link_id, None) is not None:
                 host.post("on_link_closed", link_id)
-        self.sender.cluster.lacks_links = True
+        self.sender.cluster.needs_redial = True
 
 
 class Host(Machine):
@@ -95,12 +95,12 @@ class Host(Machine):
         if cluster.data is not None:
             super().__init__(id, cluster.members, REAL, cluster.data / id)
         else:
-            disk = _disk_with_a_past(id, cluster.members).copy() if may_vote else MemoryDisk()
+            disk = _voter_disk(id, cluster.members).copy() if may_vote else MemoryDisk()
             super().__init__(id, cluster.members, disk, DIRECTORY)
         self.log_events: list[tuple[str, str, dict[str, object]]] = []
-        self._mend_disk()
+        self._clear_disk_faults()
 
-    def _mend_disk(self) -> None:
+    def _clear_disk_faults(self) -> None:
         self.disk_is_stopped = self.reader_is_stopped = False
         self.disk_ms = 0.0
         self.disk_is_full = self.disk_space_changed = False
@@ -112,7 +112,7 @@ class Host(Machine):
         self.reads: deque[Any] = deque()
         self.outputs = Outputs()
         self.disk_due_ms = inf
-        self._ops_begun = 0
+        self._ops_started = 0
 
     @property
     def up(self) -> Node:
@@ -133,19 +133,19 @@ class Host(Machine):
         is_writing = self.disk_ms and not self.disk_is_stopped
         return min(self.outputs.deadline_ms, self.disk_due_ms if is_writing else inf) - self.monotonic_offset_ms
 
-    def begin(self) -> None:
+    def start(self) -> None:
         self.life += 1
-        self.cluster.lacks_links = True
+        self.cluster.needs_redial = True
         self._forget()
         config = Config(self.id, self.directory, self.members, **self.cluster.settings)
         self.open(config, self.cluster.log_options, Random(f"{self.id} {self.life}"), self.now_ms, self.wall_ms)
         if self.node is not None:
             append = self.log.append
-            self.log.append = lambda records: self._find_room(records) or append(records)
+            self.log.append = lambda records: self._use_disk_space(records) or append(records)
             self.log.refill_reserve = lambda: not self.disk_is_full
         self.turn()
 
-    def end(self) -> None:
+    def crash(self) -> None:
         """Crash the node. Data that is not durable is lost."""
         for link in list(self.connections.values()):
             link.close()
@@ -156,7 +156,7 @@ class Host(Machine):
         elif self.machine is not None:
             self.disk = self.disk.after_crash("synced")
         self.machine = None
-        self._mend_disk()
+        self._clear_disk_faults()
         self._forget()
 
     def turn(self) -> None:
@@ -168,11 +168,11 @@ class Host(Machine):
         self.log_events += outputs.log_events
         self.carry_out(outputs)
         if outputs.restart:
-            self.end()
-            self.begin()
+            self.crash()
+            self.start()
 
     def send(self, connection: Link, data: bytes) -> None:
-        connection.on_its_way[connection.other(self)].append(data)
+        connection.in_flight[connection.other(self)].append(data)
 
     def reply(self, connection: Client, data: bytes) -> None:
         connection.receive(data)
@@ -186,7 +186,7 @@ class Host(Machine):
 
     # Disk
 
-    def work_on_disk(self, count: int | None = None) -> bool:
+    def run_disk_ops(self, count: int | None = None) -> bool:
         """Perform the first `count` disk operations, or all of them. Return whether there were any."""
         if self.disk_space_changed:
             self.disk_space_changed = False
@@ -196,14 +196,14 @@ class Host(Machine):
             self.writing.perform(ops)
         return bool(ops)
 
-    def work_slowly(self) -> bool:
+    def advance_slow_disk(self) -> bool:
         """Start the pending disk operations as one batch, and complete it `disk_ms` later."""
         if self.now_ms >= self.disk_due_ms:
             self.disk_due_ms = inf
-            return self.work_on_disk(self._ops_begun)
+            return self.run_disk_ops(self._ops_started)
         if self.ops and self.disk_due_ms == inf:
             self.disk_due_ms = self.now_ms + self.disk_ms
-            self._ops_begun = len(self.ops)
+            self._ops_started = len(self.ops)
         return False
 
     def read_from_disk(self) -> bool:
@@ -211,7 +211,7 @@ class Host(Machine):
         self.reading.perform(reads)
         return bool(reads)
 
-    def _find_room(self, records: Sequence[Record]) -> None:
+    def _use_disk_space(self, records: Sequence[Record]) -> None:
         if self.disk_is_full:
             if len(records) > self.reserve:
                 raise NoSpaceError("No space left on device")
@@ -248,12 +248,12 @@ class Host(Machine):
             log.truncate(0)
             if log.hard_state.term < records[-1].term:
                 log.save_hard_state(records[-1].term, None)
-            for start in range(0, len(records), RECORDS_AT_ONCE):
-                log.append(records[start : start + RECORDS_AT_ONCE])
+            for start in range(0, len(records), RECORDS_PER_APPEND):
+                log.append(records[start : start + RECORDS_PER_APPEND])
 
     def corrupt(self, seq: int, data: bytes = b"") -> Record:
         """Overwrite the record that contains `seq` with `data`, or flip a bit at its end. Return the original."""
-        for segment, start, end, last_seq in self._places():
+        for segment, start, end, last_seq in self._record_locations():
             if last_seq >= seq:
                 file = self.disk.file(segment.path)
                 record = split(bytes(file.data[start:end]))[0]
@@ -263,17 +263,21 @@ class Host(Machine):
         raise AssertionError(f"no record holds {seq}")
 
     @property
-    def rotten(self) -> set[int]:
+    def corrupt_seqs(self) -> set[int]:
         """The last seq of each record that is corrupt on disk."""
-        return {last_seq for segment, start, end, last_seq in self._places() if not self._is_good(segment, start, end)}
+        return {
+            last_seq
+            for segment, start, end, last_seq in self._record_locations()
+            if not self._is_intact(segment, start, end)
+        }
 
-    def _places(self) -> Iterator[tuple[Any, int, int, int]]:
+    def _record_locations(self) -> Iterator[tuple[Any, int, int, int]]:
         for segment in self.log._segments:
             yield from zip(
                 repeat(segment), [segment.start, *segment.ends], segment.ends, segment.last_seqs, strict=False
             )
 
-    def _is_good(self, segment: Any, start: int, end: int) -> bool:
+    def _is_intact(self, segment: Any, start: int, end: int) -> bool:
         try:
             return bool(split(bytes(self.disk.file(segment.path).data[start:end])))
         except BadRecord:
@@ -325,8 +329,8 @@ class Client:
 
 
 def _encode(request: str | list[bytes]) -> bytes:
-    words = request.encode().split() if isinstance(request, str) else request
-    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
+    arguments = request.encode().split() if isinstance(request, str) else request
+    return b"*%d\r\n" % len(arguments) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in arguments)
 
 
 def _plain(reply: Any) -> Any:
@@ -363,8 +367,8 @@ class Cluster:
         self.links: dict[tuple[str, str, str], Link] = {}
         self._held: set[tuple[str, str]] = set()
         self._held_links: set[Link] = set()
-        self._cut: set[tuple[str, str]] = set()
-        self.lacks_links = True
+        self._partitioned: set[tuple[str, str]] = set()
+        self.needs_redial = True
         self.start(*(id for id in ids if id not in down))
 
     def __getitem__(self, member_id: str) -> Node:
@@ -377,14 +381,14 @@ class Cluster:
 
     def start(self, *ids: str) -> None:
         for id in ids:
-            self.hosts[id].begin()
+            self.hosts[id].start()
         self._dial()
         self.settle()
 
     def crash(self, *ids: str) -> None:
         """Crash the nodes. Data that is not durable and undelivered messages are lost."""
         for id in ids:
-            self.hosts[id].end()
+            self.hosts[id].crash()
 
     def wipe(self, member_id: str) -> None:
         """Replace the disk of a stopped node with an empty one."""
@@ -419,11 +423,11 @@ class Cluster:
     # Links
 
     def _dial(self) -> None:
-        self.lacks_links = False
+        self.needs_redial = False
         for sender in self.hosts.values():
             for receiver in self.hosts.values():
                 are_up = sender.machine is not None and receiver.machine is not None
-                if sender is receiver or not are_up or (sender.id, receiver.id) in self._cut:
+                if sender is receiver or not are_up or (sender.id, receiver.id) in self._partitioned:
                     continue
                 for channel in wire.CHANNELS:
                     name = (sender.id, receiver.id, channel)
@@ -431,7 +435,7 @@ class Cluster:
                     if link is None or link.ids[sender] not in sender.connections:
                         self.links[name] = Link(sender, receiver, channel)
 
-    def _between(self, pairs: str) -> Iterable[tuple[str, str]]:
+    def _parse_pairs(self, pairs: str) -> Iterable[tuple[str, str]]:
         """Parse space-separated links: `A>B` is one direction, `A-B` is both, and `A` is every link of A."""
         for pair in pairs.split():
             if len(pair) == 1:
@@ -445,28 +449,28 @@ class Cluster:
 
     def hold(self, pairs: str) -> None:
         """Delay the messages on these links until `release` or `heal`."""
-        self._held.update(self._between(pairs))
+        self._held.update(self._parse_pairs(pairs))
 
     def release(self, pairs: str) -> None:
-        self._held.difference_update(self._between(pairs))
+        self._held.difference_update(self._parse_pairs(pairs))
 
     def hold_link(self, link: Link) -> None:
         """Delay the messages of a single channel."""
         self._held_links.add(link)
 
-    def let_go_link(self, link: Link) -> None:
+    def release_link(self, link: Link) -> None:
         self._held_links.discard(link)
 
     def lose(self, pairs: str) -> None:
         """Close the links and drop their messages. They reconnect when time advances."""
-        for sender, receiver in self._between(pairs):
+        for sender, receiver in self._parse_pairs(pairs):
             for channel in wire.CHANNELS:
                 self.links[sender, receiver, channel].close()
 
-    def cut_off(self, pairs: str) -> None:
+    def partition(self, pairs: str) -> None:
         """Close the links that the first member of each pair has dialed, and keep them closed until `heal`."""
-        for sender, receiver in self._between(pairs):
-            self._cut.add((sender, receiver))
+        for sender, receiver in self._parse_pairs(pairs):
+            self._partitioned.add((sender, receiver))
             for channel in wire.CHANNELS:
                 if (sender, receiver, channel) in self.links:
                     self.links[sender, receiver, channel].close()
@@ -474,32 +478,32 @@ class Cluster:
     def heal(self) -> None:
         self._held.clear()
         self._held_links.clear()
-        self._cut.clear()
+        self._partitioned.clear()
         self._dial()
         self.settle()
 
     def messages(self, pair: str, kind: type[Any] | None = None) -> list[Any]:
         """Return the undelivered messages from one node to another in order, starting with the control channel."""
-        (sender, receiver), *_ = self._between(pair)
+        (sender, receiver), *_ = self._parse_pairs(pair)
         found = []
         for channel in wire.CHANNELS:
-            data = b"".join(self.links[sender, receiver, channel].on_its_way[self.hosts[receiver]])
+            data = b"".join(self.links[sender, receiver, channel].in_flight[self.hosts[receiver]])
             found += [wire.decode(body) for body in Frames(1 << 30).feed(data) if type(unpack(body)[0]) is int]
         return [message for message in found if kind is None or isinstance(message, kind)]
 
     def inject(self, sender: str, receiver: str, message: Any) -> None:
         """Queue a message from `sender` behind those that are already in flight."""
         data = wire.encode(message)
-        self.links[sender, receiver, wire.channel_of(message)].on_its_way[self.hosts[receiver]].append(data)
+        self.links[sender, receiver, wire.channel_of(message)].in_flight[self.hosts[receiver]].append(data)
 
     # Time
 
     def settle(self) -> None:
         """Deliver messages and complete disk operations until the cluster is idle. No time passes."""
-        for _ in range(ROUNDS_MAX):
+        for _ in range(STEPS_MAX):
             if not self._step():
                 return
-        raise AssertionError(f"this never ends: {self!r}")
+        raise AssertionError(f"the cluster never becomes idle: {self!r}")
 
     def _step(self) -> bool:
         moved = False
@@ -507,20 +511,20 @@ class Cluster:
             if host.machine is None:
                 continue
             if not host.disk_is_stopped:
-                moved |= host.work_slowly() if host.disk_ms else host.work_on_disk()
+                moved |= host.advance_slow_disk() if host.disk_ms else host.run_disk_ops()
             if not host.reader_is_stopped:
                 moved |= host.read_from_disk()
             if host.events or host.outputs.wants_turn:
                 host.turn()
                 moved = True
         for link in list(self.links.values()):
-            for receiver, queue in link.on_its_way.items():
-                if queue and link.ids[receiver] in receiver.connections and self._passes(link, receiver):
+            for receiver, queue in link.in_flight.items():
+                if queue and link.ids[receiver] in receiver.connections and self._can_deliver(link, receiver):
                     receiver.post("on_link_bytes", link.ids[receiver], queue.popleft())
                     moved = True
         return moved
 
-    def _passes(self, link: Link, receiver: Host) -> bool:
+    def _can_deliver(self, link: Link, receiver: Host) -> bool:
         return (link.other(receiver).id, receiver.id) not in self._held and link not in self._held_links
 
     def run(self, ms: float) -> None:
@@ -531,7 +535,7 @@ class Cluster:
             due = [host.due_ms for host in self.hosts.values() if host.machine]
             at_ms = min(end_ms, max(self.now_ms + 0.5, min(due, default=end_ms)))
             self.now_ms = at_ms
-            if self.lacks_links:
+            if self.needs_redial:
                 self._dial()
             for host in self.hosts.values():
                 if host.machine and host.outputs.deadline_ms <= host.now_ms:

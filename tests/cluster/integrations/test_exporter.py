@@ -13,7 +13,7 @@ from tests.support.cluster.harness import Cluster, eventually
 
 pytestmark = pytest.mark.skipif(EXPORTER is None, reason="prometheus-redis-exporter is not installed")
 
-DRAWN = """
+DASHBOARD_METRICS = """
 blocked_clients commands_duration_seconds_total commands_total connected_clients db_keys db_keys_expiring
 evicted_keys_total expired_keys_total keyspace_hits_total keyspace_misses_total memory_max_bytes memory_used_bytes
 net_input_bytes_total net_output_bytes_total up uptime_in_seconds
@@ -39,16 +39,16 @@ def test_it_finds_a_healthy_redis(shared: Cluster, node: str, exporter: Exporter
     assert series['exporter_last_scrape_error{err=""}'] == 0
     assert "level=error" not in exporter.output.read_text()
     names = {name.partition("{")[0] for name in series}
-    assert set(DRAWN.split()) <= names
+    assert set(DASHBOARD_METRICS.split()) <= names
     assert len(names) >= METRICS_MIN
 
-    def risen(name: str) -> float:
+    def increase(name: str) -> float:
         return series[name] - before.get(name, 0)
 
-    assert (risen("keyspace_hits_total"), risen("keyspace_misses_total")) == (2, 1)
-    assert risen('commands_total{cmd="get"}') == 3
-    assert risen('commands_duration_seconds_total{cmd="get"}') > 0
-    assert risen("net_input_bytes_total") > 3 * len("GET a")
+    assert (increase("keyspace_hits_total"), increase("keyspace_misses_total")) == (2, 1)
+    assert increase('commands_total{cmd="get"}') == 3
+    assert increase('commands_duration_seconds_total{cmd="get"}') > 0
+    assert increase("net_input_bytes_total") > 3 * len("GET a")
     assert series['db_keys{db="db0"}'] == 1
     roles = [role for name in series if (role := re.search(r'^instance_info{.*role="(\w+)"', name))]
     assert [role[1] for role in roles] == ["master" if node == shared.wait_for_leader() else "slave"]

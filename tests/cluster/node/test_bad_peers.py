@@ -41,7 +41,7 @@ def hello(
     return frame([magic, version, cluster, sender, receiver, channel, None, None, 0, None, SUPPORTED, ""])
 
 
-BEFORE_THE_HANDSHAKE = {
+INVALID_HANDSHAKES = {
     "RESP": b"*1\r\n$4\r\nPING\r\n",
     "inline": b"PING\r\n",
     "HTTP": b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
@@ -68,12 +68,12 @@ BEFORE_THE_HANDSHAKE = {
     "cluster of another type": hello(cluster=7),
     "for another member": hello(receiver="B"),
     "from itself": hello(sender="A"),
-    "from a stranger": hello(sender="Z"),
+    "from a non-member": hello(sender="Z"),
     "from a list": hello(sender=["C"]),
     "unknown channel": hello(channel="express"),
 }
 
-AFTER_THE_HANDSHAKE = {
+INVALID_MESSAGES = {
     "length 0": length(0),
     "length 2**32-1": b"\xff\xff\xff\xff",
     "no message": body(b"\x90"),
@@ -140,14 +140,14 @@ def check_dropped(connection: Wire, data: bytes) -> None:
 
 
 def test_before_the_handshake(pair: Cluster) -> None:
-    for data in BEFORE_THE_HANDSHAKE.values():
+    for data in INVALID_HANDSHAKES.values():
         with pair.connect_to_peer_port("A") as connection:
             check_dropped(connection, data)
     DROPPED.append(-1)  # Two cases are cluster mismatches from one host, which are logged once an hour.
 
 
 def test_after_the_handshake(pair: Cluster) -> None:
-    for name, data in AFTER_THE_HANDSHAKE.items():
+    for name, data in INVALID_MESSAGES.items():
         with pair.connect_to_peer_port("A") as connection:
             connection.send(hello())
             size = struct.unpack(">I", connection.take(4))[0]

@@ -20,9 +20,9 @@ class Stopwatch:
     """Measures the latency of one client's sequential writes."""
 
     def __init__(self, cluster: Cluster, id: str) -> None:
-        self._took: list[float] = []
+        self._latencies: list[float] = []
         self._client = cluster.client(id)
-        self._ends = threading.Event()
+        self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="stopwatch")
         self._thread.start()
 
@@ -30,19 +30,19 @@ class Stopwatch:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._ends.set()
+        self._stopping.set()
         self._thread.join(HANG_S)
 
     def _run(self) -> None:
-        while not self._ends.is_set():
+        while not self._stopping.is_set():
             began = time.monotonic()
             self._client.set("stopwatch", "1")
-            self._took.append(time.monotonic() - began)
+            self._latencies.append(time.monotonic() - began)
 
-    def slow_s(self) -> float:
+    def p99_s(self) -> float:
         """Return the 99th percentile of the latencies since the previous call."""
-        took, self._took = sorted(self._took), []
-        return took[len(took) * 99 // 100]
+        latencies, self._latencies = sorted(self._latencies), []
+        return latencies[len(latencies) * 99 // 100]
 
 
 @pytest.mark.timing
@@ -57,18 +57,18 @@ def test_it_ends_while_clients_write_at_full_rate(make_cluster: MakeCluster) -> 
         missed = writers.stop()
     leader = cluster.wait_for_leader()
     term = cluster.info(leader)["term"]
-    said_before = len(cluster.log_text(node))
+    log_offset = len(cluster.log_text(node))
     with load(cluster, "key", *others, clients=4) as writers, Stopwatch(cluster, leader) as stopwatch:
         writers.wait_for(3000)
-        alone_s = stopwatch.slow_s()
+        baseline_s = stopwatch.p99_s()
         cluster.start(node)
-        eventually(lambda: "caught up" in cluster.log_text(node)[said_before:], "the node catches up", 30)
-        meanwhile_s = stopwatch.slow_s()
+        eventually(lambda: "caught up" in cluster.log_text(node)[log_offset:], "the node catches up", 30)
+        catch_up_s = stopwatch.p99_s()
         eventually(lambda: cluster.info(leader)[f"member_{node}"]["lag"] < LAG_MAX, "the node keeps up")
         writers.wait_for(3000)
-        told = writers.stop()
+        outcomes = writers.stop()
     assert cluster.info(node)["catch_up_entries_received"] >= len(missed.acknowledged)
-    assert meanwhile_s < 10 * alone_s + 0.2
+    assert catch_up_s < 10 * baseline_s + 0.2
     assert cluster.info(leader)["term"] == term
-    check_everywhere(cluster, told)
+    check_everywhere(cluster, outcomes)
     check_everywhere(cluster, missed)

@@ -32,19 +32,19 @@ def checkpoints(cluster: Cluster) -> dict[str, tuple[int, str]]:
 def test_logs_get_shorter_and_members_agree(cluster: Cluster) -> None:
     with load(cluster, "key", value_bytes=100, **PACED) as writers:
         eventually(lambda: oldest(cluster) > 1, "the logs are compacted")
-        told = writers.stop()
+        outcomes = writers.stop()
     client = cluster.client("A")
     assert client.bgsave()
     eventually(
         lambda: len(set(checkpoints(cluster).values())) == 1 and min(checkpoints(cluster).values())[0], "all match"
     )
-    told.check(client)
+    outcomes.check(client)
     before = cluster.wait_until_equal()
     for id in cluster.ids:
         cluster.kill(id)
     cluster.start()
     cluster.wait_for_leader()
-    told.check(cluster.client("B"))
+    outcomes.check(cluster.client("B"))
     assert cluster.wait_until_equal() == before
     logs = "".join(cluster.log_text(id) for id in cluster.ids)
     assert "damage" not in logs
@@ -81,30 +81,30 @@ def test_a_node_killed_while_it_fetches_a_checkpoint_catches_up(cluster: Cluster
         cluster.kill(away)
         cluster.start(away)
         eventually(lambda: "Installed a checkpoint" in cluster.log_text(away), "the node installs it")
-        told = writers.stop()
+        outcomes = writers.stop()
     cluster.wait_until_equal()
     missed.check(cluster.client(away))
-    told.check(cluster.client(away))
+    outcomes.check(cluster.client(away))
     cluster.wait_for_info(away, may_vote=1)
 
 
 def test_an_empty_disk_and_a_bad_checkpoint(cluster: Cluster) -> None:
     with load(cluster, "key", value_bytes=100, **PACED) as writers:
         eventually(lambda: oldest(cluster) > 1, "the logs are compacted")
-        told = writers.stop()
+        outcomes = writers.stop()
     leader = cluster.wait_for_leader()
-    wiped, rotten = (id for id in cluster.ids if id != leader)
+    wiped, corrupted = (id for id in cluster.ids if id != leader)
     cluster.kill(wiped)
     cluster.wipe(wiped)
     cluster.start(wiped)
     cluster.wait_until_all_vote()
     cluster.wait_until_equal()
-    cluster.stop(rotten)
-    for path in cluster.data(rotten).glob("checkpoints/*"):
+    cluster.stop(corrupted)
+    for path in cluster.data(corrupted).glob("checkpoints/*"):
         data = bytearray(path.read_bytes())
         data[len(data) // 2] ^= 1
         path.write_bytes(data)
-    cluster.start(rotten)
-    eventually(lambda: "Installed a checkpoint" in cluster.log_text(rotten), "a checkpoint is installed")
+    cluster.start(corrupted)
+    eventually(lambda: "Installed a checkpoint" in cluster.log_text(corrupted), "a checkpoint is installed")
     cluster.wait_until_equal()
-    told.check(cluster.client(rotten))
+    outcomes.check(cluster.client(corrupted))

@@ -45,7 +45,7 @@ class Group:
     delay_s: float = 0
 
 
-def deaf(count, data):
+def non_reading(count, data):
     return Group(count, data, is_served=False, reads=False)
 
 
@@ -75,36 +75,36 @@ CROWDS = {
         Group(100, request("SMEMBERS", "set") * 100),
         Group(1, (request("HINCRBY", "larger", "count", 1) + request("BLPOP", "none", 0.02)) * 200),
     ],
-    "open_transactions": lambda: [deaf(40, request("MULTI") + upload(1_000_000) * 50)],
+    "open_transactions": lambda: [non_reading(40, request("MULTI") + upload(1_000_000) * 50)],
     "large_transactions": lambda: [Group(40, transaction(upload(1_000_000) * 50))],
     "uploads": lambda: [Group(1000, upload(2 * MIB))],
-    "unfinished_uploads": lambda: [deaf(5000, upload(MIB)[:-10])],
+    "unfinished_uploads": lambda: [non_reading(5000, upload(MIB)[:-10])],
     "downloads": lambda: [Group(1000, request("GET", "large"))],
-    "unread_downloads": lambda: [deaf(1000, request("GET", "large") * 10)],
-    "unread_transactions": lambda: [deaf(1000, transaction(request("GET", "large")))],
+    "unread_downloads": lambda: [non_reading(1000, request("GET", "large") * 10)],
+    "unread_transactions": lambda: [non_reading(1000, transaction(request("GET", "large")))],
     "pipelines": lambda: [Group(1000, (request("GET", "small") + request("INCR", "count")) * 1000)],
     "wide_requests": lambda: [Group(100, request("MGET", *names(200_000)))],
     "random_fields": lambda: [Group(300, request("HRANDFIELD", "larger", 2000))],
     "deaf_subscribers": lambda: [
-        deaf(2000, request("SUBSCRIBE", "news")),
+        non_reading(2000, request("SUBSCRIBE", "news")),
         Group(
             1, request("PUBLISH", "news", b"x" * 1000) * 4000 + request("PUBLISH", "news", b"x" * MIB) * 50, delay_s=2
         ),
     ],
-    "many_subscriptions": lambda: [deaf(100, request("SUBSCRIBE", *names(100_000)))],
-    "many_blocked_keys": lambda: [deaf(500, request("BLPOP", *names(10_000), 0))],
-    "scripts": lambda: [deaf(200, scripts())],
+    "many_subscriptions": lambda: [non_reading(100, request("SUBSCRIBE", *names(100_000)))],
+    "many_blocked_keys": lambda: [non_reading(500, request("BLPOP", *names(10_000), 0))],
+    "scripts": lambda: [non_reading(200, scripts())],
     "introspection": lambda: [Group(2000, request("INFO") + request("CLIENT", "LIST") + request("COMMAND", "DOCS"))],
     "mixed": lambda: [
         Group(1, b"".join(request("SETRANGE", name, 15 * MIB, "x") for name in names(10)), is_served=False),
-        deaf(300, request("GET", "large") * 10),
-        deaf(50, request("HGETALL", "hash")),
-        deaf(20, request("MULTI") + upload(1_000_000) * 50),
-        deaf(500, request("SUBSCRIBE", "news")),
-        deaf(500, request("GET", "small") * 50_000),
-        deaf(300, upload(4 * MIB)),
-        deaf(50, request("SUBSCRIBE", *names(100_000))),
-        deaf(30, request("PUBLISH", "news", b"x" * 10_000) * 1000),
+        non_reading(300, request("GET", "large") * 10),
+        non_reading(50, request("HGETALL", "hash")),
+        non_reading(20, request("MULTI") + upload(1_000_000) * 50),
+        non_reading(500, request("SUBSCRIBE", "news")),
+        non_reading(500, request("GET", "small") * 50_000),
+        non_reading(300, upload(4 * MIB)),
+        non_reading(50, request("SUBSCRIBE", *names(100_000))),
+        non_reading(30, request("PUBLISH", "news", b"x" * 10_000) * 1000),
     ],
 }
 

@@ -12,7 +12,7 @@ from tests.support.cluster.harness import Cluster, eventually
 from tests.support.cluster.load import load
 
 
-def was_set_aside(cluster: Cluster, id: str) -> bool:
+def has_resynced(cluster: Cluster, id: str) -> bool:
     return "set aside: this log is not the cluster's" in cluster.log_text(id)
 
 
@@ -26,14 +26,14 @@ def test_a_diverged_follower_resyncs_while_the_others_serve(make_cluster: MakeCl
         forge(cluster.data(wrong), wrong, cluster.ids, 100)
         cluster.start(wrong)
         pid = cluster.pid(wrong)
-        eventually(lambda: was_set_aside(cluster, wrong), f"{wrong} logs the divergence")
+        eventually(lambda: has_resynced(cluster, wrong), f"{wrong} logs the divergence")
         eventually(lambda: any(cluster.data(wrong).glob("discarded/*")), f"{wrong} truncates its log")
         cluster.wait_until_all_vote()
         writers.wait_for(100)
-        told = writers.stop()
+        outcomes = writers.stop()
     cluster.wait_until_equal()
     assert cluster.pid(wrong) == pid
     assert wrong in cluster.running
     eventually(lambda: "histories differ" in cluster.log_text(leader), "the leader logs the divergence")
-    told.check(cluster.client(wrong))
-    assert not any(was_set_aside(cluster, id) for id in (leader, right))
+    outcomes.check(cluster.client(wrong))
+    assert not any(has_resynced(cluster, id) for id in (leader, right))

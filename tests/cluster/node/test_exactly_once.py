@@ -64,7 +64,7 @@ class Counting:
         self.nodes = nodes
         before = [rounds for _, rounds in self.answered]
         pairs = lambda: zip(self.answered, before, strict=True)  # noqa: E731
-        eventually(lambda: all(at in nodes and now > then + 1 for (at, now), then in pairs()), "all clients go on", 60)
+        eventually(lambda: all(at in nodes and now > then + 1 for (at, now), then in pairs()), "clients progress", 60)
 
     def total(self):
         return int(self.cluster.client(self.nodes[0]).get("counter"))

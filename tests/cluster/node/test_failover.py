@@ -59,13 +59,13 @@ def test_writes_resume_within_3_s_after_the_leader_is_killed(make_cluster: MakeC
         writers.wait_for(500)
         cluster.kill(leader)
         writers.wait_for(500)
-        told = writers.stop()
-    told.check(cluster.client(followers[0]))
-    gap_s = max(after - before for before, after in pairwise(told.times))
+        outcomes = writers.stop()
+    outcomes.check(cluster.client(followers[0]))
+    gap_s = max(after - before for before, after in pairwise(outcomes.times))
     assert gap_s < FAILOVER_S, f"no write for {gap_s:.2f} s"
-    assert told.longest_s < FAILOVER_S + 0.5
-    assert not told.unknown
-    assert not told.refused
+    assert outcomes.longest_s < FAILOVER_S + 0.5
+    assert not outcomes.unknown
+    assert not outcomes.refused
 
 
 @dataclass(slots=True)
@@ -128,7 +128,7 @@ class Contest:
             if key in self.winners:
                 assert owner == self.winners[key], key
             elif owner is not None:
-                assert owner in self.unknown_sets.get(key, ()), f"{key} is owned by {owner}, who was told otherwise"
+                assert owner in self.unknown_sets.get(key, ()), f"{key} is owned by {owner}, whose SET was refused"
 
 
 def contest(cluster: Cluster, ids: list[str], disturb: Callable[[], None]) -> Contest:
@@ -242,17 +242,17 @@ def test_two_of_three_killed_the_leader_survives(cluster: Cluster) -> None:
 def test_sigterm_under_load(cluster: Cluster, who: str) -> None:
     stopped = cluster.wait_for_leader() if who == "leader" else cluster.followers()[0]
     others = [id for id in cluster.ids if id != stopped]
-    with load(cluster, "key", *others, clients=4) as writers, load(cluster, "gone", stopped, clients=4) as cut_off:
+    with load(cluster, "key", *others, clients=4) as writers, load(cluster, "gone", stopped, clients=4) as disconnected:
         writers.wait_for(300)
-        cut_off.wait_for(100)
+        disconnected.wait_for(100)
         assert cluster.stop(stopped) == 0
         writers.wait_for(300)
-        told, told_by_stopped = writers.stop(), cut_off.stop()
-    assert not told.unknown, "a leader transfer must leave no outcome unknown"
-    assert not told.refused
+        outcomes, stopped_outcomes = writers.stop(), disconnected.stop()
+    assert not outcomes.unknown, "a leader transfer must leave no outcome unknown"
+    assert not outcomes.refused
     assert ("handing over leadership" in cluster.log_text(stopped)) == (who == "leader")
-    told.check(cluster.client(others[0]))
-    told_by_stopped.check(cluster.client(others[1]))
+    outcomes.check(cluster.client(others[0]))
+    stopped_outcomes.check(cluster.client(others[1]))
     cluster.start(stopped)
     cluster.wait_until_equal()
 
@@ -276,7 +276,7 @@ def test_sigterm_fails_no_request(cluster: Cluster, who: str) -> None:
         except BaseException as error:  # Any error fails the test.
             faults.append(error)
 
-    def all_went_on(more: int) -> None:
+    def wait_for_progress(more: int) -> None:
         wanted = [count + more for count in counts]
         eventually(lambda: faults or all(map(int.__ge__, counts, wanted)), "all clients make progress")
 
@@ -284,9 +284,9 @@ def test_sigterm_fails_no_request(cluster: Cluster, who: str) -> None:
     for writer in writers:
         writer.start()
     try:
-        all_went_on(50)
+        wait_for_progress(50)
         assert cluster.stop(stopped) == 0
-        all_went_on(50)
+        wait_for_progress(50)
     finally:
         is_over.set()
         for writer in writers:
@@ -357,8 +357,8 @@ def test_rolling_restart_under_load(cluster: Cluster) -> None:
             cluster.start(stopped)
             cluster.wait_until_all_vote()
             writers.wait_for(100)
-            told = writers.stop()
-        assert not told.unknown
-        assert not told.refused
-        told.check(cluster.client(stopped))
+            outcomes = writers.stop()
+        assert not outcomes.unknown
+        assert not outcomes.refused
+        outcomes.check(cluster.client(stopped))
     cluster.wait_until_equal()

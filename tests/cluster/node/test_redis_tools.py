@@ -117,7 +117,7 @@ def test_interactive(shared: Cluster, node: str) -> None:
         os.write(terminal, b" b\r")
         shown += read_until(terminal, "(empty array)", prompt)
         os.write(terminal, b"exit\r")
-        status = eventually(lambda: ended(pid, terminal), "redis-cli exits")[1]
+        status = eventually(lambda: poll_exit(pid, terminal), "redis-cli exits")[1]
     except BaseException:
         os.kill(pid, signal.SIGKILL)
         os.waitpid(pid, 0)
@@ -140,7 +140,7 @@ def read_until(terminal: int, *texts: str, timeout_s: float = HANG_S) -> str:
     return shown
 
 
-def ended(pid: int, terminal: int) -> tuple[int, int] | None:
+def poll_exit(pid: int, terminal: int) -> tuple[int, int] | None:
     """Return (pid, status) if the child has exited. Drain its output so that it cannot block."""
     ready, _, _ = select.select([terminal], [], [], 0)
     with suppress(OSError):  # Reading a closed pty raises an error.

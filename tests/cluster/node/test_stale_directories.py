@@ -13,10 +13,10 @@ import redis
 from tests.support.cluster.fixtures import MakeCluster, started
 from tests.support.cluster.harness import HANG_S, Cluster, eventually
 
-SET_BACK = ("A", "B")
+ROLLED_BACK = ("A", "B")
 
 
-def set_back(cluster: Cluster) -> None:
+def roll_back_directories(cluster: Cluster) -> None:
     """Stop the cluster and roll two data directories back, so that only C has the latest writes."""
     client = cluster.client(cluster.wait_for_leader())
     for number in range(50):
@@ -24,7 +24,7 @@ def set_back(cluster: Cluster) -> None:
     cluster.wait_until_equal()
     for id in cluster.ids:
         cluster.stop(id)
-    for id in SET_BACK:
+    for id in ROLLED_BACK:
         shutil.copytree(cluster.data(id), cluster.directory / f"{id} copy")
     cluster.start()
     cluster.wait_until_all_vote()
@@ -34,7 +34,7 @@ def set_back(cluster: Cluster) -> None:
     cluster.wait_until_equal()
     for id in cluster.ids:
         cluster.stop(id)
-    for id in SET_BACK:
+    for id in ROLLED_BACK:
         cluster.wipe(id)
         (cluster.directory / f"{id} copy").rename(cluster.data(id))
 
@@ -48,22 +48,22 @@ def ask(client: redis.Redis) -> bytes | None:
 
 def test_a_node_never_returns_writes_that_the_quorum_has_lost(make_cluster: MakeCluster) -> None:
     cluster = started(make_cluster())
-    set_back(cluster)
-    cluster.start(*SET_BACK)
+    roll_back_directories(cluster)
+    cluster.start(*ROLLED_BACK)
     writer = cluster.client(cluster.wait_for_leader())
     assert writer.get("key") == b"old 49"
     cluster.start("C")
     client = cluster.client("C", socket_timeout=HANG_S)
-    told: set[bytes | None] = set()
+    replies: set[bytes | None] = set()
 
-    def has_told() -> bool:
-        told.add(ask(client))
-        return bool(told - {None})
+    def has_replied() -> bool:
+        replies.add(ask(client))
+        return bool(replies - {None})
 
-    eventually(has_told, "C answers again", poll_s=0.001)
+    eventually(has_replied, "C answers again", poll_s=0.001)
     eventually(lambda: "set aside: this log is not the cluster's" in cluster.log_text("C"), "C logs the divergence")
     cluster.wait_until_all_vote()
-    assert told - {None} == {b"old 49"}
+    assert replies - {None} == {b"old 49"}
     assert any((cluster.data("C") / "discarded").iterdir())
     writer.set("key", "new")
     assert ask(client) == b"new"

@@ -17,11 +17,11 @@ def test_a_wiped_node_catches_up_under_load_and_becomes_a_voter(cluster: Cluster
         cluster.start(wiped)
         cluster.wait_until_all_vote()
         writers.wait_for(100)
-        told = writers.stop()
+        outcomes = writers.stop()
     cluster.wait_until_equal()
     assert cluster.info(wiped)["catch_up_entries_received"] > 0
-    assert cluster.client(wiped).dbsize() == 500 + len(told.acknowledged)
+    assert cluster.client(wiped).dbsize() == 500 + len(outcomes.acknowledged)
     # Without one of the others, a quorum needs the wiped node.
     cluster.kill(next(id for id in cluster.ids if id != wiped))
     cluster.wait_for_leader()
-    told.check(cluster.client(wiped))
+    outcomes.check(cluster.client(wiped))

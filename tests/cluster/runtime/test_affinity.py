@@ -18,7 +18,7 @@ pytestmark = pytest.mark.skipif(
 )
 
 
-def bound_to(cluster: Cluster, id: str) -> list[int]:
+def pinned_cpus(cluster: Cluster, id: str) -> list[int]:
     """Return the CPU of each of the node's threads that is pinned to a single CPU."""
     bound = []
     for path in Path(f"/proc/{cluster.pid(id)}/task").iterdir():
@@ -34,18 +34,18 @@ def test_loop_and_writer_stay_on_one_cpu_while_records_are_written(make_cluster:
     cluster = started(make_cluster())
     leader = cluster.wait_for_leader()
 
-    def is_free(id: str = leader) -> bool:
-        return not bound_to(cluster, id)
+    def is_unpinned(id: str = leader) -> bool:
+        return not pinned_cpus(cluster, id)
 
-    def is_staying() -> bool:
-        bound = bound_to(cluster, leader)
+    def is_pinned() -> bool:
+        bound = pinned_cpus(cluster, leader)
         return len(bound) == 2 and bound[0] == bound[1]
 
     with load(cluster, "key", leader, clients=1):
-        eventually(is_staying, "two threads of the leader are pinned to one CPU")
-        eventually(is_free, "the leader's threads are unpinned", poll_s=0.0005)
+        eventually(is_pinned, "two threads of the leader are pinned to one CPU")
+        eventually(is_unpinned, "the leader's threads are unpinned", poll_s=0.0005)
     for id in cluster.ids:
-        eventually(partial(is_free, id), f"without records all threads of {id} are free")
+        eventually(partial(is_unpinned, id), f"the threads of the idle node {id} are unpinned")
 
 
 def test_never_if_so_configured(make_cluster: MakeCluster) -> None:
@@ -53,7 +53,7 @@ def test_never_if_so_configured(make_cluster: MakeCluster) -> None:
     with load(cluster, "key", "A", clients=1) as writing:
         before = writing.count
         while writing.count < before + 300:
-            assert not bound_to(cluster, "A")
+            assert not pinned_cpus(cluster, "A")
 
 
 def test_a_new_life_begins_free(make_cluster: MakeCluster) -> None:
@@ -70,4 +70,4 @@ def test_a_new_life_begins_free(make_cluster: MakeCluster) -> None:
     cluster.start(damaged)
     eventually(lambda: "opening the log anew" in cluster.log_text(damaged), "the node repairs its log")
     cluster.wait_until_equal()
-    eventually(lambda: len(bound_to(cluster, damaged)) in (0, 2), "only the event loop and the writer are pinned")
+    eventually(lambda: len(pinned_cpus(cluster, damaged)) in (0, 2), "only the event loop and the writer are pinned")

@@ -79,13 +79,13 @@ def test_more_clients_than_allowed(make_cluster: Callable[..., Cluster]) -> None
             connection.close()
     client = cluster.client("A")
 
-    def is_let_in() -> bool:
+    def is_accepted() -> bool:
         try:
             return bool(client.ping())
         except (redis.ConnectionError, redis.ResponseError):
             return False
 
-    eventually(is_let_in, "a new client is accepted")
+    eventually(is_accepted, "a new client is accepted")
 
 
 def test_clients_leave_descriptors_to_the_log(make_cluster: Callable[..., Cluster]) -> None:
@@ -121,9 +121,9 @@ def test_strangers_at_the_members_port_leave_descriptors_to_the_log(make_cluster
             assert writer.set(f"key{number}", "x" * 100)
         assert len(list(cluster.data(leader).glob("*.log"))) > 3
         log = cluster.wait_for_log(leader, "do not say who they are")
-        told = [line for line in log.splitlines() if "do not say who they are" in line]
-        assert len(told) == 1
-        assert "handshakes_max" in told[0]
+        warnings = [line for line in log.splitlines() if "do not say who they are" in line]
+        assert len(warnings) == 1
+        assert "handshakes_max" in warnings[0]
         cluster.restart(cluster.followers()[0])  # A member can still connect.
         cluster.wait_until_equal()
     finally:

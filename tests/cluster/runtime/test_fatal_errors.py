@@ -20,14 +20,14 @@ def test_a_turn_that_never_ends_ends_the_node(make_cluster: MakeCluster) -> None
     started(cluster)
     cluster.send_signal("A", signal.SIGUSR1)
     assert cluster.wait_for_exit("A") == 1
-    said = cluster.log_text("A")
-    assert "One event-loop iteration used more than 1 s of CPU time" in said
-    assert "in defective" in said
+    log = cluster.log_text("A")
+    assert "One event-loop iteration used more than 1 s of CPU time" in log
+    assert "in defective" in log
 
 
 def test_it_ends_when_it_says_so(make_cluster: MakeCluster, is_timed: bool) -> None:
     cluster = make_cluster("A")
-    cluster.modules["A"] = ["tests.support.cluster.planted", "thread_that_goes_on"]
+    cluster.modules["A"] = ["tests.support.cluster.planted", "lingering_thread"]
     started(cluster)
     began_s = time.monotonic()
     assert cluster.stop("A") == 0
@@ -41,10 +41,10 @@ def test_checksums_in_python_are_told_of_in_one_line(make_cluster: MakeCluster) 
     cluster.modules["A"] = ["tests.support.cluster.planted", "checksums_in_python"]
     started(cluster)
     assert cluster.client("A").set("key", "value")
-    told = [line for line in cluster.wait_for_log("A", "crc32c").splitlines() if "crc32c" in line]
-    assert len(told) == 1
-    assert "level=warning" in told[0]
-    assert "pip install" in told[0]
+    warnings = [line for line in cluster.wait_for_log("A", "crc32c").splitlines() if "crc32c" in line]
+    assert len(warnings) == 1
+    assert "level=warning" in warnings[0]
+    assert "pip install" in warnings[0]
 
 
 def test_without_standard_error_its_number_is_no_file_of_the_log(make_cluster: MakeCluster) -> None:

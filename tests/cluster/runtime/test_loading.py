@@ -23,13 +23,13 @@ def loading(make_cluster: Callable[..., Cluster], tmp_path: Path) -> Cluster:
     cluster.wait_for_leader()
     cluster.client("A").set("key", "value")
     cluster.stop("A")
-    cluster.modules["A"] = ["tests.support.cluster.slow_opening", str(file(cluster))]
+    cluster.modules["A"] = ["tests.support.cluster.slow_opening", str(loaded_flag(cluster))]
     cluster.launch("A")
     eventually(lambda: cluster.is_listening("A"), "its port is open")
     return cluster
 
 
-def file(cluster: Cluster) -> Path:
+def loaded_flag(cluster: Cluster) -> Path:
     return cluster.directory / "loaded"
 
 
@@ -44,11 +44,11 @@ def info(connection: Wire) -> dict[bytes, bytes]:
 
 def test_info_tells_that_it_loads_and_when_it_has_loaded(loading: Cluster) -> None:
     with loading.connect("A") as connection:
-        told = info(connection)
-        assert (told[b"loading"], told[b"role"], told[b"serving"]) == (b"1", b"slave", b"0")
-        assert int(told[b"loading_eta_seconds"]) >= 1
+        fields = info(connection)
+        assert (fields[b"loading"], fields[b"role"], fields[b"serving"]) == (b"1", b"slave", b"0")
+        assert int(fields[b"loading_eta_seconds"]) >= 1
         assert all(LOADING.fullmatch(connection.ask(request)) for request in (b"PING\r\n", b"GET key\r\n"))
-        file(loading).touch()
+        loaded_flag(loading).touch()
         eventually(lambda: info(connection)[b"loading"] == b"0", "loading completes")
         eventually(lambda: info(connection)[b"role"] == b"master", "A is the leader")
         assert bulk(connection, b"GET key\r\n") == b"value"
@@ -60,7 +60,7 @@ def test_what_a_connection_has_set_holds_when_the_node_has_loaded(loading: Clust
         connection.send(b"READONLY\r\nCLIENT SETINFO LIB-NAME tests\r\nECHO end\r\nGET k")
         eventually(lambda: connection.line() == b"end\r\n", "all replies arrive")
         silent.send(b"CLIENT REPLY OFF\r\nECHO nothing\r\n")
-        file(loading).touch()
+        loaded_flag(loading).touch()
         loading.wait_for_leader()
         assert connection.ask(b"ey\r\n") == b"$5\r\n", "a partly received command must complete"
         assert connection.line() == b"value\r\n"
@@ -74,7 +74,7 @@ def test_what_a_connection_has_set_holds_when_the_node_has_loaded(loading: Clust
 
 def test_a_log_that_takes_long_is_told_of_while_it_is_read(loading: Cluster) -> None:
     eventually(lambda: loading.log_text("A").count("reading the log: ") == 1, "the progress is logged")
-    file(loading).touch()
+    loaded_flag(loading).touch()
     loading.wait_for_leader()
     assert loading.log_text("A").count("reading the log: ") == 1
 
@@ -82,7 +82,7 @@ def test_a_log_that_takes_long_is_told_of_while_it_is_read(loading: Cluster) -> 
 def test_a_subscription_runs_when_the_node_has_loaded(loading: Cluster) -> None:
     with loading.connect("A") as connection:
         assert connection.ask(b"CLIENT SETNAME me\r\nSUBSCRIBE news\r\nQUIT\r\n") == b"+OK\r\n"
-        file(loading).touch()
+        loaded_flag(loading).touch()
         assert connection.rest() == b"*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n+OK\r\n"
 
 
@@ -93,5 +93,5 @@ def test_incomplete_requests_count_against_the_memory_budget(loading: Cluster) -
             with suppress(ConnectionError):
                 stack.enter_context(loading.connect("A")).send(data)
         loading.wait_for_log("A", "limit=client_memory_bytes_max")
-        file(loading).touch()
+        loaded_flag(loading).touch()
         assert loading.client(loading.wait_for_leader()).get("key") == b"value"

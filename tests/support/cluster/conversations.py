@@ -11,10 +11,10 @@ from typing import Any
 import redis
 
 from tests.support.cluster.newer_conversations import NEWER
-from tests.support.cluster.steps import NO_INTEGER, NO_SYNTAX, Error, Step, arity, raw, step
+from tests.support.cluster.steps import INTEGER_ERROR, SYNTAX_ERROR, Error, Step, arity, raw, step
 
 
-def is_cursor_and_all(expected: set[bytes]) -> Callable[[Any], bool]:
+def is_complete_scan(expected: set[bytes]) -> Callable[[Any], bool]:
     return lambda got: got[0] == 0 and set(got[1]) == expected
 
 
@@ -34,8 +34,8 @@ STRINGS = [
     step(b"w", "set", "k", "x", get=True),
     step(b"x", "set", "k", "y", nx=True, get=True),
     step(None, "set", "other", "y", get=True),
-    raw(Error(NO_SYNTAX), "SET", "k", "v", "NX", "XX"),
-    raw(Error(NO_SYNTAX), "SET", "k", "v", "NONSENSE"),
+    raw(Error(SYNTAX_ERROR), "SET", "k", "v", "NX", "XX"),
+    raw(Error(SYNTAX_ERROR), "SET", "k", "v", "NONSENSE"),
     step(True, "set", "goes", "v", ex=10),
     raw(arity("set"), "SET", "k"),
     raw(arity("get"), "GET"),
@@ -80,15 +80,19 @@ NUMBERS = [
     step(b"%d" % (2**63 - 1), "get", "big"),
     step(True, "set", "small", -(2**63)),
     raw(Error("increment or decrement would overflow"), "DECR", "small"),
-    raw(Error(NO_INTEGER), "INCRBY", "n", "1.5"),
-    raw(Error(NO_INTEGER), "INCRBY", "n", "9223372036854775808"),
-    raw(Error(NO_INTEGER), "INCRBY", "n", "+1"),
-    raw(Error(NO_INTEGER), "INCRBY", "n", ""),
+    raw(Error(INTEGER_ERROR), "INCRBY", "n", "1.5"),
+    raw(Error(INTEGER_ERROR), "INCRBY", "n", "9223372036854775808"),
+    raw(Error(INTEGER_ERROR), "INCRBY", "n", "+1"),
+    raw(Error(INTEGER_ERROR), "INCRBY", "n", ""),
     raw(Error("decrement would overflow"), "DECRBY", "n", "-9223372036854775808"),
     *(
         item
         for text in ("text", "1 ", " 1", "+1", "1e3", "", "01", "0x1", "9223372036854775808", "-0")
-        for item in (step(True, "set", "t", text), raw(Error(NO_INTEGER), "INCR", "t"), step(text.encode(), "get", "t"))
+        for item in (
+            step(True, "set", "t", text),
+            raw(Error(INTEGER_ERROR), "INCR", "t"),
+            step(text.encode(), "get", "t"),
+        )
     ),
 ]
 
@@ -102,18 +106,18 @@ KEYS = [
     step([b"a", b"b", b"c", b"key:1", b"key:2"], "keys", "*"),
     step([b"key:1", b"key:2"], "keys", "key:?"),
     step([b"a", b"c"], "keys", "[^b]"),
-    step(is_cursor_and_all({b"a", b"b", b"c", b"key:1", b"key:2"}), "scan", 0, count=100),
-    step(is_cursor_and_all({b"key:1", b"key:2"}), "scan", 0, match="key:*", count=100),
+    step(is_complete_scan({b"a", b"b", b"c", b"key:1", b"key:2"}), "scan", 0, count=100),
+    step(is_complete_scan({b"key:1", b"key:2"}), "scan", 0, match="key:*", count=100),
     raw(Error("invalid cursor"), "SCAN", "x"),
     raw(Error("invalid cursor"), "SCAN", "-1"),
     raw(Error("invalid cursor"), "SCAN", 2**64),
-    raw(Error(NO_SYNTAX), "SCAN", "0", "COUNT", "0"),
-    raw(Error(NO_SYNTAX), "SCAN", "0", "MATCH"),
+    raw(Error(SYNTAX_ERROR), "SCAN", "0", "COUNT", "0"),
+    raw(Error(SYNTAX_ERROR), "SCAN", "0", "MATCH"),
     raw([b"b", b"2", b"c", b"3"], "RANGE", "b", "d"),
     raw([b"a", b"1", b"b", b"2"], "RANGE", "-", "c"),
     raw([b"a", b"1"], "RANGE", "-", "+", "LIMIT", "1"),
     raw([], "RANGE", "x", "+"),
-    raw(Error(NO_INTEGER), "RANGE", "-", "+", "LIMIT", "x"),
+    raw(Error(INTEGER_ERROR), "RANGE", "-", "+", "LIMIT", "x"),
     step(2, "delete", "a", "b", "none"),
     step(1, "delete", "c", "c"),
     raw(arity("del"), "DEL"),

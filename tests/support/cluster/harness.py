@@ -45,7 +45,7 @@ PRODUCT_TIMEOUTS = {"election_timeout_ms": 500, "election_timeout_max_ms": 1000,
 """kvnode's own defaults, for tests about elections and for figures that the docs cite."""
 POLL_S = 0.02
 LOG_CHARACTERS_SHOWN = 8_000
-NO_NUMBERS = {"node", "role", "leader", "log_checksum"}
+TEXT_FIELDS = {"node", "role", "leader", "log_checksum"}
 
 Info = dict[str, Any]
 
@@ -62,7 +62,7 @@ def eventually(condition: Callable[[], T], what: str, timeout_s: float = HANG_S,
         time.sleep(poll_s)
 
 
-def _own_ports() -> Iterator[int]:
+def _worker_ports() -> Iterator[int]:
     """Cycle through this pytest worker's share of the ports.
 
     A port that looks free may belong to a stopped node, so workers share no ports and reuse them as late as possible.
@@ -74,14 +74,14 @@ def _own_ports() -> Iterator[int]:
     return cycle([*own[first:], *own[:first]])
 
 
-_OWN_PORTS = _own_ports()
+_WORKER_PORTS = _worker_ports()
 
 
 def free_ports(count: int) -> list[int]:
     """Return `count` ports that are not in use."""
     ports: list[int] = []
     while len(ports) < count:
-        port = next(_OWN_PORTS)
+        port = next(_WORKER_PORTS)
         with socket.socket() as probe, suppress(OSError):
             probe.bind((HOST, port))
             ports.append(port)
@@ -104,8 +104,8 @@ def program(name: str) -> list[str]:
 
 def huge_bytes(pid: int) -> int:
     """Return how much of a process's memory is in huge pages."""
-    told = Path(f"/proc/{pid}/smaps_rollup").read_text()
-    return 1024 * int(next(line for line in told.splitlines() if line.startswith("AnonHugePages:")).split()[1])
+    smaps = Path(f"/proc/{pid}/smaps_rollup").read_text()
+    return 1024 * int(next(line for line in smaps.splitlines() if line.startswith("AnonHugePages:")).split()[1])
 
 
 @cache
@@ -130,7 +130,7 @@ def parse_info(text: str) -> Info:
         if name.startswith("member_"):
             info[name] = {key: int(number) for key, _, number in (item.partition("=") for item in value.split(","))}
         else:
-            info[name] = int(value) if value.isdigit() and name not in NO_NUMBERS else value
+            info[name] = int(value) if value.isdigit() and name not in TEXT_FIELDS else value
     return info
 
 
@@ -244,7 +244,7 @@ class Cluster:
     def launch(self, *ids: str, **options: object) -> None:
         """Start the nodes without waiting for them."""
         for id in ids:
-            assert id not in self.running, f"{id} runs already"
+            assert id not in self.running, f"{id} is already running"
             self._paused.discard(id)
             with self.output(id).open("ab") as out:
                 self._processes[id] = subprocess.Popen(
@@ -266,7 +266,7 @@ class Cluster:
 
     def _accepts(self, id: str) -> bool:
         code = self._processes[id].poll()
-        assert code is None, f"{id} ended with {code} at start:\n{self.log_text(id)[-LOG_CHARACTERS_SHOWN:]}"
+        assert code is None, f"{id} exited with {code} at start:\n{self.log_text(id)[-LOG_CHARACTERS_SHOWN:]}"
         return self.maybe_info(id) is not None
 
     def refused_start(self, id: str, **options: object) -> tuple[int, str]:
@@ -304,7 +304,7 @@ class Cluster:
 
     def wait_for_exit(self, id: str, timeout_s: float = HANG_S) -> int:
         """Return the exit code, which is negative for a signal. No checkpoint process of the node remains."""
-        self._forget_probe(id)
+        self._close_probe(id)
         code = self._processes[id].wait(timeout_s)
         processes.kill_all(self._tag(id))
         return code
@@ -345,7 +345,7 @@ class Cluster:
 
         The caller must then call `start`.
         """
-        self._hang_up()
+        self._close_clients()
         for id in self.running:
             self.send_signal(id, signal.SIGCONT)
         self.kill(*({*self.modules, *self.prefixes} & {*self.running}))
@@ -354,7 +354,7 @@ class Cluster:
         for id in self.ids:
             self.output(id).write_text("")
 
-    def _hang_up(self) -> None:
+    def _close_clients(self) -> None:
         for client in [*self._clients, *self._probes.values()]:
             client.close()
             client.connection_pool.disconnect()
@@ -363,7 +363,7 @@ class Cluster:
 
     def close(self) -> None:
         """Close all connections and kill all nodes."""
-        self._hang_up()
+        self._close_clients()
         self.kill(*self._processes)
 
     # Clients
@@ -401,7 +401,7 @@ class Cluster:
             self._probes[id].response_callbacks.pop("INFO", None)
         return self._probes[id]
 
-    def _forget_probe(self, id: str) -> None:
+    def _close_probe(self, id: str) -> None:
         probe = self._probes.pop(id, None)
         if probe is not None:
             probe.close()
@@ -418,7 +418,7 @@ class Cluster:
         try:
             return self.info(id, section)
         except (redis.ConnectionError, redis.TimeoutError):
-            self._forget_probe(id)
+            self._close_probe(id)
             return None
 
     def digest(self, id: str) -> str:

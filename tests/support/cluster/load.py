@@ -76,19 +76,19 @@ class Writer:
     """A thread that sets new keys, singly or in pipelines, until `stop` is called."""
 
     def __init__(
-        self, cluster: Cluster, id: str, prefix: str, told: Told, pipeline: int, value_bytes: int, pause_ms: int
+        self, cluster: Cluster, id: str, prefix: str, outcomes: Told, pipeline: int, value_bytes: int, pause_ms: int
     ) -> None:
-        self.told = told
+        self.outcomes = outcomes
         self._cluster, self._id = cluster, id
         self._prefix, self._pipeline, self._value_bytes = prefix, pipeline, value_bytes
         self._pause_s = pause_ms / 1000
-        self._ends = threading.Event()
+        self._stopping = threading.Event()
         self._number = 0
         self._thread = threading.Thread(target=self._run, name=f"writer {prefix}")
         self._thread.start()
 
     def stop(self) -> None:
-        self._ends.set()
+        self._stopping.set()
 
     def join(self) -> None:
         self._thread.join(HANG_S)
@@ -98,10 +98,10 @@ class Writer:
         client = self._cluster.client(self._id)
         try:
             self._write(client)  # Write at least once, even if `stop` was already called.
-            while not self._ends.wait(self._pause_s):
+            while not self._stopping.wait(self._pause_s):
                 self._write(client)
         except BaseException as error:
-            self.told.faults.append(error)
+            self.outcomes.faults.append(error)
 
     def _write(self, client: redis.Redis) -> None:
         batch: dict[str, Any] = {}
@@ -112,12 +112,12 @@ class Writer:
             client.ping()  # Connect first, so that a later connection error means that the writes were sent.
         except (redis.ConnectionError, redis.TimeoutError, redis.exceptions.ClusterDownError):
             # A node that is entering repair refuses even PING.
-            self._ends.wait(POLL_S)
+            self._stopping.wait(POLL_S)
             return
         began = time.monotonic()
         for (key, value), error in zip(batch.items(), self._send(client, batch), strict=True):
-            self.told.take(key, value, error)
-        self.told.longest_s = max(self.told.longest_s, time.monotonic() - began)
+            self.outcomes.take(key, value, error)
+        self.outcomes.longest_s = max(self.outcomes.longest_s, time.monotonic() - began)
 
     def _send(self, client: redis.Redis, batch: dict[str, Any]) -> list[BaseException | None]:
         pipeline = client.pipeline(transaction=False)
@@ -137,27 +137,27 @@ class Load:
 
     def __init__(self, cluster: Cluster, prefix: str, ids: tuple[str, ...], clients: int, **options: int) -> None:
         settings = {"pipeline": 1, "value_bytes": 0, "pause_ms": 0, **options}
-        self._told = [Told() for _ in range(clients * len(ids))]
+        self._outcomes = [Told() for _ in range(clients * len(ids))]
         self._writers = [
-            Writer(cluster, id, f"{prefix}{number}", told, **settings)
-            for number, (id, told) in enumerate(zip(ids * clients, self._told, strict=True))
+            Writer(cluster, id, f"{prefix}{number}", outcomes, **settings)
+            for number, (id, outcomes) in enumerate(zip(ids * clients, self._outcomes, strict=True))
         ]
 
     @property
     def count(self) -> int:
         """The number of acknowledged writes so far."""
-        return sum(len(told.acknowledged) for told in self._told)
+        return sum(len(outcomes.acknowledged) for outcomes in self._outcomes)
 
     def last_s(self) -> float:
         """Return the time of the last acknowledgment."""
-        return max((told.times[-1] for told in self._told if told.times), default=0.0)
+        return max((outcomes.times[-1] for outcomes in self._outcomes if outcomes.times), default=0.0)
 
     def wait_for(self, more: int, timeout_s: float = HANG_S) -> None:
         """Wait until `more` additional writes are acknowledged."""
         until = self.count + more
 
         def enough() -> bool:
-            faults = [fault for told in self._told for fault in told.faults]
+            faults = [fault for outcomes in self._outcomes for fault in outcomes.faults]
             if faults:
                 raise AssertionError("a writer failed") from faults[0]
             return self.count >= until
@@ -169,8 +169,10 @@ class Load:
             raise
 
     def __repr__(self) -> str:
-        sums = {name: sum(len(getattr(told, name)) for told in self._told) for name in ("unknown", "refused")}
-        return f"Load acknowledged={self.count} {sums} cut_off={sum(told.cut_off for told in self._told)}"
+        sums = {
+            name: sum(len(getattr(outcomes, name)) for outcomes in self._outcomes) for name in ("unknown", "refused")
+        }
+        return f"Load acknowledged={self.count} {sums} cut_off={sum(outcomes.cut_off for outcomes in self._outcomes)}"
 
     def stop(self) -> Told:
         """Stop each writer after its current write, and return the combined outcomes."""
@@ -179,14 +181,14 @@ class Load:
         for writer in self._writers:
             writer.join()
         total = Told()
-        for told in self._told:
-            total.acknowledged |= told.acknowledged
-            total.unknown |= told.unknown
-            total.refused |= told.refused
-            total.times += told.times
-            total.faults += told.faults
-            total.cut_off += told.cut_off
-            total.longest_s = max(total.longest_s, told.longest_s)
+        for outcomes in self._outcomes:
+            total.acknowledged |= outcomes.acknowledged
+            total.unknown |= outcomes.unknown
+            total.refused |= outcomes.refused
+            total.times += outcomes.times
+            total.faults += outcomes.faults
+            total.cut_off += outcomes.cut_off
+            total.longest_s = max(total.longest_s, outcomes.longest_s)
         total.times.sort()
         return total
 

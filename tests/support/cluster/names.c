@@ -1,9 +1,8 @@
-/* A name server that fails to order: loaded before libc (LD_PRELOAD), it answers for all names, so that none is asked for
-   outside of this process.
+/* A fake DNS resolver for LD_PRELOAD. It answers every lookup, so no query leaves the process.
 
-   NAMES   the file of names; one a line: NAME DELAY_MS ANSWER. The answer, after that time: an address, "unknown" or
-           "silent". A name that is not there is unknown.
-   In the file NAMES + ".log" stands what happened: "b.test asked", and later "b.test unknown". */
+   The variable NAMES gives the path of a file with one rule per line: NAME DELAY_MS ANSWER. The answer follows the
+   delay, and is an address, "unknown" or "silent". A name without a rule is unknown.
+   Lookups are logged to that path plus ".log": first "b.test asked", and later "b.test unknown". */
 
 #define _GNU_SOURCE
 #include <dlfcn.h>

@@ -57,7 +57,7 @@ EXPIRY = [
     step(True, "expire", "k", -1),
     step(0, "exists", "k"),
 ]
-PARTS = [
+SUBSTRINGS = [
     step(True, "msetnx", {"a": "hello", "b": "1.5"}),
     step(False, "msetnx", {"a": "1", "c": "2"}),
     step(b"ell", "getrange", "a", 1, 3),
@@ -75,7 +75,7 @@ PARTS = [
     raw([0, 5], "BITFIELD", "field", "SET", "u8", "0", "5", "GET", "u8", "0"),
     raw([5], "BITFIELD_RO", "field", "GET", "u8", "0"),
 ]
-NAMES = [
+KEY_COMMANDS = [
     step(True, "set", "one", "1"),
     step(True, "rename", "one", "two"),
     step(Error("no such key"), "rename", "one", "two"),
@@ -100,7 +100,7 @@ SCRIPTS = [
     raw(lambda got: "No matching script" in str(got), "EVALSHA", "0" * 40, "0"),
     step(True, "script_flush"),
 ]  # fmt: skip
-NOT_HERE = [
+UNSUPPORTED = [
     raw(lambda got: "called without any password configured" in str(got), "AUTH", "secret"),
     step(lambda got: got in ("default", b"default"), "acl_whoami"),
     raw(Error("This instance has cluster support disabled"), "CLUSTER", "INFO"),
@@ -109,8 +109,8 @@ NOT_HERE = [
 NEWER = {
     "hashes": HASHES,
     "expiry": EXPIRY,
-    "parts of values": PARTS,
-    "names": NAMES,
+    "substrings": SUBSTRINGS,
+    "key commands": KEY_COMMANDS,
     "scripts": SCRIPTS,
-    "what there is not": NOT_HERE,
+    "unsupported": UNSUPPORTED,
 }

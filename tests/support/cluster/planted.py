@@ -43,13 +43,13 @@ def http_without_a_time_share() -> None:
     HttpServer._schedule_step = lambda self: None  # type: ignore[method-assign]
 
 
-def thread_that_goes_on() -> None:
+def lingering_thread() -> None:
     """Start a non-daemon thread that keeps running, like an abandoned DNS lookup."""
     threading.Thread(target=time.sleep, args=(600,)).start()
 
 
 def checksums_in_python() -> None:
-    sys.modules["google_crc32c.cext"] = None  # type: ignore[assignment]  # Python's way to say: cannot be imported
+    sys.modules["google_crc32c.cext"] = None  # type: ignore[assignment]  # This makes the import fail.
 
 
 if __name__ == "__main__":

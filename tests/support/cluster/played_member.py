@@ -21,33 +21,33 @@ from tests.support.cluster.wire import Wire
 
 T = TypeVar("T")
 
-LARGEST = 2**30
+FRAME_BYTES_MAX = 2**30
 """The frame size limit, which exceeds anything that a node sends."""
 
 
-class PlayedMember:
+class FakePeer:
     """`received` lists each message with its sender. The order is preserved within each connection."""
 
     def __init__(self, cluster: Cluster, id: str) -> None:
         self.cluster = cluster
         self.id = id
-        self.heard: list[tuple[str, Any]] = []
-        self.heard_bytes = 0
+        self.received: list[tuple[str, Any]] = []
+        self.received_bytes = 0
         self._identity = cluster_id(cluster.ids, str(cluster.options.get("cluster_name", "")))
         self._sockets: list[socket.socket] = []
         self._listener = socket.create_server(cluster.peer_address(id), reuse_port=False)
         self._threads: list[threading.Thread] = []
-        self._accepting = threading.Thread(target=self._accept, name=f"{id} is played")
+        self._accepting = threading.Thread(target=self._accept, name=f"fake peer {id}")
         self._accepting.start()
 
     def __repr__(self) -> str:
-        return f"{self.id} is played, heard {len(self.heard)} messages"
+        return f"fake peer {self.id}, received {len(self.received)} messages"
 
     def close(self) -> None:
-        _end(self._listener)
+        _close(self._listener)
         self._accepting.join(10)  # Nodes keep dialing, so the list of sockets is complete only after this.
         for each in self._sockets:
-            _end(each)
+            _close(each)
         for thread in self._threads:
             thread.join(10)
 
@@ -65,27 +65,27 @@ class PlayedMember:
             thread.start()
 
     def _listen(self, connection: socket.socket) -> None:
-        frames = Frames(LARGEST)
+        frames = Frames(FRAME_BYTES_MAX)
         sender = ""
         while data := _receive(connection):
-            self.heard_bytes += len(data)
+            self.received_bytes += len(data)
             for body in frames.feed(data):
                 if sender:
-                    self.heard.append((sender, wire.decode(body)))
+                    self.received.append((sender, wire.decode(body)))
                 else:
                     sender = unpack(body)[3]
                     connection.sendall(frame(["welcome", wire.VERSION, SUPPORTED, ""]))
 
-    def hears(self, kind: type[T], since: int = 0, fits: Callable[[T], bool] = lambda message: True) -> T:
+    def wait_for(self, kind: type[T], since: int = 0, matches: Callable[[T], bool] = lambda message: True) -> T:
         """Wait for a matching message of this type at index `since` or later, and return the first one."""
 
         def find() -> list[T]:
-            return [each for _, each in self.heard[since:] if isinstance(each, kind) and fits(each)][:1]
+            return [each for _, each in self.received[since:] if isinstance(each, kind) and matches(each)][:1]
 
-        return eventually(find, f"{self.id} hears a {kind.__name__}")[0]
+        return eventually(find, f"{self.id} receives a {kind.__name__}")[0]
 
     def count(self, kind: type[Any], since: int = 0) -> int:
-        return sum(isinstance(each, kind) for _, each in self.heard[since:])
+        return sum(isinstance(each, kind) for _, each in self.received[since:])
 
     # Sending
 
@@ -135,7 +135,7 @@ class Channel:
         return wire.decode(self.wire.take(size))
 
 
-def _end(one: socket.socket) -> None:
+def _close(one: socket.socket) -> None:
     with suppress(OSError):  # The socket may already be closed.
         one.shutdown(socket.SHUT_RDWR)
     one.close()

@@ -6,13 +6,13 @@ from tests.support.cluster.harness import Cluster
 from tests.support.cluster.load import Told
 
 
-def check_everywhere(cluster: Cluster, told: Told) -> None:
+def check_everywhere(cluster: Cluster, outcomes: Told) -> None:
     """Check that all nodes converge, and that a local read on each one finds every acknowledged write."""
     cluster.wait_until_equal()
     for id in cluster.running:
         client = cluster.client(id)
         client.readonly()
-        told.check(client)
+        outcomes.check(client)
 
 
 def recovered_seq(log: str) -> int:

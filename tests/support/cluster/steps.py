@@ -7,8 +7,8 @@ from typing import Any
 
 import redis
 
-NO_SYNTAX = "syntax error"
-NO_INTEGER = "value is not an integer or out of range"
+SYNTAX_ERROR = "syntax error"
+INTEGER_ERROR = "value is not an integer or out of range"
 
 
 @dataclass(frozen=True, slots=True)

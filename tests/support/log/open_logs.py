@@ -8,7 +8,9 @@ from tests.crash.log_maker import chain, open_memory, raws
 from tests.crash.memory_disk import MemoryDisk
 
 
-def make(term: int = 1, segment_bytes: int = 400, preallocate_bytes: int = 1 << 20) -> tuple[MemoryDisk, WriteAheadLog]:
+def empty_log(
+    term: int = 1, segment_bytes: int = 400, preallocate_bytes: int = 1 << 20
+) -> tuple[MemoryDisk, WriteAheadLog]:
     disk = MemoryDisk()
     log = open_memory(disk, segment_bytes=segment_bytes, preallocate_bytes=preallocate_bytes).log
     log.save_hard_state(term, None)
@@ -16,9 +18,9 @@ def make(term: int = 1, segment_bytes: int = 400, preallocate_bytes: int = 1 << 
     return disk, log
 
 
-def filled(count: int = 12) -> tuple[MemoryDisk, WriteAheadLog, list[Record]]:
+def filled_log(count: int = 12) -> tuple[MemoryDisk, WriteAheadLog, list[Record]]:
     """Return a log with several small segments, to which `count` records were appended one at a time."""
-    disk, log = make()
+    disk, log = empty_log()
     records = chain(count)
     for record in records:
         log.append([record])

@@ -13,7 +13,7 @@ VALUE = "v" * 300
 WRITES = 60  # This fills several 4 KiB segments.
 
 
-def filled(tmp_path: Path) -> Cluster:
+def filled_cluster(tmp_path: Path) -> Cluster:
     """Return three stopped members that have the same log of several segments."""
     cluster = Cluster(data=tmp_path)
     cluster.run(3000)
@@ -25,22 +25,22 @@ def filled(tmp_path: Path) -> Cluster:
     return cluster
 
 
-def found(cluster: Cluster, member: str) -> list[Found]:
+def read_records(cluster: Cluster, member: str) -> list[Found]:
     assert cluster.data is not None
     return [item for item in Reader(list_log(cluster.data / member)) if isinstance(item, Found)]
 
 
-def place_of(cluster: Cluster, member: str, seq: int) -> Found:
-    return next(item for item in found(cluster, member) if item.record.first_seq <= seq <= item.record.last_seq)
+def locate_record(cluster: Cluster, member: str, seq: int) -> Found:
+    return next(item for item in read_records(cluster, member) if item.record.first_seq <= seq <= item.record.last_seq)
 
 
-def flip(cluster: Cluster, member: str, seq: int) -> None:
+def corrupt_record(cluster: Cluster, member: str, seq: int) -> None:
     """Corrupt one byte of the record that contains `seq`."""
-    record, path, offset = place_of(cluster, member, seq)
+    record, path, offset = locate_record(cluster, member, seq)
     data = bytearray(path.read_bytes())
     data[offset + record.size // 2] ^= 0xFF
     path.write_bytes(data)
 
 
-def is_set_aside(cluster: Cluster, member: str) -> bool:
+def is_in_repair_mode(cluster: Cluster, member: str) -> bool:
     return isinstance(cluster.hosts[member].machine, RepairMode)

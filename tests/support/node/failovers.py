@@ -31,7 +31,7 @@ def break_requests(cluster):
 
 def break_replies(cluster):
     cluster.lose("A>B")
-    cluster.links["B", "A", "data"].on_its_way[cluster.hosts["A"]].clear()
+    cluster.links["B", "A", "data"].in_flight[cluster.hosts["A"]].clear()
     cluster.heal()
 
 

@@ -12,7 +12,7 @@ PAUSE_MS = 1000
 VALUE = "v" * 900
 
 
-def scrubbed(leader: str = "A", **settings: Any) -> Cluster:
+def scrubbing_cluster(leader: str = "A", **settings: Any) -> Cluster:
     return led_by(leader, **{"scrub_pause_ms": PAUSE_MS, **settings})
 
 
@@ -22,7 +22,7 @@ def fill(cluster: Cluster, count: int = 30) -> None:
         assert client.ask(f"SET key{number} {VALUE}") == b"OK"
 
 
-def forget(cluster: Cluster, member: str) -> None:
+def evict_tail(cluster: Cluster, member: str) -> None:
     """Evict the member's recent records from memory, as several MiB of later writes would."""
     tail = cluster[member].peers.tail
     tail._bytes += TAIL_BYTES_MAX
@@ -34,7 +34,7 @@ def corrupt(cluster: Cluster, member: str, seq: int) -> Record:
     return cluster.hosts[member].corrupt(seq)
 
 
-def look_away(cluster: Cluster, member: str) -> None:
+def disable_scrub(cluster: Cluster, member: str) -> None:
     """Disable the member's scrubbing, so that it does not detect changes to its log."""
     cluster.hosts[member].log.scrub = lambda *_: ([], 1)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.support.small_cluster import Cluster, led_by
 
-OLD, FORGOTTEN = b"old", b"forgotten"
+OLD, LOST = b"old", b"forgotten"
 
 
 def write(cluster: Cluster, value: bytes, records: int, entries: int) -> None:
@@ -17,7 +17,7 @@ def write(cluster: Cluster, value: bytes, records: int, entries: int) -> None:
     cluster.run(200)
 
 
-def set_back(ids: str, *, of: str = "ABC", same_term: bool = False, entries: int = 1) -> Cluster:
+def rolled_back_cluster(ids: str, *, of: str = "ABC", same_term: bool = False, entries: int = 1) -> Cluster:
     """Return a stopped cluster in which the members `ids` have lost the second half of the log.
 
     The lost records have `entries` entries each. With `same_term`, the next term of these members is one that the
@@ -29,7 +29,7 @@ def set_back(ids: str, *, of: str = "ABC", same_term: bool = False, entries: int
     if same_term:
         cluster.elect(of[-2])
         cluster.run(200)
-    write(cluster, FORGOTTEN, 12 // entries, entries)
+    write(cluster, LOST, 12 // entries, entries)
     cluster.crash(*of)
     for id, disk in copies.items():
         cluster.hosts[id].disk = disk

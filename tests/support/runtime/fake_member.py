@@ -42,7 +42,7 @@ class FakeMember:
         self._hangs_up_after = hangs_up_after
         self._listener = socket.create_server(("127.0.0.1", 0))
         self._thread = threading.Thread(target=self._run, name="fake member")
-        self._is_over = False
+        self._is_stopped = False
         self.address = Address("127.0.0.1", self._listener.getsockname()[1])
 
     def __enter__(self) -> FakeMember:
@@ -55,8 +55,8 @@ class FakeMember:
 
     def stop(self) -> None:
         """Stop listening."""
-        if not self._is_over:
-            self._is_over = True
+        if not self._is_stopped:
+            self._is_stopped = True
             self._listener.shutdown(socket.SHUT_RDWR)
             self._thread.join(WAIT_S)
             self._listener.close()
@@ -82,21 +82,21 @@ class FakeMember:
         frames = Frames(1024 * 1024)
         is_open = False
         answers = 0
-        while not self._is_over and (data := link.recv(65536)):
+        while not self._is_stopped and (data := link.recv(65536)):
             for body in frames.feed(data):
                 if not is_open:
-                    is_open = self._shake_hands(link, unpack(body))
+                    is_open = self._handshake(link, unpack(body))
                     continue
-                question = wire.decode(body)
-                assert isinstance(question, Fetch)
+                request = wire.decode(body)
+                assert isinstance(request, Fetch)
                 if answers == self._hangs_up_after:
                     link.close()
                     return
                 answers += 1
-                link.sendall(wire.encode(self._answer(question)))
+                link.sendall(wire.encode(self._answer(request)))
         link.close()
 
-    def _shake_hands(self, link: socket.socket, hello: list[Any]) -> bool:
+    def _handshake(self, link: socket.socket, hello: list[Any]) -> bool:
         self.hellos.append(hello)
         if hello[2] != self._cluster_id:
             link.sendall(frame(["refused", "another cluster"]))
@@ -104,13 +104,13 @@ class FakeMember:
         link.sendall(frame(["welcome", wire.VERSION]))
         return True
 
-    def _answer(self, question: Fetch) -> Fetched:
-        self.asked.append(question.after_seq)
-        place = question.after_seq, question.after_checksum
+    def _answer(self, request: Fetch) -> Fetched:
+        self.asked.append(request.after_seq)
+        place = request.after_seq, request.after_checksum
         record = self._following.get(place)
         if record is None:
             why = ENDS if place == (self._end.last_seq, self._end.checksum) else DIFFERS
-            return Fetched(question.token, b"", why, False)
+            return Fetched(request.token, b"", why, False)
         if self._damaged & set(range(record.first_seq, record.last_seq + 1)):
-            return Fetched(question.token, b"", DAMAGED, False)
-        return Fetched(question.token, record.raw, "", False)
+            return Fetched(request.token, b"", DAMAGED, False)
+        return Fetched(request.token, record.raw, "", False)

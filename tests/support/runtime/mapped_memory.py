@@ -65,12 +65,12 @@ class Memory:
         self._mapping.madvise(mmap.MADV_NOHUGEPAGE)
 
     def huge_bytes(self) -> int:
-        return self._told("AnonHugePages")
+        return self._smaps_bytes("AnonHugePages")
 
     def resident_bytes(self) -> int:
-        return self._told("Rss")
+        return self._smaps_bytes("Rss")
 
-    def _told(self, field: str) -> int:
+    def _smaps_bytes(self, field: str) -> int:
         start = re.escape(f"{self._address:x}-")
         found = re.search(rf"^{start}.*?^{field}: +(\d+) kB", Path("/proc/self/smaps").read_text(), re.M | re.S)
         assert found, "the mapping has other bounds"

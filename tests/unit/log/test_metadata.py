@@ -28,13 +28,13 @@ IDENTITY = Identity("c1", "B", ("A", "B", "C"), may_vote=True)
 )
 def test_every_change_is_noticed(encoded: bytes, decoder: Callable[[bytes], Any], value: Any) -> None:
     assert decoder(encoded) == value
-    note_bytes = len(encoded.rstrip(b"\0"))
-    for bit in range(8 * note_bytes):
+    metadata_bytes = len(encoded.rstrip(b"\0"))
+    for bit in range(8 * metadata_bytes):
         changed = bytearray(encoded)
         changed[bit // 8] ^= 1 << bit % 8
         with pytest.raises(BadRecord):
             decoder(bytes(changed))
-    for length in range(note_bytes):
+    for length in range(metadata_bytes):
         with pytest.raises(BadRecord):
             decoder(encoded[:length])
 
@@ -65,9 +65,9 @@ def test_two_good_copies_that_differ_are_not_believed() -> None:
 
 
 def test_notes_of_another_kind_or_version() -> None:
-    note = encode_metadata("kind", [1, "x", None])
-    assert decode_metadata(note + b"junk", "kind", (int, str, object)) == [1, "x", None]
-    for data, types in ((note, (int, int)), (note, (int, str, object, int)), (note, (bool,))):
+    metadata = encode_metadata("kind", [1, "x", None])
+    assert decode_metadata(metadata + b"junk", "kind", (int, str, object)) == [1, "x", None]
+    for data, types in ((metadata, (int, int)), (metadata, (int, str, object, int)), (metadata, (bool,))):
         with pytest.raises(BadRecord, match="missing or has the wrong type"):
             decode_metadata(data, "kind", types)
     with pytest.raises(BadRecord, match="not a kind"):

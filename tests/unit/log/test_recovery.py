@@ -187,7 +187,7 @@ def test_a_file_in_place_of_the_discarded_ones_is_refused(stopped: Path) -> None
         open_real(stopped)
 
 
-def make_bad(disk: MemoryDisk, path: Path, how: str) -> None:
+def corrupt_file(disk: MemoryDisk, path: Path, how: str) -> None:
     data = bytes(disk.file(path).data)
     if how == "missing":
         disk.remove(path)
@@ -197,10 +197,10 @@ def make_bad(disk: MemoryDisk, path: Path, how: str) -> None:
         disk.put(path, {"empty": b"", "zeros": bytes(len(data)), "flipped": bytes(b ^ 0x10 for b in data)}[how])
 
 
-HOWS = ["missing", "empty", "zeros", "flipped", "unreadable"]
+CORRUPTIONS = ["missing", "empty", "zeros", "flipped", "unreadable"]
 
 
-def check_set_aside(disk: MemoryDisk, records: list[Record], words: str) -> Recovered:
+def check_demoted(disk: MemoryDisk, records: list[Record], words: str) -> Recovered:
     """Check that recovery keeps all `records` and makes the node a non-voter, and that the next start is clean."""
     seen: list[Record] = []
     recovered = open_memory(disk, seen=seen)
@@ -218,15 +218,15 @@ def check_set_aside(disk: MemoryDisk, records: list[Record], words: str) -> Reco
 
 @pytest.mark.parametrize("may_vote", [True, False])
 @pytest.mark.parametrize("name", ["identity", "ballot", "mark"])
-@pytest.mark.parametrize("how", HOWS)
+@pytest.mark.parametrize("how", CORRUPTIONS)
 def test_a_bad_note_takes_the_right_to_vote(name: str, how: str, may_vote: bool) -> None:
     """Safety: The node no longer knows its votes and acknowledgments, or whether it still has those entries."""
     records = chain(5, term=3)
     disk = make_log(records)
     disk.put(DIRECTORY / "identity", encode_identity(replace(identity_of(disk), may_vote=may_vote)))
     disk.put(HARD_STATE, encode_hard_state(HardState(5, "B")))
-    make_bad(disk, DIRECTORY / name, how)
-    recovered = check_set_aside(disk, records, name)
+    corrupt_file(disk, DIRECTORY / name, how)
+    recovered = check_demoted(disk, records, name)
     last = records[-1]
     assert mark_of(disk) == RecordEnd(last.last_seq, last.term, last.checksum)
     assert (
@@ -240,7 +240,7 @@ def test_an_empty_log_with_a_file_missing_is_not_a_new_one(name: str) -> None:
     disk = MemoryDisk()
     open_memory(disk).log.close()
     disk.remove(DIRECTORY / name)
-    check_set_aside(disk, [], "missing")
+    check_demoted(disk, [], "missing")
 
 
 @pytest.mark.parametrize("kept", ["ballot", "mark", "discarded"])
@@ -257,10 +257,10 @@ def test_without_identity_and_segments_nothing_says_whose_it_is(kept: str) -> No
     assert disk.contents() == before
 
 
-@pytest.mark.parametrize("how", HOWS)
+@pytest.mark.parametrize("how", CORRUPTIONS)
 def test_without_identity_the_segments_must_be_those_of_this_node(how: str) -> None:
     disk = make_log(chain(9))
-    make_bad(disk, DIRECTORY / "identity", how)
+    corrupt_file(disk, DIRECTORY / "identity", how)
     before = disk.contents()
     for changed in ({"node_id": "B"}, {"cluster_id": "other"}):
         whose: dict[str, Any] = {"cluster_id": cluster_id(MEMBERS), "node_id": "A", "members": MEMBERS, **changed}
@@ -293,7 +293,7 @@ def test_a_late_segment_alone_is_a_hole() -> None:
     assert len(caught.value.holes) == 1
     assert disk.contents() == before
     heal(disk, records)
-    check_set_aside(disk, records, "ballot")
+    check_demoted(disk, records, "ballot")
 
 
 @pytest.mark.parametrize(
@@ -319,7 +319,7 @@ def test_the_new_ballot_is_not_older_than_what_was_durable() -> None:
     path = segment_paths(disk)[-1]
     data = bytes(disk.file(path).data)
     disk.put(path, data[: data.index(late[0].raw)])
-    recovered = check_set_aside(disk, early, "ballot")
+    recovered = check_demoted(disk, early, "ballot")
     assert recovered.hard_state == HardState(7, None)
 
 
@@ -337,29 +337,29 @@ def test_why_a_node_was_set_aside_first_stays_until_it_may_vote_again() -> None:
     assert open_memory(disk).identity == replace(second.identity, may_vote=True, set_aside="")
 
 
-@pytest.mark.parametrize("how", HOWS)
+@pytest.mark.parametrize("how", CORRUPTIONS)
 def test_a_cluster_of_one_mends_its_ballot_alone(how: str) -> None:
     """The node cannot have voted for another member."""
     disk = MemoryDisk()
     records = chain(5, term=3)
-    log = open_alone(disk).log
+    log = open_single_node(disk).log
     log.save_identity(replace(log.identity, may_vote=True))
     log.save_hard_state(3, "A")
     log.append(records)
     log.close()
-    make_bad(disk, HARD_STATE, how)
-    recovered = open_alone(disk)
+    corrupt_file(disk, HARD_STATE, how)
+    recovered = open_single_node(disk)
     assert recovered.hard_state == hard_state_of(disk) == HardState(3, None)
     assert (recovered.identity.may_vote, recovered.identity.set_aside) == (True, "")
     assert [word in recovered.findings[-1] for word in ("ballot", "recreated", "term 3")] == [True] * 3
     recovered.log.close()
-    assert open_alone(disk).findings == []
+    assert open_single_node(disk).findings == []
 
 
 @pytest.mark.parametrize("what", ["identity", "mark", "hole", "tail", "segments"])
 def test_a_cluster_of_one_refuses_all_other_damage(what: str) -> None:
     disk = MemoryDisk()
-    log = open_alone(disk).log
+    log = open_single_node(disk).log
     log.save_hard_state(1, "A")
     for record in chain(12):
         log.append([record])
@@ -370,13 +370,13 @@ def test_a_cluster_of_one_refuses_all_other_damage(what: str) -> None:
         disk.remove(path)
     before = disk.contents()
     with pytest.raises(DamageError, match="Nothing was changed") as caught:
-        open_alone(disk)
+        open_single_node(disk)
     assert disk.contents() == before
     assert caught.value.holes == ()
     assert "repair mode" not in str(caught.value)
 
 
-def open_alone(disk: MemoryDisk) -> Recovered:
+def open_single_node(disk: MemoryDisk) -> Recovered:
     return open_log(
         DIRECTORY,
         cluster_id=cluster_id(["A"]),
@@ -430,7 +430,7 @@ def test_a_segment_of_a_later_format_is_refused() -> None:
 def test_a_read_error_that_does_not_come_back_is_no_damage() -> None:
     """The second read succeeds, but recovery cannot undo the effects of the first one."""
 
-    class Moody(MemoryDisk):
+    class FlakyDisk(MemoryDisk):
         errors = 2  # The second attempt reads page by page.
 
         def pread(self, fd: int, count: int, offset: int) -> bytes:
@@ -439,7 +439,7 @@ def test_a_read_error_that_does_not_come_back_is_no_damage() -> None:
                 raise OSError(errno.EIO, "Input/output error")
             return super().pread(fd, count, offset)
 
-    disk = Moody()
+    disk = FlakyDisk()
     made = make_log(chain(12))
     disk.cached, disk.synced = made.cached, made.synced
     before = disk.contents()

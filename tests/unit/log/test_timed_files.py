@@ -23,7 +23,7 @@ from kvnode.log.wal import LogOptions, WriteAheadLog
 from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, end_of, segment_paths
 from tests.crash.memory_disk import MemoryDisk
 from tests.support.cluster.harness import eventually
-from tests.support.log.open_logs import make
+from tests.support.log.open_logs import empty_log
 
 
 class SlowDisk(MemoryDisk):
@@ -41,7 +41,7 @@ class SlowDisk(MemoryDisk):
 
 
 def slow_log(warn_ms: int = 200) -> tuple[SlowDisk, WriteAheadLog]:
-    stopped, log = make()
+    stopped, log = empty_log()
     log.close()
     disk = SlowDisk()
     disk.cached, disk.synced = stopped.cached, stopped.synced
@@ -193,11 +193,11 @@ def test_a_file_can_be_dropped_from_the_cache(tmp_path: Path) -> None:
     except OSError:
         pytest.skip("this file system does not tell what is in the cache")
 
-    def is_forgotten() -> bool:
+    def is_evicted() -> bool:
         REAL.drop_cache(fd)
         return not is_cached(fd, 99_999)
 
-    eventually(is_forgotten, "the pages are evicted, which can take a moment if another CPU has just used them")
+    eventually(is_evicted, "the pages are evicted, which can take a moment if another CPU has just used them")
     assert REAL.pread(fd, len(data), 0) == data
     REAL.close(fd)
 

@@ -17,13 +17,13 @@ from kvnode.log.recovery import open_log
 from kvnode.log.wal import LogOptions
 from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, open_memory, raws, segment_paths
 from tests.crash.memory_disk import MemoryDisk
-from tests.support.log.open_logs import filled, make, read_all
+from tests.support.log.open_logs import empty_log, filled_log, read_all
 
 MARK = DIRECTORY / "mark"
 
 
 def test_an_append_is_one_write_and_one_sync_then_the_mark() -> None:
-    disk, log = make(segment_bytes=10_000)
+    disk, log = empty_log(segment_bytes=10_000)
     records = chain(10)
     log.append(records)
     name = segment_paths(disk)[0].name
@@ -40,7 +40,7 @@ def test_an_append_is_one_write_and_one_sync_then_the_mark() -> None:
 
 
 def test_small_records_are_written_where_zeros_have_been_written_before() -> None:
-    disk, log = make(segment_bytes=8000, preallocate_bytes=2000)
+    disk, log = empty_log(segment_bytes=8000, preallocate_bytes=2000)
     (path,) = segment_paths(disk)
     records = chain(40)
     for record in records:
@@ -62,7 +62,7 @@ def test_small_records_are_written_where_zeros_have_been_written_before() -> Non
 
 @pytest.mark.parametrize("ending", ["close", "cut", "segment"])
 def test_room_that_is_not_needed_any_more_is_given_back(ending: str) -> None:
-    disk, log = make(segment_bytes=8000, preallocate_bytes=2000)
+    disk, log = empty_log(segment_bytes=8000, preallocate_bytes=2000)
     (path,) = segment_paths(disk)
     header = len(disk.file(path).data)
     records = chain(3)
@@ -81,7 +81,7 @@ def test_room_that_is_not_needed_any_more_is_given_back(ending: str) -> None:
 
 
 def test_without_room_for_zeros_records_are_written_all_the_same() -> None:
-    disk, log = make(segment_bytes=8000, preallocate_bytes=2000)
+    disk, log = empty_log(segment_bytes=8000, preallocate_bytes=2000)
     records = chain(20)
     disk.room = disk.bytes_used + sum(record.size for record in records) + 100
     for record in records:
@@ -91,7 +91,7 @@ def test_without_room_for_zeros_records_are_written_all_the_same() -> None:
 
 
 def test_a_full_segment_is_sealed_with_the_mark_before_the_next_one_appears() -> None:
-    disk, log = make()
+    disk, log = empty_log()
     records = chain(12)
     for record in records:
         log.append([record])
@@ -110,7 +110,7 @@ def test_a_full_segment_is_sealed_with_the_mark_before_the_next_one_appears() ->
 
 
 def test_a_batch_larger_than_a_segment_is_written_whole() -> None:
-    disk, log = make()
+    disk, log = empty_log()
     records = chain(3, value=bytes(500))
     log.append(records)
     log.append(chain(1, after=records[-1]))
@@ -119,7 +119,7 @@ def test_a_batch_larger_than_a_segment_is_written_whole() -> None:
 
 
 def test_idle_syncs_the_mark_once() -> None:
-    disk, log = make()
+    disk, log = empty_log()
     log.append(chain(1))
     disk.calls.clear()
     log.idle()
@@ -130,7 +130,7 @@ def test_idle_syncs_the_mark_once() -> None:
 
 @pytest.mark.parametrize("bytes_max", [0, 1, 150, 200, 1 << 20])
 def test_read_gives_whole_records(bytes_max: int) -> None:
-    _, log, records = filled()
+    _, log, records = filled_log()
     assert read_all(log, 0, bytes_max) == raws(records)
     for count, record in enumerate(records):
         data, last_seq = log.read(record.last_seq, bytes_max)
@@ -140,22 +140,22 @@ def test_read_gives_whole_records(bytes_max: int) -> None:
 
 
 def test_read_after_what_is_no_end_of_a_record_gives_nothing() -> None:
-    _, log, records = filled()
+    _, log, records = filled_log()
     for seq in (1, 3, records[-1].last_seq, records[-1].last_seq + 1, 10**9):
         assert log.read(seq, 1000) == (b"", seq)
 
 
 @pytest.mark.parametrize("count", range(12))
 def test_cut_anywhere_then_append_then_reopen(count: int) -> None:
-    disk, log, records = filled()
+    disk, log, records = filled_log()
     end = records[count - 1].last_seq if count else 0
     cut = log.truncate(end)
     assert cut is not None
     assert cut.first_seq == end + 1
     assert (log.last_seq, log.last_checksum) == (end, records[count - 1].checksum if count else 0)
     assert read_all(log) == raws(records[:count])
-    kept_aside = b"".join(bytes(disk.file(path).data) for path in cut.copies)
-    assert all(record.raw in kept_aside for record in records[count:])
+    discarded = b"".join(bytes(disk.file(path).data) for path in cut.copies)
+    assert all(record.raw in discarded for record in records[count:])
     log.save_hard_state(2, None)
     later = chain(5, term=2, after=records[count - 1] if count else None, value=b"w")
     for record in later:
@@ -172,7 +172,7 @@ COPYING = (f"{COPY}.tmp", f"{COPY}.tmp {COPY}", "discarded")
 
 
 def test_the_mark_is_lowered_durably_before_anything_is_cut() -> None:
-    disk, log, records = filled()
+    disk, log, records = filled_log()
     log.truncate(records[2].last_seq)
     first_change = next(i for i, (_, what) in enumerate(disk.calls) if what not in COPYING)
     lowered = disk.calls.index(("pwrite", "mark"))
@@ -186,13 +186,13 @@ def test_the_mark_is_lowered_durably_before_anything_is_cut() -> None:
 
 
 def test_a_cut_of_nothing_does_nothing() -> None:
-    disk, log, records = filled()
+    disk, log, records = filled_log()
     assert log.truncate(records[-1].last_seq) is None
     assert disk.calls == []
 
 
 def test_the_same_cut_twice_keeps_both_copies() -> None:
-    disk, log, records = filled(2)
+    disk, log, records = filled_log(2)
     log.truncate(records[0].last_seq)
     log.append([records[1]])
     log.truncate(records[0].last_seq)
@@ -201,14 +201,14 @@ def test_the_same_cut_twice_keeps_both_copies() -> None:
 
 @pytest.mark.parametrize("seq", [1, 7, 25, 1000])
 def test_a_cut_within_a_record_or_past_the_end_is_a_bug(seq: int) -> None:
-    disk, log, _ = filled()
+    disk, log, _ = filled_log()
     with pytest.raises(InvariantError):
         log.truncate(seq)
     assert disk.calls == []
 
 
 def test_what_does_not_continue_the_log_is_not_written() -> None:
-    disk, log, records = filled(3)
+    disk, log, records = filled_log(3)
     for wrong in (records[2], chain(5)[4], chain(4, value=b"w")[3]):
         with pytest.raises(InvariantError, match="append"):
             log.append([wrong])
@@ -218,7 +218,7 @@ def test_what_does_not_continue_the_log_is_not_written() -> None:
 
 
 def test_a_term_must_be_in_the_ballot_before_its_records_are_in_the_log() -> None:
-    disk, log, records = filled(1)
+    disk, log, records = filled_log(1)
     later = chain(1, term=2, after=records[0])
     with pytest.raises(InvariantError, match="higher than the saved term"):
         log.append(later)
@@ -244,7 +244,7 @@ def test_a_record_above_the_cap_is_not_written() -> None:
 
 
 def test_a_ballot_is_synced_renamed_and_its_directory_synced() -> None:
-    disk, log = make()
+    disk, log = empty_log()
     log.save_hard_state(2, "C")
     assert disk.calls == [
         ("create", "ballot.tmp"),
@@ -259,7 +259,7 @@ def test_a_ballot_is_synced_renamed_and_its_directory_synced() -> None:
 
 @pytest.mark.parametrize(("term", "vote"), [(4, None), (5, "B"), (5, None)])
 def test_a_ballot_never_goes_back(term: int, vote: str | None) -> None:
-    _, log = make()
+    _, log = empty_log()
     log.save_hard_state(5, None)
     log.save_hard_state(5, "A")
     log.save_hard_state(5, "A")
@@ -269,7 +269,7 @@ def test_a_ballot_never_goes_back(term: int, vote: str | None) -> None:
 
 
 def test_the_right_to_vote_is_stored() -> None:
-    disk, log = make()
+    disk, log = empty_log()
     log.save_identity(replace(log.identity, may_vote=True))
     with pytest.raises(ForeignLogError):
         log.save_identity(replace(log.identity, members=("A",)))
@@ -279,7 +279,7 @@ def test_the_right_to_vote_is_stored() -> None:
 
 @pytest.mark.parametrize(("call", "number"), [(0, 5), (1, 5), (1, 28), (2, 5)])
 def test_after_a_failed_write_or_sync_nothing_is_tried_again(call: int, number: int) -> None:
-    disk, log, records = filled(2)
+    disk, log, records = filled_log(2)
     disk.fail_at = {call: OSError(number, "Broken")}
     more = chain(3, after=records[1])
     with pytest.raises(DiskError, match=r"append.*Broken"):
@@ -299,7 +299,7 @@ def test_after_a_failed_write_or_sync_nothing_is_tried_again(call: int, number: 
 @pytest.mark.parametrize("call", [0, 1, 2])
 def test_a_failed_sync_or_cut_while_closing_is_told_and_nothing_is_lost(call: int) -> None:
     """The failing call syncs the durable marker, or truncates or syncs the preallocated space."""
-    disk, log = make(segment_bytes=100_000)
+    disk, log = empty_log(segment_bytes=100_000)
     records = chain(2)
     log.append(records)
     disk.calls.clear()
@@ -315,7 +315,7 @@ def test_a_failed_sync_or_cut_while_closing_is_told_and_nothing_is_lost(call: in
 
 
 def test_a_failed_append_is_not_readable() -> None:
-    disk, log, records = filled(2)
+    disk, log, records = filled_log(2)
     disk.fail_at = {1: OSError(5, "Broken")}
     with pytest.raises(DiskError):
         log.append(chain(1, after=records[1]))
@@ -324,7 +324,7 @@ def test_a_failed_append_is_not_readable() -> None:
 
 
 def test_closed_is_closed() -> None:
-    disk, log, records = filled(2)
+    disk, log, records = filled_log(2)
     log.close()
     log.close()
     with pytest.raises(InvariantError, match="closed"):

@@ -16,16 +16,16 @@ from kvnode.log.recovery import open_log
 from kvnode.log.wal import LogOptions, WriteAheadLog
 from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, end_of, open_memory, raws, segment_paths
 from tests.crash.memory_disk import MemoryDisk
-from tests.support.log.open_logs import filled, make, read_all
+from tests.support.log.open_logs import empty_log, filled_log, read_all
 
-NEED_ROOM = ("create", "pwrite", "rename", "mkdir")
+ALLOCATING_CALLS = ("create", "pwrite", "rename", "mkdir")
 SYNCS = ("fsync", "fdatasync", "fsync_dir")
-NO_ROOM = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+NO_SPACE_ERRORS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 RECORDS = 20
 """The records fill four segments. The second one starts with records[6]."""
 
 
-def cut_three_segments(log: WriteAheadLog, records: list[Record]) -> None:
+def truncate_three_segments(log: WriteAheadLog, records: list[Record]) -> None:
     log.truncate(records[1].last_seq)
 
 
@@ -33,29 +33,31 @@ Op = Callable[[WriteAheadLog, list[Record]], object]
 OPS: dict[str, Op] = {
     "append": lambda log, records: log.append(chain(1, after=records[-1], value=b"")),
     "append that begins a segment": lambda log, records: log.append(chain(4, after=records[-1])),
-    "ballot": lambda log, records: log.save_hard_state(2, "B"),
+    "hard state": lambda log, records: log.save_hard_state(2, "B"),
     "identity": lambda log, records: log.save_identity(replace(log.identity, may_vote=True)),
-    "cut within the last segment": lambda log, records: log.truncate(records[-2].last_seq),
-    "cut between segments": lambda log, records: log.truncate(records[5].last_seq),
-    "cut of three segments": cut_three_segments,
-    "set aside": lambda log, records: log.truncate_diverged(records[1].last_seq, "its records differ"),
-    "heal": lambda log, records: log.repair(end_of(records[2]), records[8].last_seq, b"".join(raws(records[3:9]))),
-    "heal a header": lambda log, records: log.repair(end_of(records[5]), records[5].last_seq, b""),
+    "truncation within the last segment": lambda log, records: log.truncate(records[-2].last_seq),
+    "truncation between segments": lambda log, records: log.truncate(records[5].last_seq),
+    "truncation of three segments": truncate_three_segments,
+    "resync": lambda log, records: log.truncate_diverged(records[1].last_seq, "its records differ"),
+    "repair": lambda log, records: log.repair(end_of(records[2]), records[8].last_seq, b"".join(raws(records[3:9]))),
+    "repair a header": lambda log, records: log.repair(end_of(records[5]), records[5].last_seq, b""),
 }
 
 
 def calls_of(op: str) -> list[tuple[str, str]]:
-    disk, log, records = filled(RECORDS)
+    disk, log, records = filled_log(RECORDS)
     OPS[op](log, records)
     return list(disk.calls)
 
 
-def places(names: tuple[str, ...]) -> list[tuple[str, int]]:
+def fault_points(names: tuple[str, ...]) -> list[tuple[str, int]]:
     return [(op, n) for op in OPS for n, (name, _) in enumerate(calls_of(op)) if name in names]
 
 
 BEFORE_DURABLE = [
-    (op, n) for op, n in places(NEED_ROOM) if not (op.startswith("append") and calls_of(op)[n] == ("pwrite", "mark"))
+    (op, n)
+    for op, n in fault_points(ALLOCATING_CALLS)
+    if not (op.startswith("append") and calls_of(op)[n] == ("pwrite", "mark"))
 ]
 
 
@@ -67,13 +69,13 @@ def snapshot(disk: MemoryDisk) -> dict[str, bytes]:
 @pytest.mark.parametrize("part", [0.0, 0.5, 0.99])
 @pytest.mark.parametrize(("op", "n"), BEFORE_DURABLE)
 def test_without_room_nothing_has_changed_and_the_same_call_can_be_made_again(op: str, n: int, part: float) -> None:
-    disk, log, records = filled(RECORDS)
+    disk, log, records = filled_log(RECORDS)
     before, seq = snapshot(disk), log.last_seq
     begun = {f"/data/{path.name}" for path in segment_paths(disk)}
-    for number in NO_ROOM:
+    for number in NO_SPACE_ERRORS:
         disk.calls.clear()
-        disk.fail_at, disk.part_written = {n: OSError(number, "No room")}, part
-        with pytest.raises(NoSpaceError, match=r"Cannot write .* in /data.*: No room\. .*\. Writes then resume"):
+        disk.fail_at, disk.part_written = {n: OSError(number, "No space")}, part
+        with pytest.raises(NoSpaceError, match=r"Cannot write .* in /data.*: No space\. .*\. Writes then resume"):
             OPS[op](log, records)
         after = snapshot(disk)
         # A newly created segment remains, with only its header.
@@ -95,8 +97,8 @@ def test_without_room_nothing_has_changed_and_the_same_call_can_be_made_again(op
 
 @pytest.mark.parametrize(("op", "n"), BEFORE_DURABLE)
 def test_without_room_another_call_can_be_made_instead(op: str, n: int) -> None:
-    disk, log, records = filled(RECORDS)
-    disk.fail_at, disk.part_written = {n: OSError(errno.ENOSPC, "No room")}, 0.5
+    disk, log, records = filled_log(RECORDS)
+    disk.fail_at, disk.part_written = {n: OSError(errno.ENOSPC, "No space")}, 0.5
     with pytest.raises(NoSpaceError):
         OPS[op](log, records)
     log.save_hard_state(3, "C")
@@ -110,11 +112,13 @@ def test_without_room_another_call_can_be_made_instead(op: str, n: int) -> None:
     assert raws(seen) == raws(records + other[:1])
 
 
-@pytest.mark.parametrize(("op", "n"), [place for place in places(NEED_ROOM) if place not in BEFORE_DURABLE])
+@pytest.mark.parametrize(
+    ("op", "n"), [place for place in fault_points(ALLOCATING_CALLS) if place not in BEFORE_DURABLE]
+)
 def test_an_append_needs_no_room_for_the_mark(op: str, n: int) -> None:
     """The records are already durable. The marker is written later, at the latest before the next segment."""
-    disk, log, records = filled(RECORDS)
-    disk.fail_at = dict.fromkeys((n, n + 1), OSError(errno.ENOSPC, "No room"))
+    disk, log, records = filled_log(RECORDS)
+    disk.fail_at = dict.fromkeys((n, n + 1), OSError(errno.ENOSPC, "No space"))
     OPS[op](log, records)
     old = decode_mark(bytes(disk.file(DIRECTORY / "mark").data)).seq
     assert old < log.last_seq
@@ -127,8 +131,8 @@ def test_an_append_needs_no_room_for_the_mark(op: str, n: int) -> None:
 
 
 def test_a_mark_that_had_no_room_is_written_before_the_next_segment_begins() -> None:
-    disk, log = make()
-    disk.fail_at = {2: OSError(errno.ENOSPC, "No room")}
+    disk, log = empty_log()
+    disk.fail_at = {2: OSError(errno.ENOSPC, "No space")}
     records = chain(2, value=bytes(200))
     log.append(records[:1])
     log.append(records[1:])
@@ -137,10 +141,10 @@ def test_a_mark_that_had_no_room_is_written_before_the_next_segment_begins() -> 
     assert decode_mark(disk.file(DIRECTORY / "mark").synced).seq == records[0].last_seq
 
 
-@pytest.mark.parametrize(("op", "n"), places(SYNCS))
-@pytest.mark.parametrize("number", [*NO_ROOM, errno.EIO])
+@pytest.mark.parametrize(("op", "n"), fault_points(SYNCS))
+@pytest.mark.parametrize("number", [*NO_SPACE_ERRORS, errno.EIO])
 def test_whatever_an_fsync_says_is_final(op: str, n: int, number: int) -> None:
-    disk, log, records = filled(RECORDS)
+    disk, log, records = filled_log(RECORDS)
     disk.fail_at = {n: OSError(number, "Broken")}
     with pytest.raises(DiskError, match=r"Could not .*: Broken\. .*the node must exit") as first:
         OPS[op](log, records)
@@ -155,13 +159,13 @@ def test_whatever_an_fsync_says_is_final(op: str, n: int, number: int) -> None:
     assert disk.calls == calls
     seen: list[Record] = []
     open_memory(disk.after_crash("synced"), seen=seen)
-    kept = 1 if "set aside" in op else 2 if "cut" in op else len(records)
+    kept = 1 if "resync" in op else 2 if "truncation" in op else len(records)
     assert raws(seen)[:kept] == raws(records)[:kept]
 
 
-@pytest.mark.parametrize(("op", "n"), places((*NEED_ROOM, "truncate", "unlink")))
+@pytest.mark.parametrize(("op", "n"), fault_points((*ALLOCATING_CALLS, "truncate", "unlink")))
 def test_every_other_error_is_final(op: str, n: int) -> None:
-    disk, log, records = filled(RECORDS)
+    disk, log, records = filled_log(RECORDS)
     disk.fail_at = {n: OSError(errno.EIO, "Broken")}
     for _ in range(2):
         with pytest.raises(DiskError, match="Broken") as error:
@@ -172,8 +176,8 @@ def test_every_other_error_is_final(op: str, n: int) -> None:
 @pytest.mark.parametrize("undo", [1, 2])
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EIO])
 def test_a_half_record_that_can_not_be_taken_back_is_final(undo: int, number: int) -> None:
-    disk, log, records = filled(2)
-    disk.fail_at = {0: OSError(errno.ENOSPC, "No room"), undo: OSError(number, "Broken")}
+    disk, log, records = filled_log(2)
+    disk.fail_at = {0: OSError(errno.ENOSPC, "No space"), undo: OSError(number, "Broken")}
     disk.part_written = 0.5
     for _ in range(2):
         with pytest.raises(DiskError, match="Broken") as error:
@@ -184,15 +188,17 @@ def test_a_half_record_that_can_not_be_taken_back_is_final(undo: int, number: in
 
 
 def test_a_cut_that_can_neither_be_finished_nor_taken_back_is_final() -> None:
-    disk, log, records = filled(RECORDS)
+    disk, log, records = filled_log(RECORDS)
     renames = [
-        n for n, (name, what) in enumerate(calls_of("cut of three segments")) if "rename" in name and "tmp" not in what
+        n
+        for n, (name, what) in enumerate(calls_of("truncation of three segments"))
+        if "rename" in name and "tmp" not in what
     ]
     second = renames[1]
-    disk.fail_at = {second: OSError(errno.ENOSPC, "No room"), second + 1: OSError(errno.ENOSPC, "No room")}
+    disk.fail_at = {second: OSError(errno.ENOSPC, "No space"), second + 1: OSError(errno.ENOSPC, "No room")}
     for _ in range(2):
         with pytest.raises(DiskError, match="Could not complete or roll back") as error:
-            cut_three_segments(log, records)
+            truncate_three_segments(log, records)
         assert not isinstance(error.value, NoSpaceError)
     seen: list[Record] = []
     open_memory(disk.after_crash("kept"), seen=seen)
@@ -200,7 +206,7 @@ def test_a_cut_that_can_neither_be_finished_nor_taken_back_is_final() -> None:
 
 
 def test_a_cut_makes_its_directory_again() -> None:
-    disk, log, records = filled(RECORDS)
+    disk, log, records = filled_log(RECORDS)
     for names in (disk.cached, disk.synced):  # An operator may remove the directory at any time.
         del names[str(DIRECTORY / "discarded")], names[str(DIRECTORY)]["discarded"]
     log.truncate(records[1].last_seq)
@@ -303,14 +309,14 @@ def test_the_removal_of_the_reserve_is_durable() -> None:
     disk.calls.clear()
     log.release_reserve()
     assert disk.calls == [("unlink", "reserve"), ("fsync_dir", "data")]
-    disk.fail_at = {len(disk.calls) + 4: OSError(errno.ENOSPC, "No room")}
+    disk.fail_at = {len(disk.calls) + 4: OSError(errno.ENOSPC, "No space")}
     with pytest.raises(DiskError):
         log.refill_reserve()
 
 
 def test_nothing_is_left_of_an_append_that_began_a_segment() -> None:
     """The retried append uses that segment."""
-    disk, log = make()
+    disk, log = empty_log()
     records = chain(5)
     for record in records[:4]:
         log.append([record])

@@ -62,7 +62,7 @@ def fill_with_ballast(place: Path) -> Path:
     return ballast
 
 
-class Filling:
+class DiskFiller:
     """Appends records until the disk is full. `records` holds the acknowledged ones."""
 
     def __init__(self, place: Path, value_bytes: int) -> None:
@@ -96,8 +96,8 @@ def test_a_disk_that_fills_up(small_disk: Path, value_bytes: int) -> None:
     log = open_on(small_disk).log
     log.save_hard_state(1, "A")
     assert log.refill_reserve()
-    filling = Filling(small_disk, value_bytes)
-    assert filling.fill_up(log) > 0
+    filler = DiskFiller(small_disk, value_bytes)
+    assert filler.fill_up(log) > 0
     ballast = fill_with_ballast(small_disk)
     for term in (2, 3):
         with pytest.raises(NoSpaceError, match="ballot"):
@@ -106,24 +106,24 @@ def test_a_disk_that_fills_up(small_disk: Path, value_bytes: int) -> None:
         log.save_hard_state(term, "B")
         assert log.refill_reserve(), "the new hard state frees the space of the old one"
     ballast.unlink()
-    filling.fill_up(log, batch=1)
+    filler.fill_up(log, batch=1)
     fill_with_ballast(small_disk)
     assert log.release_reserve()
-    assert filling.fill_up(log, batch=1) > 0
+    assert filler.fill_up(log, batch=1) > 0
     assert not log.refill_reserve()
     assert not list((small_disk / "A").glob("reserve*"))
     ballast.unlink()
-    filling.fill_up(log)
-    acknowledged = list(filling.records)
+    filler.fill_up(log)
+    acknowledged = list(filler.records)
     subprocess.run(["mount", "-o", f"remount,size={2 * DISK_BYTES}", str(small_disk)], check=True)
     assert log.refill_reserve()
-    assert filling.fill_up(log) > 0
-    assert len(filling.records) > len(acknowledged)
+    assert filler.fill_up(log) > 0
+    assert len(filler.records) > len(acknowledged)
     log.close()
     seen: list[Record] = []
     again = open_on(small_disk, seen)
     assert again.cut is None
-    assert raws(seen) == raws(filling.records)
+    assert raws(seen) == raws(filler.records)
     assert (again.hard_state.term, again.hard_state.vote) == (3, "B")
     again.log.close()
 

@@ -18,12 +18,21 @@ from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.connections import ClientConnection
 from kvnode.runtime.loop import Runtime
 from tests.support.node.forged_records import forged
-from tests.support.node.scrubbing import PAUSE_MS, VALUE, corrupt, events, fill, forget, look_away, scrubbed
+from tests.support.node.scrubbing import (
+    PAUSE_MS,
+    VALUE,
+    corrupt,
+    disable_scrub,
+    events,
+    evict_tail,
+    fill,
+    scrubbing_cluster,
+)
 
 
 def test_a_log_that_can_not_be_opened_for_a_moment_does_not_end_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
     """Running out of file descriptors does not indicate corruption, so the scrub is retried later."""
-    cluster = scrubbed()
+    cluster = scrubbing_cluster()
     fill(cluster)
     log = cluster.hosts["B"].log
     works = log.scrub
@@ -45,7 +54,7 @@ def test_a_log_that_can_not_be_opened_for_a_moment_does_not_end_the_node(monkeyp
 serve = importlib.import_module("kvnode.runtime.serve")
 
 
-class Opening:
+class HangingOpen:
     """Replaces `open_machine` with a call that never returns."""
 
     def __init__(self) -> None:
@@ -59,20 +68,20 @@ class Opening:
 @pytest.mark.system
 @pytest.mark.parametrize("error", [DiskError("fsync failed"), RuntimeError("a defect")])
 def test_what_ends_a_node_between_two_lives_is_no_clean_stop(error: Exception, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def live() -> None:
-        opening = Opening()
+    async def run_node() -> None:
+        opening = HangingOpen()
         monkeypatch.setattr(serve, "open_machine", opening)
         runtime = Runtime(Config("A", Path("data"), ()), asyncio.get_running_loop(), None)
-        living = asyncio.ensure_future(serve._run_incarnations(cast(Any, None), runtime, None))
+        running = asyncio.ensure_future(serve._run_incarnations(cast(Any, None), runtime, None))
         await opening.has_begun.wait()
         runtime.fail(error)
-        await asyncio.wait_for(living, 5)
+        await asyncio.wait_for(running, 5)
 
     with pytest.raises(type(error), match=str(error)):
-        asyncio.run(live())
+        asyncio.run(run_node())
 
 
-class Between:
+class FakeRuntime:
     """A fake runtime that records the events that a connection posts."""
 
     def __init__(self, node: object) -> None:
@@ -116,7 +125,7 @@ class Transport:
 
 def test_a_connection_of_an_earlier_life_tells_nothing_to_a_later_one() -> None:
     """A connection with unread replies can outlive its node. Repair mode has no handlers for its events."""
-    runtime = Between("a node")
+    runtime = FakeRuntime("a node")
     connection = ClientConnection(cast(Any, runtime))
     connection.connection_made(cast(Any, Transport()))
     connection.set_backed_up(True)
@@ -144,70 +153,72 @@ HOLE = Hole(
 )
 
 
-def set_aside() -> RepairMode:
+def repair_mode() -> RepairMode:
     config = Config("A", Path("data"), tuple(Member(id, "host", 3000, "host", 13000) for id in "ABC"))
     return RepairMode(config, "cluster", (HOLE,), random=Random(1), now_ms=0.0)
 
 
 def test_a_member_that_is_set_aside_knows_all_that_can_be_told_to_it() -> None:
     """The runtime posts these events to whichever state machine is running."""
-    aside = set_aside()
+    machine = repair_mode()
     for handler in ("on_dialed", "on_accepted", "on_link_bytes", "on_link_closed", "on_disk_full", "on_disk_room"):
-        assert callable(getattr(aside, handler))
+        assert callable(getattr(machine, handler))
 
 
 def test_damage_that_nobody_can_heal_now_does_not_hold_up_what_can_be_healed_or_found() -> None:
-    cluster = scrubbed()
+    cluster = scrubbing_cluster()
     fill(cluster)
     cluster.run(100)
     cluster.crash("C")
     corrupt(cluster, "A", 5)
     corrupt(cluster, "B", 5)
     corrupt(cluster, "B", 9)
-    forget(cluster, "A")
-    forget(cluster, "B")
+    evict_tail(cluster, "A")
+    evict_tail(cluster, "B")
     cluster.run(6 * PAUSE_MS)
-    assert cluster.hosts["B"].rotten == {5}
+    assert cluster.hosts["B"].corrupt_seqs == {5}
     later = corrupt(cluster, "B", 20)
     cluster.run(6 * PAUSE_MS)
-    assert later.last_seq not in cluster.hosts["B"].rotten
+    assert later.last_seq not in cluster.hosts["B"].corrupt_seqs
     cluster.start("C")
     cluster.run(6 * PAUSE_MS)
-    assert not cluster.hosts["B"].rotten
-    assert not cluster.hosts["A"].rotten
+    assert not cluster.hosts["B"].corrupt_seqs
+    assert not cluster.hosts["A"].corrupt_seqs
 
 
 def test_a_full_disk_is_told_of_once_while_a_hole_is_fetched_again_and_again() -> None:
     """A full disk discards the partial repair. The next chunk is then rejected, which looks as if space were free."""
-    aside = set_aside()
-    notes: list[str] = []
+    machine = repair_mode()
+    logged: list[str] = []
     begun = 0
-    ask = aside._fetcher.ask
+    ask = machine._fetcher.ask
 
     def count(*arguments: Any, **more: Any) -> None:
         nonlocal begun
         begun += 1
         ask(*arguments, **more)
 
-    aside._fetcher.ask = count  # type: ignore[method-assign]
+    machine._fetcher.ask = count  # type: ignore[method-assign]
     now_ms = 0.0
     for _ in range(100):
         now_ms += 100
         full = ("on_disk_full", ("There is no room.",))
         events: list[Any] = [full, ("on_does_not_fit", ("seq 20 should follow", (HOLE,))), ("on_disk_room", ())]
-        notes += [event for _, event, _ in aside.turn(now_ms, 0.0, events if now_ms % 2500 == 100 else []).log_events]
-    assert [event for event in notes if "disk" in event] == ["the disk is full: healing goes on when there is room"]
+        logged += [
+            event for _, event, _ in machine.turn(now_ms, 0.0, events if now_ms % 2500 == 100 else []).log_events
+        ]
+    assert [event for event in logged if "disk" in event] == ["the disk is full: healing goes on when there is room"]
     assert 1 < begun <= 6
-    notes += [event for _, event, _ in aside.turn(now_ms, 0.0, [("on_hole_healed", (True, ()))]).log_events]
-    assert notes[-2:] == ["the disk has room again", "healed: the log is whole again"]
+    logged += [event for _, event, _ in machine.turn(now_ms, 0.0, [("on_hole_healed", (True, ()))]).log_events]
+    assert logged[-2:] == ["the disk has room again", "healed: the log is whole again"]
 
 
 def test_damage_in_records_that_are_cut_is_forgotten() -> None:
     """Safety: Another record now has that seq, so the old one must be neither restored nor fetched."""
-    cluster = scrubbed()
+    cluster = scrubbing_cluster()
     fill(cluster)
     cluster.run(100)
-    cluster.cut_off("A")
+    cluster.partition("A")
     client = cluster.client("A")
     for number in range(3):
         client.send(f"SET lost{number} {number}")
@@ -216,7 +227,7 @@ def test_damage_in_records_that_are_cut_is_forgotten() -> None:
     lost = host.records[-1]
     before = lost.first_seq - 1
     host.corrupt(lost.last_seq)
-    forget(cluster, "A")
+    evict_tail(cluster, "A")
     cluster.run(4 * PAUSE_MS)
     scrubbing = cluster["A"].repair.scrubber
     assert [(bad.after_seq, bad.last_seq) for bad in scrubbing._bad] == [(before, lost.last_seq)]
@@ -230,23 +241,23 @@ def test_damage_in_records_that_are_cut_is_forgotten() -> None:
 
 def test_a_member_with_another_history_that_verifies_does_not_heal() -> None:
     """Safety: The peer's checksum chain is valid, so only this node's log index reveals the difference."""
-    cluster = scrubbed()
+    cluster = scrubbing_cluster()
     fill(cluster)
     cluster.run(100)
     damaged = corrupt(cluster, "B", 9)
-    forget(cluster, "B")
-    cluster.cut_off("B-C")
+    evict_tail(cluster, "B")
+    cluster.partition("B-C")
     host = cluster.hosts["A"]
     host.records = forged(host.records, damaged.last_seq, VALUE)
-    look_away(cluster, "A")
+    disable_scrub(cluster, "A")
     cluster.run(3 * PAUSE_MS)
-    assert cluster.hosts["B"].rotten == {damaged.last_seq}
+    assert cluster.hosts["B"].corrupt_seqs == {damaged.last_seq}
     assert cluster["B"].repair.scrubber.found == 1
     assert cluster["B"].repair.scrubber.healed == 0
 
 
 def test_what_was_read_of_a_log_that_is_another_one_by_now_says_nothing() -> None:
-    cluster = scrubbed()
+    cluster = scrubbing_cluster()
     fill(cluster)
     cluster.run(100)
     scrubbing = cluster["B"].repair.scrubber
@@ -259,12 +270,12 @@ def test_what_was_read_of_a_log_that_is_another_one_by_now_says_nothing() -> Non
 
 def test_who_leads_tells_so_only_when_it_has_committed(monkeypatch: pytest.MonkeyPatch) -> None:
     """Until it commits in its term, a leader is not known to have every committed entry."""
-    cluster = scrubbed()
+    cluster = scrubbing_cluster()
     fill(cluster, 3)
     node = cluster["A"]
-    told: list[bool] = []
-    monkeypatch.setattr(node.peers.links, "answer", lambda _, message: told.append(message.leads))
+    claims: list[bool] = []
+    monkeypatch.setattr(node.peers.links, "answer", lambda _, message: claims.append(message.leads))
     node.repair.record_server._give(0, 1, b"", "ends")
     monkeypatch.setattr(type(node.raft.leading), "has_committed", False)
     node.repair.record_server._give(0, 1, b"", "ends")
-    assert told == [True, False]
+    assert claims == [True, False]

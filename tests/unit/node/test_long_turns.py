@@ -31,11 +31,11 @@ def long_turn(cluster: Cluster, ms: float) -> None:
     for id in "BC":
         link = cluster.links["A", id, wire.CONTROL]
         follower = cluster.hosts[id]
-        follower.post("on_link_bytes", link.ids[follower], link.on_its_way[follower].popleft())
+        follower.post("on_link_bytes", link.ids[follower], link.in_flight[follower].popleft())
         follower.turn()
         back = cluster.links[id, "A", wire.CONTROL]
-        while back.on_its_way[leader]:
-            leader.post("on_link_bytes", back.ids[leader], back.on_its_way[leader].popleft())
+        while back.in_flight[leader]:
+            leader.post("on_link_bytes", back.ids[leader], back.in_flight[leader].popleft())
 
 
 def pulse(cluster: Cluster, id: str, ms: int) -> None:
@@ -174,16 +174,16 @@ def run_script_in_step(cluster: Cluster, meanwhile: list[tuple[Client, str]]) ->
     links = [cluster.links["A", follower.id, wire.CONTROL] for follower in followers]
     for client, request in meanwhile:
         client.send(request)
-    while len(links[0].on_its_way[followers[0]]) > 1:
+    while len(links[0].in_flight[followers[0]]) > 1:
         cluster.now_ms += 100
         for link, follower in zip(links, followers, strict=True):
-            follower.post("on_link_bytes", link.ids[follower], link.on_its_way[follower].popleft())
+            follower.post("on_link_bytes", link.ids[follower], link.in_flight[follower].popleft())
             follower.turn()
     assert cluster.now_ms - began_ms > leader.up.config.request_timeout_ms
     for follower in followers:  # The runtime reads the links before the next turn.
         back = cluster.links[follower.id, "A", wire.CONTROL]
-        while back.on_its_way[leader]:
-            leader.post("on_link_bytes", back.ids[leader], back.on_its_way[leader].popleft())
+        while back.in_flight[leader]:
+            leader.post("on_link_bytes", back.ids[leader], back.in_flight[leader].popleft())
     cluster.release("A>B A>C")
     cluster.run(1_000)
 

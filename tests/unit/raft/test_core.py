@@ -51,7 +51,7 @@ def next_record(raft: Raft, entries: int = 1) -> Record:
     return Record(first, first + entries - 1, raft.term, raft.index.last_checksum)
 
 
-def carry_out(raft: Raft) -> list[tuple[str, m.Message]]:
+def drain_output(raft: Raft) -> list[tuple[str, m.Message]]:
     """Flush, complete all disk operations, and return the messages that were sent."""
     sent: list[tuple[str, m.Message]] = []
     while True:
@@ -71,14 +71,14 @@ def elect(raft: Raft) -> Raft:
     """Make the node the leader of the next term, and append its no-op."""
     raft.tick(raft.deadline_ms())
     voters = raft.peers[: raft.quorum - 1]
-    carry_out(raft)
+    drain_output(raft)
     for voter in voters:
         raft.step(voter, m.PreVoteReply(raft.term + 1, True), raft.now_ms)
-    carry_out(raft)
+    drain_output(raft)
     for voter in voters:
         raft.step(voter, m.VoteReply(raft.term, True), raft.now_ms)
     raft.propose(next_record(raft))
-    carry_out(raft)
+    drain_output(raft)
     assert raft.role is Role.LEADER
     return raft
 
@@ -135,7 +135,7 @@ def test_a_deadline_that_was_served_is_not_due_any_more(members: tuple[str, ...]
     for _ in range(100):
         now_ms = raft.deadline_ms()
         raft.tick(now_ms)
-        carry_out(raft)
+        drain_output(raft)
         if len(members) == 1 and not raft.leading:
             continue
         assert raft.deadline_ms() > now_ms
@@ -145,12 +145,12 @@ def test_an_idle_leader_is_quiet_but_for_heartbeats() -> None:
     raft = elect(make())
     for peer in raft.peers:
         raft.step(peer, m.AppendReply(raft.term, 1, True), raft.now_ms)
-    carry_out(raft)
+    drain_output(raft)
     sent, turns, until_ms = [], 0, raft.now_ms + 1000
     while raft.deadline_ms() < until_ms:
         now_ms = raft.deadline_ms()
         raft.tick(now_ms)
-        for to, message in carry_out(raft):
+        for to, message in drain_output(raft):
             sent.append(message)
             if isinstance(message, m.Heartbeat):
                 raft.step(to, m.HeartbeatReply(raft.term, message.round, True, True), now_ms)
@@ -168,7 +168,7 @@ def test_a_silent_member_is_asked_ever_more_rarely() -> None:
     while raft.now_ms < start_ms + 60_000:
         now_ms = raft.deadline_ms()
         raft.tick(now_ms)
-        for to, message in carry_out(raft):
+        for to, message in drain_output(raft):
             if to == "B" and isinstance(message, m.Heartbeat):
                 raft.step("B", m.HeartbeatReply(raft.term, message.round, True, True), now_ms)
             elif to == "C" and isinstance(message, m.Append) and message.last_seq == message.prev_seq:
@@ -187,7 +187,7 @@ def test_members_that_are_sent_the_same_are_sent_equal_messages() -> None:
     """This lets the node encode the message only once."""
     raft = elect(make(("A", "B", "C", "D", "E")))
     raft.propose(next_record(raft))
-    appends = [message for _, message in carry_out(raft) if isinstance(message, m.Append)]
+    appends = [message for _, message in drain_output(raft) if isinstance(message, m.Append)]
     assert len(appends) == 4
     assert all(append == appends[0] for append in appends)
 
@@ -196,15 +196,15 @@ def test_a_large_append_does_not_delay_a_round() -> None:
     """A small append carries the confirmation itself. A large one gets a separate heartbeat."""
     raft = elect(make())
     raft.step("B", m.AppendReply(raft.term, 1, True), raft.now_ms)
-    carry_out(raft)
+    drain_output(raft)
     raft.read()
     raft.propose(next_record(raft, 10))
-    kinds = [type(message) for to, message in carry_out(raft) if to == "B"]
+    kinds = [type(message) for to, message in drain_output(raft) if to == "B"]
     assert kinds == [m.Append]
     raft.step("B", m.HeartbeatReply(raft.term, raft.leading.read_index.number, True, True), raft.now_ms)  # type: ignore[union-attr]
     raft.read()
     raft.propose(next_record(raft, 1000))
-    kinds = [type(message) for to, message in carry_out(raft) if to == "B"]
+    kinds = [type(message) for to, message in drain_output(raft) if to == "B"]
     assert kinds == [m.Append, m.Heartbeat]
 
 

@@ -21,12 +21,12 @@ from kvnode.runtime.loop import Runtime
 
 class Log:
     def __init__(self) -> None:
-        self.told: list[tuple[str, str]] = []
+        self.lines: list[tuple[str, str]] = []
 
-    def _tell(self, event: str, *, reason: str) -> None:
-        self.told.append((event, reason))
+    def _record(self, event: str, *, reason: str) -> None:
+        self.lines.append((event, reason))
 
-    error = warning = debug = _tell
+    error = warning = debug = _record
 
 
 def caused_by(number: int) -> DiskError:
@@ -55,8 +55,8 @@ def test_only_a_defect_is_called_one(
     monkeypatch.setattr(exit_codes, "log_traceback", traces.append)
     log = Log()
     assert log_fatal_error(log, error) == code
-    assert [told[0] for told in log.told] == [event]
-    assert words in log.told[0][1]
+    assert [line[0] for line in log.lines] == [event]
+    assert words in log.lines[0][1]
     assert traces == ([error] if "defect" in event else [])
 
 
@@ -67,14 +67,14 @@ class Transport:
         self.is_aborted = True
 
 
-def fault_of(what_happens: Callable[[asyncio.AbstractEventLoop, Runtime], Any]) -> BaseException | None:
+def fatal_error_after(action: Callable[[asyncio.AbstractEventLoop, Runtime], Any]) -> BaseException | None:
     """Call the function in a runtime's event loop. Return the error that stops the node, if there is one."""
 
     async def run() -> BaseException | None:
         loop = asyncio.get_running_loop()
         runtime = Runtime(Config("A", Path("data"), ()), loop, Log())
         loop.set_exception_handler(lambda _, context: runtime.on_loop_error(context))
-        what_happens(loop, runtime)
+        action(loop, runtime)
         await asyncio.sleep(0)
         await asyncio.sleep(0)
         return runtime.stopped.exception() if runtime.stopped.done() else None
@@ -85,7 +85,7 @@ def fault_of(what_happens: Callable[[asyncio.AbstractEventLoop, Runtime], Any]) 
 @pytest.mark.parametrize("error", [socket.gaierror(socket.EAI_AGAIN, "Temporary failure"), UnicodeError("no name")])
 def test_what_somebody_has_given_up_waiting_for_does_not_end_the_node(error: Exception) -> None:
     """For example, a DNS lookup may fail after its connection attempt has timed out."""
-    assert fault_of(lambda loop, _: loop.create_future().set_exception(error)) is None
+    assert fatal_error_after(lambda loop, _: loop.create_future().set_exception(error)) is None
 
 
 def test_what_fails_in_a_callback_ends_the_node() -> None:
@@ -94,13 +94,13 @@ def test_what_fails_in_a_callback_ends_the_node() -> None:
     def fail() -> None:
         raise error
 
-    assert fault_of(lambda loop, _: loop.call_soon(fail)) is error
+    assert fatal_error_after(lambda loop, _: loop.call_soon(fail)) is error
 
 
 def test_what_concerns_one_connection_closes_that() -> None:
     transport = Transport()
     context = {"message": "Fatal error on transport", "transport": transport, "protocol": None}
-    assert fault_of(lambda _, runtime: runtime.on_loop_error({**context, "exception": MemoryError()})) is None
+    assert fatal_error_after(lambda _, runtime: runtime.on_loop_error({**context, "exception": MemoryError()})) is None
     assert transport.is_aborted
-    defect = KeyError("a defect")
-    assert fault_of(lambda _, runtime: runtime.on_loop_error({**context, "exception": defect})) is defect
+    bug = KeyError("a defect")
+    assert fatal_error_after(lambda _, runtime: runtime.on_loop_error({**context, "exception": bug})) is bug

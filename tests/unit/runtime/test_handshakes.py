@@ -24,11 +24,11 @@ class Link:
 
 class Log:
     def __init__(self) -> None:
-        self.told: list[object] = []
+        self.closed_counts: list[object] = []
 
     def warning(self, _: str, *, closed: int, limit: str) -> None:
         assert limit == "handshakes_max=3"
-        self.told.append(closed)
+        self.closed_counts.append(closed)
 
 
 def test_of_too_many_the_oldest_are_closed_and_it_is_told_of_now_and_then() -> None:
@@ -44,7 +44,7 @@ def test_of_too_many_the_oldest_are_closed_and_it_is_told_of_now_and_then() -> N
     for link in links[4:9]:
         hub.add_pending_handshake(cast(Any, link))
     assert [link.id for link in links if not link.is_aborted] == [1, 6, 7, 8, 9]
-    assert log.told == [1]
+    assert log.closed_counts == [1]
     now_s += HANDSHAKE_WARNING_INTERVAL_S
     hub.add_pending_handshake(cast(Any, links[9]))
-    assert log.told == [1, 5]
+    assert log.closed_counts == [1, 5]

@@ -47,7 +47,7 @@ class Clients(dict[int, LoadingClient]):
         return self[id]
 
 
-def is_over(client: LoadingClient) -> bool:
+def was_closed(client: LoadingClient) -> bool:
     return cast(Transport, client.transport).is_closed
 
 
@@ -98,14 +98,14 @@ def test_sentinel_names_no_master_and_no_usable_replica(client: LoadingClient) -
     assert quorum.startswith("-NOQUORUM ")
     assert [each[each.index(b"flags") + 1] for each in replicas] == [b"s_down,slave,disconnected"] * 3
     assert ask(client, "ECHO a", "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", "ECHO b") == [b"a"]
-    assert is_over(client)
+    assert was_closed(client)
 
 
 @pytest.mark.parametrize("first", ["HELLO 3", "PING", "SENTINEL MASTERS"])
 def test_the_sentinel_port_closes_connections(client: LoadingClient, first: str) -> None:
     client.session.is_sentinel = True
     assert ask(client, first) == []
-    assert is_over(client)
+    assert was_closed(client)
 
 
 def test_a_transaction_is_refused_whole(client: LoadingClient) -> None:
@@ -135,9 +135,9 @@ def test_info_estimates_how_long_it_takes(client: LoadingClient, monkeypatch: py
     PROGRESS.note(0, 0)
     assert persistence()["loading_eta_seconds"] == "1", "with 0, ioredis would retry without a delay"
     PROGRESS.note(250, 1000)
-    told = persistence()
-    assert told.pop("loading_start_time").isdigit()
-    assert told == {
+    fields = persistence()
+    assert fields.pop("loading_start_time").isdigit()
+    assert fields == {
         "loading": "1",
         "loading_total_bytes": "1000",
         "loading_loaded_bytes": "250",
@@ -150,12 +150,12 @@ def test_info_estimates_how_long_it_takes(client: LoadingClient, monkeypatch: py
 
 def test_quit_and_faults_end_a_connection(client: LoadingClient) -> None:
     assert ask(client, "GET a", "QUIT", "ECHO late") == [LOADING, b"OK"]
-    assert is_over(client)
+    assert was_closed(client)
     other = Clients().client()
     assert ask(other, "ECHO x") == [b"x"]
-    assert not is_over(other)
+    assert not was_closed(other)
     assert ask(other, "ECHO x", b"*1\r\n+x\r\n") == [b"x", "-ERR Protocol error: expected '$', got '+'"]
-    assert is_over(other)
+    assert was_closed(other)
 
 
 def test_connections_can_be_seen_and_ended() -> None:
@@ -164,9 +164,9 @@ def test_connections_can_be_seen_and_ended() -> None:
     (text,) = ask(a, "CLIENT LIST")
     assert [line.split()[1] for line in text.splitlines()] == [b"addr=client:1", b"addr=client:2"]
     assert ask(a, f"CLIENT KILL ID {b.session.id}") == [1]
-    assert is_over(b)
+    assert was_closed(b)
     assert ask(a, "CLIENT KILL client:1") == [b"OK"]
-    assert is_over(a)
+    assert was_closed(a)
 
 
 def test_much_at_once_is_refused_from_some_point_on(client: LoadingClient) -> None:
@@ -192,9 +192,13 @@ def test_select_is_answered_even_when_other_commands_exceed_the_limit(client: Lo
 def test_blocking_commands_and_subscriptions_wait_unless_the_client_is_kvclient(command: str) -> None:
     clients = Clients()
     waiting, own = clients.client(), clients.client()
-    assert (ask(waiting, "ECHO 1", command, "ECHO 2"), ask(waiting, "ECHO 3"), is_over(waiting)) == ([b"1"], [], False)
+    assert (ask(waiting, "ECHO 1", command, "ECHO 2"), ask(waiting, "ECHO 3"), was_closed(waiting)) == (
+        [b"1"],
+        [],
+        False,
+    )
     assert ask(own, "CLIENT SETINFO LIB-NAME kvclient", command)[1].startswith("-LOADING")
-    assert (ask(waiting, *["PING"] * 200_000), is_over(waiting)) == ([], True)
+    assert (ask(waiting, *["PING"] * 200_000), was_closed(waiting)) == ([], True)
 
 
 @pytest.mark.parametrize(
@@ -207,4 +211,4 @@ def test_only_a_subscription_waits_past_the_request_timeout(command, closes_when
     client = clients.client()
     ask(client, command)
     client.close_if_overdue()
-    assert is_over(client) == is_closed
+    assert was_closed(client) == is_closed

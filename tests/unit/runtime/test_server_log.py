@@ -11,7 +11,7 @@ from kvnode.runtime.operator_log import _Lines
 pytestmark = pytest.mark.system
 
 
-class Moody(io.StringIO):
+class FlakyFile(io.StringIO):
     """A file that rejects some lines with a full disk or an encoding error."""
 
     def write(self, text: str) -> int:
@@ -22,11 +22,11 @@ class Moody(io.StringIO):
 
 
 def test_a_line_that_can_not_be_written_is_counted_and_not_the_last() -> None:
-    file = Moody()
+    file = FlakyFile()
     lines = _Lines()
     lines.open(file)
     for text in ("first\n", "there is no room for this\n", "caf\xe9\n", "last\n"):
         lines.write(text)
     lines.close()
-    said = file.getvalue().splitlines()
-    assert said == ["first", "(2 log lines were dropped: stderr was blocked or could not be written)", "last"]
+    written = file.getvalue().splitlines()
+    assert written == ["first", "(2 log lines were dropped: stderr was blocked or could not be written)", "last"]

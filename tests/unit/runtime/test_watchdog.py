@@ -9,7 +9,7 @@ import pytest
 
 pytestmark = [pytest.mark.system, pytest.mark.skipif(sys.platform != "linux", reason="needs the timers of Linux")]
 
-BEFORE = """
+PRELUDE = """
 import asyncio, sys, threading, time
 from itertools import repeat
 from kvnode.runtime import watchdog
@@ -25,7 +25,7 @@ async def computes_long():
         pass
 
 def compute_alone():
-    sys.setswitchinterval(60)  # all the while the loop can not go on
+    sys.setswitchinterval(60)  # This keeps the event loop from running.
     while time.thread_time() < 2.5:
         pass
 
@@ -53,7 +53,7 @@ async def run(what, takes_turns=True):
 
 
 def run(what: str) -> subprocess.CompletedProcess[str]:
-    code = f"{BEFORE}asyncio.run(run({what}))"
+    code = f"{PRELUDE}asyncio.run(run({what}))"
     return subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=False)
 
 

@@ -18,7 +18,7 @@ from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, end_of, make_log, o
 from tests.crash.memory_disk import MemoryDisk
 
 
-def cover(disk: MemoryDisk, record: Record, entries: Sequence[Any] = ()) -> Checkpoint:
+def add_checkpoint(disk: MemoryDisk, record: Record, entries: Sequence[Any] = ()) -> Checkpoint:
     """Write a checkpoint at the record's last seq."""
     return write_checkpoint(disk, DIRECTORY, cluster_id(MEMBERS), end_of(record), record.time_ms, entries)
 
@@ -58,7 +58,7 @@ def test_a_start_takes_the_checkpoint_and_the_log_after_it(removed: int) -> None
         disk.remove(path)
     with pytest.raises(DamageError, match="the previous segment is missing"):
         open_memory(disk)
-    made = cover(disk, last, [("SET", b"key", b"value")])
+    made = add_checkpoint(disk, last, [("SET", b"key", b"value")])
     recovered = open_with(disk, state)
     assert (state.begun, state.entries, raws(state.records)) == (
         [last.last_seq],
@@ -80,7 +80,7 @@ def test_nothing_before_the_checkpoint_is_read_and_its_damage_costs_history_alon
     records = chain(15)
     disk = make_log(records)
     last = boundaries(disk, records)[1]
-    cover(disk, last)
+    add_checkpoint(disk, last)
     disk.put(segment_paths(disk)[0], b"rot")
     recovered = open_memory(disk)
     assert (recovered.findings, recovered.base, recovered.identity.set_aside) == ([], end_of(last), "")
@@ -99,7 +99,7 @@ def test_history_that_is_found_during_a_cut_takes_nothing_from_the_log(monkeypat
     records = chain(20)
     disk = make_log(records)
     last = boundaries(disk, records)[1]
-    cover(disk, last)
+    add_checkpoint(disk, last)
     log = open_memory(disk).log
     fdatasync = disk.fdatasync
 
@@ -124,8 +124,8 @@ def test_a_bad_checkpoint_is_passed_over(older: bool) -> None:
     disk = make_log(records)
     first, second = boundaries(disk, records)[:2]
     if older:
-        cover(disk, first, [("SET", b"older", b"")])
-    path = cover(disk, second, [("SET", b"newer", b"")]).path
+        add_checkpoint(disk, first, [("SET", b"older", b"")])
+    path = add_checkpoint(disk, second, [("SET", b"newer", b"")]).path
     data = bytearray(disk.file(path).data)
     data[-1] ^= 1
     disk.put(path, bytes(data))
@@ -142,7 +142,7 @@ def test_a_log_that_ends_before_its_checkpoint_has_lost_something() -> None:
     records = chain(15)
     disk = make_log(records)
     after = chain(3, after=records[-1])[-1]
-    cover(disk, after)
+    add_checkpoint(disk, after)
     recovered = open_memory(disk)
     assert "all segments of the log are missing" in recovered.identity.set_aside
     assert (recovered.base, recovered.last_seq) == (end_of(after), after.last_seq)
@@ -156,7 +156,7 @@ def test_a_header_that_has_gone_meanwhile_is_not_healed() -> None:
     records = chain(30)
     disk = make_log(records)
     ends = boundaries(disk, records)
-    cover(disk, ends[2])
+    add_checkpoint(disk, ends[2])
     log = open_memory(disk).log
     assert log.compact([ends[2].last_seq], 0, 1 << 30) == end_of(ends[2])
     with pytest.raises(DoesNotFit, match="removed by compaction"):
@@ -169,7 +169,7 @@ def test_the_front_goes_with_what_checkpoints_cover() -> None:
     disk = make_log(records)
     ends = boundaries(disk, records)
     for end in ends[1:4]:
-        cover(disk, end)
+        add_checkpoint(disk, end)
     log = open_memory(disk).log
     while log.read_history():
         pass
@@ -193,7 +193,7 @@ def test_who_sets_itself_aside_forgets_what_checkpoints_hold_of_it() -> None:
     disk = make_log(records)
     ends = boundaries(disk, records)
     for end in ends[1:3]:
-        cover(disk, end)
+        add_checkpoint(disk, end)
     log = open_memory(disk).log
     log.truncate_diverged(ends[1].last_seq, "its records differ")
     log.close()
@@ -213,7 +213,7 @@ def test_who_sets_itself_aside_forgets_what_checkpoints_hold_of_it() -> None:
 def test_of_two_whole_ones_the_newer_is_loaded_and_a_half_written_one_goes() -> None:
     records = chain(15)
     disk = make_log(records)
-    made = [cover(disk, last) for last in boundaries(disk, records)[:2]]
+    made = [add_checkpoint(disk, last) for last in boundaries(disk, records)[:2]]
     disk.put(made[1].path.with_name("00000000000000000099.checkpoint.tmp"), b"half")
     assert open_memory(disk).checkpoint == made[1]
     assert disk.listdir(made[0].path.parent) == [each.path.name for each in made]
@@ -223,7 +223,7 @@ def test_a_log_that_begins_later_than_its_checkpoint_ends_has_a_hole() -> None:
     records = chain(15)
     disk = make_log(records)
     first, second = boundaries(disk, records)[:2]
-    cover(disk, first)
+    add_checkpoint(disk, first)
     for path in segment_paths(disk)[:2]:
         disk.remove(path)
     with pytest.raises(DamageError) as caught:

@@ -49,7 +49,7 @@ def flip(disk: MemoryDisk, number: int) -> None:
             disk.put(path, data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :])
 
 
-def holed(*numbers: int) -> MemoryDisk:
+def disk_with_gaps(*numbers: int) -> MemoryDisk:
     disk = damaged_log()
     for number in numbers:
         flip(disk, number)
@@ -61,7 +61,7 @@ def without_temporary(disk: MemoryDisk) -> dict[str, bytes]:
 
 
 def test_what_it_says_of_itself() -> None:
-    disk = holed(2, 8)
+    disk = disk_with_gaps(2, 8)
     log = open_damaged(disk)
     assert log.identity == identity_of(disk)
     assert [(hole.first_seq, hole.last_seq) for hole in log.holes] == [(5, 6), (17, 18)]
@@ -101,7 +101,7 @@ def test_opening_is_refused_as_it_is_for_a_good_log(tmp_path: Path) -> None:
 
 
 def test_everything_is_synced_and_read_afresh_before_it_is_believed() -> None:
-    disk = holed(2)
+    disk = disk_with_gaps(2)
     open_damaged(disk)
     synced = {what for name, what in disk.calls if name == "fsync"}
     dropped = {what for name, what in disk.calls if name == "drop_cache"}
@@ -110,7 +110,7 @@ def test_everything_is_synced_and_read_afresh_before_it_is_believed() -> None:
 
 
 def test_left_over_temporary_files_go() -> None:
-    disk = holed(2)
+    disk = disk_with_gaps(2)
     disk.put(DIRECTORY / (FIRST.name + ".tmp"), b"half")
     open_damaged(disk)
     assert not any(name.endswith(".tmp") for name in disk.listdir(DIRECTORY))
@@ -118,19 +118,19 @@ def test_left_over_temporary_files_go() -> None:
 
 @pytest.mark.parametrize("missing_name", ["identity", "mark", "ballot"])
 def test_other_damage_is_left_for_the_next_start(missing_name: str) -> None:
-    disk = holed(2)
+    disk = disk_with_gaps(2)
     disk.remove(DIRECTORY / missing_name)
     heal(disk)
     assert missing_name not in disk.listdir(DIRECTORY)
     with pytest.raises(DamageError):  # An unrepaired log is refused, whereas the repaired one opens.
-        open_memory(holed(2))
+        open_memory(disk_with_gaps(2))
     assert missing_name in open_memory(disk).identity.set_aside
 
 
 # Accepting and rejecting records
 
 
-def offers() -> dict[str, tuple[list[bytes], str]]:
+def mismatched_chunks() -> dict[str, tuple[list[bytes], str]]:
     """Return invalid chunks for the gap at records 2 and 3, with the side on which the last chunk mismatches."""
     wanted = RECORDS[2:4]
     other = chain(2, after=RECORDS[1], value=b"other")
@@ -139,13 +139,13 @@ def offers() -> dict[str, tuple[list[bytes], str]]:
     flipped = bytearray(wanted[1].raw)
     flipped[30] ^= 1
     return {
-        "of another history": (raws(other), "after"),
+        "of a diverged log": (raws(other), "after"),
         "not the next one": ([wanted[1].raw], "before"),
         "one from before": ([RECORDS[1].raw], "before"),
         "that does not chain": ([chain(1, after=RECORDS[5])[0].raw], "before"),
         "that does not chain to the first": ([wanted[0].raw, RECORDS[5].raw], "before"),
         "that do not chain in one piece": ([wanted[0].raw + RECORDS[5].raw], "within"),
-        "that is longer than the hole": ([long[0].raw], "before"),
+        "that is longer than the gap": ([long[0].raw], "before"),
         "of a later term than what follows": (raws(two_terms), "after"),
         "that does not verify": ([wanted[0].raw, bytes(flipped)], "within"),
         "that is cut short": ([wanted[0].raw, wanted[1].raw[:-1]], "within"),
@@ -153,22 +153,22 @@ def offers() -> dict[str, tuple[list[bytes], str]]:
     }
 
 
-OFFERS = offers()
+MISMATCHED_CHUNKS = mismatched_chunks()
 
 
-@pytest.mark.parametrize("name", OFFERS)
+@pytest.mark.parametrize("name", MISMATCHED_CHUNKS)
 def test_what_does_not_fit_changes_nothing(name: str) -> None:
     """Safety: Only records that chain to both sides of the gap can be the lost ones."""
-    pieces, side = OFFERS[name]
-    disk = holed(2, 3)
+    pieces, side = MISMATCHED_CHUNKS[name]
+    disk = disk_with_gaps(2, 3)
     log = open_damaged(disk)
     (hole,) = log.holes
     before = disk.contents()
-    giver = Giver(log)
+    feeder = Giver(log)
     for piece in pieces[:-1]:
-        assert not giver.give(piece)
+        assert not feeder.give(piece)
     with pytest.raises(DoesNotFit) as caught:
-        giver.give(pieces[-1])
+        feeder.give(pieces[-1])
     assert caught.value.side == side
     assert log.holes == [hole]
     assert without_temporary(disk) == before
@@ -178,7 +178,7 @@ def test_what_does_not_fit_changes_nothing(name: str) -> None:
 
 def test_the_last_record_must_be_what_the_log_goes_on_from() -> None:
     """Matching seqs, size and predecessor do not prove that a record is the missing one."""
-    disk = holed(11 - 1)
+    disk = disk_with_gaps(11 - 1)
     log = open_damaged(disk)
     other = chain(1, after=RECORDS[9], value=b"w")[0]
     assert other.size == RECORDS[10].size
@@ -203,7 +203,7 @@ def test_a_record_may_not_reach_over_the_beginning_of_a_segment() -> None:
 
 
 def test_what_comes_after_the_hole_is_not_looked_at() -> None:
-    disk = holed(2)
+    disk = disk_with_gaps(2)
     log = open_damaged(disk)
     assert Giver(log).give(b"".join(raws(RECORDS[2:])))
     assert segments_of(disk) == segments_of(LOG)
@@ -219,8 +219,8 @@ def test_records_come_in_pieces_of_any_size() -> None:
             pieces[-1].append(record)
             if cuts >> number & 1:
                 pieces.append([])
-        giver = Giver(log)
-        done = [giver.give(b"".join(raws(piece))) for piece in pieces if piece]
+        feeder = Giver(log)
+        done = [feeder.give(b"".join(raws(piece))) for piece in pieces if piece]
         assert done == [False] * (len(done) - 1) + [True]
         assert segments_of(disk) == segments_of(LOG)
         assert not log.holes
@@ -231,12 +231,12 @@ def test_a_hole_is_begun_again_by_its_first_record() -> None:
     disk = damaged_log()
     disk.remove(FIRST)
     log = open_damaged(disk)
-    astray = chain(3, value=b"another history")
-    for records in (RECORDS[:3], astray[:2], astray, RECORDS[:1], RECORDS[:5]):
-        giver = Giver(log)
+    diverged = chain(3, value=b"another history")
+    for records in (RECORDS[:3], diverged[:2], diverged, RECORDS[:1], RECORDS[:5]):
+        feeder = Giver(log)
         for record in records:
-            assert not giver.give(record.raw)
-    assert giver.give(RECORDS[5].raw)
+            assert not feeder.give(record.raw)
+    assert feeder.give(RECORDS[5].raw)
     assert segments_of(disk) == segments_of(LOG)
 
 
@@ -268,13 +268,13 @@ def test_a_large_hole_becomes_segments_of_the_usual_size(segment_bytes: int) -> 
 
 
 def test_two_nodes_with_damage_in_different_places_heal_from_each_other() -> None:
-    a, b = open_damaged(holed(1, 8)), open_damaged(holed(2, 3, 7))
+    a, b = open_damaged(disk_with_gaps(1, 8)), open_damaged(disk_with_gaps(2, 3, 7))
     for log, other in ((a, b), (b, a), (a, b), (b, a), (a, b), (b, a)):
         while log.holes:
-            giver = Giver(log)
+            feeder = Giver(log)
             while True:
-                data, _ = other.read(giver.at.seq, giver.at.checksum, 1)
-                if not data or giver.give(data):
+                data, _ = other.read(feeder.at.seq, feeder.at.checksum, 1)
+                if not data or feeder.give(data):
                     break
             if not data:
                 break
@@ -285,7 +285,7 @@ def test_two_nodes_with_damage_in_different_places_heal_from_each_other() -> Non
 @pytest.mark.parametrize("model", MODELS)
 def test_what_was_closed_is_durable(name: str, model: str) -> None:
     """Safety: The node votes again after the repair."""
-    disk = holed(2)
+    disk = disk_with_gaps(2)
     if name == "two segments":
         disk.put(FIRST, b"garbage")
         disk.remove(SECOND)
@@ -299,7 +299,7 @@ def test_what_was_closed_is_durable(name: str, model: str) -> None:
 
 
 def test_what_was_written_is_read_back_from_the_disk_before_it_takes_the_name() -> None:
-    disk = holed(2)
+    disk = disk_with_gaps(2)
     log = open_damaged(disk)
     begun = len(disk.calls)
     fill(log)
@@ -318,7 +318,7 @@ def test_what_was_written_is_read_back_from_the_disk_before_it_takes_the_name() 
 
 
 def test_reading_good_records() -> None:
-    log = open_damaged(holed(2, 6))
+    log = open_damaged(disk_with_gaps(2, 6))
     expected = {0: RECORDS[:2], 1: RECORDS[1:2], 3: RECORDS[3:6], 5: RECORDS[5:6], 7: RECORDS[7:11], 11: RECORDS[11:]}
     for number, wanted in expected.items():
         after = RECORDS[number - 1] if number else None
@@ -334,13 +334,13 @@ def test_reading_good_records() -> None:
 
 
 def test_a_record_behind_a_hole_follows_the_lost_one_that_others_have() -> None:
-    log = open_damaged(holed(2))
+    log = open_damaged(disk_with_gaps(2))
     assert log.read(RECORDS[2].last_seq, RECORDS[2].checksum, 1)[0] == RECORDS[3].raw
     assert log.read(RECORDS[2].last_seq, RECORDS[2].checksum ^ 1, 1)[0] == b""
 
 
 def test_checksums_of_good_records() -> None:
-    log = open_damaged(holed(2, 6))
+    log = open_damaged(disk_with_gaps(2, 6))
     assert log.checksum_at(0) == 0
     for number, record in enumerate(RECORDS):
         assert log.checksum_at(record.last_seq) == (None if number in (2, 6) else record.checksum)
@@ -349,14 +349,14 @@ def test_checksums_of_good_records() -> None:
 
 
 def test_what_has_been_healed_is_given_too() -> None:
-    log = open_damaged(holed(2))
+    log = open_damaged(disk_with_gaps(2))
     fill(log)
     assert log.read(0, 0, 1 << 20)[0] == b"".join(raws(RECORDS[:6]))
     assert log.checksum_at(RECORDS[2].last_seq) == RECORDS[2].checksum
 
 
 def test_what_went_bad_meanwhile_is_not_given() -> None:
-    disk = holed(2)
+    disk = disk_with_gaps(2)
     log = open_damaged(disk)
     disk.file(FIRST).unreadable = {70}
     assert log.read(0, 0, 1) == (b"", 0)
@@ -405,9 +405,9 @@ def test_reading_while_it_is_healed(tmp_path: Path) -> None:
     is_over = threading.Event()
 
     def read() -> None:
-        chance = random.Random(1)
+        rng = random.Random(1)
         while not is_over.is_set():
-            record = chance.choice(records)
+            record = rng.choice(records)
             data, last_seq = damaged.read(record.first_seq - 1, record.prev_checksum, 5000)
             expected = b""
             at = record.first_seq
@@ -478,20 +478,20 @@ def test_without_room_in_the_middle_of_the_swap() -> None:
 
 @pytest.mark.parametrize("error", [errno.EIO, errno.EROFS])
 def test_every_other_failure_is_final(error: int) -> None:
-    disk = holed(2)
+    disk = disk_with_gaps(2)
     log = open_damaged(disk)
     begun = len(disk.calls)
     fill(log)
     calls = len(disk.calls)
     for number in range(begun, calls):
-        disk = holed(2)
+        disk = disk_with_gaps(2)
         log = open_damaged(disk)
-        disk.fail_at = {number: OSError(error, "the disk says no")}
-        with pytest.raises(DiskError, match="the disk says no"):
+        disk.fail_at = {number: OSError(error, "injected error")}
+        with pytest.raises(DiskError, match="injected error"):
             fill(log)
-        with pytest.raises(DiskError, match="the disk says no"):
+        with pytest.raises(DiskError, match="injected error"):
             log.repair([RECORDS[2]], is_first=True)
-        with pytest.raises(DiskError, match="the disk says no"):
+        with pytest.raises(DiskError, match="injected error"):
             log.truncate_at_gap("never committed")
         log.close()
         disk.fail_at = {}
@@ -501,13 +501,13 @@ def test_every_other_failure_is_final(error: int) -> None:
 
 
 def test_what_can_not_be_read_back_is_not_swapped_in() -> None:
-    class Forgetful(MemoryDisk):
+    class ZeroingDisk(MemoryDisk):
         def pread(self, fd: int, count: int, offset: int) -> bytes:
             data = super().pread(fd, count, offset)
             return bytes(len(data)) if self._open[fd][0].suffix == ".tmp" else data
 
-    disk = Forgetful()
-    made = holed(2)
+    disk = ZeroingDisk()
+    made = disk_with_gaps(2)
     disk.cached, disk.synced = made.cached, made.synced
     before = segments_of(disk)
     log = open_damaged(disk)
@@ -541,7 +541,7 @@ def test_what_can_not_be_read_of_the_rest_stays_bad() -> None:
 
 
 def test_giving_up() -> None:
-    disk = holed(2, 8)
+    disk = disk_with_gaps(2, 8)
     log = open_damaged(disk)
     assert not log.repair([], is_first=True)
     cut = log.truncate_at_gap("B leads and does not have it")
@@ -556,7 +556,7 @@ def test_giving_up() -> None:
 
 
 def test_giving_up_without_an_identity_stores_one() -> None:
-    disk = holed(2)
+    disk = disk_with_gaps(2)
     disk.remove(DIRECTORY / "identity")
     log = open_damaged(disk)
     log.truncate_at_gap("never committed")
@@ -581,9 +581,9 @@ def test_memory_is_bounded_while_a_large_segment_is_filled(tmp_path: Path) -> No
     damaged = DamagedLog.open(directory, options=options, **WHOSE)  # type: ignore[arg-type]
     (hole,) = damaged.holes
     tracemalloc.start()
-    giver = Giver(damaged)
+    feeder = Giver(damaged)
     for record in missing(hole, records):
-        giver.give(record.raw)
+        feeder.give(record.raw)
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
     assert damaged.holes == []

@@ -21,7 +21,7 @@ from kvnode.log.repair.scrub import BadRange
 from kvnode.log.wal import LogOptions, WriteAheadLog
 from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, open_memory, raws, segment_paths
 from tests.crash.memory_disk import MODELS, MemoryDisk, PowerCut
-from tests.support.log.open_logs import filled, read_all
+from tests.support.log.open_logs import filled_log, read_all
 
 COUNT = 20
 STARTS = (0, 6, 11, 16)
@@ -36,7 +36,7 @@ def joined(records: list[Record]) -> bytes:
     return b"".join(raws(records))
 
 
-def place_of(disk: MemoryDisk, record: Record) -> tuple[Path, int]:
+def locate(disk: MemoryDisk, record: Record) -> tuple[Path, int]:
     for path in segment_paths(disk):
         offset = bytes(disk.file(path).data).find(record.raw)
         if offset >= 0:
@@ -45,7 +45,7 @@ def place_of(disk: MemoryDisk, record: Record) -> tuple[Path, int]:
 
 
 def flip(disk: MemoryDisk, record: Record, at: int = 20) -> None:
-    path, offset = place_of(disk, record)
+    path, offset = locate(disk, record)
     disk.file(path).data[offset + at % record.size] ^= 0xFF
 
 
@@ -67,7 +67,7 @@ def scrub(log: WriteAheadLog, after_seq: int, records: list[Record], first: int 
     return log.scrub(after_seq, end_at(records, after_seq).checksum, expected(records[first:]))
 
 
-def heal(log: WriteAheadLog, records: list[Record], after_seq: int, to_seq: int, data: bytes = b"") -> None:
+def repair(log: WriteAheadLog, records: list[Record], after_seq: int, to_seq: int, data: bytes = b"") -> None:
     log.repair(end_at(records, after_seq), to_seq, data)
 
 
@@ -75,7 +75,7 @@ def heal(log: WriteAheadLog, records: list[Record], after_seq: int, to_seq: int,
 
 
 def test_a_good_log_is_good_from_anywhere_to_anywhere() -> None:
-    disk, log, records = filled(COUNT)
+    disk, log, records = filled_log(COUNT)
     for first in range(COUNT):
         for last in range(first, COUNT + 1):
             bad, size = scrub(log, seq_before(records, first), records[:last], first)
@@ -85,7 +85,7 @@ def test_a_good_log_is_good_from_anywhere_to_anywhere() -> None:
 
 
 def test_the_disk_is_asked_not_the_cache() -> None:
-    disk, log, records = filled(COUNT)
+    disk, log, records = filled_log(COUNT)
     scrub(log, 0, records[:8])
     assert disk.calls == [("drop_cache", path.name) for path in segment_paths(disk)[:2]]
 
@@ -93,7 +93,7 @@ def test_the_disk_is_asked_not_the_cache() -> None:
 @pytest.mark.parametrize("position", range(COUNT))
 @pytest.mark.parametrize("at", [0, 3, 7, 12, -1])
 def test_a_flipped_byte_is_found(position: int, at: int) -> None:
-    disk, log, records = filled(COUNT)
+    disk, log, records = filled_log(COUNT)
     flip(disk, records[position], at)
     [(after_seq, last_seq, reason)], _ = scrub(log, 0, records)
     assert (after_seq, last_seq) == (seq_before(records, position), records[position].last_seq)
@@ -101,7 +101,7 @@ def test_a_flipped_byte_is_found(position: int, at: int) -> None:
 
 
 def test_bad_records_that_follow_each_other_are_one_range_within_a_segment() -> None:
-    disk, log, records = filled(COUNT)
+    disk, log, records = filled_log(COUNT)
     for position in (1, 2, 3, 5, 6, 9):
         flip(disk, records[position])
     bad, _ = scrub(log, 0, records)
@@ -115,8 +115,8 @@ def test_bad_records_that_follow_each_other_are_one_range_within_a_segment() -> 
 
 
 def test_a_record_that_verifies_but_is_another_one_is_found() -> None:
-    disk, log, records = filled(COUNT)
-    path, offset = place_of(disk, records[7])
+    disk, log, records = filled_log(COUNT)
+    path, offset = locate(disk, records[7])
     other = chain(1, after=records[6], value=b"w")[0]
     assert other.size == records[7].size
     disk.file(path).data[offset : offset + other.size] = other.raw
@@ -131,8 +131,8 @@ def test_a_record_that_verifies_but_is_another_one_is_found() -> None:
 @pytest.mark.parametrize("start", STARTS)
 @pytest.mark.parametrize("at", [0, 5, 30, 60])
 def test_a_bad_header_is_found_where_a_segment_begins(start: int, at: int) -> None:
-    disk, log, records = filled(COUNT)
-    path, _ = place_of(disk, records[start])
+    disk, log, records = filled_log(COUNT)
+    path, _ = locate(disk, records[start])
     disk.file(path).data[at] ^= 0xFF
     seq = seq_before(records, start)
     [(after_seq, last_seq, reason)], _ = scrub(log, 0, records)
@@ -152,8 +152,8 @@ def test_a_bad_header_is_found_where_a_segment_begins(start: int, at: int) -> No
     ],
 )
 def test_a_header_of_another_segment_is_found(header: SegmentHeader, reason: str) -> None:
-    disk, log, records = filled(COUNT)
-    path, start = place_of(disk, records[6])
+    disk, log, records = filled_log(COUNT)
+    path, start = locate(disk, records[6])
     encoded = encode_header(header)
     disk.file(path).data[: len(encoded)] = encoded
     if len(encoded) != start:
@@ -166,15 +166,15 @@ def test_a_header_of_another_segment_is_found(header: SegmentHeader, reason: str
 
 def test_what_can_not_be_read_is_bad() -> None:
     """A read error affects a whole page, and this segment fits in one page."""
-    disk, log, records = filled(COUNT)
-    path, offset = place_of(disk, records[8])
+    disk, log, records = filled_log(COUNT)
+    path, offset = locate(disk, records[8])
     disk.file(path).unreadable.add(offset + 3)
     reason = "the disk reports a read error (Input/output error)"
     assert scrub(log, 0, records)[0] == [(12, 12, reason), (12, 22, reason)]
 
 
 def test_a_missing_or_short_file_is_bad() -> None:
-    disk, log, records = filled(COUNT)
+    disk, log, records = filled_log(COUNT)
     second, third = segment_paths(disk)[1:3]
     disk.remove(second)
     del disk.file(third).data[-1:]
@@ -186,7 +186,7 @@ def test_a_missing_or_short_file_is_bad() -> None:
 
 
 def test_a_lack_of_descriptors_is_no_damage() -> None:
-    disk, log, records = filled(COUNT)
+    disk, log, records = filled_log(COUNT)
 
     def open_read(path: Path) -> int:
         raise OSError(errno.EMFILE, "Too many open files")
@@ -197,7 +197,7 @@ def test_a_lack_of_descriptors_is_no_damage() -> None:
 
 
 def test_what_was_cut_is_not_bad() -> None:
-    disk, log, records = filled(COUNT)
+    disk, log, records = filled_log(COUNT)
     log.truncate(records[8].last_seq)
     assert scrub(log, 0, records)[0] == []
     assert scrub(log, records[9].last_seq, records, 10) == ([], 0)
@@ -208,7 +208,7 @@ def test_what_was_cut_is_not_bad() -> None:
 
 
 def test_what_is_not_expected_yet_is_not_looked_at() -> None:
-    _, log, records = filled(COUNT)
+    _, log, records = filled_log(COUNT)
     more = chain(3, after=records[-1])
     assert scrub(log, 0, records + more)[0] == []
     assert scrub(log, records[-1].last_seq, records + more, COUNT) == ([], 0)
@@ -233,7 +233,7 @@ def test_large_records_are_read_piece_by_piece(tmp_path: Path) -> None:
     assert size == len(data)
     assert [each[:2] for each in bad] == [(r.first_seq - 1, r.last_seq) for r in (records[2], records[7], records[9])]
     for record in (records[2], records[7], records[9]):
-        heal(log, records, record.first_seq - 1, record.last_seq, record.raw)
+        repair(log, records, record.first_seq - 1, record.last_seq, record.raw)
     assert path.read_bytes() == data
     assert scrub(log, 0, records) == ([], len(data))
     log.close()
@@ -245,11 +245,11 @@ def test_large_records_are_read_piece_by_piece(tmp_path: Path) -> None:
 @pytest.mark.parametrize("first", range(COUNT))
 def test_any_run_of_records_can_be_healed(first: int) -> None:
     for last in range(first, COUNT):
-        disk, log, records = filled(COUNT)
+        disk, log, records = filled_log(COUNT)
         before = segments_of(disk)
         for record in records[first : last + 1]:
             flip(disk, record)
-        heal(log, records, seq_before(records, first), records[last].last_seq, joined(records[first : last + 1]))
+        repair(log, records, seq_before(records, first), records[last].last_seq, joined(records[first : last + 1]))
         assert segments_of(disk) == before
         assert scrub(log, 0, records)[0] == []
         assert read_all(log) == raws(records)
@@ -264,52 +264,52 @@ def test_any_run_of_records_can_be_healed(first: int) -> None:
 
 @pytest.mark.parametrize("start", STARTS)
 def test_a_header_can_be_healed(start: int) -> None:
-    disk, log, records = filled(COUNT)
+    disk, log, records = filled_log(COUNT)
     before = segments_of(disk)
-    path, end = place_of(disk, records[start])
+    path, end = locate(disk, records[start])
     disk.file(path).data[:end] = bytes(end)
     seq = seq_before(records, start)
-    heal(log, records, seq, seq)
+    repair(log, records, seq, seq)
     assert segments_of(disk) == before
     assert read_all(log) == raws(records)
 
 
 def test_a_missing_segment_is_made_again() -> None:
-    disk, log, records = filled(COUNT)
+    disk, log, records = filled_log(COUNT)
     before = segments_of(disk)
     for path in segment_paths(disk):
         disk.remove(path)
     while bad := scrub(log, 0, records)[0]:
         after_seq, last_seq, _ = bad[0]
-        heal(log, records, after_seq, last_seq, joined([r for r in records if after_seq < r.first_seq <= last_seq]))
+        repair(log, records, after_seq, last_seq, joined([r for r in records if after_seq < r.first_seq <= last_seq]))
     assert segments_of(disk) == before
 
 
 @pytest.mark.parametrize("missing", [1, 100, 250])
 def test_a_file_that_became_shorter_has_its_size_again(missing: int) -> None:
-    disk, log, records = filled(COUNT)
+    disk, log, records = filled_log(COUNT)
     before = segments_of(disk)
     third = segment_paths(disk)[2]
     del disk.file(third).data[-missing:]
-    heal(log, records, 22, 24, records[11].raw)
+    repair(log, records, 22, 24, records[11].raw)
     assert len(disk.file(third).data) == len(before[third.name])
     [(after_seq, last_seq, _)] = scrub(log, 22, records, 11)[0]
     assert last_seq == 32
-    heal(log, records, after_seq, last_seq, joined([r for r in records if after_seq < r.first_seq <= last_seq]))
+    repair(log, records, after_seq, last_seq, joined([r for r in records if after_seq < r.first_seq <= last_seq]))
     assert segments_of(disk) == before
 
 
 def test_a_header_that_had_another_size_is_left_alone() -> None:
     """A later release may write a longer header. Replacing it would shift every record."""
-    disk, log, records = filled(COUNT)
+    disk, log, records = filled_log(COUNT)
     log.close()
-    path, start = place_of(disk, records[11])
+    path, start = locate(disk, records[11])
     data = disk.file(path).synced
     fields = msgpack.unpackb(data[HEADER_BYTES:start])
     disk.put(path, frame(msgpack.packb([*fields, "more"]))[0] + data[start:])
     log = open_memory(disk).log
     with pytest.raises(DoesNotFit, match="with a matching header"):
-        heal(log, records, 22, 22, b"")
+        repair(log, records, 22, 22, b"")
     assert read_all(log) == raws(records)
 
 
@@ -321,26 +321,26 @@ def test_what_else_is_bad_in_the_segment_stays_for_later() -> None:
     records = chain(30, entries=1, value=bytes(3000))
     log.append(records)
     before = segments_of(disk)
-    path, offset = place_of(disk, records[10])
+    path, offset = locate(disk, records[10])
     page = range(offset - offset % PAGE_BYTES, offset - offset % PAGE_BYTES + PAGE_BYTES)
     disk.file(path).unreadable.update(page)
-    lost = [r for r in records if page.start - r.size < place_of(disk, r)[1] < page.stop]
+    lost = [r for r in records if page.start - r.size < locate(disk, r)[1] < page.stop]
     assert len(lost) in (2, 3)
     hole = (lost[0].first_seq - 1, lost[-1].last_seq)
     flip(disk, records[4])
     flip(disk, records[20])
     assert [each[:2] for each in scrub(log, 0, records)[0]] == [(4, 5), hole, (20, 21)]
-    heal(log, records, 4, 5, records[4].raw)
+    repair(log, records, 4, 5, records[4].raw)
     assert disk.file(path).unreadable == set(), "the file was replaced"
     assert [each[:2] for each in scrub(log, 0, records)[0]] == [hole, (20, 21)]
-    heal(log, records, 20, 21, records[20].raw)
-    heal(log, records, *hole, joined(lost))
+    repair(log, records, 20, 21, records[20].raw)
+    repair(log, records, *hole, joined(lost))
     assert segments_of(disk) == before
 
 
 def test_a_fresh_copy_is_verified_before_it_takes_the_name() -> None:
-    disk, log, records = filled(COUNT)
-    heal(log, records, 12, 14, records[6].raw)
+    disk, log, records = filled_log(COUNT)
+    repair(log, records, 12, 14, records[6].raw)
     name = segment_paths(disk)[1].name
     assert disk.calls == [
         ("create", f"{name}.tmp"),
@@ -353,7 +353,7 @@ def test_a_fresh_copy_is_verified_before_it_takes_the_name() -> None:
 
 
 def test_a_fresh_copy_that_reads_back_otherwise_does_not_take_the_name() -> None:
-    disk, log, records = filled(COUNT)
+    disk, log, records = filled_log(COUNT)
     before = segments_of(disk)
     original = disk.drop_cache
 
@@ -363,13 +363,13 @@ def test_a_fresh_copy_that_reads_back_otherwise_does_not_take_the_name() -> None
 
     disk.drop_cache = drop_cache  # type: ignore[method-assign]
     with pytest.raises(DiskError, match="was corrupt when read back"):
-        heal(log, records, 12, 14, records[6].raw)
+        repair(log, records, 12, 14, records[6].raw)
     assert segments_of(disk) == before
     with pytest.raises(DiskError):
         log.append(chain(1, after=records[-1]))
 
 
-def misfits(records: list[Record]) -> dict[str, tuple[int, int, bytes]]:
+def mismatched_repairs(records: list[Record]) -> dict[str, tuple[int, int, bytes]]:
     return {
         "sizes": (14, 16, chain(1, after=records[6], value=b"vv")[0].raw),
         "too little": (14, 18, records[7].raw),
@@ -381,26 +381,26 @@ def misfits(records: list[Record]) -> dict[str, tuple[int, int, bytes]]:
     }
 
 
-@pytest.mark.parametrize("what", misfits(chain(COUNT)))
+@pytest.mark.parametrize("what", mismatched_repairs(chain(COUNT)))
 def test_what_does_not_fit_is_not_written(what: str) -> None:
-    disk, log, records = filled(COUNT)
-    after_seq, to_seq, data = misfits(records)[what]
+    disk, log, records = filled_log(COUNT)
+    after_seq, to_seq, data = mismatched_repairs(records)[what]
     flip(disk, records[7])
     before = segments_of(disk)
     with pytest.raises(DoesNotFit):
-        heal(log, records, after_seq, to_seq, data)
+        repair(log, records, after_seq, to_seq, data)
     assert (segments_of(disk), disk.calls) == (before, [])
-    heal(log, records, 14, 16, records[7].raw)
+    repair(log, records, 14, 16, records[7].raw)
     assert read_all(log) == raws(records), "the error is not fatal"
 
 
 def test_two_neighbours_that_are_bad_can_be_healed_one_by_one() -> None:
     for order in ((7, 8, 9), (9, 8, 7), (8, 9, 7)):
-        disk, log, records = filled(COUNT)
+        disk, log, records = filled_log(COUNT)
         for position in order:
             flip(disk, records[position])
         for position in order:
-            heal(log, records, records[position - 1].last_seq, records[position].last_seq, records[position].raw)
+            repair(log, records, records[position - 1].last_seq, records[position].last_seq, records[position].raw)
         assert read_all(log) == raws(records)
 
 
@@ -409,9 +409,9 @@ def test_a_crash_while_healing_leaves_the_old_or_the_new_file(model: str) -> Non
     calls = 0
     found: set[bool] = set()
     while True:
-        disk, log, records = filled(COUNT)
+        disk, log, records = filled_log(COUNT)
         log.idle()
-        path, offset = place_of(disk, records[12])
+        path, offset = locate(disk, records[12])
         good = segments_of(disk)
         damaged = bytearray(good[path.name])
         damaged[offset + 30] ^= 0xFF
@@ -420,7 +420,7 @@ def test_a_crash_while_healing_leaves_the_old_or_the_new_file(model: str) -> Non
         disk.stop_at = calls
         stopped = True
         with suppress(PowerCut):
-            heal(log, records, 24, 26, records[12].raw)
+            repair(log, records, 24, 26, records[12].raw)
             stopped = False
         after = disk.after_crash(model, calls)
         content = bytes(after.file(path).data)
@@ -470,7 +470,7 @@ def test_a_scrub_that_the_writer_overtakes_is_done_again(op: str) -> None:
     reader.start()
     assert disk.is_open.wait(10)
     if op == "heal":
-        heal(log, records, 8, 10, records[4].raw)
+        repair(log, records, 8, 10, records[4].raw)
     else:
         log.truncate(records[2].last_seq)
     if op == "cut and append":
@@ -493,7 +493,7 @@ def test_scrubbing_and_reading_while_the_log_grows_and_is_cut_and_healed(tmp_pat
     stop = threading.Event()
     rounds = 0
 
-    def read_again() -> None:
+    def scrub_and_read() -> None:
         nonlocal rounds
         try:
             while not stop.is_set() or not rounds:
@@ -505,21 +505,21 @@ def test_scrubbing_and_reading_while_the_log_grows_and_is_cut_and_healed(tmp_pat
         except BaseException as fault:
             faults.append(fault)
 
-    reader = threading.Thread(target=read_again)
+    reader = threading.Thread(target=scrub_and_read)
     reader.start()
     for term in range(2, 12):
         log.save_hard_state(term, None)
         more = chain(8, term=term, after=settled[-1], value=bytes(300))
         log.append(more[:4])
         log.append(more[4:])
-        heal(
+        repair(
             log,
             settled + more,
             settled[term].last_seq,
             settled[term + 3].last_seq,
             joined(settled[term + 1 : term + 4]),
         )
-        heal(log, settled + more, settled[50].last_seq, more[1].last_seq, joined(settled[51:] + more[:2]))
+        repair(log, settled + more, settled[50].last_seq, more[1].last_seq, joined(settled[51:] + more[:2]))
         log.truncate(settled[-1].last_seq)
     stop.set()
     reader.join()
@@ -532,7 +532,7 @@ def test_scrubbing_and_reading_while_the_log_grows_and_is_cut_and_healed(tmp_pat
 
 
 def test_a_log_that_is_set_aside_gives_up_its_vote_before_anything_is_cut() -> None:
-    disk, log, records = filled(COUNT)
+    disk, log, records = filled_log(COUNT)
     log.save_identity(log.identity)
     disk.calls.clear()
     cut = log.truncate_diverged(records[7].last_seq, "its records differ from those of B and C")
@@ -550,7 +550,7 @@ def test_a_log_that_is_set_aside_gives_up_its_vote_before_anything_is_cut() -> N
 
 
 def test_a_log_without_anything_to_cut_is_set_aside_too() -> None:
-    _, log, records = filled(COUNT)
+    _, log, records = filled_log(COUNT)
     assert log.truncate_diverged(records[-1].last_seq, "why") is None
     assert log.identity.set_aside == "why"
     with pytest.raises(InvariantError):

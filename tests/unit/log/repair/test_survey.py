@@ -34,17 +34,17 @@ def one_segment(*parts: bytes | Record, synced: int = 12, records: list[Record] 
     return disk
 
 
-def good(found: Survey) -> list[int]:
+def kept_indexes(found: Survey) -> list[int]:
     """Return the indexes in RECORDS of the records that the survey kept."""
     seqs = [seq for run in found.layout.kept for seq in run.last_seqs]
     return [number for number, record in enumerate(RECORDS) if record.last_seq in seqs]
 
 
-def spans(found: Survey) -> list[tuple[int, int]]:
+def gap_ranges(found: Survey) -> list[tuple[int, int]]:
     return [(hole.first_seq, hole.last_seq) for hole in found.holes]
 
 
-def check_heals(disk: MemoryDisk, records: list[Record] = RECORDS) -> None:
+def check_repairable(disk: MemoryDisk, records: list[Record] = RECORDS) -> None:
     heal(disk, records)
     seen: list[Record] = []
     assert open_memory(disk, seen=seen).findings == []
@@ -79,10 +79,10 @@ BAD = b"\x92\xce" + bytes(5)
 def test_records_in_wrong_places(parts: list[bytes | Record], found: list[int], holes: list[tuple[int, int]]) -> None:
     disk = one_segment(*parts)
     seen = look(disk)
-    assert good(seen) == found
-    assert spans(seen) == holes
+    assert kept_indexes(seen) == found
+    assert gap_ranges(seen) == holes
     if seen.tail_damage is None:
-        check_heals(disk)
+        check_repairable(disk)
 
 
 def test_a_record_inside_of_a_value_is_not_taken_for_one() -> None:
@@ -96,7 +96,7 @@ def test_a_record_inside_of_a_value_is_not_taken_for_one() -> None:
     disk = one_segment(bytes(data), records=records, synced=8)
     (hole,) = look(disk).holes
     assert (hole.before, hole.next_seq) == (end_of(records[:4]), records[5].first_seq)
-    check_heals(disk, records)
+    check_repairable(disk, records)
 
 
 def test_a_length_that_leads_too_far_hides_nothing() -> None:
@@ -107,8 +107,8 @@ def test_a_length_that_leads_too_far_hides_nothing() -> None:
     assert R[7].size == R[8].size
     second[at + 7 : at + 11] = (R[7].size + R[8].size - 11).to_bytes(4)
     disk.put(SECOND, bytes(second))
-    assert spans(look(disk)) == [(15, 16)]
-    check_heals(disk)
+    assert gap_ranges(look(disk)) == [(15, 16)]
+    check_repairable(disk)
 
 
 def test_old_records_that_a_lost_write_left_behind() -> None:
@@ -125,7 +125,7 @@ def test_old_records_that_a_lost_write_left_behind() -> None:
     disk.put(path, data.replace(new[4].raw, stale.raw))
     (hole,) = look(disk).holes
     assert (hole.before.seq, hole.next_seq) == (0, new[5].first_seq)
-    check_heals(disk, new)
+    check_repairable(disk, new)
 
 
 def test_old_records_at_the_end_need_a_leader() -> None:
@@ -142,8 +142,8 @@ def test_a_record_of_a_lower_term_is_in_the_wrong_place() -> None:
     records = [*R[:4], *late]
     lower = encode(late[0].checksum, late[1].first_seq, 2, 0, 0, [["NOOP"]] * 2)
     disk = one_segment(*R[:4], late[0], lower, *late[2:], records=records, synced=8)
-    assert spans(look(disk)) == [(late[1].first_seq, late[1].last_seq)]
-    check_heals(disk, records)
+    assert gap_ranges(look(disk)) == [(late[1].first_seq, late[1].last_seq)]
+    check_repairable(disk, records)
 
 
 @pytest.mark.parametrize("start", [100, 200, 350])
@@ -154,8 +154,8 @@ def test_a_zeroed_region(start: int, size: int) -> None:
     disk.put(FIRST, data[:start] + bytes(size) + data[start + size :])
     places = {number: data.index(record.raw) for number, record in enumerate(RECORDS)}
     expected = [n for n in range(12) if places[n] + RECORDS[n].size <= start or places[n] >= start + size]
-    assert good(look(disk)) == expected
-    check_heals(disk)
+    assert kept_indexes(look(disk)) == expected
+    check_repairable(disk)
 
 
 def test_a_stray_segment_file_with_entries_that_are_there_already() -> None:
@@ -163,10 +163,10 @@ def test_a_stray_segment_file_with_entries_that_are_there_already() -> None:
     stray = SegmentHeader(cluster_id(MEMBERS), "A", 5, R[1].checksum, 1)
     disk.put(DIRECTORY / segment_name(5), encode_header(stray) + R[2].raw)
     found = look(disk)
-    assert good(found) == [*range(12)]
-    assert spans(found) == [(13, 12)]
+    assert kept_indexes(found) == [*range(12)]
+    assert gap_ranges(found) == [(13, 12)]
     assert "overlaps the previous segment" in found.holes[0].reason
-    check_heals(disk)
+    check_repairable(disk)
     assert segments_of(disk) == segments_of(LOG)
     assert bytes(disk.file(DIRECTORY / "discarded" / segment_name(5)).data).endswith(R[2].raw)
 
@@ -175,8 +175,8 @@ def test_a_stray_segment_file_within_a_hole() -> None:
     disk = damaged_log()
     disk.remove(SECOND)
     disk.put(DIRECTORY / segment_name(18), b"something")
-    assert spans(look(disk)) == [(13, 22)]
-    check_heals(disk)
+    assert gap_ranges(look(disk)) == [(13, 22)]
+    check_repairable(disk)
     assert segments_of(disk) == segments_of(LOG)
 
 
@@ -200,8 +200,8 @@ def test_the_header_of_a_segment_without_good_records_does_not_split_a_hole() ->
     second = bytes(disk.file(SECOND).data)
     disk.put(SECOND, second[: second.index(R[6].raw)] + bytes(300))
     disk.put(FIRST, bytes(disk.file(FIRST).data)[:-1])
-    assert spans(look(disk)) == [(11, 22)]
-    check_heals(disk)
+    assert gap_ranges(look(disk)) == [(11, 22)]
+    check_repairable(disk)
 
 
 def test_a_record_of_another_segment_is_in_the_wrong_place() -> None:
@@ -211,8 +211,8 @@ def test_a_record_of_another_segment_is_in_the_wrong_place() -> None:
     disk.put(FIRST, first.replace(R[4].raw, R[8].raw))
     at = second.index(R[7].raw)
     disk.put(SECOND, bytes(at) + second[at:])
-    assert spans(look(disk)) == [(9, 10), (13, 14)]
-    check_heals(disk)
+    assert gap_ranges(look(disk)) == [(9, 10), (13, 14)]
+    check_repairable(disk)
     assert segments_of(disk) == segments_of(LOG)
 
 
@@ -224,7 +224,7 @@ def test_a_header_that_says_something_wrong_of_the_record_before_it(checksum: in
     disk.put(SECOND, encode_header(wrong) + second[second.index(R[6].raw) :])
     (hole,) = look(disk).holes
     assert (hole.first_seq, hole.last_seq, hole.path, hole.offset) == (13, 12, SECOND, 0)
-    check_heals(disk)
+    check_repairable(disk)
     assert segments_of(disk) == segments_of(LOG)
 
 
@@ -243,7 +243,7 @@ def test_places_that_the_disk_does_not_give() -> None:
     found = look(disk)
     assert {seq for run in found.layout.kept for seq in run.last_seqs} == expected
     assert all("read error (Input/output error)" in hole.reason for hole in found.holes)
-    check_heals(disk, records)
+    check_repairable(disk, records)
 
 
 def test_a_record_of_zeros_is_not_believed_where_the_disk_gives_nothing() -> None:
@@ -252,10 +252,10 @@ def test_a_record_of_zeros_is_not_believed_where_the_disk_gives_nothing() -> Non
     disk = make_log(records, segment_bytes=1 << 20)
     disk.file(FIRST).unreadable = {14000}
     found = look(disk)
-    assert good_seqs(found) == [records[1].last_seq, records[2].last_seq]
+    assert kept_seqs(found) == [records[1].last_seq, records[2].last_seq]
 
 
-def good_seqs(found: Survey) -> list[int]:
+def kept_seqs(found: Survey) -> list[int]:
     return [seq for run in found.layout.kept for seq in run.last_seqs]
 
 
@@ -268,7 +268,7 @@ def test_a_directory_is_believed_when_nobody_says_whose_it_is() -> None:
         disk.remove(DIRECTORY / name)
     found = survey(DIRECTORY, files=disk)
     assert (found.identity, found.hard_state, found.mark) == (None, None, None)
-    assert (good(found), found.holes) == ([*range(12)], [])
+    assert (kept_indexes(found), found.holes) == ([*range(12)], [])
     assert [finding.check for finding in found.findings] == ["mark", "identity", "ballot"]
     with pytest.raises(ForeignLogError):
         survey(DIRECTORY, files=LOG.copy(), **{**WHOSE, "node_id": "B"})  # type: ignore[arg-type]
@@ -305,19 +305,19 @@ def test_a_header_of_a_later_format_is_refused() -> None:
 
 
 def test_progress() -> None:
-    told: list[tuple[int, int]] = []
+    progress: list[tuple[int, int]] = []
     disk = damaged_log()
     disk.put(SECOND, b"x" * 300)
-    survey(DIRECTORY, files=disk, progress=lambda *at: told.append(at))
+    survey(DIRECTORY, files=disk, progress=lambda *at: progress.append(at))
     total = sum(len(disk.file(path).data) for path in SEGMENTS)
-    assert told[-1] == (total, total)
-    assert told == sorted(told)
+    assert progress[-1] == (total, total)
+    assert progress == sorted(progress)
 
 
 SIZE = 8 * 1024 * 1024
 
 
-def lying(random_bytes: random.Random, size: int) -> bytes:
+def fake_headers(random_bytes: random.Random, size: int) -> bytes:
     """Return plausible record headers with wrong checksums, each of which claims the rest of the data."""
     parts = []
     left = size
@@ -335,11 +335,11 @@ GARBAGE = {
     "zeros": lambda: bytes(SIZE),
     "beginnings of frames": lambda: b"\x92\xce" * (SIZE // 2),
     "headers of frames": lambda: b"\x92\xce\1\2\3\4\xc6\0\x7f\0\0" * (SIZE // 11),
-    "lies": lambda: lying(random.Random(1), SIZE),
+    "lies": lambda: fake_headers(random.Random(1), SIZE),
 }
 
 
-class Counting(MemoryDisk):
+class CountingDisk(MemoryDisk):
     bytes_read = 0
 
     def pread(self, fd: int, count: int, offset: int) -> bytes:
@@ -360,12 +360,12 @@ def test_garbage_is_not_read_and_checked_again_and_again(content: str, monkeypat
         return checksum(data)
 
     monkeypatch.setattr(record_module, "_crc32c", counting)
-    disk = Counting()
+    disk = CountingDisk()
     made = damaged_log()
     disk.cached, disk.synced = made.cached, made.synced
     disk.put(SECOND, bytes(disk.file(SECOND).data)[:150] + GARBAGE[content]())
     disk.bytes_read = 0
-    assert spans(survey(DIRECTORY, files=disk)) == [(15, 22)]
+    assert gap_ranges(survey(DIRECTORY, files=disk)) == [(15, 22)]
     assert disk.bytes_read + checked < 2 * max(WASTE_FACTOR * SIZE, WASTE_BYTES_MIN)
 
 
@@ -374,7 +374,7 @@ def test_a_record_is_found_behind_a_lot_of_garbage() -> None:
     data = bytes(disk.file(SECOND).data)
     at = data.index(R[8].raw)
     disk.put(SECOND, data[: at - 5] + random.Random(2).randbytes(SIZE) + data[at:])
-    assert good(look(disk)) == [n for n in range(12) if n != 7]
+    assert kept_indexes(look(disk)) == [n for n in range(12) if n != 7]
 
 
 def test_a_large_record_is_not_copied_more_often_than_needed(tmp_path: Path) -> None:
@@ -396,8 +396,8 @@ def test_a_large_record_is_not_copied_more_often_than_needed(tmp_path: Path) -> 
         file.seek(13_000_000)
         file.write(b"rot")
     found = survey(tmp_path / "A")
-    assert good_seqs(found) == [1, 3, 4]
-    assert spans(found) == [(2, 2)]
+    assert kept_seqs(found) == [1, 3, 4]
+    assert gap_ranges(found) == [(2, 2)]
 
 
 def test_a_file_that_becomes_shorter_while_it_is_read(tmp_path: Path) -> None:

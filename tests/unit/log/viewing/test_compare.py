@@ -38,7 +38,7 @@ def fill(directory: Path, records: list[Record], segment_bytes: int = 400, node_
     return directory
 
 
-def parted_at(comparison: Comparison) -> list[int | None]:
+def diverged_at(comparison: Comparison) -> list[int | None]:
     return [None if found is None else found.record.first_seq for found in comparison.parted]
 
 
@@ -51,7 +51,7 @@ def test_the_first_record_that_differs(tmp_path: Path, common: int, other_bytes:
     comparison = compare(list_log(tmp_path / "A"), list_log(tmp_path / "B"))
     assert comparison.equal_seq == 2 * common
     assert comparison.equal_checksum == (after.checksum if after else 0)
-    assert parted_at(comparison) == [2 * common + 1, 2 * common + 1]
+    assert diverged_at(comparison) == [2 * common + 1, 2 * common + 1]
     assert comparison.result == "parted"
     one, other = comparison.parted
     assert one is not None
@@ -71,7 +71,7 @@ def test_one_is_the_beginning_of_the_other(tmp_path: Path, common: int, other_by
         (compare(list_log(tmp_path / "A"), list_log(tmp_path / "B")), [None, next_seq]),
         (compare(list_log(tmp_path / "B"), list_log(tmp_path / "A")), [next_seq, None]),
     ]:
-        assert (comparison.equal_seq, parted_at(comparison)) == (2 * common, wanted)
+        assert (comparison.equal_seq, diverged_at(comparison)) == (2 * common, wanted)
         assert comparison.equal_checksum == (RECORDS[common - 1].checksum if common else 0)
         assert comparison.result != "parted"
 
@@ -86,18 +86,18 @@ def test_any_two_logs(tmp_path: Path, seed: int) -> None:
     fill(tmp_path / "B", RECORDS[:common] + rest, random.randrange(300, 2000))
     comparison = compare(list_log(tmp_path / "A"), list_log(tmp_path / "B"))
     assert comparison.equal_seq == 2 * common
-    assert parted_at(comparison) == [2 * common + 1 if common < 40 else None, 2 * common + 1 if rest else None]
+    assert diverged_at(comparison) == [2 * common + 1 if common < 40 else None, 2 * common + 1 if rest else None]
 
 
 def test_few_segments_are_read(tmp_path: Path) -> None:
     records = chain(300, entries=4, value=bytes(25_000))
-    parting = 217
-    instead = chain(300 - parting, entries=4, term=2, after=records[parting - 1], value=bytes(25_000))
+    common = 217
+    replacement = chain(300 - common, entries=4, term=2, after=records[common - 1], value=bytes(25_000))
     fill(tmp_path / "A", records, 3_000_000, batch=10)
-    fill(tmp_path / "B", records[:parting] + instead, 2_500_000, batch=7)
+    fill(tmp_path / "B", records[:common] + replacement, 2_500_000, batch=7)
     read: list[int] = []
     comparison = compare(list_log(tmp_path / "A"), list_log(tmp_path / "B"), read.append)
-    assert comparison.equal_seq == parting * 4
+    assert comparison.equal_seq == common * 4
     assert sum(log.size for log in comparison.logs) > 60_000_000
     # This allows for the two segments at the divergence point, read-ahead, and parts of a few others.
     assert sum(read) < 14_000_000
@@ -110,7 +110,7 @@ def test_a_part_that_was_cut_off_is_compared_with_what_came_instead(tmp_path: Pa
     log.log.close()
     assert cut is not None
     comparison = compare(list_log(cut.copy), list_log(tmp_path / "A"))
-    assert (comparison.equal_seq, parted_at(comparison)) == (60, [61, 61])
+    assert (comparison.equal_seq, diverged_at(comparison)) == (60, [61, 61])
     assert comparison.equal_checksum == RECORDS[29].checksum
 
 
@@ -160,7 +160,7 @@ def test_an_unfinished_end_is_the_end(tmp_path: Path) -> None:
     (tmp_path / "B" / "mark").write_bytes(encode_mark(RecordEnd(70, 1, 0)))
     last = list_log(tmp_path / "B").segments[-1].path
     last.write_bytes(last.read_bytes()[:-1])
-    assert parted_at(compare(list_log(tmp_path / "A"), list_log(tmp_path / "B"))) == [79, None]
+    assert diverged_at(compare(list_log(tmp_path / "A"), list_log(tmp_path / "B"))) == [79, None]
 
 
 def test_a_torn_record_is_the_end_though_others_follow_it(tmp_path: Path) -> None:
@@ -174,7 +174,7 @@ def test_a_torn_record_is_the_end_though_others_follow_it(tmp_path: Path) -> Non
     path.write_bytes(data)
     (tmp_path / "B" / "mark").write_bytes(encode_mark(RecordEnd(torn.record.first_seq - 1, 1, 0)))
     first_seq = torn.record.first_seq
-    assert parted_at(compare(list_log(tmp_path / "A"), list_log(tmp_path / "B"))) == [first_seq, None], (
+    assert diverged_at(compare(list_log(tmp_path / "A"), list_log(tmp_path / "B"))) == [first_seq, None], (
         "recovery would truncate there"
     )
 
@@ -185,23 +185,23 @@ def test_a_log_that_is_cut_while_it_is_compared_is_never_called_different(
     fill(tmp_path / "A", RECORDS)
     log = open_log(fill(tmp_path / "B", RECORDS, 550), cluster_id=cluster_id(MEMBERS), node_id="A", members=MEMBERS).log
     pread = RealFiles.pread
-    instead = chain(20, term=2, after=RECORDS[9])
+    replacement = chain(20, term=2, after=RECORDS[9])
 
     for moment in range(1, 14):
         reads = 0
 
-        def meddle(files: RealFiles, fd: int, count: int, offset: int, moment: int = moment) -> bytes:
+        def truncate_during_read(files: RealFiles, fd: int, count: int, offset: int, moment: int = moment) -> bytes:
             nonlocal reads
             reads += 1
             if reads == moment:
                 log.truncate(RECORDS[9].last_seq)
-                log.append(instead)
+                log.append(replacement)
             return pread(files, fd, count, offset)
 
         with monkeypatch.context() as patch, suppress(LogError, FileNotFoundError):
-            patch.setattr(RealFiles, "pread", meddle)
+            patch.setattr(RealFiles, "pread", truncate_during_read)
             comparison = compare(list_log(tmp_path / "A"), list_log(tmp_path / "B"))
-            assert (comparison.equal_seq, parted_at(comparison)) in [(20, [21, 21]), (80, [None, None])]
+            assert (comparison.equal_seq, diverged_at(comparison)) in [(20, [21, 21]), (80, [None, None])]
         log.truncate(RECORDS[9].last_seq)
         log.append(RECORDS[10:])
     log.close()

@@ -70,7 +70,7 @@ def flip(path: Path, offset: int) -> None:
     path.write_bytes(data)
 
 
-def places(given: list[Item]) -> dict[int, tuple[Path, int]]:
+def locations(given: list[Item]) -> dict[int, tuple[Path, int]]:
     """Map each record's first seq to its path and offset."""
     return {item.record.first_seq: (item.path, item.offset) for item in given if isinstance(item, Found)}
 
@@ -157,7 +157,7 @@ def test_the_last_seq_is_the_marks_or_that_of_the_last_segment(directory: Path) 
 
 
 def test_a_flipped_byte_costs_one_record(directory: Path) -> None:
-    path, offset = places(items(directory))[5]
+    path, offset = locations(items(directory))[5]
     flip(path, offset + 30)
     given = items(directory)
     assert found(given) == raws(RECORDS[:2] + RECORDS[3:])
@@ -166,7 +166,7 @@ def test_a_flipped_byte_costs_one_record(directory: Path) -> None:
 
 
 def test_where_the_length_itself_is_bad_the_next_record_is_searched_for(directory: Path) -> None:
-    path, offset = places(items(directory))[5]
+    path, offset = locations(items(directory))[5]
     flip(path, offset + 8)
     given = items(directory)
     assert found(given) == raws(RECORDS[:2] + RECORDS[3:])
@@ -179,13 +179,13 @@ def test_the_bytes_of_a_record_in_a_value_are_no_record_of_the_log(tmp_path: Pat
     records = [*RECORDS[:2], *chain(1, after=RECORDS[1], value=b"v" * 50 + copy.raw + b"v" * 50)]
     records += chain(3, after=records[-1])
     fill(tmp_path / "A", records, 4000).close()
-    path, offset = places(items(tmp_path / "A"))[5]
+    path, offset = locations(items(tmp_path / "A"))[5]
     flip(path, offset + 40)
     assert found(items(tmp_path / "A")) == raws(records[:2] + records[3:])
 
 
 def test_damage_outside_of_the_range_is_nobodys_concern(directory: Path) -> None:
-    path, offset = places(items(directory))[5]
+    path, offset = locations(items(directory))[5]
     flip(path, offset + 30)
     for from_seq, to_seq in [(7, None), (7, 9), (None, 4)]:
         assert faults(items(directory, from_seq, to_seq)) == []
@@ -286,7 +286,7 @@ def test_a_single_file_with_a_bad_header_shows_its_records(directory: Path) -> N
 def test_files_that_go_away_while_their_sizes_are_looked_up_are_no_error(tmp_path: Path) -> None:
     log = fill(tmp_path / "A", RECORDS)
 
-    class Meddler(RealFiles):
+    class TruncatingFiles(RealFiles):
         looks = 0
 
         def listdir(self, path: Path) -> list[str]:
@@ -296,7 +296,7 @@ def test_files_that_go_away_while_their_sizes_are_looked_up_are_no_error(tmp_pat
                 log.truncate(4)
             return names
 
-    listing = list_log(tmp_path / "A", Meddler())
+    listing = list_log(tmp_path / "A", TruncatingFiles())
     assert [segment.path for segment in listing.segments] == [segment.path for segment in segments(tmp_path / "A")]
     assert len(listing.segments) == 1
     log.close()
@@ -331,7 +331,7 @@ def test_a_good_record_in_the_wrong_place(directory: Path) -> None:
 
 def test_records_that_stand_there_twice_hide_none_of_those_after_them(tmp_path: Path) -> None:
     fill(tmp_path / "A", RECORDS, 4000).close()
-    path, offset = places(items(tmp_path / "A"))[9]
+    path, offset = locations(items(tmp_path / "A"))[9]
     data = path.read_bytes()
     twice = RECORDS[2].raw + RECORDS[3].raw
     path.write_bytes(data[:offset] + twice + data[offset:])
@@ -344,7 +344,7 @@ def test_a_record_of_another_history_is_framed_by_faults(tmp_path: Path) -> None
     other = chain(1, after=RECORDS[1], term=2, value=b"w")[0]
     assert other.size == RECORDS[2].size
     fill(tmp_path / "A", RECORDS, 4000).close()
-    path, offset = places(items(tmp_path / "A"))[5]
+    path, offset = locations(items(tmp_path / "A"))[5]
     data = path.read_bytes()
     path.write_bytes(data[:offset] + other.raw + data[offset + other.size :])
     given = items(tmp_path / "A")
@@ -353,7 +353,7 @@ def test_a_record_of_another_history_is_framed_by_faults(tmp_path: Path) -> None
     assert len(faults(given)) == 1 or faults(given)[1].offset == offset + other.size
 
 
-def damage(disk: MemoryDisk, random: Random) -> None:
+def corrupt_randomly(disk: MemoryDisk, random: Random) -> None:
     """Apply one random corruption."""
     path = random.choice(segment_paths(disk))
     data = bytes(disk.file(path).data)
@@ -385,7 +385,7 @@ def test_whatever_is_damaged_no_wrong_record_is_given_and_what_is_not_given_is_t
         disk = base.copy()
         random = Random(seed)
         for _ in range(random.randrange(1, 7)):
-            damage(disk, random)
+            corrupt_randomly(disk, random)
         try:
             given = list(Reader(list_log(DIRECTORY, disk), files=disk))
         except LogError:
@@ -393,7 +393,7 @@ def test_whatever_is_damaged_no_wrong_record_is_given_and_what_is_not_given_is_t
         seqs = [item.record.first_seq for item in given if isinstance(item, Found)]
         assert seqs == sorted(set(seqs)), f"seed {seed}: out of order"
         assert set(found(given)) <= set(raws(RECORDS)), f"seed {seed}: a wrong record"
-        told = {
+        reported = {
             seq
             for fault in faults(given)
             if fault.first_seq is not None
@@ -402,7 +402,7 @@ def test_whatever_is_damaged_no_wrong_record_is_given_and_what_is_not_given_is_t
         missing = {
             seq for record in RECORDS if record.raw not in found(given) for seq in (record.first_seq, record.last_seq)
         }
-        assert missing == told & set(range(1, 25)), f"seed {seed}: lost and not told, or told and not lost"
+        assert missing == reported & set(range(1, 25)), f"seed {seed}: the reported and the missing seqs differ"
 
 
 @pytest.mark.parametrize("seed", range(60))
@@ -427,7 +427,7 @@ def test_where_nothing_contradicts_it_agrees_with_what_a_start_would_find(seed: 
 def test_a_page_that_the_disk_does_not_give(tmp_path: Path) -> None:
     records = chain(12, entries=1, value=bytes(2000))
     fill(tmp_path / "A", records, 100_000).close()
-    path, offset = places(items(tmp_path / "A"))[6]
+    path, offset = locations(items(tmp_path / "A"))[6]
 
     class BadDisk(RealFiles):
         def pread(self, fd: int, count: int, at: int) -> bytes:
@@ -442,7 +442,7 @@ def test_a_page_that_the_disk_does_not_give(tmp_path: Path) -> None:
     kept = [item.record for item in given if isinstance(item, Found)]
     assert fault.first_seq == kept[fault.first_seq - 2].last_seq + 1
     assert len(kept) == 12 - (fault.last_seq - fault.first_seq + 1)
-    assert all(at + 2000 < bad_page.start or at >= bad_page.stop for _, at in places(given).values())
+    assert all(at + 2000 < bad_page.start or at >= bad_page.stop for _, at in locations(given).values())
     assert fault.last_seq - fault.first_seq < 4, "records on readable pages are returned"
 
 
@@ -465,8 +465,8 @@ def test_an_unfinished_end_is_told_and_is_no_damage(directory: Path, junk: bytes
 def test_below_the_mark_it_is_damage_and_without_a_mark_only_the_end_may_be_torn(
     directory: Path, mark: RecordEnd | None
 ) -> None:
-    path, offset = places(items(directory))[21]
-    last = places(items(directory))[23]
+    path, offset = locations(items(directory))[21]
+    last = locations(items(directory))[23]
     (directory / "mark").write_bytes(b"" if mark is None else encode_mark(mark))
     flip(path, offset + 30)
     (fault,) = faults(items(directory))
@@ -478,7 +478,7 @@ def test_below_the_mark_it_is_damage_and_without_a_mark_only_the_end_may_be_torn
 # Concurrent changes
 
 
-class Meddling(RealFiles):
+class InterruptedFiles(RealFiles):
     """Real files that call `op` before read number `reads`."""
 
     def __init__(self, reads: int, op: object) -> None:
@@ -499,14 +499,14 @@ class Meddling(RealFiles):
 def test_a_cut_at_any_moment_is_no_damage(tmp_path: Path, reads: int, kept: int, is_rewritten: bool) -> None:
     log = fill(tmp_path / "A", RECORDS)
     after = RECORDS[kept - 1] if kept else None
-    instead = chain(12 - kept, term=2, after=after, value=b"longer than before")
+    replacement = chain(12 - kept, term=2, after=after, value=b"longer than before")
 
     def cut() -> None:
         log.truncate(after.last_seq if after else 0)
-        for record in instead if is_rewritten else []:
+        for record in replacement if is_rewritten else []:
             log.append([record])
 
-    given = list(Reader(list_log(tmp_path / "A"), files=Meddling(reads, cut)))
+    given = list(Reader(list_log(tmp_path / "A"), files=InterruptedFiles(reads, cut)))
     log.close()
     assert faults(given) == []
     log_now: list[bytes] = []
@@ -515,21 +515,21 @@ def test_a_cut_at_any_moment_is_no_damage(tmp_path: Path, reads: int, kept: int,
             log_now.append(item.record.raw)
         elif isinstance(item, Replaced):
             del log_now[item.after_seq // 2 :]
-    old, new = raws(RECORDS), raws(RECORDS[:kept] + (instead if is_rewritten else []))
+    old, new = raws(RECORDS), raws(RECORDS[:kept] + (replacement if is_rewritten else []))
     assert log_now == new or log_now == old[: len(log_now)], "the result must not mix the old and the new log"
 
 
 def test_a_segment_that_is_mended_while_it_is_read_is_no_damage(directory: Path) -> None:
-    path, offset = places(items(directory))[5]
+    path, offset = locations(items(directory))[5]
     good = path.read_bytes()
     flip(path, offset + 30)
 
-    def mend() -> None:
-        path.with_name("mended.tmp").write_bytes(good)
-        path.with_name("mended.tmp").rename(path)
+    def repair() -> None:
+        path.with_name("repaired.tmp").write_bytes(good)
+        path.with_name("repaired.tmp").rename(path)
 
     for reads in range(1, 5):  # These reads come before the file is reopened for the second check.
-        given = list(Reader(list_log(directory), files=Meddling(reads, mend)))
+        given = list(Reader(list_log(directory), files=InterruptedFiles(reads, repair)))
         assert found(given) == raws(RECORDS)
         assert faults(given) == []
         flip(path, offset + 30)
@@ -537,9 +537,9 @@ def test_a_segment_that_is_mended_while_it_is_read_is_no_damage(directory: Path)
 
 def test_what_is_damaged_is_looked_at_twice_and_no_more(directory: Path) -> None:
     for first_seq in (3, 9, 15, 21):
-        path, offset = places(items(directory))[first_seq]
+        path, offset = locations(items(directory))[first_seq]
         flip(path, offset + 30)
-    counting = Meddling(0, None)
+    counting = InterruptedFiles(0, None)
     given = list(Reader(list_log(directory), files=counting))
     assert len(faults(given)) == 4
     assert -counting.reads < 100
@@ -586,12 +586,12 @@ def test_reading_on_notices_a_cut_before_and_after_it_was_written_over(tmp_path:
     list(reader)
     log.truncate(10)
     assert list(reader.read_on(RecordEnd(10, 1, RECORDS[4].checksum))) == [Replaced(10)]
-    instead = chain(9, term=2, after=RECORDS[4])
-    for record in instead:
+    replacement = chain(9, term=2, after=RECORDS[4])
+    for record in replacement:
         log.append([record])
-    assert found(list(reader.read_on(RecordEnd(28, 2, instead[-1].checksum)))) == raws(instead)
+    assert found(list(reader.read_on(RecordEnd(28, 2, replacement[-1].checksum)))) == raws(replacement)
     log.truncate(12)
-    again = chain(2, term=2, after=instead[0], value=b"w")
+    again = chain(2, term=2, after=replacement[0], value=b"w")
     log.append(again)
     given = list(reader.read_on(RecordEnd(16, 2, again[-1].checksum)))
     assert given[0] == Replaced(12)
@@ -613,11 +613,11 @@ def test_after_a_cut_further_back_than_the_reader_remembers_all_is_given_anew(
     reader = Reader(list_log(tmp_path / "A"))
     list(reader)
     log.truncate(6)
-    instead = chain(10, term=2, after=RECORDS[2])
-    log.append(instead)
-    given = list(reader.read_on(RecordEnd(26, 2, instead[-1].checksum)))
+    replacement = chain(10, term=2, after=RECORDS[2])
+    log.append(replacement)
+    given = list(reader.read_on(RecordEnd(26, 2, replacement[-1].checksum)))
     assert given[0] == Replaced(0)
-    assert found(given) == raws(RECORDS[:3] + instead)
+    assert found(given) == raws(RECORDS[:3] + replacement)
     log.close()
 
 

@@ -19,10 +19,10 @@ from tests.support.small_cluster import DIRECTORY, Cluster, Host, led_by
 SMALL = {"checkpoint_min_bytes": 1000, "retain_bytes": 0}
 
 
-def small(down: str = "") -> Cluster:
+def compacting_cluster(down: str = "") -> Cluster:
     cluster = led_by("A", **SMALL)
     for id in down:
-        cluster.hosts[id].end()
+        cluster.hosts[id].crash()
     return cluster
 
 
@@ -39,7 +39,7 @@ def base(host: Host) -> int:
 
 
 def test_members_make_the_same_and_the_log_gets_shorter() -> None:
-    cluster = small()
+    cluster = compacting_cluster()
     write(cluster, 60)
     found = {tuple(seqs(host)) for host in cluster.hosts.values()}
     assert len(found) == 1
@@ -68,7 +68,7 @@ def test_it_is_not_logged_before_all_members_know_what_it_is() -> None:
 
 
 def test_who_asks_gets_one_wherever_it_asks() -> None:
-    cluster = small()
+    cluster = compacting_cluster()
     write(cluster, 2)
     assert cluster.client("B").ask("BGSAVE") == b"Background saving started"
     cluster.run(200)
@@ -81,7 +81,7 @@ def test_who_asks_gets_one_wherever_it_asks() -> None:
 
 def test_none_is_made_before_the_next_segment_is_begun() -> None:
     """A crash can prevent the seal. Later records would then be in a segment that recovery skips."""
-    cluster = small()
+    cluster = compacting_cluster()
     host = cluster.hosts["B"]
     seal = host.log.seal
     host.log.seal = lambda: None
@@ -92,19 +92,19 @@ def test_none_is_made_before_the_next_segment_is_begun() -> None:
     host.log.seal = seal
     write(cluster, 40)
     assert seqs(host) == seqs(cluster.hosts["A"])
-    host.end()
-    host.begin()
+    host.crash()
+    host.start()
     cluster.run(2000)
     assert host.log.last_seq == cluster.hosts["A"].log.last_seq
 
 
 def test_who_was_away_takes_a_checkpoint_and_keeps_its_vote() -> None:
-    cluster = small()
+    cluster = compacting_cluster()
     write(cluster, 3)
-    cluster.hosts["C"].end()
+    cluster.hosts["C"].crash()
     write(cluster, 60)
     assert base(cluster.hosts["A"]) > 10
-    cluster.hosts["C"].begin()
+    cluster.hosts["C"].start()
     cluster.run(3000)
     host = cluster.hosts["C"]
     assert host.life == 3, "the log was reopened"
@@ -115,18 +115,18 @@ def test_who_was_away_takes_a_checkpoint_and_keeps_its_vote() -> None:
 
 
 def test_a_damaged_piece_is_noticed_and_all_is_fetched_again() -> None:
-    cluster = small()
-    cluster.hosts["C"].end()
+    cluster = compacting_cluster()
+    cluster.hosts["C"].crash()
     write(cluster, 60)
     host = cluster.hosts["C"]
-    host.begin()
+    host.start()
     host.disk_is_stopped = True
     for _ in range(100):
         cluster.run(10)
         pieces = [op for op in host.ops if isinstance(op, SavePiece)]
         if pieces:
             break
-        host.work_on_disk()
+        host.run_disk_ops()
     (piece,) = pieces
     place = host.ops.index(piece)
     host.ops[place] = SavePiece(piece.seq, piece.offset, piece.data[:-40] + b"x" + piece.data[-39:], piece.size)
@@ -137,7 +137,7 @@ def test_a_damaged_piece_is_noticed_and_all_is_fetched_again() -> None:
 
 
 def test_what_is_committed_here_is_not_given_up_for_a_checkpoint() -> None:
-    cluster = small()
+    cluster = compacting_cluster()
     write(cluster, 3)
     node = cluster["B"]
     commit_seq = node.raft.commit_seq
@@ -150,18 +150,18 @@ def test_what_is_committed_here_is_not_given_up_for_a_checkpoint() -> None:
 
 
 def test_who_has_forgotten_something_does_not_say_that_its_log_ends(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = small()
+    cluster = compacting_cluster()
     write(cluster, 60)
-    told: list[wire.Fetched] = []
+    replies: list[wire.Fetched] = []
     node = cluster["A"]
-    monkeypatch.setattr(node.peers.links, "answer", lambda link_id, answer: told.append(answer))
+    monkeypatch.setattr(node.peers.links, "answer", lambda link_id, answer: replies.append(answer))
     link = next(link for link in node.peers.links.accepted.values() if link.channel == wire.RECORDS)
     node.repair.record_server.on_message(link, wire.Fetch(1, 1, 0, 1000))
-    assert [answer.why for answer in told] == ["behind"]
+    assert [answer.why for answer in replies] == ["behind"]
 
 
 def test_a_slow_member_is_no_reason_to_end() -> None:
-    cluster = small()
+    cluster = compacting_cluster()
     write(cluster, 60)
     raft = cluster["A"].raft
     raft.step("C", m.AppendReply(raft.term, 1, True), cluster.now_ms)
@@ -177,17 +177,17 @@ def test_after_a_restart_members_that_were_away_have_what_is_still_there(kept: i
     """Recovery loads the log from the newest checkpoint. Earlier segments are loaded while the node serves."""
     cluster = led_by("A", checkpoint_min_bytes=1000, retain_bytes=kept)
     write(cluster, 3)
-    cluster.hosts["C"].end()
+    cluster.hosts["C"].crash()
     write(cluster, 60)
     before = base(cluster.hosts["A"])
     for id in "AB":
-        cluster.hosts[id].end()
+        cluster.hosts[id].crash()
     for id in "AB":
-        cluster.hosts[id].begin()
+        cluster.hosts[id].start()
     assert base(cluster.hosts["A"]) > before
     cluster.run(3000)
     assert base(cluster.hosts["A"]) == before
-    cluster.hosts["C"].begin()
+    cluster.hosts["C"].start()
     cluster.run(4000)
     assert cluster.hosts["C"].life == (2 if kept else 3)
     assert cluster.hosts["C"].log.last_seq == cluster.hosts["A"].log.last_seq
@@ -203,14 +203,14 @@ def test_the_newest_is_read_again_and_made_anew_or_fetched(how_many: int) -> Non
         corrupt(host, seq)
     cluster.run(40_000)
     assert read_checkpoint(host.disk, newest) == read_checkpoint(cluster.hosts["A"].disk, newest)
-    told = [text for _, text, _ in host.log_events]
-    assert ("a checkpoint was damaged: it is made anew" in told) == (how_many == 1)
-    assert ("fetching a checkpoint: that of this node is damaged" in told) == (how_many == 2)
+    events = [text for _, text, _ in host.log_events]
+    assert ("a checkpoint was damaged: it is made anew" in events) == (how_many == 1)
+    assert ("fetching a checkpoint: that of this node is damaged" in events) == (how_many == 2)
     assert host.life == how_many
 
 
 def test_one_that_differs_from_a_majority_is_fetched() -> None:
-    cluster = small()
+    cluster = compacting_cluster()
     write(cluster, 60)
     host = cluster.hosts["C"]
     newest = host.up.checkpoints.newest
@@ -224,7 +224,7 @@ def test_one_that_differs_from_a_majority_is_fetched() -> None:
 
 
 def test_what_is_dispensable_goes_though_the_next_one_is_due_already() -> None:
-    cluster = small()
+    cluster = compacting_cluster()
     write(cluster, 60)
     checkpoints, newest = cluster["B"].checkpoints, cluster["B"].checkpoints.newest
     assert newest is not None
@@ -251,7 +251,7 @@ def test_a_leader_forgets_that_it_has_logged_one_which_was_cut() -> None:
     cluster.run(100)
     assert cluster.hosts["A"].records[-1].entries[0][0] == "CHECKPOINT"
     client.close()
-    cluster.cut_off("A")
+    cluster.partition("A")
     cluster.elect("B")
     cluster.client("B").send("SET a 2", "SET b 2", "SET c 2")
     cluster.settle()
@@ -263,18 +263,18 @@ def test_a_leader_forgets_that_it_has_logged_one_which_was_cut() -> None:
 
 
 def test_one_that_has_rotted_at_its_sender_is_fetched_from_another() -> None:
-    cluster = small(down="C")
+    cluster = compacting_cluster(down="C")
     write(cluster, 60)
     corrupt(cluster.hosts["A"], seqs(cluster.hosts["A"])[-1])
     host = cluster.hosts["C"]
-    host.begin()
+    host.start()
     cluster.run(3000)
     assert [fields["member"] for _, text, fields in host.log_events if "fetching it again" in text] == ["A"]
     assert host.log.last_seq == cluster.hosts["A"].log.last_seq
 
 
 def test_who_cannot_make_the_next_from_its_own_fetches_one() -> None:
-    cluster = small()
+    cluster = compacting_cluster()
     write(cluster, 60)
     host = cluster.hosts["B"]
     for seq in seqs(host):
@@ -285,23 +285,23 @@ def test_who_cannot_make_the_next_from_its_own_fetches_one() -> None:
 
 
 def test_one_that_a_start_has_passed_over_is_made_again() -> None:
-    cluster = small()
+    cluster = compacting_cluster()
     write(cluster, 60)
     host = cluster.hosts["B"]
-    host.end()
+    host.crash()
     corrupt(host, seqs(host)[-1])
-    host.begin()
+    host.start()
     cluster.run(1000)
     newest = checkpoint_path(DIRECTORY, seqs(host)[-1])
     assert read_checkpoint(host.disk, newest) == cluster["A"].checkpoints.newest
 
 
-def half_way(monkeypatch: pytest.MonkeyPatch) -> Cluster:
+def partial_transfer(monkeypatch: pytest.MonkeyPatch) -> Cluster:
     """Return a cluster in which C has fetched more than the first block of A's checkpoint."""
     monkeypatch.setattr(transfer, "FETCH_BYTES_MAX", 10_000)
-    cluster = small(down="C")
+    cluster = compacting_cluster(down="C")
     for key in b"a", b"b", b"c":
-        make_one(cluster, key)
+        write_and_checkpoint(cluster, key)
     cluster.start("C")
     began_ms = cluster.now_ms
     while cluster["C"].repair.checkpoint_receiver.offset < 100_000:
@@ -311,18 +311,18 @@ def half_way(monkeypatch: pytest.MonkeyPatch) -> Cluster:
     return cluster
 
 
-def make_one(cluster: Cluster, key: bytes) -> None:
+def write_and_checkpoint(cluster: Cluster, key: bytes) -> None:
     cluster.client("A").send([b"SET", key, bytes(70_000)], "BGSAVE")
     cluster.run(300)
 
 
 @pytest.mark.parametrize("who", ["A", "C"], ids=["sender", "receiver"])
 def test_a_transfer_goes_on_where_it_was_when_either_side_dies(who: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = half_way(monkeypatch)
+    cluster = partial_transfer(monkeypatch)
     offsets: list[int] = []
     monkeypatch.setattr(transfer, "SavePiece", lambda *fields: offsets.append(fields[1]) or SavePiece(*fields))
     killed = cluster.hosts[who].disk.copy()  # Only the process crashes, so unsynced data survives.
-    cluster.hosts[who].end()
+    cluster.hosts[who].crash()
     cluster.hosts[who].disk = killed
     if who == "C":
         cluster.start("C")
@@ -333,15 +333,15 @@ def test_a_transfer_goes_on_where_it_was_when_either_side_dies(who: str, monkeyp
 
 @pytest.mark.parametrize("why", ["silence", "no room"])
 def test_a_sender_keeps_what_is_fetched_but_not_for_ever(why: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = half_way(monkeypatch)
+    cluster = partial_transfer(monkeypatch)
     sender, seq = cluster.hosts["A"], cluster["C"].repair.checkpoint_receiver.seq
     cluster.crash("C")
     for key in b"a", b"b":
-        make_one(cluster, key)
+        write_and_checkpoint(cluster, key)
     assert (len(seqs(sender)), seqs(sender)[0], base(sender)) == (3, seq, seq)
     if why == "silence":
         cluster.run(PIN_IDLE_MS)
-        make_one(cluster, b"a")
+        write_and_checkpoint(cluster, b"a")
     else:
         sender.post("on_disk_full", "Only 9 KiB are left.")
         cluster.run(200)
@@ -354,8 +354,8 @@ def test_keys_that_have_filled_a_disk_are_deleted_one_by_one_and_there_is_room_a
     disk.room = disk.size_in_all = disk.bytes_used + 500_000
     count = refused = 0
     while refused < 20:
-        is_taken = client.ask([b"SET", b"%d" % count, bytes(3000)]) == b"OK"
-        count, refused = count + is_taken, 0 if is_taken else refused + 1
+        is_accepted = client.ask([b"SET", b"%d" % count, bytes(3000)]) == b"OK"
+        count, refused = count + is_accepted, 0 if is_accepted else refused + 1
         cluster.run(100)
     before = cluster["A"].raft.index.last_seq
     for number in range(count * 2 // 3):

@@ -63,7 +63,7 @@ def sealed_log(records: list[Record]) -> MemoryDisk:
     return disk.copy()
 
 
-def places(records: list[Record]) -> list[int]:
+def checkpoint_entry_seqs(records: list[Record]) -> list[int]:
     return [record.last_seq for record in records if record.entries == [("CHECKPOINT",)]]
 
 
@@ -80,7 +80,7 @@ def test_any_steps_give_the_same_bytes(seed: int, run_bytes: int, monkeypatch: p
     monkeypatch.setattr(fold, "RUN_BYTES", run_bytes)
     monkeypatch.setattr(runs, "FILE_STEP_BYTES", run_bytes)
     records = history(seed)
-    seqs = places(records)
+    seqs = checkpoint_entry_seqs(records)
     at_once, in_steps = make_log(records), make_log(records)
     whole = make_checkpoint(at_once, DIRECTORY, seqs[-1])
     for seq in seqs:
@@ -99,7 +99,7 @@ def test_any_steps_give_the_same_bytes(seed: int, run_bytes: int, monkeypatch: p
 
 def test_a_bad_checkpoint_before_is_passed_over_as_long_as_the_log_is_there() -> None:
     records = history(1, flushes=False)
-    seqs = places(records)
+    seqs = checkpoint_entry_seqs(records)
     disk = make_log(records)
     wanted = make_checkpoint(disk, DIRECTORY, seqs[2])
     disk.remove(wanted.path)
@@ -116,7 +116,7 @@ def test_a_bad_checkpoint_before_is_passed_over_as_long_as_the_log_is_there() ->
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EIO])
 def test_a_call_that_fails_leaves_the_one_before(number: int) -> None:
     records = history(2)
-    first, second = places(records)[:2]
+    first, second = checkpoint_entry_seqs(records)[:2]
     for failing in itertools.count():
         disk = sealed_log(records)
         make_checkpoint(disk, DIRECTORY, first)
@@ -134,7 +134,7 @@ def test_a_call_that_fails_leaves_the_one_before(number: int) -> None:
 @pytest.mark.parametrize("model", MODELS)
 def test_a_crash_leaves_the_one_before_or_both(model: str) -> None:
     records = history(2)
-    first, second = places(records)[:2]
+    first, second = checkpoint_entry_seqs(records)[:2]
     calls, found = 0, set()
     is_done = False
     while not is_done:

@@ -45,7 +45,7 @@ def limit_disk(host, free, total=None):
 
 def restart(cluster):
     cluster.crash("A")
-    cluster.hosts["A"].begin()
+    cluster.hosts["A"].start()
 
 
 @pytest.mark.parametrize("free", [6000, 30_000])

@@ -61,7 +61,7 @@ def test_correct_clocks_give_correct_timestamps(version: int) -> None:
 def test_a_fast_follower_does_not_shorten_a_lock_when_elected(version: int, is_partitioned: bool) -> None:
     cluster = led_by("A", cluster_version_max=version)
     if is_partitioned:
-        cluster.cut_off("B")
+        cluster.partition("B")
     drift(cluster, "B", 30)
     cluster.heal()
     assert cluster.client("A").ask("SET lock first NX PX 3000") == b"OK"

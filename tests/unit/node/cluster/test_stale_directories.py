@@ -17,11 +17,11 @@ from kvnode.node.repair.messages import Resync
 from kvnode.raft import messages as m
 from tests.support.forms import size
 from tests.support.node.clients import codes, info_fields
-from tests.support.node.stale_directories import FORGOTTEN, OLD, set_back, write
+from tests.support.node.stale_directories import LOST, OLD, rolled_back_cluster, write
 from tests.support.small_cluster import DIRECTORY, Cluster, led_by
 
 
-def heard(cluster: Cluster, member: str, ms: int) -> set[Any]:
+def poll_replies(cluster: Cluster, member: str, ms: int) -> set[Any]:
     """Read `k` from the member repeatedly for `ms`. Return the distinct values and error codes."""
     clients = []
     for _ in range(ms // 20):
@@ -31,7 +31,7 @@ def heard(cluster: Cluster, member: str, ms: int) -> set[Any]:
     return set(codes(replies))
 
 
-def is_one(cluster: Cluster, *members: str) -> bool:
+def have_converged(cluster: Cluster, *members: str) -> bool:
     logs = [cluster.hosts[member].raws for member in members]
     return all(
         log == logs[0] and cluster[member].raft.may_vote and cluster[member].raft.divergence is None
@@ -45,7 +45,7 @@ def is_one(cluster: Cluster, *members: str) -> bool:
 def test_who_was_not_set_back_tells_nothing_until_it_has_what_the_majority_has(
     comes: str, same_term: bool, entries: int
 ) -> None:
-    cluster = set_back("AB", same_term=same_term, entries=entries)
+    cluster = rolled_back_cluster("AB", same_term=same_term, entries=entries)
     if comes == "before the election":
         cluster.start("A", "B", "C")
         cluster.elect("A")
@@ -56,8 +56,8 @@ def test_who_was_not_set_back_tells_nothing_until_it_has_what_the_majority_has(
         if comes == "when its log is the shorter one":
             write(cluster, OLD, 40, 1)
         cluster.start("C")
-    assert heard(cluster, "C", 4000) - {"-CLUSTERDOWN"} == {OLD}
-    assert is_one(cluster, "A", "B", "C")
+    assert poll_replies(cluster, "C", 4000) - {"-CLUSTERDOWN"} == {OLD}
+    assert have_converged(cluster, "A", "B", "C")
     assert cluster.client("A").ask("SET k new") == b"OK"
     assert cluster.client("C").ask("GET k") == b"new"
     assert cluster.hosts["C"].life == 3
@@ -70,7 +70,7 @@ def test_a_diverged_member_with_only_a_checkpoint_resyncs(records: int, entries:
     cluster = led_by("C")
     write(cluster, OLD, 10, 1)
     copies = {id: cluster.hosts[id].disk.copy() for id in "AB"}
-    write(cluster, FORGOTTEN, 12, 1)
+    write(cluster, LOST, 12, 1)
     assert "started" in str(cluster.client("C").ask("BGSAVE"))
     cluster.run(500)
     cluster.crash(*"ABC")
@@ -85,12 +85,12 @@ def test_a_diverged_member_with_only_a_checkpoint_resyncs(records: int, entries:
     cluster.start("C")
     index = cluster["C"].raft.index
     assert index.base_seq == index.last_seq > 20
-    assert heard(cluster, "C", 6000) - {"-CLUSTERDOWN"} == {OLD}
-    assert is_one(cluster, "A", "B", "C")
+    assert poll_replies(cluster, "C", 6000) - {"-CLUSTERDOWN"} == {OLD}
+    assert have_converged(cluster, "A", "B", "C")
 
 
 def test_it_says_so_and_why_and_the_leader_says_who_is_right() -> None:
-    cluster = set_back("AB")
+    cluster = rolled_back_cluster("AB")
     cluster.start("A", "B")
     cluster.elect("A")
     cluster.start("C")
@@ -98,10 +98,10 @@ def test_it_says_so_and_why_and_the_leader_says_who_is_right() -> None:
         if cluster["C"].raft.divergence is not None:
             break
         cluster.run(20)
-    strays = cluster["C"].raft.divergence
-    assert strays is not None
-    assert (strays.leader, strays.leader_seq, strays.commit_seq) == ("A", 11, 22)
-    assert str(strays) == (
+    divergence = cluster["C"].raft.divergence
+    assert divergence is not None
+    assert (divergence.leader, divergence.leader_seq, divergence.commit_seq) == ("A", 11, 22)
+    assert str(divergence) == (
         "this node has committed entries up to seq 22, but leader A has different or no entries after seq 11"
     )
     cluster.run(3000)
@@ -113,7 +113,7 @@ def test_it_says_so_and_why_and_the_leader_says_who_is_right() -> None:
 
 
 def test_it_serves_nothing_and_says_why() -> None:
-    cluster = set_back("AB")
+    cluster = rolled_back_cluster("AB")
     cluster.start("A", "B")
     cluster.elect("A")
     cluster.start("C")
@@ -123,8 +123,8 @@ def test_it_serves_nothing_and_says_why() -> None:
         cluster.run(20)
     text = str(cluster["C"].raft.divergence)
     cluster.crash("B")  # Without B, no quorum can resolve the divergence.
-    told = info_fields(client)
-    assert (told["strays"], told["serving"], told["master_link_status"]) == (text, "0", "down")
+    info = info_fields(client)
+    assert (info["strays"], info["serving"], info["master_link_status"]) == (text, "0", "down")
     commands = ("GET k", "SET k v", "KEYS *", "WAIT 1 0")
     client.send(*commands)
     reader.send("GET k")
@@ -143,7 +143,7 @@ def test_real_directories_that_were_copied_and_set_back(tmp_path: Path) -> None:
         shutil.copytree(tmp_path / member, tmp_path / f"{member} copy")
     cluster.start("A", "B", "C")
     cluster.run(2000)
-    write(cluster, FORGOTTEN, 30, 2)
+    write(cluster, LOST, 30, 2)
     cluster.crash("A", "B", "C")
     for member in "AB":
         shutil.rmtree(tmp_path / member)
@@ -151,46 +151,46 @@ def test_real_directories_that_were_copied_and_set_back(tmp_path: Path) -> None:
     cluster.start("A", "B")
     cluster.run(2000)
     cluster.start("C")
-    assert heard(cluster, "C", 4000) - {"-CLUSTERDOWN"} == {OLD}
+    assert poll_replies(cluster, "C", 4000) - {"-CLUSTERDOWN"} == {OLD}
     assert cluster["C"].raft.may_vote
     assert cluster["C"].raft.index.last_checksum == cluster["A"].raft.index.last_checksum
     assert list((tmp_path / "C" / "discarded").iterdir())
 
 
 def test_all_who_were_not_set_back_follow_the_majority() -> None:
-    cluster = set_back("ABC", of="ABCDE", entries=3)
+    cluster = rolled_back_cluster("ABC", of="ABCDE", entries=3)
     cluster.start(*"ABCDE")
     cluster.elect("A")
-    assert heard(cluster, "E", 4000) - {"-CLUSTERDOWN"} == {OLD}
-    assert is_one(cluster, *"ABCDE")
+    assert poll_replies(cluster, "E", 4000) - {"-CLUSTERDOWN"} == {OLD}
+    assert have_converged(cluster, *"ABCDE")
 
 
 def test_a_leader_that_lacks_what_the_majority_has_sets_itself_aside() -> None:
     """A and B were rolled back and accepted writes. B then got its newer directory back."""
-    cluster = set_back("AB")
-    forgotten = cluster.hosts["C"].records
+    cluster = rolled_back_cluster("AB")
+    lost = cluster.hosts["C"].records
     cluster.start("A", "B")
     cluster.elect("A")
     write(cluster, b"wrong", 3, 1)
     cluster.crash("A", "B")
-    cluster.hosts["B"].records = forgotten
+    cluster.hosts["B"].records = lost
     cluster.start("A", "B", "C")
     cluster.elect("A")
-    assert heard(cluster, "A", 5000) - {"-CLUSTERDOWN"} == {FORGOTTEN}
-    assert is_one(cluster, "A", "B", "C")
-    assert cluster.local("A", "k") == FORGOTTEN
+    assert poll_replies(cluster, "A", 5000) - {"-CLUSTERDOWN"} == {LOST}
+    assert have_converged(cluster, "A", "B", "C")
+    assert cluster.local("A", "k") == LOST
     assert cluster.hosts["A"].logged("set aside: this log is not the cluster's")
 
 
 def test_without_a_majority_on_one_side_nothing_is_cut_and_the_line_says_who_is_missing() -> None:
-    cluster = set_back("AB")
+    cluster = rolled_back_cluster("AB")
     before = cluster.hosts["C"].raws
     cluster.start("A", "B")
     cluster.elect("A")
     cluster.run(100)
     cluster.crash("B")
     cluster.start("C")
-    assert heard(cluster, "C", 10_000) == {"-CLUSTERDOWN"}
+    assert poll_replies(cluster, "C", 10_000) == {"-CLUSTERDOWN"}
     assert cluster.hosts["C"].raws == before
     verdicts = [each["verdict"] for host in cluster.hosts.values() for each in host.logged("histories differ")]
     assert set(verdicts) == {
@@ -199,12 +199,12 @@ def test_without_a_majority_on_one_side_nothing_is_cut_and_the_line_says_who_is_
     }
     cluster.start("B")
     cluster.run(5000)
-    assert is_one(cluster, "A", "B", "C")
+    assert have_converged(cluster, "A", "B", "C")
 
 
 def test_a_leader_that_has_all_of_it_is_followed_again() -> None:
     """Safety: A divergence persists until a leader shows that it has this node's committed entries."""
-    cluster = set_back("A")
+    cluster = rolled_back_cluster("A")
     cluster.start("B", "C")
     cluster.elect("B")
     raft = cluster["C"].raft
@@ -214,7 +214,7 @@ def test_a_leader_that_has_all_of_it_is_followed_again() -> None:
     assert cluster.client("C").send("GET k").replies == []
     cluster.run(300)
     assert raft.divergence is None
-    assert cluster.client("C").ask("GET k") == FORGOTTEN
+    assert cluster.client("C").ask("GET k") == LOST
 
 
 def test_a_member_that_doubted_its_leader_reads_as_soon_as_it_hears_it_again() -> None:
@@ -231,15 +231,15 @@ def test_a_member_that_doubted_its_leader_reads_as_soon_as_it_hears_it_again() -
 @pytest.mark.parametrize("comes", ["before the election", "after it"])
 def test_released_members_understand_the_order(comes: str) -> None:
     """An earlier release resyncs only if one of its records ends at the given seq with a different checksum."""
-    cluster = set_back("AB")
+    cluster = rolled_back_cluster("AB")
     has = {record.last_seq: record.checksum for record in cluster.hosts["C"].records}
     cluster.start(*("ABC" if comes == "before the election" else "AB"))
     cluster.elect("A")
     cluster.start(*("" if comes == "before the election" else "C"))
-    orders: list[Resync] = []
-    cluster["C"]._message_handlers[Resync] = lambda peer, order: orders.append(order)
+    requests: list[Resync] = []
+    cluster["C"]._message_handlers[Resync] = lambda peer, request: requests.append(request)
     cluster.run(3000)
-    for order in orders:
-        assert has[order.after_seq] == order.after_checksum
-        assert has[order.seq] != order.checksum
-    assert orders
+    for request in requests:
+        assert has[request.after_seq] == request.after_checksum
+        assert has[request.seq] != request.checksum
+    assert requests

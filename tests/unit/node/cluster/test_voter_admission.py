@@ -34,7 +34,7 @@ def test_a_new_cluster_votes_when_all_members_have_said_that_they_are_empty() ->
     assert cluster.client("B").ask("SET k 1") == b"OK"
 
 
-def set_aside(cluster: Cluster, member: str) -> None:
+def wipe_and_demote(cluster: Cluster, member: str) -> None:
     """Give the member an empty log whose metadata records a demotion."""
     cluster.wipe(member)
     with cluster.hosts[member].open_log() as log:
@@ -44,7 +44,7 @@ def set_aside(cluster: Cluster, member: str) -> None:
 def test_a_member_that_was_set_aside_is_never_empty() -> None:
     """Safety: Otherwise members that have all lost their data would form a new cluster, as if none had existed."""
     cluster = Cluster("ABC", may_vote=False, down="ABC")
-    set_aside(cluster, "B")
+    wipe_and_demote(cluster, "B")
     cluster.start("A")
     cluster.start("B")
     cluster.start("C")
@@ -55,7 +55,7 @@ def test_a_member_that_was_set_aside_is_never_empty() -> None:
 def test_a_member_that_was_set_aside_joins_when_a_leader_has_brought_it_up_to_date() -> None:
     cluster = led_by("A")
     cluster.crash("C")
-    set_aside(cluster, "C")
+    wipe_and_demote(cluster, "C")
     cluster.client("A").ask("SET k 1")
     cluster.start("C")
     assert not may_vote(cluster, "C")
@@ -72,7 +72,7 @@ def test_a_cluster_of_one_needs_nobody(may_vote_at_first: bool) -> None:
     assert cluster.leaders == ["A"]
 
 
-def wiped(cluster: Cluster, member: str) -> None:
+def crash_and_wipe(cluster: Cluster, member: str) -> None:
     cluster.crash(member)
     cluster.wipe(member)
 
@@ -80,7 +80,7 @@ def wiped(cluster: Cluster, member: str) -> None:
 def test_a_wiped_member_joins_when_a_leader_has_brought_it_up_to_date() -> None:
     cluster = led_by("A")
     cluster.client("A").ask("SET k 1")
-    wiped(cluster, "C")
+    crash_and_wipe(cluster, "C")
     cluster.client("A").ask("SET k 2")
     cluster.start("C")
     assert not may_vote(cluster, "C")
@@ -93,14 +93,14 @@ def test_a_wiped_member_joins_when_a_leader_has_brought_it_up_to_date() -> None:
 def test_a_wiped_member_does_not_join_before_it_holds_durably_what_was_committed() -> None:
     cluster = led_by("A")
     cluster.client("A").ask("SET k 1")
-    wiped(cluster, "C")
+    crash_and_wipe(cluster, "C")
     cluster.stop_disk("C")
     cluster.start("C")
     host = cluster.hosts["C"]
     for _ in range(20):
         cluster.run(50)
         while host.ops and not isinstance(host.ops[0], AppendRecords):
-            host.work_on_disk(1)  # Save only the hard state.
+            host.run_disk_ops(1)  # Save only the hard state.
     assert cluster["C"].raft.index.last_seq == 2
     assert not cluster["C"].cluster.admission._is_saving
     cluster.start_disk("C")
@@ -135,7 +135,7 @@ def test_a_wiped_member_does_not_count_for_commits_or_rounds_before_it_may_vote(
     cluster = Cluster("ABC")
     cluster.elect("A")
     cluster.client("A").ask("SET k 1")
-    wiped(cluster, "C")
+    crash_and_wipe(cluster, "C")
     cluster.hold("B")  # C never learns B's term, so it cannot become a voter.
     cluster.start("C")
     writer = cluster.client("A").send("SET k 2")
@@ -152,8 +152,8 @@ def test_a_wiped_member_does_not_believe_a_leader_that_was_deposed() -> None:
     cluster.hold("A")
     cluster.elect("B")
     assert cluster.client("B").ask("SET k acknowledged") == b"OK"
-    wiped(cluster, "C")
-    cluster.cut_off("B-C A-B")
+    crash_and_wipe(cluster, "C")
+    cluster.partition("B-C A-B")
     cluster.release("A-C")
     cluster.start("C")
     cluster.run(300)
@@ -173,8 +173,8 @@ def test_even_with_every_member_heard_it_takes_the_true_leader_to_join() -> None
     cluster.hold("A")
     cluster.elect("B")
     assert cluster.client("B").ask("SET k acknowledged") == b"OK"
-    wiped(cluster, "C")
-    cluster.cut_off("A-B B-C")
+    crash_and_wipe(cluster, "C")
+    cluster.partition("A-B B-C")
     cluster.release("A-C")
     cluster.start("C")
     cluster.run(250)
@@ -197,7 +197,7 @@ def test_every_member_must_have_told_its_term() -> None:
     cluster.client("A").ask("SET k 1")
     cluster.run(10)
     cluster.crash("E")
-    wiped(cluster, "C")
+    crash_and_wipe(cluster, "C")
     with cluster.hosts["E"].open_log() as log:
         log.save_hard_state(9, "E")  # E may have won term 9 with the vote that C has lost.
     cluster.start("C")
@@ -205,17 +205,17 @@ def test_every_member_must_have_told_its_term() -> None:
     assert cluster["C"].cluster.admission._target_seq is not None
     assert cluster["C"].raft.acknowledged_seq == cluster["A"].raft.commit_seq
     assert not may_vote(cluster, "C")
-    cluster.cut_off("E-A E-B E-D")
+    cluster.partition("E-A E-B E-D")
     cluster.start("E")
     cluster.run(2000)
     assert may_vote(cluster, "C")
-    ballot = cluster.hosts["C"].log.hard_state
-    assert (ballot.term, ballot.vote) >= (9, "C")
+    hard_state = cluster.hosts["C"].log.hard_state
+    assert (hard_state.term, hard_state.vote) >= (9, "C")
 
 
 def test_terms_that_it_may_have_voted_in_are_forsworn_before_it_votes() -> None:
     cluster = led_by("A")
-    wiped(cluster, "C")
+    crash_and_wipe(cluster, "C")
     cluster.start("C")
     cluster.run(1000)
     assert may_vote(cluster, "C")
@@ -234,7 +234,7 @@ def test_terms_that_it_may_have_voted_in_are_forsworn_before_it_votes() -> None:
 def test_the_ballot_is_on_disk_before_the_right_is() -> None:
     """In the opposite order, a crash between the two writes would allow a second vote in the same term."""
     cluster = led_by("A")
-    wiped(cluster, "C")
+    crash_and_wipe(cluster, "C")
     cluster.start("C")
     cluster.settle()
     host = cluster.hosts["C"]
@@ -248,35 +248,35 @@ def test_the_ballot_is_on_disk_before_the_right_is() -> None:
     kinds = [type(op).__name__ for op in host.ops]
     assert "SaveVoter" in kinds
     while host.log.identity.may_vote is False:
-        host.work_on_disk(1)
+        host.run_disk_ops(1)
     assert host.log.hard_state == HardState(1, "C")
 
 
 def test_it_asks_for_no_votes_and_gives_none_while_it_may_not() -> None:
     cluster = led_by("A")
-    wiped(cluster, "C")
+    crash_and_wipe(cluster, "C")
     cluster.crash("A", "B")
     cluster.start("C", "B")
     cluster.hold("C>B")
     cluster.inject("B", "C", m.PreVoteRequest(5, 100, 1))
     cluster.inject("B", "C", m.VoteRequest(5, 100, 1, True))
     cluster.run(3000)
-    told = cluster.messages("C>B")
-    assert not [message for message in told if isinstance(message, (m.VoteRequest, m.PreVoteRequest))]
-    assert not [message for message in told if isinstance(message, (m.VoteReply, m.PreVoteReply)) and message.granted]
-    assert [message for message in told if isinstance(message, AdmissionQuestion)]
+    sent = cluster.messages("C>B")
+    assert not [message for message in sent if isinstance(message, (m.VoteRequest, m.PreVoteRequest))]
+    assert not [message for message in sent if isinstance(message, (m.VoteReply, m.PreVoteReply)) and message.granted]
+    assert [message for message in sent if isinstance(message, AdmissionQuestion)]
 
 
-def campaigns_unheard(cluster: Cluster, member: str) -> int:
+def campaign_and_wipe(cluster: Cluster, member: str) -> int:
     """Let the member vote for itself, and wipe it before its vote requests arrive. Return the term."""
     cluster.hold(member)
     cluster.start_disk(member)
     cluster.settle()
-    ballot = cluster.hosts[member].log.hard_state
-    assert ballot.vote == member
-    wiped(cluster, member)
+    hard_state = cluster.hosts[member].log.hard_state
+    assert hard_state.vote == member
+    crash_and_wipe(cluster, member)
     cluster.release(member)
-    return int(ballot.term)
+    return int(hard_state.term)
 
 
 def votes_for(cluster: Cluster, member: str, candidate: str, term: int) -> bool:
@@ -297,7 +297,7 @@ def test_who_is_wiped_while_the_cluster_is_founded_does_not_vote_twice() -> None
     cluster["B"].raft.become(Campaign())
     cluster.hosts["B"].turn()
     cluster.settle()
-    term = campaigns_unheard(cluster, "B")
+    term = campaign_and_wipe(cluster, "B")
     assert cluster["A"].raft.term == cluster["C"].raft.term == 0
     cluster.start("B")
     cluster.run(250)
@@ -313,20 +313,20 @@ def test_who_is_wiped_while_it_takes_over_does_not_vote_twice() -> None:
     assert cluster["A"].raft.transfer() == "B"
     cluster.hosts["A"].turn()
     cluster.settle()
-    term = campaigns_unheard(cluster, "B")
+    term = campaign_and_wipe(cluster, "B")
     assert cluster["A"].raft.term == 1
     cluster.start("B")
     cluster.run(3000)
     assert may_vote(cluster, "B")
-    ballot = cluster.hosts["B"].log.hard_state
-    assert ballot.term > term or ballot.vote == "B"
+    hard_state = cluster.hosts["B"].log.hard_state
+    assert hard_state.term > term or hard_state.vote == "B"
     assert not votes_for(cluster, "B", "C", term)
     assert len(cluster.leaders) == 1
 
 
 def test_a_term_that_no_cluster_reaches_is_not_taken_over() -> None:
     cluster = led_by("A")
-    wiped(cluster, "C")
+    crash_and_wipe(cluster, "C")
     cluster.start("C")
     node = cluster["C"]
     node.on_peer_message("B", AdmissionAnswer(node.cluster.admission._nonce, False, 2**63 - 1))
@@ -364,7 +364,7 @@ def test_who_has_a_ballot_but_no_record_is_not_empty() -> None:
 def test_a_leader_that_has_not_committed_in_its_term_names_no_target() -> None:
     cluster = led_by("A")
     cluster.client("A").ask("SET k 1")
-    wiped(cluster, "C")
+    crash_and_wipe(cluster, "C")
     cluster.crash("A", "B")
     cluster.start("A", "B")
     cluster.hold("B>A")

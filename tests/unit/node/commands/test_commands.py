@@ -37,13 +37,13 @@ def test_every_command_has_a_test() -> None:
     elsewhere |= {name.partition("|")[0]: "test_against_redis.py" for name in (*compared, "SORT", "SORT_RO")}
     elsewhere |= {f"{kind}{verb}SUBSCRIBE": "test_pubsub.py" for kind in ("", "P", "S") for verb in ("", "UN")}
     names = {name.decode().upper() for name in led_by("A").client("A").ask("COMMAND LIST")}
-    said = set(elsewhere)
+    covered = set(elsewhere)
     for each in (each for steps in CONVERSATIONS.values() for each in steps):
         words = [each.method, *each.arguments] if each.method != "execute_command" else list(each.arguments)
-        said.add(str(words[0]).upper().replace("DELETE", "DEL"))
-        said.add(re.split("[_ ]", str(words[0]).upper())[0])
+        covered.add(str(words[0]).upper().replace("DELETE", "DEL"))
+        covered.add(re.split("[_ ]", str(words[0]).upper())[0])
     containers = {name for name in names if "|" not in name}
-    assert containers <= said, containers - said
+    assert containers <= covered, containers - covered
 
 
 @at_leader_and_follower

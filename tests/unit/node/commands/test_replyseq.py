@@ -12,7 +12,7 @@ from tests.support.forms import size
 from tests.support.small_cluster import Client, Cluster, led_by
 
 
-def telling(cluster: Cluster, at: str) -> Client:
+def replyseq_client(cluster: Cluster, at: str) -> Client:
     client = cluster.client(at)
     (_, reply) = client.ask("CLIENT REPLYSEQ ON")
     assert reply == b"OK"
@@ -22,7 +22,7 @@ def telling(cluster: Cluster, at: str) -> Client:
 def test_a_write_tells_its_own_seq_and_a_failed_one_that_of_a_read() -> None:
     cluster = led_by("A")
     for at in "AB":
-        client = telling(cluster, at)
+        client = replyseq_client(cluster, at)
         last_seq = cluster["A"].raft.index.last_seq
         assert client.ask(f"SET {at} 1") == [last_seq + 1, b"OK"]
         assert client.ask(f"INCR {at}") == [last_seq + 2, 2]
@@ -32,14 +32,14 @@ def test_a_write_tells_its_own_seq_and_a_failed_one_that_of_a_read() -> None:
 
 
 def test_it_can_be_switched_off() -> None:
-    client = telling(led_by("A"), "A")
+    client = replyseq_client(led_by("A"), "A")
     assert client.ask("CLIENT REPLYSEQ OFF") == b"OK"
     assert client.ask("PING") == b"PONG"
 
 
 def test_a_read_behind_a_pipelined_write_tells_no_earlier_seq() -> None:
     cluster = led_by("A")
-    client = telling(cluster, "A")
+    client = replyseq_client(cluster, "A")
     cluster.stop_disk("B", "C")
     client.send("SET k 1")
     cluster.settle()
@@ -52,7 +52,7 @@ def test_a_read_behind_a_pipelined_write_tells_no_earlier_seq() -> None:
 
 def test_a_read_behind_a_read_of_an_uncommitted_record_tells_no_earlier_seq() -> None:
     cluster = led_by("A")
-    client = telling(cluster, "A")
+    client = replyseq_client(cluster, "A")
     cluster.stop_disk("B", "C")
     cluster.client("A").send("SET k 1")
     cluster.settle()
@@ -68,7 +68,7 @@ def test_a_read_behind_a_read_of_an_uncommitted_record_tells_no_earlier_seq() ->
 def test_a_read_that_saw_nothing_of_the_open_batch_does_not_tell_its_seq() -> None:
     """The open batch may never be logged, and another entry would then get its seq."""
     cluster = led_by("A")
-    client = telling(cluster, "A")
+    client = replyseq_client(cluster, "A")
     cluster.stop_disk("B", "C")
     cluster.client("A").send("SET a 1")
     cluster.settle()
@@ -81,7 +81,7 @@ def test_a_read_that_saw_nothing_of_the_open_batch_does_not_tell_its_seq() -> No
 
 def test_a_read_of_the_open_batch_tells_its_seq_when_that_is_committed() -> None:
     cluster = led_by("A")
-    client = telling(cluster, "A")
+    client = replyseq_client(cluster, "A")
     cluster.stop_disk("B", "C")
     cluster.client("A").send("SET a 1")
     cluster.settle()
@@ -99,7 +99,7 @@ def test_a_read_of_the_open_batch_tells_its_seq_when_that_is_committed() -> None
 
 def test_a_transaction_of_many_keys_is_one_seq() -> None:
     cluster = led_by("A")
-    client = telling(cluster, "A")
+    client = replyseq_client(cluster, "A")
     assert client.ask("MSET a 1 b 2 c 3") == [2, b"OK"]
     assert client.ask("DEL a b") == [3, 2]
 
@@ -112,7 +112,7 @@ def test_a_long_read_tells_the_seq_of_what_it_saw(at: str) -> None:
     for start in range(0, 40_000, 4_000):
         words = (word for number in range(start, start + 4_000) for word in (b"%d" % number, b"v"))
         assert writer.ask([b"MSET", *words]) == b"OK"
-    reader = telling(cluster, at).send("KEYS *")
+    reader = replyseq_client(cluster, at).send("KEYS *")
     added = 0
     while cluster._step():
         if not reader.replies:
@@ -128,16 +128,14 @@ REQUESTS = st.sampled_from(["INCR a", "GET a", "INCR b", "GET b", "UPD c 1", "DB
 
 @settings(max_examples=size(15, 60))
 @given(
-    pending_replies=st.lists(
-        st.tuples(st.integers(0, 2), st.lists(REQUESTS, min_size=1, max_size=3), st.booleans()), max_size=8
-    )
+    steps=st.lists(st.tuples(st.integers(0, 2), st.lists(REQUESTS, min_size=1, max_size=3), st.booleans()), max_size=8)
 )
-def test_told_seqs_never_go_back_and_values_are_those_of_their_seq(pending_replies: list[Any]) -> None:
+def test_told_seqs_never_go_back_and_values_are_those_of_their_seq(steps: list[Any]) -> None:
     """Two clients use the leader and one uses a follower. The disks of B and C stall at random."""
     cluster = led_by("A")
-    clients = [telling(cluster, "A"), telling(cluster, "A"), telling(cluster, "B")]
+    clients = [replyseq_client(cluster, "A"), replyseq_client(cluster, "A"), replyseq_client(cluster, "B")]
     sent: list[list[str]] = [[], [], []]
-    for number, pending, is_stopped in pending_replies:
+    for number, pending, is_stopped in steps:
         (cluster.stop_disk if is_stopped else cluster.start_disk)("B", "C")
         clients[number].send(*pending)
         sent[number] += pending
@@ -173,7 +171,7 @@ def _history(cluster: Cluster) -> list[dict[bytes, bytes]]:
 
 def test_a_read_after_a_write_in_doubt_tells_only_what_is_committed() -> None:
     cluster = led_by("A")
-    client = telling(cluster, "A")
+    client = replyseq_client(cluster, "A")
     cluster.stop_disk("B", "C")
     client.send("SET k 1")
     cluster.run(4500)
@@ -187,7 +185,7 @@ def test_a_read_after_a_write_in_doubt_tells_only_what_is_committed() -> None:
 def test_a_read_behind_a_write_waits_with_it() -> None:
     """The read reports the seq of the write, so the write must commit first."""
     cluster = led_by("A")
-    client = telling(cluster, "A")
+    client = replyseq_client(cluster, "A")
     cluster.stop_disk("B", "C")
     client.send("SET k 1", "GET other")
     cluster.settle()
@@ -202,12 +200,12 @@ def test_a_read_behind_a_write_waits_with_it() -> None:
 def test_an_error_behind_a_write_in_doubt_does_not_tell_its_seq() -> None:
     """An unknown command reads no data, but the seq in its reply must still be committed."""
     cluster = led_by("A")
-    client = telling(cluster, "A")
+    client = replyseq_client(cluster, "A")
     cluster.stop_disk("B", "C")
     client.send("SET k 1")
     cluster.settle()
     client.send("NONSENSE")
     cluster.run(4500)
-    (_, doubt), *others = client.take()
-    assert doubt.startswith("-UNKNOWN")
+    (_, unknown), *others = client.take()
+    assert unknown.startswith("-UNKNOWN")
     assert all(seq <= 1 for seq, _ in others)

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.node.corrupt_logs import filled, flip, is_set_aside
+from tests.support.node.corrupt_logs import corrupt_record, filled_cluster, is_in_repair_mode
 from tests.support.node.secured import pipeline
 from tests.support.small_cluster import Client, Cluster, led_by
 
@@ -102,7 +102,7 @@ def test_an_isolated_node_names_no_master_and_no_usable_replica(id: str, is_sile
         cluster.run(2300)
         assert (waiting.take(), waiting.is_closed) == ([], True)
     else:
-        cluster.cut_off(id)
+        cluster.partition(id)
     assert_names_no_master(client)
     assert client.ask("SENTINEL CKQUORUM mymaster").startswith("-NOQUORUM 1 usable Sentinels.")
     assert flags(client, "REPLICAS") == dict.fromkeys("ABC", "s_down,slave,disconnected")
@@ -128,7 +128,7 @@ def test_after_an_election_timeout_no_node_sends_clients_to_a_partitioned_leader
 
 def test_a_follower_in_the_minority_does_not_name_the_leader_next_to_it() -> None:
     cluster = led_by("A", "ABCDE")
-    cluster.cut_off("A-C A-D A-E B-C B-D B-E")
+    cluster.partition("A-C A-D A-E B-C B-D B-E")
     assert_names_no_master(cluster.client("B"))
     assert cluster["B"].raft.leader == "A"
 
@@ -167,7 +167,7 @@ def test_a_waiting_question_is_answered_when_the_quorum_is_lost() -> None:
 @pytest.mark.parametrize(("request_timeout_ms", "limit_ms"), [(300, 500), (60_000, 3200)])
 def test_a_node_that_cannot_reach_the_leader_stops_waiting(request_timeout_ms: int, limit_ms: int) -> None:
     cluster = led_by("A", request_timeout_ms=request_timeout_ms)
-    cluster.cut_off("A-B")
+    cluster.partition("A-B")
     client = cluster.client("B").send("SENTINEL MASTERS")
     cluster.run(limit_ms)
     assert client.take() == [[]]
@@ -224,13 +224,13 @@ def test_addresses_come_from_the_member_list_unless_they_are_wildcards(
 
 
 def test_a_member_in_repair_is_down_and_does_not_count_toward_the_quorum(tmp_path: Path) -> None:
-    cluster = filled(tmp_path)
-    flip(cluster, "B", 17)
+    cluster = filled_cluster(tmp_path)
+    corrupt_record(cluster, "B", 17)
     cluster.start("C")
     cluster.hosts["C"].reader_is_stopped = True
     cluster.start("B")
     cluster.run(100)
-    assert is_set_aside(cluster, "B")
+    assert is_in_repair_mode(cluster, "B")
     client = cluster.client("C")
     assert_names_no_master(client)
     assert flags(client, "SENTINELS")["B"] == "s_down,sentinel,disconnected"
@@ -239,7 +239,7 @@ def test_a_member_in_repair_is_down_and_does_not_count_toward_the_quorum(tmp_pat
 
 def test_only_the_replies_before_an_unanswered_question_are_sent() -> None:
     cluster = led_by("A")
-    cluster.cut_off("B")
+    cluster.partition("B")
     requests = "ECHO before", "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", "ECHO after"
     assert pipeline(cluster.client("B"), *requests) == [b"before"]
     own = pipeline(cluster.client("B"), "CLIENT SETINFO LIB-NAME kvclient", *requests)
@@ -258,7 +258,7 @@ def test_report_as_master_applies_only_while_a_node_serves() -> None:
         client = cluster.client(id)
         assert roles(client) == (b"master",) * 3
         assert b"is_leader:%d\r\nserving:1" % (id == "A") in client.ask("INFO replication")
-    cluster.cut_off("C")
+    cluster.partition("C")
     assert roles(client) == (b"slave", b"replica", b"slave")
     assert {b"serving:0", b"master_link_status:down"} <= set(client.ask("INFO replication").split())
 

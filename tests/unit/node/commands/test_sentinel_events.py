@@ -138,7 +138,7 @@ def test_the_sentinel_port_waits_for_an_election_but_closes_without_a_quorum() -
     cluster.elect("C")
     cluster.run(100)
     assert client.take() == [[b"host", b"3002"]]
-    cluster.cut_off("B")
+    cluster.partition("B")
     for request in ("HELLO 3", "PING", "SENTINEL MASTERS", "SENTINEL REPLICAS mymaster"):
         client = at_sentinel_port(cluster, "B")
         assert pipeline(client, request) == []

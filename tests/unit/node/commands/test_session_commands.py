@@ -17,7 +17,7 @@ INTEGERS = "id age idle db sub psub multi qbuf qbuf-free obl argv-mem oll omem t
 
 MASTER = ("master", "master", "master", "1")
 SLAVE = ("slave", "slave", "replica", "1")
-CUT_OFF = ("slave", "slave", "replica", "0")
+NOT_SERVING = ("slave", "slave", "replica", "0")
 
 
 # Roles
@@ -45,7 +45,7 @@ def test_who_is_cut_off_is_no_master_and_serves_nobody() -> None:
     cluster = led_by("A")
     cluster.hold("A")
     cluster.run(3000)
-    assert roles(cluster, "A") == CUT_OFF
+    assert roles(cluster, "A") == NOT_SERVING
     info = info_fields(cluster.client("A"), "replication")
     assert (info["master_host"], info["master_link_status"], info["connected_slaves"]) == ("", "down", "0")
     assert cluster.client("A").ask("ROLE") == [b"slave", b"", 0, b"connect", 1]
@@ -54,17 +54,17 @@ def test_who_is_cut_off_is_no_master_and_serves_nobody() -> None:
 
 def test_a_follower_that_hears_its_leader_and_does_not_reach_it_serves_nobody() -> None:
     cluster = led_by("A")
-    cluster.cut_off("B>A")
+    cluster.partition("B>A")
     cluster.settle()
     assert cluster["B"].raft.leader == "A"
-    assert roles(cluster, "B") == CUT_OFF
+    assert roles(cluster, "B") == NOT_SERVING
 
 
 def test_a_new_leader_is_no_master_before_it_has_committed() -> None:
     cluster = led_by("A")
     cluster.fill_disk("A", "C")  # They can still save their votes.
     cluster.elect("B")
-    assert roles(cluster, "B") == CUT_OFF
+    assert roles(cluster, "B") == NOT_SERVING
     cluster.free_disk("A", "C")
     cluster.run(1000)
     assert roles(cluster, cluster.leaders[0]) == MASTER

@@ -502,7 +502,7 @@ def test_who_is_silent_does_not_hold_anything_either() -> None:
     cluster.fill_disk("B")
     cluster.client("A").ask("SET k 1")
     cluster.run(150)
-    cluster.cut_off("C")
+    cluster.partition("C")
     write = cluster.client("A").send("SET k 2")
     cluster.run(500)
     cluster.heal()
@@ -533,7 +533,7 @@ def test_who_has_no_right_to_vote_does_not_hold_anything_either() -> None:
 
 def test_silence_alone_is_no_want_of_room() -> None:
     cluster = led_by("A")
-    cluster.cut_off("B C")
+    cluster.partition("B C")
     write = cluster.client("A").send("SET k 1")
     cluster.run(4100)
     assert write.take() == [UNKNOWN]

@@ -20,7 +20,7 @@ STEPS = 120
 COUNTER = "count"
 
 
-class Story:
+class Scenario:
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
         self.cluster = led_by(
@@ -36,16 +36,16 @@ class Story:
         self.acknowledged = 0
 
     def run(self) -> None:
-        happenings, weights = zip(
+        actions, weights = zip(
             (self.fill, 1), (self.free, 2), (self.stop, 1), (self.restore, 2), (self.slow, 1), (self.hold, 1),
             (self.heal, 1), (self.crash, 0.3), (self.start, 1), (self.read, 2), (self.write, 6), strict=True,
         )  # fmt: skip
         for _ in range(STEPS):
-            happening = self.random.choices(happenings, weights)[0]
-            happening(self.cluster.hosts[self.random.choice(self.ids)])
+            action = self.random.choices(actions, weights)[0]
+            action(self.cluster.hosts[self.random.choice(self.ids)])
             self.pass_time(self.random.choice([0, 1, 40, 200, 700]))
 
-    def end_well(self) -> None:
+    def clear_faults(self) -> None:
         for host in self.cluster.hosts.values():
             self.start(host)
             self.restore(host)
@@ -128,11 +128,11 @@ class Story:
 
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_nothing_is_lost_and_nothing_untrue_is_said(seed: int) -> None:
-    story = Story(seed)
+    scenario = Scenario(seed)
     try:
-        story.run()
-        story.end_well()
-        story.check()
+        scenario.run()
+        scenario.clear_faults()
+        scenario.check()
     except Exception as error:
-        error.add_note(f"seed {seed}: {story.cluster!r}")
+        error.add_note(f"seed {seed}: {scenario.cluster!r}")
         raise

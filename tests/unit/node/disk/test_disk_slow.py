@@ -8,7 +8,7 @@ from tests.support.forms import size
 from tests.support.node.failovers import drop_timeout_now
 from tests.support.small_cluster import Cluster, led_by
 
-HAND_OVER = "handing over leadership"
+TRANSFER = "handing over leadership"
 
 
 def stalled_ms(cluster: Cluster, member_id: str) -> int:
@@ -31,10 +31,10 @@ def test_a_stalled_leader_makes_way_after_an_election_timeout() -> None:
     assert 470 <= stalled_ms(cluster, "A") <= 480
     cluster.run(90)
     assert cluster.leaders == ["B"]
-    (told,) = cluster.hosts["A"].logged(HAND_OVER)
-    assert told["to"] == "B"
-    assert 500 < told["ms"] <= 560
-    assert "the disk is slow" in told["because"]
+    (fields,) = cluster.hosts["A"].logged(TRANSFER)
+    assert fields["to"] == "B"
+    assert 500 < fields["ms"] <= 560
+    assert "the disk is slow" in fields["because"]
     assert [cluster.client(at).ask("INCR n") for at in "ABC"] == [1, 2, 3]
 
 
@@ -75,7 +75,7 @@ def test_followers_are_not_lost_meanwhile() -> None:
         assert [cluster.client(at).ask("GET k") for at in "ABC"] == [b"0"] * 3
     assert cluster.leaders == ["A"]
     assert cluster["A"].raft.term == 1
-    assert cluster.hosts["A"].logged(HAND_OVER) == []
+    assert cluster.hosts["A"].logged(TRANSFER) == []
     cluster.start_disk("B")
     cluster.run(300)
     assert cluster.leaders == ["A"]  # An election needs a second working disk to save its vote.
@@ -108,7 +108,7 @@ def test_a_disk_that_stalls_again_makes_way_again() -> None:
         cluster.start_disk("A")
         cluster.run(100)
         cluster.elect("A")
-    assert len(cluster.hosts["A"].logged(HAND_OVER)) == 2
+    assert len(cluster.hosts["A"].logged(TRANSFER)) == 2
     assert cluster.hosts["A"].logged("stepping down") == []
 
 
@@ -120,8 +120,8 @@ def test_if_handing_over_fails_it_steps_down_and_leaves_the_election_to_others()
     assert cluster.leaders == ["A"]
     cluster.run(100)
     assert cluster.leaders == []
-    (told,) = cluster.hosts["A"].logged("stepping down")
-    assert told["ms"] > 1500
+    (fields,) = cluster.hosts["A"].logged("stepping down")
+    assert fields["ms"] > 1500
     cluster.run(1100)
     assert cluster.leaders in (["B"], ["C"])
     assert cluster["A"].raft.term == 2

@@ -116,7 +116,7 @@ def test_a_pipeline_that_survives_in_part_continues_after_its_last_logged_write(
     commands = [command for number in range(6) for command in ("INCR n", "GET n", f"SET k{number} {'x' * 600}")]
     client = cluster.client("B").send(*commands)
     cluster.settle()
-    appends = cluster.links["A", "C", "data"].on_its_way[cluster.hosts["C"]]
+    appends = cluster.links["A", "C", "data"].in_flight[cluster.hosts["C"]]
     written = cluster.hosts["A"].records
     assert len(written) > 5
     appends.clear()
@@ -151,7 +151,7 @@ def test_a_request_of_the_current_term_is_not_settled_with_those_of_the_previous
     cluster.campaign("C")
     cluster.hosts["B"].turn()
     step_until(cluster, lambda: cluster.hosts["B"].ops)
-    cluster.hosts["B"].work_on_disk()
+    cluster.hosts["B"].run_disk_ops()
     cluster.settle()
     assert cluster["B"].raft.leader == "C"
     client = cluster.client("B").send("INCR n")
@@ -167,7 +167,7 @@ def test_the_outcome_is_kept_while_later_requests_come_and_go():
     cluster.hold("A>B")
     client = cluster.client("B").send("INCR n")
     cluster.settle()
-    link = cluster.links["A", "B", "data"].on_its_way[cluster.hosts["B"]]
+    link = cluster.links["A", "B", "data"].in_flight[cluster.hosts["B"]]
     (replies,) = cluster.messages("A>B", ForwardReplies)
     assert replies.outcomes[0][2] == b":1\r\n"
     link.pop()
@@ -333,7 +333,7 @@ def test_an_earlier_fence_settles_its_requests_although_the_link_broke_again():
     cluster.hold("A>B")
     cluster.start_disk("A", "C")
     cluster.run(60)  # The fence and the second write commit, but B does not know yet.
-    cluster.cut_off("B>A")
+    cluster.partition("B>A")
     cluster.settle()
     cluster.release("A>B")
     cluster.run(60)

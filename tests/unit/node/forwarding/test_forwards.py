@@ -117,7 +117,7 @@ def test_a_broken_link_leaves_a_forward_in_doubt_and_it_never_runs_twice(broken:
     cluster.hold("A>B" if received else "B>A")
     client = cluster.client("B").send("INCR n")
     cluster.settle()
-    cluster.cut_off(broken)
+    cluster.partition(broken)
     cluster.settle()
     (reply,) = client.take()
     assert reply.startswith("-UNKNOWN the command may or may not have been applied")
@@ -132,7 +132,7 @@ def test_reads_in_a_forward_that_is_in_doubt_are_refused_not_in_doubt() -> None:
     cluster.hold("B>A")
     client = cluster.client("B").send("INCR n", "GET n")
     cluster.settle()
-    cluster.cut_off("B>A")
+    cluster.partition("B>A")
     cluster.settle()
     write, read = client.take()
     assert write.startswith("-UNKNOWN")
@@ -190,8 +190,8 @@ def test_outcomes_for_an_earlier_life_are_not_taken() -> None:
     cluster.settle()
     cluster.start_disk("A", "C")
     cluster.settle()
-    told = [outcome[0] for replies in cluster.messages("A>B", ForwardReplies) for outcome in replies.outcomes]
-    assert told == [later.requests[0][0]]
+    answered_ids = [outcome[0] for replies in cluster.messages("A>B", ForwardReplies) for outcome in replies.outcomes]
+    assert answered_ids == [later.requests[0][0]]
     cluster.release("A>B")
     cluster.settle()
     assert client.take() == [b"OK"]
@@ -233,7 +233,7 @@ def test_what_was_forwarded_and_not_logged_is_dropped_with_its_link() -> None:
 def test_a_follower_does_not_forward_while_the_leader_can_not_answer() -> None:
     """Replies use the channel that the leader dials. Waiting for it avoids an unknown outcome."""
     cluster = led_by("A")
-    cluster.cut_off("A>B")
+    cluster.partition("A>B")
     cluster.settle()
     client = cluster.client("B").send("INCR n")
     cluster.settle()

@@ -85,7 +85,7 @@ def test_a_connection_keeps_its_scripts_across_a_leader_change(version, at, next
 
 def test_a_connection_keeps_the_script_of_a_refused_eval():
     cluster = led_by("A")
-    cluster.cut_off("B")
+    cluster.partition("B")
     client = cluster.client("B").send(eval_(CREDIT))
     cluster.run(5_000)
     assert client.take()[0].startswith("-CLUSTERDOWN")
@@ -174,7 +174,7 @@ def test_a_refused_script_flush_removes_nothing(at):
     flushing, other = cluster.client(at), cluster.client(at)
     for client in (flushing, other):
         client.ask(eval_(CREDIT))
-    cluster.cut_off(at)
+    cluster.partition(at)
     cluster.run(3_000)
     flushing.send("SCRIPT FLUSH")
     cluster.run(5_000)
@@ -251,7 +251,7 @@ def test_an_uncommitted_script_load_is_not_acknowledged_and_is_rolled_back():
     cluster.stop_disk("B", "C")
     clients = [cluster.client("A"), cluster.client("A")]
     assert [pipeline(client, load(CREDIT)) for client in clients] == [[], []]
-    cluster.cut_off("A")
+    cluster.partition("A")
     cluster.run(3_000)
     assert not cluster["A"].applier.keyspace.scripts.count
 

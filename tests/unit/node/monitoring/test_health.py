@@ -8,7 +8,7 @@ import pytest
 
 from kvnode import log_events
 from kvnode.runtime.http.routes import why_not_ready
-from tests.support.node.stale_directories import set_back
+from tests.support.node.stale_directories import rolled_back_cluster
 from tests.support.small_cluster import Cluster, led_by
 
 
@@ -72,7 +72,7 @@ def test_a_new_cluster_waits_for_all_members() -> None:
 
 
 def test_a_member_that_holds_what_its_leader_lacks() -> None:
-    cluster = set_back("AB")
+    cluster = rolled_back_cluster("AB")
     cluster.start("A", "B")
     cluster.elect("A")
     cluster.start("C")
@@ -88,32 +88,32 @@ def test_a_member_that_holds_what_its_leader_lacks() -> None:
     assert cluster["A"].status.why_no_writes() == why
 
 
-def told(cluster: Cluster, member: str, beginning: str) -> list[dict[str, object]]:
-    return [fields for _, event, fields in cluster.hosts[member].log_events if event.startswith(beginning)]
+def logged(cluster: Cluster, member: str, prefix: str) -> list[dict[str, object]]:
+    return [fields for _, event, fields in cluster.hosts[member].log_events if event.startswith(prefix)]
 
 
 def test_a_node_that_waits_for_others_says_so_once_for_each_time() -> None:
     cluster = Cluster(down="BC")
     cluster.run(20_000)
-    (line,) = told(cluster, "A", "waiting: there is no leader")
+    (line,) = logged(cluster, "A", "waiting: there is no leader")
     assert line["reason"] == cluster["A"].status.why_no_leader()
     cluster.start("B", "C")
     cluster.run(3000)
     cluster.crash("B", "C")
     cluster.run(20_000)
-    assert len(told(cluster, "A", "waiting: there is no leader")) == 2
+    assert len(logged(cluster, "A", "waiting: there is no leader")) == 2
 
 
 def test_a_log_from_the_future_is_told_of_once() -> None:
     cluster = led_by("A", cluster_version_max=1)
     cluster.client("A").ask("SET k 1")
-    assert told(cluster, "A", log_events.LOG_TIME_AHEAD) == []
+    assert logged(cluster, "A", log_events.LOG_TIME_AHEAD) == []
     cluster.crash("A", "B", "C")
     for host in cluster.hosts.values():
         host.wall_offset_ms = -3 * 365 * 86_400_000
     cluster.start("A", "B", "C")
     cluster.run(5000)
-    assert [told(cluster, id, log_events.LOG_TIME_AHEAD) for id in "ABC"] == [[{"days": 1095}]] * 3
+    assert [logged(cluster, id, log_events.LOG_TIME_AHEAD) for id in "ABC"] == [[{"days": 1095}]] * 3
 
 
 @pytest.mark.parametrize("fault", ["restart", "slow link", "needs a checkpoint"])

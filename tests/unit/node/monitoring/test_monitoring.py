@@ -26,8 +26,8 @@ def calls(cluster: Cluster, at: str, *commands: str) -> list[float]:
 
 
 def lookups(cluster: Cluster, at: str) -> tuple[int, int]:
-    told = info_fields(cluster.client(at), "stats")
-    return int(told["keyspace_hits"]), int(told["keyspace_misses"])
+    fields = info_fields(cluster.client(at), "stats")
+    return int(fields["keyspace_hits"]), int(fields["keyspace_misses"])
 
 
 def ask_all(client: Client, requests: list[str]) -> list[Any]:

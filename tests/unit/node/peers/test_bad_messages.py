@@ -84,12 +84,12 @@ def array_of(message: Any) -> list[Any]:
     return found
 
 
-def places(value: Any, path: tuple[int, ...] = ()) -> Iterator[tuple[int, ...]]:
+def field_paths(value: Any, path: tuple[int, ...] = ()) -> Iterator[tuple[int, ...]]:
     """Yield the index path of each value in a nested array."""
     for position, each in enumerate(value):
         yield (*path, position)
         if isinstance(each, list):
-            yield from places(each, (*path, position))
+            yield from field_paths(each, (*path, position))
 
 
 def changed(value: list[Any], path: tuple[int, ...], new: Any) -> list[Any]:
@@ -98,9 +98,9 @@ def changed(value: list[Any], path: tuple[int, ...], new: Any) -> list[Any]:
     return [*value[:position], inner, *value[position + 1 :]]
 
 
-def mutants(good: list[Any]) -> Iterator[list[Any]]:
+def invalid_variants(good: list[Any]) -> Iterator[list[Any]]:
     """Yield the message with each field replaced by each wrong type, and truncated at each field."""
-    for path in places(good):
+    for path in field_paths(good):
         old = good
         for position in path:
             old = old[position]
@@ -114,24 +114,24 @@ def mutants(good: list[Any]) -> Iterator[list[Any]]:
         yield good[:length]
 
 
-class Played:
+class FakePeer:
     """Sends messages to one node as member C."""
 
     def __init__(self, cluster: Cluster, node: str) -> None:
         self.host = cluster.hosts[node]
         self.cluster = cluster
 
-    def says(self, channel: str, *arrays: Any) -> bool:
+    def send(self, channel: str, *arrays: Any) -> bool:
         """Send the messages on a new link, and return whether it stays open."""
         link_id = self.host.next_id()
         if channel == "answers":
             self.host.post("on_dialed", link_id, "C", "records", "C:1")
-            greeting: list[Any] = ["welcome", wire.VERSION, SUPPORTED, ""]
+            handshake: list[Any] = ["welcome", wire.VERSION, SUPPORTED, ""]
         else:
             self.host.post("on_accepted", link_id, "C:1")
-            greeting = [wire.MAGIC, wire.VERSION, self.cluster.cluster_id, "C", self.host.id, channel]
-            greeting += [None, None, SUPPORTED, None, SUPPORTED, ""]
-        self.host.post("on_link_bytes", link_id, frame(greeting))
+            handshake = [wire.MAGIC, wire.VERSION, self.cluster.cluster_id, "C", self.host.id, channel]
+            handshake += [None, None, SUPPORTED, None, SUPPORTED, ""]
+        self.host.post("on_link_bytes", link_id, frame(handshake))
         for array in arrays:
             body = msgpack.packb(array)
             self.host.post("on_link_bytes", link_id, len(body).to_bytes(4, "big") + body)
@@ -157,7 +157,7 @@ def cluster() -> Cluster:
     return cluster
 
 
-def check_well(cluster: Cluster) -> None:
+def check_healthy(cluster: Cluster) -> None:
     assert cluster.leaders == ["A"]
     assert cluster["A"].raft.term == cluster["B"].raft.term == 1
     assert cluster.client("B").ask("SET after 1") == b"OK"
@@ -168,27 +168,27 @@ def check_well(cluster: Cluster) -> None:
 @pytest.mark.parametrize("node", size(["B"], ["A", "B"]))
 @pytest.mark.parametrize(("channel", "message"), GOOD, ids=[type(message).__name__ for _, message in GOOD])
 def test_a_field_of_any_other_type_costs_the_link(cluster: Cluster, node: str, channel: str, message: Any) -> None:
-    played = Played(cluster, node)
+    peer = FakePeer(cluster, node)
     count = 0
-    for array in mutants(array_of(message)):
-        assert not played.says(channel, array), array
+    for array in invalid_variants(array_of(message)):
+        assert not peer.send(channel, array), array
         count += 1
     assert count > 15
     cluster.run(links.REPEAT_MS + 100)
-    assert played.dropped() == count
-    check_well(cluster)
+    assert peer.dropped() == count
+    check_healthy(cluster)
 
 
 @pytest.mark.parametrize("node", ["A", "B"])
 def test_one_of_each_kind_is_taken(cluster: Cluster, node: str) -> None:
     """This shows that the previous test's messages are rejected because of the changed field."""
-    played = Played(cluster, node)
+    peer = FakePeer(cluster, node)
     for channel, message in GOOD:
-        assert played.says(channel, array_of(message)) or isinstance(message, (list, m.Heartbeat, m.ConflictHint)), (
+        assert peer.send(channel, array_of(message)) or isinstance(message, (list, m.Heartbeat, m.ConflictHint)), (
             message
         )
     cluster.run(200)
-    check_well(cluster)
+    check_healthy(cluster)
 
 
 # Records with valid checksums and invalid contents
@@ -223,7 +223,7 @@ def unknown_entries() -> Iterator[Any]:
     for good in ENTRIES:
         yield [*good, b"more"]
         yield good[:-1]
-        for path in places(good):
+        for path in field_paths(good):
             yield from (changed(good, path, new) for new in TYPES if type(new) is not bytes and new != [])
 
 
@@ -239,7 +239,7 @@ def check_refused(cluster: Cluster, payload: list[Any]) -> None:
     raw = frame_record(msgpack.packb(payload))[0]
     append = m.Append(1, index.last_seq, index.last_term, index.last_seq, 0, 0, index.last_seq + 1)
     link = cluster.links["A", "B", "data"]
-    link.on_its_way[cluster.hosts["B"]].append(wire.encode_append(append, raw))
+    link.in_flight[cluster.hosts["B"]].append(wire.encode_append(append, raw))
     cluster.settle()
     assert link.ids[cluster.hosts["B"]] not in cluster.hosts["B"].connections, payload
     assert (index.last_seq, index.last_checksum) == before, payload
@@ -252,7 +252,7 @@ def test_a_record_with_an_entry_that_can_not_be_applied_is_refused(cluster: Clus
     reasons = {str(fields["reason"]) for _, event, fields in cluster.hosts["B"].log_events if event == "link dropped"}
     assert all("cannot apply a record" in reason for reason in reasons)
     assert any("'GEOADD' with 3 fields): the sender may be running a newer release" in reason for reason in reasons)
-    check_well(cluster)
+    check_healthy(cluster)
 
 
 def test_a_record_with_a_field_of_another_type_is_refused(cluster: Cluster) -> None:
@@ -263,7 +263,7 @@ def test_a_record_with_a_field_of_another_type_is_refused(cluster: Cluster) -> N
                 check_refused(cluster, [*good[:position], new, *good[position + 1 :]])
     for time_ms in (2**53, 2**63 - 1):
         check_refused(cluster, [*good[:3], time_ms, *good[4:]])
-    check_well(cluster)
+    check_healthy(cluster)
 
 
 @pytest.mark.parametrize(

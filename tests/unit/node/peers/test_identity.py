@@ -51,8 +51,8 @@ class LingeringLink(Link):
     """Delivers a refusal before it closes, as TCP does."""
 
     def close(self):
-        while self.on_its_way[self.sender]:
-            self.sender.post("on_link_bytes", self.ids[self.sender], self.on_its_way[self.sender].popleft())
+        while self.in_flight[self.sender]:
+            self.sender.post("on_link_bytes", self.ids[self.sender], self.in_flight[self.sender].popleft())
         super().close()
 
 

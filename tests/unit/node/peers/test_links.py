@@ -30,11 +30,11 @@ def host() -> Host:
     return Cluster("ABC", down="BC").hosts["A"]
 
 
-def dial(host: Host, greeting: list[Any], *data: bytes, address: str = "somewhere:1") -> list[Any]:
+def dial(host: Host, handshake: list[Any], *data: bytes, address: str = "somewhere:1") -> list[Any]:
     """Connect with this handshake, and return the host's first reply."""
     link_id = host.next_id()
     host.post("on_accepted", link_id, address)
-    for each in (frame(greeting), *data):
+    for each in (frame(handshake), *data):
         host.post("on_link_bytes", link_id, each)
     host.turn()
     written = b"".join(data for link, data in host.outputs.link_writes if link == link_id)
@@ -53,7 +53,7 @@ REFUSED = ["refused", "another cluster or another set of members", "closed"]
 
 
 @pytest.mark.parametrize(
-    ("members", "name", "told"),
+    ("members", "name", "detail"),
     [
         (None, "other name", "'B' did not send its configuration"),
         (["A", 5], "other name", "'B' did not send its configuration"),
@@ -63,16 +63,16 @@ REFUSED = ["refused", "another cluster or another set of members", "closed"]
     ],
 )
 def test_a_stranger_hears_nothing_of_the_cluster_and_the_operator_reads_what_differs(
-    members: Any, name: str, told: str
+    members: Any, name: str, detail: str
 ) -> None:
     host = Cluster("ABC", down="BC", cluster_name="ours").hosts["A"]
-    greeting = hello(cluster=cluster_id(members if isinstance(members, str) else "ABC", name))
+    handshake = hello(cluster=cluster_id(members if isinstance(members, str) else "ABC", name))
     if members is not None:
-        greeting += [list(members), name]
-    assert dial(host, greeting) == REFUSED
+        handshake += [list(members), name]
+    assert dial(host, handshake) == REFUSED
     (line,) = dropped(host)
     ours = "this node has the members A, B, C and the cluster name 'ours'"
-    assert line["reason"] == f"another cluster or another set of members: {told}; {ours}"
+    assert line["reason"] == f"another cluster or another set of members: {detail}; {ours}"
 
 
 def test_a_difference_is_told_once_an_hour_and_at_once_when_it_has_changed(host: Host) -> None:
@@ -88,8 +88,8 @@ def test_who_dials_names_its_members_where_they_are_few(host: Host) -> None:
     host.post("on_dialed", 1000, "B", DATA, "B:1")
     host.turn()
     (written,) = (data for link, data in host.outputs.link_writes if link == 1000)
-    told = ["A", "B", "C"], "", SUPPORTED, int(host.wall_ms), SUPPORTED, "", host.up.compatibility.run_id
-    assert unpack(Frames(1000).feed(written)[0]) == [*hello(sender="A", receiver="B"), *told]
+    extra_fields = ["A", "B", "C"], "", SUPPORTED, int(host.wall_ms), SUPPORTED, "", host.up.compatibility.run_id
+    assert unpack(Frames(1000).feed(written)[0]) == [*hello(sender="A", receiver="B"), *extra_fields]
 
 
 @pytest.mark.parametrize(
@@ -109,8 +109,8 @@ def test_a_field_of_another_type_is_refused(host: Host, fields: dict[str, Any]) 
 def test_tools_are_no_members_and_ask_side_by_side(host: Host) -> None:
     ends = frame([wire._TYPES.index(wire.Fetch), 1, 0, 0, 100])
     for _ in range(2):
-        greeting = hello(sender="", receiver="", channel=RECORDS)
-        assert dial(host, greeting, ends) == ["welcome", wire.VERSION]
+        handshake = hello(sender="", receiver="", channel=RECORDS)
+        assert dial(host, handshake, ends) == ["welcome", wire.VERSION]
     assert len({peer for peer, _ in host.node.peers.links.accepted}) == 2
     for channel in (CONTROL, DATA):
         assert dial(host, hello(sender="", channel=channel))[::2] == ["refused", "closed"]

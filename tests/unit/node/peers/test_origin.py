@@ -84,7 +84,7 @@ def test_an_empty_member_saves_the_leaders_origin_before_anything_else():
     cluster.stop_disk("C")
     cluster.start("C")
     cluster.run(200)
-    cluster.hosts["C"].work_on_disk(1)
+    cluster.hosts["C"].run_disk_ops(1)
     assert durable_origin(cluster, "C") == durable_origin(cluster, "A") != ""
 
 
@@ -168,7 +168,7 @@ def test_a_member_that_is_restored_again_loses_no_write():
 @pytest.mark.parametrize("gone", ["", "A"])
 def test_a_reply_from_a_later_term_makes_a_restored_member_wait_for_a_leader(gone):
     cluster = restored_again(gone_members=gone)
-    cluster.cut_off("A-C")
+    cluster.partition("A-C")
     cluster.start("B", "C")
     cluster.run(300)
     cluster.start("A")

@@ -20,7 +20,7 @@ OURS = cluster_id("ABC")
 GOOD = [wire.MAGIC, wire.VERSION, OURS, "B", "A", "data"]
 
 
-def shake_hands(hello: list[Any], *, pieces: int = 1) -> tuple[list[Any], bool]:
+def handshake(hello: list[Any], *, pieces: int = 1) -> tuple[list[Any], bool]:
     """Return A's reply to the handshake, and whether A closes the connection."""
     host = Cluster("ABC", down="BC").hosts["A"]
     host.post("on_accepted", 99, "somewhere")
@@ -36,7 +36,7 @@ def shake_hands(hello: list[Any], *, pieces: int = 1) -> tuple[list[Any], bool]:
 
 @pytest.mark.parametrize("pieces", [1, 2, 1000])
 def test_a_member_is_welcome(pieces: int) -> None:
-    assert shake_hands(GOOD, pieces=pieces) == (["welcome", wire.VERSION], False)
+    assert handshake(GOOD, pieces=pieces) == (["welcome", wire.VERSION], False)
 
 
 @pytest.mark.parametrize(
@@ -60,7 +60,7 @@ def test_a_member_is_welcome(pieces: int) -> None:
 def test_a_stranger_is_refused_with_the_reason(position: int, value: Any, reason: str) -> None:
     hello = [*GOOD]
     hello[position] = value
-    answer, is_closed = shake_hands(hello)
+    answer, is_closed = handshake(hello)
     assert is_closed
     assert answer[0] == "refused"
     assert reason in answer[1]
@@ -68,12 +68,12 @@ def test_a_stranger_is_refused_with_the_reason(position: int, value: Any, reason
 
 @pytest.mark.parametrize("hello", [GOOD[:5], [], [[1]], [wire.MAGIC]])
 def test_a_short_hello_is_refused(hello: list[Any]) -> None:
-    answer, is_closed = shake_hands(hello)
+    answer, is_closed = handshake(hello)
     assert (answer[0], is_closed) == ("refused", True)
 
 
 def test_a_later_version_may_say_more() -> None:
-    assert shake_hands([*GOOD, "more"]) == (["welcome", wire.VERSION], False)
+    assert handshake([*GOOD, "more"]) == (["welcome", wire.VERSION], False)
 
 
 @pytest.mark.parametrize(
@@ -100,18 +100,18 @@ def test_who_does_not_shake_hands_in_time_is_dropped() -> None:
     host = cluster.hosts["A"]
     host.post("on_accepted", 99, "somewhere")
     cluster.run(4900)
-    assert [note[1] for note in host.log_events].count("link dropped") == 0
+    assert [line[1] for line in host.log_events].count("link dropped") == 0
     cluster.run(200)
-    assert [note[1] for note in host.log_events].count("link dropped") == 1
+    assert [line[1] for line in host.log_events].count("link dropped") == 1
 
 
 @pytest.mark.parametrize("channel", wire.CHANNELS)
 def test_a_malformed_message_drops_the_link_and_not_the_node(channel: str) -> None:
     cluster = led_by("A")
     link = cluster.links["B", "A", channel]
-    link.on_its_way[cluster.hosts["A"]].append(frame([99, 1]))
+    link.in_flight[cluster.hosts["A"]].append(frame([99, 1]))
     cluster.settle()
-    assert ("warning", "link dropped") in [note[:2] for note in cluster.hosts["A"].log_events]
+    assert ("warning", "link dropped") in [line[:2] for line in cluster.hosts["A"].log_events]
     cluster.run(50)
     assert cluster.client("B").ask("SET k 1") == b"OK"
 
@@ -119,7 +119,7 @@ def test_a_malformed_message_drops_the_link_and_not_the_node(channel: str) -> No
 def test_a_message_on_the_wrong_lane_drops_the_link() -> None:
     cluster = led_by("A")
     link = cluster.links["B", "A", "data"]
-    link.on_its_way[cluster.hosts["A"]].append(wire.encode(m.HeartbeatReply(1, 1, True, True)))
+    link.in_flight[cluster.hosts["A"]].append(wire.encode(m.HeartbeatReply(1, 1, True, True)))
     cluster.settle()
     assert "HeartbeatReply on the data channel" in str(cluster.hosts["A"].log_events)
 
@@ -229,7 +229,7 @@ def test_a_read_that_comes_back_short_is_asked_again() -> None:
     lost = host.reads.popleft()
     host.post("on_read", lost.peer, lost.token, b"")
     host.turn()
-    assert "records could not be read for a member" in [note[1] for note in host.log_events]
+    assert "records could not be read for a member" in [line[1] for line in host.log_events]
     host.reader_is_stopped = False
     cluster.run(1500)
     assert cluster.log("C") == cluster.log("A")

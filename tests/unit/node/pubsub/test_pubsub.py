@@ -106,7 +106,7 @@ def test_a_node_that_is_catching_up_delays_a_subscription():
 def test_a_node_without_a_leader_closes_its_subscriptions():
     cluster = led_by("A")
     client = subscriber(cluster, "B")
-    cluster.cut_off("B")
+    cluster.partition("B")
     cluster.run(TIMEOUT_MS - 100)
     assert not client.is_closed
     assert cluster.client("A").ask("PUBSUB NUMSUB c") == [b"c", 0]

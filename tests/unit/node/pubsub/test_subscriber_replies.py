@@ -22,7 +22,7 @@ def publish(cluster, *messages):
         cluster.client("A").ask(f"PUBLISH {message}")
 
 
-def heard(client):
+def received(client):
     return [b" ".join(part for part in reply if isinstance(part, bytes)).decode() for reply in client.take()]
 
 
@@ -54,7 +54,7 @@ def test_a_reply_follows_a_backlog_that_takes_many_turns(monkeypatch):
     cluster.settle()
     client.send("UNSUBSCRIBE")
     cluster.run(60)
-    assert heard(client) == [*(f"message old {number}" for number in range(30)), "unsubscribe old"]
+    assert received(client) == [*(f"message old {number}" for number in range(30)), "unsubscribe old"]
 
 
 def test_a_later_command_does_not_use_the_barrier_of_an_earlier_one():
@@ -68,7 +68,7 @@ def test_a_later_command_does_not_use_the_barrier_of_an_earlier_one():
     cluster.settle()
     cluster.heal()
     cluster.run(60)
-    assert heard(late) == ["message old 1", "unsubscribe old"]
+    assert received(late) == ["message old 1", "unsubscribe old"]
 
 
 @any_fault
@@ -81,7 +81,7 @@ def test_the_order_holds_through_a_failover(fault):
     cluster.settle()
     fault(cluster)
     cluster.run(1_000)
-    assert heard(client) == ["message old 1", "unsubscribe old"]
+    assert received(client) == ["message old 1", "unsubscribe old"]
 
 
 def test_a_deposed_leader_does_not_answer_from_its_own_state():
@@ -95,7 +95,7 @@ def test_a_deposed_leader_does_not_answer_from_its_own_state():
     cluster.run(100)
     cluster.heal()
     cluster.run(1_000)
-    assert heard(client) == ["message old 1", "unsubscribe old"]
+    assert received(client) == ["message old 1", "unsubscribe old"]
 
 
 @pytest.mark.parametrize(
@@ -115,14 +115,14 @@ def test_a_subscription_gets_the_messages_that_overtake_its_barrier(commands, ex
     client.send(*commands)
     cluster.hold_link(confirmations)
     cluster.settle()
-    held = confirmations.on_its_way[cluster.hosts["B"]].pop()
-    cluster.let_go_link(confirmations)
+    held = confirmations.in_flight[cluster.hosts["B"]].pop()
+    cluster.release_link(confirmations)
     publish(cluster, "new 1", "old 2")
     cluster.run(20)
     assert cluster["B"].applier.applied_seq == cluster["A"].applier.applied_seq
-    confirmations.on_its_way[cluster.hosts["B"]].append(held)
+    confirmations.in_flight[cluster.hosts["B"]].append(held)
     cluster.run(60)
-    assert heard(client) == expected
+    assert received(client) == expected
 
 
 def test_at_the_leader_a_subscription_gets_what_a_later_read_has_missed():
@@ -132,7 +132,7 @@ def test_at_the_leader_a_subscription_gets_what_a_later_read_has_missed():
     reader = cluster.client("A").send("GET result")
     cluster.client("A").send("MULTI", "SET result 1", "PUBLISH result 1", "EXEC")
     cluster.run(60)
-    assert (reader.take(), heard(client)) == ([None], ["subscribe result", "message result 1"])
+    assert (reader.take(), received(client)) == ([None], ["subscribe result", "message result 1"])
 
 
 def test_a_blocked_subscriber_holds_up_no_message():
@@ -143,7 +143,7 @@ def test_a_blocked_subscriber_holds_up_no_message():
     cluster.settle()
     publish(cluster, "old 1")
     cluster.run(60)
-    assert heard(other) == heard(blocked) == ["message old 1"]
+    assert received(other) == received(blocked) == ["message old 1"]
 
 
 def test_a_command_that_times_out_at_a_lagging_node_closes_only_its_own_connection():
@@ -155,13 +155,13 @@ def test_a_command_that_times_out_at_a_lagging_node_closes_only_its_own_connecti
     cluster.run(5_000)
     cluster.heal()
     cluster.run(200)
-    assert (client.take(), client.is_closed, heard(other)) == ([], True, ["message old 1"])
+    assert (client.take(), client.is_closed, received(other)) == ([], True, ["message old 1"])
 
 
 def test_a_command_that_waits_for_a_lost_quorum_ends_with_its_connection():
     cluster = led_by("A")
     client = subscribed(cluster, "B")
-    cluster.cut_off("B")
+    cluster.partition("B")
     client.send("PING")
     cluster.run(5_000)
     assert (client.take(), client.is_closed) == ([], True)

@@ -34,7 +34,7 @@ def errors(host: Host, event: str = "histories differ") -> list[dict[str, Any]]:
     return host.logged(event)
 
 
-def was_set_aside(cluster: Cluster, member: str) -> bool:
+def has_resynced(cluster: Cluster, member: str) -> bool:
     return bool(errors(cluster.hosts[member], "set aside: this log is not the cluster's"))
 
 
@@ -78,8 +78,8 @@ def test_a_follower_that_differs_sets_itself_aside_and_heals() -> None:
     assert (error["member"], error["seq"], error["record_ends_at"]) == ("C", 4, 4)
     assert error["verdict"] == "C has diverged from the quorum (A, B) and will resync automatically"
     assert len(set(error["checksums"].split())) == 3
-    (aside,) = errors(cluster.hosts["C"], "set aside: this log is not the cluster's")
-    assert aside == {"after_seq": 3, "reason": "the log has diverged from the quorum (A, B) at seq 4"}
+    (resync,) = errors(cluster.hosts["C"], "set aside: this log is not the cluster's")
+    assert resync == {"after_seq": 3, "reason": "the log has diverged from the quorum (A, B) at seq 4"}
     assert agree(cluster, "A", "B", "C")
     assert cluster.local("C", "k") == b"8"
     assert cluster.leaders == ["A"]
@@ -97,8 +97,8 @@ def test_a_leader_that_differs_sets_itself_aside_and_another_is_elected() -> Non
     (error,) = errors(cluster.hosts["A"])
     assert error["verdict"] == "leader A has diverged from the quorum (B, C) and will resync automatically"
     assert error["seq"] == 7
-    assert not was_set_aside(cluster, "B")
-    assert not was_set_aside(cluster, "C")
+    assert not has_resynced(cluster, "B")
+    assert not has_resynced(cluster, "C")
     assert not cluster.hosts["A"].logged("handing over leadership")
     assert len(cluster.leaders) == 1
     assert agree(cluster, "A", "B", "C")
@@ -113,8 +113,8 @@ def test_while_no_majority_is_known_nothing_is_cut(wrong: str) -> None:
     cluster.start("A", "C")
     cluster.elect("A")
     cluster.run(20_000)
-    assert not was_set_aside(cluster, "A")
-    assert not was_set_aside(cluster, "C")
+    assert not has_resynced(cluster, "A")
+    assert not has_resynced(cluster, "C")
     assert cluster.leaders == ["A"]
     assert cluster.hosts["C"].raws == before["C"]
     assert cluster.hosts["A"].raws[:20] == before["A"]
@@ -129,8 +129,8 @@ def test_while_no_majority_is_known_nothing_is_cut(wrong: str) -> None:
 
     cluster.start("B")
     cluster.run(3000)
-    assert was_set_aside(cluster, wrong)
-    assert not was_set_aside(cluster, {"A": "C", "C": "A"}[wrong])
+    assert has_resynced(cluster, wrong)
+    assert not has_resynced(cluster, {"A": "C", "C": "A"}[wrong])
     assert agree(cluster, "A", "B", "C")
     assert cluster.local("B", "k") == b"20"
 
@@ -142,7 +142,7 @@ def test_three_different_logs_have_no_majority() -> None:
     cluster.start("A", "B", "C")
     cluster.elect("A")
     cluster.run(10_000)
-    assert not any(was_set_aside(cluster, member) for member in "ABC")
+    assert not any(has_resynced(cluster, member) for member in "ABC")
     assert {error["member"] for error in errors(cluster.hosts["A"])} == {"B", "C"}
     assert all("no quorum agrees on one log" in error["verdict"] for error in errors(cluster.hosts["A"]))
     assert {cluster.hosts[member].log.last_seq for member in "BC"} == {20}
@@ -157,7 +157,7 @@ def test_two_of_five_that_differ_both_heal() -> None:
     cluster.run(3000)
     assert {(error["member"], error["seq"]) for error in errors(cluster.hosts["A"])} == {("D", 7), ("E", 12)}
     assert agree(cluster, *"ABCDE")
-    assert [was_set_aside(cluster, member) for member in "ABCDE"] == [False, False, False, True, True]
+    assert [has_resynced(cluster, member) for member in "ABCDE"] == [False, False, False, True, True]
 
 
 def test_a_leader_and_a_member_that_differ_from_the_rest_and_each_other() -> None:
@@ -168,7 +168,7 @@ def test_a_leader_and_a_member_that_differ_from_the_rest_and_each_other() -> Non
     cluster.elect("A")
     cluster.run(5000)
     assert agree(cluster, *"ABCDE")
-    assert [was_set_aside(cluster, member) for member in "ABCDE"] == [True, False, False, False, True]
+    assert [has_resynced(cluster, member) for member in "ABCDE"] == [True, False, False, False, True]
 
 
 def test_one_of_two_can_not_be_judged() -> None:
@@ -195,17 +195,17 @@ def test_the_place_is_found_with_one_question(wrong: str, seq: int) -> None:
     forge(cluster, wrong, seq)
     cluster.start("A", "B", "C")
     cluster.elect("A")
-    asker = cluster["A"].repair.divergence_detector
+    detector = cluster["A"].repair.divergence_detector
     asked = 0
     for _ in range(100):
-        before = asker._nonce
+        before = detector._nonce
         cluster.run(10)
-        asked += asker._nonce - before
-        if cluster["A"].repair.divergence_detector is not asker or was_set_aside(cluster, wrong):
+        asked += detector._nonce - before
+        if cluster["A"].repair.divergence_detector is not detector or has_resynced(cluster, wrong):
             break
-    assert was_set_aside(cluster, wrong)
-    (told,) = {error["seq"] for error in errors(cluster.hosts["A"])}
-    assert seq - (MANY - seq) - 1 <= told <= seq
+    assert has_resynced(cluster, wrong)
+    (reported,) = {error["seq"] for error in errors(cluster.hosts["A"])}
+    assert seq - (MANY - seq) - 1 <= reported <= seq
     assert asked <= (2 if wrong == "A" else 1)
     cluster.run(4000)
     assert agree(cluster, "A", "B", "C")
@@ -248,7 +248,7 @@ def test_other_ends_of_records_are_a_difference_too() -> None:
         cluster.start("A", "B", "C")
         cluster.elect("A")
         cluster.run(4000)
-        assert [was_set_aside(cluster, member) for member in "ABC"] == [
+        assert [has_resynced(cluster, member) for member in "ABC"] == [
             (member in joined_at) == (len(joined_at) == 1) for member in "ABC"
         ]
         assert errors(cluster.hosts["A"])[0]["seq"] == 4
@@ -269,7 +269,7 @@ def test_who_has_the_record_where_logs_part_is_a_witness() -> None:
     cluster.start("C")
     cluster.run(1000)
     assert cluster["B"].raft.index.last_seq == 6
-    assert was_set_aside(cluster, "C")
+    assert has_resynced(cluster, "C")
     assert cluster.hosts["C"].log.last_seq == 11
     cluster.heal()
     cluster.run(1000)
@@ -278,7 +278,7 @@ def test_who_has_the_record_where_logs_part_is_a_witness() -> None:
 
 def test_what_another_term_replaces_is_no_difference() -> None:
     cluster = led_by("A")
-    cluster.cut_off("A")
+    cluster.partition("A")
     cluster.client("A").send("SET k lost")
     cluster.settle()
     cluster.elect("B")
@@ -315,7 +315,7 @@ def test_a_difference_shows_in_the_heartbeat() -> None:
     cluster.run(101)
     assert errors(cluster.hosts["A"])[0]["seq"] == 2
     cluster.run(1000)
-    assert was_set_aside(cluster, "C")
+    assert has_resynced(cluster, "C")
     assert agree(cluster, "A", "B", "C")
 
 
@@ -369,7 +369,7 @@ def test_who_leads_no_more_forgets_differences() -> None:
     cluster.elect("A")
     cluster.run(1000)
     assert cluster["A"].repair.divergence_detector.told() == "C@2"
-    cluster.cut_off("A")
+    cluster.partition("A")
     cluster.run(1500)
     assert cluster.leaders == []
     assert not cluster["A"].repair.divergence_detector._differences
@@ -386,15 +386,15 @@ def test_a_leader_tells_others_only_when_it_has_committed() -> None:
     cluster.run(3000)
     (error,) = errors(cluster.hosts["A"])
     assert error["verdict"] == "C has diverged from the quorum (A, B); waiting for a commit"
-    assert not was_set_aside(cluster, "C")
+    assert not has_resynced(cluster, "C")
     assert cluster.hosts["C"].log.last_seq == 20
-    cluster.let_go_link(link)
+    cluster.release_link(link)
     cluster.run(2000)
-    assert was_set_aside(cluster, "C")
+    assert has_resynced(cluster, "C")
     assert agree(cluster, "A", "B", "C")
 
 
-def asked_of_c() -> tuple[Cluster, DivergenceDetector]:
+def comparing_with_c() -> tuple[Cluster, DivergenceDetector]:
     """Return a cluster in which A has sent a compare request to C, whose replies are delayed."""
     cluster = cluster_of(20)
     forge(cluster, "C", 7)
@@ -404,15 +404,15 @@ def asked_of_c() -> tuple[Cluster, DivergenceDetector]:
     cluster.run(300)
     assert cluster.leaders == ["A"]
     cluster.release("C>A")
-    comparing = cluster["A"].repair.divergence_detector
-    while not comparing._differences:
+    detector = cluster["A"].repair.divergence_detector
+    while not detector._differences:
         assert cluster._step()
     cluster.hold("C>A")
-    return cluster, comparing
+    return cluster, detector
 
 
 def test_lost_questions_are_asked_again() -> None:
-    cluster, _ = asked_of_c()
+    cluster, _ = comparing_with_c()
     cluster.release("C>A")
     cluster.lose("A-C")
     cluster.run(4000)
@@ -420,10 +420,10 @@ def test_lost_questions_are_asked_again() -> None:
 
 
 def test_an_order_is_given_once_in_a_while() -> None:
-    cluster, comparing = asked_of_c()
+    cluster, detector = comparing_with_c()
     cluster.hold("B>A")
     cluster.release("C>A")
-    while "C" not in comparing._differences["C"].answers:
+    while "C" not in detector._differences["C"].answers:
         assert cluster._step()
     cluster.hold("A>C")
     cluster.release("B>A")
@@ -432,19 +432,19 @@ def test_an_order_is_given_once_in_a_while() -> None:
 
 
 def test_an_answer_to_a_question_that_was_asked_again_is_not_heard() -> None:
-    cluster, comparing = asked_of_c()
-    difference = comparing._differences["C"]
+    cluster, detector = comparing_with_c()
+    difference = detector._differences["C"]
     late = difference.nonce
     cluster.run(1500)
     assert late != difference.nonce
-    comparing.on_message("C", CompareAnswer(late, [1] * len(difference.seqs), True))
+    detector.on_message("C", CompareAnswer(late, [1] * len(difference.seqs), True))
     assert "C" not in difference.answers
 
 
 # Resyncing
 
 
-def told_to_stand_aside() -> Cluster:
+def with_pending_resync() -> Cluster:
     """Return a cluster in which C has received a resync request, but has not changed its disk yet."""
     cluster = cluster_of(20)
     forge(cluster, "C", 7)
@@ -455,21 +455,21 @@ def told_to_stand_aside() -> Cluster:
         cluster.run(10)
         if cluster["C"].restart.is_over:
             return cluster
-    raise AssertionError("C was not told")
+    raise AssertionError("C received no resync request")
 
 
-def said_by(cluster: Cluster, member: str) -> int:
+def sent_by(cluster: Cluster, member: str) -> int:
     """Count the writes in flight from a member."""
     links = cluster.hosts[member].connections.values()
-    return sum(len(queue) for link in links for host, queue in link.on_its_way.items() if host.id != member)
+    return sum(len(queue) for link in links for host, queue in link.in_flight.items() if host.id != member)
 
 
 def test_a_member_that_stands_aside_takes_part_in_nothing() -> None:
-    cluster = told_to_stand_aside()
+    cluster = with_pending_resync()
     host = cluster.hosts["C"]
     assert isinstance(host.ops[-1], TruncateDivergedLog)
     cluster.hold("C>A C>B")
-    before = said_by(cluster, "C")
+    before = sent_by(cluster, "C")
     term = cluster["A"].raft.term
     client = cluster.client("C")
     client.send("PING", "GET k", "SET k 9")
@@ -484,11 +484,11 @@ def test_a_member_that_stands_aside_takes_part_in_nothing() -> None:
         cluster.inject("A", "C", message)
     ops = len(host.ops)
     cluster.run(1000)
-    assert said_by(cluster, "C") == before
+    assert sent_by(cluster, "C") == before
     assert host.outputs.deadline_ms >= cluster.now_ms + 500  # C waits only for its disk.
     cluster.lose("A-C B-C")
     cluster.run(2000)
-    assert said_by(cluster, "C") == 0
+    assert sent_by(cluster, "C") == 0
     assert client.take() == []
     assert len(host.ops) == ops
     assert not cluster["C"].raft.may_vote
@@ -510,26 +510,26 @@ def test_what_comes_with_the_order_is_not_heard_and_not_answered() -> None:
     cluster.stop_disk("C")
     cluster.hold("A>C C>A")
     term, index = cluster["A"].raft.term, cluster["A"].raft.index
-    order = Resync(term, 2, index.checksum_at(2), 20, index.checksum_at(20), "because")
+    request = Resync(term, 2, index.checksum_at(2), 20, index.checksum_at(20), "because")
     for message in (
         CompareQuestion(1, term, [1]),
         m.Heartbeat(term, 0, 98, True, 0),
-        order,
+        request,
         m.Heartbeat(term, 0, 99, True, 0),
         m.VoteRequest(term + 1, 99, term, True),
         m.Heartbeat(term + 2, 0, 99, True, 0),
     ):
         cluster.inject("A", "C", message)
     link = cluster.links["A", "C", "control"]
-    queue = link.on_its_way[cluster.hosts["C"]]
+    queue = link.in_flight[cluster.hosts["C"]]
     together = b"".join(queue)
     queue.clear()
     queue.append(together)
-    before = said_by(cluster, "C")
+    before = sent_by(cluster, "C")
     cluster.release("A>C")
     cluster.settle()
     assert cluster["C"].restart.is_over
-    assert said_by(cluster, "C") == before
+    assert sent_by(cluster, "C") == before
     assert [type(op) for op in cluster.hosts["C"].ops] == [TruncateDivergedLog]
 
 
@@ -555,16 +555,16 @@ def test_what_the_disk_would_release_is_not_said() -> None:
     assert cluster["C"].raft.leader == "B"
     forge_in_memory(cluster, "C")
     cluster.hold("C>A C>B")
-    before = said_by(cluster, "C")
+    before = sent_by(cluster, "C")
     term, index = cluster["B"].raft.term, cluster["B"].raft.index
     cluster.inject("B", "C", Resync(term, 2, index.checksum_at(2), 20, index.checksum_at(20), "because"))
     cluster.settle()
     assert cluster["C"].restart.is_over
     host = cluster.hosts["C"]
     while not isinstance(host.ops[0], TruncateDivergedLog):
-        host.work_on_disk(1)
+        host.run_disk_ops(1)
         cluster.settle()
-        assert said_by(cluster, "C") == before
+        assert sent_by(cluster, "C") == before
     assert host.log.hard_state.term == term  # C keeps its hard state, so it cannot vote twice in a term.
     cluster.start_disk("C")
     cluster.heal()
@@ -577,18 +577,18 @@ def test_clients_of_a_leader_that_stands_aside_are_answered_truthfully() -> None
     forge(cluster, "A", 7)
     cluster.start("A", "B", "C")
     cluster.elect("A")
-    write, read, far = cluster.client("A"), cluster.client("A"), cluster.client("B")
+    write, read, remote = cluster.client("A"), cluster.client("A"), cluster.client("B")
     write.send("SET k 21", "GET k")
     read.send("GET k")
-    far.send("SET far 1")
+    remote.send("SET far 1")
     cluster.run(300)
-    assert was_set_aside(cluster, "A")
+    assert has_resynced(cluster, "A")
     assert [reply.split()[0] for reply in write.replies] == ["-CLUSTERDOWN", "-CLUSTERDOWN"]
     assert [reply.split()[0] for reply in read.replies] == ["-CLUSTERDOWN"]
     assert write.is_closed
     assert read.is_closed
     cluster.run(3000)
-    assert far.replies == [b"OK"]
+    assert remote.replies == [b"OK"]
     assert agree(cluster, "A", "B", "C")
 
 
@@ -597,38 +597,38 @@ def test_what_a_leader_has_logged_is_in_doubt_and_the_rest_was_not_applied() -> 
     cluster.client("A").ask("SET k 1")
     cluster.run(200)
     cluster.stop_disk("B", "C")
-    logged, batched, far = cluster.client("A"), cluster.client("A"), cluster.client("B")
+    logged, batched, remote = cluster.client("A"), cluster.client("A"), cluster.client("B")
     logged.send("SET k 2")
     cluster.settle()
     batched.send("SET k 3", "GET k")
-    far.send("SET far 1")
+    remote.send("SET far 1")
     cluster.settle()
-    assert logged.replies == batched.replies == far.replies == []
+    assert logged.replies == batched.replies == remote.replies == []
     cluster["A"].raft.index._checksums[1] ^= 1  # This is the last committed record.
     cluster.run(300)
-    assert was_set_aside(cluster, "A")
+    assert has_resynced(cluster, "A")
     assert [reply.split()[0] for reply in logged.replies] == ["-UNKNOWN"]
     assert [reply.split()[0] for reply in batched.replies] == ["-CLUSTERDOWN", "-CLUSTERDOWN"]
     cluster.start_disk("B", "C")
     cluster.run(3000)
     assert agree(cluster, "A", "B", "C")
     assert cluster.local("A", "k") == b"2"  # B and C had the record and committed it.
-    assert far.replies == [b"OK"]  # A refused the write, so B retried it on the next leader.
+    assert remote.replies == [b"OK"]  # A refused the write, so B retried it on the next leader.
 
 
 def test_it_may_be_killed_before_its_disk_has_done_it() -> None:
-    cluster = told_to_stand_aside()
+    cluster = with_pending_resync()
     cluster.crash("C")
     assert cluster.hosts["C"].log.identity.may_vote
     cluster.start("C")
     cluster.run(2000)
-    assert was_set_aside(cluster, "C")
+    assert has_resynced(cluster, "C")
     assert agree(cluster, "A", "B", "C")
 
 
 def test_it_may_be_killed_between_the_two_steps_of_its_disk() -> None:
     """The member is a non-voter with its old log. The leader repeats the request, which cannot affect any quorum."""
-    cluster = told_to_stand_aside()
+    cluster = with_pending_resync()
     op = cluster.hosts["C"].ops[-1]
     cluster.crash("C")
     with cluster.hosts["C"].open_log() as log:
@@ -641,7 +641,7 @@ def test_it_may_be_killed_between_the_two_steps_of_its_disk() -> None:
     assert cluster["C"].restart.is_over
     cluster.hold("C>A C>B")
     cluster.run(1000)
-    assert said_by(cluster, "C") == 0  # C does not even request admission.
+    assert sent_by(cluster, "C") == 0  # C does not even request admission.
     cluster.start_disk("C")
     cluster.settle()
     cluster.heal()
@@ -650,8 +650,8 @@ def test_it_may_be_killed_between_the_two_steps_of_its_disk() -> None:
 
 
 def test_it_may_be_killed_before_it_has_joined_again() -> None:
-    cluster = told_to_stand_aside()
-    cluster.cut_off("C>A A>C")  # The leader cannot reach C.
+    cluster = with_pending_resync()
+    cluster.partition("C>A A>C")  # The leader cannot reach C.
     cluster.start_disk("C")
     cluster.settle()
     for _ in range(3):
@@ -669,10 +669,10 @@ def test_it_may_be_killed_before_it_has_joined_again() -> None:
 
 def test_a_member_that_is_set_aside_elects_nobody() -> None:
     """Safety: The member has discarded entries that commits may depend on, so an election needs both other members."""
-    cluster = told_to_stand_aside()
+    cluster = with_pending_resync()
     cluster.start_disk("C")
     cluster.settle()
-    cluster.cut_off("C>A A>C")
+    cluster.partition("C>A A>C")
     cluster.crash("A")
     cluster.run(5000)
     assert cluster.leaders == []
@@ -699,16 +699,16 @@ def test_nobody_is_set_aside_while_another_has_no_right() -> None:
     while not (host.ops and isinstance(host.ops[0], SaveVoter)):
         cluster.run(10)
         while host.ops and not isinstance(host.ops[0], SaveVoter):
-            host.work_on_disk(1)
+            host.run_disk_ops(1)
     cluster.run(1500)
     assert cluster.leaders == ["A"]  # A has committed in its term.
     assert not cluster["C"].raft.may_vote
     assert cluster["C"].raft.index.last_seq == 3  # C has the disputed record.
-    assert not was_set_aside(cluster, "B")
+    assert not has_resynced(cluster, "B")
     assert "unreachable or non-voting members: C" in errors(cluster.hosts["A"])[-1]["verdict"]
     cluster.start_disk("C")
     cluster.run(3000)
-    assert was_set_aside(cluster, "B")
+    assert has_resynced(cluster, "B")
     assert agree(cluster, "A", "B", "C")
 
 
@@ -749,11 +749,11 @@ def test_an_order_that_is_not_meant_for_this_log_does_nothing(sender: str, chang
         wrong[name] = index.checksum_at(20) if change is None else good[name] + change  # type: ignore[operator]
     cluster.inject(sender, "C", Resync(**wrong))
     cluster.run(500)
-    assert not was_set_aside(cluster, "C")
+    assert not has_resynced(cluster, "C")
     assert agree(cluster, "A", "B", "C")
     cluster.inject("A", "C", Resync(**good))  # type: ignore[arg-type]
     cluster.settle()
-    assert was_set_aside(cluster, "C")
+    assert has_resynced(cluster, "C")
 
 
 def test_an_order_to_a_leader_does_nothing() -> None:
@@ -761,10 +761,10 @@ def test_an_order_to_a_leader_does_nothing() -> None:
     cluster.start("A", "B", "C")
     cluster.elect("A")
     index = cluster["A"].raft.index
-    order = Resync(cluster["A"].raft.term, 2, index.checksum_at(2), 20, index.checksum_at(20) ^ 1, "because")
-    cluster.inject("B", "A", order)
+    request = Resync(cluster["A"].raft.term, 2, index.checksum_at(2), 20, index.checksum_at(20) ^ 1, "because")
+    cluster.inject("B", "A", request)
     cluster.run(500)
-    assert not was_set_aside(cluster, "A")
+    assert not has_resynced(cluster, "A")
 
 
 @pytest.mark.parametrize("late", [CompareAnswer(1, [1], True), CompareAnswer(1, [None] * 64, False)])
@@ -782,9 +782,9 @@ def test_answers_to_no_question_are_not_heard(late: CompareAnswer) -> None:
 
 @pytest.mark.parametrize("extra", [0, 2])
 def test_answers_that_do_not_fit_the_question_are_not_heard(extra: int) -> None:
-    cluster, comparing = asked_of_c()
-    difference = comparing._differences["C"]
-    comparing.on_message("C", CompareAnswer(difference.nonce, [1] * (len(difference.seqs) + extra), True))
+    cluster, detector = comparing_with_c()
+    difference = detector._differences["C"]
+    detector.on_message("C", CompareAnswer(difference.nonce, [1] * (len(difference.seqs) + extra), True))
     assert "C" not in difference.answers
     cluster.release("C>A")
     cluster.run(2000)
@@ -853,7 +853,7 @@ def test_whoever_is_wrong_wherever_all_agree_in_the_end_and_nothing_is_lost(seed
     cluster.run(20_000)
     assert agree(cluster, *ids), f"{cluster!r}"
     assert cluster.hosts["A"].raws[: len(expected)] == expected
-    assert [was_set_aside(cluster, member) for member in ids] == [member in wrong for member in ids]
+    assert [has_resynced(cluster, member) for member in ids] == [member in wrong for member in ids]
 
 
 @pytest.mark.parametrize(
@@ -864,8 +864,8 @@ def test_whoever_is_wrong_wherever_all_agree_in_the_end_and_nothing_is_lost(seed
 def test_who_has_forgotten_a_record_holds_it_and_who_lacks_it_does_not(
     end_seq: int, is_same: bool, holders: list[str]
 ) -> None:
-    cluster, comparing = asked_of_c()
-    difference = comparing._differences["C"]
+    cluster, detector = comparing_with_c()
+    difference = detector._differences["C"]
     difference.end_seq = end_seq
     checksum = cluster["A"].raft.index.checksum_at(end_seq)
     nothing: list[int | None] = [None] * len(difference.seqs)
@@ -873,4 +873,4 @@ def test_who_has_forgotten_a_record_holds_it_and_who_lacks_it_does_not(
     difference.answers = {"B": answer}
     difference.diverged_seq = difference.seqs[0]
     assert difference.diverged_seq == 20
-    assert comparing._majority(difference)[1] == holders
+    assert detector._majority(difference)[1] == holders

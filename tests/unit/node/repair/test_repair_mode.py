@@ -9,12 +9,20 @@ import pytest
 from kvnode.log.record import Record, encode
 from kvnode.node.repair import record_fetcher
 from kvnode.node.repair.repair_mode import EntriesLost
-from tests.support.node.corrupt_logs import VALUE, WRITES, filled, flip, found, is_set_aside, place_of
+from tests.support.node.corrupt_logs import (
+    VALUE,
+    WRITES,
+    corrupt_record,
+    filled_cluster,
+    is_in_repair_mode,
+    locate_record,
+    read_records,
+)
 from tests.support.small_cluster import Cluster
 
 
 def records(cluster: Cluster, member: str) -> list[Record]:
-    return [item.record for item in found(cluster, member)]
+    return [item.record for item in read_records(cluster, member)]
 
 
 def raws(cluster: Cluster, member: str, to_seq: int) -> list[bytes]:
@@ -22,15 +30,15 @@ def raws(cluster: Cluster, member: str, to_seq: int) -> list[bytes]:
 
 
 def test_a_member_with_a_hole_takes_the_records_from_another_and_then_takes_part(tmp_path: Path) -> None:
-    cluster = filled(tmp_path)
+    cluster = filled_cluster(tmp_path)
     before = raws(cluster, "B", 10**9)
-    flip(cluster, "B", 17)
-    flip(cluster, "B", 40)
+    corrupt_record(cluster, "B", 17)
+    corrupt_record(cluster, "B", 40)
     cluster.start("A", "C")
     cluster.run(3000)
     cluster.start("B")
     cluster.run(3000)
-    assert not is_set_aside(cluster, "B")
+    assert not is_in_repair_mode(cluster, "B")
     assert raws(cluster, "B", WRITES + 1)[: len(before)] == before
     assert cluster["B"].raft.may_vote
     assert cluster.local("B", "key16") == VALUE.encode()
@@ -38,71 +46,71 @@ def test_a_member_with_a_hole_takes_the_records_from_another_and_then_takes_part
 
 def test_exactly_what_is_bad_is_fetched_and_there_is_no_vote_meanwhile(tmp_path: Path) -> None:
     """B and C would be a quorum, but B has one corrupt record, and C's disk is slow to read it."""
-    cluster = filled(tmp_path)
+    cluster = filled_cluster(tmp_path)
     before = raws(cluster, "B", 10**9)
-    bad = place_of(cluster, "B", 17).record
-    flip(cluster, "B", 17)
+    bad = locate_record(cluster, "B", 17).record
+    corrupt_record(cluster, "B", 17)
     cluster.start("C")
     cluster.hosts["C"].reader_is_stopped = True
     cluster.start("B")
     term = cluster["C"].raft.term
     cluster.run(10_000)
-    assert is_set_aside(cluster, "B")
+    assert is_in_repair_mode(cluster, "B")
     assert not cluster["C"].raft.leading
     assert cluster["C"].raft.term == term
     assert raws(cluster, "B", 10**9) == [raw for raw in before if raw != bad.raw], "the other records are unchanged"
     cluster.hosts["C"].reader_is_stopped = False
     cluster.run(10_000)
-    healed = [fields for _, event, fields in cluster.hosts["B"].log_events if event.startswith("healed")]
+    repairs = [fields for _, event, fields in cluster.hosts["B"].log_events if event.startswith("healed")]
     size = bad.last_seq - bad.first_seq + 1
-    assert healed == [{"entries": size, "bytes": len(bad.raw), "from_members": "C"}]
+    assert repairs == [{"entries": size, "bytes": len(bad.raw), "from_members": "C"}]
     assert raws(cluster, "B", 10**9)[: len(before)] == before
     assert cluster.leaders
 
 
 def test_no_leader_is_needed(tmp_path: Path) -> None:
     """Both running members are in repair mode, so there is no quorum until they have repaired each other."""
-    cluster = filled(tmp_path)
+    cluster = filled_cluster(tmp_path)
     before = raws(cluster, "A", 10**9)
-    flip(cluster, "A", 17)
-    flip(cluster, "B", 40)
+    corrupt_record(cluster, "A", 17)
+    corrupt_record(cluster, "B", 40)
     cluster.start("A", "B")
     cluster.run(3000)
-    assert not is_set_aside(cluster, "A")
-    assert not is_set_aside(cluster, "B")
+    assert not is_in_repair_mode(cluster, "A")
+    assert not is_in_repair_mode(cluster, "B")
     assert raws(cluster, "A", WRITES + 1)[: len(before)] == raws(cluster, "B", WRITES + 1)[: len(before)] == before
     cluster.run(2000)
     assert cluster.leaders
 
 
 def test_three_members_with_damage_in_three_places_heal_each_other(tmp_path: Path) -> None:
-    cluster = filled(tmp_path)
+    cluster = filled_cluster(tmp_path)
     for member, seq in zip("ABC", (17, 30, 45), strict=True):
-        flip(cluster, member, seq)
+        corrupt_record(cluster, member, seq)
     cluster.start("A", "B", "C")
     cluster.run(5000)
-    assert not any(is_set_aside(cluster, member) for member in "ABC")
+    assert not any(is_in_repair_mode(cluster, member) for member in "ABC")
     assert raws(cluster, "A", WRITES) == raws(cluster, "B", WRITES) == raws(cluster, "C", WRITES)
 
 
 def test_while_set_aside_a_member_neither_votes_nor_acknowledges(tmp_path: Path) -> None:
-    cluster = filled(tmp_path)
-    flip(cluster, "A", 17)
-    flip(cluster, "B", 17)
+    cluster = filled_cluster(tmp_path)
+    corrupt_record(cluster, "A", 17)
+    corrupt_record(cluster, "B", 17)
     cluster.start("A", "B")
     cluster.run(5000)
-    assert is_set_aside(cluster, "A"), "B lacks the same record"
-    assert is_set_aside(cluster, "B")
+    assert is_in_repair_mode(cluster, "A"), "B lacks the same record"
+    assert is_in_repair_mode(cluster, "B")
     cluster.start("C")
     cluster.run(5000)
-    assert not is_set_aside(cluster, "A")
-    assert not is_set_aside(cluster, "B")
+    assert not is_in_repair_mode(cluster, "A")
+    assert not is_in_repair_mode(cluster, "B")
 
 
 def test_an_entry_that_no_member_has_stops_the_nodes_with_its_number(tmp_path: Path) -> None:
-    cluster = filled(tmp_path)
+    cluster = filled_cluster(tmp_path)
     for member in "ABC":
-        flip(cluster, member, 17)
+        corrupt_record(cluster, member, 17)
     cluster.start("A", "B", "C")
     with pytest.raises(EntriesLost, match="entry 17"):
         cluster.run(30_000)
@@ -110,21 +118,23 @@ def test_an_entry_that_no_member_has_stops_the_nodes_with_its_number(tmp_path: P
 
 
 def test_the_wait_for_a_member_that_is_down_has_no_end(tmp_path: Path) -> None:
-    cluster = filled(tmp_path)
+    cluster = filled_cluster(tmp_path)
     for member in "AB":
-        flip(cluster, member, 17)
+        corrupt_record(cluster, member, 17)
     cluster.start("A", "B")
     cluster.run(60_000)
-    assert is_set_aside(cluster, "A")
-    notes = [fields for _, event, fields in cluster.hosts["A"].log_events if event.startswith("no member that answers")]
-    assert notes[-1]["waiting_for"] == "C"
-    assert len(notes) <= 3, "the warning is rate-limited"
+    assert is_in_repair_mode(cluster, "A")
+    warnings = [
+        fields for _, event, fields in cluster.hosts["A"].log_events if event.startswith("no member that answers")
+    ]
+    assert warnings[-1]["waiting_for"] == "C"
+    assert len(warnings) <= 3, "the warning is rate-limited"
 
 
 def test_records_of_another_history_do_not_close_a_hole(tmp_path: Path) -> None:
     """Safety: Fetched records must chain to the records on both sides of the gap."""
-    cluster = filled(tmp_path)
-    record, path, offset = place_of(cluster, "C", 17)
+    cluster = filled_cluster(tmp_path)
+    record, path, offset = locate_record(cluster, "C", 17)
     r = record
     entries = [["SET", b"key15", b"w" * 300]]
     forged = encode(r.prev_checksum, r.first_seq, r.term, r.time_ms, r.commit_seq, entries, r.outcomes)
@@ -132,37 +142,37 @@ def test_records_of_another_history_do_not_close_a_hole(tmp_path: Path) -> None:
     data = bytearray(path.read_bytes())
     data[offset : offset + record.size] = forged.raw
     path.write_bytes(data)
-    flip(cluster, "B", 17)
+    corrupt_record(cluster, "B", 17)
     cluster.start("B", "C")
     cluster.run(5000)
-    assert is_set_aside(cluster, "B")
+    assert is_in_repair_mode(cluster, "B")
     cluster.start("A")
     cluster.run(5000)
-    assert not is_set_aside(cluster, "B")
+    assert not is_in_repair_mode(cluster, "B")
     assert cluster.local("B", "key15") == VALUE.encode()
 
 
 def test_a_missing_segment_comes_back(tmp_path: Path) -> None:
-    cluster = filled(tmp_path)
+    cluster = filled_cluster(tmp_path)
     names = sorted(path.name for path in (tmp_path / "B").glob("*.log"))
     assert len(names) >= 4
     (tmp_path / "B" / names[0]).unlink()
     (tmp_path / "B" / names[2]).unlink()
     cluster.start("A", "B", "C")
     cluster.run(5000)
-    assert not is_set_aside(cluster, "B")
+    assert not is_in_repair_mode(cluster, "B")
     assert raws(cluster, "B", WRITES) == raws(cluster, "A", WRITES)
 
 
 def test_a_bad_segment_header_is_written_anew(tmp_path: Path) -> None:
-    cluster = filled(tmp_path)
+    cluster = filled_cluster(tmp_path)
     names = sorted((tmp_path / "B").glob("*.log"))
     data = bytearray(names[1].read_bytes())
     data[5] ^= 0xFF
     names[1].write_bytes(data)
     cluster.start("B")
     cluster.run(2000)
-    assert not is_set_aside(cluster, "B"), "the repair needs no peer"
+    assert not is_in_repair_mode(cluster, "B"), "the repair needs no peer"
 
 
 def test_what_a_leader_does_not_have_was_never_committed(tmp_path: Path) -> None:
@@ -173,9 +183,9 @@ def test_what_a_leader_does_not_have_was_never_committed(tmp_path: Path) -> None
     client = cluster.client("A")
     for number in range(10):
         assert client.ask(f"SET key{number} {VALUE}") == b"OK"
-    cluster.cut_off("A")
-    lonely = [cluster.client("A") for _ in range(5)]
-    for number, each in enumerate(lonely):
+    cluster.partition("A")
+    isolated = [cluster.client("A") for _ in range(5)]
+    for number, each in enumerate(isolated):
         each.send(f"SET lonely{number} {VALUE}")
         cluster.run(5)
     last_seq = cluster["A"].raft.index.last_seq
@@ -183,11 +193,11 @@ def test_what_a_leader_does_not_have_was_never_committed(tmp_path: Path) -> None
     cluster.run(5000)
     cluster.crash("A")
     assert records(cluster, "A")[-1].last_seq > 12
-    flip(cluster, "A", 12)
+    corrupt_record(cluster, "A", 12)
     cluster.heal()
     cluster.start("A")
     cluster.run(8000)
-    assert not is_set_aside(cluster, "A")
+    assert not is_in_repair_mode(cluster, "A")
     assert cluster["A"].raft.may_vote, "A has caught up and is a voter"
     assert cluster.local("A", "lonely0") is None
     assert cluster["A"].raft.index.last_seq == cluster["B"].raft.index.last_seq
@@ -195,9 +205,9 @@ def test_what_a_leader_does_not_have_was_never_committed(tmp_path: Path) -> None
 
 def test_all_of_them_stop_however_late_they_start(tmp_path: Path) -> None:
     """A member's reply stays valid after it exits, because it cannot have obtained the entry from any peer."""
-    cluster = filled(tmp_path)
+    cluster = filled_cluster(tmp_path)
     for member in "ABC":
-        flip(cluster, member, 17)
+        corrupt_record(cluster, member, 17)
     cluster.start("A", "B")
     cluster.run(500)
     cluster.start("C")
@@ -222,7 +232,7 @@ def test_a_member_with_another_history_does_not_lead_astray(tmp_path: Path, monk
     assert cluster.client("C").ask(f"SET before {VALUE}") == b"OK"
     cluster.run(500)
     last_seq = cluster["B"].raft.index.last_seq
-    cluster.cut_off("C")
+    cluster.partition("C")
     for number in range(12):
         cluster.client("C").send(f"SET lonely{number} {VALUE}")
         cluster.run(5)
@@ -235,16 +245,16 @@ def test_a_member_with_another_history_does_not_lead_astray(tmp_path: Path, monk
     cluster.run(500)
     cluster.crash("A", "B")
     for seq in range(last_seq + 1, last_seq + 11):
-        flip(cluster, "B", seq)
+        corrupt_record(cluster, "B", seq)
     cluster.heal()
-    cluster.hosts["B"].begin()
-    cluster.hosts["C"].begin()
+    cluster.hosts["B"].start()
+    cluster.hosts["C"].start()
     cluster.run(15_000)
-    assert is_set_aside(cluster, "B"), "B must wait for A, because C lacks the records"
+    assert is_in_repair_mode(cluster, "B"), "B must wait for A, because C lacks the records"
     cluster.start("A")
     cluster.run(8000)
-    assert not is_set_aside(cluster, "B")
-    given_up = "records cut off: they are no committed history"
-    assert given_up not in [event for _, event, _ in cluster.hosts["B"].log_events]
+    assert not is_in_repair_mode(cluster, "B")
+    truncated = "records cut off: they are no committed history"
+    assert truncated not in [event for _, event, _ in cluster.hosts["B"].log_events]
     assert cluster.local("B", "later19") == VALUE.encode()
     assert cluster.local("B", "lonely0") is None

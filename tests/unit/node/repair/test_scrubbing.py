@@ -7,12 +7,21 @@ import pytest
 from kvnode.log.errors import NoSpaceError
 from kvnode.log.record import encode
 from kvnode.node.peers import wire
-from tests.support.node.scrubbing import PAUSE_MS, VALUE, corrupt, events, fill, forget, look_away, scrubbed
+from tests.support.node.scrubbing import (
+    PAUSE_MS,
+    VALUE,
+    corrupt,
+    disable_scrub,
+    events,
+    evict_tail,
+    fill,
+    scrubbing_cluster,
+)
 from tests.support.small_cluster import Cluster, led_by
 
 
 def test_a_pass_reads_the_whole_log_again_and_says_so() -> None:
-    cluster = scrubbed()
+    cluster = scrubbing_cluster()
     fill(cluster)
     cluster.run(3 * PAUSE_MS)
     scrubbing = cluster["B"].repair.scrubber
@@ -22,7 +31,7 @@ def test_a_pass_reads_the_whole_log_again_and_says_so() -> None:
 
 
 def test_a_rate_of_zero_reads_nothing() -> None:
-    cluster = scrubbed(scrub_bytes_per_second=0)
+    cluster = scrubbing_cluster(scrub_bytes_per_second=0)
     fill(cluster)
     corrupt(cluster, "B", 5)
     cluster.run(5 * PAUSE_MS)
@@ -30,7 +39,7 @@ def test_a_rate_of_zero_reads_nothing() -> None:
 
 
 def test_the_rate_is_kept() -> None:
-    cluster = scrubbed(scrub_bytes_per_second=4096)
+    cluster = scrubbing_cluster(scrub_bytes_per_second=4096)
     fill(cluster)
     size = sum(record.size for record in cluster.hosts["B"].records)
     cluster.run(PAUSE_MS + 100)
@@ -40,101 +49,101 @@ def test_the_rate_is_kept() -> None:
 
 
 def test_newest_records_are_healed_from_memory() -> None:
-    cluster = scrubbed()
+    cluster = scrubbing_cluster()
     fill(cluster)
     corrupt(cluster, "B", 7)
-    cluster.cut_off("B")
+    cluster.partition("B")
     cluster.run(2 * PAUSE_MS)
-    assert not cluster.hosts["B"].rotten
+    assert not cluster.hosts["B"].corrupt_seqs
     assert cluster["B"].repair.scrubber.healed == 1
 
 
 def test_older_records_come_from_another_member() -> None:
-    cluster = scrubbed()
+    cluster = scrubbing_cluster()
     fill(cluster)
     for seq in (3, 5, 20):
         corrupt(cluster, "B", seq)
-    forget(cluster, "B")
+    evict_tail(cluster, "B")
     cluster.run(3 * PAUSE_MS)
-    assert not cluster.hosts["B"].rotten
+    assert not cluster.hosts["B"].corrupt_seqs
     assert cluster["B"].repair.scrubber.found == 3
     assert "damage in the log: it is healed while this node serves" in events(cluster, "B")
     assert events(cluster, "B").count("healed: the records can be read again") == 3
 
 
 def test_a_leader_with_damage_hands_over_and_heals_without_a_lost_reply() -> None:
-    cluster = scrubbed()
+    cluster = scrubbing_cluster()
     fill(cluster)
     corrupt(cluster, "A", 9)
-    forget(cluster, "A")
+    evict_tail(cluster, "A")
     cluster.run(4 * PAUSE_MS)
     assert cluster["A"].raft.leading is None
     assert cluster["A"].raft.may_vote, "A still has its applied state"
-    assert not cluster.hosts["A"].rotten
+    assert not cluster.hosts["A"].corrupt_seqs
     assert cluster.client("A").ask("GET key9") == VALUE.encode()
 
 
 def test_what_a_member_gives_is_compared_with_what_this_node_remembers() -> None:
     """Safety: A peer's record may have a valid checksum and still differ from the lost one."""
-    cluster = scrubbed()
+    cluster = scrubbing_cluster()
     fill(cluster)
     cluster.run(100)
     corrupted = corrupt(cluster, "B", 9)
-    forget(cluster, "B")
+    evict_tail(cluster, "B")
     r = corrupted
     forged = encode(
         r.prev_checksum, r.first_seq, r.term, r.time_ms, r.commit_seq, [["SET", b"key8", b"f" * len(VALUE)]]
     )
-    cluster.cut_off("B-C")
+    cluster.partition("B-C")
     cluster.hosts["A"].corrupt(9, forged.raw)
-    look_away(cluster, "A")
+    disable_scrub(cluster, "A")
     cluster.run(4 * PAUSE_MS)
-    assert cluster.hosts["B"].rotten, "A serves a different record, and C is unreachable"
+    assert cluster.hosts["B"].corrupt_seqs, "A serves a different record, and C is unreachable"
     assert "damage in the log that no member can heal now" in events(cluster, "B")
     cluster.heal()
     cluster.run(2 * PAUSE_MS)
-    assert not cluster.hosts["B"].rotten
+    assert not cluster.hosts["B"].corrupt_seqs
 
 
 def test_damaged_records_are_given_to_nobody_and_looked_at() -> None:
-    cluster = scrubbed()
+    cluster = scrubbing_cluster()
     fill(cluster)
     for member in "BC":
         corrupt(cluster, member, 9)
-        forget(cluster, member)
-    cluster.cut_off("A")
+        evict_tail(cluster, member)
+    cluster.partition("A")
     cluster.run(3 * PAUSE_MS)
-    assert cluster.hosts["B"].rotten, "C has the same corruption"
-    assert cluster.hosts["C"].rotten
+    assert cluster.hosts["B"].corrupt_seqs, "C has the same corruption"
+    assert cluster.hosts["C"].corrupt_seqs
     cluster.heal()
     cluster.run(3 * PAUSE_MS)
-    assert not cluster.hosts["B"].rotten
-    assert not cluster.hosts["C"].rotten
+    assert not cluster.hosts["B"].corrupt_seqs
+    assert not cluster.hosts["C"].corrupt_seqs
 
 
-def damaged_where_a_member_was_away() -> Cluster:
+def corrupt_leader_with_lagging_follower() -> Cluster:
     """Return a cluster in which C is down, and one of the records that it lacks is corrupt on the leader's disk."""
-    cluster = scrubbed(scrub_pause_ms=3_600_000)
+    cluster = scrubbing_cluster(scrub_pause_ms=3_600_000)
     fill(cluster)
     cluster.crash("C")
     fill(cluster)
     corrupt(cluster, "A", 45)
-    forget(cluster, "A")
+    evict_tail(cluster, "A")
     return cluster
 
 
 def test_a_leader_looks_at_what_a_follower_finds_damaged() -> None:
     """During catch-up, the leader sends records from its disk without verifying them."""
-    cluster = damaged_where_a_member_was_away()
+    cluster = corrupt_leader_with_lagging_follower()
     cluster.start("C")
     cluster.run(5000)
-    assert not cluster.hosts["A"].rotten
+    assert not cluster.hosts["A"].corrupt_seqs
     assert cluster["C"].raft.index.last_seq == cluster["A"].raft.index.last_seq
 
 
 def test_what_was_sent_damaged_is_sent_as_it_was_healed(monkeypatch: pytest.MonkeyPatch) -> None:
     """There are no new writes, so the same leader sends the same Append again."""
-    cluster = damaged_where_a_member_was_away()
+    cluster = corrupt_leader_with_lagging_follower()
     monkeypatch.setattr(cluster["A"].raft, "transfer", lambda **_: None)  # Keep A as the leader.
     cluster.start("C")
     cluster.run(5000)
@@ -147,7 +156,7 @@ def test_a_cluster_of_one_says_that_nobody_can_heal_it() -> None:
     cluster = led_by("A", ids="A", scrub_pause_ms=PAUSE_MS)
     fill(cluster)
     corrupt(cluster, "A", 5)
-    forget(cluster, "A")
+    evict_tail(cluster, "A")
     cluster.run(3 * PAUSE_MS)
     assert events(cluster, "A").count("damage in the log that no member can heal now") == 1
     assert cluster["A"].repair.scrubber.damaged_entries == 1
@@ -156,10 +165,10 @@ def test_a_cluster_of_one_says_that_nobody_can_heal_it() -> None:
 
 
 def test_damage_in_what_was_cut_meanwhile_is_forgotten() -> None:
-    cluster = scrubbed()
+    cluster = scrubbing_cluster()
     fill(cluster, 5)
-    cluster.cut_off("A")
-    lonely = cluster.client("A").send("SET lost 1")
+    cluster.partition("A")
+    isolated = cluster.client("A").send("SET lost 1")
     cluster.run(50)
     last_seq = cluster["A"].raft.index.last_seq
     bad = [(last_seq - 1, last_seq, "corrupted")]
@@ -168,12 +177,12 @@ def test_damage_in_what_was_cut_meanwhile_is_forgotten() -> None:
     cluster.heal()
     cluster.run(3000)
     assert cluster["A"].repair.scrubber.damaged_entries == 0
-    assert lonely.replies is not None
+    assert isolated.replies is not None
 
 
 @pytest.mark.parametrize("token", [0, 1, 2**62])
 def test_an_answer_that_nobody_asked_for_has_no_effect(token: int) -> None:
-    cluster = scrubbed()
+    cluster = scrubbing_cluster()
     fill(cluster, 3)
     link = cluster.links["B", "A", "records"]
     before = repr(cluster["B"])
@@ -187,10 +196,10 @@ def test_an_answer_that_nobody_asked_for_has_no_effect(token: int) -> None:
 
 def test_a_pass_ends_while_clients_write() -> None:
     """A pass stops at the seq that was the end of the log when it started."""
-    cluster = scrubbed(scrub_bytes_per_second=20_000)
+    cluster = scrubbing_cluster(scrub_bytes_per_second=20_000)
     fill(cluster)
     corrupt(cluster, "B", 3)
-    forget(cluster, "B")
+    evict_tail(cluster, "B")
     client = cluster.client("A")
     for number in range(150):
         assert client.ask(f"SET more{number} {VALUE}") == b"OK"
@@ -201,7 +210,7 @@ def test_a_pass_ends_while_clients_write() -> None:
 
 def test_a_member_has_one_question_answered_at_a_time() -> None:
     """Replies are large, so a peer must not be able to queue many."""
-    cluster = scrubbed()
+    cluster = scrubbing_cluster()
     fill(cluster)
     cluster.hosts["A"].reader_is_stopped = True
     for token in range(100):
@@ -211,29 +220,29 @@ def test_a_member_has_one_question_answered_at_a_time() -> None:
 
 
 def test_what_could_not_be_healed_is_tried_again() -> None:
-    cluster = scrubbed()
+    cluster = scrubbing_cluster()
     fill(cluster)
     corrupt(cluster, "B", 7)
     log = cluster.hosts["B"].log
-    heal, log.repair = log.repair, _no_room
+    repair, log.repair = log.repair, _raise_no_space
     cluster.run(3 * PAUSE_MS)
     assert cluster["B"].repair.scrubber.damaged_entries == 1
     assert "damage in the log that can not be healed now" in events(cluster, "B")
-    log.repair = heal
+    log.repair = repair
     cluster.run(2 * PAUSE_MS)
-    assert not cluster.hosts["B"].rotten
+    assert not cluster.hosts["B"].corrupt_seqs
     assert cluster["B"].repair.scrubber.damaged_entries == 0
 
 
-def _no_room(after_seq: int, to_seq: int, data: bytes) -> None:
+def _raise_no_space(after_seq: int, to_seq: int, data: bytes) -> None:
     raise NoSpaceError("There is no room on the disk.")
 
 
-def alone_with_damage() -> Cluster:
+def with_corrupt_only_copy() -> Cluster:
     """Return a restarted cluster in which the former leader A has the only copy of a record, which is corrupt."""
-    cluster = scrubbed()
+    cluster = scrubbing_cluster()
     fill(cluster, 5)
-    cluster.cut_off("A")
+    cluster.partition("A")
     cluster.client("A").send("SET lost 1")
     cluster.run(50)
     cluster.crash("A", "B", "C")
@@ -244,7 +253,7 @@ def alone_with_damage() -> Cluster:
 
 
 def test_who_alone_has_what_it_can_not_read_makes_way() -> None:
-    cluster = alone_with_damage()
+    cluster = with_corrupt_only_copy()
     cluster.elect("A")
     cluster["A"].repair.scrubber.suspect(cluster["A"].raft.index.end_at_or_before(6, cluster["A"].raft.term))
     cluster.run(5000)
@@ -259,7 +268,7 @@ def test_who_alone_has_what_it_can_not_read_makes_way() -> None:
 
 
 def test_it_does_not_campaign_meanwhile_and_may_lead_again_later() -> None:
-    cluster = alone_with_damage()
+    cluster = with_corrupt_only_copy()
     cluster["A"].repair.scrubber.suspect(cluster["A"].raft.index.end_at_or_before(6, cluster["A"].raft.term))
     cluster.run(200)
     assert cluster["A"].raft.has_unrepairable_record

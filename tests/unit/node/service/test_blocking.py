@@ -112,11 +112,11 @@ def test_a_change_during_an_empty_attempt_causes_another():
     cluster.hold_link(replies)
     client = cluster.client("B").send("BLPOP k 0")
     cluster.settle()
-    empty_reply = replies.on_its_way[cluster.hosts["B"]].pop()
-    cluster.let_go_link(replies)
+    empty_reply = replies.in_flight[cluster.hosts["B"]].pop()
+    cluster.release_link(replies)
     write(cluster, "RPUSH k a")
     assert client.take() == []
-    replies.on_its_way[cluster.hosts["B"]].append(empty_reply)
+    replies.in_flight[cluster.hosts["B"]].append(empty_reply)
     cluster.run(60)
     assert client.take() == [[b"k", b"a"]]
 
@@ -129,7 +129,7 @@ def test_a_waiter_does_not_time_out_during_an_attempt():
     write(cluster, "RPUSH k a")
     cluster.run(100)
     assert client.take() == []
-    cluster.let_go_link(requests)
+    cluster.release_link(requests)
     cluster.run(10)
     assert client.take() == [[b"k", b"a"]]
 
@@ -231,7 +231,7 @@ def test_a_pop_that_is_rolled_back_wakes_the_waiter():
 def test_a_node_without_a_leader_closes_its_waiters():
     cluster = led_by("A")
     client = blocked(cluster, "B", "BLPOP k 0")
-    cluster.cut_off("B")
+    cluster.partition("B")
     cluster.run(TIMEOUT_MS - 100)
     assert not client.is_closed
     cluster.run(300)
@@ -251,7 +251,7 @@ def test_a_graceful_stop_delivers_the_pop_in_flight_and_closes_the_other_waiters
     cluster.hosts["B"].post("on_shutdown")
     cluster.run(300)
     assert (second.take(), second.is_closed, cluster["B"].is_drained) == ([], True, False)
-    cluster.let_go_link(requests)
+    cluster.release_link(requests)
     cluster.run(10)
     assert (first.take(), first.is_closed) == ([[b"k", b"a"]], True)
 

@@ -86,7 +86,7 @@ def test_a_follower_applies_records_to_database_0_during_a_long_read_of_another(
 def test_a_write_that_runs_again_keeps_the_database_that_it_was_sent_for():
     cluster = led_by("A")
     client = client_in(cluster, "A", 1)
-    cluster.cut_off("A")
+    cluster.partition("A")
     client.send("SET k 1", "SELECT 2", "SET k 2")
     cluster.settle()
     cluster.elect("B")

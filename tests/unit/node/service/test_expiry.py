@@ -274,9 +274,9 @@ def test_a_key_that_cannot_go_for_want_of_room_is_not_shown(at: str) -> None:
     cluster.run(4000)
     client = cluster.client(at).send("GET other", "GET k")
     cluster.run(5000)
-    other, overdue = client.take()
+    other, expired = client.take()
     assert other == b"v"
-    assert str(overdue).startswith("-CLUSTERDOWN")
+    assert str(expired).startswith("-CLUSTERDOWN")
 
 
 def test_the_leader_sees_an_expired_key_until_it_deletes_it() -> None:

@@ -35,7 +35,7 @@ def test_an_answer_is_waited_for_until_it_is_applied() -> None:
     assert cluster.messages("A>B", m.ReadIndexReply) == []
     assert cluster["B"].services.reads._applying
     assert reader.replies == []
-    cluster.let_go_link(data)
+    cluster.release_link(data)
     cluster.run(10)
     assert reader.take() == [b"1"]
 
@@ -51,11 +51,11 @@ def test_it_is_not_enough_that_it_is_committed(monkeypatch: pytest.MonkeyPatch) 
     reader = cluster.client("B").send("GET k")
     cluster.settle()
     cluster.client("A").ask("SET k 4")
-    queue = data.on_its_way[cluster.hosts["B"]]
+    queue = data.in_flight[cluster.hosts["B"]]
     together = b"".join(queue)
     queue.clear()
     queue.append(together)
-    cluster.let_go_link(data)
+    cluster.release_link(data)
     while cluster["B"].raft.commit_seq < 4:
         assert cluster._step()
     assert cluster["B"].applier.applied_seq == 2

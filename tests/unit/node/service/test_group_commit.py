@@ -78,8 +78,8 @@ def test_a_batch_that_waits_for_a_commit_asks_for_no_turn_after_the_other() -> N
             client.send([b"SET", b"k", value])
         cluster.settle()
     for link in cluster.links.values():
-        if link.receiver is leader and link.on_its_way[leader]:
-            leader.post("on_link_bytes", link.ids[leader], link.on_its_way[leader].popleft())
+        if link.receiver is leader and link.in_flight[leader]:
+            leader.post("on_link_bytes", link.ids[leader], link.in_flight[leader].popleft())
     leader.turn()
     clients[0].send("SET k 3")
     cluster.run(LINGER_MS + 1)

@@ -199,7 +199,7 @@ def send(cluster: Cluster, pipeline: list[Sequence[str]]) -> Client:
     return client
 
 
-def taken_over_with_what_was_logged(cluster: Cluster) -> None:
+def failover_keeping_records(cluster: Cluster) -> None:
     cluster.hold("B>A C>A")
     cluster.start_disk("A", "B", "C")
     cluster.settle()
@@ -207,7 +207,7 @@ def taken_over_with_what_was_logged(cluster: Cluster) -> None:
     cluster.heal()
 
 
-def taken_over_without(cluster: Cluster) -> None:
+def failover_losing_records(cluster: Cluster) -> None:
     cluster.crash("B", "C")  # Their disks were stopped, so they lose the records.
     cluster.hold("A")
     cluster.start("B", "C")
@@ -217,7 +217,7 @@ def taken_over_without(cluster: Cluster) -> None:
     cluster.heal()
 
 
-def stepped_down_and_elected_again(cluster: Cluster) -> None:
+def reelection(cluster: Cluster) -> None:
     cluster.hold("B>A C>A")
     cluster.run(1100)
     assert cluster.leaders == []
@@ -226,26 +226,26 @@ def stepped_down_and_elected_again(cluster: Cluster) -> None:
     cluster.elect("A")
 
 
-FATES = [taken_over_with_what_was_logged, taken_over_without, stepped_down_and_elected_again]
+LEADER_CHANGES = [failover_keeping_records, failover_losing_records, reelection]
 
 
 @pytest.mark.parametrize("batch_bytes_max", size([1], [1, 1 << 20]))
 @pytest.mark.parametrize("acknowledged", ["rounds", "nothing"])
-@pytest.mark.parametrize("fate", FATES)
+@pytest.mark.parametrize("change_leader", LEADER_CHANGES)
 @pytest.mark.parametrize(
     "pipeline", PIPELINES, ids=lambda pipeline: "; ".join(", ".join(pending) for pending in pipeline)
 )
 def test_a_pipeline_keeps_its_order_its_number_of_replies_and_its_effects(
-    pipeline: list[Sequence[str]], fate: Any, acknowledged: str, batch_bytes_max: int
+    pipeline: list[Sequence[str]], change_leader: Any, acknowledged: str, batch_bytes_max: int
 ) -> None:
     cluster = led_by("A", batch_bytes_max=batch_bytes_max)
     cluster.stop_disk("B", "C")
     if acknowledged == "nothing":
         cluster.hold("B>A C>A")
     client = send(cluster, pipeline)
-    fate(cluster)
+    change_leader(cluster)
     cluster.run(1500)
-    assert _spell(client.take()) == _spell(model(pipeline))
+    assert _normalized(client.take()) == _normalized(model(pipeline))
 
 
 @pytest.mark.parametrize(
@@ -283,17 +283,17 @@ MODES: list[list[Sequence[str]]] = [
 
 
 @pytest.mark.parametrize("acknowledged", ["rounds", "nothing"])
-@pytest.mark.parametrize("fate", FATES)
+@pytest.mark.parametrize("change_leader", LEADER_CHANGES)
 @pytest.mark.parametrize("pipeline", MODES, ids=lambda pipeline: "; ".join(", ".join(pending) for pending in pipeline))
 def test_a_change_of_mode_holds_for_what_follows_it_alone(
-    pipeline: list[Sequence[str]], fate: Any, acknowledged: str
+    pipeline: list[Sequence[str]], change_leader: Any, acknowledged: str
 ) -> None:
     cluster = led_by("A")
     cluster.stop_disk("B", "C")
     if acknowledged == "nothing":
         cluster.hold("B>A C>A")
     client = send(cluster, pipeline)
-    fate(cluster)
+    change_leader(cluster)
     cluster.run(1500)
     alone = Cluster("A")
     alone.run(10)
@@ -317,13 +317,13 @@ REQUESTS = st.sampled_from(
 @settings(max_examples=size(15, 60))
 @given(
     pipeline=st.lists(st.lists(REQUESTS, min_size=1, max_size=3), min_size=1, max_size=5),
-    fate=st.sampled_from(FATES),
+    change_leader=st.sampled_from(LEADER_CHANGES),
     delivers=st.booleans(),
     at=st.integers(0, 3),
     batch_bytes_max=st.sampled_from([1, 1 << 20]),
 )
 def test_any_pipeline_keeps_its_order_its_number_of_replies_and_its_effects(
-    pipeline: list[Sequence[str]], fate: Any, delivers: bool, at: int, batch_bytes_max: int
+    pipeline: list[Sequence[str]], change_leader: Any, delivers: bool, at: int, batch_bytes_max: int
 ) -> None:
     """The disks stop after `at` groups of requests. Tiny batches put many records in flight."""
     cluster = led_by("A", batch_bytes_max=batch_bytes_max)
@@ -335,11 +335,11 @@ def test_any_pipeline_keeps_its_order_its_number_of_replies_and_its_effects(
                 cluster.hold("B>A C>A")
         client.send(*pending)
         cluster.settle()
-    fate(cluster)
+    change_leader(cluster)
     cluster.run(1500)
-    assert _spell(client.take()) == _spell(model(pipeline))
+    assert _normalized(client.take()) == _normalized(model(pipeline))
 
 
-def _spell(replies: list[Any]) -> list[Any]:
+def _normalized(replies: list[Any]) -> list[Any]:
     """Sort list replies, because KEYS returns keys in no particular order."""
     return [sorted(reply) if isinstance(reply, list) else reply for reply in replies]

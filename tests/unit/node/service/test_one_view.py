@@ -62,7 +62,7 @@ def write_without_commit(cluster: Cluster, *, is_logged: bool = True) -> None:
 
 def replace_leader(cluster: Cluster) -> None:
     """Elect B without the records that the followers have not stored. A does not hear of it yet."""
-    cluster.cut_off("A")
+    cluster.partition("A")
     cluster.crash("B", "C")
     cluster.start("B", "C")
     cluster.elect("B")
@@ -248,7 +248,7 @@ def test_a_long_read_of_a_committed_snapshot_continues_through_a_rollback(monkey
     (snapshot,) = snapshots
     writer.send("HSET z 0 new")
     turn_until(cluster, lambda: host.ops)
-    host.work_on_disk()
+    host.run_disk_ops()
     turn_until(cluster, lambda: not host.up.applier.led_term)
     assert snapshots == [snapshot]
     cluster.settle()
@@ -266,7 +266,7 @@ def test_a_long_read_of_an_uncommitted_write_restarts_after_a_rollback(monkeypat
     turn_until(cluster, lambda: host.ops)
     reader.send("DEBUG DIGEST")
     turn_until(cluster, lambda: host.up.applier.keyspace.db.snapshots)
-    host.work_on_disk()
+    host.run_disk_ops()
     turn_until(cluster, lambda: not host.up.applier.led_term)
     assert reader.replies == []
     cluster.run(100)

@@ -171,7 +171,7 @@ def test_a_job_returns_if_the_quorum_is_back_just_after_its_worker_has_given_up(
     cluster = with_jobs()
     worker = cluster.client("B")
     worker.ask("BLPOP queue:q 0")
-    cluster.cut_off("B")
+    cluster.partition("B")
     worker.send("SET unacknowledged a")
     cluster.run(TIMEOUT_MS + 100)
     assert worker.take()[0].startswith("-CLUSTERDOWN")

@@ -59,7 +59,7 @@ def test_a_flush_that_is_lost_is_taken_back() -> None:
     client = cluster.client("A").send("FLUSHALL")
     cluster.settle()
     client.close()
-    cluster.cut_off("A")
+    cluster.partition("A")
     cluster.elect("B")
     cluster.heal()
     cluster.run(200)
@@ -324,7 +324,7 @@ def test_a_long_one_with_a_flush_is_taken_back_though_earlier_writes_were_commit
     while cluster["A"].raft.commit_seq == 1:
         assert cluster._step()
     assert cluster["A"].services.leader.large_write is not None
-    cluster.cut_off("A")
+    cluster.partition("A")
     cluster.settle()
     client.close()
     cluster.elect("B")

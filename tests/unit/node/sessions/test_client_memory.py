@@ -17,7 +17,7 @@ COMMENT = b"x" * 100_000
 anywhere = pytest.mark.parametrize("at", "AB")
 
 
-class DeafClient(Client):
+class NonReadingClient(Client):
     """Its replies stay in the node's output until it calls `read`."""
 
     unread = b""
@@ -97,7 +97,7 @@ HOLDINGS = {
 @anywhere
 @pytest.mark.parametrize("what", HOLDINGS)
 def test_what_a_client_holds_is_counted_until_it_leaves(cluster, at, what):
-    client = (DeafClient if what == "unread replies" else Client)(cluster.hosts[at])
+    client = (NonReadingClient if what == "unread replies" else Client)(cluster.hosts[at])
     client.send_bytes(HOLDINGS[what])
     assert MIB < info(cluster, at, "client_memory_bytes") < 3 * MIB
     fields = dict(each.split(b"=") for each in cluster.client(at).ask(f"CLIENT LIST ID {client.id}").split())
@@ -126,7 +126,7 @@ def test_the_largest_holder_is_disconnected_and_the_others_finish(cluster, at):
 
 
 def test_a_client_that_has_stopped_reading_is_disconnected_before_a_larger_one(cluster):
-    stalled = DeafClient(cluster.hosts["A"]).send([b"MGET", *[b"large"] * 10])
+    stalled = NonReadingClient(cluster.hosts["A"]).send([b"MGET", *[b"large"] * 10])
     stalled.is_stalled = True
     others = [hold(cluster, "A", 3_500_000) for _ in range(2)]
     assert [client.is_closed for client in (stalled, *others)] == [True, False, False]
@@ -138,7 +138,7 @@ def test_a_job_returns_if_its_client_is_disconnected_for_memory(cluster):
     cluster.run(10_000)
     for _ in range(3):
         hold(cluster, "B", 1_800_000)
-    worker = DeafClient(cluster.hosts["B"]).send("BLPOP queue:q 0")
+    worker = NonReadingClient(cluster.hosts["B"]).send("BLPOP queue:q 0")
     cluster.run(100)
     assert worker.is_closed
     assert cluster.client("A").ask("LLEN queue:q") == 0
@@ -162,7 +162,7 @@ def test_uploads_that_do_not_fit_together_take_turns(cluster, at):
 def test_large_reads_wait_for_memory_while_small_ones_go_ahead(cluster, at):
     readers = []
     for _ in range(60):
-        readers.append(DeafClient(cluster.hosts[at]).send("GET large"))
+        readers.append(NonReadingClient(cluster.hosts[at]).send("GET large"))
         cluster.settle()
     assert 20 < sum(bool(reader.unread) for reader in readers) < 32
     assert cluster.client(at).ask("STRLEN large") == len(VALUE)
@@ -213,7 +213,7 @@ def test_a_long_read_does_not_copy_a_value_that_it_cannot_return(cluster, read):
 
 @anywhere
 def test_a_client_may_write_a_whole_pipeline_before_it_reads(cluster, at):
-    client = DeafClient(cluster.hosts[at])
+    client = NonReadingClient(cluster.hosts[at])
     for _ in range(30):
         client.send(*[[b"INCR", b"k" * 500]] * 100)
         cluster.run(200)
@@ -260,7 +260,7 @@ def test_a_crowd_at_a_follower_does_not_time_out_behind_a_busy_leader(cluster):
 
 
 def test_a_pipeline_beyond_a_quarter_of_the_budget_is_paused_only_briefly(cluster):
-    client, paused_ms = DeafClient(cluster.hosts["A"]), 0
+    client, paused_ms = NonReadingClient(cluster.hosts["A"]), 0
     for _ in range(60):
         client.send(*[[b"GET", b"k" * 1000]] * 100)
         cluster.settle()

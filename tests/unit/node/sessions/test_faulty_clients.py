@@ -43,8 +43,8 @@ def test_a_leader_logs_on_after_a_commit_a_local_read_and_a_fault_in_one_turn() 
     cluster.settle()
     leader = cluster.hosts["A"]
     for link in cluster.links.values():
-        while link.receiver is leader and link.on_its_way[leader]:  # Deliver the acknowledgments.
-            leader.post("on_link_bytes", link.ids[leader], link.on_its_way[leader].popleft())
+        while link.receiver is leader and link.in_flight[leader]:  # Deliver the acknowledgments.
+            leader.post("on_link_bytes", link.ids[leader], link.in_flight[leader].popleft())
     reader.send("GET k")
     faulty.send_bytes(b"GET / HTTP/1.1\r\nHost: a\r\n")
     leader.turn()

@@ -37,7 +37,7 @@ def test_a_waiter_gets_the_pop_that_commits_long_after_its_timeout(node, key):
     cluster.hold("A>B A>C")
     client = cluster.client(node).send(f"BLPOP {key} 1")
     cluster.settle()
-    cluster.cut_off("A B")
+    cluster.partition("A B")
     cluster.run(15 * TIMEOUT_MS)
     assert outcome(client) == ([], False)
     cluster.crash("C")
@@ -129,7 +129,7 @@ def test_a_subscription_waits_for_the_quorum(node):
 @pytest.mark.parametrize("closes", [0, 1])
 def test_a_waiting_subscription_is_closed_with_the_setting_or_after_the_end_of_input(closes):
     cluster = led_by("A", close_when_unavailable=closes)
-    cluster.cut_off("B")
+    cluster.partition("B")
     cluster.run(2 * TIMEOUT_MS)
     client = cluster.client("B").send("SUBSCRIBE news")
     if not closes:
@@ -190,7 +190,7 @@ def test_kvclient_gets_the_errors_whatever_its_user_may_do(command):
     cluster = secured(b"user worker on >worker-pw ~* &* +set +blpop +subscribe\n", close_when_unavailable=1)
     client = log_in(cluster, "B", "worker")
     assert client.ask(INTRODUCTION) == b"OK"
-    cluster.cut_off("B")
+    cluster.partition("B")
     cluster.run(2 * TIMEOUT_MS if command.startswith("SUB") else 0)
     client.send(command.replace(" 1", " 0.001"))
     cluster.run(TIMEOUT_MS + 200)
@@ -202,7 +202,7 @@ def test_errors_that_a_new_connection_would_meet_again_stay():
     client = cluster.client("B").send("RPUSH k a", [b"EVAL", b"return {err='UNKNOWN job'}", b"0"])
     cluster.run(TIMEOUT_MS)
     assert outcome(client) == (["-CLUSTERDOWN", "-UNKNOWN"], False)
-    cluster.cut_off("B")
+    cluster.partition("B")
     cluster.run(TIMEOUT_MS)
     client.send("SENTINEL MASTER mymaster")
     cluster.run(TIMEOUT_MS + 200)

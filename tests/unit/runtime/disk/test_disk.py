@@ -49,7 +49,7 @@ from tests.support.forms import size
 
 RESERVE_BYTES = 200_000
 FULL = ("on_disk_full", None)
-ROOM = ("on_disk_room", ())
+SPACE_FREED = ("on_disk_room", ())
 
 
 class Rig:
@@ -79,7 +79,7 @@ class Rig:
     def fill(self, left: int = 0) -> None:
         self.disk.room = self.disk.bytes_used + left
 
-    def make_room(self) -> None:
+    def free_space(self) -> None:
         self.disk.room = None
 
     def perform(self, *ops: Performable) -> list[Event]:
@@ -134,8 +134,8 @@ def test_a_disk_that_is_full_at_the_beginning() -> None:
     assert rig.events == [("on_disk_full", ("There is not enough free disk space to create the reserve file.",))]
     rig.taken()
     assert rig.pause() == []
-    rig.make_room()
-    assert rig.pause() == [ROOM]
+    rig.free_space()
+    assert rig.pause() == [SPACE_FREED]
 
 
 def test_what_has_no_room_is_kept_in_order_until_there_is() -> None:
@@ -148,8 +148,8 @@ def test_what_has_no_room_is_kept_in_order_until_there_is() -> None:
     for _ in range(3):
         assert rig.pause() == []
     assert rig.records() == raws(records[:1])
-    rig.make_room()
-    assert rig.pause() == [appended(records[3]), ROOM], "the appends are merged"
+    rig.free_space()
+    assert rig.pause() == [appended(records[3]), SPACE_FREED], "the appends are merged"
     assert rig.records() == raws(records)
     assert rig.has_reserve()
     rig.fill(100_000)
@@ -194,8 +194,8 @@ def test_a_ballot_overtakes_what_is_kept_and_has_the_reserve() -> None:
     assert rig.pause() == []
     assert rig.has_reserve(), "the new hard state frees the space of the old one"
     assert rig.records() == []
-    rig.make_room()
-    assert rig.pause() == [appended(record), ROOM]
+    rig.free_space()
+    assert rig.pause() == [appended(record), SPACE_FREED]
 
 
 def test_small_appends_have_a_part_of_the_reserve() -> None:
@@ -216,8 +216,8 @@ def test_small_appends_have_a_part_of_the_reserve() -> None:
     assert rig.perform(SaveHardState(2, "B")) == [("on_hard_state_saved", (2, "B"))]
     assert rig.pause() == []
     assert rig.records() == raws(done)
-    rig.make_room()
-    assert rig.pause() == [appended(records[len(done)]), ROOM]
+    rig.free_space()
+    assert rig.pause() == [appended(records[len(done)]), SPACE_FREED]
 
 
 def test_the_allowance_is_given_anew_with_the_reserve() -> None:
@@ -227,8 +227,8 @@ def test_the_allowance_is_given_anew_with_the_reserve() -> None:
         rig.fill(10)
         three = records[first : first + 3]
         assert rig.perform(*appends(three)) == [FULL, *map(appended, three)]
-        rig.make_room()
-        assert rig.pause() == [ROOM]
+        rig.free_space()
+        assert rig.pause() == [SPACE_FREED]
     assert rig.records() == raws(records)
 
 
@@ -239,8 +239,8 @@ def test_a_small_append_waits_for_what_is_before_it() -> None:
     rig.fill(50_000)
     assert rig.perform(*appends(records)) == [FULL]
     assert rig.records() == []
-    rig.make_room()
-    assert rig.pause() == [appended(records[1]), ROOM]
+    rig.free_space()
+    assert rig.pause() == [appended(records[1]), SPACE_FREED]
 
 
 def test_large_deeds_do_not_take_the_room_of_the_reserve() -> None:
@@ -267,8 +267,8 @@ def test_other_deeds_wait_for_the_reserve_too() -> None:
     ]
     assert not rig.log.identity.may_vote
     assert rig.records() == raws(records)
-    rig.make_room()
-    assert rig.pause() == [("on_voter_saved", ()), ("on_truncated", (records[1].last_seq,)), ROOM]
+    rig.free_space()
+    assert rig.pause() == [("on_voter_saved", ()), ("on_truncated", (records[1].last_seq,)), SPACE_FREED]
     assert rig.log.identity.may_vote
     assert rig.records() == raws(records[:2])
 
@@ -287,7 +287,7 @@ def test_a_cut_takes_what_it_cuts_out_of_what_is_kept(kept: int) -> None:
     assert rig.perform(TruncateLog(cut_at), SaveHardState(2, "B"), *appends(later)) == [
         ("on_hard_state_saved", (2, "B"))
     ]
-    rig.make_room()
+    rig.free_space()
     events = rig.pause()
     expected: list[Event] = []
     if kept > 2:
@@ -295,7 +295,7 @@ def test_a_cut_takes_what_it_cuts_out_of_what_is_kept(kept: int) -> None:
     expected.append(("on_voter_saved", ()))
     if kept > 4:
         expected.append(appended(records[kept - 1]))
-    assert events == [*expected, ("on_truncated", (cut_at,)), appended(later[-1]), ROOM]
+    assert events == [*expected, ("on_truncated", (cut_at,)), appended(later[-1]), SPACE_FREED]
     assert rig.records() == raws(records[:kept] + later)
 
 
@@ -308,8 +308,8 @@ def test_a_log_that_is_set_aside_while_the_disk_is_full() -> None:
     rig.perform(*appends(records[2:]))
     assert rig.perform(TruncateDivergedLog(records[0].last_seq, "why")) == []
     assert not rig.log.identity.set_aside, "the demotion needs space too"
-    rig.make_room()
-    assert rig.pause() == [("on_diverged_log_truncated", (records[0].last_seq,)), ROOM]
+    rig.free_space()
+    assert rig.pause() == [("on_diverged_log_truncated", (records[0].last_seq,)), SPACE_FREED]
     assert rig.records() == raws(records[:1])
     assert rig.log.identity.set_aside == "why"
 
@@ -335,12 +335,12 @@ def test_ballots_stay_in_order_and_before_the_records_of_their_term() -> None:
     records = chain(1, term=3)
     assert rig.perform(SaveHardState(2, "B"), SaveHardState(3, None), *appends(records)) == [FULL]
     assert rig.pause() == []
-    rig.make_room()
+    rig.free_space()
     assert rig.pause() == [
         ("on_hard_state_saved", (2, "B")),
         ("on_hard_state_saved", (3, None)),
         appended(records[0]),
-        ROOM,
+        SPACE_FREED,
     ]
 
 
@@ -351,12 +351,12 @@ def test_it_is_tried_again_every_now_and_then() -> None:
     rig.fill(10)
     rig.perform(*appends(records[:1]))
     assert rig.writing.pause_s == RETRY_S
-    rig.make_room()
+    rig.free_space()
     rig.now_s += RETRY_S * 0.75
     assert rig.perform(*appends(records[1:2])) == [], "a new operation does not trigger a retry"
     assert rig.writing.pause_s == pytest.approx(RETRY_S * 0.25)
     rig.now_s += RETRY_S * 0.25
-    assert rig.perform(*appends(records[2:])) == [appended(records[2]), ROOM], "nor does it postpone one"
+    assert rig.perform(*appends(records[2:])) == [appended(records[2]), SPACE_FREED], "nor does it postpone one"
     assert rig.writing.pause_s == IDLE_S
 
 
@@ -364,7 +364,7 @@ def test_a_deed_that_fails_while_the_disk_is_full_is_final() -> None:
     rig = Rig()
     rig.fill(10)
     rig.perform(*appends(chain(1, value=LARGE)))
-    rig.make_room()
+    rig.free_space()
     rig.disk.fail_at = {n: OSError(5, "Broken") for n in range(len(rig.disk.calls), len(rig.disk.calls) + 9)}
     with pytest.raises(DiskError, match="Broken"):
         rig.pause()
@@ -410,7 +410,7 @@ def test_whatever_comes_while_room_comes_and_goes(seed: int) -> None:
     random = Random(seed)
     rig = Rig(reserve_bytes=random.choice((0, 30_000, RESERVE_BYTES)))
     model: list[Record] = []
-    term, told = 1, 0
+    term, reported = 1, 0
     asked: list[Event] = []
     logs: list[list[bytes]] = [[]]
     for step in range(80):
@@ -431,40 +431,47 @@ def test_whatever_comes_while_room_comes_and_goes(seed: int) -> None:
         elif kind == "fill":
             rig.fill(random.choice((0, 3000, 50_000)))
         elif kind == "room":
-            rig.make_room()
+            rig.free_space()
         elif rig.writing.pause_s is not None:
             rig.now_s += rig.writing.pause_s
             rig.writing.pause()
         on_disk = rig.log.last_seq
-        for name, what in rig.events[told:]:
+        for name, what in rig.events[reported:]:
             if name == "on_appended":
                 # The record is on disk, unless the same retry also reports a truncation.
-                assert what[0] <= on_disk or any(event[0] == "on_truncated" for event in rig.events[told:]), (
+                assert what[0] <= on_disk or any(event[0] == "on_truncated" for event in rig.events[reported:]), (
                     seed,
                     step,
                 )
             elif name == "on_hard_state_saved":
                 assert rig.log.hard_state.term >= what[0], (seed, step)
-        told = len(rig.events)
+        reported = len(rig.events)
         logs.append(raws(model))
         found = rig.records()
         if [name for name, _ in rig.events if name.startswith("on_disk")][-1:] != ["on_disk_full"]:
             assert found == logs[-1], (seed, step)
             del logs[:-1]
-        assert any(found == log[: len(found)] for log in logs), f"seed {seed}, step {step}: nobody asked for this log"
-    rig.make_room()
+        assert any(found == log[: len(found)] for log in logs), (
+            f"seed {seed}, step {step}: the log matches no state of the model"
+        )
+    rig.free_space()
     rig.now_s += RETRY_S
     rig.writing.perform([])
     assert rig.records() == raws(model), seed
     assert rig.log.hard_state.term == term
-    assert of("on_hard_state_saved", rig.events) == of("on_hard_state_saved", asked), "all are saved in order"
-    cuts = [(e[1][0], a[1][0]) for e, a in zip(of("on_truncated", rig.events), of("on_truncated", asked), strict=True)]
-    assert all(told <= asked for told, asked in cuts), "a later truncation may have been merged"
+    assert events_named("on_hard_state_saved", rig.events) == events_named("on_hard_state_saved", asked), (
+        "all are saved in order"
+    )
+    cuts = [
+        (e[1][0], a[1][0])
+        for e, a in zip(events_named("on_truncated", rig.events), events_named("on_truncated", asked), strict=True)
+    ]
+    assert all(reported <= asked for reported, asked in cuts), "a later truncation may have been merged"
     states = [name for name, _ in rig.events if name.startswith("on_disk")]
     assert states == ["on_disk_full", "on_disk_room"] * (len(states) // 2), "the events alternate"
 
 
-def of(name: str, events: list[Event]) -> list[Event]:
+def events_named(name: str, events: list[Event]) -> list[Event]:
     return [event for event in events if event[0] == name]
 
 
@@ -472,7 +479,7 @@ def of(name: str, events: list[Event]) -> list[Event]:
 
 
 @dataclass
-class Blocking:
+class BlockingOp:
     """A disk operation that blocks until `may_end` is set."""
 
     begun: threading.Event
@@ -484,7 +491,7 @@ class Blocking:
         return "on_blocked", ()
 
 
-class Posted:
+class EventSink:
     def __init__(self) -> None:
         self.events: list[Event] = []
         self.failures: list[BaseException] = []
@@ -507,9 +514,9 @@ class Posted:
 
 @pytest.mark.system
 def test_appends_that_waited_for_the_disk_are_written_at_once() -> None:
-    rig, posted = Rig(), Posted()
+    rig, posted = Rig(), EventSink()
     worker = Worker("writer", LogWriter(rig.log, posted.post_all), posted.fail)
-    block = Blocking(threading.Event(), threading.Event())
+    block = BlockingOp(threading.Event(), threading.Event())
     worker.put(block)
     assert block.begun.wait(10)
     records = chain(9)
@@ -530,9 +537,9 @@ def test_appends_that_waited_for_the_disk_are_written_at_once() -> None:
 
 @pytest.mark.system
 def test_only_so_much_is_written_at_once() -> None:
-    rig, posted = Rig(), Posted()
+    rig, posted = Rig(), EventSink()
     worker = Worker("writer", LogWriter(rig.log, posted.post_all), posted.fail)
-    block = Blocking(threading.Event(), threading.Event())
+    block = BlockingOp(threading.Event(), threading.Event())
     worker.put(block)
     assert block.begun.wait(10)
     records = chain(5, value=b"v" * (GROUP_BYTES // 5))  # With two values each, three records exceed a group.
@@ -572,7 +579,7 @@ def test_a_slow_disk_has_no_long_rests() -> None:
 
 @pytest.mark.system
 def test_the_thread_rests_as_long_as_it_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
-    rig, posted = Rig(), Posted()
+    rig, posted = Rig(), EventSink()
     rests: list[float] = []
     monkeypatch.setattr(disk.time, "sleep", rests.append)
     clock = iter((0.0, 60.0))
@@ -588,7 +595,7 @@ def test_the_thread_rests_as_long_as_it_is_told(monkeypatch: pytest.MonkeyPatch)
 
 @pytest.mark.system
 def test_stopping_while_the_disk_is_full_drops_what_has_no_room() -> None:
-    rig, posted = Rig(), Posted()
+    rig, posted = Rig(), EventSink()
     worker = Worker("writer", LogWriter(rig.log, posted.post_all), posted.fail)
     written = chain(2)
     large = chain(1, after=written[-1], value=LARGE)
@@ -608,13 +615,13 @@ def test_stopping_while_the_disk_is_full_drops_what_has_no_room() -> None:
 
 @pytest.mark.system
 def test_the_thread_tries_again_by_itself() -> None:
-    rig, posted = Rig(), Posted()
+    rig, posted = Rig(), EventSink()
     worker = Worker("writer", LogWriter(rig.log, posted.post_all), posted.fail)
     large = chain(1, value=LARGE)
     rig.fill(1000)
     worker.put(AppendRecords(large))
     posted.wait_for("on_disk_full")
-    rig.make_room()
+    rig.free_space()
     posted.wait_for("on_disk_room")
     worker.stop()
     assert [name for name, _ in posted.events] == ["on_disk_full", "on_appended", "on_disk_room"]
@@ -622,7 +629,7 @@ def test_the_thread_tries_again_by_itself() -> None:
 
 @pytest.mark.system
 def test_a_failure_ends_the_thread_and_nothing_more_is_told() -> None:
-    rig, posted = Rig(), Posted()
+    rig, posted = Rig(), EventSink()
     rig.disk.fail_at = {len(rig.disk.calls) + 1: OSError(5, "Broken")}
     worker = Worker("writer", LogWriter(rig.log, posted.post_all), posted.fail)
     for op in (*appends(chain(1)), SaveHardState(2, None)):
@@ -635,7 +642,7 @@ def test_a_failure_ends_the_thread_and_nothing_more_is_told() -> None:
 
 @pytest.mark.system
 def test_the_reader_leaves_the_mark_to_the_writer() -> None:
-    rig, posted = Rig(), Posted()
+    rig, posted = Rig(), EventSink()
     records = chain(3)
     rig.log.append(records)
     rig.disk.calls.clear()
@@ -652,7 +659,7 @@ def test_the_reader_leaves_the_mark_to_the_writer() -> None:
 
 
 @pytest.mark.parametrize(
-    ("slow", "told"),
+    ("slow", "expected"),
     [
         ([("mark", 1234)], "an fsync of mark took 1,234 ms, and every write waits for one"),
         (
@@ -661,7 +668,9 @@ def test_the_reader_leaves_the_mark_to_the_writer() -> None:
         ),
     ],
 )
-def test_of_slow_fsyncs_the_slowest_is_told_and_the_others_are_counted(slow: list[tuple[str, int]], told: str) -> None:
+def test_of_slow_fsyncs_the_slowest_is_told_and_the_others_are_counted(
+    slow: list[tuple[str, int]], expected: str
+) -> None:
     logger = structlog.testing.CapturingLogger()
     noted: list[tuple[str, int]] = []
     slow_log = SimpleNamespace(event=lambda *event: noted.append(event))
@@ -670,6 +679,6 @@ def test_of_slow_fsyncs_the_slowest_is_told_and_the_others_are_counted(slow: lis
     waiting = deque(slow)
     runtime._log_slow_fsyncs(cast(Any, node), waiting)
     (call,) = logger.calls
-    assert told in call.args[0]
+    assert expected in call.args[0]
     assert noted == [("fsync", call.kwargs["ms"])] == [("fsync", max(ms for _, ms in slow))]
     assert not waiting

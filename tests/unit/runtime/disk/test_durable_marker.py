@@ -16,13 +16,13 @@ def test_under_load_it_is_durable_once_a_second_and_nobody_waits_for_that() -> N
     log = open_memory(disk, segment_bytes=1 << 30).log
     log.save_hard_state(1, None)
     now_s = 100.0
-    marked_when_told: list[int] = []
+    marked_at_acknowledgment: list[int] = []
 
     def marked() -> int:
         return decode_mark(disk.file(MARK).synced).seq
 
     def post_all(events: list[Event]) -> None:
-        marked_when_told.append(marked())
+        marked_at_acknowledgment.append(marked())
 
     writing = LogWriter(log, post_all, lambda: now_s)
     writing.begin()
@@ -33,7 +33,7 @@ def test_under_load_it_is_durable_once_a_second_and_nobody_waits_for_that() -> N
         marks.append(marked())
         assert writing.pause_s in (IDLE_S, None)
     assert sorted(set(marks)) == [0, 17, 34, 51, 68, 85]
-    assert marked_when_told == [0, *marks[:-1]]
+    assert marked_at_acknowledgment == [0, *marks[:-1]]
 
 
 def test_a_member_that_is_set_aside_has_no_mark_to_sync() -> None:

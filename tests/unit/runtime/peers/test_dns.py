@@ -31,7 +31,7 @@ def names() -> Iterator[FakeNames]:
 
 
 @pytest.fixture
-def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(names_module, "PATIENCE_S", 0.01)
 
 
@@ -89,7 +89,7 @@ def test_many_slow_names_do_not_hold_up_another(names: FakeNames) -> None:
 
 
 @pytest.mark.system
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("short_timeout")
 def test_what_fails_late_is_the_fault_of_nobody(names: FakeNames) -> None:
     async def main() -> None:
         name = Name("b.test")
@@ -103,7 +103,7 @@ def test_what_fails_late_is_the_fault_of_nobody(names: FakeNames) -> None:
 
 
 @pytest.mark.system
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("short_timeout")
 def test_a_late_answer_is_for_the_next_who_asks(names: FakeNames) -> None:
     async def main() -> None:
         name = Name("b.test")
@@ -120,7 +120,7 @@ def test_a_late_answer_is_for_the_next_who_asks(names: FakeNames) -> None:
 
 
 @pytest.mark.system
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("short_timeout")
 def test_what_was_known_holds_while_the_name_server_does_not_answer(names: FakeNames) -> None:
     async def main() -> None:
         name = Name("b.test")
@@ -209,7 +209,7 @@ def test_all_addresses_of_a_member_are_dialed(names: FakeNames) -> None:
 
 
 @pytest.mark.system
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("short_timeout")
 def test_a_member_whose_name_can_not_be_found_is_dialed_again_and_again(names: FakeNames) -> None:
     async def main() -> None:
         with socket.create_server(("127.0.0.1", 0)) as member:

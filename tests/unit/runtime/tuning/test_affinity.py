@@ -80,7 +80,7 @@ def test_both_stay_on_one_cpu_for_a_while(affinity: Affinity, writer: Writer) ->
 
 
 def test_they_stay_where_the_loop_is(affinity: Affinity, writer: Writer) -> None:
-    def stays_on() -> set[int]:
+    def pinned_cpus() -> set[int]:
         os.sched_setaffinity(0, {cpu})  # This moves the thread before it returns.
         os.sched_setaffinity(0, CPUS)  # The thread could now move again, but rarely does.
         affinity.stay(1000.0)
@@ -90,7 +90,7 @@ def test_they_stay_where_the_loop_is(affinity: Affinity, writer: Writer) -> None
         return bound
 
     for cpu in sorted(CPUS):
-        assert any(stays_on() == {cpu} for _ in range(100))
+        assert any(pinned_cpus() == {cpu} for _ in range(100))
 
 
 def test_where_the_loop_has_to_wait_they_are_free_for_a_while(affinity: Affinity, writer: Writer) -> None:
@@ -197,7 +197,7 @@ def test_where_the_kernel_does_not_tell_they_are_free(
     affinity: Affinity, writer: Writer, monkeypatch: pytest.MonkeyPatch, content: bytes
 ) -> None:
     """The contents are those of kernels that are built without the statistics, or are emulated."""
-    tell(monkeypatch, lambda path: content if path.name == "schedstat" else None)
+    override_files(monkeypatch, lambda path: content if path.name == "schedstat" else None)
     affinity.stay(1000.0)
     assert affinity.leave_ms == inf
     assert os.sched_getaffinity(0) == os.sched_getaffinity(writer.id) == CPUS
@@ -216,7 +216,7 @@ def test_a_quarter_of_the_time_is_too_much_to_wait(
             return None
         return b"1 %d 1" % (waited_ns if path.parent.name == thread else 0)
 
-    tell(monkeypatch, times)
+    override_files(monkeypatch, times)
     affinity.stay(1000.0)
     waited_ns += 12_000_000
     affinity.leave(1050.0)
@@ -228,7 +228,7 @@ def test_a_quarter_of_the_time_is_too_much_to_wait(
     assert affinity.leave_ms == inf
 
 
-def tell(monkeypatch: pytest.MonkeyPatch, content_of: Callable[[Path], bytes | None]) -> None:
+def override_files(monkeypatch: pytest.MonkeyPatch, content_of: Callable[[Path], bytes | None]) -> None:
     """Override the contents of files. If `content_of` returns None, the real file is read."""
     read_bytes = Path.read_bytes
 

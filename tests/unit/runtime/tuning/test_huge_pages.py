@@ -171,7 +171,7 @@ assert ctypes.CDLL(None).prctl(PR_SET_THP_DISABLE, 1, 0, 0, 0) == 0
 memory = Memory()
 memory.use_all()
 HugePages().collapse_all()
-assert can_use_huge_pages()  # the kernel says it knows how
+assert can_use_huge_pages()  # The kernel still reports support.
 assert memory.huge_bytes() == 0
 assert memory.holds_all()
 """
