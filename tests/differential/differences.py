@@ -100,8 +100,8 @@ class Difference:
 DIFFERENCES = (
     Difference(
         ALL,
-        "By default, keys are limited to 64 KiB, values to 16 MiB, patterns to 1 KiB and the data in a reply to "
-        "64 MiB, so that one client cannot block the others. Redis allows 512 MiB strings and replies of any size.",
+        "Keys, values, patterns and replies have lower [size limits](../reference/CONFIGURATION.md#settings), so that "
+        "one client cannot block the others.",
         _is_limit_error,
     ),
     Difference(ALL, "Error messages escape binary data, as in `\\xff`.", _quotes_bytes),
@@ -118,15 +118,20 @@ DIFFERENCES = (
     Difference("BITOP", "At most 1,997 source keys and 64 MiB of input.", is_same=True),
     Difference("HGETALL HKEYS HVALS", "Fields are sorted by name, not in insertion order.", is_same=True),
     Difference("SMEMBERS SUNION SINTER SDIFF", "Members are sorted.", is_same=True),
-    Difference("HRANDFIELD SRANDMEMBER ZRANDMEMBER", "A negative count is [limited](LIMITS.md#data).", is_same=True),
+    Difference(
+        "HRANDFIELD SRANDMEMBER ZRANDMEMBER",
+        "A negative count is [limited](../reference/LIMITS.md#data).",
+        is_same=True,
+    ),
     Difference(
         "COPY MOVE DUMP RESTORE",
-        "A large value blocks the node, and collections have a [size limit](LIMITS.md#data).",
+        "A large value blocks the node, and collections have a [size limit](../reference/LIMITS.md#data).",
         is_same=True,
     ),
     Difference(
         "MULTI",
-        "A transaction has [size limits](LIMITS.md#transactions). It cannot contain `WAIT`, `BGSAVE`, `FAILOVER`, "
+        "A transaction has [size limits](../reference/LIMITS.md#transactions). "
+        "It cannot contain `WAIT`, `BGSAVE`, `FAILOVER`, "
         "`DEBUG DIGEST`, `AUTH`, `HELLO`, `READONLY`, `READWRITE`, `CLIENT REPLY`, `CLIENT REPLYSEQ`, `MONITOR`, "
         "or an `ACL` subcommand other than `WHOAMI`, `CAT`, `DRYRUN` and `HELP`.",
         is_same=True,
@@ -134,17 +139,20 @@ DIFFERENCES = (
     Difference("EXEC", "Outside a transaction, `EXEC` with extra arguments does not unwatch keys.", is_same=True),
     Difference(
         "WATCH",
-        "`EXEC` also aborts after a leader change, or if [too many keys](LIMITS.md#transactions) are watched.",
+        "`EXEC` also aborts after a leader change, "
+        "or if [too many keys](../reference/LIMITS.md#transactions) are watched.",
         is_same=True,
     ),
     Difference(
         "EVAL EVALSHA EVAL_RO EVALSHA_RO",
         "Runs on the leader, even after `READONLY`. A script that exceeds its time or memory limit is aborted and "
-        "rolled back. The Lua environment also differs; see [Scripts](LIMITS.md#scripts).",
+        "rolled back. The Lua environment also differs; see [Scripts](../reference/LIMITS.md#scripts).",
         is_same=True,
     ),
     Difference(
-        "SCRIPT|LOAD", "A replicated, durable write. Loaded scripts are [limited](LIMITS.md#scripts).", is_same=True
+        "SCRIPT|LOAD",
+        "A replicated, durable write. Loaded scripts are [limited](../reference/LIMITS.md#scripts).",
+        is_same=True,
     ),
     Difference(
         "SCRIPT|FLUSH",
@@ -180,10 +188,15 @@ DIFFERENCES = (
         "Hexadecimal numbers are rejected.",
         _is_close,
     ),
-    Difference("SELECT", "There are 16 databases. A transaction cannot change the database.", is_same=True),
+    Difference(
+        "SELECT",
+        "There are 16 databases. A transaction cannot change the database, and a script's choice ends with the script.",
+        is_same=True,
+    ),
     Difference(
         "BLPOP BRPOP BLMOVE BRPOPLPUSH BLMPOP BZPOPMIN BZPOPMAX BZMPOP",
-        "Waiters are served in order [per node](QUEUES.md#blocking-commands).",
+        "Clients are served in order [per node](QUEUES.md#blocking-commands), and jobs can be "
+        "[redelivered](QUEUES.md#redelivery).",
         is_same=True,
     ),
     Difference(
@@ -216,18 +229,20 @@ DIFFERENCES = (
     Difference("READWRITE", "Makes the connection's reads linearizable again."),
     Difference("WAIT", "Counts the nodes that have fsynced the write, not only received it."),
     Difference("BGSAVE", "Starts a checkpoint (snapshot) on every node."),
-    Difference("FAILOVER", "[Transfers leadership](FAILOVER.md#transfer-leadership). Any node accepts it."),
+    Difference("FAILOVER", "[Transfers leadership](../operate/MEMBERS.md#transfer-leadership). Any node accepts it."),
     Difference("LASTSAVE", "Returns the time of this node's latest checkpoint."),
     Difference("CLIENT|NO-EVICT", "Has no effect."),
-    Difference("CONFIG|SET", "Changes [some settings](CONFIGURATION.md) on this node until it restarts."),
+    Difference("CONFIG|SET", "Changes [some settings](../reference/CONFIGURATION.md) on this node until it restarts."),
     Difference("DEBUG|DIGEST", "Covers this node's data, which may lag. Digests cannot be compared with Redis's."),
-    Difference("INFO", "The [fields](MONITORING.md) differ."),
+    Difference("INFO", "The [fields](../reference/METRICS.md#info) differ."),
     Difference(
         "MONITOR",
-        "Shows the commands of [this node's clients](MONITORING.md) as they arrive, without the calls of scripts. "
-        "It needs access to all keys and channels. The connection may still use keys.",
+        "Shows the commands of [this node's clients](../operate/MONITORING.md#monitor) as they arrive, "
+        "without the calls of scripts. It needs access to all keys and channels. The connection may still use keys.",
     ),
-    Difference("SLOWLOG|GET", "At the default threshold, only [some commands](MONITORING.md) are timed."),
+    Difference(
+        "SLOWLOG|GET", "At the default threshold, only [some commands](../operate/MONITORING.md#slow-log) are timed."
+    ),
     Difference("LATENCY|HISTOGRAM", "Always empty."),
     # These replies describe the server or the connection, so they cannot be compared.
     Difference("ACL CLIENT COMMAND CONFIG DEBUG HELLO LATENCY MEMORY QUIT RESET ROLE SLOWLOG TIME", ""),

@@ -84,9 +84,18 @@ def test_the_readme_example_shows_a_killed_node_catching_up(tmp_path):
     assert re.search(r"SET +color green\n.*UPD +color blue\n(.*\n)*.*SET +size large\n", output)
 
 
+def test_the_development_node_serves_alone_and_keeps_its_data(tmp_path):
+    (transcript,) = blocks("docs/start/INSTALL.md", "console")
+    export, start, write = re.findall(r"^\$ (.*)", transcript, re.MULTILINE)
+    ready = "until kvnode status --writes > /dev/null; do sleep 0.5; done"
+    read = 'test "$(kvclient get greeting)" = hello'
+    stop = "kill $!; wait $!"
+    run_script(tmp_path, "\n".join([export, start, ready, write, stop, "test -d data/dev", start, ready, read, stop]))
+
+
 def test_the_tour_repairs_a_corrupt_log(tmp_path):
     output = run_transcripts(
-        tmp_path, "docs/start/GETTING_STARTED.md", "docs/operate/INSPECT_LOG.md", "docs/use/CLIENTS.md"
+        tmp_path, "docs/start/GETTING_STARTED.md", "docs/operate/INSPECT_LOG.md", "docs/use/KVCLIENT.md"
     )
     for text in ("checksum mismatch", "healed: the log is whole again", "both logs end there and are identical"):
         assert text in output
@@ -96,7 +105,7 @@ def test_the_tour_repairs_a_corrupt_log(tmp_path):
 def test_the_python_examples_work(make_cluster):
     cluster = started(make_cluster())
     names = {}  # Later examples continue the earlier ones.
-    for example in blocks("docs/use/CLIENTS.md", "python"):
+    for example in blocks("docs/use/CLIENTS.md", "python") + blocks("docs/use/KVCLIENT.md", "python"):
         exec(with_ports_of(cluster, example), names)
     names["client"].close()
     assert (names["job"], names["message"].data) == (b"resize:17", b"4711")
