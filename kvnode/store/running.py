@@ -1,4 +1,7 @@
-"""Runs the commands inside a transaction or script, and the slices of a wide write."""
+"""Runs the commands inside a transaction or script, and the slices of a long or wide write.
+
+It looks commands up in the command table, so it lies above both execution/ and commands/.
+"""
 
 from __future__ import annotations
 
@@ -68,8 +71,8 @@ def _free_after(store: Evaluation, length: int) -> bool:
     return True
 
 
-def _counted(store: Evaluation, spec: CommandSpec, reading: LongCommand, garbage: int) -> LongCommand:
-    reply = yield from reading
+def _counted(store: Evaluation, spec: CommandSpec, long_command: LongCommand, garbage: int) -> LongCommand:
+    reply = yield from long_command
     while _free_after(store, garbage):
         yield
     store.nested.add(spec.name, reply)
@@ -91,8 +94,8 @@ def _run(store: Evaluation, spec: CommandSpec, command: list[bytes], is_script: 
             store.see_all()
         reply = evaluate(store, command)
         if not is_scalar(reply) and isinstance(reply, Generator):
-            reading = _expire_all_and_read(store, reply) if spec.lists_keys else reply
-            return _all_or_nothing(store, _checked(store, spec, reading) if spec.kind is WRITE else reading)
+            long_command = _expire_all_and_read(store, reply) if spec.lists_keys else reply
+            return _all_or_nothing(store, _checked(store, spec, long_command) if spec.kind is WRITE else long_command)
         _check_changes(store)
         _check_overshoot(store, spec)
     except CommandAborted:
@@ -110,14 +113,14 @@ def grows(command: list[bytes]) -> bool:
         return False
 
 
-def _expire_all_and_read(store: Evaluation, reading: LongCommand) -> LongCommand:
+def _expire_all_and_read(store: Evaluation, long_command: LongCommand) -> LongCommand:
     """A transaction or script cannot wait for the leader to delete expired keys, so it deletes them itself."""
     expiries = store.keyspace.db.expiries
     while expiries.may_have_expired(store.now_ms):
         store.expire(expiries.expired(store.now_ms, ARGUMENTS_PER_SLICE))
         yield
     store.see_all()
-    return (yield from reading)
+    return (yield from long_command)
 
 
 def _all_or_nothing(store: Evaluation, slices: LongCommand) -> LongCommand:
@@ -194,9 +197,9 @@ def _long_write(store: Evaluation, spec: CommandSpec, command: list[bytes]) -> L
     return reply
 
 
-def _checked(store: Evaluation, spec: CommandSpec, reading: LongCommand) -> LongCommand:
+def _checked(store: Evaluation, spec: CommandSpec, long_command: LongCommand) -> LongCommand:
     """Check the limits on size and memory after each slice of a long write."""
-    with Slices(reading) as slices:
+    with Slices(long_command) as slices:
         while True:
             has_more = slices.run_next()
             _check_changes(store)

@@ -67,6 +67,26 @@ class View:
             self.seen = seq
 
 
+class Copies(View):
+    """Copies of some keys, made in one step, for a read that takes several turns. No other key may be read."""
+
+    def __init__(self, view: View, keys: list[bytes]) -> None:
+        super().__init__(view.keyspace)
+        self._values: dict[bytes, Any] = {}
+        self._expiries: dict[bytes, int] = {}
+        for key in keys:
+            if key not in self._values:
+                value = view.lookup(key)
+                self._values[key] = value.copy() if issubclass(type(value), MUTABLE) else value
+                self._expiries[key] = view.expires_ms(key)
+
+    def lookup(self, key: bytes) -> Any:
+        return self._values[key]
+
+    def expires_ms(self, key: bytes) -> int:
+        return self._expiries[key]
+
+
 class Snapshot(View):
     """A database at one moment, for a read that takes several turns. Use it in a `with` statement.
 

@@ -5,10 +5,15 @@ from __future__ import annotations
 from kvnode.reply import OK, CommandError, Pairs, Reply
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, INT64_MIN, parse_int64
-from kvnode.store.execution.elements import PICKS_MAX, collect, parse_random_count, random_slices
+from kvnode.store.execution.elements import (
+    PICKS_MAX,
+    collect,
+    parse_random_count,
+    random_slices,
+)
 from kvnode.store.execution.floats import add_floats, format_float, parse_float
-from kvnode.store.execution.scanning import scan_elements
-from kvnode.store.execution.slicing import LongCommand, finish
+from kvnode.store.execution.scanning import page_of_items, scan_elements
+from kvnode.store.execution.slicing import LIVE, LongCommand, run_read
 from kvnode.store.execution.spec import READ, WRITE, command
 from kvnode.store.table import SPREAD_MIN, Table
 from kvnode.store.types.hashes import HASH
@@ -201,7 +206,7 @@ def _read_all_in_slices(view: View, args: list[bytes], wanted: slice) -> LongCom
     complexity="O(N) for N fields scanned (COUNT, default 10)",
 )
 def hscan(view: View, args: list[bytes]) -> Reply | LongCommand:
-    return scan_elements(view, HASH, args)
+    return scan_elements(view, args, HASH.read, page_of_items)
 
 
 @command(
@@ -215,13 +220,12 @@ def hrandfield(view: View, args: list[bytes]) -> Reply | LongCommand:
         fields = _fields(view, args)
         return fields.pick(view.keyspace.random) if fields.count else None
     count = parse_random_count(args, b"WITHVALUES")
-    reading = _random_fields(view, args, count)
-    is_quick = abs(count) <= PICKS_MAX or max(-count, _fields(view, args).count) <= SPREAD_MIN
-    return finish(reading) if is_quick else reading
+    is_short = abs(count) <= PICKS_MAX or max(-count, _fields(view, args).count) <= SPREAD_MIN
+    return run_read(view, args, _random_fields, LIVE, is_short=is_short)
 
 
-def _random_fields(view: View, args: list[bytes], count: int) -> LongCommand:
-    slices = random_slices(_fields(view, args), view.keyspace.random, count)
+def _random_fields(view: View, args: list[bytes]) -> LongCommand:
+    slices = random_slices(_fields(view, args), view.keyspace.random, int(args[2]))
     if len(args) == 4:
         return Pairs((yield from collect(view, slices, slice(None))))
     return (yield from collect(view, slices, slice(0, None, 2)))

@@ -14,12 +14,16 @@ from kvnode.store.effects import split
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, check_key_count, each_option, keyword, parse_int64, syntax_error
 from kvnode.store.execution.blocking import Wait, for_element, parse_timeout
-from kvnode.store.execution.elements import NOT_POSITIVE, collect, parse_at_least
-from kvnode.store.execution.slicing import LongCommand, at_once_or
+from kvnode.store.execution.elements import (
+    NOT_POSITIVE,
+    collect,
+    parse_at_least,
+)
+from kvnode.store.execution.slicing import COPIES, LongCommand, run_read, run_write
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, command
 from kvnode.store.sequence import Deque
 from kvnode.store.types.lists import LIST_SLICE, list_of
-from kvnode.store.view import DETACHED, View
+from kvnode.store.view import View
 
 SEARCH_SLICE: Final = 50_000  # elements, at about 25 nanoseconds each
 SEARCH_BYTES_SHIFT: Final = 8
@@ -243,7 +247,7 @@ def _search(
     visited = 0
     while visited < length and len(found) < count:
         if budget <= 0:
-            yield DETACHED
+            yield
             budget = full_budget
         step = min(budget, length - visited)
         try:
@@ -265,11 +269,10 @@ def _search(
     complexity="O(N) for N elements searched",
 )
 def lpos(view: View, args: list[bytes]) -> Reply | LongCommand:
-    return at_once_or(_positions(view, args, False), lambda: _positions(view, args, True))
+    return run_read(view, args, _positions, COPIES, args[1:2])
 
 
-def _positions(view: View, args: list[bytes], copies: bool) -> LongCommand:
-    """Safety: a search that takes several turns reads a copy, because the list may change between them."""
+def _positions(view: View, args: list[bytes]) -> LongCommand:
     rank, count, length_max = 1, None, INT64_MAX
     for option, value in each_option(args[3:], [], [b"RANK", b"COUNT", b"MAXLEN"]):
         if option == b"COUNT":
@@ -282,9 +285,7 @@ def _positions(view: View, args: list[bytes], copies: bool) -> LongCommand:
     found: list[Any] = []
     if list_ is not None:
         skipped = abs(rank) - 1
-        found = yield from _search(
-            list_.copy() if copies else list_, args[2], skipped + (count or 1), rank < 0, length_max
-        )
+        found = yield from _search(list_, args[2], skipped + (count or 1), rank < 0, length_max)
         del found[: min(skipped, len(found))]
     return found if count else found[0] if found else None
 
@@ -297,7 +298,7 @@ def _positions(view: View, args: list[bytes], copies: bool) -> LongCommand:
     complexity="O(N) for N elements before the pivot",
 )
 def linsert(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
-    return at_once_or(_insert(store, args), lambda: _insert(store, args))
+    return run_write(store, args, _insert)
 
 
 def _insert(store: Evaluation, args: list[bytes]) -> LongCommand:
@@ -323,7 +324,7 @@ def _insert(store: Evaluation, args: list[bytes]) -> LongCommand:
     complexity="O(N) for N elements searched",
 )
 def lrem(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
-    return at_once_or(_remove(store, args), lambda: _remove(store, args))
+    return run_write(store, args, _remove)
 
 
 def _remove(store: Evaluation, args: list[bytes]) -> LongCommand:
@@ -352,7 +353,7 @@ def _remove(store: Evaluation, args: list[bytes]) -> LongCommand:
 def _remove_in_ranges(store: Evaluation, key: bytes, element: bytes, found: list[int]) -> LongCommand:
     """Remove the matches at these descending positions, with one effect for those that are near each other.
 
-    Safety: this yields only if the search has yielded, because `at_once_or` may abandon it at its first yield."""
+    This yields only if the search has yielded, so that a short LREM runs at once."""
     is_long = len(found) >= ARGUMENTS_PER_SLICE or found[0] - found[-1] > _per_slice(SEARCH_SLICE, element)
     length_max = _per_slice(LIST_SLICE, element)
     last = found[0]

@@ -172,9 +172,9 @@ class Pace:
         yield
         self._since_s = self._stopwatch()
 
-    def through(self, reading: LongCommand) -> LongCommand:
+    def through(self, long_command: LongCommand) -> LongCommand:
         """Run a long command, yielding only when a pause is due."""
-        with Slices(reading) as slices:
+        with Slices(long_command) as slices:
             while slices.run_next():
                 if self.is_due():
                     yield from self.pause()

@@ -1,4 +1,4 @@
-"""What the commands of all collections share: counts, ranges, random samples and pages of a scan."""
+"""What the commands of all collections share: counts, long replies, random samples and stored results."""
 
 from __future__ import annotations
 
@@ -6,8 +6,12 @@ from collections.abc import Generator, Iterable, Iterator
 from random import Random
 from typing import Any, Final
 
+from kvnode import versions
 from kvnode.reply import CommandError, Reply
+from kvnode.store.effects import split
+from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, INT64_MIN, keyword, parse_int64, syntax_error
+from kvnode.store.execution.slicing import WORK_SLICE, LongCommand
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE
 from kvnode.store.table import SPREAD_MIN, Table
 from kvnode.store.view import DETACHED, View
@@ -16,6 +20,8 @@ PICKS_MAX: Final = 1_000
 """Up to this many random elements of a large table are picked one by one. For more, the table is copied."""
 REPEATED_MAX: Final = 1_000_000
 """The limit on a negative count of random elements, which the size of the collection does not bound."""
+QUICK_BYTES_MAX: Final = 1024 * 1024
+"""A command that stores or removes more bytes runs in slices."""
 NOT_POSITIVE: Final = "ERR value is out of range, must be positive"
 
 
@@ -74,3 +80,40 @@ def random_slices(table: Table, random: Random, count: int) -> Iterator[list[byt
             other = random.randrange(i, len(names))
             names[i], names[other] = names[other], names[i]
         yield table.items_of(names[begin:end])
+
+
+def is_quick_result(count: int, size: int) -> bool:
+    """Whether a list or set with `count` elements of `size` bytes can be stored in one slice."""
+    return count <= WORK_SLICE and size <= QUICK_BYTES_MAX
+
+
+def store_result(
+    store: Evaluation, verb: str, key: bytes, slices: Iterable[list[bytes]], is_quick: bool, group: int = 1
+) -> LongCommand:
+    """Replace whatever `key` holds with the elements in `slices`, and return their number.
+
+    They are added by effects of type `verb`, in which each has `group` fields. `slices` may have been read from `key`.
+    This never yields if `is_quick` is set."""
+    if not is_quick:
+        yield  # This ends the attempt of `run_write` before there is anything to roll back.
+    count = 0
+    for fields in slices:
+        if fields and not count:
+            store.limits.check(key, b"")
+            store.require_version(versions.COLLECTIONS)
+            _delete(store, key)
+        count += len(fields) // group
+        for effect in split(verb, key, fields, group):
+            store.apply(effect)
+            if not is_quick:
+                yield
+        if not is_quick:
+            yield
+    if not count:
+        _delete(store, key)
+    return count
+
+
+def _delete(store: Evaluation, key: bytes) -> None:
+    if store.lookup(key) is not None:
+        store.apply(("DEL", key))

@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from kvnode.reply import CommandError, Reply
 from kvnode.store.execution.arguments import each_option, keyword, parse_int64, syntax_error
-from kvnode.store.execution.slicing import LongCommand, Slices
+from kvnode.store.execution.slicing import LIVE, LongCommand, run_read
 from kvnode.store.glob import Pattern
 from kvnode.store.limits import Limits
 from kvnode.store.scan_order import PLACES
-from kvnode.store.table import SPREAD_MIN
-from kvnode.store.types.tables import TableType
+from kvnode.store.table import SPREAD_MIN, Table
 from kvnode.store.view import View
 
 ONE_PAGE_BYTES_MAX: Final = 1024 * 1024
@@ -83,30 +82,46 @@ def scan_pages(
     return [b"%d" % (0 if place == PLACES else CURSOR_OF_PLACE_0 + place), found]
 
 
-def scan_elements(view: View, type_: TableType, args: list[bytes], *, with_values: bool = True) -> Reply | LongCommand:
-    """Run a request of the form `HSCAN key cursor [options]`. A small value is returned in one page."""
+def scan_elements(
+    view: View,
+    args: list[bytes],
+    table_of: Callable[[Any], Table],
+    page_of: Callable[[View, Any, int, int, int], Page | None],
+) -> Reply | LongCommand:
+    """Run a request of the form `HSCAN key cursor [options]`.
+
+    `table_of` returns the elements of the key's value, and `page_of` reads a page of them, like `page_of_names`."""
     place = parse_cursor(args[2])
-    if not type_.read(view.lookup(args[1])).count:
+    if not table_of(view.lookup(args[1])).count:
         return [b"0", []]
     pattern, count, wanted_type = parse_scan_options(view.limits, args[3:])
     if wanted_type:
         raise syntax_error()
 
     def read_page(place: int, count: int, bytes_max: int) -> Page | None:
-        table = type_.read(view.lookup(args[1]))
-        if table.count <= SPREAD_MIN and table.size <= ONE_PAGE_BYTES_MAX:
-            items = table.sorted_items()
-            values = dict(zip(items[::2], items[1::2], strict=True))
-            return Page(items[::2], values if with_values else None, table.count, PLACES)
-        while page := table.page(place, count, bytes_max):
-            if not with_values:
-                return Page(page[0], None, len(page[0]), page[1])
-            values = {name: table.get(name) for name in page[0]}
-            if count == 1 or sum(map(len, values.values())) <= view.limits.reply_bytes_max // 4:
-                return Page(page[0], values, len(values), page[1])
-            count = max(1, count // 4)
-        return None
+        return page_of(view, table_of(view.lookup(args[1])), place, count, bytes_max)
 
-    reading = scan_pages(view, read_page, place, count, pattern)
-    slices = Slices(reading)
-    return reading if slices.run_next() else slices.reply  # Most pages take a single slice.
+    return run_read(view, args, lambda view, _: scan_pages(view, read_page, place, count, pattern), LIVE)
+
+
+def is_one_page(table: Table) -> bool:
+    """As in Redis, a small value is returned in one page, whatever COUNT says."""
+    return table.count <= SPREAD_MIN and table.size <= ONE_PAGE_BYTES_MAX
+
+
+def page_of_names(view: View, table: Table, place: int, count: int, bytes_max: int) -> Page | None:
+    page = (table.sorted_items()[::2], PLACES) if is_one_page(table) else table.page(place, count, bytes_max)
+    return None if page is None else Page(page[0], None, len(page[0]), page[1])
+
+
+def page_of_items(view: View, table: Table, place: int, count: int, bytes_max: int) -> Page | None:
+    """Like `page_of_names`, with the values. The page has fewer names if their values are large."""
+    if is_one_page(table):
+        items = table.sorted_items()
+        return Page(items[::2], dict(zip(items[::2], items[1::2], strict=True)), table.count, PLACES)
+    while page := table.page(place, count, bytes_max):
+        values = {name: table.get(name) for name in page[0]}
+        if count == 1 or sum(map(len, values.values())) <= view.limits.reply_bytes_max // 4:
+            return Page(page[0], values, len(values), page[1])
+        count = max(1, count // 4)
+    return None

@@ -58,9 +58,7 @@ class CommandSpec:
     """The handler, or None for a session command. It takes a View (an Evaluation for a write) and arguments that match
     the arity. A handler that raises CommandError must not have changed anything.
 
-    A long read or write returns a LongCommand instead, without having changed anything. It may be called again before
-    that LongCommand runs. Nothing else runs between the slices of a write, and a CommandError in any slice rolls it
-    back."""
+    A long read or write returns a LongCommand instead (see slicing.py)."""
     answer: Any = None  # the handler of a session command (see node/commands/)
 
     # Options of any command

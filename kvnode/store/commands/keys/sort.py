@@ -7,7 +7,7 @@ leader has deleted all expired keys (`lists_keys`). Hiding the key would let it 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from heapq import merge
 from itertools import islice
 from typing import Any, Final
@@ -15,9 +15,18 @@ from typing import Any, Final
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.sets.sets import dicts_of
 from kvnode.store.commands.sorted_sets.scores import parse_score
-from kvnode.store.evaluation import Evaluation, TakesLong
+from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import keyword, parse_int64, syntax_error
-from kvnode.store.execution.slicing import WORK_SLICE, LongCommand, Work, at_once_or, on_snapshot, paced, store_result
+from kvnode.store.execution.elements import is_quick_result, store_result
+from kvnode.store.execution.slicing import (
+    SNAPSHOT,
+    WORK_SLICE,
+    LongCommand,
+    Work,
+    paced,
+    run_read,
+    run_write,
+)
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, command
 from kvnode.store.sequence import Deque
 from kvnode.store.types.hashes import HASH
@@ -53,6 +62,7 @@ class Options:
         if len(args) > ARGUMENTS_PER_SLICE:
             raise CommandError(f"ERR too many arguments for SORT ({len(args)}, the limit is {ARGUMENTS_PER_SLICE})")
         self.key = args[1]
+        self.may_write = keyword(args[0]) == b"SORT"
         self.is_descending = self.is_alpha = self.keeps_order = False
         self.offset, self.count = 0, -1
         self.by: KeyPattern | None = None
@@ -70,7 +80,7 @@ class Options:
                 self.keeps_order |= not self.by.names_keys
             elif name == b"GET" and values:
                 self.gets.append(KeyPattern(values[0]))
-            elif name == b"STORE" and values and keyword(args[0]) == b"SORT":
+            elif name == b"STORE" and values and self.may_write:
                 self.target = values[0]
             else:
                 raise syntax_error()
@@ -101,15 +111,16 @@ def reads_other_keys(args: list[bytes]) -> bool:
 
 
 class Sorter:
-    """Computes the result of one request. `prepare` is called with each key that a pattern names, before it is read.
+    """Computes the result of one request.
 
     `view` must not change between the steps. `size` is the number of bytes in the result."""
 
-    def __init__(self, view: View, options: Options, prepare: Callable[[bytes], None]) -> None:
+    def __init__(self, view: View, options: Options) -> None:
         self.size = 0
         self._view = view
         self._options = options
-        self._prepare = prepare
+        self._store = view if options.may_write and isinstance(view, Evaluation) else None
+        self._checks_expiry = view.keyspace.db.expiries.count > 0
         self._copies: dict[bytes, bytes] = {}  # Many elements may name the same large string.
 
     def run(self) -> Work:
@@ -157,6 +168,8 @@ class Sorter:
                 run: list[tuple[Any, ...]] = []
                 runs.append(run)
                 for position, element in enumerate(elements[begin : begin + WORK_SLICE], begin):
+                    if self._checks_expiry and self._is_first_expired(self._options.by, element):
+                        yield WORK_SLICE
                     weight, work = self._weight(element)
                     if self._options.is_alpha and self._options.by is not None and is_list:
                         run.append((*weight, -position if is_descending else position, element))  # Ties keep order.
@@ -188,6 +201,8 @@ class Sorter:
         patterns = self._options.gets or [KeyPattern(b"#")]
         for element in elements:
             for pattern in patterns:
+                if self._checks_expiry and self._is_first_expired(pattern, element):
+                    yield WORK_SLICE
                 item = self._find(pattern, element)
                 found.append(item)
                 self.size += len(item or b"")
@@ -195,12 +210,24 @@ class Sorter:
                 yield 1 if pattern.is_element else pattern.work + (len(element) >> WORK_BYTES_SHIFT)
         return found
 
+    def _is_first_expired(self, pattern: KeyPattern | None, element: bytes) -> bool:
+        """Whether the pattern names the first key that may have expired. Yielding before it makes the command long."""
+        if pattern is None or not pattern.names_keys:
+            return False
+        expires_ms = self._view.expires_ms(pattern.prefix + element + pattern.suffix)
+        # SORT_RO may run on a follower, whose time is not authoritative. Any key with a TTL may thus have expired.
+        if not expires_ms or (self._store is not None and expires_ms > self._store.now_ms):
+            return False
+        self._checks_expiry = False
+        return True
+
     def _find(self, pattern: KeyPattern, element: bytes) -> bytes | None:
         """Return the string or hash field that a pattern names. A key of another type counts as missing."""
         if not pattern.names_keys:
             return element if pattern.is_element else None
         key = pattern.prefix + element + pattern.suffix
-        self._prepare(key)
+        if self._store is not None:
+            self._store.expire([key])
         value = self._view.lookup(key)
         if pattern.field:
             field: bytes | None = HASH.read(value).get(pattern.field) if type(value) in HASH.classes else None
@@ -210,27 +237,14 @@ class Sorter:
         return value if type(value) is bytes else None
 
 
-def _sort(view: View, args: list[bytes], prepare: Callable[[bytes], None]) -> LongCommand:
+def _sort(view: View, args: list[bytes]) -> LongCommand:
     options = Options(args)
-    sorter = Sorter(view, options, prepare)
+    sorter = Sorter(view, options)
     found = yield from paced(sorter.run())
     if options.target is None or not isinstance(view, Evaluation):
         return found  # type: ignore[no-any-return]
     slices = ([item or b"" for item in found[at : at + WORK_SLICE]] for at in range(0, len(found), WORK_SLICE))
-    return (yield from store_result(view, "RPUSH", options.target, slices, len(found), sorter.size))
-
-
-def _at_once_or(
-    view: View, args: list[bytes], may_have_expired: Callable[[bytes], object], otherwise: Callable[[], LongCommand]
-) -> Reply | LongCommand:
-    def prepare(key: bytes) -> None:
-        if may_have_expired(key):
-            raise TakesLong("ERR a key that a pattern names may have expired")
-
-    try:
-        return at_once_or(_sort(view, args, prepare), otherwise)
-    except TakesLong:
-        return otherwise()
+    return (yield from store_result(view, "RPUSH", options.target, slices, is_quick_result(len(found), sorter.size)))
 
 
 OPTIONS: Final = "[BY pattern] [LIMIT offset:int count:int] [GET pattern ...] [ASC|DESC] [ALPHA]"
@@ -246,13 +260,7 @@ COMPLEXITY: Final = "O(N*log(N)) for N elements, or O(M) for M returned elements
     complexity=COMPLEXITY,
 )
 def sort(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
-    def delete_if_expired(key: bytes) -> None:
-        store.expire([key])
-
-    def is_expired(key: bytes) -> bool:
-        return 0 < store.expires_ms(key) <= store.now_ms
-
-    return _at_once_or(store, args, is_expired, lambda: _sort(store, args, delete_if_expired))
+    return run_write(store, args, _sort)
 
 
 @command(
@@ -263,8 +271,4 @@ def sort(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     complexity=COMPLEXITY,
 )
 def sort_ro(view: View, args: list[bytes]) -> Reply | LongCommand:
-    def read(snapshot: View) -> LongCommand:
-        return _sort(snapshot, args, lambda key: None)
-
-    # This may be a follower, whose time is not authoritative. Any key with an expiry time may thus have expired.
-    return _at_once_or(view, args, view.expires_ms, lambda: on_snapshot(view, None, read))
+    return run_read(view, args, _sort, SNAPSHOT)

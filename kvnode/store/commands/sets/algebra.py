@@ -14,8 +14,15 @@ from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.sets.sets import dicts_of, list_members, members_of
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, each_option
-from kvnode.store.execution.elements import parse_at_least
-from kvnode.store.execution.slicing import LongCommand, Work, at_once_or, on_snapshot, paced, store_result
+from kvnode.store.execution.elements import is_quick_result, parse_at_least, store_result
+from kvnode.store.execution.slicing import (
+    SNAPSHOT,
+    LongCommand,
+    Work,
+    paced,
+    run_read,
+    run_write,
+)
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, command
 from kvnode.store.table import Table
 from kvnode.store.view import View
@@ -105,7 +112,7 @@ def _read(operation: Operation, view: View, args: list[bytes]) -> LongCommand:
 def _write(operation: Operation, store: Evaluation, args: list[bytes]) -> LongCommand:
     result: Table = yield from paced(operation(store, args[2:]))
     slices = _slices(result.dicts)
-    return (yield from store_result(store, "SADD", args[1], slices, result.count, result.size))
+    return (yield from store_result(store, "SADD", args[1], slices, is_quick_result(result.count, result.size)))
 
 
 def _count(view: View, args: list[bytes]) -> LongCommand:
@@ -119,14 +126,6 @@ def _count(view: View, args: list[bytes]) -> LongCommand:
     return min(result.count, limit)
 
 
-def _run_read(read: Callable[[View, list[bytes]], LongCommand], view: View, args: list[bytes]) -> Reply | LongCommand:
-    return at_once_or(read(view, args), lambda: on_snapshot(view, args[1:], lambda snapshot: read(snapshot, args)))
-
-
-def _run_write(operation: Operation, store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
-    return at_once_or(_write(operation, store, args), lambda: _write(operation, store, args))
-
-
 @command(
     "SUNION key [key ...]",
     READ,
@@ -135,7 +134,7 @@ def _run_write(operation: Operation, store: Evaluation, args: list[bytes]) -> Re
     complexity=FOR_ALL,
 )
 def sunion(view: View, args: list[bytes]) -> Reply | LongCommand:
-    return _run_read(partial(_read, _union), view, args)
+    return run_read(view, args, partial(_read, _union), SNAPSHOT, args[1:])
 
 
 @command(
@@ -146,7 +145,7 @@ def sunion(view: View, args: list[bytes]) -> Reply | LongCommand:
     complexity=FOR_SMALLEST,
 )
 def sinter(view: View, args: list[bytes]) -> Reply | LongCommand:
-    return _run_read(partial(_read, _intersection), view, args)
+    return run_read(view, args, partial(_read, _intersection), SNAPSHOT, args[1:])
 
 
 @command(
@@ -157,7 +156,7 @@ def sinter(view: View, args: list[bytes]) -> Reply | LongCommand:
     complexity=FOR_ALL,
 )
 def sdiff(view: View, args: list[bytes]) -> Reply | LongCommand:
-    return _run_read(partial(_read, _difference), view, args)
+    return run_read(view, args, partial(_read, _difference), SNAPSHOT, args[1:])
 
 
 @command(
@@ -168,7 +167,7 @@ def sdiff(view: View, args: list[bytes]) -> Reply | LongCommand:
     complexity=FOR_SMALLEST,
 )
 def sintercard(view: View, args: list[bytes]) -> Reply | LongCommand:
-    return _run_read(_count, view, args)
+    return run_read(view, args, _count, SNAPSHOT, args[1:])
 
 
 @command(
@@ -180,7 +179,7 @@ def sintercard(view: View, args: list[bytes]) -> Reply | LongCommand:
     complexity=FOR_ALL,
 )
 def sunionstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
-    return _run_write(_union, store, args)
+    return run_write(store, args, partial(_write, _union))
 
 
 @command(
@@ -192,7 +191,7 @@ def sunionstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     complexity=FOR_SMALLEST,
 )
 def sinterstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
-    return _run_write(_intersection, store, args)
+    return run_write(store, args, partial(_write, _intersection))
 
 
 @command(
@@ -204,4 +203,4 @@ def sinterstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     complexity=FOR_ALL,
 )
 def sdiffstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
-    return _run_write(_difference, store, args)
+    return run_write(store, args, partial(_write, _difference))

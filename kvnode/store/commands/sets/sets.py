@@ -17,8 +17,8 @@ from kvnode.store.execution.elements import (
     parse_random_count,
     random_slices,
 )
-from kvnode.store.execution.scanning import scan_elements
-from kvnode.store.execution.slicing import LongCommand, finish, on_snapshot
+from kvnode.store.execution.scanning import page_of_names, scan_elements
+from kvnode.store.execution.slicing import SNAPSHOT, LongCommand, finish, run_read
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, command
 from kvnode.store.table import SPREAD_MIN, Table, sorted_names
 from kvnode.store.types.sets import SET, is_intset
@@ -137,10 +137,10 @@ def smembers(view: View, args: list[bytes]) -> Reply | LongCommand:
     members = members_of(view, args[1])
     if members.count <= SPREAD_MIN:
         return _list_at_once(view, members)
-    return on_snapshot(view, args[1:2], lambda snapshot: _list_stable(snapshot, args[1]))
+    return run_read(view, args[1], _list_in_slices, SNAPSHOT, args[1:2], is_short=False)
 
 
-def _list_stable(view: View, key: bytes) -> LongCommand:
+def _list_in_slices(view: View, key: bytes) -> LongCommand:
     return list_members(view, members_of(view, key), dicts_of(view, key))
 
 
@@ -168,7 +168,7 @@ def list_members(view: View, members: Table, dicts: Iterable[dict[bytes, Any]]) 
     complexity="O(N) for N members scanned (COUNT, default 10)",
 )
 def sscan(view: View, args: list[bytes]) -> Reply | LongCommand:
-    return scan_elements(view, SET, args, with_values=False)
+    return scan_elements(view, args, SET.read, page_of_names)
 
 
 @command(
@@ -184,12 +184,12 @@ def srandmember(view: View, args: list[bytes]) -> Reply | LongCommand:
         members = members_of(view, args[1])
         return members.pick(view.keyspace.random) if members.count else None
     count = parse_random_count(args)
-    if abs(count) <= PICKS_MAX or max(-count, members_of(view, args[1]).count) <= SPREAD_MIN:
-        return finish(_random_members(view, args[1], count))
-    return on_snapshot(view, args[1:2], lambda snapshot: _random_members(snapshot, args[1], count))
+    is_short = abs(count) <= PICKS_MAX or max(-count, members_of(view, args[1]).count) <= SPREAD_MIN
+    return run_read(view, args, _random_members, SNAPSHOT, args[1:2], is_short=is_short)
 
 
-def _random_members(view: View, key: bytes, count: int) -> LongCommand:
+def _random_members(view: View, args: list[bytes]) -> LongCommand:
+    key, count = args[1], int(args[2])
     members = members_of(view, key)
     if PICKS_MAX < abs(count) < members.count // 2:
         return (yield from collect(view, _picked_slices(view, key, count), slice(None)))
@@ -222,8 +222,8 @@ def spop(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     count = parse_at_least(args[2], 0, NOT_POSITIVE) if len(args) == 3 else 1
     members = members_of(store, args[1])
     if len(args) == 3:
-        reading = _pop(store, args[1], count)
-        return finish(reading) if min(count, members.count) <= PICKS_MAX else reading
+        popping = _pop(store, args[1], count)
+        return finish(popping) if min(count, members.count) <= PICKS_MAX else popping
     if not members.count:
         return None
     member = members.pick(store.keyspace.random)

@@ -3,25 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import islice
 from typing import Any, Final
 
 from kvnode.reply import CommandError, Reply
-from kvnode.store.commands.sorted_sets.scores import (
-    QUICK_BYTES_MAX,
-    QUICK_MEMBERS_MAX,
-    list_in_slices,
-    parse_score,
-    store_members,
-)
+from kvnode.store.commands.sorted_sets.scores import QUICK_MEMBERS_MAX, list_in_slices, parse_score
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import OPTIONS_MAX, check_key_count, keyword, parse_int64, syntax_error
-from kvnode.store.execution.slicing import LongCommand, finish
+from kvnode.store.execution.elements import QUICK_BYTES_MAX, store_result
+from kvnode.store.execution.slicing import COPIES, LongCommand, run_read, run_write
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, command
 from kvnode.store.table import Garbage, Table
 from kvnode.store.types.sets import SET
-from kvnode.store.types.sorted_sets import Scored, SortedSet
-from kvnode.store.view import DETACHED, View
+from kvnode.store.types.sorted_sets import Scored, SortedSet, fields_of
+from kvnode.store.view import View
 
 UNION: Final = "union"
 INTER: Final = "inter"
@@ -120,11 +116,9 @@ class Operation:
             work, size = first.count * len(self.tables), first.size
         return work <= 2 * QUICK_MEMBERS_MAX and size <= QUICK_BYTES_MAX
 
-    def detach(self, view: View) -> None:
-        """Safety: a long read works on copies that are all made in one step, because writes run between its slices."""
-        tables = dict(zip(self.keys, _tables(view, self.keys), strict=True))
-        copies = {key: table.copy() for key, table in tables.items()}
-        self.tables = [copies[key] for key in self.keys]
+    def switch_to(self, view: View) -> None:
+        """Safety: a long read must use the copies in its view, because writes run between its slices."""
+        self.tables = _tables(view, self.keys)
 
     def slices(self, garbage: Garbage) -> Iterator[Scored]:
         """Yield the result, unordered, in slices that may be empty."""
@@ -164,22 +158,14 @@ class Operation:
             yield scored
 
 
-def _read(view: View, operation: Operation, reading: LongCommand) -> Reply | LongCommand:
-    return finish(reading) if operation.is_quick() else _read_copies(view, operation, reading)
-
-
-def _read_copies(view: View, operation: Operation, reading: LongCommand) -> LongCommand:
-    operation.detach(view)
-    yield DETACHED
-    return (yield from reading)
-
-
 def _list(view: View, args: list[bytes], kind: str) -> Reply | LongCommand:
     operation = Operation(view, args, kind, 1, b"WITHSCORES")
-    return _read(view, operation, _sort_and_list(view, operation))
+    return run_read(view, operation, _sort_and_list, COPIES, operation.keys, is_short=operation.is_quick())
 
 
 def _sort_and_list(view: View, operation: Operation) -> LongCommand:
+    operation.switch_to(view)
+    yield  # Copying large sets takes a slice.
     result = SortedSet(view.keyspace.garbage)
     for scored in operation.slices(view.keyspace.garbage):
         for score, member in scored:
@@ -190,9 +176,12 @@ def _sort_and_list(view: View, operation: Operation) -> LongCommand:
 
 
 def _store(store: Evaluation, args: list[bytes], kind: str) -> Reply | LongCommand:
-    operation = Operation(store, args, kind, 2)
-    writing = store_members(store, args[1], operation.slices(store.keyspace.garbage))
-    return finish(writing) if operation.is_quick() else writing
+    return run_write(store, Operation(store, args, kind, 2), partial(_store_at, args[1]))
+
+
+def _store_at(key: bytes, store: Evaluation, operation: Operation) -> LongCommand:
+    slices = map(fields_of, operation.slices(store.keyspace.garbage))
+    return store_result(store, "ZADD", key, slices, operation.is_quick(), group=2)
 
 
 @command(f"ZUNION {KEYS} {SCORING} [WITHSCORES]", READ, "List the union of sorted sets", complexity=UNION_COST)
@@ -256,10 +245,12 @@ def zdiffstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
 )
 def zintercard(view: View, args: list[bytes]) -> Reply | LongCommand:
     operation = Operation(view, args, INTER, 1, b"LIMIT")
-    return _read(view, operation, _count(view, operation))
+    return run_read(view, operation, _count, COPIES, operation.keys, is_short=operation.is_quick())
 
 
 def _count(view: View, operation: Operation) -> LongCommand:
+    operation.switch_to(view)
+    yield
     count = 0
     for scored in operation.slices(view.keyspace.garbage):
         count += len(scored)

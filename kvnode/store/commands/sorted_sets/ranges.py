@@ -14,13 +14,13 @@ from kvnode.store.commands.sorted_sets.scores import (
     parse_score_bound,
     remove_ranks,
     sorted_set,
-    store_members,
 )
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import OPTIONS_MAX, keyword, parse_int64, syntax_error
-from kvnode.store.execution.slicing import LongCommand, finish
+from kvnode.store.execution.elements import store_result
+from kvnode.store.execution.slicing import LongCommand, finish, run_write
 from kvnode.store.execution.spec import READ, WRITE, command
-from kvnode.store.types.sorted_sets import LISTPACK_MEMBERS_MAX, SortedSet
+from kvnode.store.types.sorted_sets import LISTPACK_MEMBERS_MAX, SortedSet, fields_of
 from kvnode.store.view import View
 
 BY_RANK: Final = b""
@@ -224,11 +224,15 @@ def zrevrangebylex(view: View, args: list[bytes]) -> Reply | LongCommand:
     complexity=CHANGE,
 )
 def zrangestore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
+    return run_write(store, args, _store_range)
+
+
+def _store_range(store: Evaluation, args: list[bytes]) -> LongCommand:
     range_ = Range(args[2], args[3], args[4], BY_RANK)
     range_.parse_options(args[5:], may_choose=True, may_list_scores=False)
     zset, start, stop = range_.find(store)
-    writing = store_members(store, args[1], zset.slices(start, stop))
-    return finish(writing) if is_quick_write(zset, start, stop) else writing
+    slices = map(fields_of, zset.slices(start, stop))
+    return store_result(store, "ZADD", args[1], slices, is_quick_write(zset, start, stop), group=2)
 
 
 def _count(view: View, args: list[bytes], by: bytes) -> int:

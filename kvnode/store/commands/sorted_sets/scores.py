@@ -11,9 +11,10 @@ from kvnode import versions
 from kvnode.reply import CommandError, Pairs, Reply, Resp3Value
 from kvnode.store.effects import split
 from kvnode.store.evaluation import Evaluation
+from kvnode.store.execution.elements import QUICK_BYTES_MAX
 from kvnode.store.execution.floats import FLOAT_BYTES_MAX, NOT_A_FLOAT
 from kvnode.store.execution.slicing import LongCommand, LongList
-from kvnode.store.types.sorted_sets import RANK_SLICE, SORTED_SET, Scored, SortedSet, fields_of
+from kvnode.store.types.sorted_sets import RANK_SLICE, SORTED_SET, Scored, SortedSet
 from kvnode.store.view import DETACHED, View
 
 EXACT_DIGITS_MAX: Final = 15
@@ -28,8 +29,7 @@ _NUMBER: Final = re.compile(
 """What C's strtod accepts, except NaN. The groups are the digits of a decimal and of a hexadecimal number."""
 
 QUICK_MEMBERS_MAX: Final = 1_000
-QUICK_BYTES_MAX: Final = 1024 * 1024
-"""A command that handles more members, or writes more bytes, runs in slices."""
+"""A command that handles more members runs in slices."""
 
 
 # Scores, which are C doubles in Redis
@@ -152,26 +152,3 @@ def remove_ranks(store: Evaluation, key: bytes, start: int, stop: int) -> Genera
                 store.apply(entry)
                 yield
     return stop - start
-
-
-def store_members(store: Evaluation, key: bytes, slices: Iterable[Scored]) -> LongCommand:
-    """Replace whatever `key` holds, and return the number of members. `slices` may have been read from that key."""
-    count = 0
-    for scored in slices:
-        if scored and not count:
-            store.limits.check(key, b"")
-            store.require_version(versions.COLLECTIONS)
-            _delete(store, key)
-        count += len(scored)
-        for entry in split("ZADD", key, fields_of(scored), 2):
-            store.apply(entry)
-            yield
-        yield
-    if not count:
-        _delete(store, key)
-    return count
-
-
-def _delete(store: Evaluation, key: bytes) -> None:
-    if store.lookup(key) is not None:
-        store.apply(("DEL", key))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Final
 
 from kvnode.reply import CommandError, Reply
@@ -19,12 +18,15 @@ from kvnode.store.effects import split
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import OPTIONS_MAX, keyword, syntax_error
 from kvnode.store.execution.elements import parse_random_count
-from kvnode.store.execution.scanning import ONE_PAGE_BYTES_MAX, Page, parse_cursor, parse_scan_options, scan_pages
-from kvnode.store.execution.slicing import LongCommand, Slices, finish
+from kvnode.store.execution.scanning import (
+    Page,
+    is_one_page,
+    scan_elements,
+)
+from kvnode.store.execution.slicing import LIVE, LongCommand, run_read
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, command
 from kvnode.store.scan_order import PLACES
-from kvnode.store.table import SPREAD_MIN
-from kvnode.store.types.sorted_sets import LISTPACK_MEMBERS_MAX, SortedSet, fields_of, logged_score
+from kvnode.store.types.sorted_sets import LISTPACK_MEMBERS_MAX, SORTED_SET, SortedSet, fields_of, logged_score
 from kvnode.store.view import View
 
 NX: Final = 1
@@ -237,13 +239,12 @@ def zrandmember(view: View, args: list[bytes]) -> Reply | LongCommand:
         return zset.order[view.keyspace.random.randrange(zset.count)][1] if zset.count else None
     count = parse_random_count(args, b"WITHSCORES")
     size = sorted_set(view, args[1]).count
-    reading = _random_members(view, args[1], count, len(args) == 4)
-    return finish(reading) if max(-count, min(count, size)) <= QUICK_MEMBERS_MAX else reading
+    return run_read(view, args, _random_members, LIVE, is_short=max(-count, min(count, size)) <= QUICK_MEMBERS_MAX)
 
 
-def _random_members(view: View, key: bytes, count: int, with_scores: bool) -> LongCommand:
-    slices = sorted_set(view, key).random_slices(view.keyspace.random, count)
-    return (yield from list_in_slices(view, slices, with_scores))
+def _random_members(view: View, args: list[bytes]) -> LongCommand:
+    slices = sorted_set(view, args[1]).random_slices(view.keyspace.random, int(args[2]))
+    return (yield from list_in_slices(view, slices, len(args) == 4))
 
 
 @command(
@@ -253,22 +254,12 @@ def _random_members(view: View, key: bytes, count: int, with_scores: bool) -> Lo
     complexity="O(N) for N members scanned (COUNT, default 10)",
 )
 def zscan(view: View, args: list[bytes]) -> Reply | LongCommand:
-    place = parse_cursor(args[2])
-    if not sorted_set(view, args[1]).count:
-        return [b"0", []]
-    pattern, count, wanted_type = parse_scan_options(view.limits, args[3:])
-    if wanted_type:
-        raise syntax_error()
-    reading = scan_pages(view, partial(_read_page, view, args[1]), place, count, pattern)
-    slices = Slices(reading)
-    return reading if slices.run_next() else slices.reply  # Most pages take a single slice.
+    return scan_elements(view, args, SORTED_SET.read, _read_page)
 
 
-def _read_page(view: View, key: bytes, place: int, count: int, bytes_max: int) -> Page | None:
+def _read_page(view: View, zset: SortedSet, place: int, count: int, bytes_max: int) -> Page | None:
     """As in Redis, a small set is returned in one page, ordered by score."""
-    zset = sorted_set(view, key)
-    is_small = zset.count <= SPREAD_MIN and zset.size <= ONE_PAGE_BYTES_MAX
-    page = ([pair[1] for pair in zset.order], PLACES) if is_small else zset.page(place, count, bytes_max)
+    page = ([pair[1] for pair in zset.order], PLACES) if is_one_page(zset) else zset.page(place, count, bytes_max)
     if page is None:
         return None
     members, end = page

@@ -7,7 +7,7 @@ from typing import Final
 from kvnode.reply import CommandError, Reply, Rows
 from kvnode.store.commands.streams.arguments import check_name, id_or_none, parse_id, parse_start, stream_with_group
 from kvnode.store.commands.streams.groups import put_group, see_consumer
-from kvnode.store.commands.streams.stream_slices import Portion, entry_reply, id_reply, run_write
+from kvnode.store.commands.streams.replies import Portion, entry_reply, id_reply
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import (
     INT64_MAX,
@@ -18,7 +18,7 @@ from kvnode.store.execution.arguments import (
     printable,
     syntax_error,
 )
-from kvnode.store.execution.slicing import LongCommand
+from kvnode.store.execution.slicing import LongCommand, run_write
 from kvnode.store.execution.spec import WRITE, command
 from kvnode.store.types.sorted_table import after
 from kvnode.store.types.stream_value import DELIVERY, END, ID_BYTES, NUMBER_MAX, ZERO_ID, format_id, scope
@@ -45,7 +45,7 @@ class Claim:
         self.is_forced = False
         self.rows = Rows([], entry_reply)
         self.deleted = Rows([], id_reply)
-        self.work = Portion(store, store.stopwatch)
+        self.meter = Portion(store, store.stopwatch)
         self._unlogged: dict[bytes, bytes] = {}  # maps an id to its new delivery count, or to b"" if it is dropped
 
     def take(self, id_: bytes) -> bool:
@@ -54,28 +54,28 @@ class Claim:
             self.log()
         delivery, fields = self.stream.pending.get(self.prefix + id_), self.stream.entries.get(id_)
         if delivery is None and (fields is None or not self.is_forced):
-            return self.work.is_due(1)
+            return self.meter.is_due(1)
         if fields is None:
             self._unlogged[id_] = b""
             self.deleted.flat += (id_, b"")
-            return self.work.is_due(1, ID_BYTES)
+            return self.meter.is_due(1, ID_BYTES)
         count = 1
         if delivery is not None:
             delivered_ms, count = DELIVERY.unpack_from(delivery)
             if max(0, self._store.now_ms - delivered_ms) < self.idle_min_ms:
-                return self.work.is_due(1)
+                return self.meter.is_due(1)
         if self.rows.decode is id_reply:
             fields = b""
         else:
             count = min(count + 1, NUMBER_MAX)
         self._unlogged[id_] = b"%d" % (count if self.delivery_count < 0 else self.delivery_count)
         self.rows.flat += (id_, fields)
-        return self.work.is_due(1, ID_BYTES + len(fields))
+        return self.meter.is_due(1, ID_BYTES + len(fields))
 
     def has_room_for(self, id_: bytes) -> bool:
         """Whether the reply could take this entry too, and there is time left."""
         fields = None if self.rows.decode is id_reply else self.stream.entries.get(id_)
-        return self.work.has_room(1, ID_BYTES + len(fields or b""))
+        return self.meter.has_room(1, ID_BYTES + len(fields or b""))
 
     def log(self) -> None:
         dropped: list[bytes] = []
@@ -113,7 +113,7 @@ def _claim(store: Evaluation, args: list[bytes]) -> LongCommand:
         if parsed is None:
             break
         ids.append(parsed)
-        if claim.work.is_due(1):
+        if claim.meter.is_due(1):
             yield
     last_id = _parse_options(claim, args[5 + len(ids) :], store.now_ms)
     delivered_id, read = claim.stream.group(args[2])

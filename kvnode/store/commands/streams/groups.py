@@ -15,10 +15,10 @@ from kvnode.store.commands.streams.arguments import (
     stream_of,
     subcommand_error,
 )
-from kvnode.store.commands.streams.stream_slices import Work, run_write
+from kvnode.store.commands.streams.replies import Meter
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, keyword, parse_int64
-from kvnode.store.execution.slicing import LongCommand
+from kvnode.store.execution.slicing import LongCommand, run_write
 from kvnode.store.execution.spec import WRITE, command
 from kvnode.store.types.stream_value import END, ID_BYTES, SEEN, UNKNOWN, ZERO_ID, Stream, format_id, scope
 
@@ -136,11 +136,11 @@ def _delete_consumer(store: Evaluation, args: list[bytes]) -> LongCommand:
     stream = _with_group(store, args)
     if stream.consumers.get(scope(args[3]) + args[4]) is None:
         return 0
-    return (yield from _remove(store, Work(store), stream, args, args[4]))
+    return (yield from _remove(store, Meter(store), stream, args, args[4]))
 
 
 def _remove(
-    store: Evaluation, work: Work, stream: Stream, args: list[bytes], consumer: bytes
+    store: Evaluation, meter: Meter, stream: Stream, args: list[bytes], consumer: bytes
 ) -> Generator[Any, None, int]:
     """Safety: a consumer's pending entries go with it. Return their number."""
     key, group = args[2], args[3]
@@ -152,10 +152,10 @@ def _remove(
         else:
             store.apply(("XACK", key, group, *[format_id(name[-ID_BYTES:]) for name in page[::2]]))
         count += len(page) // 2
-        if work.is_due(len(page) // 2):
+        if meter.is_due(len(page) // 2):
             yield
     store.apply(("XDELCONSUMER", key, group, consumer))
-    if work.is_due(1):
+    if meter.is_due(1):
         yield
     return count
 
@@ -175,10 +175,10 @@ def _destroy(store: Evaluation, args: list[bytes]) -> LongCommand:
     stream = _existing(store, args)
     if stream.groups.get(args[3]) is None:
         return 0
-    prefix, work = scope(args[3]), Work(store)
+    prefix, meter = scope(args[3]), Meter(store)
     for page in stream.consumers.pages(prefix, prefix + END, INT64_MAX):
         for name in page[::2]:
-            yield from _remove(store, work, stream, args, name[len(prefix) :])
+            yield from _remove(store, meter, stream, args, name[len(prefix) :])
     store.apply(("XDELGROUP", args[2], args[3]))
     return 1
 

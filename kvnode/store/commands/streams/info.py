@@ -15,10 +15,10 @@ from kvnode.store.commands.streams.arguments import (
     stream_with_group,
     subcommand_error,
 )
-from kvnode.store.commands.streams.stream_slices import Lookup, Work, entry_reply, run_read
+from kvnode.store.commands.streams.replies import Meter, entry_reply
 from kvnode.store.commands.streams.streams import BATCH_ENTRIES
 from kvnode.store.execution.arguments import INT64_MAX, keyword, parse_int64, syntax_error
-from kvnode.store.execution.slicing import LongCommand
+from kvnode.store.execution.slicing import COPIES, LongCommand, run_read
 from kvnode.store.execution.spec import READ, command
 from kvnode.store.types.sorted_table import SortedTable
 from kvnode.store.types.stream_value import (
@@ -55,12 +55,12 @@ def _count(table: SortedTable, prefix: bytes) -> int:
     return table.count_between(prefix, prefix + END)
 
 
-def _is_due(work: Work, name: bytes) -> bool:
-    return work.is_due(DESCRIPTION_ROWS, DESCRIPTION_BYTES + len(name))
+def _is_due(meter: Meter, name: bytes) -> bool:
+    return meter.is_due(DESCRIPTION_ROWS, DESCRIPTION_BYTES + len(name))
 
 
-def _existing(lookup: Lookup, key: bytes) -> Stream:
-    stream = stream_of(lookup(key))
+def _existing(view: View, key: bytes) -> Stream:
+    stream = stream_of(view.lookup(key))
     if stream is None:
         raise CommandError("ERR no such key")
     return stream
@@ -82,11 +82,11 @@ def _progress(stream: Stream, group: bytes) -> list[Reply]:
     complexity="O(1); O(N) for N items returned with FULL",
 )
 def stream_info(view: View, args: list[bytes]) -> Reply | LongCommand:
-    return run_read(view, args, args[2:3], _describe_stream)
+    return run_read(view, args, _describe_stream, COPIES, args[2:3])
 
 
-def _describe_stream(view: View, lookup: Lookup, args: list[bytes]) -> LongCommand:
-    stream, work = _existing(lookup, args[2]), Work(view)
+def _describe_stream(view: View, args: list[bytes]) -> LongCommand:
+    stream, meter = _existing(view, args[2]), Meter(view)
     entries = stream.entries
     nodes = -(-entries.count // BATCH_ENTRIES)  # There is no radix tree. This is about what Redis would report.
     info = _map(b"length", entries.count, b"radix-tree-keys", nodes, b"radix-tree-nodes", nodes + 1)
@@ -103,28 +103,28 @@ def _describe_stream(view: View, lookup: Lookup, args: list[bytes]) -> LongComma
         raise subcommand_error(args)
     count = parse_int64(args[5]) if len(args) == 6 else DEFAULT_COUNT
     count = DEFAULT_COUNT if count < 0 else count or INT64_MAX
-    rows = yield from work.collect(entries.pages(b"", END, count), entry_reply)
+    rows = yield from meter.collect(entries.pages(b"", END, count), entry_reply)
     groups: list[Reply] = []
     for group, _ in _each(stream.groups, b""):
-        groups.append((yield from _describe_group_fully(work, stream, group, count)))
-        if _is_due(work, group):
+        groups.append((yield from _describe_group_fully(meter, stream, group, count)))
+        if _is_due(meter, group):
             yield
     info.flat += (b"entries", rows, b"groups", groups)
     return info
 
 
-def _describe_group_fully(work: Work, stream: Stream, group: bytes, count: int) -> LongCommand:
+def _describe_group_fully(meter: Meter, stream: Stream, group: bytes, count: int) -> LongCommand:
     prefix = scope(group)
-    rows = yield from work.collect(stream.pending.pages(prefix, prefix + END, count), _delivery_with_consumer)
+    rows = yield from meter.collect(stream.pending.pages(prefix, prefix + END, count), _delivery_with_consumer)
     info = _map(b"name", group, *_progress(stream, group), b"pel-count", _count(stream.pending, prefix))
     consumers: list[Reply] = []
     info.flat += (b"pending", rows, b"consumers", consumers)
     for consumer, seen in _each(stream.consumers, prefix):
         owner = prefix + scope(consumer)
-        rows = yield from work.collect(stream.owned.pages(owner, owner + END, count), _delivery)
+        rows = yield from meter.collect(stream.owned.pages(owner, owner + END, count), _delivery)
         seen_ms, owned = SEEN.unpack(seen)[0], _count(stream.owned, owner)
         consumers.append(_map(b"name", consumer, b"seen-time", seen_ms, b"pel-count", owned, b"pending", rows))
-        if _is_due(work, consumer):
+        if _is_due(meter, consumer):
             yield
     return info
 
@@ -139,34 +139,34 @@ def _delivery_with_consumer(name: bytes, delivery: bytes) -> Reply:
 
 @command("XINFO|GROUPS key", READ, "Describe a stream's consumer groups", complexity="O(N) for N groups")
 def groups_info(view: View, args: list[bytes]) -> Reply | LongCommand:
-    return run_read(view, args, args[2:3], _describe_groups)
+    return run_read(view, args, _describe_groups, COPIES, args[2:3])
 
 
-def _describe_groups(view: View, lookup: Lookup, args: list[bytes]) -> LongCommand:
-    stream, work = _existing(lookup, args[2]), Work(view)
+def _describe_groups(view: View, args: list[bytes]) -> LongCommand:
+    stream, meter = _existing(view, args[2]), Meter(view)
     groups: list[Reply] = []
     for group, _ in _each(stream.groups, b""):
         consumers, pending = _count(stream.consumers, scope(group)), _count(stream.pending, scope(group))
         groups.append(_map(b"name", group, b"consumers", consumers, b"pending", pending, *_progress(stream, group)))
-        if _is_due(work, group):
+        if _is_due(meter, group):
             yield
     return groups
 
 
 @command("XINFO|CONSUMERS key group", READ, "Describe a group's consumers", complexity="O(N) for N consumers")
 def consumers_info(view: View, args: list[bytes]) -> Reply | LongCommand:
-    return run_read(view, args, args[2:3], _describe_consumers)
+    return run_read(view, args, _describe_consumers, COPIES, args[2:3])
 
 
-def _describe_consumers(view: View, lookup: Lookup, args: list[bytes]) -> LongCommand:
-    stream, work, now_ms = _existing(lookup, args[2]), Work(view), view.now_ms
+def _describe_consumers(view: View, args: list[bytes]) -> LongCommand:
+    stream, meter, now_ms = _existing(view, args[2]), Meter(view), view.now_ms
     require_group(stream, args[2], args[3])
     prefix = scope(args[3])
     consumers: list[Reply] = []
     for consumer, seen in _each(stream.consumers, prefix):
         owned, idle_ms = _count(stream.owned, prefix + scope(consumer)), max(0, now_ms - SEEN.unpack(seen)[0])
         consumers.append(_map(b"name", consumer, b"pending", owned, b"idle", idle_ms))
-        if _is_due(work, consumer):
+        if _is_due(meter, consumer):
             yield
     return consumers
 
@@ -178,11 +178,11 @@ def _describe_consumers(view: View, lookup: Lookup, args: list[bytes]) -> LongCo
     complexity="O(N) for N consumers, or for N pending entries examined",
 )
 def xpending(view: View, args: list[bytes]) -> Reply | LongCommand:
-    return run_read(view, args, args[1:2], _summarize_pending if len(args) == 3 else _list_pending)
+    return run_read(view, args, _summarize_pending if len(args) == 3 else _list_pending, COPIES, args[1:2])
 
 
-def _summarize_pending(view: View, lookup: Lookup, args: list[bytes]) -> LongCommand:
-    stream, work = stream_with_group(lookup(args[1]), args[1], args[2]), Work(view)
+def _summarize_pending(view: View, args: list[bytes]) -> LongCommand:
+    stream, meter = stream_with_group(view.lookup(args[1]), args[1], args[2]), Meter(view)
     prefix = scope(args[2])
     count = _count(stream.pending, prefix)
     if not count:
@@ -191,13 +191,13 @@ def _summarize_pending(view: View, lookup: Lookup, args: list[bytes]) -> LongCom
     for consumer, _ in _each(stream.consumers, prefix):
         if owned := _count(stream.owned, prefix + scope(consumer)):
             owners.append([consumer, b"%d" % owned])
-        if _is_due(work, consumer) if owned else work.is_due(DESCRIPTION_ROWS):
+        if _is_due(meter, consumer) if owned else meter.is_due(DESCRIPTION_ROWS):
             yield
     first, last = [stream.pending.page_between(prefix, prefix + END, 1, reverse)[0] for reverse in (False, True)]
     return [count, format_id(first[-ID_BYTES:]), format_id(last[-ID_BYTES:]), owners]
 
 
-def _list_pending(view: View, lookup: Lookup, args: list[bytes]) -> LongCommand:
+def _list_pending(view: View, args: list[bytes]) -> LongCommand:
     if not 6 <= len(args) <= 9:
         raise syntax_error()
     idle_min_ms, rest = 0, args[3:]
@@ -206,7 +206,7 @@ def _list_pending(view: View, lookup: Lookup, args: list[bytes]) -> LongCommand:
         if len(rest) < 3:
             raise syntax_error()
     count, start, end = max(0, parse_int64(rest[2])), parse_start(rest[0]), parse_end(rest[1])
-    stream, work, now_ms = stream_with_group(lookup(args[1]), args[1], args[2]), Work(view), view.now_ms
+    stream, meter, now_ms = stream_with_group(view.lookup(args[1]), args[1], args[2]), Meter(view), view.now_ms
     table, prefix = stream.pending, scope(args[2])
     if len(rest) > 3:
         table, prefix = stream.owned, prefix + scope(rest[3])
@@ -218,7 +218,7 @@ def _list_pending(view: View, lookup: Lookup, args: list[bytes]) -> LongCommand:
                 idle += page[i : i + 2]
         del idle[2 * count - len(rows.flat) :]
         rows.flat += idle
-        if work.is_due_after(idle) or work.is_due((len(page) - len(idle)) // 2):
+        if meter.is_due_after(idle) or meter.is_due((len(page) - len(idle)) // 2):
             yield
         if len(rows.flat) == 2 * count:
             break

@@ -10,18 +10,11 @@ from typing import Any, Final
 from kvnode.reply import CommandError, NullArray, Pairs, Reply, Rows
 from kvnode.store.commands.streams.arguments import check_name, parse_id, stream_of, stream_with_group
 from kvnode.store.commands.streams.groups import SEEN_STEP_MS, put_group, see_consumer
-from kvnode.store.commands.streams.stream_slices import (
-    ROW_REPLY_BYTES,
-    Lookup,
-    Portion,
-    entry_reply,
-    run_read,
-    run_write,
-)
+from kvnode.store.commands.streams.replies import ROW_REPLY_BYTES, Portion, entry_reply
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, OPTIONS_MAX, keyword, parse_int64, syntax_error
 from kvnode.store.execution.blocking import EVERYONE, Demand, Wait
-from kvnode.store.execution.slicing import LongCommand
+from kvnode.store.execution.slicing import COPIES, LongCommand, run_read, run_write
 from kvnode.store.execution.spec import READ, WRITE, command
 from kvnode.store.types.sorted_table import after
 from kvnode.store.types.stream_value import (
@@ -117,7 +110,7 @@ def _new_entries(stream: Stream, last_id: bytes, count: int) -> Iterator[list[by
     return stream.entries.pages(after(last_id), END, count)
 
 
-def _share(work: Portion, sources: list[Source], pages_of: PagesOf) -> Iterator[tuple[Source, bool]]:
+def _share(meter: Portion, sources: list[Source], pages_of: PagesOf) -> Iterator[tuple[Source, bool]]:
     """Yield each stream of a request, and whether the reply has room for its first entry or is still empty.
 
     Room is reserved for the first entry of each later stream, so that a backlog in one does not starve the others."""
@@ -126,11 +119,11 @@ def _share(work: Portion, sources: list[Source], pages_of: PagesOf) -> Iterator[
         for number, (key, stream, id_) in enumerate(sources):
             first = next(pages_of(stream, id_, 1), [])
             sizes[number] = len(key) + sum(map(len, first)) + 2 * ROW_REPLY_BYTES
-    later, all_bytes = sum(sizes), work.free_bytes
+    later, all_bytes = sum(sizes), meter.free_bytes
     for source, size in zip(sources, sizes, strict=True):
         later -= size
-        work.reserved = later + len(source[0]) + ROW_REPLY_BYTES
-        yield source, size <= work.free_bytes or work.free_bytes == all_bytes
+        meter.reserved = later + len(source[0]) + ROW_REPLY_BYTES
+        yield source, size <= meter.free_bytes or meter.free_bytes == all_bytes
 
 
 # XREAD
@@ -189,27 +182,27 @@ def last_ids(view: View, args: list[bytes]) -> Reply:
     complexity="O(N) for N streams and entries returned",
 )
 def xread(view: View, args: list[bytes]) -> Reply | LongCommand:
-    return run_read(view, args, Request(args).keys, _read)
-
-
-def _read(view: View, lookup: Lookup, args: list[bytes]) -> LongCommand:
     request = Request(args)
+    return run_read(view, request, _read, COPIES, request.keys)
+
+
+def _read(view: View, request: Request) -> LongCommand:
     ready: list[Source] = []
     for key, text in zip(request.keys, request.ids, strict=True):
-        stream = stream_of(lookup(key))
+        stream = stream_of(view.lookup(key))
         if text == b">":
             raise CommandError(NEW_WITHOUT_GROUP)
         id_ = MAX_ID if text == b"$" else parse_id(text)
         if stream is not None and stream.has_entry_after(id_):
             ready.append((key, stream, id_))
     found: list[Reply] = []
-    work = Portion(view)
-    for (key, source, id_), fits in _share(work, ready, _new_entries):
+    meter = Portion(view)
+    for (key, source, id_), fits in _share(meter, ready, _new_entries):
         if not fits:
             continue
-        rows = yield from work.collect(work.fitting(_new_entries(source, id_, request.count)), entry_reply)
+        rows = yield from meter.collect(meter.fitting(_new_entries(source, id_, request.count)), entry_reply)
         found += (key, rows)
-        if work.is_due(1, len(key)):
+        if meter.is_due(1, len(key)):
             yield
     return _reply(found)
 
@@ -260,18 +253,18 @@ def _read_group(store: Evaluation, args: list[bytes]) -> LongCommand:
         sources.append((key, stream, MAX_ID if text == b">" else parse_id(text)))
     check_name("consumer", request.consumer)  # Each pending entry repeats it.
     found: list[Reply] = []
-    work = Portion(store, store.stopwatch)
-    for (key, stream, id_), fits in _share(work, sources, partial(_group_entries, request)):
-        pages = work.fitting(_group_entries(request, stream, id_, request.count))
+    meter = Portion(store, store.stopwatch)
+    for (key, stream, id_), fits in _share(meter, sources, partial(_group_entries, request)):
+        pages = meter.fitting(_group_entries(request, stream, id_, request.count))
         if id_ != MAX_ID:
             # Safety: a history that has no room is an error. Leaving it out would say that nothing is pending.
-            rows = yield from _deliver_again(store, work, request, key, stream, pages)
+            rows = yield from _deliver_again(store, meter, request, key, stream, pages)
         else:
-            rows = yield from _deliver(store, work, request, key, stream, pages if fits else ())
+            rows = yield from _deliver(store, meter, request, key, stream, pages if fits else ())
         see_consumer(store, stream, key, request.group, request.consumer, 1 if rows.flat else SEEN_STEP_MS)
         if rows.flat or id_ != MAX_ID:
             found += (key, rows)
-        if work.is_due(1, len(key) if rows.flat or id_ != MAX_ID else 0):
+        if meter.is_due(1, len(key) if rows.flat or id_ != MAX_ID else 0):
             yield
     return _reply(found)
 
@@ -291,7 +284,7 @@ def _group_entries(request: Request, stream: Stream, last_id: bytes, count: int)
 
 
 def _deliver(
-    store: Evaluation, work: Portion, request: Request, key: bytes, stream: Stream, pages: Iterable[list[bytes]]
+    store: Evaluation, meter: Portion, request: Request, key: bytes, stream: Stream, pages: Iterable[list[bytes]]
 ) -> Generator[Any, None, Rows]:
     """Safety: the group moves past the delivered entries, so that no other consumer receives them."""
     rows = Rows([], entry_reply)
@@ -306,13 +299,13 @@ def _deliver(
         if not request.skips_pending:
             store.apply(("XCLAIM", key, request.group, request.consumer, store.now_ms, *deliveries))
         rows.flat += page
-        if work.is_due_after(page):
+        if meter.is_due_after(page):
             yield
     return rows
 
 
 def _deliver_again(
-    store: Evaluation, work: Portion, request: Request, key: bytes, stream: Stream, pages: Iterable[list[bytes]]
+    store: Evaluation, meter: Portion, request: Request, key: bytes, stream: Stream, pages: Iterable[list[bytes]]
 ) -> Generator[Any, None, Rows]:
     """Return pending entries. Those that still exist count as delivered again."""
     rows = Rows([], entry_reply)
@@ -326,6 +319,6 @@ def _deliver_again(
         if deliveries:
             store.apply(("XCLAIM", key, request.group, request.consumer, store.now_ms, *deliveries))
         rows.flat += page
-        if work.is_due_after(page):
+        if meter.is_due_after(page):
             yield
     return rows

@@ -6,10 +6,10 @@ from typing import Final
 
 from kvnode.reply import OK, CommandError, NullArray, Reply
 from kvnode.store.commands.streams.arguments import UINT64_MAX, parse_end, parse_id, parse_start, stream_of
-from kvnode.store.commands.streams.stream_slices import Lookup, Work, entry_reply, run_read
+from kvnode.store.commands.streams.replies import Meter, entry_reply
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, OPTIONS_MAX, each_option, keyword, parse_int64, syntax_error
-from kvnode.store.execution.slicing import LongCommand
+from kvnode.store.execution.slicing import COPIES, LongCommand, run_read
 from kvnode.store.execution.spec import READ, WRITE, command
 from kvnode.store.types.stream_value import FIELDS_MAX, ID, ID_BYTES, MAX_ID, ZERO_ID, Stream, format_id
 from kvnode.store.view import View
@@ -191,21 +191,21 @@ def xlen(view: View, args: list[bytes]) -> Reply:
     complexity="O(N) for N entries returned",
 )
 def xrange(view: View, args: list[bytes]) -> Reply | LongCommand:
-    return run_read(view, args, args[1:2], _range)
+    return run_read(view, args, _range, COPIES, args[1:2])
 
 
-def _range(view: View, lookup: Lookup, args: list[bytes]) -> LongCommand:
+def _range(view: View, args: list[bytes]) -> LongCommand:
     reverse = keyword(args[0]) == b"XREVRANGE"
     start, end = parse_start(args[3 if reverse else 2]), parse_end(args[2 if reverse else 3])
     count = INT64_MAX
     for _, number in each_option(args[4:], (), (b"COUNT",)):
         count = parse_int64(number)
-    stream = stream_of(lookup(args[1]))
+    stream = stream_of(view.lookup(args[1]))
     if stream is None:
         return []
     if count <= 0:
         return NullArray()
-    return (yield from Work(view).collect(stream.entries.pages(start, end, count, reverse), entry_reply))
+    return (yield from Meter(view).collect(stream.entries.pages(start, end, count, reverse), entry_reply))
 
 
 @command(

@@ -4,7 +4,7 @@ from itertools import count
 
 import pytest
 
-from kvnode.store.commands.streams import stream_slices
+from kvnode.store.commands.streams import replies
 from kvnode.store.limits import Limits
 from kvnode.store.types import sorted_table
 from tests.support.leader import Leader
@@ -17,7 +17,7 @@ PER_REPLY = 9
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch):
     monkeypatch.setattr(sorted_table, "CHUNK_MAX", 4)
-    monkeypatch.setattr(stream_slices, "SLICE_ROWS", 4)
+    monkeypatch.setattr(replies, "SLICE_ROWS", 4)
 
 
 def backlog(keys="s", value=b"v" * 1_000, reply_bytes_max=10_000):
@@ -133,7 +133,7 @@ def test_a_reply_that_clients_take_as_complete_is_refused(command):
 
 
 def test_a_reply_has_a_limited_number_of_entries(monkeypatch):
-    monkeypatch.setattr(stream_slices, "REPLY_ROWS_MAX", 10)
+    monkeypatch.setattr(replies, "REPLY_ROWS_MAX", 10)
     assert read(backlog(value=b"v"), "XREAD STREAMS s 0") == {"s": IDS[:10]}
 
 

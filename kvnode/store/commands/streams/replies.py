@@ -1,8 +1,4 @@
-"""Runs a stream command at once if it is short, and in slices otherwise.
-
-Each command that can take long is a generator, which yields only after a slice's worth of work. If it does yield, it
-is abandoned and starts again as a long command.
-"""
+"""Builds the replies of stream commands. Their size decides when a command yields, and where a reply may end early."""
 
 from __future__ import annotations
 
@@ -10,11 +6,9 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from math import inf
 from typing import Any, Final
 
-from kvnode.reply import CommandError, NullArray, Reply, Rows
-from kvnode.store.evaluation import Evaluation
-from kvnode.store.execution.slicing import LongCommand, Slices
-from kvnode.store.types.stream_value import Stream, format_id, unpack_fields
-from kvnode.store.view import DETACHED, View
+from kvnode.reply import NullArray, Reply, Rows
+from kvnode.store.types.stream_value import format_id, unpack_fields
+from kvnode.store.view import View
 
 SLICE_ROWS = 1_500
 """The rows that a command handles between pauses. It is not Final, so that tests can lower it."""
@@ -25,10 +19,8 @@ ROW_REPLY_BYTES: Final = 16
 REPLY_ROWS_MAX = 250_000
 """A reply that may be shortened ends after this many entries, so that it can be encoded within `request_timeout_ms`."""
 
-Lookup = Callable[[bytes], Any]
 
-
-class Work:
+class Meter:
     """Counts a command's work and the size of its reply."""
 
     def __init__(self, view: View) -> None:
@@ -62,8 +54,8 @@ class Work:
         return rows
 
 
-class Portion(Work):
-    """The work of a command that may return fewer entries than it could, because its client comes back for the rest.
+class Portion(Meter):
+    """The meter of a command that may return fewer entries than it could, because its client comes back for the rest.
 
     It ends at the limit on the reply's size. A write also ends when half of its time limit has passed, because a retry
     would be rolled back again. `reserved` is the part of the reply that is kept free for what follows."""
@@ -118,44 +110,3 @@ def entry_reply(id_: bytes, fields: bytes) -> Reply:
 
 def id_reply(id_: bytes, fields: bytes) -> Reply:
     return format_id(id_)
-
-
-def run_read(
-    view: View, args: list[bytes], keys: list[bytes], read: Callable[[View, Lookup, list[bytes]], LongCommand]
-) -> Reply | LongCommand:
-    """`read` must find its keys through the Lookup, and must not use the view's time after it has yielded."""
-    with Slices(read(view, view.lookup, args)) as slices:
-        if not slices.run_next():
-            return slices.reply
-    return _read_copies(view, args, keys, read)
-
-
-def _read_copies(
-    view: View, args: list[bytes], keys: list[bytes], read: Callable[[View, Lookup, list[bytes]], LongCommand]
-) -> LongCommand:
-    """Safety: a long read works on copies, because the streams may change between its slices."""
-    values: dict[bytes, Any] = {}
-    for key in keys:
-        if key not in values:
-            value = view.lookup(key)
-            values[key] = value.copy() if isinstance(value, Stream) else value
-    with Slices(read(view, values.get, args)) as slices:
-        while slices.run_next():
-            yield DETACHED
-    return slices.reply
-
-
-def run_write(
-    store: Evaluation, args: list[bytes], write: Callable[[Evaluation, list[bytes]], LongCommand]
-) -> Reply | LongCommand:
-    """Safety: the first slice is rolled back unless it completes the command."""
-    savepoint = store.savepoint()
-    try:
-        with Slices(write(store, args)) as slices:
-            if not slices.run_next():
-                return slices.reply
-    except CommandError:
-        store.roll_back_to(savepoint)
-        raise
-    store.roll_back_to(savepoint)
-    return write(store, args)
