@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from kvnode import versions
 from kvnode.reply import CommandAborted
-from kvnode.store.effects import FIELD_BYTES, Entry
+from kvnode.store.effects import FIELD_BYTES, Entry, split
 from kvnode.store.journal import OPEN, STEP, Batch
 from kvnode.store.keyspace import DATABASE_EFFECTS, EFFECTS, KeySpace
 from kvnode.store.memory_limit import MemoryLimit
@@ -112,6 +112,15 @@ class Evaluation(View):
         if len(effect) > 3:
             size += FIELD_BYTES * (len(effect) - 3)
         self.bytes += size
+        return result
+
+    def apply_split(self, verb: str, key: bytes, fields: list[bytes], group: int = 1) -> Any:
+        """Apply `(verb, key, *fields)` as effects of a bounded size (see `split`). Return the last result, if any."""
+        if len(fields) == 1:  # the hot path
+            return self.apply((verb, key, fields[0]))
+        result: Any = None
+        for effect in split(verb, key, fields, group):
+            result = self.apply(effect)
         return result
 
     def set(self, key: bytes, value: bytes, expires_ms: int = 0) -> None:

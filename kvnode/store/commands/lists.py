@@ -10,7 +10,6 @@ from typing import Any, Final
 
 from kvnode import versions
 from kvnode.reply import OK, CommandError, NullArray, Reply
-from kvnode.store.effects import split
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, check_key_count, each_option, keyword, parse_int64, syntax_error
 from kvnode.store.execution.blocking import Wait, for_element, parse_timeout
@@ -53,12 +52,7 @@ def _push(store: Evaluation, args: list[bytes], verb: str, creates: bool) -> int
     for i in range(2, len(args)):
         if len(key) > limits.key_bytes_max or len(args[i]) > limits.value_bytes_max:
             limits.check(key, args[i])  # raises
-    length = 0
-    if len(args) == 3:
-        length = store.apply((verb, key, args[2]))
-    else:
-        for effect in split(verb, key, args[2:]):
-            length = store.apply(effect)
+    length: int = store.apply((verb, key, args[2])) if len(args) == 3 else store.apply_split(verb, key, args[2:])
     return length
 
 

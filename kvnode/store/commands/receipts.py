@@ -24,7 +24,6 @@ from kvnode.reply import CommandError, NullArray, Reply
 from kvnode.store.commands import lists
 from kvnode.store.commands.sorted_sets import pops
 from kvnode.store.commands.sorted_sets.scores import parse_score
-from kvnode.store.effects import split
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import keyword, printable
 from kvnode.store.execution.slicing import LongCommand
@@ -175,8 +174,7 @@ def _return_members(store: Evaluation, key: bytes, items: list[bytes]) -> int:
         if present.get(member) is None:
             fields += logged_score(parse_score(score, MALFORMED)), member
     store.expire([key])
-    for effect in split("ZADD", key, fields, 2):
-        store.apply(effect)
+    store.apply_split("ZADD", key, fields, 2)
     return len(fields) // 2
 
 
@@ -192,8 +190,7 @@ def _return_to_list(store: Evaluation, verb: str, key: bytes, destination: bytes
     store.expire([key])
     if destination is not None:
         store.apply(("LSPLICE", destination, position, 1))
-    for effect in split(verb, key, reversed(items)):
-        store.apply(effect)
+    store.apply_split(verb, key, items[::-1])
     return len(items)
 
 

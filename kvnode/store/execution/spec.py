@@ -120,7 +120,7 @@ class CommandSpec:
         for start in range(len(fixed), len(args), ARGUMENTS_PER_SLICE):
             reply = evaluate(view, [*fixed, *args[start : start + ARGUMENTS_PER_SLICE]])
             if isinstance(reply, list):
-                size += sum(len(value) for value in reply if value is not None)
+                size += sum(len(value) for value in reply if isinstance(value, bytes))
                 view.limits.check_reply_bytes(size)
             if total is None or reply is OK:
                 total = reply

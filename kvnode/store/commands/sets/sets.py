@@ -6,7 +6,6 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from kvnode.reply import Members, Reply
-from kvnode.store.effects import split
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import syntax_error
 from kvnode.store.execution.elements import (
@@ -19,7 +18,7 @@ from kvnode.store.execution.elements import (
 )
 from kvnode.store.execution.scanning import page_of_names, scan_elements
 from kvnode.store.execution.slicing import SNAPSHOT, LongCommand, finish, run_read
-from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, command
+from kvnode.store.execution.spec import READ, WRITE, command
 from kvnode.store.table import SPREAD_MIN, Table, sorted_names
 from kvnode.store.types.sets import SET, is_intset
 from kvnode.store.view import View
@@ -42,16 +41,6 @@ def dicts_of(view: View, key: bytes) -> Iterator[dict[bytes, Any]]:
         number += 1
 
 
-def _log(store: Evaluation, verb: str, key: bytes, members: list[bytes]) -> int:
-    """Add or remove members, and return their number."""
-    if len(members) == 1:
-        store.apply((verb, key, members[0]))
-    else:
-        for effect in split(verb, key, members):
-            store.apply(effect)
-    return len(members)
-
-
 def _distinct_members(args: list[bytes]) -> list[bytes]:
     return args[2:] if len(args) == 3 else list(dict.fromkeys(args[2:]))
 
@@ -66,7 +55,8 @@ def sadd(store: Evaluation, args: list[bytes]) -> Reply:
     for member in added:
         if len(key) > limits.key_bytes_max or len(member) > limits.value_bytes_max:
             limits.check(key, member)  # raises
-    return _log(store, "SADD", key, added)
+    store.apply_split("SADD", key, added)
+    return len(added)
 
 
 @command(
@@ -79,7 +69,8 @@ def sadd(store: Evaluation, args: list[bytes]) -> Reply:
 def srem(store: Evaluation, args: list[bytes]) -> Reply:
     members = members_of(store, args[1])
     found = [member for member in _distinct_members(args) if members.get(member) is not None]
-    return _log(store, "SREM", args[1], found)
+    store.apply_split("SREM", args[1], found)
+    return len(found)
 
 
 @command("SMOVE source:key destination:key member", WRITE, "Move a member to another set; return 0 if it is missing")
@@ -109,27 +100,15 @@ def sismember(view: View, args: list[bytes]) -> Reply:
     return 0 if members_of(view, args[1]).get(args[2]) is None else 1
 
 
-def _have(view: View, key: bytes, wanted: list[bytes]) -> list[Reply]:
-    members = members_of(view, key)
-    return [0 if members.get(member) is None else 1 for member in wanted]
-
-
-def _have_in_slices(view: View, args: list[bytes]) -> LongCommand:
-    found: list[Reply] = []
-    for start in range(2, len(args), ARGUMENTS_PER_SLICE):
-        found += _have(view, args[1], args[start : start + ARGUMENTS_PER_SLICE])
-        yield
-    return found
-
-
 @command(
     "SMISMEMBER key member [member ...]",
     READ,
     "Return 1 or 0 for each member, depending on whether a set has it",
-    splits=_have_in_slices,
+    splits=True,
 )
 def smismember(view: View, args: list[bytes]) -> Reply:
-    return _have(view, args[1], args[2:])
+    members = members_of(view, args[1])
+    return [0 if members.get(member) is None else 1 for member in args[2:]]
 
 
 @command("SMEMBERS key", READ, "List the members of a set in sorted order", complexity="O(N) for N members")
@@ -249,4 +228,4 @@ def _pop_slices(store: Evaluation, key: bytes, count: int) -> Iterator[list[byte
         for items in random_slices(members_of(store, key), store.keyspace.random, min(left, step)):
             picked = items[::2]
             yield picked
-            _log(store, "SREM", key, picked)
+            store.apply_split("SREM", key, picked)

@@ -8,7 +8,6 @@ from kvnode.reply import NullArray, Pairs, Reply
 from kvnode.store.commands.sorted_sets.scores import (
     Listing,
     is_quick_write,
-    remove_members,
     remove_ranks,
     score_reply,
     sorted_set,
@@ -30,7 +29,7 @@ def _pop_one(store: Evaluation, key: bytes, is_max: bool) -> list[Reply]:
     if not zset.count:
         return []
     pair = zset.order[-1 if is_max else 0]
-    remove_members(store, key, [pair[1]])
+    store.apply(("ZREM", key, pair[1]))
     return [pair[1], score_reply(pair[0])]
 
 

@@ -122,14 +122,6 @@ def list_in_slices(view: View, slices: Iterable[Scored], with_scores: bool) -> L
     return Pairs(flat) if with_scores else flat
 
 
-def remove_members(store: Evaluation, key: bytes, members: list[bytes]) -> None:
-    if len(members) == 1:
-        store.apply(("ZREM", key, members[0]))
-        return
-    for entry in split("ZREM", key, members):
-        store.apply(entry)
-
-
 def is_quick_removal(store: Evaluation, zset: SortedSet, start: int, stop: int) -> bool:
     """Whether `remove_ranks` can run in one step. The size of the members matters only if they are logged."""
     if store.keyspace.version >= versions.RANGE_REMOVALS and stop - start <= RANK_SLICE:

@@ -10,11 +10,9 @@ from kvnode.store.commands.sorted_sets.scores import (
     format_score,
     list_in_slices,
     parse_score,
-    remove_members,
     score_reply,
     sorted_set,
 )
-from kvnode.store.effects import split
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import OPTIONS_MAX, keyword, syntax_error
 from kvnode.store.execution.elements import parse_random_count
@@ -107,8 +105,7 @@ def _add_many(store: Evaluation, args: list[bytes], flags: int, start: int, scor
         if not flags & XX if old is None else score != old and _may_replace(flags, old, score):
             changed[member] = score
             count += 1 if old is None or flags & CH else 0
-    for entry in split("ZADD", args[1], fields_of([(score, member) for member, score in changed.items()]), 2):
-        store.apply(entry)
+    store.apply_split("ZADD", args[1], fields_of([(score, member) for member, score in changed.items()]), 2)
     return count
 
 
@@ -159,7 +156,7 @@ def zincrby(store: Evaluation, args: list[bytes]) -> Reply:
 def zrem(store: Evaluation, args: list[bytes]) -> Reply:
     zset = sorted_set(store, args[1])
     found = [member for member in dict.fromkeys(args[2:]) if zset.get(member) is not None]
-    remove_members(store, args[1], found)
+    store.apply_split("ZREM", args[1], found)
     return len(found)
 
 
@@ -174,28 +171,16 @@ def zscore(view: View, args: list[bytes]) -> Reply:
     return None if score is None else score_reply(score)
 
 
-def _scores(view: View, key: bytes, members: list[bytes]) -> list[Reply]:
-    zset = sorted_set(view, key)
-    scores = [zset.get(member) for member in members]
-    return [None if score is None else score_reply(score) for score in scores]
-
-
-def _scores_in_slices(view: View, args: list[bytes]) -> LongCommand:
-    found: list[Reply] = []
-    for at in range(2, len(args), ARGUMENTS_PER_SLICE):
-        found += _scores(view, args[1], args[at : at + ARGUMENTS_PER_SLICE])
-        yield
-    return found
-
-
 @command(
     "ZMSCORE key member [member ...]",
     READ,
     "Return the scores of several members, with null for each missing one",
-    splits=_scores_in_slices,
+    splits=True,
 )
 def zmscore(view: View, args: list[bytes]) -> Reply:
-    return _scores(view, args[1], args[2:])
+    zset = sorted_set(view, args[1])
+    scores = [zset.get(member) for member in args[2:]]
+    return [None if score is None else score_reply(score) for score in scores]
 
 
 @command(
