@@ -11,13 +11,19 @@ from typing import Any, Final
 from kvnode import versions
 from kvnode.reply import OK, CommandError, NullArray, Reply
 from kvnode.store.evaluation import Evaluation
-from kvnode.store.execution.arguments import INT64_MAX, check_key_count, each_option, keyword, parse_int64, syntax_error
-from kvnode.store.execution.blocking import Wait, for_element, parse_timeout
-from kvnode.store.execution.elements import (
+from kvnode.store.execution.arguments import (
+    INT64_MAX,
     NOT_POSITIVE,
-    collect,
+    check_key_count,
+    each_option,
+    keyword,
     parse_at_least,
+    parse_int64,
+    parse_multi_pop,
+    syntax_error,
 )
+from kvnode.store.execution.blocking import Wait, for_element, parse_timeout
+from kvnode.store.execution.elements import collect
 from kvnode.store.execution.slicing import COPIES, LongCommand, run_read, run_write
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, command
 from kvnode.store.sequence import Deque
@@ -494,20 +500,10 @@ def brpop(store: Evaluation, args: list[bytes]) -> Reply:
 def _parse_mpop(args: list[bytes]) -> tuple[list[bytes], str, int]:
     """Return the keys, the effect's verb and the count of an LMPOP or BLMPOP request."""
     is_blocking = keyword(args[0]) == b"BLMPOP"
-    first = 3 if is_blocking else 2
-    end = first + parse_at_least(args[first - 1], 1, "ERR numkeys should be greater than 0")
-    if end >= len(args):
-        raise syntax_error()
-    check_key_count(end - first)
-    verb, count, options = _verb_at(args[end], POP_AT), 1, args[end + 1 :]
-    if len(options) >= 2 and keyword(options[0]) == b"COUNT":
-        count = parse_at_least(options[1], 1, "ERR count should be greater than 0")
-        options = options[2:]
-    if options:
-        raise syntax_error()
+    keys, end, count = parse_multi_pop(args, 2 if is_blocking else 1, POP_AT)
     if is_blocking:
         parse_timeout(args[1])
-    return args[first:end], verb, count
+    return keys, POP_AT[end], count
 
 
 def _mpop_in_slices(store: Evaluation, args: list[bytes]) -> LongCommand:

@@ -14,6 +14,7 @@ OPTIONS_MAX: Final = 16  # arguments; enough to give every option twice
 KEYWORD_BYTES_MAX: Final = 32
 KEYS_MAX: Final = 10_000  # for pops and for the algebra of sorted sets
 
+NOT_POSITIVE: Final = "ERR value is out of range, must be positive"
 NOT_AN_INTEGER: Final = "ERR value is not an integer or out of range"
 
 
@@ -57,6 +58,29 @@ def parse_int64(data: bytes, error: str = NOT_AN_INTEGER) -> int:
     if number is None or not INT64_MIN <= number <= INT64_MAX or b"%d" % number != data:
         raise CommandError(error)
     return number
+
+
+def parse_at_least(data: bytes, least: int, error: str) -> int:
+    """Parse an integer. As in Redis, `error` also covers text that is not a number."""
+    number = parse_int64(data, error)
+    if number < least:
+        raise CommandError(error)
+    return number
+
+
+def parse_multi_pop(args: list[bytes], at: int, ends: Container[bytes]) -> tuple[list[bytes], bytes, int]:
+    """Parse `numkeys key [key ...] end [COUNT count]` from position `at`. Return the keys, the end and the count."""
+    end_at = at + 1 + parse_at_least(args[at], 1, "ERR numkeys should be greater than 0")
+    end = keyword(args[end_at]) if end_at < len(args) else b""
+    if end not in ends:
+        raise syntax_error()
+    count, used = 1, end_at + 1
+    if len(args) > used + 1 and keyword(args[used]) == b"COUNT":
+        count, used = parse_at_least(args[used + 1], 1, "ERR count should be greater than 0"), used + 2
+    if len(args) > used:
+        raise syntax_error()
+    check_key_count(end_at - at - 1)
+    return args[at + 1 : end_at], end, count
 
 
 def printable(data: bytes, bytes_max: int = 128) -> str:

@@ -22,15 +22,6 @@ REPEATED_MAX: Final = 1_000_000
 """The limit on a negative count of random elements, which the size of the collection does not bound."""
 QUICK_BYTES_MAX: Final = 1024 * 1024
 """A command that stores or removes more bytes runs in slices."""
-NOT_POSITIVE: Final = "ERR value is out of range, must be positive"
-
-
-def parse_at_least(data: bytes, least: int, error: str) -> int:
-    """Parse an integer. As in Redis, `error` also covers text that is not a number."""
-    number = parse_int64(data, error)
-    if number < least:
-        raise CommandError(error)
-    return number
 
 
 def collect(view: View, slices: Iterable[list[bytes]], wanted: slice) -> Generator[Any, None, list[Reply]]:

@@ -13,8 +13,8 @@ from typing import Any, Final
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.sets.sets import dicts_of, list_members, members_of
 from kvnode.store.evaluation import Evaluation
-from kvnode.store.execution.arguments import INT64_MAX, each_option
-from kvnode.store.execution.elements import is_quick_result, parse_at_least, store_result
+from kvnode.store.execution.arguments import INT64_MAX, each_option, parse_at_least
+from kvnode.store.execution.elements import is_quick_result, store_result
 from kvnode.store.execution.slicing import (
     SNAPSHOT,
     LongCommand,

@@ -7,15 +7,8 @@ from typing import Any, Final
 
 from kvnode.reply import Members, Reply
 from kvnode.store.evaluation import Evaluation
-from kvnode.store.execution.arguments import syntax_error
-from kvnode.store.execution.elements import (
-    NOT_POSITIVE,
-    PICKS_MAX,
-    collect,
-    parse_at_least,
-    parse_random_count,
-    random_slices,
-)
+from kvnode.store.execution.arguments import NOT_POSITIVE, parse_at_least, syntax_error
+from kvnode.store.execution.elements import PICKS_MAX, collect, parse_random_count, random_slices
 from kvnode.store.execution.scanning import page_of_names, scan_elements
 from kvnode.store.execution.slicing import SNAPSHOT, LongCommand, finish, run_read
 from kvnode.store.execution.spec import READ, WRITE, command

@@ -13,13 +13,19 @@ from kvnode.store.commands.sorted_sets.scores import (
     sorted_set,
 )
 from kvnode.store.evaluation import Evaluation
-from kvnode.store.execution.arguments import check_key_count, keyword, syntax_error
+from kvnode.store.execution.arguments import (
+    NOT_POSITIVE,
+    check_key_count,
+    parse_at_least,
+    parse_multi_pop,
+    syntax_error,
+)
 from kvnode.store.execution.blocking import Wait, for_element, parse_timeout
-from kvnode.store.execution.elements import NOT_POSITIVE, parse_at_least
 from kvnode.store.execution.slicing import LongCommand, LongList, finish
 from kvnode.store.execution.spec import WRITE, command
 from kvnode.store.types.sorted_sets import SortedSet
 
+ENDS: Final = (b"MIN", b"MAX")
 POP: Final = "O(N*log(M)) for M members in the set and N popped"
 
 
@@ -118,20 +124,6 @@ def bzpopmax(store: Evaluation, args: list[bytes]) -> Reply:
     return _pop_one_of(store, args, True)
 
 
-def _parse_multi_pop(args: list[bytes], at: int) -> tuple[list[bytes], bool, int]:
-    """Parse the arguments from `numkeys` at position `at`. Return the keys, whether MAX is given, and the count."""
-    end = at + 1 + parse_at_least(args[at], 1, "ERR numkeys should be greater than 0")
-    if end >= len(args) or keyword(args[end]) not in (b"MIN", b"MAX"):
-        raise syntax_error()
-    count, used = 1, end + 1
-    if len(args) > end + 2 and keyword(args[end + 1]) == b"COUNT":
-        count, used = parse_at_least(args[end + 2], 1, "ERR count should be greater than 0"), end + 3
-    if len(args) > used:
-        raise syntax_error()
-    check_key_count(end - at - 1)
-    return args[at + 1 : end], keyword(args[end]) == b"MAX", count
-
-
 def _pop_many_of(store: Evaluation, keys: list[bytes], is_max: bool, count: int) -> Reply | LongCommand:
     for key in keys:
         if sorted_set(store, key).count:
@@ -147,12 +139,12 @@ def _pop_many_of(store: Evaluation, keys: list[bytes], is_max: bool, count: int)
     complexity=POP,
 )
 def zmpop(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
-    keys, is_max, count = _parse_multi_pop(args, 1)
-    return _pop_many_of(store, keys, is_max, count)
+    keys, end, count = parse_multi_pop(args, 1, ENDS)
+    return _pop_many_of(store, keys, end == b"MAX", count)
 
 
 def _wait_for_many(args: list[bytes]) -> Wait:
-    return for_element(args, _parse_multi_pop(args, 2)[0], SortedSet, args[1])
+    return for_element(args, parse_multi_pop(args, 2, ENDS)[0], SortedSet, args[1])
 
 
 @command(
@@ -164,6 +156,6 @@ def _wait_for_many(args: list[bytes]) -> Wait:
     complexity=POP,
 )
 def bzmpop(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
-    keys, is_max, count = _parse_multi_pop(args, 2)
+    keys, end, count = parse_multi_pop(args, 2, ENDS)
     parse_timeout(args[1])
-    return _pop_many_of(store, keys, is_max, count)
+    return _pop_many_of(store, keys, end == b"MAX", count)

@@ -11,6 +11,7 @@ import pytest
 from kvnode.reply import CommandError
 from kvnode.store.command_table import resolve
 from kvnode.store.commands.lists import SEARCH_SLICE
+from kvnode.store.execution.arguments import KEYS_MAX
 from kvnode.store.execution.slicing import WORK_SLICE
 from kvnode.store.limits import Limits
 from kvnode.store.sequence import Deque
@@ -137,6 +138,13 @@ def test_a_request_over_a_limit_changes_nothing(request_):
 
 def test_a_huge_negative_count_is_refused():
     assert "must be at least" in after("SADD s a").execute("SRANDMEMBER", "s", -(10**12)).text
+
+
+@pytest.mark.parametrize(("name", "end"), [("LMPOP", "LEFT"), ("ZMPOP", "MIN")])
+def test_a_multi_pop_reports_a_syntax_error_before_the_key_limit(name, end):
+    request = [name, KEYS_MAX + 1, *range(KEYS_MAX + 1)]
+    assert Leader().ask(*request, "MIDDLE") == "-ERR syntax error"
+    assert Leader().ask(*request, end).startswith("-ERR too many keys")
 
 
 # Slices
