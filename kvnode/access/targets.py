@@ -9,11 +9,11 @@ from kvnode.access.key_flags import flagged_keys, widest_flags
 from kvnode.store.commands.keys.sort import reads_other_keys
 from kvnode.store.execution.spec import READ, SESSION, CommandSpec
 
-EITHER: Final = 0
-"""The request uses only metadata, as EXISTS does. Any pattern that matches the key allows it."""
 READS: Final = 1
 WRITES: Final = 2
-"""READS and WRITES are bits. A key that has both needs one pattern that grants both, as in Redis."""
+"""READS and WRITES are bits. A key that has both needs one pattern that grants both, as in Redis.
+
+A request that uses only metadata, as EXISTS does, has neither. Any pattern that matches the key allows it."""
 NO_ACCESS: Final = -1
 
 _SORTS: Final = ("SORT", "SORT_RO")

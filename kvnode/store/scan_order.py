@@ -1,4 +1,4 @@
-"""The order in which SCAN and HSCAN visit names. It is the same on every node and in every release.
+"""The order in which scans visit keys and elements. It is the same on every node and in every release.
 
 A cursor may come back days later or at another node, so it must say by itself what has been returned. Each name
 therefore has a *place*, the 48-bit BLAKE2b hash of its bytes, and a cursor holds the next place. Names that share a

@@ -7,7 +7,7 @@ from random import Random
 import hiredis
 import pytest
 
-from kvnode.access.targets import EITHER, NO_ACCESS, READS, WRITES, all_keys_access, channels_used
+from kvnode.access.targets import NO_ACCESS, READS, WRITES, all_keys_access, channels_used
 from kvnode.net.replies import encode
 from kvnode.node.commands import command_docs
 from kvnode.reply import CommandError
@@ -16,6 +16,8 @@ from kvnode.store.execution.spec import READ, WRITE, declare
 from tests.checker.commands import ROWS, Speech
 from tests.support.every_command import keys_used
 
+EITHER = 0
+"""The request uses only metadata, as EXISTS does. Any pattern that matches the key allows it."""
 BOTH = READS | WRITES
 NOT_COMPARED = {"DELEX", "DELIFEQ", "UPD", "XAUTOCLAIM", "XCLAIM", "XREADGROUP"}
 """Redis 7.0 lacks the first three, and requires less for the others."""

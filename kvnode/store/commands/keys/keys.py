@@ -1,4 +1,4 @@
-"""Commands on keys of any type."""
+"""Commands that test, delete, rename, copy and move keys of any type, and that flush databases."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Commands on single members of sorted sets. https://redis.io/docs/latest/commands/?group=sorted-set"""
+"""Sorted set commands, except ranges, pops and algebra. https://redis.io/docs/latest/commands/?group=sorted-set"""
 
 from __future__ import annotations
 
