@@ -25,7 +25,8 @@ which return the reply directly if it never yields:
         return run_read(view, args, _position, COPIES, args[1:2])
 
     def _position(view, args):
-        for index, element in enumerate(list_of(view.lookup(args[1])).iterate()):
+        list_ = list_of(view.lookup(args[1]))
+        for index, element in enumerate([] if list_ is None else list_.iterate()):
             if element == args[2]:
                 return index
             if (index + 1) % SEARCH_SLICE == 0:
