@@ -19,11 +19,11 @@ def words(*args):
     return [arg if isinstance(arg, bytes) else str(arg).encode() for arg in args]
 
 
-def drain(reading):
+def drain(generator):
     """Run a generator to its end, and return its result."""
     while True:
         try:
-            next(reading)
+            next(generator)
         except StopIteration as stop:
             return stop.value
 

@@ -40,20 +40,20 @@ class Node:
     last_seq: int = 0
 
     def run(self, *args: bytes) -> Reply:
-        """Evaluate one command and say what the client would be told."""
+        """Evaluate one command and return the client's reply."""
         command = resolve(list(args))
         assert command.evaluate is not None
-        bookmark = len(self.evaluation.effects)
+        first = len(self.evaluation.effects)
         try:
             reply = command.evaluate(self.evaluation, list(args))
         except CommandError as error:
-            assert len(self.evaluation.effects) == bookmark, "refused after it had taken effect"
+            assert len(self.evaluation.effects) == first, "refused after it had taken effect"
             return repr(error)
-        self.evaluation.finish(bookmark)
-        assert len(self.evaluation.effects) - bookmark <= 1
+        self.evaluation.finish(first)
+        assert len(self.evaluation.effects) - first <= 1
         return reply.text if isinstance(reply, Status) else reply
 
-    def seal(self) -> None:
+    def log(self) -> None:
         if self.evaluation.effects:
             self.last_seq += len(self.evaluation.effects)
             self.records.append((self.last_seq, msgpack.packb(self.evaluation.mark_logged(self.last_seq))))
@@ -75,7 +75,7 @@ def request(name: bytes, *args: st.SearchStrategy[bytes]) -> st.SearchStrategy[l
 
 
 def request_on(name: bytes, *args: st.SearchStrategy[bytes]) -> st.SearchStrategy[list[bytes]]:
-    """A request on one key or several."""
+    """Generate a request on one key or several."""
     several = st.lists(st.tuples(*args), min_size=1, max_size=3).map(
         lambda groups: [arg for group in groups for arg in group]
     )

@@ -24,9 +24,9 @@ def begin(view: View, *args: bytes) -> Generator[None, None, Reply]:
     command = resolve(list(args))
     assert command.whole
     assert command.evaluate is not None
-    reading = command.evaluate(view, list(args))
-    assert isinstance(reading, Generator)
-    return reading
+    long_read = command.evaluate(view, list(args))
+    assert isinstance(long_read, Generator)
+    return long_read
 
 
 def run(view: View, *args: bytes) -> Reply:

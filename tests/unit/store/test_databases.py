@@ -69,11 +69,11 @@ def test_the_digest_is_of_one_moment_in_all_databases():
     changing, still = KeySpace(), KeySpace()
     changing.apply(entries)
     still.apply(entries)
-    reading = digest(View(changing))
-    while next(reading) != DETACHED:
+    long_read = digest(View(changing))
+    while next(long_read) != DETACHED:
         pass
     changing.apply(
         [("IN", 1, ("FLUSHDB",)), ("IN", 2, ("DEL", b"5")), ("IN", 3, ("SET", b"5", b"w")), ("SET", b"", b"")]
     )
-    assert drain(reading) == drain(digest(View(still)))
+    assert drain(long_read) == drain(digest(View(still)))
     assert not any(db.snapshots for db in changing.databases.values())

@@ -14,7 +14,7 @@ VALUE = st.sampled_from([*NUMBERS, b"", b"text", b"a value of 24 bytes, yes", b"
 
 
 class Model:
-    """What Redis answers, written down once more and as simply as possible."""
+    """A minimal, independent implementation of Redis's replies."""
 
     def __init__(self) -> None:
         self.values: dict[bytes, bytes] = {}
@@ -140,7 +140,7 @@ WRITES = st.one_of(
     request_on(b"MSET", KEY, VALUE),
     request(b"FLUSHALL"),
 )
-STEPS = st.lists(st.one_of(READS, WRITES, WRITES, st.sampled_from(["seal", "apply one"])), max_size=40)
+STEPS = st.lists(st.one_of(READS, WRITES, WRITES, st.sampled_from(["log", "apply one"])), max_size=40)
 
 
 @given(STEPS)
@@ -149,13 +149,13 @@ def test_replies_and_replay_are_those_of_a_plain_dict(steps: list) -> None:
     model = Model()
     for step in steps:
         match step:
-            case "seal":
-                node.seal()
+            case "log":
+                node.log()
             case "apply one":
                 node.apply_one()
             case args:
                 assert node.run(*args) == model.run(*args)
-    node.seal()
+    node.log()
     while node.records:
         node.apply_one()
     assert {key: node.evaluation.get(key) for key in model.values} == model.values
@@ -178,17 +178,17 @@ def test_seen_is_the_newest_pending_record_that_has_a_word_on_the_key(steps: lis
     pending: list[tuple[int, list]] = []
     for step in steps:
         match step:
-            case "seal":
+            case "log":
                 entries = list(node.evaluation.effects)
-                node.seal()
+                node.log()
                 pending.append((node.last_seq, entries))
             case "apply one":
                 node.apply_one()
             case args:
                 node.run(*args)
     in_log = [seq for seq, _ in node.records]
-    words = [seq for seq, entries in pending if seq in in_log and key in changed_keys(entries, [key])]
-    expected = OPEN if key in changed_keys(node.evaluation.effects, [key]) else max(words, default=0)
+    seqs = [seq for seq, entries in pending if seq in in_log and key in changed_keys(entries, [key])]
+    expected = OPEN if key in changed_keys(node.evaluation.effects, [key]) else max(seqs, default=0)
     node.evaluation.seen = 0
     node.run(b"GET", key)
     assert node.evaluation.seen == expected
@@ -198,7 +198,7 @@ def test_seen_of_several_keys_is_the_highest() -> None:
     node = Node()
     for key in (b"a", b"b"):
         node.run(b"SET", key, b"1")
-        node.seal()
+        node.log()
     node.evaluation.seen = 0
     node.run(b"MGET", b"b", b"a", b"c")
     assert node.evaluation.seen == 2
@@ -230,10 +230,10 @@ def test_one_entry_for_each_command_with_an_effect() -> None:
 def test_lost_leadership_leaves_what_is_applied() -> None:
     node = Node()
     node.run(b"SET", b"a", b"applied")
-    node.seal()
+    node.log()
     node.apply_one()
     node.run(b"FLUSHALL")
-    node.seal()
+    node.log()
     node.run(b"SET", b"a", b"open")
     node.evaluation.roll_back(logged=True)
     assert node.run(b"GET", b"a") == b"applied"

@@ -16,7 +16,7 @@ LETTERS = b"ab*?[]^-\\"
 
 
 def select(pattern: bytes, keys: Sequence[bytes]) -> tuple[list[bytes], int]:
-    """The keys that match, and how many pauses that took."""
+    """Return the matching keys and the number of yields."""
     return drain(Pattern(pattern), keys)
 
 
@@ -32,7 +32,7 @@ def drain(pattern: Pattern, keys: Sequence[bytes]) -> tuple[list[bytes], int]:
 
 
 def matching(pattern: bytes, keys: list[bytes]) -> list[bytes]:
-    """The keys that match, as all three ways find them."""
+    """Return the matching keys, after checking that all three ways of matching agree."""
     found, pauses = select(pattern, keys)
     assert found == list(filter(matcher(pattern), keys)), pattern
     assert found == [key for key in keys if Subject(key).matches(pattern)], pattern
@@ -108,7 +108,7 @@ def test_everything_escaped_matches_itself_alone(key: bytes) -> None:
     "pattern", [b"*" + b"a" * 1000 + b"b*", b"*" + b"a?" * 500 + b"b*", b"*" + b"[ab]" * 250 + b"c*"]
 )
 def test_a_key_that_is_too_long_for_one_slice_is_searched_in_several(pattern: bytes) -> None:
-    """So no pattern holds up a node, whatever the key."""
+    """No combination of pattern and key may block the node."""
     slice_bytes = Pattern(pattern).slice_bytes
     assert slice_bytes * len(pattern) <= STEPS_MAX
     key = b"a" * slice_bytes * 20

@@ -51,7 +51,7 @@ class KeySpaceMachine(RuleBasedStateMachine):
         self.open_snapshots = 0
 
     def apply_to_model(self, entry: list) -> list:
-        """What becomes of `entry` in the model, which may forbid it: then a NOOP."""
+        """Apply `entry` to the model and return it, or return a NOOP if its key is missing."""
         verb, *rest = entry
         match verb:
             case "TX":
@@ -92,7 +92,7 @@ class KeySpaceMachine(RuleBasedStateMachine):
         free_some(self.keyspace.garbage, count)
 
     @rule(target=snapshots)
-    def take(self) -> tuple[Snapshot, dict[bytes, bytes]] | None:
+    def take_snapshot(self) -> tuple[Snapshot, dict[bytes, bytes]] | None:
         self.open_snapshots += 1
         return merged(self.keyspace).__enter__(), dict(self.model)
 
@@ -164,7 +164,7 @@ def test_an_entry_that_is_none_stops_the_node(entry: object, has_snapshot: bool)
 
 @given(st.lists(st.tuples(st.sampled_from(["SET", "DEL", "merge"]), st.integers(1, 3)), min_size=10))
 def test_the_index_holds_what_has_not_gone_once(steps: list[tuple[str, int]]) -> None:
-    """Whatever came and went between merges of parts of it; `SET` and `DEL` of key n, `merge` of n keys."""
+    """Each step sets key n, deletes key n, or merges n keys into the index."""
     keyspace, model = KeySpace(), {b"other%d" % number for number in range(20)}
     keyspace.apply([("SET", key, b"") for key in model])
     merge(keyspace)
@@ -185,8 +185,8 @@ def unmerged(keyspace: KeySpace) -> int:
     return len(keyspace.db._unmerged)
 
 
-def come_and_go(keyspace: KeySpace, count: int) -> None:
-    """So many keys, each in a record of its own."""
+def create_and_delete(keyspace: KeySpace, count: int) -> None:
+    """Create and delete `count` keys, each in a record of its own."""
     for number in range(count):
         keyspace.apply([("SET", b"%d" % number, b""), ("DEL", b"%d" % number)])
 
@@ -194,7 +194,7 @@ def come_and_go(keyspace: KeySpace, count: int) -> None:
 def test_keys_that_come_and_go_do_not_pile_up() -> None:
     keyspace = KeySpace()
     keyspace.apply([("SET", b"stays", b"")])
-    come_and_go(keyspace, 2 * UNMERGED_SPARE)
+    create_and_delete(keyspace, 2 * UNMERGED_SPARE)
     assert unmerged(keyspace) <= UNMERGED_SPARE + 10
     assert content(merged(keyspace)) == {b"stays": b""}
 
@@ -217,7 +217,7 @@ def test_merging_and_freeing_go_in_slices() -> None:
 
 
 def calls(step: Callable[[], bool]) -> int:
-    """How often something has to be called until it has no more to do."""
+    """Return how many calls `step` needs to finish its work."""
     return 1 + sum(1 for _ in iter(step, False))
 
 
@@ -230,7 +230,7 @@ def test_merging_and_freeing_go_by_bytes_too() -> None:
     keyspace.apply([("FLUSHALL",)])
     assert calls(keyspace.free_some) >= 64 // 4
     keyspace.apply([("SET", b"x" * 2 * MERGE_SLICE_BYTES, bytes(2 * FREE_SLICE_BYTES))])
-    assert calls(keyspace.merge_some) == 1, "however long one is"
+    assert calls(keyspace.merge_some) == 1, "a slice takes at least one key"
 
 
 def test_what_a_snapshot_has_kept_is_freed_bit_by_bit() -> None:

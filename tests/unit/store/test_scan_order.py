@@ -34,7 +34,7 @@ def scan_all(view: View, *options: bytes) -> list[bytes]:
 
 
 def test_places_stay() -> None:
-    """Cursors go from node to node, and outlive versions."""
+    """A cursor must stay valid on other nodes and in later releases."""
     assert [place_of(key) for key in (b"", b"a", b"key:1")] == [243927366461433, 73912390445837, 24948525117854]
 
 
@@ -92,23 +92,23 @@ def test_startup_errors(args: tuple[bytes, ...], text: str) -> None:
 
 
 class Scan:
-    """One client's, page by page, at any node."""
+    """One client's scan, which may read each page from a different node."""
 
-    def __init__(self, there: set[bytes], count: int) -> None:
+    def __init__(self, existing: set[bytes], count: int) -> None:
         self.count = count
         self.cursor = b"0"
         self.found: list[bytes] = []
-        self.throughout = set(there)
-        self.ever = set(there)
-        self.is_over = False
+        self.throughout = set(existing)
+        self.ever = set(existing)
+        self.is_done = False
 
-    def go_on(self, node: View) -> None:
+    def read_page(self, node: View) -> None:
         self.cursor, part = run(node, b"SCAN", self.cursor, b"COUNT", b"%d" % self.count)
         self.found += part
-        self.is_over = self.cursor == b"0"
+        self.is_done = self.cursor == b"0"
 
 
-KINDS = ["SET", "SET", "SET", "DEL", "DEL", "FLUSHALL", "merge", "merge", "free", "look", "scan", "go on"]
+KINDS = ["SET", "SET", "SET", "DEL", "DEL", "FLUSHALL", "merge", "merge", "free", "update order", "scan", "read page"]
 NUMBERS = st.integers(0, 40)
 STEPS = st.lists(
     st.tuples(st.sampled_from(KINDS), NUMBERS),
@@ -120,13 +120,13 @@ STEPS = st.lists(
 @pytest.mark.parametrize("place", [place_of, lambda key: zlib.crc32(key) % 4, lambda key: PLACES - 1])
 @settings(max_examples=size(10, 100))
 @given(steps=STEPS)
-@example(steps=[("SET", 0), ("look", 40), ("merge", 40), ("SET", 1), ("SET", 3), ("scan", 1)])
+@example(steps=[("SET", 0), ("update order", 40), ("merge", 40), ("SET", 1), ("SET", 3), ("scan", 1)])
 @example(steps=[*(("SET", number) for number in range(40)), ("scan", 3), *(("DEL", number) for number in range(20))])
 def test_what_is_there_throughout_is_returned(place: Callable[[bytes], int], steps: list[tuple[str, int]]) -> None:
-    """While keys come and go, and each page is asked for at another node. Also where many keys have the same place."""
+    """Keys are created and deleted meanwhile, pages come from different nodes, and many keys may share a place."""
     nodes = [View(KeySpace()), View(KeySpace())]
-    there: set[bytes] = set()
-    scans_: list[Scan] = []
+    existing: set[bytes] = set()
+    scans: list[Scan] = []
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(scan_order, "LEAF_NAMES_MAX", 4)
         patch.setattr(scan_order, "place_of", place)
@@ -138,35 +138,35 @@ def test_what_is_there_throughout_is_returned(place: Callable[[bytes], int], ste
                 keyspace.db.merge_some(number + 1)
             elif step == "free":
                 free_some(keyspace.garbage, number + 1)
-            elif step == "look":
+            elif step == "update order":
                 with patch.context() as briefly:
                     briefly.setattr(scan_order, "UPDATE_SLICE", number + 1)
                     keyspace.db.page(0, 1, 1)
             elif step == "scan":
-                scans_.append(Scan(there, number // 4 + 1))
-            elif step == "go on":
-                for scan in scans_:
-                    if not scan.is_over:
-                        scan.go_on(nodes[number % 2])
+                scans.append(Scan(existing, number // 4 + 1))
+            elif step == "read page":
+                for scan in scans:
+                    if not scan.is_done:
+                        scan.read_page(nodes[number % 2])
             elif step == "SET":
                 entry = ("SET", key, b"")
-                there.add(key)
+                existing.add(key)
             elif step == "FLUSHALL":
                 entry = ("FLUSHALL",)
-                there.clear()
-            elif key in there:
+                existing.clear()
+            elif key in existing:
                 entry = ("DEL", key)
-                there.remove(key)
+                existing.remove(key)
             if entry:
                 for node in nodes:
                     node.keyspace.apply([entry])
-                for scan in scans_:
-                    if not scan.is_over:
-                        scan.throughout &= there
-                        scan.ever |= there
-        for scan in scans_:
-            while not scan.is_over:
-                scan.go_on(nodes[len(scan.found) % 2])
+                for scan in scans:
+                    if not scan.is_done:
+                        scan.throughout &= existing
+                        scan.ever |= existing
+        for scan in scans:
+            while not scan.is_done:
+                scan.read_page(nodes[len(scan.found) % 2])
             assert scan.throughout <= set(scan.found) <= scan.ever
             if scan.throughout == scan.ever:
                 assert len(scan.found) == len(set(scan.found))
@@ -184,15 +184,15 @@ def test_a_scan_does_not_wait_for_other_long_reads() -> None:
 
 def test_a_scan_of_one_page_shows_one_moment_and_says_when_that_begins() -> None:
     view = view_of(*MANY)
-    scanning = begin(view, b"SCAN", b"0", b"COUNT", b"7000")
+    long_read = begin(view, b"SCAN", b"0", b"COUNT", b"7000")
     for _ in range(len(MANY) // UPDATE_SLICE - 1):
-        assert next(scanning) != DETACHED, "the scan still reads the live keys"
+        assert next(long_read) != DETACHED, "the scan still reads the live keys"
     view.keyspace.apply([("SET", b"new", b"")])
-    assert b"new" in drain(scanning)[1]
+    assert b"new" in drain(long_read)[1]
 
 
 def test_before_its_time_is_up_a_scan_answers_with_nothing_and_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With many keys the first one of a node has more to do than a request may take."""
+    """With many keys, a node's first scan cannot build the order within one request."""
     monkeypatch.setattr(scanning, "SCAN_SLICES_MAX", 3)
     view = view_of(*MANY)
     cursor, keys = run(view, b"SCAN", b"0")

@@ -137,7 +137,7 @@ def test_the_last_bit_that_a_value_may_have() -> None:
     assert ask(evaluation, b"STRLEN", b"k") == size
 
 
-# Beside Redis
+# Comparison with Redis
 
 START = [
     "HSET h f v",

@@ -21,34 +21,34 @@ STEPS = st.one_of(
 HOLDS = {
     "NX": lambda before, _: not before,
     "XX": lambda before, _: before,
-    "GT": lambda before, deadline: before and deadline > before,
-    "LT": lambda before, deadline: not before or deadline < before,
+    "GT": lambda before, expiry: before and expiry > before,
+    "LT": lambda before, expiry: not before or expiry < before,
 }
 
 
 @given(st.lists(STEPS, max_size=30))
 def test_one_key_and_its_deadline(steps: list[tuple[Any, ...]]) -> None:
-    """The model is the deadline: None where there is no key, 0 where it stays."""
+    """The model is the expiry time: None if the key is missing, and 0 if it has no TTL."""
     leader = Leader()
     leader.keyspace.now_ms = NOW_MS
-    deadline: int | None = None
+    expiry: int | None = None
     committed: int | None = None
     for verb, *args in steps:
         now_ms = leader.keyspace.now_ms
         if verb == "SET":
             leader.ask("SET", "k", "")
-            deadline = 0
+            expiry = 0
         elif verb == "PERSIST":
-            assert leader.ask("PERSIST", "k") == bool(deadline)
-            deadline = deadline and 0
+            assert leader.ask("PERSIST", "k") == bool(expiry)
+            expiry = expiry and 0
         elif verb == "log":
             leader.log()
         elif verb == "commit":
             leader.commit()
-            committed = deadline
+            committed = expiry
         elif verb == "take back":
             leader.roll_back()
-            deadline = committed
+            expiry = committed
         elif verb == "wait":
             leader.keyspace.now_ms += args[0]
         else:
@@ -57,14 +57,14 @@ def test_one_key_and_its_deadline(steps: list[tuple[Any, ...]]) -> None:
             if verb.endswith("AT"):
                 number += now_ms // unit_ms
             new = number * unit_ms + (0 if verb.endswith("AT") else now_ms)
-            is_set = deadline is not None and all(HOLDS[word](deadline, new) for word in conditions.split())
+            is_set = expiry is not None and all(HOLDS[word](expiry, new) for word in conditions.split())
             assert leader.ask(verb, "k", b"%d" % number, *conditions.split()) == is_set
             if is_set:
-                deadline = new if new > now_ms else None
+                expiry = new if new > now_ms else None
         now_ms = leader.keyspace.now_ms
-        if deadline and deadline <= now_ms:
-            deadline = None
-        at_ms = -2 if deadline is None else deadline or -1
+        if expiry and expiry <= now_ms:
+            expiry = None
+        at_ms = -2 if expiry is None else expiry or -1
         left_ms = at_ms - now_ms if at_ms > 0 else at_ms
         assert [leader.ask(name, "k") for name in ("PEXPIRETIME", "PTTL")] == [at_ms, left_ms]
         assert [leader.ask(name, "k") for name in ("EXPIRETIME", "TTL")] == [

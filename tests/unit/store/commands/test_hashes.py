@@ -35,14 +35,14 @@ def words(fields: dict[bytes, bytes]) -> list[bytes]:
 
 
 def evaluate(view: Any, *args: bytes) -> Any:
-    """What it returns, which may be a LongCommand."""
+    """Call the handler, and return its reply or its LongCommand."""
     command = resolve(list(args))
     assert command.evaluate is not None
     return command.evaluate(view, list(args))
 
 
 def ask(view: Any, *args: bytes) -> Any:
-    """The reply, however long it takes."""
+    """Return the reply, after running all slices of a long command."""
     reply = evaluate(view, *args)
     return plain(drain(reply) if isinstance(reply, Generator) else reply)
 
@@ -61,7 +61,7 @@ def refusal(view: Any, *args: bytes) -> str:
 
 
 def scan_all(view: Any, key: bytes, *options: bytes, then: Any = None) -> list[bytes]:
-    """All fields, as often as they are returned. `then` is called after each page, and may return another view."""
+    """Return all fields, including repeats. `then` is called after each page, and may return another view."""
     found: list[bytes] = []
     cursor = b"0"
     while True:
@@ -73,7 +73,7 @@ def scan_all(view: Any, key: bytes, *options: bytes, then: Any = None) -> list[b
 
 
 class Model:
-    """What Redis answers, written down once more and as simply as possible."""
+    """A minimal, independent implementation of Redis's replies."""
 
     def __init__(self) -> None:
         self.hashes: Hashes = {}
@@ -144,7 +144,7 @@ def sizes(field: bytes, value: bytes) -> list[tuple[int, str, int]]:
 
 
 LARGE = dict(list(MANY.items())[: SPREAD_MIN + 1])
-"""One field more than a small hash has: it grows and shrinks across the border."""
+"""This hash is one field above SPREAD_MIN, so the steps cross that threshold in both directions."""
 
 KEY = st.sampled_from([b"a", b"b", b"large", b"large", b"too long a key"])
 FIELD = st.sampled_from([b"0", b"1", b"2", b"x", b"", b"longer than a key", b"a field that is far too long"])
@@ -164,7 +164,7 @@ REQUEST = st.one_of(
     request(b"HINCRBY", KEY, FIELD, st.sampled_from(NUMBERS)),
     request_on(b"HDEL", st.just(b"b")).map(lambda _: [b"HDEL", b"large", *LARGE]),
 )
-STEPS = st.lists(st.one_of(REQUEST, REQUEST, REQUEST, st.sampled_from(["seal", "apply one", "lose"])), max_size=30)
+STEPS = st.lists(st.one_of(REQUEST, REQUEST, REQUEST, st.sampled_from(["log", "apply one", "lose"])), max_size=30)
 
 
 @settings(max_examples=forms.size(10, 100))
@@ -172,13 +172,13 @@ STEPS = st.lists(st.one_of(REQUEST, REQUEST, REQUEST, st.sampled_from(["seal", "
 def test_replies_and_what_is_committed_are_those_of_plain_dicts(steps: list) -> None:
     node, model = Node(), Model()
     committed = View(node.follower)
-    logged: list[Hashes] = [{}]  # what was there at each record since the last that is committed
-    for step in [[b"HSET", b"large", *words(LARGE)], "seal", "apply one", *steps]:
+    logged: list[Hashes] = [{}]  # the state after each record, from the last committed one on
+    for step in [[b"HSET", b"large", *words(LARGE)], "log", "apply one", *steps]:
         match step:
-            case "seal":
+            case "log":
                 if node.evaluation.effects:
                     logged.append(deepcopy(model.hashes))
-                node.seal()
+                node.log()
             case "apply one":
                 if node.records:
                     del logged[0]
@@ -266,13 +266,13 @@ def test_fields_are_listed_in_sorted_order_at_every_size(count: int) -> None:
 @pytest.mark.parametrize("name", [b"HGETALL", b"HKEYS", b"HVALS"])
 def test_a_large_hash_is_read_in_slices_as_of_one_moment(name: bytes) -> None:
     view = store_of(MANY)
-    reading = evaluate(view, name, b"h")
-    next(reading)
+    long_read = evaluate(view, name, b"h")
+    next(long_read)
     view.keyspace.apply([("HSET", b"h", b"0", b"later", b"new", b"later"), ("HDEL", b"h", *list(MANY)[1:4000])])
-    next(reading)
+    next(long_read)
     view.keyspace.apply([("DEL", b"h"), ("HSET", b"h", b"later", b"")])
     expected = {b"HGETALL": words(MANY), b"HKEYS": [*MANY], b"HVALS": [*MANY.values()]}
-    reply = drain(reading)
+    reply = drain(long_read)
     assert sorted(reply.flat if isinstance(reply, Pairs) else reply) == sorted(expected[name])
     assert not view.keyspace.db.snapshots
     assert isinstance(evaluate(view, name, b"h"), Pairs | list), "a small one is read at once"
@@ -306,10 +306,10 @@ def test_replies_have_a_size_limit(name: bytes, fields: dict[bytes, bytes]) -> N
 @settings(max_examples=forms.size(2, 20))
 @given(st.sets(st.sampled_from(list(MANY)), max_size=20), st.integers(300, 3_000), st.booleans())
 def test_a_scan_returns_every_field_that_is_there_throughout(gone: set[bytes], count: int, moves: bool) -> None:
-    """While others come and go, also by thousands, and are not committed; and if it goes on at another node."""
+    """Uncommitted writes add and delete thousands of other fields meanwhile, and the scan moves to another node."""
     node = Node(Evaluation(KeySpace()), KeySpace())
     node.run(b"HSET", b"h", *words(MANY))
-    node.seal()
+    node.log()
     node.apply_one()
     views = [View(node.evaluation.keyspace), View(node.follower)]
     pages = iter(range(1_000_000))
@@ -319,7 +319,7 @@ def test_a_scan_returns_every_field_that_is_there_throughout(gone: set[bytes], c
         node.run(b"HDEL", b"h", *gone, *(b"new %d %d" % (page - 1, number) for number in range(700)))
         node.run(b"HSET", b"h", *(b"new %d %d" % (page, number // 2) for number in range(1_400)))
         if page % 3 == 2:
-            node.seal()
+            node.log()
         while page % 3 == 2 and node.records:
             node.apply_one()
         return views[page % 2 if moves else 0]
@@ -332,7 +332,7 @@ def test_a_scan_returns_every_field_that_is_there_throughout(gone: set[bytes], c
 def test_a_scan_reports_the_uncommitted_changes_that_it_saw() -> None:
     node = Node(Evaluation(KeySpace()), KeySpace())
     node.run(b"HSET", b"h", *words(MANY))
-    node.seal()
+    node.log()
     node.apply_one()
     view = View(node.evaluation.keyspace)
     assert sorted(scan_all(view, b"h", b"COUNT", b"700")) == sorted(MANY)
@@ -370,7 +370,7 @@ def test_a_page_is_read_at_once_when_the_order_is_there() -> None:
     assert all(field.endswith(b"7") for field in part[::2])
     assert isinstance(evaluate(view, b"HSCAN", b"h", cursor), list)
     view.keyspace.apply([("HSET", b"h", *words({b"new %d" % number: b"" for number in range(7 * SPREAD_MIN)}))])
-    assert isinstance(evaluate(view, b"HSCAN", b"h", cursor), Generator), "more has changed than there was"
+    assert isinstance(evaluate(view, b"HSCAN", b"h", cursor), Generator), "the order must be rebuilt"
 
 
 # HRANDFIELD

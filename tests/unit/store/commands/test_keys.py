@@ -31,7 +31,7 @@ from tests.support.redis_server import Connection
 NOT_OURS = "-ERR DUMP payload version or checksum are wrong"
 REPLACING = ("RENAME", "COPY REPLACE", "RESTORE")
 
-# Beside Redis
+# Comparison with Redis
 
 SOON_MS = 1_000_000
 AT = ["10000", "0", "-1", "x", "", "1.5", " 1", "+1", "01", "-0", "9223372036854775807", "-9223372036854775808",
@@ -72,7 +72,7 @@ REQUESTS = [
     *(f"{name} goes {at}".split(" ", 2) for name, at in product(EXPIRES, AT)),
     *(["EXPIRE", key, at, *conditions.split(" ")] if conditions else ["EXPIRE", key, at]
       for key, at, conditions in product(["string", "goes", "none"], ["500", "5000"], CONDITIONS)),
-    # Not in one millisecond: looking takes longer.
+    # A TTL of one millisecond would expire before the test reads it.
     *(f"{name} goes {1000 if name == 'PEXPIRE' else 1} {condition}".split()
       for name, condition in product(EXPIRES, ["NX", "GT", "LT"])),
     *(line.split() for line in ON_KEYS.strip().replace("\n", "|").split("|")),
@@ -109,7 +109,7 @@ def test_replies_without_a_time_equal_those_of_redis(redis) -> None:
 
 @pytest.mark.system
 def test_hundreds_of_requests_as_redis_itself(live_redis: Connection) -> None:
-    """Replies, and what the keys are afterwards."""
+    """Compare the replies and the resulting keys."""
     assert len(REQUESTS) > 250
     for request in REQUESTS:
         leader = Leader()
@@ -142,14 +142,14 @@ def contents_differ(redis: Connection, leader: Leader) -> list[Any]:
 
 def database_differs(redis: Connection, ours: dict[bytes, Any]) -> list[Any]:
     found = [] if sorted(redis.ask("KEYS", "*")) == sorted(ours) else [(redis.ask("KEYS", "*"), ours)]
-    for key, (value, deadline) in ours.items():
+    for key, (value, expiry) in ours.items():
         if isinstance(value, dict):
             fields = redis.ask("HGETALL", key)
             theirs = dict(zip(fields[::2], fields[1::2], strict=True))
         else:
             theirs = redis.ask("GET", key)
-        if theirs != value or not is_near(redis.ask("PEXPIRETIME", key), deadline or -1, 60_000):
-            found.append((key, value, deadline, theirs))
+        if theirs != value or not is_near(redis.ask("PEXPIRETIME", key), expiry or -1, 60_000):
+            found.append((key, value, expiry, theirs))
     return found
 
 
@@ -170,7 +170,7 @@ def test_redis_and_we_refuse_each_others_dumps(redis) -> None:
         assert other.ask("RESTORE", "x", "0", asked.ask("DUMP", "dumped")) == NOT_OURS
 
 
-# Copies, other names, and back
+# Copying, renaming and restoring
 
 KEY = st.sampled_from([b"a", b"b", b"c"])
 STEPS = st.one_of(
@@ -193,7 +193,7 @@ def test_whole_values_as_a_plain_dict(steps: list[tuple[Any, ...]]) -> None:
         now_ms = leader.keyspace.now_ms
         now = {key: it for key, it in now.items() if not 0 < it[1] <= now_ms}
         key = args[0] if args else None
-        value, deadline = now.get(key, (None, 0))  # type: ignore[arg-type]
+        value, expiry = now.get(key, (None, 0))  # type: ignore[arg-type]
         match verb:
             case "SET":
                 leader.ask("SET", *args)
@@ -203,7 +203,7 @@ def test_whole_values_as_a_plain_dict(steps: list[tuple[Any, ...]]) -> None:
                     leader.evaluation.expire([key])
                     leader.evaluation.apply(("HSET", *args))
                     leader.evaluation.finish(len(leader.evaluation.effects) - 1)
-                    now[key] = {**(value or {}), args[1]: args[2]}, deadline
+                    now[key] = {**(value or {}), args[1]: args[2]}, expiry
             case "PEXPIRE":
                 assert leader.ask(verb, key, b"%d" % args[1]) == (value is not None)
                 if value is not None:
@@ -225,7 +225,7 @@ def test_whole_values_as_a_plain_dict(steps: list[tuple[Any, ...]]) -> None:
                 target = args[1]
                 is_done = value is not None and key != target and (verb in REPLACING or target not in now)
                 if verb == "RESTORE":
-                    options = [b"%d" % deadline, leader.ask("DUMP", key) or b"", "REPLACE", "ABSTTL"]
+                    options = [b"%d" % expiry, leader.ask("DUMP", key) or b"", "REPLACE", "ABSTTL"]
                     assert leader.ask("RESTORE", target, *options) == (b"OK" if value is not None else NOT_OURS)
                 else:
                     name, *options = verb.split()
@@ -235,7 +235,7 @@ def test_whole_values_as_a_plain_dict(steps: list[tuple[Any, ...]]) -> None:
                     elif not isinstance(reply, str):
                         assert reply == is_done
                 if is_done:
-                    now[target] = value, deadline
+                    now[target] = value, expiry
                     if verb.startswith("RENAME"):
                         del now[key]
         leader.evaluation.expire([b"a", b"b", b"c"])
@@ -243,7 +243,7 @@ def test_whole_values_as_a_plain_dict(steps: list[tuple[Any, ...]]) -> None:
         assert leader.content() == alive
 
 
-# What is logged
+# Log entries
 
 
 def with_hash(count: int, field_bytes: int = 8, limits: Limits = DEFAULT_LIMITS) -> Leader:
@@ -264,8 +264,8 @@ def test_a_hash_is_written_in_order_and_in_parts() -> None:
     leader.commit()
     before = leader.content()[b"h"]
     assert leader.ask("RENAME", "h", "other") == b"OK"
-    ((_, (first, *parts, deadline, last)),) = leader.commit()
-    assert (first, deadline, last) == (("DEL", b"other"), ("EXPIREAT", b"other", 5000), ("DEL", b"h"))
+    ((_, (first, *parts, expiry, last)),) = leader.commit()
+    assert (first, expiry, last) == (("DEL", b"other"), ("EXPIREAT", b"other", 5000), ("DEL", b"h"))
     fields = [field for part in parts for field in part[2::2]]
     assert fields == sorted(before[0])
     assert max(len(msgpack.packb(part)) for part in parts) < ENTRY_BYTES + 64
@@ -274,13 +274,13 @@ def test_a_hash_is_written_in_order_and_in_parts() -> None:
 
 
 @given(st.dictionaries(st.binary(max_size=9), st.binary(max_size=70_000), min_size=1, max_size=4), st.integers(0, 9))
-def test_the_effects_of_a_value_make_it(fields: dict[bytes, bytes], deadline: int) -> None:
+def test_the_effects_of_a_value_make_it(fields: dict[bytes, bytes], expiry: int) -> None:
     made = KeySpace()
     loaded = [*HASH.load(b"h", [word for pair in sorted(fields.items()) for word in pair])]
     first = KeySpace()
     first.apply([("HSET", b"h", *pair) for pair in fields.items()])
-    made.apply([*effects_of(b"h", first.lookup(b"h"), deadline), *effects_of(b"s", b"text", deadline)])
-    assert content(made) == {b"h": (fields, deadline), b"s": (b"text", deadline)}
+    made.apply([*effects_of(b"h", first.lookup(b"h"), expiry), *effects_of(b"s", b"text", expiry)])
+    assert content(made) == {b"h": (fields, expiry), b"s": (b"text", expiry)}
     assert [*effects_of(b"h", made.lookup(b"h"))] == loaded
 
 

@@ -163,10 +163,10 @@ def test_commands_near_the_ends_of_a_long_list_run_at_once(long_list):
 
 
 def test_a_long_search_is_not_affected_by_later_writes(long_list):
-    reading = long_list.start("LPOS", "l", SEARCH_SLICE + 50)
-    assert next(reading) == DETACHED
+    long_read = long_list.start("LPOS", "l", SEARCH_SLICE + 50)
+    assert next(long_read) == DETACHED
     long_list.execute("LPOP", "l", 10)
-    assert drain(reading) == SEARCH_SLICE + 50
+    assert drain(long_read) == SEARCH_SLICE + 50
 
 
 LONG_READS = ["SMEMBERS a", "SUNION a b", "SINTER a b", "SDIFF a b", "SORT_RO a GET w*"]
@@ -176,20 +176,20 @@ LONG_READS = ["SMEMBERS a", "SUNION a b", "SINTER a b", "SDIFF a b", "SORT_RO a 
 def test_a_long_read_of_several_keys_sees_one_moment(request_):
     leader = after(["SADD", "a", *range(3 * WORK_SLICE)], ["SADD", "b", *range(100, 2 * WORK_SLICE)], "SET w1 old")
     expected = repr(leader.execute(*request_.split()))
-    reading = leader.start(*request_.split())
-    assert next(reading) == DETACHED
+    long_read = leader.start(*request_.split())
+    assert next(long_read) == DETACHED
     leader.execute("SPOP", "a", 1_000)
     leader.execute("SADD", "b", *range(-100, 100))
     leader.execute("SET", "w1", "new")
-    is_same = repr(drain(reading)) == expected  # pytest would take long to show the difference
+    is_same = repr(drain(long_read)) == expected  # pytest would take long to show the difference
     assert is_same
 
 
 def test_a_store_of_few_large_members_changes_nothing_before_it_runs_in_slices():
     leader = after(["SADD", "s", *(letter * 600_000 for letter in "ab")], "SET target old")
-    reading = leader.start("SUNIONSTORE", "target", "s")
+    long_write = leader.start("SUNIONSTORE", "target", "s")
     assert leader.log() == []
-    assert drain(reading) == 2
+    assert drain(long_write) == 2
 
 
 def test_a_large_pop_returns_distinct_members_and_removes_exactly_those():

@@ -148,13 +148,13 @@ def test_a_read_in_progress_does_not_see_a_change_in_place(name: str, read: Any,
     """The other keys fill the first slice, so the read reaches `k` only after the change."""
     leader = leader_with(LARGE[name], *(("SET", b"%d" % number, b"") for number in range(READ_SLICE)))
     expected = drain(read(View(leader.keyspace)))
-    reading = read(View(leader.keyspace))
-    while next(reading) != DETACHED:
+    long_read = read(View(leader.keyspace))
+    while next(long_read) != DETACHED:
         pass
     edit(leader, renames=renames)
     leader.commit()
     free_all(leader)
-    assert drain(reading) == expected
+    assert drain(long_read) == expected
     assert drain(read(View(leader.keyspace))) != expected
 
 
@@ -162,8 +162,8 @@ def test_a_read_in_progress_does_not_see_a_change_in_place(name: str, read: Any,
 def test_a_digest_that_paused_inside_a_hash_does_not_see_a_change_in_place(renames: bool) -> None:
     leader = leader_with(hset(10 * SPREAD_MIN))
     expected = drain(digest(View(leader.keyspace)))
-    reading = digest(View(leader.keyspace))
-    assert [next(reading), next(reading)] == [DETACHED, None]
+    long_read = digest(View(leader.keyspace))
+    assert [next(long_read), next(long_read)] == [DETACHED, None]
     edit(leader, renames=renames)
     leader.ask("HDEL", "to" if renames else "k", *hset(9 * SPREAD_MIN)[2::2])
-    assert drain(reading) == expected
+    assert drain(long_read) == expected

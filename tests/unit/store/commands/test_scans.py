@@ -87,22 +87,22 @@ def test_range_limit_must_be_a_count() -> None:
 def test_a_long_read_shows_one_moment(args: tuple[bytes, ...]) -> None:
     view = view_of(*MANY)
     expected = run(view, *args)
-    reading = begin(view, *args)
-    next(reading)
+    long_read = begin(view, *args)
+    next(long_read)
     view.keyspace.apply([("DEL", MANY[-1]), ("UPD", MANY[-2], b"later"), ("SET", b"zzz", b"later")])
-    next(reading)
+    next(long_read)
     view.keyspace.apply([("FLUSHALL",), ("SET", b"000", b"later")])
     view.keyspace.free_some()
-    assert drain(reading) == expected
+    assert drain(long_read) == expected
     assert run(view, b"KEYS", b"*") == [b"000"]
 
 
 def test_a_read_that_is_given_up_lets_go_of_the_key_space() -> None:
     view = view_of(*MANY)
-    reading = begin(view, b"KEYS", b"*")
+    long_read = begin(view, b"KEYS", b"*")
     while not has_snapshot(view):
-        next(reading)
-    reading.close()
+        next(long_read)
+    long_read.close()
     assert not has_snapshot(view)
     view.keyspace.apply([("SET", b"new", b"")])
     assert not view.keyspace.merge_some()

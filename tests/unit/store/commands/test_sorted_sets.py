@@ -37,9 +37,9 @@ def filled(count=LARGE):
 
 
 def start(leader, request):
-    reading = leader.start(*request.split())
-    assert isinstance(reading, Generator)
-    return reading
+    long_read = leader.start(*request.split())
+    assert isinstance(long_read, Generator)
+    return long_read
 
 
 def free_all(garbage):
@@ -176,14 +176,14 @@ LONG_READS = ["ZRANGE z 0 -1", "ZUNION 2 z z", "ZINTER 2 z z", "ZDIFF 2 z none"]
 @pytest.mark.parametrize("request_", size(LONG_READS[:1], LONG_READS))
 def test_a_long_read_sees_the_moment_of_its_first_slice(request_):
     leader = filled()
-    reading = start(leader, request_)
+    long_read = start(leader, request_)
     leader.ask("DEL", "z")
     leader.ask("ZADD", "z", *chain.from_iterable((b"1", name) for name in members(LARGE - 1)))
-    assert next(reading) == DETACHED
+    assert next(long_read) == DETACHED
     leader.ask("ZREMRANGEBYRANK", "z", "100", "-1")
     leader.commit()
     free_all(leader.keyspace.garbage)
-    assert drain(reading) == members(LARGE - 1)
+    assert drain(long_read) == members(LARGE - 1)
 
 
 def test_a_long_reply_is_freed_in_slices_once_nothing_uses_it():
@@ -247,9 +247,9 @@ LONG_WRITES = ["ZREMRANGEBYRANK z 1 -1", "ZPOPMIN z 4000", "ZUNIONSTORE z 2 z z"
 @pytest.mark.parametrize("request_", size(LONG_WRITES[:1], LONG_WRITES))
 def test_a_long_write_can_be_rolled_back(request_):
     leader = filled()
-    reading = start(leader, request_)
+    long_read = start(leader, request_)
     assert not leader.evaluation.effects
-    drain(reading)
+    drain(long_read)
     leader.roll_back()
     assert_holds(leader.keyspace.lookup(b"z"), {name: i for i, name in enumerate(members(LARGE))})
 

@@ -195,12 +195,12 @@ LONG_READS = [
 def test_a_long_read_does_not_see_later_changes(request_):
     leader = with_entries(2_100, "XREADGROUP GROUP g c STREAMS s >")
     expected, args = ask(leader, request_), request_.encode().split()
-    reading = resolve(args).evaluate(leader.evaluation, args)
-    assert isinstance(reading, Generator)
-    assert next(reading) is DETACHED
+    long_read = resolve(args).evaluate(leader.evaluation, args)
+    assert isinstance(long_read, Generator)
+    assert next(long_read) is DETACHED
     for change in "XDEL s 1 2099", "XADD s * f v", "XACK s g 2 2098":
         ask(leader, change)
-    assert parsed(drain(reading)) == expected
+    assert parsed(drain(long_read)) == expected
 
 
 def test_xread_resolves_the_last_id_once():

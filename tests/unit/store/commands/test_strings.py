@@ -94,7 +94,7 @@ def test_flush_modes() -> None:
 
 
 @pytest.mark.parametrize(
-    ("request_", "reply", "value", "deadline"),
+    ("request_", "reply", "value", "expiry"),
     [
         ("SET old v EX 10", "OK", b"v", 11_000),
         ("SET old v px 10 GET", b"x", b"v", 1_010),
@@ -133,8 +133,8 @@ def test_flush_modes() -> None:
         ("DELEX new IFNE y", 0, b"x", 5_000),
     ],
 )
-def test_values_and_their_deadlines(request_: str, reply: Reply, value: bytes | None, deadline: int) -> None:
-    """`old` has the value x until 5000; it is 1000."""
+def test_values_and_their_deadlines(request_: str, reply: Reply, value: bytes | None, expiry: int) -> None:
+    """The key `old` has the value x and expires at 5000. The current time is 1000."""
     evaluation = Evaluation(KeySpace())
     evaluation.keyspace.now_ms = 1_000
     evaluation.set(b"old", b"x")
@@ -142,8 +142,8 @@ def test_values_and_their_deadlines(request_: str, reply: Reply, value: bytes | 
     evaluation.mark_logged(2)
     answered = run(evaluation, request_)
     assert (answered.text if isinstance(answered, Status) else answered) == reply
-    assert (evaluation.get(b"old"), evaluation.expires_ms(b"old")) == (value, deadline)
-    if (value, deadline) == (b"x", 5_000):
+    assert (evaluation.get(b"old"), evaluation.expires_ms(b"old")) == (value, expiry)
+    if (value, expiry) == (b"x", 5_000):
         assert not evaluation.effects
 
 
@@ -169,7 +169,7 @@ def test_effects_of_a_new_kind_wait_for_all_members() -> None:
     evaluation = Evaluation(KeySpace())
     run(evaluation, "SET k v")
     evaluation.mark_logged(1)
-    evaluation.why_not_version = lambda version: "C has not said that it knows"
+    evaluation.why_not_version = lambda version: "C has not reported its version"
     for request in (
         "SET k w EX 1",
         "SETEX k 1 w",
@@ -178,7 +178,7 @@ def test_effects_of_a_new_kind_wait_for_all_members() -> None:
         "SETBIT k 1 0",
         "BITFIELD k SET u8 0 1",
     ):
-        with pytest.raises(CommandError, match="CLUSTERDOWN C has not said that it knows"):
+        with pytest.raises(CommandError, match="CLUSTERDOWN C has not reported its version"):
             run(evaluation, request)
     assert evaluation.effects == []
 
@@ -313,7 +313,7 @@ def test_lcs_has_a_limit() -> None:
     assert answer(evaluation, b"LCS", b"none", b"c") == f"-ERR values are too long for LCS (0 and 65537 bytes, {limit})"
 
 
-# Beside Redis
+# Comparison with Redis
 
 START = ["HSET h f v", "SET s 'hello world'", "SET t 'low word'", "SET e ''", "SET n 41", "SET f 3.0e3"]
 NUMBERS = ["0", "-1", "5", "-100", "9223372036854775808", "1.5", "+1", "01", "''"]
