@@ -1,5 +1,32 @@
-"""`python -m kvnode` is the `kvnode` command."""
+"""The entry point of the `kvnode` command and of `python -m kvnode`.
 
-from kvnode.cli import main
+It imports the command line only after it has checked the operating system and is ready for Ctrl-C.
+"""
 
-main(prog_name="kvnode")
+import os
+import signal
+import sys
+
+
+def main() -> None:
+    if sys.platform != "linux":
+        sys.stderr.write(
+            f"kvnode: Linux is required, but this system is {sys.platform}. Run kvnode in a Linux container or "
+            "virtual machine.\n"
+        )
+        sys.exit(2)
+    previous = signal.getsignal(signal.SIGINT)
+    if previous != signal.SIG_IGN:
+        # Catching KeyboardInterrupt is not enough, because an import can swallow it or turn it into another error.
+        signal.signal(signal.SIGINT, lambda number, frame: os._exit(128 + number))
+    from kvnode import cli
+
+    try:
+        signal.signal(signal.SIGINT, previous)
+        cli.main(prog_name="kvnode")
+    except KeyboardInterrupt:  # click handles it only once it has begun to parse the arguments.
+        sys.exit(128 + signal.SIGINT)
+
+
+if __name__ == "__main__":
+    main()

@@ -48,6 +48,8 @@ def start(file: Path | None, **options: str | None) -> None:
 
 
 def _serve(config: Config, options: dict[str, str | None], file: Path | None) -> NoReturn:
+    if signal.getsignal(signal.SIGINT) != signal.SIG_IGN:  # The event loop installs its own handler later.
+        signal.signal(signal.SIGINT, lambda number, frame: os._exit(0))
     # The runtime is imported here so that --help stays fast. Garbage collection would take 10% of the import time.
     gc.disable()
     with warnings.catch_warnings():

@@ -1,0 +1,52 @@
+"""Tests Ctrl-C while `kvnode` starts, and its check of the operating system."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.cluster.harness import HANG_S, HOST, ROOT, free_ports, node_environment
+
+pytestmark = pytest.mark.system
+
+
+def run_after(setup: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+    script = f"import runpy, signal, sys\n{setup}\nrunpy.run_module('kvnode', run_name='__main__')"
+    command = [sys.executable, "-c", script, *arguments]
+    return subprocess.run(
+        command, capture_output=True, text=True, cwd=ROOT, env=node_environment(), timeout=HANG_S, check=False
+    )
+
+
+def interrupt_at(module: str, handler: str = "default_int_handler") -> str:
+    """Return code that raises SIGINT when `module` is first imported."""
+    return (
+        f"signal.signal(signal.SIGINT, signal.{handler})\n"
+        f"sys.addaudithook(lambda event, args: event == 'import' and args[0] == {module!r} "
+        "and signal.raise_signal(signal.SIGINT))"
+    )
+
+
+@pytest.mark.parametrize(("module", "code"), [("click", 130), ("kvnode.runtime.serve", 0)])
+def test_ctrl_c_during_the_imports_of_start_exits_silently(module, code, tmp_path):
+    members = "A={}:{}/{}".format(HOST, *free_ports(2))
+    result = run_after(interrupt_at(module), "start", "--id", "A", "--cluster", members, "--data", str(tmp_path / "A"))
+    assert (result.returncode, result.stdout, result.stderr) == (code, "", "")
+
+
+def test_a_command_handles_ctrl_c_itself_once_it_runs(tmp_path):
+    result = run_after(interrupt_at("kvnode.admin.security.issuing"), "cert", "ca", str(tmp_path))
+    assert (result.returncode, result.stderr) == (130, "kvnode: interrupted; nothing was written\n")
+
+
+def test_an_ignored_sigint_stays_ignored():
+    assert run_after(interrupt_at("click", "SIG_IGN"), "--version").stdout.startswith("kvnode ")
+
+
+@pytest.mark.parametrize("platform", ["darwin", "win32"])
+def test_another_operating_system_is_refused_before_any_import_fails(platform):
+    result = run_after(f"sys.platform = {platform!r}; sys.modules['fcntl'] = None", "--version")
+    assert (result.returncode, result.stderr.count("\n")) == (2, 1)
+    assert result.stderr.startswith(f"kvnode: Linux is required, but this system is {platform}.")
