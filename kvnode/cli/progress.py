@@ -1,4 +1,4 @@
-"""A progress bar on standard error. It appears only on a terminal, after one second, and is erased at the end.
+"""Progress on standard error. It appears only on a terminal, after one second, and is erased at the end.
 
     with Bar("reading", total_bytes) as report:
         report(bytes_done)
@@ -15,7 +15,7 @@ from typing import Self
 
 import click
 
-from kvclient.cli.terminal import Escaped, echo
+from kvclient.cli.terminal import Escaped, echo, escaped
 from kvnode.cli.common import warn
 
 PATIENCE_SECONDS = 1.0
@@ -23,13 +23,9 @@ ERASE = "\r\033[K\033[?25h"
 """The escape sequence that erases the line and shows the cursor again."""
 
 
-class Bar:
-    """A progress bar labeled `what`. Call it with the number of bytes done so far."""
-
-    def __init__(self, what: str, total_bytes: int) -> None:
-        self.bytes_done = 0
-        self._bar = click.progressbar(length=total_bytes, label=what, file=sys.stderr)
-        self._shows_from = time.monotonic() + PATIENCE_SECONDS
+class _TransientLine:
+    def __init__(self) -> None:
+        self._started_s = time.monotonic()
         self._is_shown = False
 
     def __enter__(self) -> Self:
@@ -37,6 +33,26 @@ class Bar:
 
     def __exit__(self, *_: object) -> None:
         self.hide()
+
+    def hide(self) -> None:
+        """Erase the line until the next update."""
+        if self._is_shown:
+            self._is_shown = False
+            echo(Escaped(ERASE), nl=False, err=True)
+
+    def _should_draw(self) -> bool:
+        # A dumb terminal cannot redraw a line, so it would show every update.
+        can_show = sys.stderr.isatty() and os.environ.get("TERM", "dumb") != "dumb"
+        return can_show and time.monotonic() >= self._started_s + PATIENCE_SECONDS
+
+
+class Bar(_TransientLine):
+    """A progress bar labeled `what`. Call it with the number of bytes done so far."""
+
+    def __init__(self, what: str, total_bytes: int) -> None:
+        super().__init__()
+        self.bytes_done = 0
+        self._bar = click.progressbar(length=total_bytes, label=what, file=sys.stderr)
 
     def __call__(self, bytes_done: int) -> None:
         self.of(bytes_done, self._bar.length or 0)
@@ -48,18 +64,21 @@ class Bar:
     def of(self, bytes_done: int, bytes_total: int) -> None:
         """Set both the progress and the total, for work whose size is not known in advance."""
         self.bytes_done, self._bar.length = bytes_done, bytes_total
-        # A dumb terminal cannot redraw a line, so it would show every update.
-        can_show = sys.stderr.isatty() and os.environ.get("TERM", "dumb") != "dumb"
-        if can_show and time.monotonic() >= self._shows_from:
+        if self._should_draw():
             self._is_shown = True
             self._bar.make_step(bytes_done - self._bar.pos)
             self._bar.render_progress()
 
-    def hide(self) -> None:
-        """Erase the bar until the next update."""
-        if self._is_shown:
-            self._is_shown = False
-            echo(Escaped(ERASE), nl=False, err=True)
+
+class StatusLine(_TransientLine):
+    """A text and the elapsed time, for work whose progress cannot be measured."""
+
+    def show(self, text: str) -> None:
+        if self._should_draw():
+            self._is_shown = True
+            columns = os.get_terminal_size(sys.stderr.fileno()).columns or 80
+            line = escaped(f"{text} ({time.monotonic() - self._started_s:.0f} s)")
+            echo(Escaped(ERASE + line[: columns - 1]), nl=False, err=True)  # A wrapped line could not be erased.
 
 
 class StderrReporter:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import sys
 import time
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import click
@@ -17,6 +19,7 @@ from kvnode.admin.errors import Failure, NoAnswer
 from kvnode.cli.cluster.status import ask_members, members_option, refuse_if_denied
 from kvnode.cli.common import INTERRUPTED, cluster_option, config_option
 from kvnode.cli.connecting import Connect, connection_options
+from kvnode.cli.progress import StatusLine
 
 REQUEST_TIMEOUT_S = 5.0
 POLL_S = 0.2
@@ -54,10 +57,7 @@ def checkpoint(connect: Connect, cluster: str | None, file: Path | None, nodes: 
     try:
         contact = max(statuses, key=lambda member: (member["alive"], member.get("role") == "leader"))
         _request_checkpoint(connector, contact["address"])
-        made = {id: _wait_for(connector, id, address, seq) for id, address in alive.items()}
-        while len({fields["checkpoint_seq"] for fields in made.values()}) > 1:  # A newer checkpoint has begun.
-            seq = max(int(fields["checkpoint_seq"]) for fields in made.values())
-            made = {id: _wait_for(connector, id, address, seq) for id, address in alive.items()}
+        made = _wait_for_all(connector, alive, seq)
     except KeyboardInterrupt:
         echo("kvnode: interrupted; the members continue in the background", err=True)
         sys.exit(INTERRUPTED)
@@ -77,10 +77,27 @@ def _request_checkpoint(connector: Connector, address: str) -> None:
         raise Failure(error.text) from None
 
 
-def _wait_for(connector: Connector, id: str, address: str, seq: int) -> dict[str, str | int]:
+def _wait_for_all(connector: Connector, addresses: dict[str, str], seq: int) -> dict[str, dict[str, str | int]]:
+    """Wait until the members' newest checkpoints have one seq, at or after `seq`. Return their INFO fields by id."""
+    with StatusLine() as line:
+        while True:
+            made = {}
+            for number, (id, address) in enumerate(addresses.items(), 1):
+                text = f"waiting for the checkpoint of {id}, member {number} of {len(addresses)}"
+                made[id] = _wait_for(connector, id, address, seq, partial(line.show, text))
+            seqs = {int(fields["checkpoint_seq"]) for fields in made.values()}
+            if len(seqs) == 1:
+                return made
+            seq = max(seqs)  # A newer checkpoint has begun.
+
+
+def _wait_for(
+    connector: Connector, id: str, address: str, seq: int, on_poll: Callable[[], None]
+) -> dict[str, str | int]:
     """Wait until the node has a checkpoint at or after `seq`, and return its INFO fields."""
     at_work_s = time.monotonic()
     while True:
+        on_poll()
         try:
             fields = connector.info(address, "raft persistence", REQUEST_TIMEOUT_S)
         except NoAnswer as error:

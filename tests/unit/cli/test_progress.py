@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvnode.cli.progress import PATIENCE_SECONDS, Bar
+from kvnode.cli.progress import ERASE, PATIENCE_SECONDS, Bar, StatusLine
 from tests.support.cli.terminal import Terminal
 
 
@@ -94,3 +94,14 @@ def test_nothing_in_a_pipe_or_on_a_terminal_that_can_not_erase(
     bar(10)
     bar.hide()
     assert pipe.getvalue() == ""
+
+
+def test_a_status_line_shows_the_elapsed_time_and_fits_the_terminal(terminal, clock, monkeypatch) -> None:
+    monkeypatch.setattr(sys, "stderr", terminal.file)
+    line = StatusLine()
+    line.show("too early")
+    clock.now += 7
+    line.show("waiting")
+    assert terminal.text() == f"{ERASE}waiting (7 s)"
+    line.show("x" * 200)
+    assert terminal.text() == ERASE + "x" * 79
