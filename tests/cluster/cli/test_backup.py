@@ -31,7 +31,7 @@ def address(cluster: Cluster, id: str) -> str:
 
 @contextmanager
 def writing(cluster: Cluster, id: str) -> Iterator[list[int]]:
-    """A client that writes meanwhile: `n` is `n` for each number up to the last in the list."""
+    """Set the keys n1, n2, ... in the background. The list holds the number of acknowledged writes."""
     acknowledged = [0]
     is_over = threading.Event()
     client = cluster.client(id)
@@ -81,7 +81,7 @@ def test_directories_that_were_copied_while_clients_wrote(make_cluster: MakeClus
         eventually(lambda: acknowledged[0] >= 200, "some writes")
         before = acknowledged[0]
         copies = [tmp_path / "A", tmp_path / "B"]
-        subprocess.run(["cp", "-r", cluster.data("A"), copies[0]], check=False)  # files come and go meanwhile
+        subprocess.run(["cp", "-r", cluster.data("A"), copies[0]], check=False)  # Files may vanish during the copy.
         copies[1].mkdir()
         archive = subprocess.run(["tar", "c", "-C", cluster.data("B"), "."], capture_output=True, check=False).stdout
         subprocess.run(["tar", "x", "-C", copies[1]], input=archive, check=True)
@@ -100,7 +100,7 @@ def test_directories_that_were_copied_while_clients_wrote(make_cluster: MakeClus
 
 
 def test_copies_that_are_started_as_they_are_say_what_to_do(make_cluster: MakeCluster) -> None:
-    """Each mark is of a later moment than the log."""
+    """Each node's mark file is newer than its log."""
     cluster = started(make_cluster("ABC"))
     client = cluster.client("A")
     client.set("key", "value")
@@ -128,8 +128,8 @@ def test_a_cluster_of_one_at_any_moment(make_cluster: MakeCluster, tmp_path: Pat
     digest = cluster.digest("A")
     client.flushall()
     peer_port = f"{cluster.host}:{cluster.peer_ports['A']}"
-    told = kvnode("backup", peer_port, tmp_path / "full").stderr
-    assert told == f"kvnode: {peer_port} is a peer port; use the node's client port\n"
+    output = kvnode("backup", peer_port, tmp_path / "full").stderr
+    assert output == f"kvnode: {peer_port} is a peer port; use the node's client port\n"
     done("backup", address(cluster, "A"), tmp_path / "full", "--with-log")
     cluster.kill("A")
     cluster.wipe("A")

@@ -21,12 +21,12 @@ from tests.support.cluster.load import load
 
 KIB, MIB = 1024, 1024 * 1024
 VALUE = b"v" * 20 * KIB
-HOLE_BYTES = 1_900_000
+GAP_BYTES = 1_900_000
 
 
 @pytest.fixture(scope="module")
 def filled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Three nodes with some 5 MiB in many segments, for all tests of this module."""
+    """The tests of this module share three nodes with about 5 MiB in many segments."""
     cluster = Cluster(tmp_path_factory.mktemp("repair") / "cluster", options={"segment_bytes": "256KiB"})
     try:
         started(cluster)
@@ -40,7 +40,7 @@ def filled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def cluster(filled: Cluster, request: pytest.FixtureRequest) -> Cluster:
-    """All of them run, and hold the same."""
+    """Return the shared cluster once all nodes are running and have the same data."""
     request.node.stash[CLUSTERS] = [filled]
     if len(filled.running) < len(filled.ids):
         filled.start()
@@ -73,14 +73,14 @@ def segments(directory: Path) -> list[Path]:
     return sorted(directory.glob("*.log"))
 
 
-def stop_and_damage(cluster: Cluster) -> tuple[str, str]:
-    """Stop a follower; it has a bad record here and there, and misses 2 MiB. Returns it and the leader."""
+def stop_and_corrupt(cluster: Cluster) -> tuple[str, str]:
+    """Stop a follower, corrupt two of its records and delete 2 MiB of its log. Return its id and the leader's."""
     leader = cluster.wait_for_leader()
     stopped = cluster.followers()[0]
     assert cluster.stop(stopped) == 0
     paths = segments(cluster.data(stopped))
     after, size = 3, 0
-    while size < HOLE_BYTES:  # in one segment, where an earlier repair has filled it
+    while size < GAP_BYTES:  # After an earlier repair, this range may be a single segment.
         size += paths[after].stat().st_size
         paths[after].unlink()
         after += 1
@@ -91,8 +91,8 @@ def stop_and_damage(cluster: Cluster) -> tuple[str, str]:
     return stopped, leader
 
 
-def check_whole(cluster: Cluster, id: str) -> None:
-    """Nothing is wrong with the directory, and its node is as the others."""
+def check_intact(cluster: Cluster, id: str) -> None:
+    """Check that the directory passes `verify`, and that its node starts as a voter with the same data."""
     done = run("verify", cluster.data(id))
     assert (done.returncode, done.stderr) == (0, ""), done.stdout
     assert all(line.startswith("OK ") for line in done.stdout.partition("\n\n")[0].splitlines()), done.stdout
@@ -108,26 +108,26 @@ def check_whole(cluster: Cluster, id: str) -> None:
 
 
 def test_a_stopped_node_is_repaired_while_the_others_serve(cluster: Cluster) -> None:
-    stopped, leader = stop_and_damage(cluster)
+    stopped, leader = stop_and_corrupt(cluster)
     data = cluster.data(stopped)
     assert run("verify", data).returncode == 1
     with load(cluster, "meanwhile", *cluster.running, pause_ms=5) as writers:
         writers.wait_for(50)
         done = run("repair", data, "--from", peer(cluster, leader))
         writers.wait_for(50)
-        told = writers.stop()
+        writes = writers.stop()
     assert (done.returncode, done.stderr) == (0, "")
-    first, *_, healed, last = done.stdout.splitlines()
+    first, *_, repaired, last = done.stdout.splitlines()
     assert first == f"{data}: node {stopped}, 3 ranges to repair"
-    assert healed.startswith("repaired 3 of 3 ranges: ")
-    assert f" entries from {peer(cluster, leader)}, " in healed
+    assert repaired.startswith("repaired 3 of 3 ranges: ")
+    assert f" entries from {peer(cluster, leader)}, " in repaired
     assert last == "`kvnode start` would start this node."
-    check_whole(cluster, stopped)
-    told.check(cluster.client(stopped))
+    check_intact(cluster, stopped)
+    writes.check(cluster.client(stopped))
 
 
 def test_a_node_that_runs_is_refused_and_the_port_for_clients_will_do(cluster: Cluster) -> None:
-    stopped, leader = stop_and_damage(cluster)
+    stopped, leader = stop_and_corrupt(cluster)
     running = next(id for id in cluster.running if id != leader)
     done = run("repair", cluster.data(running), "--from", peer(cluster, leader))
     assert done.returncode == 2
@@ -137,11 +137,11 @@ def test_a_node_that_runs_is_refused_and_the_port_for_clients_will_do(cluster: C
     assert done.returncode == 0, done.stdout + done.stderr
     text = f"kvnode: {client_port} is a client port; using the peer port {peer(cluster, leader)} instead\n"
     assert done.stderr == text
-    check_whole(cluster, stopped)
+    check_intact(cluster, stopped)
 
 
 def test_a_member_of_another_cluster_is_refused(cluster: Cluster, make_cluster: MakeCluster) -> None:
-    stopped, _ = stop_and_damage(cluster)
+    stopped, _ = stop_and_corrupt(cluster)
     other = make_cluster(options={"cluster_name": "other"})
     other.start("A")
     done = run("repair", cluster.data(stopped), "--from", peer(other, "A"))
@@ -149,24 +149,24 @@ def test_a_member_of_another_cluster_is_refused(cluster: Cluster, make_cluster: 
     assert f"the member at {peer(other, 'A')} refused the handshake: another cluster" in done.stderr
 
 
-# Interrupted
+# Interrupted repairs
 
 
-class Tap:
-    """Stands before a member and passes bytes on; after `bytes_max` of its answers it stops to, and sets `is_dry`."""
+class StallingProxy:
+    """A proxy that stalls and sets `is_stalled` after it has forwarded `bytes_max` of a member's replies."""
 
     def __init__(self, target: tuple[str, int], bytes_max: int) -> None:
-        self.is_dry = threading.Event()
+        self.is_stalled = threading.Event()
         self._target = target
         self._bytes_left = bytes_max
         self._listener = socket.create_server((HOST, 0))
         self.address = f"{HOST}:{self._listener.getsockname()[1]}"
         self._ends = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="tap")
+        self._thread = threading.Thread(target=self._run, name="proxy")
         self._thread.start()
 
     def open(self) -> None:
-        """Everything passes again."""
+        """Resume forwarding."""
         self._bytes_left = 1 << 40
 
     def close(self) -> None:
@@ -181,14 +181,14 @@ class Tap:
             with self._listener.accept()[0] as near:
                 try:
                     with socket.create_connection(self._target) as far:
-                        self._pass_on(near, far)
+                        self._forward(near, far)
                 except OSError:
-                    pass  # the member is down
+                    pass  # The member is down.
 
-    def _pass_on(self, near: socket.socket, far: socket.socket) -> None:
+    def _forward(self, near: socket.socket, far: socket.socket) -> None:
         while not self._ends.is_set():
             if self._bytes_left <= 0:
-                self.is_dry.set()
+                self.is_stalled.set()
             sources = [near, far] if self._bytes_left > 0 else [near]
             for source in select.select(sources, [], [], 0.02)[0]:
                 data = source.recv(min(65536, max(1, self._bytes_left)))
@@ -200,8 +200,8 @@ class Tap:
 
 
 @contextmanager
-def tap(cluster: Cluster, id: str, bytes_max: int) -> Iterator[Tap]:
-    made = Tap(cluster.peer_address(id), bytes_max)
+def proxy_to(cluster: Cluster, id: str, bytes_max: int) -> Iterator[StallingProxy]:
+    made = StallingProxy(cluster.peer_address(id), bytes_max)
     try:
         yield made
     finally:
@@ -225,58 +225,58 @@ def running(*arguments: object) -> Iterator[subprocess.Popen[str]]:
         process.communicate()
 
 
-def wait_until_dry(process: subprocess.Popen[str], before: Tap) -> None:
-    eventually(lambda: before.is_dry.is_set() or process.poll() is not None, "the member gives no more")
+def wait_until_stalled(process: subprocess.Popen[str], before: StallingProxy) -> None:
+    eventually(lambda: before.is_stalled.is_set() or process.poll() is not None, "the proxy stalls")
     assert process.poll() is None, process.communicate()
 
 
 def interrupt(cluster: Cluster, stopped: str, leader: str, bytes_max: int, number: signal.Signals) -> tuple[int, str]:
-    """Begin to repair, and send a signal when so much has come from the member: the exit code, standard error."""
+    """Signal a repair once it has fetched `bytes_max`. Return its exit code and standard error."""
     with (
-        tap(cluster, leader, bytes_max) as before,
+        proxy_to(cluster, leader, bytes_max) as before,
         running("repair", cluster.data(stopped), "--from", before.address) as process,
     ):
-        wait_until_dry(process, before)
+        wait_until_stalled(process, before)
         process.send_signal(number)
         _, error = process.communicate(timeout=HANG_S)
         return process.returncode, error
 
 
 def test_interrupted_in_the_middle_and_again(cluster: Cluster) -> None:
-    stopped, leader = stop_and_damage(cluster)
+    stopped, leader = stop_and_corrupt(cluster)
     data = cluster.data(stopped)
     code, error = interrupt(cluster, stopped, leader, 3 * MIB // 2, signal.SIGINT)
     assert code == 130
     assert error == "kvnode: interrupted. Completed repairs are kept; run the command again to continue.\n"
     assert not list(data.glob("*.tmp"))
     done = run("verify", data)
-    assert "; 2 errors" in done.stdout, "the first of three was healed before"
+    assert "; 2 errors" in done.stdout, "the first of three ranges stays repaired"
     assert run("repair", data, "--from", peer(cluster, leader)).returncode == 0
-    check_whole(cluster, stopped)
+    check_intact(cluster, stopped)
 
 
 @pytest.mark.long
 def test_killed_again_and_again(cluster: Cluster) -> None:
-    stopped, leader = stop_and_damage(cluster)
+    stopped, leader = stop_and_corrupt(cluster)
     data = cluster.data(stopped)
-    places = 3
+    ranges = 3
     for bytes_max in (1, 10 * KIB, 40 * KIB, MIB, 3 * MIB // 2):
         code, _ = interrupt(cluster, stopped, leader, bytes_max, signal.SIGKILL)
         assert code == -signal.SIGKILL
         done = run("verify", data)
         left = len([line for line in done.stdout.splitlines() if line.lstrip().startswith(("damaged ", "missing "))])
-        assert left <= places, "an interrupted repair leaves no more damage than there was"
-        places = left
-    assert places == 2
+        assert left <= ranges, "an interrupted repair adds no corruption"
+        ranges = left
+    assert ranges == 2
     done = run("repair", data, "--from", peer(cluster, leader))
     assert done.returncode == 0, done.stdout + done.stderr
-    check_whole(cluster, stopped)
+    check_intact(cluster, stopped)
 
 
 @pytest.mark.long
 def test_killed_at_any_moment(cluster: Cluster) -> None:
-    """Also while files are swapped: when a few of them have changed."""
-    stopped, leader = stop_and_damage(cluster)
+    """Each kill comes after a random number of files have changed."""
+    stopped, leader = stop_and_corrupt(cluster)
     data = cluster.data(stopped)
     chance = random.Random(7)
     for _ in range(6):
@@ -284,11 +284,11 @@ def test_killed_at_any_moment(cluster: Cluster) -> None:
             wait_for_changes(process, data, chance.choice([1, 2, 3, 5, 8]))
             process.kill()
     assert run("repair", data, "--from", peer(cluster, leader)).returncode == 0
-    check_whole(cluster, stopped)
+    check_intact(cluster, stopped)
 
 
 def wait_for_changes(process: subprocess.Popen[str], directory: Path, count: int) -> None:
-    """Until so many names or files in the directory are others, or the process has ended."""
+    """Wait until `count` directory entries have changed or the process has exited."""
     before = names(directory)
     enough = f"{count} changes in {directory}"
     eventually(lambda: len(before ^ names(directory)) >= count or process.poll() is not None, enough, poll_s=0.001)
@@ -300,41 +300,44 @@ def names(directory: Path) -> set[tuple[str, int]]:
 
 
 def test_the_member_dies_in_between_and_comes_back(cluster: Cluster) -> None:
-    stopped, leader = stop_and_damage(cluster)
+    stopped, leader = stop_and_corrupt(cluster)
     data = cluster.data(stopped)
-    with tap(cluster, leader, 3 * MIB // 2) as before, running("repair", data, "--from", before.address) as process:
-        wait_until_dry(process, before)
+    with (
+        proxy_to(cluster, leader, 3 * MIB // 2) as before,
+        running("repair", data, "--from", before.address) as process,
+    ):
+        wait_until_stalled(process, before)
         cluster.kill(leader)
         before.open()
         cluster.start(leader)
         output, error = process.communicate(timeout=HANG_S)
     assert (process.returncode, error) == (0, "")
     assert "repaired 3 of 3 ranges" in output
-    check_whole(cluster, stopped)
+    check_intact(cluster, stopped)
 
 
 @pytest.mark.long
 def test_the_member_dies_in_between_and_another_goes_on(cluster: Cluster) -> None:
-    stopped, leader = stop_and_damage(cluster)
+    stopped, leader = stop_and_corrupt(cluster)
     other = next(id for id in cluster.running if id != leader)
     data = cluster.data(stopped)
     with (
-        tap(cluster, leader, 3 * MIB // 2) as before,
+        proxy_to(cluster, leader, 3 * MIB // 2) as before,
         running("repair", data, "--from", before.address, "--from", peer(cluster, other)) as process,
     ):
-        wait_until_dry(process, before)
+        wait_until_stalled(process, before)
         cluster.kill(leader)
         before.open()
         output, error = process.communicate(timeout=HANG_S)
     assert (process.returncode, error) == (0, "")
-    healed = next(line for line in output.splitlines() if line.startswith("repaired"))
-    assert before.address in healed
-    assert peer(cluster, other) in healed
+    repaired = next(line for line in output.splitlines() if line.startswith("repaired"))
+    assert before.address in repaired
+    assert peer(cluster, other) in repaired
     cluster.start(leader)
-    check_whole(cluster, stopped)
+    check_intact(cluster, stopped)
 
 
-# Looking at nodes that run
+# Verifying running nodes
 
 
 @pytest.mark.long

@@ -27,7 +27,7 @@ ROWS = (
 
 @pytest.fixture(scope="module")
 def stopped(tmp_path_factory: pytest.TempPathFactory) -> Cluster:
-    """Three nodes that have written, and stopped."""
+    """Return three stopped nodes whose logs have several kinds of entries."""
     cluster = Cluster(tmp_path_factory.mktemp("tools"))
     cluster.start()
     cluster.wait_for_leader()

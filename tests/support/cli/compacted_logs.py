@@ -1,4 +1,4 @@
-"""Compacts a log into a checkpoint, and reads the JSON output of `kvnode inspect-log`."""
+"""Deletes a log's first segment as compaction would, and reads the JSON output of `kvnode inspect-log`."""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ OPTIONS = LogOptions(segment_bytes=1024, reserve_bytes=0)
 
 
 def records(count: int = 40, after: Record | None = None) -> list[Record]:
-    """Records of two entries that continue `after`."""
+    """Return records of two entries each that follow `after`."""
     made: list[Record] = []
     for _ in range(count):
         last = made[-1] if made else after
@@ -39,7 +39,7 @@ def open_one(directory: Path, members: Sequence[str] = MEMBERS, node: str = "A")
 
 
 def make(directory: Path, members: Sequence[str] = MEMBERS, node: str = "A") -> Path:
-    """The log described above; this node may vote."""
+    """Write the log described above, for a node that is a voter."""
     log = open_one(directory, members, node)
     log.save_identity(replace(log.identity, may_vote=True))
     log.save_hard_state(2, "B")
@@ -59,7 +59,7 @@ def flip(path: Path, offset: int) -> None:
     path.write_bytes(data)
 
 
-def cut_end(path: Path, count: int) -> None:
+def truncate_by(path: Path, count: int) -> None:
     path.write_bytes(path.read_bytes()[:-count])
 
 
@@ -68,6 +68,23 @@ def add(path: Path, data: bytes) -> None:
 
 
 def lower_mark(directory: Path, seq: int) -> None:
-    """As after a power loss: the mark that reached the disk is an older one."""
+    """Write an older mark, as a power failure may leave behind."""
     record = next(record for record in records() if record.last_seq == seq)
     (directory / "mark").write_bytes(encode_mark(RecordEnd(seq, record.term, record.checksum)))
+
+
+def corrupt_a_record(data: Path) -> None:
+    flip(segment(data, 19), 300)
+
+
+def corrupt_two_ranges(data: Path) -> None:
+    flip(segment(data, 19), 300)
+    segment(data, 55).unlink()
+
+
+def lose_the_first_segment(data: Path) -> None:
+    segment(data, 1).unlink()
+
+
+def corrupt_a_header(data: Path) -> None:
+    flip(segment(data, 37), 20)

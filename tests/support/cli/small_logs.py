@@ -38,7 +38,7 @@ def append(log: WriteAheadLog, *entries: list[Any], term: int = 1) -> None:
 
 
 def make(directory: Path, node_id: str = "A") -> Path:
-    """Five entries in three records."""
+    """Write five entries in three records."""
     log = open_or_make(directory, node_id=node_id)
     append(log, ["NOOP"])
     append(log, ["SET", b"a", b"1"], ["SET", b"b", b"\xff"], ["DEL", b"a"])
@@ -48,7 +48,7 @@ def make(directory: Path, node_id: str = "A") -> Path:
 
 
 def make_long(directory: Path, records: int = 12) -> Path:
-    """A record of one entry of 1,000 bytes each, four to a segment."""
+    """Write records that each have one entry of 1,000 bytes, across several segments."""
     log = open_or_make(directory)
     for number in range(records):
         append(log, ["SET", b"key %d" % number, b"v" * 1000])
@@ -71,7 +71,7 @@ def inspect(*arguments: object) -> Result:
 
 
 def entries(result: Result) -> list[list[str]]:
-    """The words of each line that shows an entry."""
+    """Return the words of each line that shows an entry."""
     return [line.split() for line in result.stdout.splitlines()[2:] if not line.startswith("#")]
 
 

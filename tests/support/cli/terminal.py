@@ -13,7 +13,7 @@ from collections.abc import Sequence
 
 
 class Terminal:
-    """A pseudo-terminal. `file` writes to it; `text()` is what has arrived since the last call."""
+    """A pseudo-terminal. `file` writes to it; `text()` returns the output since the last call."""
 
     def __init__(self, columns: int = 80) -> None:
         self.reader, writer = pty.openpty()
@@ -27,12 +27,12 @@ class Terminal:
         try:
             while piece := os.read(self.reader, 65536):
                 pieces.append(piece)
-        except OSError:  # nothing more, or nobody writes any more
+        except OSError:  # There is no more output, or the writer has closed the terminal.
             pass
         return b"".join(pieces).decode().replace("\r\n", "\n")
 
     def wait_for_text(self, seconds_max: float = 20) -> str:
-        """The same, once there is something."""
+        """Wait for output and return it."""
         assert select.select([self.reader], [], [], seconds_max)[0], "nothing was written"
         return self.text()
 
@@ -42,7 +42,7 @@ class Terminal:
 
 
 def run_on_terminal(command: Sequence[str], columns: int = 80) -> tuple[int, str]:
-    """The exit code of a program and all that it writes to a terminal, up to what fits into the terminal's buffer."""
+    """Return a program's exit code and output. The output must fit into the terminal's buffer."""
     terminal = Terminal(columns)
     environment = {name: value for name, value in os.environ.items() if name not in ("COLUMNS", "LINES")}
     try:

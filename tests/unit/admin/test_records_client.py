@@ -21,7 +21,7 @@ from tests.support.fake_names import fake_names
 pytestmark = pytest.mark.system
 
 WELCOME = frame(["welcome", wire.VERSION])
-Behaviour = Callable[["Member"], None]
+Behavior = Callable[["Member"], None]
 
 
 class Member:
@@ -35,14 +35,14 @@ class Member:
     def receive(self) -> bytes:
         while not self._bodies:
             data = self.link.recv(65536)
-            assert data, "the client has gone"
+            assert data, "the client has disconnected"
             self._bodies = self._frames.feed(data)
         return self._bodies.pop(0)
 
     def hello(self) -> list[Any]:
         return unpack(self.receive())
 
-    def question(self) -> Fetch:
+    def request(self) -> Fetch:
         message = wire.decode(self.receive())
         assert isinstance(message, Fetch)
         return message
@@ -52,8 +52,8 @@ class Member:
 
 
 @contextmanager
-def member(behave: Behaviour) -> Iterator[Address]:
-    """Something that listens, and behaves so on the one connection that it takes."""
+def member(behave: Behavior) -> Iterator[Address]:
+    """Accept one connection and run `behave` on it."""
     faults: list[BaseException] = []
     with socket.create_server(("127.0.0.1", 0)) as listener:
 
@@ -86,9 +86,9 @@ def test_it_says_who_asks_and_gets_records_question_by_question() -> None:
         seen.append(other.hello())
         other.answer(WELCOME)
         for records, why in ((b"first", ""), (b"second", ""), (b"", ENDS)):
-            question = other.question()
-            seen.append((question.after_seq, question.after_checksum, question.bytes_max))
-            other.answer(wire.encode(Fetched(question.token, records, why, True)))
+            request = other.request()
+            seen.append((request.after_seq, request.after_checksum, request.bytes_max))
+            other.answer(wire.encode(Fetched(request.token, records, why, True)))
 
     with member(behave) as address, closing(connect(address)) as client:
         answers = [client.fetch(seq, seq * 10, 1000) for seq in (0, 4, 9)]
@@ -112,7 +112,7 @@ def test_an_answer_in_many_pieces_and_larger_than_any_buffer() -> None:
         other.hello()
         for byte in WELCOME:
             other.answer(bytes([byte]))
-        other.answer(wire.encode(Fetched(other.question().token, records, "", False)))
+        other.answer(wire.encode(Fetched(other.request().token, records, "", False)))
 
     with member(behave) as address, closing(connect(address)) as client:
         assert client.fetch(0, 0, 1).records == records
@@ -196,7 +196,7 @@ def test_what_is_no_answer(answer: bytes, text: str) -> None:
     def behave(other: Member) -> None:
         other.hello()
         other.answer(WELCOME)
-        other.question()
+        other.request()
         other.answer(answer)
 
     with member(behave) as address, closing(connect(address)) as client, pytest.raises(Refused, match=text):
@@ -207,7 +207,7 @@ def test_it_goes_away_in_the_middle_of_an_answer() -> None:
     def behave(other: Member) -> None:
         other.hello()
         other.answer(WELCOME)
-        other.answer(wire.encode(Fetched(other.question().token, b"x" * 1000, "", False))[:500])
+        other.answer(wire.encode(Fetched(other.request().token, b"x" * 1000, "", False))[:500])
 
     with member(behave) as address, closing(connect(address)) as client, pytest.raises(Unreachable, match="closed"):
         client.fetch(0, 0, 1000)
@@ -219,7 +219,7 @@ def test_it_falls_silent() -> None:
     def behave(other: Member) -> None:
         other.hello()
         other.answer(WELCOME)
-        other.question()
+        other.request()
         ended.wait(10)
 
     with member(behave) as address, closing(connect(address, silence_s=0.05)) as client:

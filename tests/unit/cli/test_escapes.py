@@ -1,4 +1,4 @@
-"""Nothing that a server or a file says can control the terminal on which a tool prints it."""
+"""Tests that the tools escape terminal control characters in replies and files."""
 
 from __future__ import annotations
 

@@ -64,9 +64,9 @@ def test_after_a_second_it_shows_how_far_the_work_is(
     bar.hide()
     assert terminal.text() == ""
     bar(100_000)
-    assert "10%" in terminal.text(), "it comes back, also where the work begins again"
+    assert "10%" in terminal.text(), "the bar reappears, even if the work restarts"
     bar(9_000_000)
-    assert "100%" in terminal.text(), "it never says more than all"
+    assert "100%" in terminal.text(), "the bar never exceeds 100%"
     bar.hide()
 
 

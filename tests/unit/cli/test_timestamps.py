@@ -95,3 +95,26 @@ def test_an_ambiguous_zone_is_accepted_only_if_it_is_the_local_zone(monkeypatch)
                 parse_moment("2026-11-01 01:30 IST")
     finally:
         time.tzset()
+
+
+@pytest.mark.parametrize(
+    ("text", "time_ms"),
+    [
+        ("2026-11-23T05:22:41.145Z", 1795411361145),
+        ("2026-11-23T05:22:41.145", 1795411361145),
+        (" '2026-11-23 06:22:41.145 +0100' ", 1795411361145),
+        ("2026-11-23 05:22 utc", 1795411320000),
+        ("2026-11-23", 1795392000000),
+        ("1795411361", 1795411361000),
+        ("1795411361.145", 1795411361145),
+        ("1795411361145", 1795411361145),
+    ],
+)
+def test_times(text: str, time_ms: int) -> None:
+    assert parse_moment(text) == time_ms
+
+
+@pytest.mark.parametrize("text", ["", "now", "14:05", "23.11.2026", "179541136", "2026-13-01", "1969-12-31", "1e12"])
+def test_what_is_no_time(text: str) -> None:
+    with pytest.raises(ValueError, match=r"is not a time|is before 1970"):
+        parse_moment(text)

@@ -22,7 +22,7 @@ def before(seq: int) -> list[Record]:
 
 
 def with_checkpoint(disk: MemoryDisk, position: int) -> Record:
-    """One that stands for all before that segment."""
+    """Write a checkpoint that covers the segments before `position`, and return its last record."""
     last = before(int(segment_paths(disk)[position].stem))[-1]
     state = [("SET", b"key", b"value")]
     write_checkpoint(disk, DIRECTORY, cluster_id(MEMBERS), end_of(last), last.time_ms, state)
@@ -65,7 +65,7 @@ def test_without_one_of_the_small_files(name: str) -> None:
 
 
 def test_of_two_copies_the_later_term_counts() -> None:
-    """What the longer one has beyond was never committed."""
+    """The extra records in the longer copy were never committed."""
     longer = read_copy(make_log(RECORDS), DIRECTORY).source
     elected = read_copy(make_log([*RECORDS[:20], *chain(1, term=2, after=RECORDS[19])]), DIRECTORY).source
     assert latest([longer, elected]) == latest([elected, longer]) == elected

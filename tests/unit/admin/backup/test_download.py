@@ -31,8 +31,8 @@ STATE = [("SET", b"key %d" % number, b"value") for number in range(20)]
 FILE = Path("/data/backup")
 
 
-class Giver:
-    """A member with checkpoints after these of its records, and its log from `first` on. It answers `answers` times."""
+class Peer:
+    """A member with checkpoints at the given records and a log from `first` on. It fails after `answers` replies."""
 
     address = Address("member", 0)
 
@@ -82,16 +82,16 @@ def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def fetch(
     monkeypatch: pytest.MonkeyPatch,
-    *givers: Giver,
+    *peers: Peer,
     to_seq: int = 34,
     from_oldest: bool = False,
     has_all: bool = False,
     restorable_seq: int = 0,
 ) -> tuple[int, list[Record]]:
-    """Where the state of the backup stands, and the records after it."""
-    by_port = dict(enumerate(givers))
+    """Download a backup. Return the seq of its checkpoint and the records after it."""
+    by_port = dict(enumerate(peers))
 
-    def dial(address: Address, cluster: str, node_id: str, tls: None) -> Giver:
+    def dial(address: Address, cluster: str, node_id: str, tls: None) -> Peer:
         assert (cluster, node_id) == (CLUSTER, "")
         if by_port[address.port].answers == by_port[address.port].asked:
             raise Unreachable("gone")
@@ -122,59 +122,59 @@ def fetch(
 
 
 def test_it_has_what_was_committed_and_no_more(monkeypatch: pytest.MonkeyPatch) -> None:
-    seq, records = fetch(monkeypatch, Giver([4, 9]))
+    seq, records = fetch(monkeypatch, Peer([4, 9]))
     assert (seq, raws(records)) == (20, raws(RECORDS[10:17]))
 
 
 def test_without_a_checkpoint_it_is_the_whole_log(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert fetch(monkeypatch, Giver([]))[0] == 0
+    assert fetch(monkeypatch, Peer([]))[0] == 0
 
 
 def test_with_the_log_it_begins_as_early_as_it_can(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert fetch(monkeypatch, Giver([4, 9]), from_oldest=True, has_all=True)[0] == 0
-    assert fetch(monkeypatch, Giver([4, 9], first=3), from_oldest=True, has_all=True)[0] == 10
-    assert fetch(monkeypatch, Giver([4, 9], first=7), from_oldest=True)[0] == 20
+    assert fetch(monkeypatch, Peer([4, 9]), from_oldest=True, has_all=True)[0] == 0
+    assert fetch(monkeypatch, Peer([4, 9], first=3), from_oldest=True, has_all=True)[0] == 10
+    assert fetch(monkeypatch, Peer([4, 9], first=7), from_oldest=True)[0] == 20
 
 
 def test_the_oldest_usable_of_three_checkpoints_is_fetched(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert fetch(monkeypatch, Giver([4, 9, 14], first=5), from_oldest=True, restorable_seq=10)[0] == 10
-    assert fetch(monkeypatch, Giver([4, 9, 14], first=7), from_oldest=True, restorable_seq=20)[0] == 20
-    assert fetch(monkeypatch, Giver([9, 14], first=10), from_oldest=True, restorable_seq=10)[0] == 20
+    assert fetch(monkeypatch, Peer([4, 9, 14], first=5), from_oldest=True, restorable_seq=10)[0] == 10
+    assert fetch(monkeypatch, Peer([4, 9, 14], first=7), from_oldest=True, restorable_seq=20)[0] == 20
+    assert fetch(monkeypatch, Peer([9, 14], first=10), from_oldest=True, restorable_seq=10)[0] == 20
 
 
 @pytest.mark.parametrize("answers", range(14))
 def test_the_next_member_goes_on(monkeypatch: pytest.MonkeyPatch, answers: int) -> None:
-    first, second = Giver([9], answers=answers), Giver([9])
+    first, second = Peer([9], answers=answers), Peer([9])
     seq, records = fetch(monkeypatch, first, second)
     assert (seq, raws(records)) == (20, raws(RECORDS[10:17]))
-    whole = Giver([9])
+    whole = Peer([9])
     fetch(monkeypatch, whole)
     assert first.asked + second.asked <= whole.asked + 1
 
 
 def test_a_member_without_that_checkpoint_begins_with_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert fetch(monkeypatch, Giver([9], answers=1), Giver([4]))[0] == 10
+    assert fetch(monkeypatch, Peer([9], answers=1), Peer([4]))[0] == 10
 
 
 def test_a_checkpoint_that_goes_while_it_is_fetched(monkeypatch: pytest.MonkeyPatch) -> None:
-    giver = Giver([4])
-    plain = giver.fetch_checkpoint
+    peer = Peer([4])
+    plain = peer.fetch_checkpoint
 
     def fetch_checkpoint(seq: int, offset: int, bytes_max: int) -> CheckpointPiece:
-        if giver.asked == 2:
-            giver.make(9)
-            giver.disk.unlink(checkpoint_path(DIRECTORY, 10))
+        if peer.asked == 2:
+            peer.make(9)
+            peer.disk.unlink(checkpoint_path(DIRECTORY, 10))
         return plain(seq, offset, bytes_max)
 
-    monkeypatch.setattr(giver, "fetch_checkpoint", fetch_checkpoint)
-    assert fetch(monkeypatch, giver)[0] == 20
+    monkeypatch.setattr(peer, "fetch_checkpoint", fetch_checkpoint)
+    assert fetch(monkeypatch, peer)[0] == 20
 
 
 def test_nobody_has_all(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(RecordsError, match="its log ends too early"):
-        fetch(monkeypatch, Giver([9]), to_seq=41)
+        fetch(monkeypatch, Peer([9]), to_seq=41)
     with pytest.raises(RecordsError, match="gone; gone"):
-        fetch(monkeypatch, Giver([9], answers=3), Giver([9], answers=4))
+        fetch(monkeypatch, Peer([9], answers=3), Peer([9], answers=4))
 
 
 @pytest.mark.parametrize("entries", [1, 2, 3])
@@ -185,15 +185,15 @@ def test_uncommitted_records_are_never_saved(monkeypatch: pytest.MonkeyPatch, en
         log.append(encode(log[-1].checksum, log[-1].last_seq + 1, 1, 0, 24, [["DEL", b"key"]] * entries))
     for answers in range(7):
         with pytest.raises(RecordsError):
-            fetch(monkeypatch, Giver([9], answers=answers), Giver([9], log=log))
-        _, records = fetch(monkeypatch, Giver([9], answers=answers), Giver([9], log=log), Giver([9]))
+            fetch(monkeypatch, Peer([9], answers=answers), Peer([9], log=log))
+        _, records = fetch(monkeypatch, Peer([9], answers=answers), Peer([9], log=log), Peer([9]))
         assert raws(records) == raws(RECORDS[10:17])
 
 
 def test_who_refuses_is_not_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(download, "PATIENCE_S", 1000)
 
-    def dial(address: Address, cluster: str, node_id: str, tls: None) -> Giver:
+    def dial(address: Address, cluster: str, node_id: str, tls: None) -> Peer:
         raise Refused("another cluster")
 
     monkeypatch.setattr(download, "RecordsClient", dial)
@@ -202,8 +202,8 @@ def test_who_refuses_is_not_asked_again(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def test_a_damaged_checkpoint_is_taken_from_the_next_member_or_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    rotten = Giver([9])
-    rotten.disk.file(checkpoint_path(DIRECTORY, 20)).data[-60] ^= 1
-    assert fetch(monkeypatch, rotten, Giver([9]))[0] == 20
+    corrupt = Peer([9])
+    corrupt.disk.file(checkpoint_path(DIRECTORY, 20)).data[-60] ^= 1
+    assert fetch(monkeypatch, corrupt, Peer([9]))[0] == 20
     with pytest.raises(RecordsError, match="the checkpoint from member:0 is corrupt"):
-        fetch(monkeypatch, rotten)
+        fetch(monkeypatch, corrupt)

@@ -3,27 +3,20 @@
 from dataclasses import replace
 
 import pytest
-from click.testing import CliRunner
 
 from kvclient.cli.status import checked_state, strangers, why_no_leader
-from kvnode.cli import main
 from kvnode.config.config import ConfigError, load
 from kvnode.log.errors import ForeignLogError
 from kvnode.log.identity import cluster_id
 from kvnode.log.recovery import open_log
+from tests.support.cli.running import output_of
 from tests.support.small_cluster import Cluster
 
 REMOTE = "A=a:3000,B=b:3000/4000,C=c:3000/peer:13000"
 
 
-def run(*arguments, code=0):
-    result = CliRunner().invoke(main, [str(argument) for argument in arguments], catch_exceptions=False)
-    assert result.exit_code == code, result.output
-    return result.output
-
-
 def init(out, *options, cluster=REMOTE, code=0):
-    return run("init", "--cluster", cluster, "--out", out, "--data", out.parent / "data", *options, code=code)
+    return output_of("init", "--cluster", cluster, "--out", out, "--data", out.parent / "data", *options, code=code)
 
 
 def use_directory(out):
@@ -69,13 +62,13 @@ def test_a_second_init_refuses_a_directory_on_this_machine(tmp_path, cluster, op
 def test_restore_does_not_offer_one_members_file_for_the_others(tmp_path):
     init(tmp_path / "out")
     source = stopped_cluster(tmp_path / "old", "A") / "A"
-    output = run("restore", source, "--config", tmp_path / "out/node-A/kvnode.toml")
+    output = output_of("restore", source, "--config", tmp_path / "out/node-A/kvnode.toml")
     assert f"kvnode restore {source} --config FILE\n" in output
 
 
 def test_restore_refuses_sources_with_different_identities(tmp_path):
     sources = [stopped_cluster(tmp_path / leader, leader) / leader for leader in "AB"]
-    output = run("restore", *sources, "--cluster-name", "new", "--id", "A", "--data", tmp_path / "new", code=2)
+    output = output_of("restore", *sources, "--cluster-name", "new", "--id", "A", "--data", tmp_path / "new", code=2)
     assert "their cluster identities differ" in output
 
 

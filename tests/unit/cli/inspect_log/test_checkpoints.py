@@ -17,9 +17,9 @@ from tests.support.cli.damaged_logs import flip, make, segment
 
 
 @pytest.fixture(scope="module")
-def shortened(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Checkpoints at seq 36 and 54; the log begins with seq 19."""
-    data = make(tmp_path_factory.mktemp("shortened") / "A")
+def compacted(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return a directory with checkpoints at seq 36 and 54, whose log starts at seq 19."""
+    data = make(tmp_path_factory.mktemp("compacted") / "A")
     for seq in (36, 54):
         make_checkpoint(REAL, data, seq)
     segment(data, 1).unlink()
@@ -27,16 +27,16 @@ def shortened(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture
-def data(shortened: Path, tmp_path: Path) -> Path:
-    return Path(shutil.copytree(shortened, tmp_path / "A"))
+def data(compacted: Path, tmp_path: Path) -> Path:
+    return Path(shutil.copytree(compacted, tmp_path / "A"))
 
 
 def run(*arguments: object) -> Result:
     return CliRunner().invoke(main, list(map(str, arguments)))
 
 
-def said(result: Result) -> list[str]:
-    """The lines about checkpoints and history, and the last one."""
+def checkpoint_lines(result: Result) -> list[str]:
+    """Return the `checkpoint` and `history` lines, and the last line."""
     lines = result.stdout.splitlines()
     return [" ".join(line.split()) for line in lines if "checkpoint" in line[:20] or "history" in line[:20]] + lines[
         -1:
@@ -49,7 +49,7 @@ STARTS = "`kvnode start` would start this node."
 def test_verify_in_order(data: Path) -> None:
     result = run("verify", data)
     assert result.exit_code == 0
-    assert said(result) == [
+    assert checkpoint_lines(result) == [
         "OK checkpoint 2 files; the checkpoint at seq 54 has 27 keys",
         "OK history retained entries 19 to 54, before the checkpoint, can be read",
         STARTS,
@@ -63,7 +63,7 @@ def test_verify_damage_that_costs_history_alone(data: Path) -> None:
     flip(checkpoint_path(data, 36), 300)
     result = run("verify", data)
     assert result.exit_code == 0
-    checkpoint, history, start = said(result)
+    checkpoint, history, start = checkpoint_lines(result)
     assert checkpoint.startswith("WARNING checkpoint 00000000000000000036.checkpoint is corrupt: checksum mismatch")
     assert history.startswith("WARNING history the log before seq 55 cannot be read")
     assert start == STARTS

@@ -1,4 +1,4 @@
-"""Tests that the log tools, backups and restores keep the databases apart, and take no channel for a key."""
+"""Tests that the log tools, backups and restores keep the databases apart, and do not treat channels as keys."""
 
 from __future__ import annotations
 

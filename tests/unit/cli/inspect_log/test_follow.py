@@ -18,7 +18,7 @@ from tests.support.cli.terminal import Terminal
 
 pytestmark = pytest.mark.system
 
-# A test run that was started in the background ignores SIGINT, and so would what it starts.
+# A test run that was started in the background ignores SIGINT, and its child processes would inherit that.
 PROGRAM = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler); from kvnode.cli import main; main()"
 COMMAND = [sys.executable, "-c", PROGRAM, "inspect-log", "--follow"]
 SECONDS_MAX = 20
@@ -37,7 +37,7 @@ def following(*arguments: object) -> Iterator[subprocess.Popen[str]]:
 
 
 def lines(process: subprocess.Popen[str], count: int) -> list[str]:
-    """The next lines; they must come, or the test hangs until the whole suite is ended."""
+    """Read the next `count` lines. This has no timeout of its own."""
     assert process.stdout is not None
     return [process.stdout.readline().rstrip("\n") for _ in range(count)]
 
@@ -64,8 +64,8 @@ def test_what_is_appended_is_shown_across_new_segments_and_a_cut(tmp_path: Path)
         assert seqs(lines(process, 12)) == [str(seq) for seq in range(4, 16)]
         assert len(list((tmp_path / "A").glob("*.log"))) == 4
         log.truncate(5)
-        told = "# the log was truncated: the entries shown above after seq 5 were removed"
-        assert lines(process, 1) == [told]
+        notice = "# the log was truncated: the entries shown above after seq 5 were removed"
+        assert lines(process, 1) == [notice]
         append(log, ["SET", b"a", b"2"], term=2)
         assert lines(process, 1) == [f"       6    2  {SHOWN}  SET      a 2"]
         log.truncate(3)
@@ -101,7 +101,7 @@ def test_what_is_written_and_not_durable_is_not_shown(tmp_path: Path) -> None:
     good = path.read_bytes()
     with following(tmp_path / "A", "--last", 1) as process:
         assert seqs(lines(process, 3)[2:]) == ["1"]
-        path.write_bytes(good + raw)  # the mark does not speak of it, and it is written over
+        path.write_bytes(good + raw)  # The mark does not cover this record, and the next append overwrites it.
         append(log, ["SET", b"a", b"2"])
         assert lines(process, 1) == [f"       2    1  {SHOWN}  SET      a 2"]
         assert interrupt(process) == (0, "", "")

@@ -79,7 +79,7 @@ def test_the_history_of_a_key_holds_what_touched_it_also_in_a_transaction(tmp_pa
     ]
     found = [json.loads(line) for line in inspect(tmp_path / "A", "--key", "k", "--json").stdout.splitlines()]
     assert [item["seq"] for item in found] == [1, 3, 5, 7, 8]
-    assert len(found[2]["effects"]) == 3, "in JSON an entry is always whole"
+    assert len(found[2]["effects"]) == 3, "JSON always has all effects of an entry"
     assert first_words(inspect(tmp_path / "A", "--key", "k", "--verb", "del", "--verb", "Upd")) == ["5", "7"]
     assert first_words(inspect(tmp_path / "A", "--key", "k", "--verb", "tx")) == ["5"]
     assert first_words(inspect(tmp_path / "A", "--key", "k", "--from", 5, "--term", "1-2")) == ["5", "7"]
@@ -100,7 +100,7 @@ def test_a_key_is_written_as_it_is_shown(tmp_path: Path) -> None:
         capture_output=True,
         check=True,
     )
-    assert b"# 1 of 2 entries in 1 record" in done.stdout, "bytes that are no UTF-8 may be given as they are"
+    assert b"# 1 of 2 entries in 1 record" in done.stdout, "bytes that are not UTF-8 need no escapes"
 
 
 def test_verbs_and_terms(tmp_path: Path) -> None:
@@ -161,12 +161,12 @@ def test_a_record_that_is_just_being_written_is_no_damage(tmp_path: Path) -> Non
         file.write(raw[:-1])
     result = inspect(tmp_path / "A")
     assert first_words(result) == ["1"]
-    told = f"unfinished: {path} at offset {size}: truncated record (expected {len(raw)} bytes)"
-    assert result.stdout.splitlines()[-2] == f"# {told} ({len(raw) - 1} bytes that are not known to be durable)"
+    notice = f"unfinished: {path} at offset {size}: truncated record (expected {len(raw)} bytes)"
+    assert result.stdout.splitlines()[-2] == f"# {notice} ({len(raw) - 1} bytes that are not known to be durable)"
     assert (result.exit_code, result.stderr) == (0, "")
     result = inspect(tmp_path / "A", "--json")
     assert (len(result.stdout.splitlines()), result.exit_code) == (1, 0)
-    assert result.stderr.startswith(f"kvnode: {told}")
+    assert result.stderr.startswith(f"kvnode: {notice}")
     log.close()
 
 
@@ -183,7 +183,7 @@ def test_damage_is_told_in_its_place_and_what_comes_after_it_is_shown(tmp_path: 
     result = inspect(tmp_path / "A", "--json")
     assert (result.exit_code, len(result.stdout.splitlines())) == (1, 11)
     assert result.stderr.startswith(f"kvnode: corrupt: {line}\n")
-    assert inspect(tmp_path / "A", "--from", 3).exit_code == 0, "it was not looked at"
+    assert inspect(tmp_path / "A", "--from", 3).exit_code == 0, "the corrupt record is outside the range"
 
 
 def test_a_log_that_is_shorter_than_its_mark_says_is_damaged(tmp_path: Path) -> None:
@@ -264,7 +264,7 @@ def test_lines_are_whole_in_a_pipe_and_cut_on_a_terminal(tmp_path: Path) -> None
     assert code == 0
     assert lines[-2] == f"       1    1  {SHOWN}  SET      key vvvvv…"
     assert lines[-1] == "# 1 of 1 entry in 1 record, 239 bytes"
-    assert lines[0].endswith("1 segment from seq 1, 302 bytes"), "what is no entry is not cut"
+    assert lines[0].endswith("1 segment from seq 1, 302 bytes"), "only entries are truncated"
     code, text = run_on_terminal([*COMMAND, str(tmp_path / "A"), "--json"], columns=60)
     assert json.loads(text)["value"] == "v" * 200
     done = subprocess.run([*COMMAND, str(tmp_path / "A")], capture_output=True, text=True, check=True)
@@ -304,7 +304,7 @@ def test_memory_is_bounded_by_a_piece_of_the_log(tmp_path: Path) -> None:
         append(log, *[["SET", b"key", bytes(64 * 1024)] for _ in range(16)])
     log.close()
     assert sum(path.stat().st_size for path in (tmp_path / "A").glob("*.log")) > 100_000_000
-    # The peak of the program itself: getrusage would count what the test had when it started it.
+    # VmHWM is the child's own peak. getrusage would include the memory of the test process at the fork.
     program = (
         "import sys; from kvnode.cli import main\n"
         "try:\n    main(sys.argv[1:])\n"

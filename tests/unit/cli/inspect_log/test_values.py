@@ -15,12 +15,12 @@ from tests.support.cli.key_states import SOON, run, state
 from tests.support.cli.small_logs import SHOWN, TIME, append, open_or_make
 
 FIELDS = [b"field %05d" % number for number in range(8000)]
-"""So many that they fill several blocks of a checkpoint."""
+"""These fields fill several blocks of a checkpoint."""
 
 
 @pytest.fixture(scope="module")
 def data(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A checkpoint at seq 7, of which seq 8 begins the log that a start reads."""
+    """Return a directory with a checkpoint at seq 7 and a new segment from seq 8."""
     directory = tmp_path_factory.mktemp("values") / "A"
     log = open_or_make(directory)
     append(log, ["LEVEL", 1])
@@ -39,7 +39,7 @@ def data(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.mark.parametrize("seq", [6, 7])
 def test_the_state_at_a_seq(data: Path, seq: int) -> None:
-    """From the log alone, and from a checkpoint."""
+    """Seq 6 is rebuilt from the log, and seq 7 from the checkpoint."""
     large, *lines = state(data, seq)
     assert large.startswith(f'large {{"field 00000" {"v" * 20}; "field 00001" ')
     assert large.endswith(f'"field 07999" {"v" * 20}}}')
@@ -77,15 +77,15 @@ def test_the_history_of_a_hash(data: Path) -> None:
 
 
 def test_the_history_begins_with_the_checkpoint(data: Path, tmp_path: Path) -> None:
-    shortened = Path(shutil.copytree(data, tmp_path / "A"))
-    for path in shortened.glob("*[1-7].log"):
+    compacted = Path(shutil.copytree(data, tmp_path / "A"))
+    for path in compacted.glob("*[1-7].log"):
         path.unlink()
     for key, shown in (
         ("past", f"past x  expired {SHOWN}"),
         ("user", f'user {{"a b" ""; name Ada}}  expires {SOON}'),
     ):
-        assert run("inspect-log", shortened, "--key", key).stdout.splitlines()[2] == f"# checkpoint at seq 7: {shown}"
-    found = json.loads(run("inspect-log", shortened, "--key", "large", "--json").stdout)
+        assert run("inspect-log", compacted, "--key", key).stdout.splitlines()[2] == f"# checkpoint at seq 7: {shown}"
+    found = json.loads(run("inspect-log", compacted, "--key", "large", "--json").stdout)
     assert (found["checkpoint_seq"], len(found["fields"])) == (7, len(FIELDS))
 
 

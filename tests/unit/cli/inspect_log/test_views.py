@@ -28,7 +28,7 @@ from tests.support.cli.small_logs import (
 
 
 def rows(text: str) -> list[dict[str, str]]:
-    """The cells of each row of a table, by the names above them."""
+    """Return each row of a table as a dictionary keyed by column name."""
     heading, *lines = [line.split() for line in text.splitlines() if not line.startswith("#")]
     return [dict(zip(heading, line, strict=True)) for line in lines]
 
@@ -57,7 +57,7 @@ def test_one_line_per_record(tmp_path: Path) -> None:
         "valid": "yes",
     }
     lines = result.stdout.splitlines()
-    assert len({len(line) for line in lines[1:-1]}) == 1, "all columns end below their names"
+    assert len({len(line) for line in lines[1:-1]}) == 1, "the columns are aligned with the heading"
     assert lines[-1] == "# 5 of 5 entries in 3 records, 152 bytes"
     assert (result.exit_code, result.stderr) == (0, "")
     assert tree(tmp_path / "A") == before
@@ -129,9 +129,9 @@ def test_what_is_missing_has_a_line_of_its_own(tmp_path: Path) -> None:
     third = list_log(tmp_path / "A").segments[2]
     second.path.unlink()
     result = inspect(tmp_path / "A", "--records")
-    (told,) = [line for line in result.stdout.splitlines() if line.startswith("# corrupt")]
+    (notice,) = [line for line in result.stdout.splitlines() if line.startswith("# corrupt")]
     what = f"entries {second.first_seq} to {third.first_seq - 1} cannot be read"
-    assert told == f"# corrupt: {third.path} at offset 0: the records before this segment are missing; {what}"
+    assert notice == f"# corrupt: {third.path} at offset 0: the records before this segment are missing; {what}"
     assert result.exit_code == 1
     segments = inspect(tmp_path / "A", "--segments")
     assert [row["valid"] for row in rows(segments.stdout)] == ["yes", "no", "yes"]
@@ -227,10 +227,10 @@ def test_a_damaged_segment_says_so_and_how_below_the_table(tmp_path: Path) -> No
     result = inspect(tmp_path / "A", "--segments")
     valid = {row["segment"]: row["valid"] for row in rows(result.stdout)}
     assert (valid[first.name], valid[second.name]) == ("yes", "no")
-    told = result.stdout.splitlines()[-3:]
-    assert told[0].startswith(f"# corrupt: {second} at offset 0: the segment header is corrupt")
-    assert told[1].startswith(f"# corrupt: {second} at offset 1")
-    assert told[2].startswith(f"# corrupt: {last} at offset 0: the segment header is corrupt")
+    notice = result.stdout.splitlines()[-3:]
+    assert notice[0].startswith(f"# corrupt: {second} at offset 0: the segment header is corrupt")
+    assert notice[1].startswith(f"# corrupt: {second} at offset 1")
+    assert notice[2].startswith(f"# corrupt: {last} at offset 0: the segment header is corrupt")
     assert result.exit_code == 1
     objects = [json.loads(line) for line in inspect(tmp_path / "A", "--segments", "--json").stdout.splitlines()]
     assert [(item["valid"], len(item["faults"])) for item in objects] == [(True, 0), (False, 2), (True, 0), (False, 1)]

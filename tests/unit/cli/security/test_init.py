@@ -14,12 +14,11 @@ import sys
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
 
 from kvnode.access.certificates import summarize
-from kvnode.cli import main
 from kvnode.config.config import load
 from kvnode.config.members import parse_members
+from tests.support.cli.running import output_of
 from tests.support.cluster.harness import Cluster, eventually, node_environment
 
 MEMBERS = "A=10.0.0.1:3000,B=[fd00::2]:3000/[fd01::2]:4000,C=Kv_3.example.com:3000"
@@ -28,14 +27,8 @@ OPERATOR_FILES = {".gitignore", "admin.password", "backup.crt", "backup.key", "c
 AWKWARD = 'it\'s a "$(x)" \\ {é}: `y`'
 
 
-def run(*arguments, code=0):
-    result = CliRunner().invoke(main, [str(argument) for argument in arguments], catch_exceptions=False)
-    assert result.exit_code == code, result.output
-    return result.output
-
-
 def init(out, *options, cluster=MEMBERS, code=0):
-    return run("init", "--cluster", cluster, "--out", out, *options, code=code)
+    return output_of("init", "--cluster", cluster, "--out", out, *options, code=code)
 
 
 def contents(directory):

@@ -11,7 +11,7 @@ from kvnode.log.files import REAL
 from kvnode.log.record import encode
 from kvnode.log.segment import segment_name
 from kvnode.node.checkpoints.fold import make_checkpoint
-from tests.support.cli.restoring import NEW, done, refused, run
+from tests.support.cli.running import NEW, done, refused, run
 from tests.support.cli.small_logs import flip, open_or_make
 
 SOURCES = pytest.mark.parametrize("source", ["A", "full"])

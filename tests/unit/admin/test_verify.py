@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from kvnode.admin import directory_info as surroundings
+from kvnode.admin import directory_info
 from kvnode.admin.verify import examine
 from kvnode.cli import main
 from kvnode.log.damage import FAILURE
@@ -30,19 +30,23 @@ from tests.support.cli.damaged_logs import (
     MEMBERS,
     OPTIONS,
     add,
-    cut_end,
+    corrupt_a_header,
+    corrupt_a_record,
+    corrupt_two_ranges,
     flip,
+    lose_the_first_segment,
     lower_mark,
     make,
     open_one,
     records,
     segment,
+    truncate_by,
 )
 from tests.support.cli.small_logs import tree
 from tests.support.cli.terminal import run_on_terminal
 from tests.support.cluster.harness import program
 
-IN_ORDER = f"""\
+INTACT = f"""\
 OK       identity   node A of A, B, C, cluster {CLUSTER}
 OK       vote       this node is a voter
 OK       ballot     term 2, voted for B; both copies are intact
@@ -59,68 +63,40 @@ OK       discarded  empty
 """
 
 
-@pytest.fixture(scope="module")
-def good(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A log in order, for all tests of this module: they copy it."""
-    return make(tmp_path_factory.mktemp("good") / "A")
-
-
-@pytest.fixture
-def data(good: Path, tmp_path: Path) -> Path:
-    return Path(shutil.copytree(good, tmp_path / "A"))
-
-
 def verify(*arguments: object) -> Result:
     return CliRunner().invoke(main, ["verify", *map(str, arguments)])
 
 
-def what_is_wrong(result: Result) -> str:
-    """The output without the checks that are OK."""
+def problems_in(result: Result) -> str:
+    """Return the output without the checks that are OK."""
     return "".join(line for line in result.stdout.splitlines(keepends=True) if not line.startswith("OK "))
 
 
 def test_a_log_in_order(data: Path) -> None:
     before = tree(data)
     result = verify(data)
-    assert result.stdout == IN_ORDER
+    assert result.stdout == INTACT
     assert (result.exit_code, result.stderr) == (0, "")
     assert tree(data) == before
 
 
 def test_an_empty_log(tmp_path: Path) -> None:
     open_one(tmp_path / "A").close()
-    assert what_is_wrong(verify(tmp_path / "A")) == (
+    assert problems_in(verify(tmp_path / "A")) == (
         "WARNING  vote       non-voter until the cluster is bootstrapped or it has caught up with a leader\n"
         "\n`kvnode start` would start this node.\n"
     )
 
 
-# What can happen to it
-
-
-def spoil_a_record(data: Path) -> None:
-    flip(segment(data, 19), 300)
-
-
-def spoil_two_places(data: Path) -> None:
-    flip(segment(data, 19), 300)
-    segment(data, 55).unlink()
-
-
-def lose_the_first_segment(data: Path) -> None:
-    segment(data, 1).unlink()
-
-
-def spoil_a_header(data: Path) -> None:
-    flip(segment(data, 37), 20)
+# Kinds of corruption
 
 
 def insert_bytes(data: Path) -> None:
     add(segment(data, 19), b"\1" * 7)
 
 
-def replace_by_another_history(data: Path) -> None:
-    """A record that verifies, in the place of another."""
+def replace_with_a_diverged_record(data: Path) -> None:
+    """Replace a record with a different one that has a valid checksum."""
     path = segment(data, 19)
     before, old = records()[10:12]
     other = encode(before.checksum, old.first_seq, old.term, old.time_ms + 1, old.commit_seq, old.entries)
@@ -133,8 +109,8 @@ def take_a_segment_of_another_cluster(data: Path) -> None:
     shutil.rmtree(other)
 
 
-def cut_into_the_last_record(data: Path) -> None:
-    cut_end(segment(data, 73), 5)
+def truncate_the_last_record(data: Path) -> None:
+    truncate_by(segment(data, 73), 5)
 
 
 def lose_the_last_segment(data: Path) -> None:
@@ -148,7 +124,7 @@ def lose_all_segments(data: Path) -> None:
 
 def tear_the_tail(data: Path) -> None:
     lower_mark(data, 76)
-    cut_end(segment(data, 73), 5)
+    truncate_by(segment(data, 73), 5)
 
 
 def leave_garbage(data: Path) -> None:
@@ -157,10 +133,10 @@ def leave_garbage(data: Path) -> None:
 
 def tear_before_a_segment(data: Path) -> None:
     lower_mark(data, 70)
-    cut_end(segment(data, 55), 5)
+    truncate_by(segment(data, 55), 5)
 
 
-def spoil_the_mark(data: Path) -> None:
+def corrupt_the_mark(data: Path) -> None:
     flip(data / "mark", 20)
 
 
@@ -168,21 +144,21 @@ def lose_the_mark(data: Path) -> None:
     (data / "mark").unlink()
 
 
-def spoil_a_hard_state(data: Path) -> None:
+def corrupt_a_hard_state(data: Path) -> None:
     flip(data / "ballot", 20)
 
 
-def spoil_both_hard_states(data: Path) -> None:
+def corrupt_both_hard_states(data: Path) -> None:
     flip(data / "ballot", 20)
     flip(data / "ballot", 4096 + 20)
 
 
-def spoil_hard_state_and_record(data: Path) -> None:
-    spoil_both_hard_states(data)
-    spoil_a_record(data)
+def corrupt_hard_state_and_record(data: Path) -> None:
+    corrupt_both_hard_states(data)
+    corrupt_a_record(data)
 
 
-def spoil_the_identity(data: Path) -> None:
+def corrupt_the_identity(data: Path) -> None:
     flip(data / "identity", 20)
 
 
@@ -191,7 +167,7 @@ def lose_identity_and_mark(data: Path) -> None:
     (data / "mark").unlink()
 
 
-def put_strange_things_in(data: Path) -> None:
+def add_unexpected_files(data: Path) -> None:
     (data / "notes.txt").write_text("hello")
     (data / "mark.tmp").write_bytes(b"")
     (data / ".hidden").write_text("")
@@ -214,14 +190,14 @@ NO_VOTE = ", so this node's last vote is unknown"
 UNTIL = "as a non-voter until it has caught up with a leader, because it lost"
 
 BAD = {
-    spoil_a_record: """\
+    corrupt_a_record: """\
 FAILURE  records    78 entries in 39 records can be read; 1 error
           readable  1-22, 25-80
           damaged   23-24  00000000000000000019.log at offset 261: checksum mismatch
 
 `kvnode start` would enter repair mode, fetch entries 23-24 from the other members, then start this node.
 """,
-    spoil_two_places: """\
+    corrupt_two_ranges: """\
 FAILURE  segments   4 files, 3,267 bytes; 1 error
           00000000000000000073.log: the previous segment is missing
 FAILURE  records    60 entries in 30 records can be read; 2 errors
@@ -240,7 +216,7 @@ FAILURE  records    62 entries in 31 records can be read; 1 error
 
 `kvnode start` would enter repair mode, fetch entries 1-18 from the other members, then start this node.
 """,
-    spoil_a_header: """\
+    corrupt_a_header: """\
 FAILURE  segments   5 files, 4,207 bytes; 1 error
           00000000000000000037.log: the segment header is corrupt: checksum mismatch
 
@@ -255,7 +231,7 @@ FAILURE  records    80 entries in 40 records can be read; 1 error
 `kvnode start` would enter repair mode, rewrite the corrupt parts of the log (no entries are missing), then \
 start this node.
 """,
-    replace_by_another_history: """\
+    replace_with_a_diverged_record: """\
 FAILURE  records    74 entries in 37 records can be read; 1 error
           readable  1-18, 25-80
           damaged   19-24  00000000000000000019.log: the records at this offset do not chain to the records after them
@@ -274,7 +250,7 @@ FAILURE  records    62 entries in 31 records can be read; 1 error
 
 `kvnode start` would enter repair mode, fetch entries 37-54 from the other members, then start this node.
 """,
-    cut_into_the_last_record: f"""\
+    truncate_the_last_record: f"""\
 FAILURE  mark       durable up to seq 80, but the log is readable only up to seq 78
 FAILURE  records    78 entries in 39 records can be read; 1 error
           readable  1-78
@@ -324,7 +300,7 @@ FAILURE  records    78 entries in 39 records can be read; 1 error
 
 `kvnode start` would enter repair mode, fetch entries 71-72 from the other members, then start this node.
 """,
-    spoil_the_mark: f"""\
+    corrupt_the_mark: f"""\
 FAILURE  mark       cannot be read: checksum mismatch, so the last durable seq is unknown
 
 `kvnode start` would start this node {UNTIL} its mark file.
@@ -334,17 +310,17 @@ FAILURE  mark       cannot be read: the file is missing, so the last durable seq
 
 `kvnode start` would start this node {UNTIL} its mark file.
 """,
-    spoil_a_hard_state: """\
+    corrupt_a_hard_state: """\
 WARNING  ballot     one of the two copies of the hard state is corrupt
 
 `kvnode start` would start this node.
 """,
-    spoil_both_hard_states: f"""\
+    corrupt_both_hard_states: f"""\
 FAILURE  ballot     both copies of the hard state are corrupt (checksum mismatch){NO_VOTE}
 
 `kvnode start` would start this node {UNTIL} its ballot file.
 """,
-    spoil_hard_state_and_record: f"""\
+    corrupt_hard_state_and_record: f"""\
 FAILURE  ballot     both copies of the hard state are corrupt (checksum mismatch){NO_VOTE}
 FAILURE  records    78 entries in 39 records can be read; 1 error
           readable  1-22, 25-80
@@ -353,7 +329,7 @@ FAILURE  records    78 entries in 39 records can be read; 1 error
 `kvnode start` would enter repair mode, fetch entries 23-24 from the other members, then start this node {UNTIL} \
 its ballot file.
 """,
-    spoil_the_identity: f"""\
+    corrupt_the_identity: f"""\
 FAILURE  identity   cannot be read: checksum mismatch; its segments belong to node A
 WARNING  vote       unknown without the identity file
 
@@ -366,7 +342,7 @@ FAILURE  mark       cannot be read: the file is missing, so the last durable seq
 
 `kvnode start` would start this node {UNTIL} its identity file and its mark file.
 """,
-    put_strange_things_in: """\
+    add_unexpected_files: """\
 WARNING  files      unexpected file 'notes.txt'; ballot has mode 0640, so other users can access it; mark.tmp is \
 left over and will be removed at startup
 
@@ -407,7 +383,7 @@ def test_what_is_wrong_is_named(damage: Callable[[Path], None], text: str, data:
     damage(data)
     before = tree(data)
     result = verify(data)
-    assert what_is_wrong(result) == text
+    assert problems_in(result) == text
     assert (result.exit_code, result.stderr) == (1 if FAILURE in text else 0, "")
     assert tree(data) == before
 
@@ -418,7 +394,7 @@ def test_the_right_to_vote_was_taken_away(data: Path) -> None:
     log.close()
     kept = sum(path.stat().st_size for path in (data / "discarded").iterdir())
     result = verify(data)
-    assert what_is_wrong(result) == (
+    assert problems_in(result) == (
         "WARNING  vote       non-voter until it has caught up with a leader: "
         "The records were not those of the others.\n"
         "\n`kvnode start` would start this node.\n"
@@ -449,7 +425,7 @@ def test_a_directory_whose_making_was_interrupted(data: Path) -> None:
     (data / "mark.tmp").write_bytes(b"")
     result = verify(data)
     last = "`kvnode start` would initialize this directory again, because nothing was ever written to it.\n"
-    assert what_is_wrong(result).endswith("\n\n" + last)
+    assert problems_in(result).endswith("\n\n" + last)
     assert FAILURE not in result.stdout
     assert result.exit_code == 0
 
@@ -474,7 +450,7 @@ def test_a_path_that_is_no_text(data: Path) -> None:
     place = data.with_name(os.fsdecode(b"\xff"))
     data.rename(place)
     done = subprocess.run([*program("kvnode"), "verify", place], capture_output=True, check=False)
-    assert (done.returncode, done.stdout.decode()) == (0, IN_ORDER)
+    assert (done.returncode, done.stdout.decode()) == (0, INTACT)
     segment(place, 1).write_bytes(b"")
     done = subprocess.run([*program("kvnode"), "verify", place], capture_output=True, check=False)
     assert (done.returncode, done.stderr) == (1, b"")
@@ -483,12 +459,12 @@ def test_a_path_that_is_no_text(data: Path) -> None:
 
 
 def test_json_is_one_object_with_all_that_the_lines_say(data: Path) -> None:
-    spoil_a_record(data)
+    corrupt_a_record(data)
     result = verify("--json", data)
     found = json.loads(result.stdout)
     assert result.exit_code == 1
     checks = {check.pop("check"): check for check in found.pop("checks")}
-    assert list(checks) == [line[9:19].strip() for line in IN_ORDER.splitlines()[:11]]
+    assert list(checks) == [line[9:19].strip() for line in INTACT.splitlines()[:11]]
     place = {"path": str(segment(data, 19)), "offset": 261, "reason": "checksum mismatch"}
     readable = {"status": "readable", "path": None, "offset": None, "reason": ""}
     assert checks["records"] == {
@@ -525,11 +501,11 @@ def test_json_is_one_object_with_all_that_the_lines_say(data: Path) -> None:
     }
 
 
-# What it says of a start comes true
+# Predicting the outcome of a start
 
 
-def what_start_does(data: Path) -> str:
-    """Of this very directory, which is changed by it. A node with holes heals them: that far it is taken here."""
+def outcome_of_start(data: Path) -> str:
+    """Recover the log, which modifies it, and return the outcome. A log with gaps is only opened for repair."""
     try:
         opened = open_log(data, cluster_id=CLUSTER, node_id="A", members=MEMBERS, options=OPTIONS)
     except DamageError as error:
@@ -552,12 +528,12 @@ def _outcome_of(opened: Recovered) -> str:
 @pytest.mark.parametrize("damage", list(BAD), ids=lambda damage: damage.__name__)
 def test_a_start_does_what_was_said(damage: Callable[[Path], None], data: Path) -> None:
     damage(data)
-    said = examine(data)["start"]["outcome"]
-    assert what_start_does(data) == said
+    predicted = examine(data)["start"]["outcome"]
+    assert outcome_of_start(data) == predicted
 
 
 def test_a_start_does_what_was_said_whatever_byte_is_bad(good: Path, tmp_path: Path) -> None:
-    """A flipped byte here and there in every file; tests/crash has all of them."""
+    """This test flips a sample of the bytes in every file. The tests in tests/crash flip all of them."""
     data = tmp_path / "A"
     names = [path.name for path in good.iterdir() if path.is_file() and path.name != "lock"]
     outcomes = set()
@@ -566,9 +542,9 @@ def test_a_start_does_what_was_said_whatever_byte_is_bad(good: Path, tmp_path: P
         for offset in range(0, size, 97) if name.endswith(".log") else [*range(0, min(size, 80), 7), size - 1]:
             shutil.copytree(good, data)
             flip(data / name, offset)
-            said = examine(data)["start"]["outcome"]
-            assert what_start_does(data) == said, f"{name} at {offset}"
-            outcomes.add(said)
+            predicted = examine(data)["start"]["outcome"]
+            assert outcome_of_start(data) == predicted, f"{name} at {offset}"
+            outcomes.add(predicted)
             shutil.rmtree(data)
     assert outcomes == {Outcome.STARTS, Outcome.HEALS, Outcome.REJOINS}
 
@@ -580,10 +556,10 @@ def test_a_start_does_what_was_said_wherever_the_log_ends(good: Path, tmp_path: 
         for count in (97, *range(1, 455, 31)):
             shutil.copytree(good, data)
             lower_mark(data, marked)
-            cut_end(segment(data, 73), count)
-            said = examine(data)["start"]["outcome"]
-            assert what_start_does(data) == said, f"{count} bytes less, mark at {marked}"
-            outcomes.add(said)
+            truncate_by(segment(data, 73), count)
+            predicted = examine(data)["start"]["outcome"]
+            assert outcome_of_start(data) == predicted, f"{count} bytes less, mark at {marked}"
+            outcomes.add(predicted)
             shutil.rmtree(data)
     assert outcomes == {Outcome.STARTS, Outcome.CUTS, Outcome.REJOINS}
 
@@ -592,12 +568,12 @@ def test_a_start_does_what_was_said_wherever_the_log_ends(good: Path, tmp_path: 
 def test_files_of_another_user(data: Path) -> None:
     os.chown(data / "mark", 4711, 4711)
     os.chown(segment(data, 1), 4711, 4711)
-    assert what_is_wrong(verify(data)).startswith(
+    assert problems_in(verify(data)).startswith(
         "WARNING  files      a user other than the directory's owner owns 00000000000000000001.log, mark\n"
     )
 
 
-# A directory that is open
+# Directories in use
 
 
 def churn(log: WriteAheadLog) -> None:
@@ -615,16 +591,18 @@ def churn(log: WriteAheadLog) -> None:
 
 
 @pytest.mark.system
-@pytest.mark.parametrize("is_told", [True, False], ids=["told by the system", "not told"])
-def test_a_live_directory_is_never_called_damaged(is_told: bool, data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    if not is_told:
-        monkeypatch.setattr(surroundings, "LOCKS", data / "none")
+@pytest.mark.parametrize("is_visible", [True, False], ids=["lock visible", "lock hidden"])
+def test_a_live_directory_is_never_called_damaged(
+    is_visible: bool, data: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if not is_visible:
+        monkeypatch.setattr(directory_info, "LOCKS", data / "none")
     with closing(open_one(data)) as log, ThreadPoolExecutor(1) as pool:
         writer = pool.submit(churn, log)
         while not writer.done():
-            verdict = examine(data)
-            assert verdict["status"] != FAILURE, verdict["checks"]
-            assert verdict["process_id"] == (os.getpid() if is_told else None)
+            report = examine(data)
+            assert report["status"] != FAILURE, report["checks"]
+            assert report["process_id"] == (os.getpid() if is_visible else None)
         writer.result()
 
 
@@ -642,14 +620,14 @@ def test_who_has_it_open_is_told_and_what_is_being_written_is_no_fault(data: Pat
 
 def test_damage_in_a_live_directory_is_found_all_the_same(data: Path) -> None:
     log = open_one(data)
-    spoil_a_record(data)
+    corrupt_a_record(data)
     result = verify(data)
     log.close()
     assert "damaged   23-24  00000000000000000019.log at offset 261: checksum mismatch\n" in result.stdout
     assert result.exit_code == 1
 
 
-# What is no data directory
+# Paths that are not data directories
 
 
 def refusal(path: Path) -> str:
@@ -701,7 +679,7 @@ def test_pipes_and_links_are_not_waited_for(data: Path) -> None:
 
 @pytest.mark.system
 def test_the_status_has_a_colour_on_a_terminal(data: Path) -> None:
-    spoil_a_record(data)
+    corrupt_a_record(data)
     leave_garbage(data)
     code, text = run_on_terminal([*program("kvnode"), "verify", str(data)])
     assert code == 1

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import socket
 import threading
 from collections.abc import Callable
@@ -16,23 +15,24 @@ from click.testing import CliRunner, Result
 from kvnode.admin import offline_repair
 from kvnode.cli import main
 from kvnode.log.record import Record, encode
-from tests.support.cli.damaged_logs import CLUSTER, cut_end, flip, make, open_one, records, segment
+from tests.support.cli.damaged_logs import (
+    CLUSTER,
+    corrupt_a_header,
+    corrupt_a_record,
+    corrupt_two_ranges,
+    flip,
+    lose_the_first_segment,
+    open_one,
+    records,
+    segment,
+    truncate_by,
+)
 from tests.support.cli.small_logs import tree
 from tests.support.runtime.fake_member import FakeMember
 
 pytestmark = pytest.mark.system
 
 START = "`kvnode start` would start this node.\n"
-
-
-@pytest.fixture(scope="module")
-def good(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return make(tmp_path_factory.mktemp("good") / "A")
-
-
-@pytest.fixture
-def data(good: Path, tmp_path: Path) -> Path:
-    return Path(shutil.copytree(good, tmp_path / "A"))
 
 
 def repair(data: Path, *members: object) -> Result:
@@ -48,30 +48,13 @@ def logs(directory: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in directory.glob("*.log")}
 
 
-def spoil_a_record(data: Path) -> None:
-    flip(segment(data, 19), 300)
-
-
-def spoil_two_places(data: Path) -> None:
-    flip(segment(data, 19), 300)
-    segment(data, 55).unlink()
-
-
-def lose_the_first_segment(data: Path) -> None:
-    segment(data, 1).unlink()
-
-
-def spoil_a_header(data: Path) -> None:
-    flip(segment(data, 37), 20)
-
-
-HEALED = {
-    spoil_a_record: """\
+REPAIRED = {
+    corrupt_a_record: """\
 {data}: node A, 1 range to repair
   {data}/00000000000000000019.log at offset 261: entries 23 to 24: checksum mismatch.
 repaired 1 of 1 range: 2 entries from {member}, 97 bytes
 """,
-    spoil_two_places: """\
+    corrupt_two_ranges: """\
 {data}: node A, 2 ranges to repair
   {data}/00000000000000000019.log at offset 261: entries 23 to 24: checksum mismatch.
   {data}/00000000000000000073.log at offset 0: entries 55 to 72: the previous segment is missing.
@@ -82,7 +65,7 @@ repaired 2 of 2 ranges: 20 entries from {member}, 970 bytes
   {data}/00000000000000000019.log at offset 0: entries 1 to 18: the previous segment is missing.
 repaired 1 of 1 range: 18 entries from {member}, 869 bytes
 """,
-    spoil_a_header: """\
+    corrupt_a_header: """\
 {data}: node A, 1 range to repair
   {data}/00000000000000000037.log at offset 0: no entries (before seq 37): the segment header is corrupt: \
 checksum mismatch.
@@ -91,41 +74,41 @@ repaired 1 of 1 range
 }
 
 
-@pytest.mark.parametrize(("damage", "text"), list(HEALED.items()), ids=lambda item: getattr(item, "__name__", ""))
+@pytest.mark.parametrize(("damage", "text"), list(REPAIRED.items()), ids=lambda item: getattr(item, "__name__", ""))
 def test_what_was_lost_is_put_back_byte_for_byte(
     damage: Callable[[Path], None], text: str, good: Path, data: Path
 ) -> None:
     damage(data)
-    with member() as giver:
-        result = repair(data, giver.address)
-    assert result.stdout == text.format(data=data, member=giver.address) + START
+    with member() as peer:
+        result = repair(data, peer.address)
+    assert result.stdout == text.format(data=data, member=peer.address) + START
     assert (result.exit_code, result.stderr) == (0, "")
     assert logs(data) == logs(good)
-    assert giver.hellos == [["kvnode peer", 1, CLUSTER, "A", "", "records"]]
+    assert peer.hellos == [["kvnode peer", 1, CLUSTER, "A", "", "records"]]
 
 
 def test_a_log_in_order_is_left_alone(good: Path, data: Path) -> None:
-    with member() as giver:
-        result = repair(data, giver.address)
+    with member() as peer:
+        result = repair(data, peer.address)
     assert result.stdout == f"{data}: node A, nothing to fetch\n{START}"
     assert result.exit_code == 0
-    assert giver.asked == []
+    assert peer.asked == []
     before, after = tree(good), tree(data)
     assert {path.replace(str(data), ""): digest for path, digest in after.items() if "lock" not in path} == {
         path.replace(str(good), ""): digest for path, digest in before.items() if "lock" not in path
     }
 
 
-# What it leaves to a start
+# Corruption that only `kvnode start` can repair
 
 UNTIL = "as a non-voter until it has caught up with a leader, because it lost"
 
 
 def test_the_end_of_the_log_takes_a_leader(data: Path) -> None:
-    cut_end(segment(data, 73), 5)
+    truncate_by(segment(data, 73), 5)
     before = tree(data)
-    with member() as giver:
-        result = repair(data, giver.address)
+    with member() as peer:
+        result = repair(data, peer.address)
     assert (
         result.stdout
         == f"""\
@@ -147,12 +130,12 @@ FAILURE  tail       durable entries at the end of the log cannot be read
 
 
 def test_holes_are_healed_where_something_else_takes_a_leader(good: Path, data: Path) -> None:
-    spoil_two_places(data)
+    corrupt_two_ranges(data)
     for offset in (20, 4096 + 20):
         flip(data / "ballot", offset)
     flip(data / "identity", 20)
-    with member() as giver:
-        result = repair(data, giver.address)
+    with member() as peer:
+        result = repair(data, peer.address)
     assert "repaired 2 of 2 ranges" in result.stdout
     assert result.stdout.endswith(
         f"\n`kvnode start` would start this node {UNTIL} its identity file and its ballot file.\n"
@@ -161,11 +144,11 @@ def test_holes_are_healed_where_something_else_takes_a_leader(good: Path, data: 
     assert logs(data) == logs(good)
 
 
-# Members that do not have everything
+# Members that lack entries
 
 
 def test_two_members_with_damage_of_their_own_have_all_of_it_together(good: Path, data: Path) -> None:
-    spoil_two_places(data)
+    corrupt_two_ranges(data)
     with member(damaged=[23, 61]) as first, member(damaged=[57, 65]) as second:
         result = repair(data, first.address, second.address)
     fetched = f"6 entries from {second.address}, 14 entries from {first.address}"
@@ -175,7 +158,7 @@ def test_two_members_with_damage_of_their_own_have_all_of_it_together(good: Path
 
 
 def test_what_nobody_has_is_named_and_the_rest_stays_healed(good: Path, data: Path) -> None:
-    spoil_two_places(data)
+    corrupt_two_ranges(data)
     with member(damaged=[60]) as first, FakeMember(CLUSTER, records(29)) as second:
         result = repair(data, first.address, second.address)
     assert result.stderr == (
@@ -187,13 +170,13 @@ def test_what_nobody_has_is_named_and_the_rest_stays_healed(good: Path, data: Pa
     assert "missing   55-72  00000000000000000073.log: the previous segment is missing\n" in result.stdout
     assert result.exit_code == 1
     assert logs(data).keys() == logs(good).keys() - {segment(data, 55).name}
-    with member() as giver:
-        assert repair(data, giver.address).exit_code == 0
+    with member() as peer:
+        assert repair(data, peer.address).exit_code == 0
     assert logs(data) == logs(good)
 
 
-def other_history(count: int) -> list[Record]:
-    """The same records up to entry 54, then `count` that never came to be."""
+def diverged_records(count: int) -> list[Record]:
+    """Return the usual records up to seq 54, followed by `count` that were never committed."""
     made = records(27)
     for _ in range(count):
         last = made[-1]
@@ -204,7 +187,7 @@ def other_history(count: int) -> list[Record]:
 @pytest.mark.parametrize("count", [4, 18, 30])
 def test_a_member_with_another_history_does_not_lead_astray(count: int, good: Path, data: Path) -> None:
     segment(data, 55).unlink()
-    with FakeMember(CLUSTER, other_history(count)) as wrong, member() as right:
+    with FakeMember(CLUSTER, diverged_records(count)) as wrong, member() as right:
         result = repair(data, wrong.address, right.address)
         assert f"repaired 1 of 1 range: 18 entries from {right.address}, " in result.stdout
         assert result.exit_code == 0
@@ -217,33 +200,33 @@ def test_a_member_with_another_history_does_not_lead_astray(count: int, good: Pa
     assert list(data.glob("*.tmp")) == []
 
 
-# Members that come and go
+# Lost connections
 
 
 def test_a_connection_that_breaks_is_made_again_and_gone_on_with(good: Path, data: Path) -> None:
     segment(data, 55).unlink()
-    with member(hangs_up_after=2) as giver:
-        result = repair(data, giver.address)
+    with member(hangs_up_after=2) as peer:
+        result = repair(data, peer.address)
     assert result.exit_code == 0
     assert logs(data) == logs(good)
-    assert giver.asked == [54, 56, 58, 60, 62, 64, 66, 68, 70]
-    assert len(giver.hellos) == 5
+    assert peer.asked == [54, 56, 58, 60, 62, 64, 66, 68, 70]
+    assert len(peer.hellos) == 5
 
 
 def test_a_member_that_stays_away_and_once_more_later(good: Path, data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(offline_repair, "PATIENCE_S", 0.0)
-    spoil_two_places(data)
-    with member(hangs_up_after=3) as giver:
-        result = repair(data, giver.address)
-    assert f"no member could supply entries 55 to 72: {giver.address} closed the connection" in result.stderr
+    corrupt_two_ranges(data)
+    with member(hangs_up_after=3) as peer:
+        result = repair(data, peer.address)
+    assert f"no member could supply entries 55 to 72: {peer.address} closed the connection" in result.stderr
     assert "repaired 1 of 2 ranges" in result.stdout
     assert result.exit_code == 1
-    with member() as giver:
-        assert repair(data, giver.address).exit_code == 0
+    with member() as peer:
+        assert repair(data, peer.address).exit_code == 0
     assert logs(data) == logs(good)
 
 
-# What cannot begin
+# Refusals
 
 
 def refusal(result: Result) -> str:
@@ -259,14 +242,14 @@ def closed_port() -> int:
 
 def test_the_node_runs(data: Path) -> None:
     log = open_one(data)
-    with member() as giver:
-        text = refusal(repair(data, giver.address))
+    with member() as peer:
+        text = refusal(repair(data, peer.address))
     log.close()
     assert text == (
         f"{data} is in use by process {os.getpid()}: node A is running. A node repairs its log automatically; "
         "to repair it manually, stop the node first."
     )
-    assert giver.hellos == []
+    assert peer.hellos == []
 
 
 def test_nothing_listens(data: Path) -> None:
@@ -275,25 +258,25 @@ def test_nothing_listens(data: Path) -> None:
 
 
 def test_one_of_two_can_not_be_reached(good: Path, data: Path) -> None:
-    spoil_a_record(data)
+    corrupt_a_record(data)
     port = closed_port()
-    with member() as giver:
-        result = repair(data, f"127.0.0.1:{port}", giver.address)
+    with member() as peer:
+        result = repair(data, f"127.0.0.1:{port}", peer.address)
     assert result.stderr == f"kvnode: cannot connect to 127.0.0.1:{port}: connection refused\n"
     assert result.exit_code == 0
     assert logs(data) == logs(good)
 
 
 def test_another_cluster(data: Path) -> None:
-    with FakeMember("0" * 32, records()) as giver:
+    with FakeMember("0" * 32, records()) as peer:
         assert (
-            refusal(repair(data, giver.address))
-            == f"the member at {giver.address} refused the handshake: another cluster"
+            refusal(repair(data, peer.address))
+            == f"the member at {peer.address} refused the handshake: another cluster"
         )
 
 
 class ClientPort:
-    """A node's port for clients: an error to what is no request, INFO to who asks for that."""
+    """A fake client port that rejects a peer handshake and answers INFO."""
 
     def __init__(self, peer_port: int) -> None:
         self._listener = socket.create_server(("127.0.0.1", 0))
@@ -323,10 +306,10 @@ class ClientPort:
 
 
 def test_the_port_for_clients_leads_to_the_one_for_members(good: Path, data: Path) -> None:
-    spoil_a_record(data)
-    with member() as giver, ClientPort(giver.address.port) as clients:
+    corrupt_a_record(data)
+    with member() as peer, ClientPort(peer.address.port) as clients:
         result = repair(data, clients.address)
-    text = f"kvnode: {clients.address} is a client port; using the peer port {giver.address} instead\n"
+    text = f"kvnode: {clients.address} is a client port; using the peer port {peer.address} instead\n"
     assert result.stderr == text
     assert result.exit_code == 0
     assert logs(data) == logs(good)
@@ -350,7 +333,7 @@ def test_addresses_and_directories_that_are_none(data: Path, tmp_path: Path) -> 
 def test_repair_warns_if_the_directory_belongs_to_another_user(data: Path) -> None:
     segment(data, 19).unlink()
     os.chown(data, 65534, -1)
-    with member() as giver:
-        result = repair(data, giver.address)
+    with member() as peer:
+        result = repair(data, peer.address)
     assert result.exit_code == 0
     assert f"run: chown -R 65534 {data}" in result.stderr

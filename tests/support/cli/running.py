@@ -1,4 +1,4 @@
-"""Runs the backup and restore commands, and checks their exit codes."""
+"""Runs `kvnode` commands in the test process, and checks their exit codes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def done(*words: str) -> str:
 
 
 def refused(*words: str, code: int = 2) -> str:
-    """The one line that says why."""
+    """Check that the command fails without creating or deleting files, and return its one-line error."""
     before = sorted(Path().rglob("*"))
     result = run(*words)
     assert result.exit_code == code, result.output
@@ -30,3 +30,10 @@ def refused(*words: str, code: int = 2) -> str:
     assert sorted(Path().rglob("*")) == before
     (line,) = result.stderr.splitlines()
     return line.removeprefix("kvnode: ")
+
+
+def output_of(*arguments: object, code: int = 0) -> str:
+    """Check the exit code, and return standard output and standard error together."""
+    result = CliRunner().invoke(main, [str(argument) for argument in arguments], catch_exceptions=False)
+    assert result.exit_code == code, result.output
+    return result.output

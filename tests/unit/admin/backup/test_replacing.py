@@ -12,7 +12,7 @@ import pytest
 from kvnode.cli.common import warn
 from kvnode.log.files import RealFiles
 from kvnode.log.record import frame
-from tests.support.cli.restoring import NEW, done, refused, run
+from tests.support.cli.running import NEW, done, refused, run
 from tests.support.cli.small_logs import append, open_or_make
 
 FILE, PREVIOUS = Path("nightly"), Path("nightly.previous")
