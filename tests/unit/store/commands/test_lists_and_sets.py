@@ -165,6 +165,7 @@ def test_commands_near_the_ends_of_a_long_list_run_at_once(long_list):
 def test_a_long_search_is_not_affected_by_later_writes(long_list):
     long_read = long_list.start("LPOS", "l", SEARCH_SLICE + 50)
     assert next(long_read) == DETACHED
+    long_list.execute("LSET", "l", SEARCH_SLICE + 50, "changed")
     long_list.execute("LPOP", "l", 10)
     assert drain(long_read) == SEARCH_SLICE + 50
 

@@ -170,6 +170,7 @@ def test_counters_stop_at_the_largest_integer():
         ("XGROUP CREATECONSUMER s g", [bytes(NAME_BYTES_MAX + 1)]),
         ("XREADGROUP GROUP g", [bytes(NAME_BYTES_MAX + 1), b"COUNT", b"1", b"STREAMS", b"s", b">"]),
         ("XCLAIM s g", [bytes(NAME_BYTES_MAX + 1), b"0", b"1", b"FORCE"]),
+        ("XCLAIM s g c 0", [*range(1, 51), "FORCE", "LASTID", "9"]),  # It moves the group before it fails.
         ("XREAD STREAMS", [b"1"] * 4_002),
         ("XRANGE s - +", []),
         ("XINFO STREAM s FULL COUNT 0", []),
