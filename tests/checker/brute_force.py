@@ -14,14 +14,14 @@ def is_linearizable(history: Iterable[Operation], model: Model) -> bool:
     known = [operation for operation in operations if operation.status is OK]
     unknown = [operation for operation in operations if operation.status is not OK]
     return any(
-        _keeps_time(order) and _explains(order, model)
+        _respects_real_time(order) and _explains(order, model)
         for size in range(len(unknown) + 1)
         for chosen in combinations(unknown, size)
         for order in permutations((*known, *chosen))
     )
 
 
-def _keeps_time(order: tuple[Operation, ...]) -> bool:
+def _respects_real_time(order: tuple[Operation, ...]) -> bool:
     return all(earlier.invoked <= later.returned for earlier, later in combinations(order, 2))
 
 

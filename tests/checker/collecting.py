@@ -10,20 +10,20 @@ from kvnode.node.service.transactions import QUEUED
 from kvnode.reply import OK, CommandError
 from kvnode.store.command_table import find, resolve
 
-AN_ERROR: Final[Any] = object()
-"""No matter which."""
+ANY_ERROR: Final[Any] = object()
+"""Matches any error reply."""
 
 
-class Collecting:
-    """`is_watching`: EXEC may answer null, and then nothing was run."""
+class MultiState:
+    """A connection's transaction state. While `is_watching`, EXEC may return null and run nothing."""
 
     def __init__(self) -> None:
         self.is_watching = False
         self._queue: list[list[bytes]] | None = None
-        self._has_fault = False
+        self._has_error = False
 
     def take(self, command: list[bytes]) -> tuple[Any, list[list[bytes]]]:
-        """The reply, where it is known whatever the keys hold, or None; and the commands that are run now."""
+        """Process a command. Return its reply, or None if that depends on the keys, and the commands that run now."""
         spec = None if isinstance(command, Refused) else find(command[0])
         name = "" if spec is None else spec.name
         if self._queue is None and name not in ("MULTI", "EXEC", "DISCARD"):
@@ -32,28 +32,28 @@ class Collecting:
         try:
             row = resolve(command)
         except CommandError as error:
-            self._has_fault = True
+            self._has_error = True
             if name == "EXEC":
                 self._queue = None
             return CommandError(command.text) if isinstance(command, Refused) else error, []
         if self._queue is None:
             if name != "MULTI":
-                return AN_ERROR, []
-            self._queue, self._has_fault = [], False
+                return ANY_ERROR, []
+            self._queue, self._has_error = [], False
             return OK, []
         if row.not_queued:
             return self._end(name, command)
         if (row.sets_mode and name != "SELECT") or row.no_multi:  # The fuzzers select no other database.
-            self._has_fault = True
-            return AN_ERROR, []
+            self._has_error = True
+            return ANY_ERROR, []
         self._queue.append(command)
         return QUEUED, []
 
     def _end(self, name: str, command: list[bytes]) -> tuple[Any, list[list[bytes]]]:
         if name in ("MULTI", "WATCH"):
-            return AN_ERROR, []
+            return ANY_ERROR, []
         commands, self._queue = self._queue or [], None
         if name == "EXEC":
-            return (AN_ERROR, []) if self._has_fault else (None, commands)
+            return (ANY_ERROR, []) if self._has_error else (None, commands)
         self.is_watching = False
         return (OK, []) if name == "DISCARD" else (None, [command])

@@ -24,10 +24,10 @@ from kvnode.store.execution.syntax import Arg
 ROWS = tuple(row for command in COMMANDS for row in (command.subcommands or (command,))) + tuple(
     command for command in COMMANDS if command.subcommands and command.arity == -1
 )
-"""All that can be asked for: a container alone only where that means something."""
+"""Every callable command. A container command is included only if it works without a subcommand."""
 
 KEYS = 3
-RIGHT = {
+VALID = {
     "attribute": (b"LIB-NAME", b"lib-ver"),
     "command-name": (b"get", b"CLIENT|ID", b"nonsense"),
     "count": (b"1", b"10"),
@@ -43,8 +43,8 @@ RIGHT = {
     "timeout": (b"1", b"30"),
     "type": (b"string", b"hash"),
 }
-"""Words that are right for the arguments of these names; for others it is their type that counts."""
-RIGHT_INTEGERS = {
+"""Valid values by argument name. Other arguments get a value for their type."""
+VALID_INTEGERS = {
     "bit": (b"0", b"1"),
     "db": (b"0",),
     "destination-db": (b"0",),
@@ -58,7 +58,7 @@ RIGHT_INTEGERS = {
     "ttl": (b"0", b"100"),
     "value": (b"0", b"1"),
 }
-RIGHT_STRINGS = {
+VALID_STRINGS = {
     **dict.fromkeys(("id", "lastid", "last-id", "end"), (b"5-1", b"7", b"99999999999999")),
     **dict.fromkeys(("start", "stop", "threshold", "max-deleted-id"), (b"0", b"2")),
     **{symbol: (symbol.encode(),) for symbol in "*$~="},
@@ -71,10 +71,10 @@ BLOCK_MS = (b"1", b"10")
 INTEGERS = (b"1", b"-1", b"42")
 NUMBERS = {"double": (b"1.5", b"-3"), "unix-time": (b"1", b"99999999999")}
 PATTERNS = (b"*", b"?", b"[a-c]*", b"[", b"nothing")
-ODD = (b"", b"\xff\xfe\x00", b"\r\n", b"0", b"-1", b"1.5", b"+1", b"9223372036854775808", b"GET", b"ON", b"*" * 50)
+UNUSUAL = (b"", b"\xff\xfe\x00", b"\r\n", b"0", b"-1", b"1.5", b"+1", b"9223372036854775808", b"GET", b"ON", b"*" * 50)
 LETTERS = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ"
 
-FAULTS = (
+PROTOCOL_ERRORS = (
     b"*x\r\n",
     b"*1\r\n:1\r\n",
     b"*1\r\n$-1\r\n",
@@ -87,9 +87,9 @@ FAULTS = (
     b"POST / HTTP/1.1\r\n",
     b"\x16\x03\x01\x02\x00\x01",
 )
-"""No protocol: each ends the connection."""
-NOTHING = (b"\r\n", b"\n", b"*0\r\n", b"*-1\r\n")
-"""Requests without a word, which are passed over."""
+"""Each of these makes the node close the connection."""
+EMPTY_REQUESTS = (b"\r\n", b"\n", b"*0\r\n", b"*-1\r\n")
+"""The node ignores these."""
 
 
 class Speech:
@@ -100,25 +100,25 @@ class Speech:
         self._words = 0
 
     def word(self) -> bytes:
-        """One that nobody has said before."""
+        """Return a new unique argument."""
         self._words += 1
         return b"%b%d" % (self.prefix, self._words)
 
     def right(self, row: CommandSpec | None = None) -> list[bytes]:
-        """A command that is as its row says."""
+        """Return a command that follows the syntax of `row`, or of a random command."""
         row = row or self._random.choice(ROWS)
         command = row.name.encode().split(b"|")
-        counted = False
+        follows_numkeys = False
         for arg in row.arguments:
             words = self._some(arg)
-            if counted and arg.type == "key" and not arg.optional:
+            if follows_numkeys and arg.type == "key" and not arg.optional:
                 command[-1] = b"%d" % len(words)
-            counted = arg.name == "numkeys"
+            follows_numkeys = arg.name == "numkeys"
             command += words
         return command
 
     def _some(self, arg: Arg) -> list[bytes]:
-        """The words for an argument: none where it may be missing, several where there may be several."""
+        """Generate one argument. An optional one may be omitted, and a repeatable one may be repeated."""
         random = self._random
         if arg.optional and random.random() < 0.5:
             return []
@@ -142,12 +142,12 @@ class Speech:
             return [*token, random.choice(BLOCK_SECONDS)]
         if arg.token == "BLOCK":
             return [*token, random.choice(BLOCK_MS)]
-        if arg.name in RIGHT:
-            return [*token, random.choice(RIGHT[arg.name])]
+        if arg.name in VALID:
+            return [*token, random.choice(VALID[arg.name])]
         if arg.type == "integer":
-            return [*token, random.choice(RIGHT_INTEGERS.get(arg.name, INTEGERS))]
-        if arg.type == "string" and arg.name in RIGHT_STRINGS:
-            return [*token, random.choice(RIGHT_STRINGS[arg.name])]
+            return [*token, random.choice(VALID_INTEGERS.get(arg.name, INTEGERS))]
+        if arg.type == "string" and arg.name in VALID_STRINGS:
+            return [*token, random.choice(VALID_STRINGS[arg.name])]
         if arg.type in NUMBERS:
             return [*token, random.choice(NUMBERS[arg.type])]
         if arg.type == "pattern":
@@ -155,51 +155,51 @@ class Speech:
         return [*token, random.choice((b"5", self.word()))]
 
     def wrong(self, command: Sequence[bytes]) -> list[bytes]:
-        """The command with something about it that is not as it should be; it may mean something all the same."""
+        """Return a randomly mutated command, which may still be valid."""
         random = self._random
         words = list(command)
         at = random.randrange(len(words))
-        name = random.randrange(min(2, len(words)))  # a command's, or that of a subcommand
-        way = random.randrange(7)
-        if way == 0:
+        name = random.randrange(min(2, len(words)))  # the position of the command or subcommand name
+        mutation = random.randrange(7)
+        if mutation == 0:
             words[name] = bytes(letter ^ (random.choice((0, 32)) if letter > 64 else 0) for letter in words[name])
-        elif way == 1:
+        elif mutation == 1:
             words[name] = bytes(random.choices(LETTERS, k=len(words[name])))
-        elif way == 2 and len(words) > 1:
+        elif mutation == 2 and len(words) > 1:
             del words[at]
-        elif way == 3:
-            words.insert(at + 1, random.choice((*ODD, self.word())))
-        elif way == 4:
+        elif mutation == 3:
+            words.insert(at + 1, random.choice((*UNUSUAL, self.word())))
+        elif mutation == 4:
             words[at] = self.word() + b"x" * random.choice((10, 300, 3000))
-        elif way == 5:
+        elif mutation == 5:
             words[name], words[at] = words[at], words[name]
         else:
-            words[at] = random.choice(ODD)
+            words[at] = random.choice(UNUSUAL)
         return words
 
     def written(self, command: Sequence[bytes]) -> bytes:
-        """What goes over the connection."""
+        """Encode a command as a RESP array or, occasionally, inline."""
         random = self._random
-        before = random.choice(NOTHING) if random.random() < 0.02 else b""
+        before = random.choice(EMPTY_REQUESTS) if random.random() < 0.02 else b""
         if random.random() < 0.1:
-            return before + b" ".join(map(_typed, command)) + random.choice((b"\r\n", b"\n"))
+            return before + b" ".join(map(_inline, command)) + random.choice((b"\r\n", b"\n"))
         packed: bytes = pack_command(tuple(command))  # type: ignore[arg-type]
         return before + packed
 
     def damaged(self, data: bytes) -> bytes:
-        """Requests whose framing is wrong somewhere."""
+        """Break the framing of encoded requests at a random point."""
         random = self._random
         if random.random() < 0.5:
             ends = [match.end() for match in re.finditer(rb"\r\n", data)]
             at = random.choice((0, *ends[:-1]))
-            return data[:at] + random.choice(FAULTS) + data[at:]
-        places = [match.start() for match in re.finditer(rb"[\r\n*$]", data)]
-        at = random.choice(places)
+            return data[:at] + random.choice(PROTOCOL_ERRORS) + data[at:]
+        offsets = [match.start() for match in re.finditer(rb"[\r\n*$]", data)]
+        at = random.choice(offsets)
         return data[:at] + random.choice((b"", b"0", b"$", b"\r\n", b" ")) + data[at + 1 :]
 
 
-def _typed(word: bytes) -> bytes:
-    """As one types it into `nc`."""
+def _inline(word: bytes) -> bytes:
+    """Quote an argument for an inline command."""
     if re.fullmatch(rb"[\w.*-]+", word):
         return word
     return b'"' + b"".join(b"\\x%02x" % byte for byte in word) + b'"'

@@ -1,10 +1,10 @@
 """A protocol fuzzer for one connection, with a model that predicts the replies.
 
-    talk = Conversation(Random(1), b"mine.", LIMITS)
-    data = talk.say()                       generates valid and invalid commands, possibly with a protocol error
-    talk.sent(data)                         records the bytes as they are sent, whole or in pieces
-    talk.heard(reply_bytes)                 raises Unexpected if a reply is wrong
-    talk.closed()                           the node closed the connection; raises Unexpected if a reply was still due
+    conversation = Conversation(Random(1), b"mine.", LIMITS)
+    data = conversation.generate()          generates valid and invalid commands, possibly with a protocol error
+    conversation.sent(data)                 records the bytes as they are sent, whole or in pieces
+    conversation.received(reply_bytes)      raises UnexpectedReply if a reply is wrong
+    conversation.closed()                   the node closed the connection; raises it too if a reply was still due
 
 No other client writes to the fuzzer's keys, so the replies must equal those from running the commands in order on a
 private key space. This holds on leaders and followers, in any pipeline and across leader changes. Every command gets
@@ -47,16 +47,15 @@ from kvnode.store.execution.spec import CommandSpec, Kind
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
 from kvnode.store.running import evaluation_of
-from tests.checker.collecting import AN_ERROR, Collecting
+from tests.checker.collecting import ANY_ERROR, MultiState
 from tests.checker.commands import Speech
 
 NOT_APPLIED = ("CLUSTERDOWN ", "LOADING ", "MISCONF ", "ERR max number of clients")
 ANYTHING: Final[Any] = object()
 ANY_VALUE: Final[Any] = object()
-"""Whatever is no error."""
-OTHER_VALUE: Final[Any] = object()
-"""The same, or that the key holds something of another type; some look at what else they were given only if there is
-something."""
+"""Matches any reply that is not an error."""
+ANY_VALUE_OR_WRONG_TYPE: Final[Any] = object()
+"""Also matches a type error, or a syntax error, because some commands parse their options only if the key exists."""
 
 RANDOM: Final = ("HRANDFIELD", "RANDOMKEY", "SRANDMEMBER", "ZRANDMEMBER", "PUBLISH", "SPUBLISH")
 """The model cannot predict these replies, but it knows the keys afterwards."""
@@ -68,14 +67,17 @@ SCRIPT_MS_MAX: Final = 1000.0
 SCRIPT_BYTES_MAX: Final = 1 << 24
 
 
-class Unexpected(AssertionError):
-    """A reply that is not the one that is due."""
+class UnexpectedReply(AssertionError):
+    """A reply differs from the model's prediction, or is missing."""
 
 
 @dataclass(slots=True)
-class Asked:
-    """`runs`: the commands that take effect with it, none where it is queued, all that were with EXEC. `reply`: what it
-    is answered whatever the keys hold, or None."""
+class PendingRequest:
+    """A request that awaits its reply.
+
+    `runs` holds the commands that it executes: none if it is queued, and the whole queue for EXEC. `reply` is the
+    expected reply, or None if that depends on the keys.
+    """
 
     number: int
     command: list[bytes]
@@ -83,7 +85,7 @@ class Asked:
     runs: list[list[bytes]]
     is_silent: bool
     reads_locally: bool
-    tells_seq: bool
+    reports_seq: bool
     is_watching: bool
 
     def __str__(self) -> str:
@@ -102,15 +104,18 @@ class Asked:
         return self.runs == [self.command] and _blocks(self.command)
 
     @property
-    def may_be_in_doubt(self) -> bool:
-        """A leader remembers what is watched, so that it is a write there; and so is all of a transaction."""
+    def may_be_unknown(self) -> bool:
+        """Whether -UNKNOWN is a valid reply. WATCH and EXEC count as writes, because they change the leader's state."""
         changes_scripts = [word.upper() for word in self.command[:2]] in ([b"SCRIPT", b"LOAD"], [b"SCRIPT", b"FLUSH"])
         return self.is_exec or self.may_write or changes_scripts or self.command[0].upper() == b"WATCH"
 
 
 class Conversation:
-    """`may_flush`: others may remove all keys, and this one too; then values are not known. Nor are they where nodes
-    `may_forget`. `victims`: the addresses of connections that it may close."""
+    """The fuzzer and model for one connection.
+
+    `may_flush` lets every client flush all keys. With it or with `may_lose_writes`, values are not checked. `victims`
+    are the addresses of the connections that this one may kill.
+    """
 
     def __init__(
         self,
@@ -120,20 +125,20 @@ class Conversation:
         request_bytes_max: int,
         *,
         may_flush: bool = False,
-        may_forget: bool = False,
+        may_lose_writes: bool = False,
         victims: tuple[bytes, ...] = (),
         on_seq: Callable[[int], None] = lambda seq: None,
     ) -> None:
-        self.asked: deque[Asked] = deque()
-        """What has no reply yet, and is due one if it is not silent."""
+        self.asked: deque[PendingRequest] = deque()
+        """The requests without a reply so far. Silent ones never get one."""
         self.count = 0
-        """Of all that was asked."""
+        """The number of requests sent."""
         self.is_over = False
-        """Nothing that is said from now on is heard: QUIT, or a fault."""
+        """Whether the node reads no more requests, as after QUIT or a protocol error."""
         self._random = random
         self._prefix = prefix
         self._may_flush = may_flush
-        self._knows_values = not may_flush and not may_forget
+        self._knows_values = not may_flush and not may_lose_writes
         self._victims = victims
         self._on_seq = on_seq
         self._parser = Requests(request_bytes_max)
@@ -141,20 +146,20 @@ class Conversation:
         self.keyspace = KeySpace(limits)
         self._evaluation = evaluation_of(self.keyspace)
         self._evaluation.scripts = Scripts(SCRIPT_MS_MAX, SCRIPT_BYTES_MAX, lambda: 0.0)
-        self._collecting = Collecting()
-        self._changes_of_keys = 0
+        self._multi = MultiState()
+        self._key_generation = 0
         self._speech = Speech(random, b"%b0." % prefix)
         self._last: list[bytes] = []
-        self._is_spoilt = self._has_just_blocked = self._is_unpredictable = False
-        self._is_silent = self._skips = self._reads_locally = self._tells_seq = False
+        self._is_multi_aborted = self._has_just_blocked = self._is_unpredictable = False
+        self._is_silent = self._skips = self._reads_locally = self._reports_seq = False
 
     def __repr__(self) -> str:
         return f"Conversation {self._prefix!r} asked={len(self.asked)} over={self.is_over}"
 
-    # Speaking
+    # Requests
 
-    def say(self, commands_max: int) -> bytes:
-        """Up to so many commands, not sent yet."""
+    def generate(self, commands_max: int) -> bytes:
+        """Return up to `commands_max` encoded commands. Report them with `sent` once they are sent."""
         random, speech = self._random, self._speech
         commands = [self._command() for _ in range(random.randint(1, commands_max))]
         data = b"".join(map(speech.written, commands))
@@ -162,7 +167,7 @@ class Conversation:
         return speech.damaged(data) if random.random() < 0.02 and not any(map(_blocks, commands)) else data
 
     def _command(self) -> list[bytes]:
-        """One that does no harm to others."""
+        """Return a random command that does not interfere with other clients."""
         random, speech = self._random, self._speech
         while True:
             command = self._last if self._last and random.random() < 0.3 else speech.right()
@@ -178,7 +183,7 @@ class Conversation:
             if row.name == "QUIT":
                 return self._random.random() < 0.2
             if row.name == "WAIT":
-                return not command[2].isdigit() or 0 < int(command[2]) <= WAIT_MS_MAX  # 0 may be for ever
+                return not command[2].isdigit() or 0 < int(command[2]) <= WAIT_MS_MAX  # 0 may block forever.
             if row.name == "CLIENT|KILL":
                 return command[-1] in self._victims and len(command) < 5
             if row.name == "FAILOVER":
@@ -207,124 +212,124 @@ class Conversation:
         return effect[0] != "IN" and effect[1].startswith(self._prefix)
 
     def sent(self, data: bytes) -> None:
-        """The node will hear this. What it means to it a parser says that gets it in the same pieces."""
+        """Record sent bytes. The model parses them in the same chunks as the node."""
         if self.is_over:
             return
         commands = self._parser.feed(data)
         if self._parser.fault is not None:
             commands = [*commands, Refused(self._parser.fault)]
         for command in commands:
-            self._ask(command)
+            self._track_request(command)
             if self.is_over:
                 return
         self.is_over = self._parser.fault is not None
 
-    def _ask(self, command: list[bytes]) -> None:
+    def _track_request(self, command: list[bytes]) -> None:
         is_silent = self._is_silent or self._skips
         self._skips = False
-        reply, runs = self._collecting.take(command)
+        reply, runs = self._multi.take(command)
         match [word[:10].upper() for word in command] if runs == [command] else []:
             case [b"CLIENT", b"REPLY", (b"ON" | b"OFF" | b"SKIP") as mode]:
                 is_silent = mode != b"ON"
                 self._is_silent = mode == b"OFF" or (mode == b"SKIP" and self._is_silent)
                 self._skips = mode == b"SKIP"
             case [b"CLIENT", b"REPLYSEQ", (b"ON" | b"OFF") as mode]:
-                self._tells_seq = mode == b"ON"
+                self._reports_seq = mode == b"ON"
             case [(b"READONLY" | b"READWRITE") as mode]:
                 self._reads_locally = mode == b"READONLY"
             case [b"RESET"]:
-                is_silent = self._is_silent = self._reads_locally = self._tells_seq = False
+                is_silent = self._is_silent = self._reads_locally = self._reports_seq = False
             case [b"QUIT", *_]:
                 self.is_over = True
         self.count += 1
-        modes = is_silent, self._reads_locally, self._tells_seq, self._collecting.is_watching
-        self.asked.append(Asked(self.count, command, reply, runs, *modes))
+        modes = is_silent, self._reads_locally, self._reports_seq, self._multi.is_watching
+        self.asked.append(PendingRequest(self.count, command, reply, runs, *modes))
         if command[0].upper() in (b"EXEC", b"DISCARD"):
-            self._collecting.is_watching = False
+            self._multi.is_watching = False
 
-    # Hearing
+    # Replies
 
-    def due(self, count: float = inf) -> list[Asked]:
-        """What of the first `count` requests still has to have a reply."""
+    def due(self, count: float = inf) -> list[PendingRequest]:
+        """Return those of the first `count` requests that still need a reply."""
         return [asked for asked in self.asked if asked.number <= count and not asked.is_silent]
 
-    def heard(self, data: bytes) -> None:
+    def received(self, data: bytes) -> None:
         self._reader.feed(data)
         while (reply := self._reader.gets()) is not False:
-            self._hear(reply)
+            self._check_reply(reply)
 
     def closed(self) -> None:
         unanswered = [*takewhile(lambda asked: asked.is_silent, self.asked), *self.due()[:1]]
         if self._has_just_blocked or any(asked.blocks for asked in unanswered):
             return
         if due := self.due():
-            raise Unexpected(f"closed, and no reply to {'; '.join(map(str, due))}")
+            raise UnexpectedReply(f"closed, and no reply to {'; '.join(map(str, due))}")
         if not self.is_over:
-            raise Unexpected("closed without a reason")
+            raise UnexpectedReply("closed without a reason")
 
     def leave(self) -> None:
-        """Nothing more will be said; what was asked is still due."""
+        """Record a half-close. Pending requests still need their replies."""
         self.is_over = True
 
-    def _hear(self, reply: Any) -> None:
+    def _check_reply(self, reply: Any) -> None:
         while self.asked and self.asked[0].is_silent:
-            self._leave_open(self.asked.popleft())
+            self._abandon_keys(self.asked.popleft())
         if not self.asked:
             if isinstance(reply, hiredis.ReplyError) and str(reply).startswith(NOT_APPLIED):
                 return  # too many clients, or shutting down
-            raise Unexpected(f"nobody asked for {reply!r:.200}")
+            raise UnexpectedReply(f"unsolicited reply {reply!r:.200}")
         asked = self.asked.popleft()
         self._has_just_blocked = asked.blocks
-        if asked.tells_seq and not isinstance(reply, hiredis.ReplyError):
+        if asked.reports_seq and not isinstance(reply, hiredis.ReplyError):
             if not isinstance(reply, list) or len(reply) != 2 or not isinstance(reply[0], int):
-                raise Unexpected(f"a reply without its seq: {asked} -> {reply!r:.200}")
+                raise UnexpectedReply(f"a reply without its seq: {asked} -> {reply!r:.200}")
             self._on_seq(reply[0])
             reply = reply[1]
         error = str(reply) if isinstance(reply, hiredis.ReplyError) else ""
         if asked.reply is OK:
-            self._is_spoilt = False
+            self._is_multi_aborted = False
         if error.startswith(NOT_APPLIED):
-            self._is_spoilt |= asked.reply is QUEUED
+            self._is_multi_aborted |= asked.reply is QUEUED
             return
-        if self._is_spoilt and error == ABORTED:
+        if self._is_multi_aborted and error == ABORTED:
             return
         if error.startswith("UNKNOWN "):
-            if not asked.may_be_in_doubt:
-                raise Unexpected(f"a command that changes nothing is in doubt: {asked}")
-            self._leave_open(asked)
+            if not asked.may_be_unknown:
+                raise UnexpectedReply(f"a command that changes nothing has an unknown outcome: {asked}")
+            self._abandon_keys(asked)
             return
         if asked.is_exec and reply is None and asked.is_watching:
             return
         expected = asked.reply if asked.reply is not None else self._expected(asked)
-        if not _fits(reply, expected):
-            shown = "no error" if expected in (ANY_VALUE, OTHER_VALUE) else repr(expected)[:200]
-            raise Unexpected(f"{asked} -> {reply!r:.200}, and not {shown}")
+        if not _matches(reply, expected):
+            shown = "no error" if expected in (ANY_VALUE, ANY_VALUE_OR_WRONG_TYPE) else repr(expected)[:200]
+            raise UnexpectedReply(f"{asked} -> {reply!r:.200}, and not {shown}")
 
-    def _leave_open(self, asked: Asked) -> None:
-        """It may have been applied or not: use other keys from now on."""
+    def _abandon_keys(self, asked: PendingRequest) -> None:
+        """Switch to new keys if this request may have changed the current ones unpredictably."""
         if asked.may_write and any(map(self._is_known, asked.runs)):
             self._last = []
-            self._changes_of_keys += 1
-            self._speech = Speech(self._random, b"%b%d." % (self._prefix, self._changes_of_keys))
+            self._key_generation += 1
+            self._speech = Speech(self._random, b"%b%d." % (self._prefix, self._key_generation))
 
     def _is_known(self, command: list[bytes]) -> bool:
-        """Whether none of its words is a key of those that were given up."""
+        """Whether the command uses no abandoned key."""
         known = self._speech.prefix
         return all(word.startswith(known) for word in command if word.startswith(self._prefix))
 
-    def _expected(self, asked: Asked) -> Any:
-        """Run it here, as the node should have done just now."""
+    def _expected(self, asked: PendingRequest) -> Any:
+        """Run the request on the model and return the expected reply."""
         replies = [self._reply(command, asked) for command in asked.runs]
         self._evaluation.mark_logged(0)
         self.keyspace.journal.commit(0)
         if self._is_unpredictable or self.keyspace.db.expiries.count:  # Only the node knows when the key expires.
             self._is_unpredictable = False
-            self._leave_open(asked)
+            self._abandon_keys(asked)
             self.keyspace.apply([("FLUSHALL",)])
             replies = [ANYTHING if asked.is_exec else ANY_VALUE for _ in replies]
         return replies if asked.is_exec else replies[0]
 
-    def _reply(self, command: list[bytes], asked: Asked) -> Any:
+    def _reply(self, command: list[bytes], asked: PendingRequest) -> Any:
         if isinstance(command, Refused):
             return CommandError(command.text)
         try:
@@ -343,9 +348,9 @@ class Conversation:
         keys = row.keys_of(command)
         others = [key for key in keys if not key.startswith(self._prefix)]
         if others and len(others) < len(keys) and row.kind is Kind.WRITE:
-            self._leave_open(asked)  # a copy of what is there, say
+            self._abandon_keys(asked)  # It may have copied another client's value.
         if others or (asked.reads_locally and row.kind is Kind.READ and not asked.is_exec):
-            return ANYTHING if is_error else OTHER_VALUE
+            return ANYTHING if is_error else ANY_VALUE_OR_WRONG_TYPE
         return ANY_VALUE if (row.name in RANDOM or row.whole) and not is_error else reply
 
 
@@ -364,23 +369,23 @@ def _may_write(command: list[bytes]) -> bool:
     return row.kind is Kind.WRITE
 
 
-def _fits(reply: Any, expected: Any) -> bool:
-    """Errors are equal if their texts are; which protocol was chosen does not matter."""
+def _matches(reply: Any, expected: Any) -> bool:
+    """Compare a reply with the expected one in either protocol version. Errors are compared by their text."""
     if expected is ANYTHING:
         return True
-    if expected is OTHER_VALUE:
+    if expected is ANY_VALUE_OR_WRONG_TYPE:
         of_another_type = "WRONGTYPE", "ERR syntax error", "ERR The specified keys must contain string values"
         return not isinstance(reply, hiredis.ReplyError) or str(reply).startswith(of_another_type)
-    if expected is AN_ERROR or expected is ANY_VALUE:
-        return isinstance(reply, hiredis.ReplyError) is (expected is AN_ERROR)
+    if expected is ANY_ERROR or expected is ANY_VALUE:
+        return isinstance(reply, hiredis.ReplyError) is (expected is ANY_ERROR)
     if isinstance(expected, list):
-        return isinstance(reply, list) and len(reply) == len(expected) and all(map(_fits, reply, expected))
+        return isinstance(reply, list) and len(reply) == len(expected) and all(map(_matches, reply, expected))
     reader = hiredis.Reader()
     reader.feed(encode(expected, RESP2) + encode(expected, RESP3))
-    return _spelled(reply) in (_spelled(reader.gets()), _spelled(reader.gets()))
+    return _comparable(reply) in (_comparable(reader.gets()), _comparable(reader.gets()))
 
 
-def _spelled(reply: Any) -> Any:
+def _comparable(reply: Any) -> Any:
     if isinstance(reply, list):
-        return [*map(_spelled, reply)]
+        return [*map(_comparable, reply)]
     return f"-{reply}" if isinstance(reply, hiredis.ReplyError) else reply

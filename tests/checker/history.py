@@ -45,13 +45,13 @@ _FAILURES = ("CLUSTERDOWN ", "EXECABORT ", "LOADING ", "MISCONF ", "ERR max numb
 
 
 class Error(NamedTuple):
-    """A reply that says no. `text` is without the leading `-`, and without the code where that is `ERR`."""
+    """An error reply. `text` omits the leading `-`, and the code if that is `ERR`."""
 
     text: str
 
 
 class Operation(NamedTuple):
-    """One command of one process. `seq` is the one that `CLIENT REPLYSEQ ON` tells, None where it was not asked for."""
+    """One command of one process. `seq` comes from `CLIENT REPLYSEQ ON`, and is None without it."""
 
     process: Hashable
     kind: str
@@ -68,44 +68,43 @@ class Operation(NamedTuple):
         return self.key if isinstance(self.key, tuple) else (self.key,)
 
     def __str__(self) -> str:
-        words = [self.kind, *map(_shown, self.keys), *([] if self.argument is None else [_shown(self.argument)])]
-        told = _shown(self.result) if self.status is OK else self.status.value
+        words = [self.kind, *map(_format, self.keys), *([] if self.argument is None else [_format(self.argument)])]
+        outcome = _format(self.result) if self.status is OK else self.status.value
         seq = "" if self.seq is None else f" seq {self.seq}"
-        return f"{self.process}: {' '.join(words)} -> {told} [{self.invoked:.12g}, {self.returned:.12g}]{seq}"
+        return f"{self.process}: {' '.join(words)} -> {outcome} [{self.invoked:.12g}, {self.returned:.12g}]{seq}"
 
 
 History = list[Operation]
 
 
 def status_of_error(text: str) -> Status:
-    """What an error reply says of the command; `text` is without the leading `-`."""
+    """Classify an error reply, given without its leading `-`."""
     if text.startswith(_FAILURES):
         return FAIL
     return UNKNOWN if text.startswith("UNKNOWN ") else OK
 
 
 class Recorder:
-    """Writes a history down while it happens.
+    """Records a history. It is thread-safe.
 
-    `clock` tells the time; `itertools.count().__next__` will do where one thread sees all events. `invoke` is called
-    before the request is sent, the others after the reply is there. What is never answered is unknown. It may be used
-    from several threads.
+    `clock` returns the time; `itertools.count().__next__` suffices if one thread sees all events. Call `invoke` before
+    sending a request, and the other methods after its reply. An unanswered request has an unknown outcome.
     """
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._tickets = count()
         self._operations: dict[int, Operation] = {}
-        self._guard = Lock()  # while it grows, and is copied: collecting garbage lets other threads run in between
+        self._lock = Lock()  # Garbage collection can switch threads in the middle of copying the dict.
 
     def __repr__(self) -> str:
         return f"Recorder operations={len(self._operations)}"
 
     def invoke(self, process: Hashable, kind: str, key: Any, argument: Any = None) -> int:
-        """A ticket, with which to tell what came of it."""
+        """Record an invocation, and return a ticket for recording its outcome."""
         ticket = next(self._tickets)
         operation = Operation(process, kind, key, argument, self._clock(), inf, UNKNOWN)
-        with self._guard:
+        with self._lock:
             self._operations[ticket] = operation
         return ticket
 
@@ -113,7 +112,7 @@ class Recorder:
         self._end(ticket, OK, tuple(result) if isinstance(result, list) else result, seq)
 
     def error(self, ticket: int, text: str, seq: int | None = None) -> Status:
-        """An error reply, without the leading `-`: an answer, a failure or an unknown outcome, which is returned."""
+        """Record an error reply, given without its leading `-`, and return its status."""
         status = status_of_error(text)
         if status is OK:
             self._end(ticket, OK, Error(text.removeprefix("ERR ")), seq)
@@ -122,7 +121,7 @@ class Recorder:
         return status
 
     def fail(self, ticket: int) -> None:
-        """It was certainly not applied: the request never left, or the reply says so."""
+        """Record that the request was not applied, because it was never sent or was refused."""
         self._end(ticket, FAIL, None, None)
 
     def _end(self, ticket: int, status: Status, result: Any, seq: int | None) -> None:
@@ -130,15 +129,15 @@ class Recorder:
         self._operations[ticket] = Operation(process, kind, key, argument, invoked, self._clock(), status, result, seq)
 
     def history(self) -> History:
-        """What has happened so far, in the order of invocation; what is under way is unknown."""
-        with self._guard:
+        """Return the operations so far, in invocation order. Those in flight have an unknown outcome."""
+        with self._lock:
             operations = list(self._operations.items())
         return [operation for _, operation in sorted(operations)]
 
 
 def write(history: Iterable[Operation], file: IO[str]) -> None:
     for operation in history:
-        fields = {name: _plain(value) for name, value in operation._asdict().items()}
+        fields = {name: _to_json(value) for name, value in operation._asdict().items()}
         fields["status"] = operation.status.value
         fields["returned"] = None if operation.status is UNKNOWN else operation.returned
         file.write(json.dumps({name: value for name, value in fields.items() if value is not None}) + "\n")
@@ -162,13 +161,13 @@ def read(lines: Iterable[str]) -> Iterator[Operation]:
         )
 
 
-def _plain(value: Any) -> Any:
+def _to_json(value: Any) -> Any:
     if isinstance(value, bytes):
         return value.decode("latin-1")
     if isinstance(value, Error):
         return {"error": value.text}
     if isinstance(value, tuple):
-        return [_plain(part) for part in value]
+        return [_to_json(part) for part in value]
     return value
 
 
@@ -182,15 +181,15 @@ def _as_bytes(value: Any) -> Any:
     return value
 
 
-def _shown(value: Any) -> str:
-    """A key, a value or a result as people read it, on one line and not without end."""
+def _format(value: Any) -> str:
+    """Format a key, value or result on one line of limited length."""
     if isinstance(value, bytes):
         text = value.decode("latin-1")
         text = text if text.isascii() and text.isprintable() and " " not in text and text else repr(value)
     elif isinstance(value, Error):
         text = f"({value.text})"
     elif isinstance(value, tuple):
-        text = " ".join(map(_shown, value))
+        text = " ".join(map(_format, value))
     else:
         text = "nil" if value is None else str(value)
     return text if len(text) <= 80 else f"{text[:30]}…{text[-45:]}"

@@ -36,10 +36,9 @@ from tests.checker.models import Keys, Model
 from tests.checker.verdict import LINEARIZABLE, Outcome, Verdict
 
 STEPS_MAX = 2_000_000
-"""Each step costs some 10 to 30 microseconds, and some hundred bytes that stay until the end."""
+"""Each step takes 10 to 30 microseconds, and a few hundred bytes until the search ends."""
 SECONDS_MAX = 60.0
-STEPS_PER_LOOK = 1024
-"""How often the limits are looked at."""
+STEPS_PER_LIMIT_CHECK = 1024
 SHOWN_MAX = 12
 
 Choices = Callable[[Any, Operation], Iterable[Operation]]
@@ -58,7 +57,7 @@ def check(
     seconds_max: float = SECONDS_MAX,
     clock: Callable[[], float] = time.monotonic,
 ) -> Verdict:
-    """The limits hold for each part that is checked alone. One part that is not linearizable decides."""
+    """Check each partition separately, with its own limits. A violation takes precedence over an undecided result."""
     undecided = LINEARIZABLE
     for keys, operations in parts(history):
         verdict = check_part(operations, model(keys), steps_max, clock() + seconds_max, clock)
@@ -70,7 +69,7 @@ def check(
 
 
 def parts(history: Iterable[Operation]) -> list[tuple[tuple[Any, ...], History]]:
-    """The keys that operations tie together, with all operations on them that may have had an effect or saw one."""
+    """Partition the keys and operations by the multi-key operations that link them. Omit failed operations."""
     parent: dict[Any, Any] = {}
 
     def root(key: Any) -> Any:
@@ -88,24 +87,24 @@ def parts(history: Iterable[Operation]) -> list[tuple[tuple[Any, ...], History]]
         found.setdefault(root(key), ([], []))[0].append(key)
     for operation in operations:
         found[root(operation.keys[0])][1].append(operation)
-    return [(tuple(keys), tied) for keys, tied in found.values()]
+    return [(tuple(keys), grouped) for keys, grouped in found.values()]
 
 
 class Node(NamedTuple):
-    """A point of the search: what is taken (see above), the state that it left, and how we came here."""
+    """A search node: the set of applied operations, the resulting state, and the step that led here."""
 
     low: int
     above: int
-    """Bit i: operation `low + i` is taken. Bit 0 is never set."""
+    """Bit i is set if operation `low + i` is applied. Bit 0 is never set."""
     unknown: int
-    """Bit i: the i-th of the unknown operations is taken."""
+    """Bit i is set if the i-th operation with an unknown outcome is applied."""
     state: Any
     taken: int
-    """How many of the known ones are."""
+    """The number of applied operations with a known outcome."""
     parent: Node | None
     operation: Operation | None
     without: Any = None
-    """The node without the unknown operation that was taken last, if that was just now."""
+    """The parent node, if the last step applied an operation with an unknown outcome."""
 
 
 class Search:
@@ -129,26 +128,26 @@ class Search:
         return f"Search known={len(self.known)} unknown={len(self.unknown)} best={self.best.taken} steps={self.steps}"
 
     def _choices(self) -> tuple[list[list[int]], list[list[int]]]:
-        """For each `low`: the known operations from there on that were invoked before it returned: reads, others."""
+        """For each `low`, return the reads and the writes from `low` on that were invoked before it returned."""
         known = self.known
         is_write = [self.model.may_write(operation) for operation in known]
         by_invocation = sorted(range(len(known)), key=lambda number: known[number].invoked)
         reads: list[list[int]] = []
         writes: list[list[int]] = []
-        under_way: set[int] = set()
+        in_flight: set[int] = set()
         position = 0
         for low, operation in enumerate(known):
             while position < len(known) and known[by_invocation[position]].invoked <= operation.returned:
-                under_way.add(by_invocation[position])
+                in_flight.add(by_invocation[position])
                 position += 1
-            ordered = sorted(under_way)
+            ordered = sorted(in_flight)
             reads.append([number for number in ordered if not is_write[number]])
             writes.append([number for number in ordered if is_write[number]])
-            under_way.discard(low)
+            in_flight.discard(low)
         return reads, writes
 
     def _twins_before(self) -> list[int]:
-        """For each unknown operation the bit of the one before it that asks for the same, 0 where there is none."""
+        """For each unknown operation, return the bit of the previous identical one, or 0 if there is none."""
         newest: dict[Any, int] = {}
         twins = []
         for number, operation in enumerate(self.unknown):
@@ -157,13 +156,13 @@ class Search:
             newest[request] = 1 << number
         return twins
 
-    def run(self, may_go_on: Callable[[int], bool]) -> bool | None:
-        """Whether there is such an order; None if `may_go_on(steps)` said no before that was decided."""
+    def run(self, may_continue: Callable[[int], bool]) -> bool | None:
+        """Return whether a valid order exists, or None if `may_continue(steps)` stops the search first."""
         start = self._take_reads(self.best)
         self.best = start
         if start.low == len(self.known):
             return True
-        entered = {start[:4]}
+        visited = {start[:4]}
         stack = [self._children(start)]
         while stack:
             node = next(stack[-1], None)
@@ -174,11 +173,11 @@ class Search:
                 self.best = node
                 if node.low == len(self.known):
                     return True
-            if node[:4] in entered:
+            if node[:4] in visited:
                 continue
-            entered.add(node[:4])
+            visited.add(node[:4])
             self.steps += 1
-            if not self.steps % STEPS_PER_LOOK and not may_go_on(self.steps):
+            if not self.steps % STEPS_PER_LIMIT_CHECK and not may_continue(self.steps):
                 return None
             stack.append(self._children(node))
         return False
@@ -195,12 +194,12 @@ class Search:
             if not unknown & bit and unknown & twin == twin:
                 for operation in self._choices_of(node.state, self.unknown[number]):
                     fits, after = self._step(node, operation)
-                    if fits and after != node.state:  # without an effect there is no need to take it
+                    if fits and after != node.state:  # An operation without an effect need not be applied.
                         child = Node(low, above, unknown | bit, after, node.taken, node, operation, without=node)
                         yield self._take_reads(child)
 
     def _step(self, node: Node, operation: Operation) -> tuple[bool, Any]:
-        """Whether to take it here, and what it leaves."""
+        """Return whether to apply the operation at this node, and the resulting state."""
         fits, after = self.model.step(node.state, operation)
         if fits and node.without is not None:
             return self.model.step(node.without.state, operation) != (True, after), after
@@ -209,11 +208,11 @@ class Search:
     def _take(self, node: Node, number: int, state: Any) -> Node:
         low, above, unknown, _, taken, *_ = node
         above |= 1 << (number - low)
-        full = (above ^ (above + 1)).bit_length() - 1  # so many of the lowest bits are set
+        full = (above ^ (above + 1)).bit_length() - 1  # the number of trailing 1 bits
         return Node(low + full, above >> full, unknown, state, taken + 1, node, self.known[number])
 
     def _take_reads(self, node: Node) -> Node:
-        """All reads that fit here, and those that may be taken after them."""
+        """Apply every read that fits this state, including those that become eligible as a result."""
         known, step = self.known, self.model.step
         state = node.state
         has_taken = True
@@ -225,7 +224,7 @@ class Search:
                     has_taken = True
         return node
 
-    # For people
+    # Failure reports
 
     def explain(self) -> str:
         best = self.best
@@ -261,7 +260,7 @@ def check_part(
     clock: Callable[[], float] = time.monotonic,
     choices: Choices = _no_choice,
 ) -> Verdict:
-    """Check what belongs together. Undecided after `steps_max` steps, or when `clock()` has passed `until`."""
+    """Check one partition. The result is undecided after `steps_max` steps, or once `clock()` passes `until`."""
     search = Search(operations, model, choices)
     result = search.run(lambda steps: steps < steps_max and clock() < until)
     if result is None:

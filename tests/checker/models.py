@@ -33,18 +33,20 @@ from tests.checker.history import OK, Error, Operation
 Value = bytes | None
 Read = Callable[[bytes], Value]
 Changes = dict[bytes, Value]
-"""What an operation leaves in keys, None for a key that is gone. Not to be changed once it was returned."""
+"""The new values of the keys that an operation changes, with None for a deleted key. Treat it as immutable."""
 
 DONE = b"OK"
 NO_SUCH_KEY = Error("no such key")
 NOT_AN_INTEGER = Error("value is not an integer or out of range")
 OVERFLOW = Error("increment or decrement would overflow")
-NOTHING: Changes = {}
+NO_CHANGES: Changes = {}
 
 
 class Kind(NamedTuple):
-    """`evaluate(read, key, argument)` gives the result and the changes; `wrote(argument, result)` says whether an
-    operation with this result has changed something, and so has an entry of its own in the log. None: it never does."""
+    """The model of one command. `evaluate(read, key, argument)` returns the result and the changes.
+
+    `wrote(argument, result)` returns whether the operation changed a key, and so has a log entry. It is None for reads.
+    """
 
     evaluate: Callable[[Read, Any, Any], tuple[Any, Changes]]
     wrote: Callable[[Any, Any], bool] | None
@@ -55,13 +57,13 @@ def evaluate(read: Read, operation: Operation) -> tuple[Any, Changes]:
 
 
 def may_write(operation: Operation) -> bool:
-    """Whether it has changed something; of an unknown outcome, whether it can."""
+    """Return whether it changed a key or, if its outcome is unknown, whether it can."""
     wrote = KINDS[operation.kind].wrote
     return wrote is not None and (operation.status is not OK or wrote(operation.argument, operation.result))
 
 
 def words(kind: str, key: Any, argument: Any) -> list[bytes]:
-    """The request, as it goes over the wire."""
+    """Return the command name and arguments to send."""
     keys = key if isinstance(key, tuple) else (key,)
     arguments = argument if isinstance(argument, tuple) else () if argument is None else (argument,)
     if kind == "MSET":
@@ -75,19 +77,19 @@ def words(kind: str, key: Any, argument: Any) -> list[bytes]:
 
 
 def _get(read: Read, key: bytes, _: None) -> tuple[Value, Changes]:
-    return read(key), NOTHING
+    return read(key), NO_CHANGES
 
 
 def _strlen(read: Read, key: bytes, _: None) -> tuple[int, Changes]:
-    return len(read(key) or b""), NOTHING
+    return len(read(key) or b""), NO_CHANGES
 
 
 def _mget(read: Read, keys: tuple[bytes, ...], _: None) -> tuple[tuple[Value, ...], Changes]:
-    return tuple(map(read, keys)), NOTHING
+    return tuple(map(read, keys)), NO_CHANGES
 
 
 def _exists(read: Read, key: Any, _: None) -> tuple[int, Changes]:
-    return sum(read(each) is not None for each in _each(key)), NOTHING
+    return sum(read(each) is not None for each in _each(key)), NO_CHANGES
 
 
 def _each(key: Any) -> tuple[bytes, ...]:
@@ -100,14 +102,14 @@ def _set(read: Read, key: bytes, argument: Any) -> tuple[Any, Changes]:
     value, *options = argument
     old = read(key)
     if options[:1] == [b"IFEQ"]:  # compare and set
-        return (DONE, {key: value}) if old == options[1] else (None, NOTHING)
+        return (DONE, {key: value}) if old == options[1] else (None, NO_CHANGES)
     if (b"NX" in options and old is not None) or (b"XX" in options and old is None):
-        return (old if b"GET" in options else None), NOTHING
+        return (old if b"GET" in options else None), NO_CHANGES
     return (old if b"GET" in options else DONE), {key: value}
 
 
 def value_of(operation: Operation) -> Any:
-    """What it writes, whatever its options."""
+    """Return the value that the operation writes, without its options."""
     argument = operation.argument
     return argument[0] if operation.kind == "SET" and isinstance(argument, tuple) else argument
 
@@ -123,7 +125,7 @@ def _mset(_: Read, keys: tuple[bytes, ...], values: tuple[bytes, ...]) -> tuple[
 
 
 def _setnx(read: Read, key: bytes, value: bytes) -> tuple[int, Changes]:
-    return (1, {key: value}) if read(key) is None else (0, NOTHING)
+    return (1, {key: value}) if read(key) is None else (0, NO_CHANGES)
 
 
 def _getset(read: Read, key: bytes, value: bytes) -> tuple[Value, Changes]:
@@ -132,20 +134,20 @@ def _getset(read: Read, key: bytes, value: bytes) -> tuple[Value, Changes]:
 
 def _getdel(read: Read, key: bytes, _: None) -> tuple[Value, Changes]:
     old = read(key)
-    return old, NOTHING if old is None else {key: None}
+    return old, NO_CHANGES if old is None else {key: None}
 
 
 def _upd(read: Read, key: bytes, value: bytes) -> tuple[Any, Changes]:
-    return (NO_SUCH_KEY, NOTHING) if read(key) is None else (DONE, {key: value})
+    return (NO_SUCH_KEY, NO_CHANGES) if read(key) is None else (DONE, {key: value})
 
 
 def _del(read: Read, key: Any, _: None) -> tuple[int, Changes]:
-    gone: Changes = {each: None for each in _each(key) if read(each) is not None}
-    return len(gone), gone
+    deleted: Changes = {each: None for each in _each(key) if read(each) is not None}
+    return len(deleted), deleted
 
 
 def _delex(read: Read, key: bytes, argument: tuple[bytes, bytes]) -> tuple[int, Changes]:
-    return (1, {key: None}) if read(key) == argument[1] else (0, NOTHING)
+    return (1, {key: None}) if read(key) == argument[1] else (0, NO_CHANGES)
 
 
 def _append(read: Read, key: bytes, operand: bytes) -> tuple[int, Changes]:
@@ -157,31 +159,31 @@ def _add(read: Read, key: bytes, amount: int) -> tuple[Any, Changes]:
     value = read(key)
     number = 0 if value is None else integer(value)
     if number is None:
-        return NOT_AN_INTEGER, NOTHING
+        return NOT_AN_INTEGER, NO_CHANGES
     total = number + amount
-    return (total, {key: b"%d" % total}) if -(2**63) <= total < 2**63 else (OVERFLOW, NOTHING)
+    return (total, {key: b"%d" % total}) if -(2**63) <= total < 2**63 else (OVERFLOW, NO_CHANGES)
 
 
 def _exec(read: Read, _: Any, argument: Any) -> tuple[Any, Changes]:
-    """An EXEC that answered null has done nothing; a history has it as one that failed, for whatever reason."""
+    """Model an EXEC. Histories record one that returned null as failed, whatever the cause."""
     watched, requests = argument
     if any(read(key) != value for key, value in watched):
-        return None, NOTHING
+        return None, NO_CHANGES
     changes: Changes = {}
     results = []
 
-    def read_on(key: bytes) -> Value:
+    def read_updated(key: bytes) -> Value:
         return changes[key] if key in changes else read(key)
 
     for kind, key, inner in requests:
-        result, more = KINDS[kind].evaluate(read_on, key, inner)
+        result, more = KINDS[kind].evaluate(read_updated, key, inner)
         results.append(result)
         changes = changes | more
     return tuple(results), changes
 
 
 def _exec_wrote(argument: Any, results: Any) -> bool:
-    """Of a transaction in which nothing is written twice."""
+    """This assumes that the transaction writes no key twice."""
     return results is not None and any(
         wrote(inner, result)
         for (kind, _, inner), result in zip(argument[1], results, strict=True)
@@ -190,7 +192,7 @@ def _exec_wrote(argument: Any, results: Any) -> bool:
 
 
 def integer(value: bytes) -> int | None:
-    """The number that `value` is the only way to write, in 64 bits with sign."""
+    """Parse a signed 64-bit integer in canonical form, or return None."""
     try:
         number = int(value[:21])
     except ValueError:
@@ -230,17 +232,17 @@ KINDS = {
 class Model(Protocol):
     @property
     def start(self) -> Any:
-        """The state before everything; states are hashable."""
+        """The initial state. States are hashable."""
         ...
 
     def may_write(self, operation: Operation) -> bool:
-        """False: it never changes a state that it fits in, and may be taken as soon as it fits."""
+        """Whether the operation can change the state. If not, the search applies it as soon as it fits."""
         ...
 
     def step(self, state: Any, operation: Operation) -> tuple[bool, Any]: ...
 
     def show(self, state: Any) -> str:
-        """The state, for people."""
+        """Format a state for a failure report."""
         ...
 
 

@@ -11,8 +11,10 @@ LOWEST = -1
 
 
 def floors(operations: Iterable[Operation], height: Callable[[Operation], Any]) -> Iterator[tuple[Operation, Any]]:
-    """Each operation, in the order of invocation, and the greatest height (LOWEST if there is none) of those that were
-    answered before it was invoked. O(n log n)."""
+    """Yield each operation in invocation order with its floor, in O(n log n).
+
+    The floor is the greatest `height` of the operations that returned before it was invoked, or LOWEST if none did.
+    """
     by_invocation = sorted(operations, key=lambda operation: operation.invoked)
     answered = [operation for operation in by_invocation if operation.status is OK]
     answered.sort(key=lambda operation: operation.returned)

@@ -16,11 +16,11 @@ from tests.checker.history import FAIL, OK, UNKNOWN, History, Operation
 from tests.checker.lists import length
 from tests.checker.models import Changes, evaluate, may_write, value_of
 from tests.checker.real_time import floors
-from tests.checker.workloads import Request, by_key, counted
+from tests.checker.workloads import Request, by_key, counter_value
 
 DELAY_MAX = 6
 LATE_MAX = 100
-"""How long an operation with unknown outcome may wait before it takes effect."""
+"""The maximum delay before an operation with an unknown outcome takes effect."""
 
 
 class Run(NamedTuple):
@@ -37,21 +37,23 @@ def simulate(
     failing: float = 0.0,
     pause_max: int = DELAY_MAX,
 ) -> Run:
-    """A history of so many operations; `unknown` and `failing` are the shares of those with that outcome. A process
-    asks again within `pause_max` of the reply."""
-    unsorted = moments(random, processes, operations, unknown, failing, pause_max)
-    ordered = sorted(unsorted, key=lambda moment: moment[0].invoked)
-    asked = []
+    """Generate a history and its log. `unknown` and `failing` are the fractions of operations with those outcomes.
+
+    A process sends its next request within `pause_max` of a reply.
+    """
+    unsorted = schedule_operations(random, processes, operations, unknown, failing, pause_max)
+    ordered = sorted(unsorted, key=lambda item: item[0].invoked)
+    scheduled = []
     for operation, effect in ordered:
         kind, key, argument = next_request(random)
-        asked.append((operation._replace(kind=kind, key=key, argument=argument), effect))
-    return _run(random, asked)
+        scheduled.append((operation._replace(kind=kind, key=key, argument=argument), effect))
+    return _run(random, scheduled)
 
 
-def moments(
+def schedule_operations(
     random: Random, processes: int, operations: int, unknown: float, failing: float, pause_max: int
 ) -> Iterator[tuple[Operation, float]]:
-    """Operations without content, and when each takes effect."""
+    """Yield operations that have only times and a status, each with the time at which it takes effect."""
     for number in range(processes):
         process, now = number, random.randrange(DELAY_MAX)
         for _ in range(number, operations, processes):
@@ -63,18 +65,18 @@ def moments(
             if drawn < unknown:
                 late = random.choice((effect, effect + random.randrange(LATE_MAX), inf))
                 yield blank._replace(returned=inf, status=UNKNOWN), late
-                process += processes  # this one is retired
+                process += processes  # An unknown outcome retires the process.
             elif drawn < unknown + failing:
                 yield blank._replace(status=FAIL), inf
             else:
                 yield blank, effect
 
 
-def _run(random: Random, asked: list[tuple[Operation, float]]) -> Run:
+def _run(random: Random, scheduled: list[tuple[Operation, float]]) -> Run:
     state: dict[bytes, bytes] = {}
     log: list[tuple[int, Sequence[Any]]] = [(1, ("NOOP",))]
-    history = [operation for operation, _ in asked]
-    effects = [(effect, random.random(), number) for number, (_, effect) in enumerate(asked) if effect < inf]
+    history = [operation for operation, _ in scheduled]
+    effects = [(effect, random.random(), number) for number, (_, effect) in enumerate(scheduled) if effect < inf]
     for _, _, number in sorted(effects):
         operation = history[number]
         result, changes = evaluate(state.get, operation)
@@ -105,7 +107,7 @@ def _entry(operation: Operation, state: dict[bytes, bytes], changes: Changes) ->
 
 
 def plant_stale_read(random: Random, history: History) -> History | None:
-    """The same history with one read that saw what had certainly gone before it was invoked; None if none can."""
+    """Return the history with one read made provably stale, or None if no read is suitable."""
     number_of = {id(operation): number for number, operation in enumerate(history)}
     choices = [
         (number_of[id(read)], result, seq)
@@ -115,22 +117,24 @@ def plant_stale_read(random: Random, history: History) -> History | None:
     if not choices:
         return None
     number, result, seq = random.choice(choices)
-    seq = random.choice((seq, history[number].seq))  # an old answer at its own time, or at the time of the new one
+    seq = random.choice((seq, history[number].seq))  # The reply reports either the old seq or the current one.
     return [*history[:number], history[number]._replace(result=result, seq=seq), *history[number + 1 :]]
 
 
 def _stale(operations: History) -> Iterator[tuple[Operation, Any, int | None]]:
-    """Reads of one key, each with a result that no order explains, and the seq at which that was the truth."""
+    """Yield reads of one key, each with a stale result and the seq at which that result was correct."""
     kinds = {operation.kind for operation in operations}
     if "INCR" in kinds:
-        return _shrunk(operations, counted)
+        return _shrunk(operations, counter_value)
     return _shrunk(operations, length) if "APPEND" in kinds else _overwritten(operations)
 
 
 def _overwritten(operations: History) -> Iterator[tuple[Operation, Any, int | None]]:
-    """**Proof.** The value was written once, by a write that returned before another write (or DEL), which did take
-    effect, was invoked; and that one returned before the read was invoked. So in every order the read comes after the
-    second, that after the first, and nothing can have put the value back."""
+    """Yield reads paired with values that were overwritten before the read was invoked.
+
+    Each value is written once. Its write returned before a second successful write or DEL was invoked, which returned
+    before the read was invoked. Every valid order has them in that sequence, and nothing can restore the value.
+    """
     writes = [operation for operation in operations if operation.status is OK and may_write(operation)]
     for read in operations:
         if read.kind in ("GET", "MGET") and read.status is OK:
@@ -141,8 +145,7 @@ def _overwritten(operations: History) -> Iterator[tuple[Operation, Any, int | No
 
 
 def _shrunk(operations: History, height: Callable[[Operation], int]) -> Iterator[tuple[Operation, Any, int | None]]:
-    """**Proof.** Counters only count up and lists only grow, and a greater number or length had been told before the
-    read was invoked."""
+    """Yield reads paired with results below one that was returned earlier. Counters and lists never shrink."""
     reads = [operation for operation in operations if operation.kind == "GET" and operation.status is OK]
     for read, floor in floors(operations, height):
         if read.kind == "GET" and read.status is OK:

@@ -14,7 +14,7 @@ from tests.checker.simulated import plant_stale_read, simulate
 from tests.checker.verdict import Outcome
 from tests.checker.workloads import Bank, Counters, Lists, Registers, Workload
 
-HISTORIES = 200  # of each workload
+HISTORIES = 200  # per workload
 
 WORKLOADS: dict[str, Callable[[int], Workload]] = {
     "registers": lambda width: Registers(width=width),
@@ -24,7 +24,7 @@ WORKLOADS: dict[str, Callable[[int], Workload]] = {
     "bank": lambda width: Bank(width=width),
 }
 SEES_STALE_READS = {"registers", "counters", "lists"}
-"""Workloads whose own check does."""
+"""The workloads whose quick check detects stale reads."""
 
 
 @pytest.mark.parametrize("name", WORKLOADS)
@@ -49,7 +49,7 @@ def test_valid_histories_pass_and_stale_reads_fail(name: str) -> None:
 
 
 def verdicts(name: str, workload: Workload, history: History, log: witness.Log) -> set[Outcome]:
-    """What the checkers say. All, or none of them, should have said it."""
+    """Return the distinct outcomes of all applicable checkers, which should agree."""
     checks = [witness.check(history, log), linearizable.check(history)]
     if name == "registers":
         checks.append(unique.check(history))

@@ -20,7 +20,7 @@ from tests.checker import brute_force, collection_log, collection_models, histor
 from tests.checker.collection_models import KINDS, Collections, may_write, normalize, words
 from tests.checker.collection_workloads import MEMBERS, Queues, Sets, SortedSets, Streams, collection_workloads
 from tests.checker.history import FAIL, OK, UNKNOWN, Error, History, Operation
-from tests.checker.simulated import Run, moments
+from tests.checker.simulated import Run, schedule_operations
 from tests.checker.verdict import Outcome
 
 STEPS_PER_OPERATION_MAX = 20
@@ -29,7 +29,9 @@ STEPS_PER_OPERATION_MAX = 20
 def simulate(seed: int, workloads: list[Any], operations: int, processes: int = 6, unknown: float = 0.03) -> Run:
     """Run the workloads on kvnode's store, each operation at one instant between its request and its reply."""
     random = Random(seed)
-    timed = sorted(moments(random, processes, operations, unknown, 0.02, 6), key=lambda each: each[0].invoked)
+    timed = sorted(
+        schedule_operations(random, processes, operations, unknown, 0.02, 6), key=lambda each: each[0].invoked
+    )
     recorded, effects = [], []
     for number, (blank, effect) in enumerate(timed):
         workload = random.choice(workloads)
@@ -138,7 +140,7 @@ def test_flushdb_empties_only_its_database(run: Run) -> None:
     keys = tuple(key for key in before if key.startswith(b"3/"))
     assert keys
     assert collection_log.state_after(flushed).keys() == before.keys() - set(keys)
-    assert "nobody made" in collection_log.check(operations, flushed).text
+    assert "no write explains" in collection_log.check(operations, flushed).text
     flush = Operation("flush", "FLUSHDB", keys, (), 10**6, 10**6, OK, b"OK", len(flushed))
     assert collection_log.check([*operations, flush], flushed).is_linearizable
 
@@ -149,7 +151,7 @@ def test_the_log_check_of_strings_sees_only_database_0() -> None:
     others = [("IN", 3, ("SET", b"k", b"w")), ("IN", 3, ("FLUSHDB",)), ("PUBLISH", b"k", b"w")]
     log = list(enumerate([("SET", b"k", b"v"), *others], 1))
     assert witness.check([write, read], log).is_linearizable
-    assert "nobody made" in witness.check([write, read], [*log, (5, ("FLUSHDB",))]).text
+    assert "no write explains" in witness.check([write, read], [*log, (5, ("FLUSHDB",))]).text
 
 
 # Written histories

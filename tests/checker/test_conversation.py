@@ -10,14 +10,14 @@ import pytest
 from kvnode.store.execution.spec import CommandSpec
 from kvnode.store.execution.syntax import Arg
 from kvnode.store.limits import Limits
-from tests.checker.commands import FAULTS, ROWS, Speech
-from tests.checker.conversation import Conversation, Unexpected
+from tests.checker.commands import PROTOCOL_ERRORS, ROWS, Speech
+from tests.checker.conversation import Conversation, UnexpectedReply
 from tests.support.small_cluster import Client, Cluster, led_by
 
 LIMITS = Limits(key_bytes_max=200, value_bytes_max=2000)
 REQUEST_BYTES_MAX = 4096
 SEEDS = range(6)
-ENDS = ("QUIT", "CLIENT|KILL")
+CLOSING = ("QUIT", "CLIENT|KILL")
 NOT_ONE_REPLY = ("CLIENT|REPLY", "MONITOR", *(row.name for row in ROWS if row.name.endswith("SUBSCRIBE")))
 CREATE = {
     "hash": [[b"HSET", b"5", b"5"]],
@@ -61,43 +61,43 @@ REFUSED = {
 """The errors that a command may get although it matches its syntax. "-" allows any error."""
 
 
-def a_cluster() -> Cluster:
+def make_cluster() -> Cluster:
     return led_by("A", request_bytes_max=REQUEST_BYTES_MAX, key_bytes_max=200, value_bytes_max=2000)
 
 
-def a_conversation(random: Random | None = None, prefix: bytes = b"mine.") -> Conversation:
+def make_conversation(random: Random | None = None, prefix: bytes = b"mine.") -> Conversation:
     return Conversation(random or Random(1), prefix, LIMITS, REQUEST_BYTES_MAX)
 
 
-# At nodes
+# Against in-process nodes
 
 
 @pytest.mark.parametrize("member", ["A", "B"])
 @pytest.mark.parametrize("seed", SEEDS)
 def test_nodes_answer_whatever_is_said(member: str, seed: int) -> None:
     random = Random(f"{member} {seed}")
-    cluster = a_cluster()
+    cluster = make_cluster()
     for number in range(8):
-        client, talk = cluster.client(member), a_conversation(random, b"talk%d." % number)
-        client.receive = talk.heard  # type: ignore[method-assign]
+        client, conversation = cluster.client(member), make_conversation(random, b"talk%d." % number)
+        client.receive = conversation.received  # type: ignore[method-assign]
         for _ in range(10):
-            data = talk.say(8)
+            data = conversation.generate(8)
             cut = random.choice((len(data), random.randrange(len(data))))
             for part in (data[:cut], data[cut:]):
-                talk.sent(part)
+                conversation.sent(part)
                 client.send_bytes(part)
                 cluster.settle()
-            if talk.due():
+            if conversation.due():
                 cluster.run(4200)  # WAIT
-            assert client.is_closed or not talk.due()  # A protocol error cancels a blocking command before it.
-            assert client.is_closed == talk.is_over
+            assert client.is_closed or not conversation.due()  # A protocol error cancels a blocking command before it.
+            assert client.is_closed == conversation.is_over
             if client.is_closed:
-                talk.closed()
+                conversation.closed()
                 break
 
 
 def ask(cluster: Cluster, client: Client, row: CommandSpec, command: list[bytes]) -> object:
-    """One command on a connection where it was never silent, with all keys there, as it wants them."""
+    """Create every key with the type that the command needs, run the command and return its reply."""
     keys = Speech(Random(1), b"mine.").keys
     client.ask([b"DEL", *keys])
     module = row.evaluate.__module__.rpartition(".")[2] if row.evaluate else ""
@@ -111,9 +111,11 @@ def ask(cluster: Cluster, client: Client, row: CommandSpec, command: list[bytes]
     return replies[0]
 
 
-@pytest.mark.parametrize("row", [row for row in ROWS if row.name not in ENDS + NOT_ONE_REPLY], ids=lambda row: row.name)
+@pytest.mark.parametrize(
+    "row", [row for row in ROWS if row.name not in CLOSING + NOT_ONE_REPLY], ids=lambda row: row.name
+)
 def test_what_is_as_its_row_says_is_no_error_and_what_is_not_is_one(row: CommandSpec) -> None:
-    cluster = a_cluster()
+    cluster = make_cluster()
     speech = Speech(Random(row.name), b"mine.")
     name = row.name.encode().split(b"|")
     for client in map(cluster.client, "AB"):
@@ -139,87 +141,92 @@ def is_number(arg: Arg) -> bool:
 
 
 def without_integers(row: CommandSpec) -> CommandSpec:
-    """The row, with a word wherever it has to have a number."""
+    """Return the command's syntax with a string in place of each required integer."""
     return replace(row, arguments=tuple(Arg("word", "key") if is_number(arg) else arg for arg in row.arguments))
 
 
-# Other answers
+# Against scripted replies
 
 
 @pytest.mark.parametrize(
-    ("said", "heard", "why"),
+    ("sent", "received", "why"),
     [
         ("SET mine.0.a 1\r\nGET mine.0.a\r\n", "+OK\r\n$-1\r\n", "and not b'1'"),
         ("SET mine.0.a 1\r\nGET mine.0.a\r\n", "-CLUSTERDOWN x\r\n$1\r\n1\r\n", "and not None"),
         ("ECHO a\r\nECHO b\r\n", "$1\r\nb\r\n$1\r\na\r\n", "and not b'a'"),
-        ("PING\r\n", "+PONG\r\n+PONG\r\n", "nobody asked"),
-        ("CLIENT REPLY OFF\r\n", "+OK\r\n", "nobody asked"),
+        ("PING\r\n", "+PONG\r\n+PONG\r\n", "unsolicited reply"),
+        ("CLIENT REPLY OFF\r\n", "+OK\r\n", "unsolicited reply"),
         ("CLIENT REPLY SKIP\r\nECHO a\r\nECHO b\r\n", "$1\r\na\r\n", "and not b'b'"),
         ("CLIENT REPLYSEQ ON\r\nECHO a\r\n", "*2\r\n:1\r\n+OK\r\n$1\r\na\r\n", "without its seq"),
         ("GTE a\r\n", "$-1\r\n", "unknown command"),
         ("GET a b\r\n", "$-1\r\n", "wrong number"),
         ("KEYS *\r\n", "-ERR no\r\n", "no error"),
-        ("GET a\r\n", "-UNKNOWN x\r\n", "in doubt"),
+        ("GET a\r\n", "-UNKNOWN x\r\n", "unknown outcome"),
         ("READONLY\r\nGET mine.0.a\r\n", "+OK\r\n-ERR no\r\n", "no error"),
     ],
 )
-def test_another_answer_is_noticed(said: str, heard: str, why: str) -> None:
-    talk = a_conversation()
-    talk.sent(said.encode())
-    with pytest.raises(Unexpected, match=why):
-        talk.heard(heard.encode())
+def test_another_answer_is_noticed(sent: str, received: str, why: str) -> None:
+    conversation = make_conversation()
+    conversation.sent(sent.encode())
+    with pytest.raises(UnexpectedReply, match=why):
+        conversation.received(received.encode())
 
 
 def test_a_connection_ends_for_a_reason_and_after_all_replies() -> None:
-    for said, heard in (("PING\r\n", ""), ("PING\r\n", "+PONG\r\n"), ("QUIT\r\n", ""), ("GET a\r\n*x\r\n", "$-1\r\n")):
-        talk = a_conversation()
-        talk.sent(said.encode())
-        talk.heard(heard.encode())
-        with pytest.raises(Unexpected, match="closed"):
-            talk.closed()
+    for sent, received in (
+        ("PING\r\n", ""),
+        ("PING\r\n", "+PONG\r\n"),
+        ("QUIT\r\n", ""),
+        ("GET a\r\n*x\r\n", "$-1\r\n"),
+    ):
+        conversation = make_conversation()
+        conversation.sent(sent.encode())
+        conversation.received(received.encode())
+        with pytest.raises(UnexpectedReply, match="closed"):
+            conversation.closed()
 
 
 def test_only_a_blocking_command_that_has_started_may_end_the_connection() -> None:
-    talk = a_conversation()
-    talk.sent(b"PING\r\nBLPOP mine.0.a 0.01\r\nPING\r\n")
-    with pytest.raises(Unexpected, match="closed"):
-        talk.closed()
-    talk.heard(b"+PONG\r\n")
-    talk.closed()
+    conversation = make_conversation()
+    conversation.sent(b"PING\r\nBLPOP mine.0.a 0.01\r\nPING\r\n")
+    with pytest.raises(UnexpectedReply, match="closed"):
+        conversation.closed()
+    conversation.received(b"+PONG\r\n")
+    conversation.closed()
 
 
 def test_what_is_in_doubt_is_not_judged() -> None:
-    talk = a_conversation()
-    talk.sent(b"SET mine.0.a 1\r\nGET mine.0.a\r\nGET mine.0.a\r\n")
-    talk.heard(b"-UNKNOWN x\r\n$-1\r\n$1\r\n1\r\n")
-    assert not talk.due()
+    conversation = make_conversation()
+    conversation.sent(b"SET mine.0.a 1\r\nGET mine.0.a\r\nGET mine.0.a\r\n")
+    conversation.received(b"-UNKNOWN x\r\n$-1\r\n$1\r\n1\r\n")
+    assert not conversation.due()
 
 
 def test_what_others_have_made_of_a_word_is_theirs() -> None:
-    """Damaged framing, where the same word was to stand in another place."""
-    talk = a_conversation()
-    talk.sent(b"STRLEN +1\r\nGET +1\r\nCOPY +1 mine.0.a\r\nGET mine.0.a\r\n")
-    talk.heard(b"-WRONGTYPE x\r\n$1\r\n1\r\n:1\r\n$1\r\n1\r\n")
-    assert not talk.due()
-    talk.sent(b"STRLEN mine.1.a\r\n")
-    with pytest.raises(Unexpected, match="and not 0"):
-        talk.heard(b"-WRONGTYPE x\r\n")
+    """Broken framing can turn any argument into a key, which another fuzzer may have written."""
+    conversation = make_conversation()
+    conversation.sent(b"STRLEN +1\r\nGET +1\r\nCOPY +1 mine.0.a\r\nGET mine.0.a\r\n")
+    conversation.received(b"-WRONGTYPE x\r\n$1\r\n1\r\n:1\r\n$1\r\n1\r\n")
+    assert not conversation.due()
+    conversation.sent(b"STRLEN mine.1.a\r\n")
+    with pytest.raises(UnexpectedReply, match="and not 0"):
+        conversation.received(b"-WRONGTYPE x\r\n")
 
 
 def test_a_transaction_in_which_a_command_was_refused_does_nothing() -> None:
-    """A node that begins answers so."""
-    talk = a_conversation()
+    """A node that is still loading replies like this."""
+    conversation = make_conversation()
     aborted = b"-EXECABORT Transaction discarded because of previous errors.\r\n"
-    talk.sent(b"MULTI\r\nSET mine.0.a 1\r\nEXEC\r\nGET mine.0.a\r\nMULTI\r\nSET mine.0.a 1\r\nEXEC\r\n")
-    talk.heard(b"+OK\r\n-LOADING x\r\n" + aborted + b"$-1\r\n+OK\r\n+QUEUED\r\n")
-    with pytest.raises(Unexpected, match="EXECABORT"):
-        talk.heard(aborted)
+    conversation.sent(b"MULTI\r\nSET mine.0.a 1\r\nEXEC\r\nGET mine.0.a\r\nMULTI\r\nSET mine.0.a 1\r\nEXEC\r\n")
+    conversation.received(b"+OK\r\n-LOADING x\r\n" + aborted + b"$-1\r\n+OK\r\n+QUEUED\r\n")
+    with pytest.raises(UnexpectedReply, match="EXECABORT"):
+        conversation.received(aborted)
 
 
-@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("fault", PROTOCOL_ERRORS)
 def test_a_fault_is_one(fault: bytes) -> None:
-    talk = a_conversation()
-    talk.sent(fault)
-    talk.sent(b"PING\r\n")
-    assert talk.is_over
-    assert talk.due()[-1].command == [b""]
+    conversation = make_conversation()
+    conversation.sent(fault)
+    conversation.sent(b"PING\r\n")
+    assert conversation.is_over
+    assert conversation.due()[-1].command == [b""]

@@ -78,8 +78,8 @@ def test_the_recorder_writes_down_what_happens() -> None:
 
 
 @pytest.fixture
-def restless() -> Iterator[None]:
-    """Threads run in turn as often as can be, and whenever garbage is collected, which is all the time."""
+def frequent_thread_switches() -> Iterator[None]:
+    """Switch threads as often as possible, including during frequent garbage collections."""
     interval, thresholds = sys.getswitchinterval(), gc.get_threshold()
 
     def collecting(phase: str, info: dict[str, int]) -> None: ...
@@ -93,7 +93,7 @@ def restless() -> Iterator[None]:
     sys.setswitchinterval(interval)
 
 
-@pytest.mark.usefixtures("restless")
+@pytest.mark.usefixtures("frequent_thread_switches")
 def test_it_can_be_read_while_threads_write() -> None:
     recorder, is_over = Recorder(count().__next__), Event()
 

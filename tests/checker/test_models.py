@@ -39,7 +39,7 @@ def requests(draw: st.DrawFn) -> tuple[str, Any, Any]:
     if kind == "DELEX":
         return kind, draw(KEYS), (b"IFEQ", draw(VALUES))
     takes_value = kind in ("SET", "SETNX", "GETSET", "UPD", "APPEND")
-    value = VALUES.filter(bool) if kind == "APPEND" else VALUES  # with nothing to append there may be no entry
+    value = VALUES.filter(bool) if kind == "APPEND" else VALUES  # An empty APPEND may not be logged.
     return kind, draw(KEYS), draw(value) if takes_value else None
 
 
@@ -53,10 +53,10 @@ def result_of(reply: Any) -> Any:
 
 @settings(max_examples=400)
 @given(st.lists(requests(), max_size=12))
-def test_as_the_product(asked: list[tuple[str, Any, Any]]) -> None:
+def test_as_the_product(commands: list[tuple[str, Any, Any]]) -> None:
     keyspace = KeySpace()
     state: dict[bytes, bytes] = {}
-    for kind, key, argument in asked:
+    for kind, key, argument in commands:
         evaluation = Evaluation(keyspace)
         request = words(kind, key, argument)
         row = resolve(request)
@@ -96,7 +96,7 @@ def test_a_transaction_sees_what_it_has_done_and_does_nothing_after_a_change(
 
 
 def test_transactions_are_held_against_an_order_of_all() -> None:
-    """Both have moved the same 1: one of them was not isolated."""
+    """Both transactions saw the key missing and set it, so one of them was not isolated."""
     swap = ((b"a", None),), (("SET", b"a", b"1"),)
     one = Operation(0, "EXEC", (b"a",), swap, 0, 5, OK, (b"OK",))
     assert linearizable.check([one]).is_linearizable

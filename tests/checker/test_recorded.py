@@ -25,7 +25,7 @@ JEPSEN = re.compile(r"INFO +jepsen\.util - (\d+)\s+:(\w+)\s+:(\w+)\s+(.*)")
 PORCUPINE = re.compile(r'\{:process (\d+), :type :(\w+), :f :(\w+), :key "(.*)", :value (?:nil|"(.*)")\}')
 STATUS_OF = {"ok": OK, "fail": FAIL, "info": UNKNOWN}
 
-Event = tuple[str, str, str, str, Any]  # process, what happens to it, kind, key, value
+Event = tuple[str, str, str, str, Any]  # process, event type, kind, key, value
 
 
 def jepsen_events(text: str) -> Iterator[Event]:
@@ -46,15 +46,15 @@ def porcupine_events(text: str) -> Iterator[Event]:
 
 
 def history_of(events: Iterator[Event]) -> History:
-    """The time is the number of the line."""
+    """Build a history that uses line numbers as times."""
     operations: dict[int, Operation] = {}
-    under_way: dict[str, int] = {}
+    in_flight: dict[str, int] = {}
     for time, (process, event, kind, key, value) in enumerate(events):
         if event == "invoke":
-            under_way[process] = time
+            in_flight[process] = time
             operations[time] = Operation(process, kind, key, value, time, inf, UNKNOWN)
         else:
-            invoked = under_way.pop(process)
+            invoked = in_flight.pop(process)
             status, result = _outcome(STATUS_OF[event], kind, value)
             returned = inf if status is UNKNOWN else time
             operations[invoked] = operations[invoked]._replace(returned=returned, status=status, result=result)
@@ -63,7 +63,7 @@ def history_of(events: Iterator[Event]) -> History:
 
 def _outcome(status: Status, kind: str, value: Any) -> tuple[Status, Any]:
     if kind == "cas" and status is not UNKNOWN:
-        return OK, status is OK  # that it failed is an answer: the register held something else
+        return OK, status is OK  # A failed CAS is a result: the register held a different value.
     return status, value if kind in ("read", "get") else None
 
 

@@ -25,7 +25,7 @@ def read(value: bytes | None, invoked: float, returned: float, key: bytes = b"k"
 
 @st.composite
 def histories(draw: st.DrawFn, size_max: int) -> History:
-    """Writes of different values, and reads of any of these, or of nothing, at any time."""
+    """Generate writes of unique values, and reads of those values or of a missing key, at random times."""
     writes, reads = draw(st.integers(0, size_max // 2)), draw(st.integers(0, size_max - size_max // 2))
     history = []
     for number in range(writes):

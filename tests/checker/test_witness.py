@@ -22,7 +22,7 @@ INF = float("inf")
 Entries = list[Sequence[Any]]
 
 
-def asked(kind: str, argument: Any, result: Any, seq: int, at: tuple[float, float], process: int = 1) -> Operation:
+def answered(kind: str, argument: Any, result: Any, seq: int, at: tuple[float, float], process: int = 1) -> Operation:
     return Operation(process, kind, b"k", argument, at[0], at[1], OK, result, seq)
 
 
@@ -35,16 +35,16 @@ def failed(kind: str, argument: Any) -> Operation:
 
 
 def fault(history: History, *entries: Sequence[Any]) -> str:
-    """The only fault of the history, or "" if there is none; `entries` follow a no-op."""
+    """Return the history's only violation, or "" if there is none. The log is a no-op followed by `entries`."""
     faults = Witness(history).faults(enumerate([("NOOP",), *entries], 1))
     assert len(faults) <= 1, faults
     return "".join(faults)
 
 
-ONE, TWO, GONE = ("SET", b"k", b"1"), ("UPD", b"k", b"2"), ("DEL", b"k")
-SET_ONE = asked("SET", b"1", b"OK", 2, (0, 1))
-UPD_TWO = asked("UPD", b"2", b"OK", 3, (2, 3))
-READ_TWO = asked("GET", None, b"2", 3, (4, 5), process=2)
+ONE, TWO, DELETE = ("SET", b"k", b"1"), ("UPD", b"k", b"2"), ("DEL", b"k")
+SET_ONE = answered("SET", b"1", b"OK", 2, (0, 1))
+UPD_TWO = answered("UPD", b"2", b"OK", 3, (2, 3))
+READ_TWO = answered("GET", None, b"2", 3, (4, 5), process=2)
 
 
 def test_what_is_right_has_no_fault() -> None:
@@ -53,22 +53,22 @@ def test_what_is_right_has_no_fault() -> None:
 
 
 def test_writes_without_effect_are_reads() -> None:
-    refused = asked("UPD", b"2", Error("no such key"), 1, (0, 1))
-    missed = asked("DEL", None, 0, 1, (0, 1), process=2)
-    taken = asked("SETNX", b"2", 0, 2, (3, 4), process=3)
+    refused = answered("UPD", b"2", Error("no such key"), 1, (0, 1))
+    missed = answered("DEL", None, 0, 1, (0, 1), process=2)
+    taken = answered("SETNX", b"2", 0, 2, (3, 4), process=3)
     assert fault([refused, missed, SET_ONE, taken], ONE) == ""
     assert "should have been 1" in fault([SET_ONE, missed._replace(seq=2, invoked=2, returned=3)], ONE)
 
 
 MUTANTS: dict[str, tuple[str, History, Entries]] = {
-    "a reply without seq": ("tells no seq", [READ_TWO._replace(seq=None)], []),
+    "a reply without seq": ("reports no seq", [READ_TWO._replace(seq=None)], []),
     "two writes at one seq": (
-        "two writes tell seq 2",
-        [SET_ONE, asked("SET", b"1", b"OK", 2, (0, 1), process=2)],
+        "two writes report seq 2",
+        [SET_ONE, answered("SET", b"1", b"OK", 2, (0, 1), process=2)],
         [ONE],
     ),
-    "a read of what went before": (
-        "seq 3 had been told",
+    "a stale read": (
+        "seq 3 had been reported",
         [SET_ONE, UPD_TWO, READ_TWO._replace(result=b"1", seq=2)],
         [ONE, TWO],
     ),
@@ -77,7 +77,7 @@ MUTANTS: dict[str, tuple[str, History, Entries]] = {
         [SET_ONE, UPD_TWO, READ_TWO._replace(result=b"1")],
         [ONE, TWO],
     ),
-    "a read of what comes after": (
+    "a read from the future": (
         "should have been b'1' at seq 2",
         [SET_ONE, READ_TWO._replace(seq=2, invoked=1, returned=3), UPD_TWO],
         [ONE, TWO],
@@ -87,29 +87,29 @@ MUTANTS: dict[str, tuple[str, History, Entries]] = {
     "another write in its place": (
         "not what was asked",
         [SET_ONE, UPD_TWO],
-        [ONE, GONE],
+        [ONE, DELETE],
     ),
     "no write in its place": ("not what was asked", [SET_ONE, UPD_TWO], [ONE, ("NOOP",)]),
-    "a failed write in the log": ("it failed, they say", [SET_ONE, failed("UPD", b"2")], [ONE, TWO]),
-    "a write that nobody asked for": ("nobody made", [SET_ONE], [ONE, TWO]),
-    "a write twice": ("nobody made", [SET_ONE], [ONE, ONE]),
-    "an unknown write twice": ("nobody made", [SET_ONE, unknown("UPD", b"2", 2)], [ONE, TWO, TWO]),
+    "a failed write in the log": ("it failed according to its reply", [SET_ONE, failed("UPD", b"2")], [ONE, TWO]),
+    "an unrequested write": ("no write explains", [SET_ONE], [ONE, TWO]),
+    "a write twice": ("no write explains", [SET_ONE], [ONE, ONE]),
+    "an unknown write twice": ("no write explains", [SET_ONE, unknown("UPD", b"2", 2)], [ONE, TWO, TWO]),
     "an unknown write before it was asked for": (
-        "nobody made",
-        [SET_ONE, asked("DEL", None, 1, 4, (2, 3)), unknown("UPD", b"2", 4)],
-        [ONE, TWO, GONE],
+        "no write explains",
+        [SET_ONE, answered("DEL", None, 1, 4, (2, 3)), unknown("UPD", b"2", 4)],
+        [ONE, TWO, DELETE],
     ),
     "a write at the seq of an earlier read": (
-        "seq 3 had been told",
-        [SET_ONE, asked("GET", None, b"2", 3, (1, 2), process=2), UPD_TWO._replace(invoked=3, returned=4)],
+        "seq 3 had been reported",
+        [SET_ONE, answered("GET", None, b"2", 3, (1, 2), process=2), UPD_TWO._replace(invoked=3, returned=4)],
         [ONE, TWO],
     ),
     "a pipeline out of order": (
         "for what it sent before",
-        [asked("SET", b"1", b"OK", 2, (0, 5)), asked("GET", None, None, 1, (1, 5))],
+        [answered("SET", b"1", b"OK", 2, (0, 5)), answered("GET", None, None, 1, (1, 5))],
         [ONE],
     ),
-    "a write that tells of another's reply": ("should have been 1", [asked("INCR", None, 2, 2, (0, 1))], [ONE]),
+    "a write with a wrong reply": ("should have been 1", [answered("INCR", None, 2, 2, (0, 1))], [ONE]),
     "a gap in the log": ("from seq 2 to 4", [SET_ONE], [ONE, ()]),
 }
 
@@ -125,13 +125,13 @@ def test_mutants_are_found(name: str) -> None:
 
 
 def test_a_key_with_a_deadline_may_go_once_and_any_other_may_not() -> None:
-    timed = asked("SET", (b"1", b"PX", b"100"), b"OK", 2, (0, 1))
+    timed = answered("SET", (b"1", b"PX", b"100"), b"OK", 2, (0, 1))
     entry = "TX", (ONE, ("EXPIREAT", b"k", 100))
-    gone = asked("GET", None, None, 3, (2, 3), process=2)
-    assert fault(with_deletions([timed, gone]), entry, GONE) == ""
+    gone = answered("GET", None, None, 3, (2, 3), process=2)
+    assert fault(with_deletions([timed, gone]), entry, DELETE) == ""
     assert linearizable.check(with_deletions([timed, gone])).is_linearizable
-    assert "nobody made" in fault(with_deletions([timed]), entry, GONE, ONE)
-    assert "nobody made" in fault(with_deletions([SET_ONE]), ONE, GONE)
+    assert "no write explains" in fault(with_deletions([timed]), entry, DELETE, ONE)
+    assert "no write explains" in fault(with_deletions([SET_ONE]), ONE, DELETE)
     assert not linearizable.check(with_deletions([SET_ONE, gone])).is_linearizable
 
 
@@ -139,27 +139,27 @@ def test_an_unknown_transaction_may_leave_a_key_that_decides() -> None:
     commands = ("SETNX", b"k", b"2"), ("SET", b"other", b"3")
     transaction = Operation(9, "EXEC", (b"k", b"other"), ((), commands), 2, INF, UNKNOWN)
     assert fault([SET_ONE, transaction], ONE, ("SET", b"other", b"3")) == ""
-    assert "nobody made" in fault([transaction], ("SET", b"other", b"3"))
+    assert "no write explains" in fault([transaction], ("SET", b"other", b"3"))
 
 
 def test_an_unknown_write_may_be_in_the_log_late_or_not_at_all() -> None:
     late = unknown("UPD", b"2", 0)
     assert fault([late, SET_ONE], ONE) == ""
     assert fault([late, SET_ONE], ONE, TWO) == ""
-    assert fault([late, SET_ONE, asked("UPD", b"3", b"OK", 3, (2, 3))], ONE, ("UPD", b"k", b"3"), TWO) == ""
+    assert fault([late, SET_ONE, answered("UPD", b"3", b"OK", 3, (2, 3))], ONE, ("UPD", b"k", b"3"), TWO) == ""
 
 
 def test_unknown_writes_are_given_to_entries_so_that_all_have_one() -> None:
-    """The first entry may be the SET or the INCR, the second the SET alone: whichever is tried first, it works out."""
+    """Either write can explain the first entry, but only the SET the second. The order of trying must not matter."""
     four, five = ("SET", b"k", b"4"), ("SET", b"k", b"5")
-    wrote = asked("SET", b"4", b"OK", 2, (0, 1))
+    wrote = answered("SET", b"4", b"OK", 2, (0, 1))
     for history in (
         [unknown("SET", b"5", 2), unknown("INCR", None, 2)],
         [unknown("INCR", None, 2), unknown("SET", b"5", 2)],
     ):
         assert fault([wrote, *history], four, five) == ""
         assert fault([wrote, *history], four, five, five) == ""
-        assert "nobody made" in fault([wrote, *history], four, five, five, five)
+        assert "no write explains" in fault([wrote, *history], four, five, five, five)
 
 
 def test_an_operation_on_several_keys_is_one_entry() -> None:
@@ -174,7 +174,7 @@ def test_an_operation_on_several_keys_is_one_entry() -> None:
 
 def test_values_may_grow_within_an_entry() -> None:
     entry = ("TX", [("SET", b"k", b"1"), ("APPEND", b"k", b"2")])
-    assert fault([asked("SET", b"12", b"OK", 2, (0, 1))], entry) == ""
+    assert fault([answered("SET", b"12", b"OK", 2, (0, 1))], entry) == ""
 
 
 def test_entries_that_no_operation_makes_are_refused() -> None:
@@ -183,11 +183,11 @@ def test_entries_that_no_operation_makes_are_refused() -> None:
 
 
 def test_only_the_first_faults_are_told() -> None:
-    history = [asked("GET", None, b"1", 1, (at, at + 1)) for at in range(0, 100, 2)]
+    history = [answered("GET", None, b"1", 1, (at, at + 1)) for at in range(0, 100, 2)]
     assert len(Witness(history).faults([(1, ("NOOP",))])) == FAULTS_MAX
 
 
-# Spoilt runs
+# Corrupted histories
 
 
 def lost_write(random: Random, history: History, log: Entries) -> None:
@@ -215,21 +215,23 @@ def future_reply(random: Random, history: History, log: Entries) -> None:
     history[number] = history[number]._replace(seq=len(log) + 1)
 
 
-@pytest.mark.parametrize("spoil", [lost_write, doubled_write, failed_write, shared_seq, future_reply])
+@pytest.mark.parametrize("corrupt", [lost_write, doubled_write, failed_write, shared_seq, future_reply])
 @pytest.mark.parametrize("workload", [Registers, Counters, Bank])
-def test_spoilt_runs_are_found(workload: Callable[[], Any], spoil: Callable[[Random, History, Entries], None]) -> None:
+def test_spoilt_runs_are_found(
+    workload: Callable[[], Any], corrupt: Callable[[Random, History, Entries], None]
+) -> None:
     for seed in range(30):
         random = Random(seed)
         history, log = simulate(random, workload().next, 5, 60, failing=0.05)
         entries = [entry for _, entry in log]
-        spoil(random, history, entries)
+        corrupt(random, history, entries)
         assert not check(history, enumerate(entries, 1)).is_linearizable, f"seed {seed}"
 
 
 @settings(max_examples=300)
 @given(st.integers(0, 10**6), st.data())
 def test_what_it_accepts_is_linearizable(seed: int, data: st.DataObject) -> None:
-    """Replies, seqs and times changed at random: whenever a witness is found, the black box finds an order too."""
+    """Alter replies, seqs and times at random. If a witness is still found, the black-box checker must agree."""
     history, log = simulate(Random(seed), Registers(width=1, mixed=True).next, 3, 8, unknown=0.1)
     for _ in range(data.draw(st.integers(1, 3))):
         number = data.draw(st.integers(0, len(history) - 1))

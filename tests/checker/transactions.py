@@ -19,7 +19,7 @@ from tests.checker.history import OK, Operation
 from tests.checker.models import Value
 from tests.checker.workloads import KEYS, KeyPool, Request
 
-Words = tuple[bytes, ...]
+Keys = tuple[bytes, ...]
 PARTS = 3
 WRITES = ("SET", "SET", "SETNX", "GETSET", "APPEND", "DEL")
 
@@ -28,13 +28,13 @@ WRITES = ("SET", "SET", "SETNX", "GETSET", "APPEND", "DEL")
 class Transactions(Protocol):
     keys: KeyPool
 
-    def begin(self, random: Random) -> tuple[Words, Words]: ...
+    def begin(self, random: Random) -> tuple[Keys, Keys]: ...
 
-    def execute(self, random: Random, keys: Words, watched: Words, found: Sequence[Value]) -> Request: ...
+    def execute(self, random: Random, keys: Keys, watched: Keys, found: Sequence[Value]) -> Request: ...
 
 
 def amount(value: Value) -> int:
-    """Of money; what comes before it tells apart who has written it."""
+    """Return an account's balance. The prefix before `=` identifies the writer."""
     return int(value.partition(b"=")[2]) if value else 0
 
 
@@ -46,11 +46,11 @@ class Transfers:
     def next(self, random: Random) -> Request:
         return Request("MGET", self.keys.pick(random))
 
-    def begin(self, random: Random) -> tuple[Words, Words]:
+    def begin(self, random: Random) -> tuple[Keys, Keys]:
         accounts = self.keys.pick(random)
         return accounts, tuple(random.sample(accounts, 2))
 
-    def execute(self, random: Random, keys: Words, watched: Words, found: Sequence[Value]) -> Request:
+    def execute(self, random: Random, keys: Keys, watched: Keys, found: Sequence[Value]) -> Request:
         moved, token = random.randint(1, 1000), next(self._tokens)
         held = [amount(value) for value in found]
         values = b"%b%d" % (token, held[0] - moved), b"%b%d" % (token, held[1] + moved)
@@ -58,7 +58,7 @@ class Transfers:
         return Request("EXEC", keys, (tuple(zip(watched, found, strict=True)), requests))
 
     def faults(self, history: Iterable[Operation]) -> list[str]:
-        """Reads of a wrong sum: of a transfer in part, or of one from amounts that had changed."""
+        """Find reads with a wrong sum, which show a partial transfer or one based on stale balances."""
         reads = [each for each in history if each.kind == "MGET" and each.status is OK and len(each.key) == PARTS]
         return [f"the sum is wrong: {read}" for read in reads if sum(map(amount, read.result))]
 
@@ -71,11 +71,11 @@ class Bundles:
     def next(self, random: Random) -> Request:
         return Request("MGET", self.keys.pick(random))
 
-    def begin(self, random: Random) -> tuple[Words, Words]:
+    def begin(self, random: Random) -> tuple[Keys, Keys]:
         return self.keys.pick(random), ()
 
-    def execute(self, random: Random, keys: Words, watched: Words, found: Sequence[Value]) -> Request:
-        requests: list[tuple[str, bytes | Words, Value]] = [("MGET", keys, None)]
+    def execute(self, random: Random, keys: Keys, watched: Keys, found: Sequence[Value]) -> Request:
+        requests: list[tuple[str, bytes | Keys, Value]] = [("MGET", keys, None)]
         for key in keys:
             kind = random.choice(WRITES)
             requests.append((kind, key, None if kind == "DEL" else next(self._values)))
@@ -83,5 +83,5 @@ class Bundles:
         return Request("EXEC", keys, ((), tuple(requests)))
 
     def faults(self, history: Iterable[Operation]) -> list[str]:
-        """None that a look could find: each key may hold anything of its own."""
+        """Return no violations. This workload has no invariant that a quick check could test."""
         return []

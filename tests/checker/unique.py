@@ -26,13 +26,13 @@ from math import inf
 from typing import Any
 
 from tests.checker.history import FAIL, OK, Operation
-from tests.checker.verdict import Verdict, by_faults
+from tests.checker.verdict import Verdict, verdict_from
 
 FAULTS_MAX = 10
 
 
 def check(history: Iterable[Operation]) -> Verdict:
-    """Raises ValueError for a history that this checker cannot judge: other kinds, or a value that is written twice."""
+    """Check a history. Raise ValueError if it has commands other than SET and GET, or writes a value twice."""
     history = list(history)
     clusters = _written(history)
     faults = _add_reads(clusters, history)
@@ -41,11 +41,11 @@ def check(history: Iterable[Operation]) -> Verdict:
         keys.setdefault(key, []).append(cluster)
     for on_key in keys.values():
         faults += _overlaps(on_key)
-    return by_faults(faults[:FAULTS_MAX])
+    return verdict_from(faults[:FAULTS_MAX])
 
 
 class Cluster:
-    """`first`: that of its operations that returned first; `last`: the one that was invoked last."""
+    """A write and its reads. `first` is the operation that returned first, and `last` the one invoked last."""
 
     __slots__ = ("first", "last", "write")
 
@@ -86,7 +86,7 @@ def _written(history: list[Operation]) -> Clusters:
 
 
 def _add_reads(clusters: Clusters, history: list[Operation]) -> list[str]:
-    """Puts the reads where they belong, takes the failed writes away, and tells of reads that no write explains."""
+    """Add each read to its cluster and drop the failed writes. Report the reads that no write explains."""
     faults = []
     for read in history:
         if read.kind != "GET" or read.status is not OK:
@@ -96,7 +96,7 @@ def _add_reads(clusters: Clusters, history: list[Operation]) -> list[str]:
             if read.result is not None:
                 faults.append(f"nobody wrote what was read: {read}")
                 continue
-            clusters[read.key, None] = cluster = Cluster(_nothing(read.key))
+            clusters[read.key, None] = cluster = Cluster(_initial_write(read.key))
         write = cluster.write
         if write.status is FAIL:
             faults.append(f"what failed was read: {write}, {read}")
@@ -110,17 +110,17 @@ def _add_reads(clusters: Clusters, history: list[Operation]) -> list[str]:
     return faults
 
 
-def _nothing(key: Any) -> Operation:
+def _initial_write(key: Any) -> Operation:
     return Operation("the beginning", "SET", key, None, -inf, -inf, OK)
 
 
 def _overlaps(clusters: list[Cluster]) -> list[str]:
-    """Two clusters of one key are in each other's way if neither can be the earlier one as a whole."""
+    """Report the pairs of a key's clusters in which neither can entirely precede the other."""
     faults = []
     forward: list[Cluster] = []
     for cluster in sorted((each for each in clusters if each.end < each.start), key=lambda each: each.end):
         if forward and cluster.end < forward[-1].start:
-            faults.append(_both(forward[-1], cluster))
+            faults.append(_describe_conflict(forward[-1], cluster))
         else:
             forward.append(cluster)
     ends = [cluster.end for cluster in forward]
@@ -128,11 +128,11 @@ def _overlaps(clusters: list[Cluster]) -> list[str]:
         if cluster.start <= cluster.end:
             position = bisect_left(ends, cluster.start) - 1
             if position >= 0 and cluster.end < forward[position].start:
-                faults.append(_both(forward[position], cluster))
+                faults.append(_describe_conflict(forward[position], cluster))
     return faults
 
 
-def _both(holding: Cluster, other: Cluster) -> str:
+def _describe_conflict(holding: Cluster, other: Cluster) -> str:
     return (
         f"the register held one value from the return of ({holding.first}) to the invocation of ({holding.last}); "
         f"another value was there in between: ({other.first}), ({other.last})"

@@ -13,7 +13,7 @@ class Outcome(Enum):
 
 
 class Verdict(NamedTuple):
-    """`text` is for people: empty, or why not. Undecided is a failure too, until someone has looked at it."""
+    """An outcome, with an explanation unless it is linearizable. An undecided outcome counts as a failure."""
 
     outcome: Outcome
     text: str = ""
@@ -29,6 +29,6 @@ class Verdict(NamedTuple):
 LINEARIZABLE = Verdict(Outcome.LINEARIZABLE)
 
 
-def by_faults(faults: list[str]) -> Verdict:
-    """Linearizable if nothing was found."""
+def verdict_from(faults: list[str]) -> Verdict:
+    """Return LINEARIZABLE if there are no faults, and otherwise a verdict that lists them."""
     return Verdict(Outcome.NOT_LINEARIZABLE, "\n".join(faults)) if faults else LINEARIZABLE

@@ -29,7 +29,7 @@ from typing import Any, NamedTuple
 from tests.checker.history import FAIL, OK, History, Operation
 from tests.checker.models import Changes, Read, Value, evaluate, may_write
 from tests.checker.real_time import LOWEST, floors
-from tests.checker.verdict import Verdict, by_faults
+from tests.checker.verdict import Verdict, verdict_from
 
 FAULTS_MAX = 10
 Log = Iterable[tuple[int, Sequence[Any]]]
@@ -54,11 +54,11 @@ STRINGS = Rules(
 
 
 def check(history: Iterable[Operation], log: Log, rules: Rules = STRINGS) -> Verdict:
-    return by_faults(Witness(history, rules).faults(log))
+    return verdict_from(Witness(history, rules).faults(log))
 
 
 class Unclaimed(NamedTuple):
-    """An entry that no answered operation has made, with the values before it that decide on who made it."""
+    """An entry that no answered operation claims, with the earlier values needed to identify its writer."""
 
     seq: int
     entry: Sequence[Any]
@@ -66,8 +66,8 @@ class Unclaimed(NamedTuple):
     changes: Changes
 
 
-class TooMany(Exception):
-    """Enough faults were found."""
+class TooManyFaults(Exception):
+    """Stops the check after FAULTS_MAX violations."""
 
 
 class Witness:
@@ -76,41 +76,41 @@ class Witness:
         self._history: History = list(history)
         self._state: dict[bytes, bytes] = {}
         self._unclaimed: list[Unclaimed] = []
-        self._open: Candidates
+        self._candidates: Candidates
         self._faults: list[str] = []
 
     def __repr__(self) -> str:
         return f"Witness operations={len(self._history)} faults={len(self._faults)}"
 
     def faults(self, log: Log) -> list[str]:
-        """What is wrong, the first FAULTS_MAX findings."""
+        """Return the first FAULTS_MAX violations."""
         try:
-            told = self._with_seq()
-            self._open = Candidates(self._check_order(), self._rules)
-            self._replay(told, log)
+            answered = self._with_seq()
+            self._candidates = Candidates(self._check_order(), self._rules)
+            self._replay(answered, log)
             self._explain_unclaimed()
-        except TooMany:
+        except TooManyFaults:
             pass
         return self._faults
 
     def _fault(self, text: str) -> None:
         self._faults.append(text)
         if len(self._faults) == FAULTS_MAX:
-            raise TooMany
+            raise TooManyFaults
 
     def _with_seq(self) -> History:
-        told = [operation for operation in self._history if operation.status is OK]
-        for operation in told:
+        answered = [operation for operation in self._history if operation.status is OK]
+        for operation in answered:
             if operation.seq is None:
-                self._fault(f"a reply tells no seq: {operation}")
-        return [operation for operation in told if operation.seq is not None]
+                self._fault(f"a reply reports no seq: {operation}")
+        return [operation for operation in answered if operation.seq is not None]
 
     # Times
 
     def _check_order(self) -> list[tuple[int, Operation]]:
-        """The operations with unknown outcome that may be in the log, and the seq that they must be above."""
+        """Check rules 2 and 3. Return the writes with an unknown outcome, each with the seq that it must follow."""
         newest: dict[Any, int] = {}
-        open_: list[tuple[int, Operation]] = []
+        unknown: list[tuple[int, Operation]] = []
         for operation, returned_seq in floors(self._history, _seq):
             if operation.status is OK:
                 process = operation.process
@@ -118,18 +118,18 @@ class Witness:
                 newest[process] = seq = _seq(operation)
                 is_write = self._rules.may_write(operation)
                 if seq < returned_seq + is_write:
-                    self._fault(f"seq {returned_seq} had been told before this was asked: {operation}")
+                    self._fault(f"seq {returned_seq} had been reported before this was asked: {operation}")
                 elif seq < sent_seq + is_write:
-                    self._fault(f"the same process was told seq {sent_seq} for what it sent before: {operation}")
+                    self._fault(f"the same process received seq {sent_seq} for what it sent before: {operation}")
             elif operation.status is not FAIL and self._rules.may_write(operation):
-                open_.append((returned_seq, operation))
-        return open_
+                unknown.append((returned_seq, operation))
+        return unknown
 
     # Replies
 
-    def _replay(self, told: History, log: Log) -> None:
-        told.sort(key=lambda operation: (operation.seq, not self._rules.may_write(operation)))
-        waiting = deque(told)
+    def _replay(self, answered: History, log: Log) -> None:
+        answered.sort(key=lambda operation: (operation.seq, not self._rules.may_write(operation)))
+        waiting = deque(answered)
         last_seq = 0
         self._check_reads(waiting, 0)
         for seq, entry in log:
@@ -153,7 +153,7 @@ class Witness:
         while waiting and waiting[0].seq == seq and self._rules.may_write(waiting[0]):
             operation = waiting.popleft()
             if writer is not None:
-                self._fault(f"two writes tell seq {seq}: {writer} and {operation}")
+                self._fault(f"two writes report seq {seq}: {writer} and {operation}")
             writer = operation
             result, expected = self._rules.evaluate(read, operation)
             if expected != changes:
@@ -161,31 +161,35 @@ class Witness:
             elif result != operation.result:
                 self._fault(f"the reply should have been {result!r:.200}: {operation}")
         if writer is None and changes:
-            before = {key: read(key) for key in self._open.keys_beside(changes)}
+            before = {key: read(key) for key in self._candidates.related_keys(changes)}
             self._unclaimed.append(Unclaimed(seq, entry, before, changes))
 
     def _check_reads(self, waiting: deque[Operation], seq: int) -> None:
-        """All that tell `seq` and have changed nothing; the state is the one at that seq."""
+        """Check the operations that report `seq` and changed nothing, against the state at that seq."""
         read = self._state.get
         while waiting and waiting[0].seq == seq:
             operation = waiting.popleft()
             if self._rules.may_write(operation):
-                self._fault(f"there is no entry at seq {seq}, but a write tells it: {operation}")
+                self._fault(f"there is no entry at seq {seq}, but a write reports it: {operation}")
                 continue
-            result, _ = self._rules.evaluate(read, operation)  # with this result it changes nothing: see may_write
+            result, _ = self._rules.evaluate(read, operation)  # `may_write` has ruled out any changes.
             if result != operation.result:
                 self._fault(f"the reply should have been {result!r:.200} at seq {seq}: {operation}")
 
-    # Entries that no reply tells of
+    # Unclaimed entries
 
     def _explain_unclaimed(self) -> None:
-        """Give each unclaimed entry an unknown operation of its own: a matching, by augmenting paths."""
-        given: dict[int, Unclaimed] = {}  # number of the operation -> the entry that it has made
+        """Match each unclaimed entry to its own operation with an unknown outcome, by augmenting paths."""
+        matched: dict[int, Unclaimed] = {}  # operation number -> its entry
         for unclaimed in self._unclaimed:
-            if not _augment(unclaimed, self._open, given):
-                failed = (each for each in self._history if each.status is FAIL and self._open.makes(each, unclaimed))
-                culprit = next((f"; it failed, they say: {each}" for each in failed), "")
-                self._fault(f"nobody made {unclaimed.entry!r:.200}, which the log has at seq {unclaimed.seq}{culprit}")
+            if not _augment(unclaimed, self._candidates, matched):
+                failed = (
+                    each for each in self._history if each.status is FAIL and self._candidates.makes(each, unclaimed)
+                )
+                culprit = next((f"; it failed according to its reply: {each}" for each in failed), "")
+                self._fault(
+                    f"no write explains {unclaimed.entry!r:.200}, which the log has at seq {unclaimed.seq}{culprit}"
+                )
 
 
 def _seq(operation: Operation) -> int:
@@ -193,7 +197,7 @@ def _seq(operation: Operation) -> int:
 
 
 def changes_of(entry: Sequence[Any], read: Read) -> Changes:
-    """What an entry of the log changes in keys."""
+    """Return the changes that a log entry makes to keys."""
     match entry:
         case ["SET" | "UPD", key, value]:
             return {key: value}
@@ -208,34 +212,34 @@ def changes_of(entry: Sequence[Any], read: Read) -> Changes:
         case ["TX", effects]:
             changes: Changes = {}
 
-            def read_on(key: bytes) -> Value:
+            def read_updated(key: bytes) -> Value:
                 return changes[key] if key in changes else read(key)
 
             for effect in effects:
-                changes |= changes_of(effect, read_on)
+                changes |= changes_of(effect, read_updated)
             return changes
     raise ValueError(f"an entry that no operation of a history makes: {entry!r:.200}")
 
 
 class Candidates:
-    """Operations with unknown outcome, to be found by the entry that they may have made."""
+    """The operations with an unknown outcome, indexed to find those that may have written an entry."""
 
     def __init__(self, operations: list[tuple[int, Operation]], rules: Rules) -> None:
         self.operations = operations
         self._rules = rules
         self._by_key: dict[bytes, list[int]] = {}
-        self._beside: dict[bytes, set[bytes]] = {}
+        self._related: dict[bytes, set[bytes]] = {}
         for number, (_, operation) in enumerate(operations):
             for key in operation.keys:
                 self._by_key.setdefault(key, []).append(number)
-                self._beside.setdefault(key, set()).update(operation.keys)
+                self._related.setdefault(key, set()).update(operation.keys)
 
-    def keys_beside(self, changes: Changes) -> set[bytes]:
-        """These, and those of operations on them. What a transaction changes may depend on a key that it leaves."""
-        return set(changes).union(*(self._beside.get(key, ()) for key in changes))
+    def related_keys(self, changes: Changes) -> set[bytes]:
+        """Return the changed keys and all keys used with them. A transaction may depend on a key that it only reads."""
+        return set(changes).union(*(self._related.get(key, ()) for key in changes))
 
     def of(self, unclaimed: Unclaimed) -> Iterator[int]:
-        """Their numbers. The one that was asked last comes first: most probably it was that."""
+        """Yield the numbers of the operations that could have written the entry, latest and most likely first."""
         numbers = self._by_key.get(next(iter(unclaimed.changes)), [])
         end = bisect_left(numbers, unclaimed.seq, key=lambda number: self.operations[number][0])  # floors only grow
         for position in range(end - 1, -1, -1):
@@ -247,10 +251,10 @@ class Candidates:
         return all(key in keys for key in changes) and self._rules.makes(unclaimed.before.get, operation, changes)
 
 
-def _augment(unclaimed: Unclaimed, candidates: Candidates, given: dict[int, Unclaimed]) -> bool:
-    """Give the entry an operation, if need be one that another entry had, which gets another one in turn."""
+def _augment(unclaimed: Unclaimed, candidates: Candidates, matched: dict[int, Unclaimed]) -> bool:
+    """Match the entry to an operation, reassigning other entries if necessary. Return whether that succeeded."""
     came_from: dict[int, Unclaimed] = {}
-    had: dict[int, int] = {}  # seq of an entry -> the operation that it has so far
+    previous_match: dict[int, int] = {}  # an entry's seq -> its operation so far
     queue = deque([unclaimed])
     while queue:
         entry = queue.popleft()
@@ -258,15 +262,15 @@ def _augment(unclaimed: Unclaimed, candidates: Candidates, given: dict[int, Uncl
             if number in came_from:
                 continue
             came_from[number] = entry
-            holder = given.get(number)
+            holder = matched.get(number)
             if holder is not None:
-                had[holder.seq] = number
+                previous_match[holder.seq] = number
                 queue.append(holder)
                 continue
             free: int | None = number
             while free is not None:
                 taker = came_from[free]
-                given[free] = taker
-                free = had.get(taker.seq)
+                matched[free] = taker
+                free = previous_match.get(taker.seq)
             return True
     return False

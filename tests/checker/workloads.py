@@ -51,42 +51,42 @@ class Workload(Protocol):
 
 
 class KeyPool:
-    """The keys in use, and new ones for those that have had enough."""
+    """The keys in use. A key is replaced once it has had enough operations."""
 
     def __init__(self, name: str, width: int, parts: int = 1, *, operations_max: int = OPERATIONS_PER_KEY_MAX) -> None:
-        """`parts`: a key is a tuple of so many keys of the store, if more than one. All of them begin with `name`."""
+        """If `parts` is above 1, each key is a tuple of that many store keys. All keys start with `name`."""
         self.name = name
         self._operations_max = operations_max
         self._new = (_key(b"%b%d" % (name.encode(), number), parts) for number in count())
         self._operations: dict[Any, int] = {}
         self._unknown: dict[Any, int] = {}
         for _ in range(width):
-            self._begin()
+            self._add_key()
 
     def __repr__(self) -> str:
         return f"KeyPool {self._operations}"
 
-    def _begin(self) -> None:
+    def _add_key(self) -> None:
         key = next(self._new)
         self._operations[key] = self._unknown[key] = 0
 
-    def _leave(self, key: Any) -> None:
+    def _retire(self, key: Any) -> None:
         del self._operations[key], self._unknown[key]
-        self._begin()
+        self._add_key()
 
     def pick(self, random: Random) -> Any:
         key = random.choice(list(self._operations))
         self._operations[key] += 1
         if self._operations[key] >= self._operations_max:
-            self._leave(key)
+            self._retire(key)
         return key
 
     def note_unknown(self, key: Any) -> None:
-        """An operation on this key has an unknown outcome; they all stay concurrent for ever."""
+        """Count an unknown outcome on this key. Such an operation stays concurrent with all later ones."""
         if key in self._unknown:
             self._unknown[key] += 1
             if self._unknown[key] >= UNKNOWN_PER_KEY_MAX:
-                self._leave(key)
+                self._retire(key)
 
 
 def _key(name: bytes, parts: int) -> Any:
@@ -94,7 +94,7 @@ def _key(name: bytes, parts: int) -> Any:
 
 
 def by_key(history: Iterable[Operation]) -> dict[Any, History]:
-    """What may have happened to each key, or group of keys; failed operations are left out."""
+    """Group the operations by key or tuple of keys, omitting failed ones."""
     found: dict[Any, History] = defaultdict(list)
     for operation in history:
         if operation.status is not FAIL:
@@ -124,8 +124,10 @@ class Registers:
         return Request(kind, key, self._newest[key])
 
     def faults(self, history: Iterable[Operation]) -> list[str]:
-        """Values from nowhere: never written to that key, by an operation that failed, or not written yet. Where there
-        is only SET and GET, everything (see unique.py)."""
+        """Find reads of values that were never written, not written yet, or written by a failed operation.
+
+        If the history has only SET and GET, run the complete check of unique.py instead.
+        """
         history = list(history)
         if all(operation.kind in ("GET", "SET") for operation in history):
             return unique.check(history).text.splitlines()
@@ -135,7 +137,7 @@ class Registers:
             if operation.kind in ("GET", "GETSET") and operation.status is OK and operation.result is not None:
                 writer = writers.get((operation.key, operation.result))
                 if writer is None or writer.status is FAIL or operation.returned < writer.invoked:
-                    faults.append(f"a value from nowhere: {operation}; its writer: {writer}")
+                    faults.append(f"a value without a valid write: {operation}; its writer: {writer}")
         return faults
 
 
@@ -147,31 +149,30 @@ class Counters:
         return Request(random.choice(("INCR", "INCR", "GET")), self.keys.pick(random))
 
     def faults(self, history: Iterable[Operation]) -> list[str]:
-        """Totals that were told twice (an increment is lost), that go back, or above what was asked for until then (one
-        was applied twice)."""
+        """Find totals that repeat (a lost increment), decrease, or exceed the increments sent so far (a duplicate)."""
         return [fault for operations in by_key(history).values() for fault in self._faults(operations)]
 
     def _faults(self, operations: History) -> Iterator[str]:
-        asked = sorted(operation.invoked for operation in operations if operation.kind == "INCR")
-        told: dict[int, Operation] = {}
-        for operation, floor in floors(operations, counted):
+        invoked = sorted(operation.invoked for operation in operations if operation.kind == "INCR")
+        increments: dict[int, Operation] = {}
+        for operation, floor in floors(operations, counter_value):
             if operation.status is not OK:
                 continue
-            total = counted(operation)
+            total = counter_value(operation)
             if total == LOWEST:
                 yield f"no number: {operation}"
             if operation.kind == "INCR":
-                if total in told:
-                    yield f"two increments to the same total: {told[total]} and {operation}"
-                told[total] = operation
+                if total in increments:
+                    yield f"two increments to the same total: {increments[total]} and {operation}"
+                increments[total] = operation
             if total < floor + (operation.kind == "INCR"):
                 yield f"the total had been {floor} before: {operation}"
-            if total > bisect_right(asked, operation.returned):
+            if total > bisect_right(invoked, operation.returned):
                 yield f"more than all increments that had been asked for: {operation}"
 
 
-def counted(operation: Operation) -> int:
-    """The total that was told; LOWEST where the reply is no number."""
+def counter_value(operation: Operation) -> int:
+    """Return the total in the reply, or LOWEST if the reply is not a number."""
     result = operation.result
     if operation.kind == "INCR":
         return result if isinstance(result, int) else LOWEST
@@ -191,16 +192,21 @@ class Lists:
         return Request("APPEND", key, next(self._elements)) if random.random() < 0.6 else Request("GET", key)
 
     def faults(self, history: Iterable[Operation]) -> list[str]:
-        """Reads that are not beginnings of one order; elements from nowhere, twice, too early, lost, or at another
-        place than their writer was told; lengths that go back."""
+        """Find reads that are not prefixes of one order, and lengths that decrease.
+
+        Also find elements that are unexplained, duplicated, premature, lost, or not at the position that APPEND
+        returned.
+        """
         history = list(history)
         writers = lists.by_element(history)
         return [fault for operations in by_key(history).values() for fault in lists.faults(operations, writers)]
 
 
 class Bank:
-    """Each customer has some accounts and TOTAL in all; a transfer writes all of them at once. The first amount is the
-    number of the transfer, so that each is told apart."""
+    """Each customer's accounts sum to TOTAL, and a transfer writes all of them atomically.
+
+    The first balance is the transfer's number, which makes each transfer unique.
+    """
 
     TOTAL = 1_000_000
     ACCOUNTS = 3
@@ -218,7 +224,7 @@ class Bank:
         return Request("MSET", accounts, tuple(b"%d" % amount for amount in amounts))
 
     def faults(self, history: Iterable[Operation]) -> list[str]:
-        """Reads of a wrong sum, of a transfer in part, of one that failed, or of one that had not been asked for."""
+        """Find reads of a wrong sum, or of a transfer that is partial, failed or not sent yet."""
         history = list(history)
         transfers = {(each.key, each.argument): each for each in history if each.kind == "MSET"}
         faults = []
@@ -227,9 +233,9 @@ class Bank:
                 continue
             transfer = transfers.get((read.key, read.result))
             if not isinstance(read.result, tuple) or len(read.result) != self.ACCOUNTS:
-                faults.append(f"no reply to this: {read}")
+                faults.append(f"invalid reply: {read}")
             elif sum(integer(amount or b"0") or 0 for amount in read.result) != self.TOTAL:
                 faults.append(f"the sum is wrong: {read}")
             elif transfer is None or transfer.status is FAIL or read.returned < transfer.invoked:
-                faults.append(f"a transfer from nowhere: {read}; {transfer}")
+                faults.append(f"a transfer without a valid write: {read}; {transfer}")
         return faults

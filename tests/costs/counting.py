@@ -28,7 +28,7 @@ LEADER = "A"
 
 @dataclass(slots=True)
 class Counts:
-    """Of one node. `calls`: of functions, those written in C included, that kvnode's own code made or was."""
+    """One node's counts. `calls` counts kvnode's Python functions and the C functions that they call."""
 
     turns: int = 0
     events: int = 0
@@ -43,7 +43,7 @@ class Counts:
 
 
 def count_pipelines(cluster: Cluster, pipelines: Sequence[bytes], replies: int, at: str = LEADER) -> dict[str, Counts]:
-    """Send them to a node; each has so many replies. By node, what that took."""
+    """Send the pipelines to a node and return each node's counts. Each pipeline must get `replies` replies."""
     counts = {id: Counts() for id in cluster.hosts}
     client = cluster.client(at)
     cluster.settle()
@@ -55,8 +55,8 @@ def count_pipelines(cluster: Cluster, pipelines: Sequence[bytes], replies: int, 
     return counts
 
 
-def kept_blocks(cluster: Cluster, pipelines: Sequence[bytes], replies: int) -> int:
-    """How many blocks of memory the interpreter has more, in all nodes together, after these pipelines."""
+def retained_blocks(cluster: Cluster, pipelines: Sequence[bytes], replies: int) -> int:
+    """Return how many more memory blocks the interpreter holds after these pipelines, for all nodes together."""
     count_pipelines(cluster, pipelines[:1], replies)
     before = _blocks(cluster)
     count_pipelines(cluster, pipelines, replies)
@@ -81,13 +81,13 @@ def set_pipeline(first: int, commands: int) -> bytes:
 
 
 def get_pipeline(first: int, commands: int) -> bytes:
-    """GET of the same keys."""
+    """Encode GETs of the keys that `set_pipeline` writes."""
     return b"".join(request(b"GET", key(number)) for number in range(first, first + commands))
 
 
 def _blocks(cluster: Cluster) -> int:
     for host in cluster.hosts.values():
-        host.disk.calls.clear()  # it remembers more than a disk does
+        host.disk.calls.clear()  # This list belongs to the test's disk and must not count.
         host.log_events.clear()
     gc.collect()
     return sys.getallocatedblocks()
@@ -95,7 +95,7 @@ def _blocks(cluster: Cluster) -> int:
 
 @contextmanager
 def _watched(cluster: Cluster, counts: dict[str, Counts]) -> Iterator[None]:
-    """Count what hosts do, as long as the context lasts."""
+    """Count the hosts' work for the duration of the block."""
     turn = Host.turn
     appends = {id: host.log.append for id, host in cluster.hosts.items()}
 
@@ -134,7 +134,7 @@ def _counted_calls(count: Counts) -> Iterator[None]:
             count.calls += 1
 
     before = sys.getprofile()
-    gc.disable()  # who wants to be told when it runs (hypothesis does) is called from wherever it happens to
+    gc.disable()  # Garbage collection callbacks, such as Hypothesis's, would add calls at arbitrary points.
     sys.setprofile(on_event)
     try:
         yield

@@ -18,10 +18,12 @@ from tests.support.cluster.wire import Wire
 
 RECORDS = 50
 COMMANDS = 16
-NOTED = "sync *|pwrite *|write *|send client|recv client|send member/0/|recv member/0/|send member/1/|recv member/1/"
+TRACE_RULES = (
+    "sync *|pwrite *|write *|send client|recv client|send member/0/|recv member/0/|send member/1/|recv member/1/"
+)
 """Message type 0 is Append, type 1 is AppendReply."""
 SLACK = 3
-"""Of calls in all: a record of before or after, a mark that is synced when the log falls idle."""
+"""Extra calls allowed in total, for an earlier or later record, or for syncing the marker of an idle log."""
 
 AT_MOST = {
     "leader": {
@@ -41,19 +43,19 @@ AT_MOST = {
         "send member/1/": 1,
     },
 }
-"""For each record."""
+"""The limits per record."""
 
 
 @pytest.fixture
-def noted(make_faulty: Callable[..., FaultyCluster]) -> tuple[str, dict[str, Counter[str]]]:
-    """The leader, and by node how often each call was made for RECORDS pipelines."""
+def traced(make_faulty: Callable[..., FaultyCluster]) -> tuple[str, dict[str, Counter[str]]]:
+    """The leader, and each node's system call counts for RECORDS pipelines."""
     cluster = make_faulty()
     started(cluster)
     leader = cluster.wait_for_leader()
     with cluster.connect(leader) as wire:
         send_pipelines(wire, 5)
         for id in cluster.ids:
-            cluster.break_disk(id, NOTED)
+            cluster.inject_faults(id, TRACE_RULES)
         send_pipelines(wire, RECORDS)
     return leader, {id: Counter(map(call, cluster.faults(id))) for id in cluster.ids}
 
@@ -71,14 +73,14 @@ def call(line: str) -> str:
     return f"{operation} {'log' if path.endswith('.log') else path}"
 
 
-def test_calls_for_one_record(noted: tuple[str, dict[str, Counter[str]]]) -> None:
-    leader, calls = noted
+def test_calls_for_one_record(traced: tuple[str, dict[str, Counter[str]]]) -> None:
+    leader, calls = traced
     for id, counts in calls.items():
         at_most = AT_MOST["leader" if id == leader else "follower"]
         too_many = {name: count for name, count in counts.items() if count > at_most.get(name, 0) * RECORDS + SLACK}
         assert too_many == {}, f"{id}, leader {leader}, {RECORDS} records: {dict(counts)}"
 
 
-def test_each_acknowledged_record_was_synced_at_two_nodes(noted: tuple[str, dict[str, Counter[str]]]) -> None:
-    _, calls = noted
+def test_each_acknowledged_record_was_synced_at_two_nodes(traced: tuple[str, dict[str, Counter[str]]]) -> None:
+    _, calls = traced
     assert sum(counts["fdatasync log"] for counts in calls.values()) >= 2 * RECORDS

@@ -12,38 +12,38 @@ from dataclasses import dataclass
 import pytest
 
 from kvnode.node.peers import tail
-from tests.costs.counting import LEADER, Counts, count_pipelines, get_pipeline, kept_blocks, set_pipeline
+from tests.costs.counting import LEADER, Counts, count_pipelines, get_pipeline, retained_blocks, set_pipeline
 from tests.support.small_cluster import led_by
 
 PIPELINES = 50
-FOLLOWER = "B"  # the one that is asked
+FOLLOWER = "B"  # the follower to which clients connect
 VALUE_AND_KEY_BYTES = 64 + 16
 
 
 @dataclass(frozen=True, slots=True)
-class Work:
-    """Pipelines of so many commands, sent to a node."""
+class Workload:
+    """Pipelines of `commands` commands, sent to the node `at`."""
 
     make: Callable[[int, int], bytes]
     commands: int
     at: str = LEADER
 
 
-WORKS = {
-    "SET": Work(set_pipeline, 1),
-    "SET 16": Work(set_pipeline, 16),
-    "GET": Work(get_pipeline, 1),
-    "GET 16": Work(get_pipeline, 16),
-    "forwarded 16": Work(set_pipeline, 16, FOLLOWER),
-    "asked at follower 16": Work(get_pipeline, 16, FOLLOWER),
+WORKLOADS = {
+    "SET": Workload(set_pipeline, 1),
+    "SET 16": Workload(set_pipeline, 16),
+    "GET": Workload(get_pipeline, 1),
+    "GET 16": Workload(get_pipeline, 16),
+    "forwarded 16": Workload(set_pipeline, 16, FOLLOWER),
+    "follower GET 16": Workload(get_pipeline, 16, FOLLOWER),
 }
 
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """`at_most` for each pipeline, and why it is not less."""
+    """A limit per pipeline, and the reason why it is not lower."""
 
-    work: str
+    workload: str
     node: str
     figure: str
     at_most: float
@@ -51,7 +51,7 @@ class Cost:
 
 
 COSTS = (
-    # The pipeline; the completion of the disk; an AppendReply of each follower.
+    # The events are the pipeline, the disk completion and each follower's AppendReply.
     Cost("SET 16", LEADER, "events", 4, "one for the client, the disk, and each follower"),
     Cost("SET 16", LEADER, "turns", 3, "one for each of these; both followers often answer in one"),
     Cost("SET 16", LEADER, "appends", 1, "one write and one fsync for all commands of a turn"),
@@ -87,26 +87,26 @@ COSTS = (
     Cost("GET", LEADER, "calls", 371, "what a round costs"),
     Cost("forwarded 16", FOLLOWER, "client_writes", 1, "all replies together"),
     Cost("forwarded 16", LEADER, "records", 1, "commands that were forwarded together stay so"),
-    Cost("asked at follower 16", FOLLOWER, "peer_writes", 1, "one question for all"),
-    Cost("asked at follower 16", LEADER, "peer_writes", 1, "its answer: it needs no round"),
-    Cost("asked at follower 16", LEADER, "appends", 0, "a read is not logged"),
+    Cost("follower GET 16", FOLLOWER, "peer_writes", 1, "one ReadIndex request for all"),
+    Cost("follower GET 16", LEADER, "peer_writes", 1, "its answer: it needs no round"),
+    Cost("follower GET 16", LEADER, "appends", 0, "a read is not logged"),
 )
 
 
 def measured(name: str) -> dict[str, Counts]:
-    """By node, for all pipelines together; the cluster has done some before."""
-    work = WORKS[name]
+    """Return each node's total counts for a workload, after a warm-up."""
+    workload = WORKLOADS[name]
     cluster = led_by(LEADER)
-    pipelines = [work.make(number * work.commands, work.commands) for number in range(PIPELINES)]
-    count_pipelines(cluster, pipelines, work.commands, work.at)
-    return count_pipelines(cluster, pipelines, work.commands, work.at)
+    pipelines = [workload.make(number * workload.commands, workload.commands) for number in range(PIPELINES)]
+    count_pipelines(cluster, pipelines, workload.commands, workload.at)
+    return count_pipelines(cluster, pipelines, workload.commands, workload.at)
 
 
-@pytest.mark.parametrize("name", WORKS)
+@pytest.mark.parametrize("name", WORKLOADS)
 def test_what_a_pipeline_costs(name: str) -> None:
     counts = measured(name)
     for cost in COSTS:
-        if cost.work == name:
+        if cost.workload == name:
             value = getattr(counts[cost.node], cost.figure) / PIPELINES
             assert value <= cost.at_most, f"{cost.figure} at {cost.node} for {name}: {value}, {cost.reason}"
 
@@ -118,16 +118,16 @@ def test_it_is_the_same_each_time() -> None:
 @pytest.mark.parametrize(
     ("first", "blocks"),
     [
-        pytest.param(0, 0, id="overwrites: what was there before is gone"),
+        pytest.param(0, 0, id="overwrites: the old value is freed"),
         pytest.param(100_000, 2, id="new keys: a key and a value"),
     ],
 )
 def test_memory_that_a_command_leaves_behind(first: int, blocks: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tail, "TAIL_BYTES_MAX", 0)  # the newest records are kept for followers: a fixed amount
+    monkeypatch.setattr(tail, "TAIL_BYTES_MAX", 0)  # Exclude the fixed-size cache of recent records.
     cluster = led_by(LEADER)
     # Start above SPREAD_MIN keys, so that the dicts of the key space already exist.
     pipelines = [set_pipeline(number * 16, 16) for number in range(2 * PIPELINES)]
     count_pipelines(cluster, pipelines, 16)
-    kept = kept_blocks(cluster, [set_pipeline(first + number * 16, 16) for number in range(PIPELINES)], 16)
+    kept = retained_blocks(cluster, [set_pipeline(first + number * 16, 16) for number in range(PIPELINES)], 16)
     commands_at_nodes = PIPELINES * 16 * len(cluster.hosts)
-    assert kept / commands_at_nodes <= blocks + 0.2  # some for the index of records
+    assert kept / commands_at_nodes <= blocks + 0.2  # The margin is for the record index.

@@ -19,7 +19,7 @@ from tests.crash.damage_maker import LOG, RECORDS, SEGMENTS, damaged_log, end_of
 from tests.crash.log_maker import DIRECTORY, MEMBERS
 from tests.crash.memory_disk import MemoryDisk
 
-Damage = Callable[[MemoryDisk], None]
+Corruption = Callable[[MemoryDisk], None]
 FIRST, SECOND, LAST = SEGMENTS
 
 
@@ -32,65 +32,65 @@ class Case:
     """
 
     outcome: Outcome
-    damages: tuple[Damage, ...]
+    corruptions: tuple[Corruption, ...]
     good: int = len(RECORDS)
     then: Outcome = Outcome.STARTS
 
     def make(self) -> MemoryDisk:
-        return voting_log(*self.damages)
+        return voter_disk(*self.corruptions)
 
 
-def voting_log(*damages: Damage) -> MemoryDisk:
-    """Return a voter's disk with `damages` applied."""
+def voter_disk(*corruptions: Corruption) -> MemoryDisk:
+    """Return a voter's disk with `corruptions` applied."""
     disk = damaged_log()
     disk.put(DIRECTORY / "identity", encode_identity(replace(identity_of(disk), may_vote=True)))
     disk.put(DIRECTORY / "ballot", encode_hard_state(HardState(3, "B")))
-    for damage in damages:
-        damage(disk)
+    for corrupt in corruptions:
+        corrupt(disk)
     return disk
 
 
-def flip(number: int, byte: int = 20) -> Damage:
+def flip(number: int, byte: int = 20) -> Corruption:
     """Flip one bit of the record with index `number`."""
 
-    def damage(disk: MemoryDisk) -> None:
+    def corrupt(disk: MemoryDisk) -> None:
         raw = RECORDS[number].raw
         for path in SEGMENTS:
             data = bytes(disk.file(path).data)
             if raw in data:
                 disk.put(path, data.replace(raw, raw[:byte] + bytes([raw[byte] ^ 1]) + raw[byte + 1 :]))
 
-    return damage
+    return corrupt
 
 
-def flip_header(position: int) -> Damage:
-    def damage(disk: MemoryDisk) -> None:
+def flip_header(position: int) -> Corruption:
+    def corrupt(disk: MemoryDisk) -> None:
         data = bytes(disk.file(SEGMENTS[position]).data)
         disk.put(SEGMENTS[position], data[:15] + bytes([data[15] ^ 1]) + data[16:])
 
-    return damage
+    return corrupt
 
 
-def zero(position: int, start: int, end: int) -> Damage:
+def zero(position: int, start: int, end: int) -> Corruption:
     """Overwrite a range of a segment with zeros. Negative offsets count from its end, and `end=0` is the end."""
 
-    def damage(disk: MemoryDisk) -> None:
+    def corrupt(disk: MemoryDisk) -> None:
         data = bytearray(disk.file(SEGMENTS[position]).data)
         data[start : end or len(data)] = bytes(len(data[start : end or len(data)]))
         disk.put(SEGMENTS[position], bytes(data))
 
-    return damage
+    return corrupt
 
 
-def remove(*names: str) -> Damage:
-    def damage(disk: MemoryDisk) -> None:
+def remove(*names: str) -> Corruption:
+    def corrupt(disk: MemoryDisk) -> None:
         for name in names:
             disk.remove(DIRECTORY / name)
 
-    return damage
+    return corrupt
 
 
-def put(name: str, data: bytes) -> Damage:
+def put(name: str, data: bytes) -> Corruption:
     return lambda disk: disk.put(DIRECTORY / name, data)
 
 
@@ -100,28 +100,28 @@ def swap(disk: MemoryDisk) -> None:
     disk.put(SECOND, first)
 
 
-def end_with_junk(disk: MemoryDisk) -> None:
+def append_garbage(disk: MemoryDisk) -> None:
     disk.put(FIRST, bytes(disk.file(FIRST).data) + b"junk")
 
 
-def belong_to(cluster: str, node: str) -> Damage:
+def set_owner(cluster: str, node: str) -> Corruption:
     """Rewrite all segment headers so that they name the given cluster and node."""
 
-    def damage(disk: MemoryDisk) -> None:
+    def corrupt(disk: MemoryDisk) -> None:
         for position, path in enumerate(SEGMENTS):
             before = end_of(RECORDS[: (0, 6, 11)[position]])
             header = SegmentHeader(cluster, node, before.seq + 1, before.checksum, before.term)
             data = bytes(disk.file(path).data)
             disk.put(path, encode_header(header) + data[data.index(RECORDS[(0, 6, 11)[position]].raw) :])
 
-    return damage
+    return corrupt
 
 
 def case_factory(outcome: Outcome) -> Callable[..., Case]:
-    return lambda *damages, **more: Case(outcome, damages, **more)
+    return lambda *corruptions, **more: Case(outcome, corruptions, **more)
 
 
-starts, cuts, heals, rejoins, refuses = map(case_factory, Outcome)
+starts, truncates, repairs, rejoins, refuses = map(case_factory, Outcome)
 STALE_MARKER: Final = put("mark", encode_mark(end_of(RECORDS[:11])))
 """Leaves the durable marker one record behind the log, as a power failure can."""
 
@@ -129,29 +129,29 @@ DAMAGES: Final[dict[str, Case]] = {
     "no corruption": starts(),
     "one copy of the hard state is corrupt": starts(put("ballot", b"x" + encode_hard_state(HardState(3, "B"))[1:])),
     "a stale marker": starts(STALE_MARKER),
-    "a torn last record": cuts(STALE_MARKER, flip(11), good=11),
-    "an incomplete last record": cuts(STALE_MARKER, put(LAST.name, bytes(LOG.file(LAST).data)[:-5]), good=11),
-    "garbage after the last record": cuts(put(LAST.name, bytes(LOG.file(LAST).data) + b"junk")),
-    "a corrupt record": heals(flip(2)),
-    "a corrupt first record": heals(flip(0)),
-    "a corrupt record at the end of a segment": heals(flip(5)),
-    "several corrupt records": heals(flip(1), flip(3), flip(8)),
-    "a corrupt header": heals(flip_header(1)),
-    "a corrupt first header": heals(flip_header(0)),
-    "a corrupt last header": heals(flip_header(2)),
-    "a corrupt header and the record after it": heals(flip_header(1), flip(6)),
-    "zeros across a segment boundary": heals(zero(0, -80, 0), zero(1, 0, 90)),
-    "the first segment is missing": heals(remove(FIRST.name)),
-    "a segment in the middle is missing": heals(remove(SECOND.name)),
-    "two segments are missing": heals(remove(FIRST.name, SECOND.name)),
-    "a segment is empty": heals(put(SECOND.name, b"")),
-    "two segments are garbage": heals(put(FIRST.name, b"g" * 300), put(SECOND.name, b"g" * 300)),
-    "two segments are swapped": heals(swap),
-    "garbage after the first segment": heals(end_with_junk),
-    "a stray segment and a corrupt record": heals(put(segment_name(5), b"stray"), flip(1)),
-    "a gap and a corrupt tail": heals(flip(2), flip(11), good=11, then=Outcome.REJOINS),
-    "a gap followed only by a header": heals(flip(10), flip(11), good=11, then=Outcome.REJOINS),
-    "a gap and no hard state": heals(flip(2), remove("ballot"), then=Outcome.REJOINS),
+    "a torn last record": truncates(STALE_MARKER, flip(11), good=11),
+    "an incomplete last record": truncates(STALE_MARKER, put(LAST.name, bytes(LOG.file(LAST).data)[:-5]), good=11),
+    "garbage after the last record": truncates(put(LAST.name, bytes(LOG.file(LAST).data) + b"junk")),
+    "a corrupt record": repairs(flip(2)),
+    "a corrupt first record": repairs(flip(0)),
+    "a corrupt record at the end of a segment": repairs(flip(5)),
+    "several corrupt records": repairs(flip(1), flip(3), flip(8)),
+    "a corrupt header": repairs(flip_header(1)),
+    "a corrupt first header": repairs(flip_header(0)),
+    "a corrupt last header": repairs(flip_header(2)),
+    "a corrupt header and the record after it": repairs(flip_header(1), flip(6)),
+    "zeros across a segment boundary": repairs(zero(0, -80, 0), zero(1, 0, 90)),
+    "the first segment is missing": repairs(remove(FIRST.name)),
+    "a segment in the middle is missing": repairs(remove(SECOND.name)),
+    "two segments are missing": repairs(remove(FIRST.name, SECOND.name)),
+    "a segment is empty": repairs(put(SECOND.name, b"")),
+    "two segments are garbage": repairs(put(FIRST.name, b"g" * 300), put(SECOND.name, b"g" * 300)),
+    "two segments are swapped": repairs(swap),
+    "garbage after the first segment": repairs(append_garbage),
+    "a stray segment and a corrupt record": repairs(put(segment_name(5), b"stray"), flip(1)),
+    "a gap and a corrupt tail": repairs(flip(2), flip(11), good=11, then=Outcome.REJOINS),
+    "a gap followed only by a header": repairs(flip(10), flip(11), good=11, then=Outcome.REJOINS),
+    "a gap and no hard state": repairs(flip(2), remove("ballot"), then=Outcome.REJOINS),
     "a corrupt last record": rejoins(flip(11), good=11),
     "a corrupt tail across two segments": rejoins(flip(10), flip_header(2), flip(11), good=10),
     "a truncated last segment": rejoins(put(LAST.name, bytes(LOG.file(LAST).data)[:-1]), good=11),
@@ -175,8 +175,8 @@ DAMAGES: Final[dict[str, Case]] = {
     ),
     "only segments are left": rejoins(remove("identity", "ballot", "mark"), flip(11), good=11),
     "only node metadata is left": rejoins(remove("ballot", "mark", *(path.name for path in SEGMENTS)), good=0),
-    "the log of another node": refuses(belong_to(cluster_id(MEMBERS), "B")),
-    "the log of another cluster": refuses(belong_to("other", "A")),
+    "the log of another node": refuses(set_owner(cluster_id(MEMBERS), "B")),
+    "the log of another cluster": refuses(set_owner("other", "A")),
     "no node metadata and no segments": refuses(remove("identity", *(path.name for path in SEGMENTS))),
     "the metadata of another node": refuses(put("identity", encode_identity(replace(identity_of(LOG), node_id="B")))),
 }

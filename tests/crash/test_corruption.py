@@ -18,7 +18,7 @@ from kvnode.log.mark import encode_mark
 from kvnode.log.record import Record
 from kvnode.log.repair.survey import Outcome
 from tests.crash.damage_maker import LOG, RECORDS, end_of, heal, identity_of, look
-from tests.crash.damages import DAMAGES, LAST, Case, flip, put, voting_log
+from tests.crash.damages import DAMAGES, LAST, Case, flip, put, voter_disk
 from tests.crash.log_maker import DIRECTORY, open_memory, raws
 from tests.crash.memory_disk import MemoryDisk
 
@@ -62,7 +62,7 @@ def test_startup_has_the_expected_outcome(case: Case) -> None:
 def test_gap_above_the_marker_is_repaired_even_if_the_tail_is_torn() -> None:
     """Treating the gap as a torn write would truncate every record after it and still let the node vote."""
     old_mark = put("mark", encode_mark(end_of(RECORDS[:1])))
-    disk = voting_log(old_mark, flip(2), put(LAST.name, bytes(LOG.file(LAST).data) + b"junk"))
+    disk = voter_disk(old_mark, flip(2), put(LAST.name, bytes(LOG.file(LAST).data) + b"junk"))
     assert start(disk) == (Outcome.HEALS, [])
     heal(disk)
     outcome, seen = start(disk)

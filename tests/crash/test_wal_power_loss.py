@@ -92,12 +92,12 @@ class Expectations:
         self.attempt(lambda: log.append(records))
         self.floor = self.ceiling
 
-    def cut(self, log: WriteAheadLog, after_seq: int) -> None:
+    def truncate(self, log: WriteAheadLog, after_seq: int) -> None:
         self.floor = [record for record in self.floor if record.last_seq <= after_seq]
         self.attempt(lambda: log.truncate(after_seq))
         self.ceiling = self.floor
 
-    def heal(self, log: WriteAheadLog, first: int, last: int) -> None:
+    def repair(self, log: WriteAheadLog, first: int, last: int) -> None:
         """Repair records that are already intact. A crash during the rewrite must leave them unchanged."""
         records = self.floor[first:last]
         before = end_of(self.floor[first - 1])
@@ -113,7 +113,7 @@ class Expectations:
         self.attempt(lambda: log.save_identity(identity))
         self.identities = {(identity.may_vote, identity.set_aside)}
 
-    def set_aside(self, log: WriteAheadLog, after_seq: int, reason: str) -> None:
+    def truncate_diverged(self, log: WriteAheadLog, after_seq: int, reason: str) -> None:
         self.identities.add((False, reason))
         self.floor = [record for record in self.floor if record.last_seq <= after_seq]
         self.attempt(lambda: log.truncate_diverged(after_seq, reason))
@@ -122,9 +122,9 @@ class Expectations:
     def refill_reserve(self, log: WriteAheadLog) -> None:
         assert log.refill_reserve() or (self.retries_when_full and log.refill_reserve())
 
-    def append_on_full_disk(self, log: WriteAheadLog, records: list[Record], room: int) -> None:
-        """Fail an append by leaving only `room` bytes free, then save the hard state by using the reserved space."""
-        self.disk.room = self.disk.bytes_used + room
+    def append_on_full_disk(self, log: WriteAheadLog, records: list[Record], free_bytes: int) -> None:
+        """Fail an append by leaving only `free_bytes` free, then save the hard state by using the reserved space."""
+        self.disk.room = self.disk.bytes_used + free_bytes
         self.ceiling = self.floor + records
         with suppress(NoSpaceError):
             log.append(records)
@@ -163,28 +163,28 @@ def run_workload(expect: Expectations) -> None:
     log.idle()
     expect.append(log, first[3:6])
     expect.append(log, first[6:])
-    expect.heal(log, 2, 8)
+    expect.repair(log, 2, 8)
     expect.hard_state(log, 2, "B")
-    expect.cut(log, first[7].last_seq)
+    expect.truncate(log, first[7].last_seq)
     second = chain(6, term=2, after=first[7])
     for record in second:
         expect.append(log, [record])
-    expect.append_on_full_disk(log, chain(3, term=2, after=second[-1]), room=150)
+    expect.append_on_full_disk(log, chain(3, term=2, after=second[-1]), free_bytes=150)
     expect.append(log, chain(2, term=2, after=second[-1], value=bytes(100)))
     expect.truncate_on_full_disk(log, first[1].last_seq, moves=2)
     expect.hard_state(log, 4, "A")
-    expect.cut(log, first[1].last_seq)
+    expect.truncate(log, first[1].last_seq)
     log.close()
     log = expect.open()
     expect.hard_state(log, 5, None)
     third = chain(5, term=5, after=first[1], value=bytes(700))
     expect.append(log, third[:1])
     expect.append(log, third[1:3])
-    expect.append_on_full_disk(log, third[3:], room=10)
+    expect.append_on_full_disk(log, third[3:], free_bytes=10)
     expect.append(log, third[3:])
     expect.attempt(lambda: log.repair(end_of(third[2]), third[2].last_seq, b""))
-    expect.heal(log, 5, 7)
-    expect.set_aside(log, third[0].last_seq, "its records differ")
+    expect.repair(log, 5, 7)
+    expect.truncate_diverged(log, third[0].last_seq, "its records differ")
     expect.append(log, chain(2, term=5, after=third[0]))
     expect.identity(log, replace(log.identity, may_vote=True, set_aside=""))
     log.close()

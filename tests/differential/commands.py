@@ -1,7 +1,7 @@
 """Generates random command sequences from a command table, so new commands are covered automatically.
 
-    speaker = Speaker(Random(1), rows)
-    speaker.sequence(30)        [[b"SET", b"a", b"10", b"px", b"7000000", b"XX"], [b"INCR", b"a"], …]
+    generator = SequenceGenerator(Random(1), rows)
+    generator.sequence(30)      [[b"SET", b"a", b"10", b"px", b"7000000", b"XX"], [b"INCR", b"a"], …]
 
 The results do not depend on the speed of the servers. A key either expires immediately or lives for at least 15
 minutes, and the expiry times in a sequence are far apart.
@@ -44,7 +44,7 @@ FILLS = {
 """Commands that give the key `?` a value for each group. Random commands alone rarely build one of several elements."""
 
 
-class Speaker:
+class SequenceGenerator:
     def __init__(self, random: Random, rows: Iterable[CommandSpec]) -> None:
         self._random = random
         self._rows: dict[str, list[CommandSpec]] = {}
@@ -68,9 +68,9 @@ class Speaker:
             row = random.choice(self._rows[random.choice(chosen if random.random() < 0.8 else groups)])
             if row.name == "SELECT" and exec_at is not None:
                 continue  # kvnode refuses it inside a transaction.
-            command = self.right(row)
+            command = self.valid(row)
             if random.random() < 0.15 and not WAITING & {*_names(row.arguments)}:
-                command = self._wrong(command)
+                command = self._mutate(command)
             if _overflows_in_redis(row.name, command):
                 continue
             commands.append(command)
@@ -86,10 +86,10 @@ class Speaker:
         fills = FILLS.get(group) or self._random.choice(list(FILLS.values()))
         return [line.split() for line in self._random.choice(fills).encode().replace(b"?", key).split(b";")]
 
-    def right(self, row: CommandSpec) -> Command:
+    def valid(self, row: CommandSpec) -> Command:
         """Return a command that follows the syntax in `row`."""
         name = row.name.encode().split(b"|")
-        return [*(self._in_some_case(word) for word in name), *self._all(row.arguments)]
+        return [*(self._random_case(word) for word in name), *self._all(row.arguments)]
 
     def _all(self, arguments: tuple[Arg, ...]) -> list[bytes]:
         """Generate consecutive arguments. Options are shuffled and occasionally repeated."""
@@ -118,7 +118,7 @@ class Speaker:
         return [word for _ in range(count) for word in self._one(arg)]
 
     def _one(self, arg: Arg) -> list[bytes]:
-        token = [self._in_some_case(word) for word in arg.token.encode().split()] if arg.token else []
+        token = [self._random_case(word) for word in arg.token.encode().split()] if arg.token else []
         if arg.type == "pure-token":
             return token
         if arg.type == "oneof":
@@ -144,25 +144,25 @@ class Speaker:
         pools = {"key": KEYS[:4], "integer": INTEGERS, "double": NUMBERS, "pattern": PATTERNS}
         return random.choice(KEYS if random.random() < 0.05 else pools.get(arg.type, VALUES))
 
-    def _wrong(self, command: Command) -> Command:
+    def _mutate(self, command: Command) -> Command:
         """Return a randomly mutated command, which may still be valid."""
         random = self._random
         words = list(command)
         at = random.randrange(len(words))
-        way = random.randrange(5)
-        if way == 0 and at > 0:
+        mutation = random.randrange(5)
+        if mutation == 0 and at > 0:
             del words[at]
-        elif way == 1:
+        elif mutation == 1:
             words.insert(at + 1, random.choice((*MEMBERS, *ODD_NUMBERS)))
-        elif way == 2 and at > 0:
+        elif mutation == 2 and at > 0:
             words[at] = random.choice((b"NX", b"GET", b"nonsense", *ODD_NUMBERS))
-        elif way == 3 and at > 0:
+        elif mutation == 3 and at > 0:
             words.insert(at, words[at])
         elif random.random() < 0.5:
             words[0] = random.choice((b"NOSUCH", b"no such\r\n", b"", b"x" * 200))
         return words
 
-    def _in_some_case(self, word: bytes) -> bytes:
+    def _random_case(self, word: bytes) -> bytes:
         return self._random.choice((word, word, word.lower(), word.title()))
 
 

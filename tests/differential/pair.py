@@ -11,7 +11,7 @@ from hiredis import pack_command
 from kvnode.store.commands.scripts import is_eval
 from kvnode.store.execution.spec import CommandSpec
 from kvnode.store.script_sources import sha_of
-from tests.differential.commands import Command, Speaker
+from tests.differential.commands import Command, SequenceGenerator
 from tests.differential.replies import Typed, are_same, read, shown
 from tests.support.cluster.wire import Wire
 
@@ -73,7 +73,7 @@ class Pair:
         for select in ([b"SELECT", b"0"], [b"SELECT", b"1"]):
             if difference is None:
                 (_, keys) = self._ask([select, [b"KEYS", b"*"]])[1]
-                asked = [[b"KEYS", b"*"], *self._questions(keys)]
+                asked = [[b"KEYS", b"*"], *self._state_reads(keys)]
                 difference = self._first_difference(asked, self._ask(asked))
                 if difference is not None:
                     asked = [*commands, select, asked[difference[0]]]
@@ -102,7 +102,7 @@ class Pair:
             wire.send(data)
         return [tuple(_reply(wire, commands, at) for wire in self._wires) for at in range(len(commands))]
 
-    def _questions(self, keys: Typed) -> Iterator[Command]:
+    def _state_reads(self, keys: Typed) -> Iterator[Command]:
         """Yield the commands that read the type, value and TTL of every key."""
         names = [key for _, key in keys[1]]
         types = self._ask([[b"TYPE", key] for key in names])
@@ -153,7 +153,7 @@ def findings(pair: Pair, rows: Sequence[CommandSpec], seeds: Iterable[int]) -> I
     """Yield the first finding of each kind, shrunk. Odd seeds use RESP3."""
     kinds = set()
     for seed in seeds:
-        found = pair.compare(Speaker(Random(seed), rows).sequence(COMMANDS), 2 + seed % 2)
+        found = pair.compare(SequenceGenerator(Random(seed), rows).sequence(COMMANDS), 2 + seed % 2)
         if found is not None and found.kind not in kinds:
             kinds.add(found.kind)
             yield pair.shortest(found)

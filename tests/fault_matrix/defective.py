@@ -2,7 +2,7 @@
 
     python -m tests.fault_matrix.defective FILE start --id A ...
 
-When the signal arrives, FILE must contain a key of PLACES, which selects the method.
+When the signal arrives, FILE must contain a key of BUG_SITES, which selects the method.
 """
 
 from __future__ import annotations
@@ -22,46 +22,46 @@ from kvnode.runtime.loop import Runtime
 from kvnode.store.keyspace import KeySpace
 
 
-class Place(NamedTuple):
-    """A method, and for which of its calls: `concerns(*arguments)`."""
+class BugSite(NamedTuple):
+    """A method to break. `applies_to(*arguments)` selects the calls that raise."""
 
     owner: type
     name: str
-    concerns: Callable[..., bool] = lambda *_: True
+    applies_to: Callable[..., bool] = lambda *_: True
 
 
-PLACES = {
-    "writer": Place(LogWriter, "perform"),
-    "reader": Place(LogReader, "perform"),
-    "applier": Place(KeySpace, "apply"),
-    "evaluation": Place(KeySpace, "put"),
-    "turn": Place(Node, "turn"),
-    "timer": Place(Runtime, "_on_timer"),
-    "client": Place(ClientConnection, "data_received"),
-    "member": Place(LinkConnection, "data_received"),
-    "dialer": Place(LinkConnection, "__init__", lambda self, runtime, member=None, channel="": member is not None),
+BUG_SITES = {
+    "writer": BugSite(LogWriter, "perform"),
+    "reader": BugSite(LogReader, "perform"),
+    "applier": BugSite(KeySpace, "apply"),
+    "evaluation": BugSite(KeySpace, "put"),
+    "turn": BugSite(Node, "turn"),
+    "timer": BugSite(Runtime, "_on_timer"),
+    "client": BugSite(ClientConnection, "data_received"),
+    "member": BugSite(LinkConnection, "data_received"),
+    "dialer": BugSite(LinkConnection, "__init__", lambda self, runtime, member=None, channel="": member is not None),
 }
 
 
-class Planted(Exception):
+class InjectedBug(Exception):
     pass
 
 
-def plant(name: str, place: Place, armed: set[str]) -> None:
-    original = getattr(place.owner, place.name)
+def inject(name: str, site: BugSite, armed: set[str]) -> None:
+    original = getattr(site.owner, site.name)
 
     @functools.wraps(original)
-    def defective(*arguments: Any, **options: Any) -> Any:
-        if name in armed and place.concerns(*arguments, **options):
-            raise Planted(f"in {original.__qualname__}")
+    def wrapper(*arguments: Any, **options: Any) -> Any:
+        if name in armed and site.applies_to(*arguments, **options):
+            raise InjectedBug(f"in {original.__qualname__}")
         return original(*arguments, **options)
 
-    setattr(place.owner, place.name, defective)
+    setattr(site.owner, site.name, wrapper)
 
 
 if __name__ == "__main__":
     file, armed = Path(sys.argv.pop(1)), set[str]()
-    for name, place in PLACES.items():
-        plant(name, place, armed)
+    for name, site in BUG_SITES.items():
+        inject(name, site, armed)
     signal.signal(signal.SIGUSR1, lambda *_: armed.add(file.read_text()))
     main(prog_name="kvnode")

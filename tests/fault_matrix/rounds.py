@@ -40,58 +40,57 @@ from tests.support.cluster.harness import Cluster, eventually
 from tests.torture import judge
 from tests.torture.clients import all_workloads
 from tests.torture.fleet import Fleet
-from tests.torture.judge import Spell
+from tests.torture.judge import Outage
 
 IS_FULL = os.environ.get("KVNODE_TEST_MATRIX", "") == "full"
-"""Rows that last long are scaled down otherwise."""
+"""Without this, long rows are scaled down."""
 CONVERGE_S = 20.0
-"""The matrix says 10 s; the machine may do other things, too."""
-ANSWER_S = 2.0
-"""request_timeout_ms of these clusters."""
-BUSY_S = 3.0
-"""What a busy machine may add to that."""
+"""The matrix's target is 10 s. The rest is a margin for a busy machine."""
+REQUEST_TIMEOUT_S = 2.0
+BUSY_MARGIN_S = 3.0
+"""The extra delay that a busy machine may cause."""
 TIMEOUTS = ((29, 271, 542), (101, 521, 1042), (100, 1000, 2000))
-"""Heartbeat, least and greatest election timeout: those of etcd's tests, one for each row."""
-PATIENT: dict[str, object] = {"heartbeat_ms": 100, "election_timeout_ms": 1000, "election_timeout_max_ms": 2000}
-"""For rows in which nobody may call an election, however busy the machine is."""
-USUAL: dict[str, object] = {"heartbeat_ms": 100, "election_timeout_ms": 500, "election_timeout_max_ms": 1000}
-"""The defaults: those that the promise of two seconds is for."""
-SLOWER = 2.0
-"""How much slower what is not concerned may become."""
+"""The heartbeat interval and election timeout range, as in etcd's tests. Each row uses one of these."""
+LONG_TIMEOUTS: dict[str, object] = {"heartbeat_ms": 100, "election_timeout_ms": 1000, "election_timeout_max_ms": 2000}
+"""For rows that must have no election, even on a busy machine."""
+DEFAULT_TIMEOUTS: dict[str, object] = {"heartbeat_ms": 100, "election_timeout_ms": 500, "election_timeout_max_ms": 1000}
+"""kvnode's defaults, for which the failover target of two seconds applies."""
+SLOWDOWN_MAX = 2.0
+"""The factor by which a fault may slow down the unaffected nodes."""
 NOISE_MS = 50.0
-"""What the machine adds to the slowest calls now and then, by itself."""
-DESCRIPTORS_MORE_MAX = 10
-"""A connection may be just about to be closed or made."""
+"""The tail latency that the machine can cause without any fault."""
+EXTRA_DESCRIPTORS_MAX = 10
+"""Allows for connections that are being opened or closed."""
 
 
 def scaled(quick: int, full: int) -> int:
-    """How often or how long: by default, and with KVNODE_TEST_MATRIX=full."""
+    """Return a count or duration: `full` with KVNODE_TEST_MATRIX=full, and `quick` otherwise."""
     return full if IS_FULL else quick
 
 
 def options_for(row: str) -> dict[str, object]:
-    """Of the nodes: timeouts that are drawn by the row's name, segments that are sealed now and then."""
+    """Return node options with small segments, and with timeouts that depend on the row's name."""
     heartbeat, least, greatest = Random(row).choice(TIMEOUTS)
     return {
         "heartbeat_ms": heartbeat,
         "election_timeout_ms": least,
         "election_timeout_max_ms": greatest,
-        "request_timeout_ms": int(ANSWER_S * 1000),
+        "request_timeout_ms": int(REQUEST_TIMEOUT_S * 1000),
         "segment_bytes": 65536,
     }
 
 
-def lasts(seconds: float) -> None:
-    """How long a fault lasts is part of it. Nothing else here waits for a fixed time."""
+def hold_for(seconds: float) -> None:
+    """Keep a fault active for a fixed time. All other waits are for conditions."""
     time.sleep(seconds)
 
 
-class Asker:
-    """A connection of its own for what a row has to ask at a certain moment; what it asks is part of the history."""
+class Probe:
+    """A separate connection for requests that a row must send at a specific moment. They are part of the history."""
 
     def __init__(self, traffic: Traffic, id: str) -> None:
         self._traffic = traffic
-        self._wire = traffic.cluster.connect(id, ANSWER_S + BUSY_S)
+        self._wire = traffic.cluster.connect(id, REQUEST_TIMEOUT_S + BUSY_MARGIN_S)
         self._reader = hiredis.Reader()
         self._tickets: list[int] = []
         self._wire.send(b"CLIENT REPLYSEQ ON\r\n")
@@ -103,7 +102,7 @@ class Asker:
         self._wire.send(hiredis.pack_command(tuple(words(kind, key, argument))))
 
     def receive(self) -> Any:
-        """The next reply: what it says, a hiredis.ReplyError, or None where the connection has ended."""
+        """Record and return the next reply, which may be a hiredis.ReplyError. Return None after a disconnect."""
         ticket = self._tickets.pop(0)
         reply = self._next()
         if isinstance(reply, hiredis.ReplyError):
@@ -111,7 +110,7 @@ class Asker:
             self._process = self._traffic.new_process()
             return reply
         if not isinstance(reply, list):
-            return None  # unknown, for ever
+            return None  # The outcome remains unknown.
         seq, result = reply
         if isinstance(result, hiredis.ReplyError):
             self._traffic.recorder.error(ticket, str(result), seq)
@@ -140,12 +139,12 @@ class Asker:
 
 @dataclass
 class Traffic:
-    """Eight clients that ask all the time: six with one node each, two with all. `stood_still`: see judge.Spell."""
+    """The background clients of a row. Most are pinned to one node. `outages` excuse their overdue replies."""
 
     cluster: Cluster
     row: str
     fleet: Fleet
-    stood_still: list[Spell] = field(default_factory=list)
+    outages: list[Outage] = field(default_factory=list)
     _processes: int = 0
 
     @property
@@ -161,7 +160,7 @@ class Traffic:
         return f"{self.row}.{self._processes}"
 
     def wait_for(self, more: int, timeout_s: float = CONVERGE_S) -> None:
-        """Wait until so many more calls have been answered."""
+        """Wait for `more` additional replies."""
         until = self.answered + more
         try:
             eventually(lambda: self.answered >= until, f"{more} more calls are answered", timeout_s)
@@ -170,15 +169,15 @@ class Traffic:
             raise
 
     @contextmanager
-    def asker(self, id: str) -> Iterator[Asker]:
-        asker = Asker(self, id)
+    def probe(self, id: str) -> Iterator[Probe]:
+        probe = Probe(self, id)
         try:
-            yield asker
+            yield probe
         finally:
-            asker.close()
+            probe.close()
 
     def latencies_ms(self, ids: Collection[str], began_s: float, ended_s: float) -> list[float]:
-        """Of the calls that were asked in this time at these nodes, by clients that stay with one; in order."""
+        """Return the sorted latencies of the calls that pinned clients sent to these nodes in the given period."""
         specs = enumerate(self.fleet.specs)
         names = {f"client{number}" for number, spec in specs if len(spec.nodes) == 1 and spec.nodes[0] in ids}
         return sorted(
@@ -196,72 +195,75 @@ def p99(latencies_ms: list[float]) -> float:
 
 @contextmanager
 def under_traffic(
-    cluster: Cluster, row: str, *, pause_ms: float = 20.0, has_defects: bool = False
+    cluster: Cluster, row: str, *, pause_ms: float = 20.0, has_injected_bugs: bool = False
 ) -> Iterator[Traffic]:
-    """See the module. The cluster runs already, and has a leader. `has_defects`: some were planted in nodes."""
+    """Run clients during the block, then check the invariants. The cluster must already have a leader.
+
+    `has_injected_bugs` skips the checks of processes, which would reject the expected tracebacks.
+    """
     descriptors = max(map(cluster.descriptors, cluster.running))
     addresses = {id: cluster.address(id) for id in cluster.ids}
     workloads = all_workloads(row)
     options: dict[str, Any] = {"seed": Random(row).randrange(1 << 30), "pause_ms": pause_ms, "has_libraries": False}
-    with Fleet(addresses, workloads, answer_s_max=ANSWER_S + BUSY_S, **options) as fleet:
+    with Fleet(addresses, workloads, answer_s_max=REQUEST_TIMEOUT_S + BUSY_MARGIN_S, **options) as fleet:
         traffic = Traffic(cluster, row, fleet)
         yield traffic
         assert cluster.running == list(cluster.ids), "a node has ended, or was not started again"
         for id in cluster.ids:
-            _takes_a_write(traffic, id)
+            _wait_until_writable(traffic, id)
         fleet.pause()
         judge.converge(cluster, CONVERGE_S)
         entries = judge.read_logs(cluster, timeout_s=CONVERGE_S)
     history = fleet.history
     try:
         assert not fleet.shared.faults, fleet.shared.faults
-        judge.check_overdue(fleet.shared.overdue, traffic.stood_still)
+        judge.check_overdue(fleet.shared.overdue, traffic.outages)
         judge.check_history(history, 0, entries, workloads, has_fuzzers=False)
         judge.check_values(cluster, entries, has_fuzzers=False)
         check_terms(cluster)
-        if not has_defects:
+        if not has_injected_bugs:
             judge.check_processes(cluster)
         for id in cluster.ids:
             eventually(
-                lambda id=id: cluster.descriptors(id) <= descriptors + DESCRIPTORS_MORE_MAX,  # type: ignore[misc]
+                lambda id=id: cluster.descriptors(id) <= descriptors + EXTRA_DESCRIPTORS_MAX,  # type: ignore[misc]
                 f"{id} has closed what it had opened: {descriptors} descriptors before",
             )
     except AssertionError as error:
-        error.add_note(f"row {row}, {len(history)} operations: {_write_down(history, cluster.directory / row)}")
+        error.add_note(f"row {row}, {len(history)} operations: {_save_history(history, cluster.directory / row)}")
         raise
 
 
-def _takes_a_write(traffic: Traffic, id: str) -> None:
-    """I7, at one node."""
+def _wait_until_writable(traffic: Traffic, id: str) -> None:
+    """Check I7 on one node."""
     attempts = 0
 
     def is_written() -> bool:
         nonlocal attempts
         attempts += 1
         try:
-            with traffic.asker(id) as asker:
+            with traffic.probe(id) as probe:
                 key = f"{traffic.row}.healed.{id}.{attempts}".encode()
-                return asker.is_ready and asker.ask("SET", key, b"healed") == b"OK"
+                return probe.is_ready and probe.ask("SET", key, b"healed") == b"OK"
         except OSError:
             return False
 
-    eventually(is_written, f"{id} takes a write again", CONVERGE_S)
+    eventually(is_written, f"{id} accepts a write", CONVERGE_S)
 
 
 @contextmanager
 def stopped(traffic: Traffic, id: str) -> Iterator[None]:
-    """SIGSTOP, and SIGCONT in any case."""
+    """Pause a node with SIGSTOP for the duration of the block."""
     began_s = time.monotonic()
     traffic.cluster.send_signal(id, signal.SIGSTOP)
     try:
         yield
     finally:
         traffic.cluster.send_signal(id, signal.SIGCONT)
-        traffic.stood_still.append(Spell(id, began_s, time.monotonic()))
+        traffic.outages.append(Outage(id, began_s, time.monotonic()))
 
 
 def check_terms(cluster: Cluster) -> None:
-    """No two nodes have led the same term, by what they say."""
+    """Check in the server logs that no term had two leaders."""
     led: dict[str, str] = {}
     for id in cluster.ids:
         for line in cluster.log_text(id).splitlines():
@@ -270,22 +272,22 @@ def check_terms(cluster: Cluster) -> None:
                 assert led.setdefault(term, id) == id, f"{led[term]} and {id} have both led {term}"
 
 
-def _write_down(history: History, path: Path) -> Path:
-    """For a look at it, and for the checkers again."""
+def _save_history(history: History, path: Path) -> Path:
+    """Save the history for inspection or rechecking, and return its path."""
     with path.with_suffix(".jsonl").open("w") as file:
         write(history, file)
     return path.with_suffix(".jsonl")
 
 
-# Who leads
+# Finding the leader
 
 
-def others_than(cluster: Cluster, *ids: str) -> list[str]:
+def nodes_except(cluster: Cluster, *ids: str) -> list[str]:
     return [id for id in cluster.ids if id not in ids]
 
 
 def leader_among(cluster: Cluster, ids: Collection[str]) -> str | None:
-    """The one of these nodes that leads the latest term, if one does; no other is asked: it may not answer."""
+    """Return the leader with the highest term among `ids`, if any. Other nodes are not queried, as they may hang."""
     infos = [info for id in ids if (info := cluster.maybe_info(id)) and info["role"] == "leader"]
     return str(max(infos, key=lambda info: info["term"])["node"]) if infos else None
 

@@ -19,11 +19,11 @@ import pytest
 from kvnode.node.cluster.cluster_time import ROUND_INTERVAL_MS
 from tests.fault_matrix.conftest import MakeCluster
 from tests.fault_matrix.rounds import (
-    PATIENT,
-    USUAL,
+    DEFAULT_TIMEOUTS,
+    LONG_TIMEOUTS,
     Traffic,
-    lasts,
-    others_than,
+    hold_for,
+    nodes_except,
     scaled,
     stopped,
     under_traffic,
@@ -39,16 +39,16 @@ HOUR_MS = 3_600_000
 YEAR_MS = 365 * 24 * HOUR_MS
 JUMPS_MS = (-10 * YEAR_MS, -HOUR_MS, 0, HOUR_MS, 10 * YEAR_MS)
 BUSY_MS = 1_200
-"""How far apart a write and our look at the clock may be on a busy machine."""
+"""The maximum delay between a write and the test's clock reading on a busy machine."""
 
 
-def set_clock(cluster: FaultyCluster, id: str, what: str) -> None:
-    """`what`: offset_ms=N, rate=R (tests/faults/shim.c)."""
-    cluster.break_disk(id, f"clock wall {what}")
+def set_clock(cluster: FaultyCluster, id: str, setting: str) -> None:
+    """Change a node's wall clock. `setting` is offset_ms=N or rate=R (see tests/faults/shim.c)."""
+    cluster.inject_faults(id, f"clock wall {setting}")
 
 
-class Times:
-    """Writes, and when they were made; afterwards, what log time they have."""
+class TimedWrites:
+    """Records when writes were made, to compare that with their cluster time in the log."""
 
     def __init__(self, traffic: Traffic) -> None:
         self._traffic = traffic
@@ -58,94 +58,96 @@ class Times:
         key = f"{self._traffic.row}.time.{name}".encode()
 
         def is_written() -> bool:
-            with self._traffic.asker(id) as asker:
-                return asker.is_ready and asker.ask("SET", key, b"x") == b"OK"
+            with self._traffic.probe(id) as probe:
+                return probe.is_ready and probe.ask("SET", key, b"x") == b"OK"
 
-        eventually(is_written, "a write is taken")
+        eventually(is_written, "a write is accepted")
         self._made[key] = (time.time() * 1000, time.monotonic() * 1000)
 
     def read(self, *, may_decrease: bool = False) -> dict[str, tuple[float, float, int]]:
-        """(wall clock, monotonic clock, log time) of each write, by name."""
+        """Return (wall clock, monotonic clock, cluster time) for each write, by name."""
         cluster = self._traffic.cluster
-        records = [place.record for place in damage.places(cluster.data(cluster.ids[0]))]
+        records = [location.record for location in damage.record_locations(cluster.data(cluster.ids[0]))]
         times = [record.time_ms for record in records]
-        assert may_decrease or times == sorted(times), "log time goes back"
+        assert may_decrease or times == sorted(times), "cluster time decreases"
         log_ms = {entry[1]: record.time_ms for record in records for entry in record.entries if entry[0] == "SET"}
         prefix = f"{self._traffic.row}.time."
         return {key.decode().removeprefix(prefix): (*made, log_ms[key]) for key, made in self._made.items()}
 
 
-def check_pace(times: dict[str, tuple[float, float, int]], first: str, second: str, rate: float = 1.0) -> None:
-    """So much log time has passed between two writes as time has, by the monotonic clock."""
+def check_elapsed(times: dict[str, tuple[float, float, int]], first: str, second: str, rate: float = 1.0) -> None:
+    """Check that cluster time advanced between two writes at `rate` times the monotonic clock."""
     passed_ms = times[second][1] - times[first][1]
     log_ms = times[second][2] - times[first][2]
     assert abs(log_ms - rate * passed_ms) < BUSY_MS, f"{first} to {second}: {log_ms:,} ms in {passed_ms:,.0f} ms"
 
 
-UNCERTAIN_S = 0.1
-"""What members may know of each other's clocks."""
+TOLERANCE_S = 0.1
+"""The error with which members know each other's clocks."""
 
 
 @pytest.mark.timing
 def test_c01_keys_go_when_they_are_to(make_cluster: MakeCluster) -> None:
-    """While the clock of one node jumps, that of a follower and then that of the leader."""
-    cluster, rng = make_cluster("c01-keys", **PATIENT), Random("c01-keys")
-    gone_s: dict[str, float] = {}  # when, by our clock; it was asked for a moment before
+    """First a follower's clock jumps, then the leader's."""
+    cluster, rng = make_cluster("c01-keys", **LONG_TIMEOUTS), Random("c01-keys")
+    expiries_s: dict[str, float] = {}  # each key's earliest expiry time, by the test's clock
     number = 0
     for id in (cluster.followers()[0], cluster.wait_for_leader()):
         until_s = time.monotonic() + scaled(3, 60)
-        while gone_s or time.monotonic() < until_s:
+        while expiries_s or time.monotonic() < until_s:
             set_clock(cluster, id, f"offset_ms={rng.choice(JUMPS_MS)}")
             if time.monotonic() < until_s:
                 number += 1
                 key = f"key{number}"
-                gone_s[key] = time.monotonic() + 0.7
+                expiries_s[key] = time.monotonic() + 0.7
                 assert cluster.ask(rng.choice(cluster.ids), "SET", key, "x", "PX", "700") is True
-            for key, due_s in list(gone_s.items()):
+            for key, due_s in list(expiries_s.items()):
                 before_s = time.monotonic()
                 value = cluster.ask(rng.choice(cluster.ids), "GET", key)
                 if value is None:
-                    assert time.monotonic() > due_s - UNCERTAIN_S, f"{key} went {due_s - before_s} s early"
-                    del gone_s[key]
+                    assert time.monotonic() > due_s - TOLERANCE_S, f"{key} expired {due_s - before_s} s early"
+                    del expiries_s[key]
                 else:
                     assert before_s < due_s + BUSY_MS / 1000, f"{key} is there {before_s - due_s} s too long"
-            lasts(0.1)
+            hold_for(0.1)
         set_clock(cluster, id, "offset_ms=0")
-        lasts(4 * ROUND_INTERVAL_MS / 1000)  # Two clocks must never be wrong at once.
+        hold_for(4 * ROUND_INTERVAL_MS / 1000)  # Two clocks must never be wrong at once.
 
 
 def test_c01_wall_clock_jumps(make_cluster: MakeCluster) -> None:
-    """By an hour, by ten years, every 100 ms, at a follower and then at the leader: nobody calls an election, and log
-    time never goes back."""
-    cluster, rng = make_cluster("c01", **PATIENT), Random("c01")
+    """A follower's clock, then the leader's, jumps by an hour or ten years every 100 ms.
+
+    There must be no election, and cluster time must never decrease.
+    """
+    cluster, rng = make_cluster("c01", **LONG_TIMEOUTS), Random("c01")
     with under_traffic(cluster, "c01") as traffic:
         for id in (cluster.followers()[0], cluster.wait_for_leader()):
             until_s = time.monotonic() + scaled(2, 60)
             while time.monotonic() < until_s:
                 set_clock(cluster, id, f"offset_ms={rng.choice(JUMPS_MS)}")
-                lasts(0.1)
+                hold_for(0.1)
             set_clock(cluster, id, "offset_ms=0")
-            lasts(4 * ROUND_INTERVAL_MS / 1000)  # Two clocks must never be wrong at once.
+            hold_for(4 * ROUND_INTERVAL_MS / 1000)  # Two clocks must never be wrong at once.
             traffic.wait_for(50)
         assert all(cluster.info(each)["term"] == 1 for each in cluster.ids)
-    times = Times(traffic)
+    times = TimedWrites(traffic)
     assert times.read() == {}
 
 
 @pytest.mark.root
 @pytest.mark.timing
 def test_c02_monotonic_clocks_begin_elsewhere(make_cluster: MakeCluster) -> None:
-    """As after a boot of each machine; also of a node that is started again, and of whoever leads."""
-    cluster = make_cluster("c02", is_started=False, **USUAL)
+    """Each node's monotonic clock has its own origin, which changes at a restart as it does after a reboot."""
+    cluster = make_cluster("c02", is_started=False, **DEFAULT_TIMEOUTS)
     with time_namespaces({"A": 0, "B": 86_400, "C": 1_000 * 86_400, "again": 3}) as enter:
         cluster.prefixes = {id: enter[id] for id in cluster.ids}
         for id in cluster.ids:
-            del cluster.environments[id]["LD_PRELOAD"]  # its thread would be in nsenter, which then cannot enter
+            del cluster.environments[id]["LD_PRELOAD"]  # The shim's thread would make nsenter fail.
         started(cluster)
         namespaces = {Path(f"/proc/{cluster.pid(id)}/ns/time").readlink() for id in cluster.ids}
         assert len(namespaces) == 3
         with under_traffic(cluster, "c02") as traffic:
-            times = Times(traffic)
+            times = TimedWrites(traffic)
             times.write("before", "A")
             for _ in range(scaled(2, 20)):
                 traffic.wait_for(50)
@@ -155,12 +157,12 @@ def test_c02_monotonic_clocks_begin_elsewhere(make_cluster: MakeCluster) -> None
                 cluster.prefixes[leader] = enter["again"]
                 cluster.start(leader)
             times.write("after", "A")
-        check_pace(times.read(), "before", "after")
+        check_elapsed(times.read(), "before", "after")
 
 
 @contextmanager
 def time_namespaces(offsets_s: dict[str, int]) -> Iterator[dict[str, list[str]]]:
-    """What has to stand before a command that is to run on a monotonic clock with such an offset."""
+    """Yield, for each offset, a command prefix that runs a program with its monotonic clock shifted by it."""
     missing = [tool for tool in ("unshare", "nsenter") if shutil.which(tool) is None]
     if missing:
         pytest.skip(f"time namespaces need {', '.join(missing)}")
@@ -173,7 +175,7 @@ def time_namespaces(offsets_s: dict[str, int]) -> Iterator[dict[str, list[str]]]
             holders.append(holder)
             assert holder.stdin is not None
             assert holder.stdout is not None
-            with suppress(BrokenPipeError):  # it may have been refused, and ended, already
+            with suppress(BrokenPipeError):  # unshare may already have failed and exited.
                 holder.stdin.write(b"ready\n")
                 holder.stdin.flush()
             if holder.stdout.readline() != b"ready\n":
@@ -183,21 +185,21 @@ def time_namespaces(offsets_s: dict[str, int]) -> Iterator[dict[str, list[str]]]
         yield enter
     finally:
         for holder in holders:
-            holder.communicate(timeout=HANG_S)  # with its input it ends
+            holder.communicate(timeout=HANG_S)  # It exits when its input closes.
 
 
 @pytest.mark.timing
 def test_c03_leaders_wall_clock_is_set_back(make_cluster: MakeCluster) -> None:
-    """Or forward, by an hour: log time goes on at the pace of time, there and at the next leader."""
-    cluster = make_cluster("c03", **USUAL)
+    """The clock moves an hour back or forward. Cluster time must advance normally, also under the next leader."""
+    cluster = make_cluster("c03", **DEFAULT_TIMEOUTS)
     with under_traffic(cluster, "c03") as traffic:
-        times = Times(traffic)
+        times = TimedWrites(traffic)
         leader = cluster.wait_for_leader()
-        other = others_than(cluster, leader)[0]
+        other = nodes_except(cluster, leader)[0]
         for name, offset_ms in (("right", 0), ("back", -HOUR_MS), ("fast", HOUR_MS), ("back again", -HOUR_MS)):
             set_clock(cluster, leader, f"offset_ms={offset_ms}")
             times.write(f"{name}, first", other)
-            lasts(0.5)
+            hold_for(0.5)
             times.write(f"{name}, last", other)
         traffic.wait_for(20)
         assert cluster.wait_for_leader() == leader
@@ -206,47 +208,47 @@ def test_c03_leaders_wall_clock_is_set_back(make_cluster: MakeCluster) -> None:
         cluster.start(leader)
     found = times.read()
     for name in ("right", "back", "fast", "back again"):
-        check_pace(found, f"{name}, first", f"{name}, last")
-    check_pace(found, "right, last", "back, first")
-    check_pace(found, "back, last", "fast, first")
-    check_pace(found, "fast, last", "back again, first")
-    check_pace(found, "back again, last", "another leader")
+        check_elapsed(found, f"{name}, first", f"{name}, last")
+    check_elapsed(found, "right, last", "back, first")
+    check_elapsed(found, "back, last", "fast, first")
+    check_elapsed(found, "fast, last", "back again, first")
+    check_elapsed(found, "back again, last", "another leader")
 
 
 @pytest.mark.timing
 def test_c04_wall_clock_of_another_rate(make_cluster: MakeCluster) -> None:
-    """At two of three members: no election. Cluster time follows the quorum, whether it is slow or fast."""
-    cluster = make_cluster("c04", **PATIENT)
+    """Two of three clocks run slow or fast. There must be no election, and cluster time must follow the quorum."""
+    cluster = make_cluster("c04", **LONG_TIMEOUTS)
     with under_traffic(cluster, "c04") as traffic:
-        times = Times(traffic)
+        times = TimedWrites(traffic)
         leader, other, right = cluster.wait_for_leader(), *cluster.followers()
         for name, rate in (("slow", 0.5), ("fast", 2.0)):
             for id in (leader, other):
                 set_clock(cluster, id, f"rate={rate}")
             times.write(f"{name}, first", right)
-            lasts(scaled(3, 30))
+            hold_for(scaled(3, 30))
             times.write(f"{name}, last", right)
         assert all(cluster.info(id)["term"] == 1 for id in cluster.ids)
     found = times.read(may_decrease=True)
-    check_pace(found, "slow, first", "slow, last", 0.5)
-    check_pace(found, "fast, first", "fast, last", 2.0)
+    check_elapsed(found, "slow, first", "slow, last", 0.5)
+    check_elapsed(found, "fast, first", "fast, last", 2.0)
 
 
 @pytest.mark.timing
 def test_c05_stopped_leader(make_cluster: MakeCluster) -> None:
-    """For longer than an election takes: log time has gone on without it, and does not go back when it leads again."""
-    cluster = make_cluster("c05", **USUAL)
+    """Cluster time must advance while the leader is paused and replaced, and must not jump if it is reelected."""
+    cluster = make_cluster("c05", **DEFAULT_TIMEOUTS)
     with under_traffic(cluster, "c05") as traffic:
-        times = Times(traffic)
+        times = TimedWrites(traffic)
         leader = cluster.wait_for_leader()
-        others = others_than(cluster, leader)
+        others = nodes_except(cluster, leader)
         times.write("before", others[0])
         with stopped(traffic, leader):
             wait_for_leader_among(cluster, others)
-            lasts(scaled(1, 10))
+            hold_for(scaled(1, 10))
             times.write("meanwhile", others[0])
         times.write("after", leader)
-        for _ in range(3):  # until it leads again, if it does
+        for _ in range(3):  # Try to make it the leader again.
             now = cluster.wait_for_leader()
             if now == leader:
                 break
@@ -255,7 +257,7 @@ def test_c05_stopped_leader(make_cluster: MakeCluster) -> None:
         times.write("at last", leader)
     found = times.read()
     for first, second in (("before", "meanwhile"), ("meanwhile", "after"), ("after", "at last")):
-        check_pace(found, first, second)
+        check_elapsed(found, first, second)
 
 
 def keeps_a_key_for_an_hour(cluster: FaultyCluster) -> bool:
@@ -277,7 +279,7 @@ def run_kvnode(*arguments: str | Path) -> None:
 
 
 def test_c06_all_clocks_ahead_for_a_moment(make_cluster: MakeCluster, tmp_path: Path) -> None:
-    cluster, backup = make_cluster("c06", **PATIENT), tmp_path / "ahead.backup"
+    cluster, backup = make_cluster("c06", **LONG_TIMEOUTS), tmp_path / "ahead.backup"
     move_all_clocks_ahead_for_a_moment(cluster)
     run_kvnode("backup", f"{cluster.host}:{cluster.client_ports['A']}", backup)  # Its last record is still ahead.
     eventually(lambda: keeps_a_key_for_an_hour(cluster), "cluster time returns")
@@ -297,7 +299,7 @@ def test_c06_all_clocks_ahead_for_a_moment(make_cluster: MakeCluster, tmp_path: 
 
 
 def test_c06_time_left_ahead_by_release_0_2_0_recovers_after_the_upgrade(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster("c06-upgrade", is_started=False, **PATIENT)
+    cluster = make_cluster("c06-upgrade", is_started=False, **LONG_TIMEOUTS)
     current = dict(cluster.environments)
     for id in cluster.ids:
         cluster.environments[id] = current[id] | release_environment("0.2.0")

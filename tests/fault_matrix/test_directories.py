@@ -16,7 +16,7 @@ from kvnode.log.segment import segment_name
 from tests.fault_matrix.conftest import MakeCluster
 from tests.fault_matrix.rounds import scaled, under_traffic
 from tests.faults import damage
-from tests.faults.disks import EXIT_REFUSED, QUICK
+from tests.faults.disks import EXIT_REFUSED, SHORT_TIMEOUTS
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import Cluster, eventually
 from tests.support.cluster.restoring import NAME
@@ -42,12 +42,12 @@ def last(directory: Path) -> Path:
 
 
 def replace(path: Path, make: Callable[[Path], object]) -> None:
-    """Put something else in the place of a file."""
+    """Move a file away and call `make` to create something else at its path."""
     path.rename(path.with_name("elsewhere"))
     make(path)
 
 
-def of_a_later_format(path: Path) -> None:
+def set_newer_format(path: Path) -> None:
     header, size = decode_header(path.read_bytes())
     later = SegmentHeader(
         header.cluster_id, header.node_id, header.first_seq, header.prev_checksum, header.prev_term, version=2
@@ -55,80 +55,79 @@ def of_a_later_format(path: Path) -> None:
     path.write_bytes(encode_header(later) + path.read_bytes()[size:])
 
 
-def of_another_node(path: Path) -> None:
+def set_other_owner(path: Path) -> None:
     header, size = decode_header(path.read_bytes())
     other = SegmentHeader(header.cluster_id, "Z", header.first_seq, header.prev_checksum, header.prev_term)
     path.write_bytes(encode_header(other) + path.read_bytes()[size:])
 
 
-HEALS, REJOINS, STARTS = "healed: the log is whole again", "set aside: no vote until a leader", "log read"
+REPAIRS, REJOINS, STARTS = "healed: the log is whole again", "set aside: no vote until a leader", "log read"
 
 
-class Strange(NamedTuple):
-    """What is done to the directory of a stopped node, and what it says at its next start; `refusal`: why there is
-    none, in a line, and with nothing touched."""
+class Case(NamedTuple):
+    """A change to a stopped node's directory, and what the next start logs or the `refusal` with which it exits."""
 
     name: str
-    spoil: Callable[[Path], object]
-    says: str = ""
+    alter: Callable[[Path], object]
+    logs: str = ""
     refusal: str = ""
 
 
-STRANGE = [
-    Strange("the first segment is missing", lambda at: first(at).unlink(), HEALS),
-    Strange("one in the middle is missing", lambda at: middle(at).unlink(), HEALS),
-    Strange("the last one is missing", lambda at: last(at).unlink(), REJOINS),
-    Strange("one has another name", lambda at: middle(at).rename(at / segment_name(10**9)), REJOINS),
-    Strange("one is empty", lambda at: middle(at).write_bytes(b""), HEALS),
-    Strange("the last one is empty", lambda at: last(at).write_bytes(b""), REJOINS),
-    Strange("one is another node's", lambda at: of_another_node(middle(at)), HEALS),
-    Strange("one was being made", lambda at: (at / (segment_name(10**9) + ".tmp")).write_bytes(b"junk"), STARTS),
-    Strange("a note was being made", lambda at: (at / "ballot.tmp").write_bytes(b"junk"), STARTS),
-    Strange(
+CASES = [
+    Case("the first segment is missing", lambda at: first(at).unlink(), REPAIRS),
+    Case("one in the middle is missing", lambda at: middle(at).unlink(), REPAIRS),
+    Case("the last one is missing", lambda at: last(at).unlink(), REJOINS),
+    Case("one has another name", lambda at: middle(at).rename(at / segment_name(10**9)), REJOINS),
+    Case("one is empty", lambda at: middle(at).write_bytes(b""), REPAIRS),
+    Case("the last one is empty", lambda at: last(at).write_bytes(b""), REJOINS),
+    Case("one is another node's", lambda at: set_other_owner(middle(at)), REPAIRS),
+    Case("a temporary segment", lambda at: (at / (segment_name(10**9) + ".tmp")).write_bytes(b"junk"), STARTS),
+    Case("a temporary hard state", lambda at: (at / "ballot.tmp").write_bytes(b"junk"), STARTS),
+    Case(
         "a link",
         lambda at: replace(middle(at), lambda path: path.symlink_to("elsewhere")),
         refusal="is a symbolic link",
     ),
-    Strange("a directory", lambda at: replace(middle(at), Path.mkdir), refusal="is not a file"),
-    Strange("a pipe", lambda at: replace(middle(at), os.mkfifo), refusal="is not a file"),
-    Strange("without a right to read it", lambda at: middle(at).chmod(0), refusal="Permission denied"),
-    Strange("of another format", lambda at: of_a_later_format(middle(at)), refusal="format version 2"),
+    Case("a directory", lambda at: replace(middle(at), Path.mkdir), refusal="is not a file"),
+    Case("a pipe", lambda at: replace(middle(at), os.mkfifo), refusal="is not a file"),
+    Case("without read permission", lambda at: middle(at).chmod(0), refusal="Permission denied"),
+    Case("of another format", lambda at: set_newer_format(middle(at)), refusal="format version 2"),
 ]
 if os.geteuid() == 0:
-    STRANGE.append(
-        Strange("somebody else's", lambda at: os.chown(middle(at), NOBODY, NOBODY), refusal="Permission denied")
+    CASES.append(
+        Case("owned by another user", lambda at: os.chown(middle(at), NOBODY, NOBODY), refusal="Permission denied")
     )
 WITHOUT_PRIVILEGE = ["setpriv", "--bounding-set=-dac_override,-dac_read_search", "--"]
-"""Root may read everything; without these not."""
+"""Drops the capabilities that let root read any file."""
 
 
 def test_d15_d16_strange_directories(make_cluster: MakeCluster) -> None:
-    """Healed, ignored, or refused with exit code 2 and a line that says what to look at."""
-    cluster = make_cluster("d15", segment_bytes=8192, **QUICK)
+    """The node repairs or ignores each problem, or exits with code 2 and a one-line explanation."""
+    cluster = make_cluster("d15", segment_bytes=8192, **SHORT_TIMEOUTS)
     with under_traffic(cluster, "d15") as traffic:
         traffic.wait_for(1000)
         id = cluster.followers()[0]
         if os.geteuid() == 0:
             cluster.prefixes[id] = WITHOUT_PRIVILEGE
-        for strange in STRANGE:
+        for case in CASES:
             traffic.wait_for(20)
             cluster.kill(id)
             with copied(cluster, id) as restore:
-                strange.spoil(cluster.data(id))
-                if strange.refusal:
-                    code, said = cluster.refused_start(id)
-                    assert (code, len(said.splitlines())) == (EXIT_REFUSED, 1), f"{strange.name}: {said}"
-                    assert strange.refusal in said, strange.name
+                case.alter(cluster.data(id))
+                if case.refusal:
+                    code, output = cluster.refused_start(id)
+                    assert (code, len(output.splitlines())) == (EXIT_REFUSED, 1), f"{case.name}: {output}"
+                    assert case.refusal in output, case.name
                     restore()
-            said_before = len(cluster.log_text(id))
+            log_offset = len(cluster.log_text(id))
             cluster.start(id)
             cluster.wait_until_all_vote()
-            assert (strange.says or STARTS) in cluster.log_text(id)[said_before:], strange.name
+            assert (case.logs or STARTS) in cluster.log_text(id)[log_offset:], case.name
 
 
 @contextmanager
 def copied(cluster: Cluster, id: str) -> Iterator[Callable[[], None]]:
-    """A copy of the node's directory, and how to put it back."""
+    """Copy the node's directory, and yield a function that restores it."""
     directory, copy = cluster.data(id), cluster.directory / f"{id}.copy"
     shutil.copytree(directory, copy)
 
@@ -146,9 +145,11 @@ def copied(cluster: Cluster, id: str) -> Iterator[Callable[[], None]]:
 
 
 def test_d20_two_of_three_wiped(make_cluster: MakeCluster) -> None:
-    """The third alone cannot tell that nobody knows better: nobody leads, and nothing is answered. What the manual
-    then says to do: `kvnode restore` makes a new cluster of what is left."""
-    cluster = make_cluster("d20", request_timeout_ms=500, **QUICK)
+    """The remaining node cannot know that its log is complete, so there is no leader and no request is served.
+
+    As the manual advises, `kvnode restore` then creates a new cluster from its directory.
+    """
+    cluster = make_cluster("d20", request_timeout_ms=500, **SHORT_TIMEOUTS)
     with under_traffic(cluster, "d20") as traffic:
         traffic.wait_for(300)
     left, *wiped = cluster.ids
@@ -163,7 +164,7 @@ def test_d20_two_of_three_wiped(make_cluster: MakeCluster) -> None:
     assert cluster.info(left)["may_vote"]
     assert not any(cluster.info(id)["may_vote"] for id in wiped)
     cluster.kill(*cluster.ids)
-    new = make_cluster("d20.new", is_started=False, cluster_name=NAME, **QUICK)
+    new = make_cluster("d20.new", is_started=False, cluster_name=NAME, **SHORT_TIMEOUTS)
     for id in "AB":
         restore_member(new, id, cluster.data(left))
     started(new).wait_until_equal()
@@ -174,9 +175,8 @@ def test_d20_two_of_three_wiped(make_cluster: MakeCluster) -> None:
 
 
 def test_d22_endless_end(make_cluster: MakeCluster) -> None:
-    """A sparse file, with something behind its zeros and with nothing: a start takes time for each byte of it, and no
-    memory."""
-    cluster = make_cluster("d22.sparse", **QUICK)
+    """The segment ends in zeros, with or without garbage after them. Startup reads it all in bounded memory."""
+    cluster = make_cluster("d22.sparse", **SHORT_TIMEOUTS)
     with under_traffic(cluster, "d22.sparse") as traffic:
         for junk in (b"junk", b""):
             traffic.wait_for(100)
@@ -186,10 +186,10 @@ def test_d22_endless_end(make_cluster: MakeCluster) -> None:
             os.truncate(path, path.stat().st_size + scaled(128, 10 * 1024) * MIB)
             with path.open("ab") as file:
                 file.write(junk)
-            said_before = len(cluster.log_text(id))
+            log_offset = len(cluster.log_text(id))
             cluster.launch(id)
             eventually(lambda: cluster.maybe_info(id), "it serves", scaled(60, 1200))  # noqa: B023
-            logged = cluster.log_text(id)[said_before:]
+            logged = cluster.log_text(id)[log_offset:]
             truncated = re.findall(r"Truncated (\d+) bytes", logged)  # The kill can also tear the last record.
             assert any(int(size) > 64 * MIB for size in truncated) == bool(junk)
             assert cluster.peak_bytes(id) < PEAK_BYTES_MAX
@@ -201,9 +201,8 @@ BYTES_PER_SEGMENT = 2048
 
 
 def test_d22_very_many_segments(make_cluster: MakeCluster) -> None:
-    """A cluster of one, which nobody can help: the time of a start and its memory grow with their number, the open
-    files do not."""
-    cluster = make_cluster("d22.segments", "A", **QUICK)
+    """A single node's startup time and memory grow with the number of segments, but its open files do not."""
+    cluster = make_cluster("d22.segments", "A", **SHORT_TIMEOUTS)
     client = cluster.client("A")
     client.set("key", "value")
     before = cluster.descriptors("A"), cluster.peak_bytes("A")
@@ -219,9 +218,9 @@ def test_d22_very_many_segments(make_cluster: MakeCluster) -> None:
 
 
 def make_segments(directory: Path, count: int) -> None:
-    """So many after those that are there, with one entry each."""
+    """Append `count` segments with one entry each."""
     identity = decode_identity((directory / "identity").read_bytes())
-    *_, end = damage.places(directory)
+    *_, end = damage.record_locations(directory)
     record = end.record
     for number in range(count):
         seq = record.last_seq + 1

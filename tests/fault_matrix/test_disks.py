@@ -15,12 +15,12 @@ from kvnode.log.directory import read_mark
 from kvnode.log.files import REAL
 from tests.fault_matrix.conftest import MakeCluster
 from tests.fault_matrix.rounds import (
+    DEFAULT_TIMEOUTS,
     IS_FULL,
+    LONG_TIMEOUTS,
     NOISE_MS,
-    PATIENT,
-    SLOWER,
-    USUAL,
-    others_than,
+    SLOWDOWN_MAX,
+    nodes_except,
     p99,
     scaled,
     under_traffic,
@@ -28,7 +28,7 @@ from tests.fault_matrix.rounds import (
 )
 from tests.faults import damage
 from tests.faults.conftest import small_disks
-from tests.faults.disks import EXIT_DISK_FAILED, EXIT_REFUSED, QUICK, FaultyCluster, check_one_sentence
+from tests.faults.disks import EXIT_DISK_FAILED, EXIT_REFUSED, SHORT_TIMEOUTS, FaultyCluster, check_fatal_error
 from tests.faults.small_disks import SmallDisks
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import eventually
@@ -37,13 +37,13 @@ __all__ = ["small_disks"]
 
 
 def test_d05_flipped_bytes_at_a_minority(make_cluster: MakeCluster) -> None:
-    """Anywhere in the log of a stopped node, the leader or another one; the others serve, and it comes back healed."""
-    cluster, rng = make_cluster("d05", segment_bytes=16384, **QUICK), Random("d05")
+    """Corrupt random bytes in a stopped leader's or follower's log. The others keep serving, and it is repaired."""
+    cluster, rng = make_cluster("d05", segment_bytes=16384, **SHORT_TIMEOUTS), Random("d05")
     with under_traffic(cluster, "d05") as traffic:
         traffic.wait_for(500)
         for number in range(scaled(5, 64)):
             leader = wait_for_leader_among(cluster, cluster.ids)
-            id = leader if number % 3 == 2 else others_than(cluster, leader)[number % 2]
+            id = leader if number % 3 == 2 else nodes_except(cluster, leader)[number % 2]
             cluster.kill(id)
             for _ in range(rng.choice((1, 1, 3, 20))):
                 path = rng.choice(damage.segments(cluster.data(id)))
@@ -54,8 +54,8 @@ def test_d05_flipped_bytes_at_a_minority(make_cluster: MakeCluster) -> None:
 
 
 def test_d08_misplaced_and_old_chunks(make_cluster: MakeCluster) -> None:
-    """A record at another one's place, a block at another one's, a file as it was some time ago."""
-    cluster, rng = make_cluster("d08", segment_bytes=8192, **QUICK), Random("d08")
+    """Overwrite a record or a block with another one, or roll a segment back to an earlier state."""
+    cluster, rng = make_cluster("d08", segment_bytes=8192, **SHORT_TIMEOUTS), Random("d08")
     with under_traffic(cluster, "d08") as traffic:
         traffic.wait_for(600)
         id = cluster.followers()[0]
@@ -63,32 +63,32 @@ def test_d08_misplaced_and_old_chunks(make_cluster: MakeCluster) -> None:
         for kind in ("record", "block", "old segment", "old end"):
             traffic.wait_for(100)
             cluster.kill(id)
-            while (places := _durable_places(directory))[-1].path != damage.segments(directory)[-1]:
+            while (locations := _durable_locations(directory))[-1].path != damage.segments(directory)[-1]:
                 cluster.start(id)  # The node had just started a new segment, which has no durable record yet.
                 traffic.wait_for(100)
                 cluster.kill(id)
             first, *_, last = segments = damage.segments(directory)
             assert len(segments) > 2
             if kind == "record":
-                source, target = rng.sample(places[:100], 2)
+                source, target = rng.sample(locations[:100], 2)
                 _overwrite(target.path, target.offset, source.record.raw)
             elif kind == "block":
                 source_at, target_at = rng.sample(range(0, first.stat().st_size - 1024, 1024), 2)
                 _overwrite(first, target_at, first.read_bytes()[source_at : source_at + 1024])
-            else:  # what is appended to only was once as long as up to any record
+            else:  # An earlier state of an append-only file is a prefix that ends at a record boundary.
                 path = segments[1] if kind == "old segment" else last
-                offsets = [place.offset for place in places if place.path == path]
+                offsets = [location.offset for location in locations if location.path == path]
                 os.truncate(path, offsets[len(offsets) // 2])
-            said_before = len(cluster.log_text(id))
+            log_offset = len(cluster.log_text(id))
             cluster.start(id)
             cluster.wait_until_all_vote()
-            assert "damage in the" in cluster.log_text(id)[said_before:], kind
+            assert "damage in the" in cluster.log_text(id)[log_offset:], kind
 
 
-def _durable_places(directory: Path) -> list[damage.Place]:
+def _durable_locations(directory: Path) -> list[damage.RecordLocation]:
     """Return the records up to the durable marker. Losing a later one is an ordinary torn write, not corruption."""
     durable_seq = read_mark(REAL, directory).seq
-    return [place for place in damage.places(directory) if place.record.last_seq <= durable_seq]
+    return [location for location in damage.record_locations(directory) if location.record.last_seq <= durable_seq]
 
 
 def _overwrite(path: Path, offset: int, data: bytes) -> None:
@@ -97,41 +97,41 @@ def _overwrite(path: Path, offset: int, data: bytes) -> None:
         file.write(data)
 
 
-HALVES = (1, 10, 11, 40, -1) if not IS_FULL else (*range(1, 70), -1, -2)
+PARTIAL_SIZES = (1, 10, 11, 40, -1) if not IS_FULL else (*range(1, 70), -1, -2)
 
 
 def test_d11_part_of_a_write_then_an_error(make_cluster: MakeCluster) -> None:
-    """The node ends; at its next start no half record is left. A write that is merely short is finished."""
-    cluster = make_cluster("d11", **QUICK)
+    """The node exits, and recovery removes the partial record. A short write without an error is completed."""
+    cluster = make_cluster("d11", **SHORT_TIMEOUTS)
     with under_traffic(cluster, "d11") as traffic:
-        for number, size in enumerate(HALVES):
+        for number, size in enumerate(PARTIAL_SIZES):
             leader = wait_for_leader_among(cluster, cluster.ids)
-            id = leader if number % 2 else others_than(cluster, leader)[0]
-            cluster.break_disk(id, f"pwrite .log$ short={abs(size)}")
+            id = leader if number % 2 else nodes_except(cluster, leader)[0]
+            cluster.inject_faults(id, f"pwrite .log$ short={abs(size)}")
             traffic.wait_for(10)
-            said_before = len(cluster.log_text(id))
-            cluster.break_disk(id, f"pwrite .log$ n=3 short={size} | pwrite .log$ from=4 EIO")
+            log_offset = len(cluster.log_text(id))
+            cluster.inject_faults(id, f"pwrite .log$ n=3 short={size} | pwrite .log$ from=4 EIO")
             assert cluster.wait_for_exit(id) == EXIT_DISK_FAILED
-            check_one_sentence(cluster, id, cluster.log_text(id)[said_before:], "Input/output error")
-            cluster.mend_disk(id)
+            check_fatal_error(cluster, id, cluster.log_text(id)[log_offset:], "Input/output error")
+            cluster.clear_faults(id)
             traffic.wait_for(10)
             cluster.start(id)
 
 
 @contextmanager
 def slow_fsyncs(cluster: FaultyCluster, id: str, ms: int) -> Iterator[None]:
-    cluster.break_disk(id, f"sync .log delay_ms={ms}")
+    cluster.inject_faults(id, f"sync .log delay_ms={ms}")
     eventually(lambda: cluster.faults(id), "an fsync begins")
     yield
-    cluster.mend_disk(id)
+    cluster.clear_faults(id)
 
 
 DELAYS_MS = (50, 1000) if not IS_FULL else (50, 1000, 10_000)
 
 
 def test_d14_slow_fsync_of_the_leader(make_cluster: MakeCluster) -> None:
-    """It makes way where an fsync takes longer than an election, and not before."""
-    cluster = make_cluster("d14.leader", **USUAL)
+    """The leader is replaced only if an fsync outlasts the election timeout."""
+    cluster = make_cluster("d14.leader", **DEFAULT_TIMEOUTS)
     with under_traffic(cluster, "d14.leader") as traffic:
         traffic.wait_for(100)
         for ms in DELAYS_MS:
@@ -141,18 +141,18 @@ def test_d14_slow_fsync_of_the_leader(make_cluster: MakeCluster) -> None:
                     traffic.wait_for(100)
                     assert cluster.wait_for_leader() == slow
                 else:
-                    wait_for_leader_among(cluster, others_than(cluster, slow))
+                    wait_for_leader_among(cluster, nodes_except(cluster, slow))
                     traffic.wait_for(100)
                     assert cluster.info(slow)["role"] != "leader"
 
 
 @pytest.mark.timing
 def test_d14_slow_fsync_of_a_follower(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster("d14.follower", **PATIENT)
+    cluster = make_cluster("d14.follower", **LONG_TIMEOUTS)
     with under_traffic(cluster, "d14.follower") as traffic:
         traffic.wait_for(100)
         slow = cluster.followers()[0]
-        others = others_than(cluster, slow)
+        others = nodes_except(cluster, slow)
         before_s = time.monotonic()
         traffic.wait_for(200)
         until_s = time.monotonic()
@@ -163,34 +163,34 @@ def test_d14_slow_fsync_of_a_follower(make_cluster: MakeCluster) -> None:
                 traffic.wait_for(200)
                 until_s = time.monotonic()
             during = p99(traffic.latencies_ms(others, slow_s, until_s))
-            assert during < SLOWER * max(before, NOISE_MS), f"p99 {before:.0f} ms, with {ms} ms {during:.0f} ms"
+            assert during < SLOWDOWN_MAX * max(before, NOISE_MS), f"p99 {before:.0f} ms, with {ms} ms {during:.0f} ms"
     assert all(cluster.info(id)["term"] == 1 for id in cluster.ids)
 
 
 @pytest.mark.parametrize("small_disks", ["ext4"], indirect=True)
 def test_d21_the_file_system_becomes_read_only(small_disks: SmallDisks) -> None:
-    """As ext4 does on an error of the disk below: the node says so and ends. First the leader, then a follower."""
+    """ext4 does this after a device error. The leader, and then a follower, must log the cause and exit."""
     cluster = small_disks
     with under_traffic(cluster, "d21.read_only") as traffic:
         for number in range(2):
             leader = wait_for_leader_among(cluster, cluster.ids)
-            id = others_than(cluster, leader)[0] if number else leader
+            id = nodes_except(cluster, leader)[0] if number else leader
             traffic.wait_for(50)
-            said_before = len(cluster.log_text(id))
+            log_offset = len(cluster.log_text(id))
             cluster.fail(id)
             assert cluster.wait_for_exit(id) == EXIT_DISK_FAILED
-            said = cluster.log_text(id)[said_before:]
-            assert any(reason in said for reason in ("Input/output error", "Read-only file system")), said
+            output = cluster.log_text(id)[log_offset:]
+            assert any(reason in output for reason in ("Input/output error", "Read-only file system")), output
             traffic.wait_for(50)
-            code, said = cluster.refused_start(id)
-            assert (code, "Traceback" in said) == (EXIT_REFUSED, False), said
-            assert "Read-only file system" in said
-            cluster.exchange(id)
+            code, output = cluster.refused_start(id)
+            assert (code, "Traceback" in output) == (EXIT_REFUSED, False), output
+            assert "Read-only file system" in output
+            cluster.remount(id)
             cluster.start(id)
 
 
 def test_d21_too_many_clients_for_the_descriptors(make_cluster: MakeCluster) -> None:
-    """Who comes too late is refused; the log, which needs descriptors too, gets them, and all others go on."""
+    """Excess clients are refused, so the log can still open files and existing clients keep working."""
     cluster = make_cluster("d21", is_started=False, segment_bytes=16384)
     cluster.prefixes = {id: ["prlimit", "--nofile=150:150"] for id in cluster.ids}
     started(cluster)

@@ -23,6 +23,6 @@ FAULTS_OF_ROWS = {
 @pytest.mark.parametrize("row", FAULTS_OF_ROWS)
 def test_n08_n09_n10_n14_p03_p08_d01_torture_with_one_fault(tmp_path: Path, library: Path, row: str) -> None:
     for number, kind in enumerate(FAULTS_OF_ROWS[row]):
-        totals = Run(tmp_path / str(number), library, number, rounds=scaled(1, 20), kinds=[kind], say=print).run()
+        totals = Run(tmp_path / str(number), library, number, rounds=scaled(1, 20), kinds=[kind], log=print).run()
         assert totals.violations == []
         assert totals.faults[kind] > 0

@@ -15,13 +15,13 @@ from collections.abc import Iterator
 import pytest
 
 from tests.fault_matrix.conftest import MakeCluster
-from tests.fault_matrix.rounds import PATIENT, scaled, under_traffic
+from tests.fault_matrix.rounds import LONG_TIMEOUTS, scaled, under_traffic
 from tests.faults.disks import FaultyCluster
 from tests.support.cluster.fixtures import started
 
 LOST_PERCENT = 30
 OUTSIDE, INSIDE, NET_BITS = "198.18.77.1", "198.18.77.2", 30
-"""Of the range that is set aside for tests of networks (RFC 2544)."""
+"""Addresses from the range that RFC 2544 reserves for network tests."""
 
 
 def run(*command: str, text: str | None = None) -> None:
@@ -29,7 +29,7 @@ def run(*command: str, text: str | None = None) -> None:
 
 
 class Namespace:
-    """A network namespace, and a way into it. `close` removes both."""
+    """A network namespace with a veth pair into it. `close` removes both."""
 
     def __init__(self) -> None:
         self.name = f"kvnode-test-{os.getpid()}"
@@ -50,21 +50,21 @@ class Namespace:
     def enter(self) -> list[str]:
         return ["nsenter", f"--net=/run/netns/{self.name}"]
 
-    def lose(self, percent: int, ports: list[int]) -> None:
-        """From now on, of the packets to and from these ports."""
-        some = "{" + ",".join(map(str, ports)) + "}"
+    def drop_packets(self, percent: int, ports: list[int]) -> None:
+        """Start dropping `percent` of the packets to and from these ports."""
+        port_set = "{" + ",".join(map(str, ports)) + "}"
         chance = f"numgen random mod 100 < {percent} counter drop"
         rules = [
             "flush ruleset",
             "add table ip loss",
             "add chain ip loss input { type filter hook input priority 0; }",
-            f"add rule ip loss input tcp dport {some} {chance}",
-            f"add rule ip loss input tcp sport {some} {chance}",
+            f"add rule ip loss input tcp dport {port_set} {chance}",
+            f"add rule ip loss input tcp sport {port_set} {chance}",
         ]
         run(*self.enter, "nft", "-f", "-", text="\n".join(rules) + "\n")
 
-    def lost(self) -> int:
-        """How many so far."""
+    def dropped_packets(self) -> int:
+        """Return the number of packets dropped so far."""
         shown = subprocess.run([*self.enter, "nft", "list", "ruleset"], capture_output=True, text=True, check=True)
         return sum(map(int, re.findall(r"counter packets (\d+)", shown.stdout)))
 
@@ -92,16 +92,16 @@ def namespace() -> Iterator[Namespace]:
 
 def test_n09_lost_packets(make_cluster: MakeCluster, namespace: Namespace) -> None:
     """The cluster keeps making progress, although TCP's retransmission delays cause elections and slow it down."""
-    cluster: FaultyCluster = make_cluster("n09.packets", is_started=False, **PATIENT)
+    cluster: FaultyCluster = make_cluster("n09.packets", is_started=False, **LONG_TIMEOUTS)
     cluster.host = INSIDE
     cluster.prefixes = dict.fromkeys(cluster.ids, namespace.enter)
     started(cluster)
     with under_traffic(cluster, "n09.packets") as traffic:
         traffic.wait_for(100)
-        namespace.lose(LOST_PERCENT, list(cluster.peer_ports.values()))
+        namespace.drop_packets(LOST_PERCENT, list(cluster.peer_ports.values()))
         try:
             for _ in range(scaled(1, 15)):
                 traffic.wait_for(60, 60)
-            assert namespace.lost() > scaled(20, 1000)
+            assert namespace.dropped_packets() > scaled(20, 1000)
         finally:
             namespace.heal()

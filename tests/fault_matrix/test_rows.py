@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from tests.fault_matrix.conftest import MakeCluster
-from tests.fault_matrix.rounds import USUAL, under_traffic
+from tests.fault_matrix.rounds import DEFAULT_TIMEOUTS, under_traffic
 from tests.fault_matrix.rows import ROWS
 from tests.support.cluster.harness import ROOT
 from tests.torture import judge
@@ -58,10 +58,10 @@ def test_every_matrix_test_is_listed_in_its_rows() -> None:
 
 def test_harness_passes_without_a_fault_and_detects_a_wrong_value(make_cluster: MakeCluster) -> None:
     """`make test` runs no rows, so this test checks that their harness still works with the torture test's checks."""
-    with under_traffic(make_cluster("none", **USUAL), "none") as traffic:
+    with under_traffic(make_cluster("none", **DEFAULT_TIMEOUTS), "none") as traffic:
         traffic.wait_for(100)
-        with traffic.asker("A") as asker:
-            assert asker.ask("SET", b"of the row", b"x") == b"OK"
+        with traffic.probe("A") as probe:
+            assert probe.ask("SET", b"of the row", b"x") == b"OK"
     entries = judge.read_logs(traffic.cluster)
     traffic.cluster.client("A").set("of the row", "another")
     traffic.cluster.wait_until_equal()

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.faults.disks import FaultyCluster, build_shim
-from tests.faults.small_disks import CanNotMount, SmallDisks
+from tests.faults.small_disks import MountError, SmallDisks
 from tests.support.cluster.fixtures import (
     CLUSTERS,
     ReusedCluster,
@@ -26,7 +26,7 @@ MakeFaulty = Callable[..., FaultyCluster]
 
 @pytest.fixture(scope="session")
 def library(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """shim.c, compiled."""
+    """The path of the compiled shim.c."""
     try:
         return build_shim(tmp_path_factory.mktemp("shim"))
     except FileNotFoundError as error:
@@ -35,7 +35,7 @@ def library(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def make_faulty(tmp_path: Path, library: Path, clusters: list[Cluster]) -> MakeFaulty:
-    """`make_faulty(ids, **options)`: a cluster that is not started. It ends with the test."""
+    """`make_faulty(ids, **options)` creates a cluster without starting it. The cluster is closed after the test."""
 
     def make(ids: str = "ABC", **options: object) -> FaultyCluster:
         cluster = FaultyCluster(tmp_path / f"cluster{len(clusters)}", ids, options, library)
@@ -55,12 +55,12 @@ def small_disk_timeouts() -> dict[str, int]:
 def small_disks(
     tmp_path: Path, library: Path, small_disk_timeouts: dict[str, int], request: pytest.FixtureRequest
 ) -> Iterator[SmallDisks]:
-    """Three new nodes with a leader, each on a small disk of its own: a tmpfs, or what the test's parameter says."""
+    """Three new nodes with a leader, each on its own small disk. The parameter is the file system (default: tmpfs)."""
     kind = getattr(request, "param", "tmpfs")
     options = small_disk_timeouts | {"segment_bytes": 65536}
     try:
         cluster = SmallDisks(tmp_path / "cluster", "ABC", options, library, kind)
-    except CanNotMount as error:
+    except MountError as error:
         pytest.skip(f"small disks can not be mounted here: {error}")
     request.node.stash[CLUSTERS] = [cluster]
     try:
@@ -84,7 +84,7 @@ def _reused_cluster(tmp_path_factory: pytest.TempPathFactory, library: Path) -> 
 
 @pytest.fixture
 def cluster(_reused_cluster: ReusedCluster, request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    """Three nodes with a leader, which others have used. Their segments are small: they are sealed often."""
+    """Three nodes with a leader, shared between tests. Their segments are small, so they roll over often."""
     with _reused_cluster.borrow(request) as cluster:
         yield cluster
 

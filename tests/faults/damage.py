@@ -1,6 +1,6 @@
 """Helpers that corrupt the files of a stopped or running node.
 
-`places` locates the records of an intact log, and `flip_records` corrupts selected records.
+`record_locations` locates the records of an intact log, and `flip_records` corrupts selected records.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from kvnode.log.recovery import open_log
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
-    """A record, and where it is: at `offset` of `path`."""
+class RecordLocation:
+    """A record with its segment file and offset."""
 
     path: Path
     offset: int
@@ -33,28 +33,30 @@ def segments(directory: Path) -> list[Path]:
     return sorted(directory.glob("*.log"))
 
 
-def places(directory: Path) -> Iterator[Place]:
-    """Every record of an undamaged log that nobody writes to; BadRecord where it is not."""
+def record_locations(directory: Path) -> Iterator[RecordLocation]:
+    """Yield every record of an intact, idle log. Raise BadRecord at an invalid or partly written record."""
     for path in segments(directory):
         data = path.read_bytes()
         _, offset = decode_header(data)
-        data = data.rstrip(b"\0")  # room for records to come
+        data = data.rstrip(b"\0")  # Skip the preallocated space.
         while offset < len(data):
             record = decode_at(data, offset)
-            yield Place(path, offset, record)
+            yield RecordLocation(path, offset, record)
             offset += len(record.raw)
 
 
-def places_of(directory: Path, seqs: Iterable[int]) -> list[Place]:
-    """Where the records are that hold these entries."""
+def locate_records(directory: Path, seqs: Iterable[int]) -> list[RecordLocation]:
+    """Locate the records that contain the given entries."""
     wanted = set(seqs)
     return [
-        place for place in places(directory) if wanted & set(range(place.record.first_seq, place.record.last_seq + 1))
+        location
+        for location in record_locations(directory)
+        if wanted & set(range(location.record.first_seq, location.record.last_seq + 1))
     ]
 
 
 def last_seq(directory: Path) -> int:
-    return list(places(directory))[-1].record.last_seq
+    return list(record_locations(directory))[-1].record.last_seq
 
 
 def flip(path: Path, offset: int, count: int = 1) -> None:
@@ -67,22 +69,24 @@ def flip(path: Path, offset: int, count: int = 1) -> None:
         file.write(bytes(byte ^ 0xFF for byte in data))
 
 
-def flip_records(directory: Path, seqs: Iterable[int]) -> list[Place]:
-    """Spoil the records that hold these entries; where they are."""
-    spoilt = places_of(directory, seqs)
-    for place in spoilt:
-        flip(place.path, place.offset + place.size // 2, min(4, place.size // 2))
-    return spoilt
+def flip_records(directory: Path, seqs: Iterable[int]) -> list[RecordLocation]:
+    """Corrupt the records that contain the given entries, and return their locations."""
+    corrupted = locate_records(directory, seqs)
+    for location in corrupted:
+        flip(location.path, location.offset + location.size // 2, min(4, location.size // 2))
+    return corrupted
 
 
 def forge(directory: Path, from_seq: int) -> None:
-    """Write the log anew, with another value in each SET from this entry on: every checksum is right, and so is the
-    chain, but it is another history."""
+    """Rewrite the log with a different value in each SET from `from_seq` on.
+
+    The result is a diverged log whose checksums and checksum chain are valid.
+    """
     identity = decode_identity((directory / "identity").read_bytes())
     forged = directory.with_name(directory.name + ".forged")
     opened = open_log(forged, cluster_id=identity.cluster_id, node_id=identity.node_id, members=identity.members)
     checksum = 0
-    for record in [place.record for place in places(directory)]:
+    for record in [location.record for location in record_locations(directory)]:
         entries = record.entries if record.last_seq < from_seq else [_forged(entry) for entry in record.entries]
         written = encode(
             checksum, record.first_seq, record.term, record.time_ms, record.commit_seq, entries, record.outcomes

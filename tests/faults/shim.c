@@ -1,40 +1,39 @@
-/* A disk that fails to order: loaded before libc (LD_PRELOAD) into a node, it stands between it and its data directory,
-   and sees what it sends and receives.
+/* Injects disk, connection and clock faults into a node. It is loaded with LD_PRELOAD and intercepts calls to libc.
 
-   SHIM_ROOT    the data directory, as a real path; calls that concern nothing in it are passed on
-   SHIM_RULES   the file of rules; read again whenever it changes, and then all counts begin anew. No file: no rules
-   SHIM_CLIENT_PORT   where the node listens for clients
-   Rules that were applied are noted in the file SHIM_RULES + ".fired": "fdatasync 00000000000000000001.log call=3 …".
+   SHIM_ROOT         The real path of the data directory. Calls on other files pass through.
+   SHIM_RULES        The rules file. It is reloaded whenever it changes, which resets all counters. It may be missing.
+   SHIM_CLIENT_PORT  The node's client port.
 
-   One rule a line, for calls:
+   Each applied rule is logged to SHIM_RULES + ".fired", for example "fdatasync 00000000000000000001.log call=3 …".
+
+   Each line of the rules file is one rule:
 
        OPERATION PATH [n=N | from=N] [delay_ms=N] [short=N] [ENAME] [lose] [crash=before | crash=after]
 
-   OPERATION  open close pread pwrite write fsync fdatasync ftruncate rename unlink mkdir; `*`: any of these; `sync`:
-              fsync or fdatasync. On TCP connections: send, and recv, which counts what has arrived
-   PATH       a part of the path below the data directory, which is itself "/"; `*`: any; `.log$`: its end. A rename
-              has its target's path.
-              Of a connection: "client", or "member/TYPE/TYPE/…" with the numbers of the messages that are sent or
-              received in this call (kvnode/node/peers/wire.py), as far as it begins with a whole frame
-   n, from    the N-th call that OPERATION and PATH fit, or that one and all later ones; neither: every call
-   delay_ms   wait first
-   short      write, or read, the first N bytes only; the call then says that it was N. short=-N: all but the last N
-   ENAME      do nothing, and fail so: EIO ENOSPC EDQUOT EFBIG EROFS EACCES EMFILE
-   lose       what was written to open files since they were last synced is gone, in the crash or before the failure:
-              they are as long as then, and what was written over is there again
-   crash      SIGKILL to this process, before or after the call (which may be a short one)
+   OPERATION  One of: open close pread pwrite write fsync fdatasync ftruncate rename unlink mkdir. `*` matches all of
+              these, and `sync` matches fsync and fdatasync. TCP connections have send and recv; a recv counts only
+              if it returns data.
+   PATH       A substring of the path within the data directory, which itself is "/". `*` matches any path, and `$`
+              anchors the end, as in `.log$`. A rename has the path of its target.
+              A connection's path is "client" or "member/TYPE/TYPE/…". The types are the numbers of the messages in
+              this call (kvnode/node/peers/wire.py), provided that its data starts at a frame boundary.
+   n, from    Apply to the N-th matching call, or to that call and all later ones. The default is every call.
+   delay_ms   Sleep before the call.
+   short      Write or read only the first N bytes, and return N. `short=-N` omits the last N bytes.
+   ENAME      Skip the call and fail with one of: EIO ENOSPC EDQUOT EFBIG EROFS EACCES EMFILE.
+   lose       At the crash or before the error, discard all unsynced writes to open files. Each file gets back the
+              length and contents that it had at its last sync.
+   crash      Kill the process with SIGKILL before or after the call, which may be a short one.
 
-   Of a connection only delay_ms and crash.
+   Rules for connections support only delay_ms and crash. Every matching rule counts a call, and the first one that is
+   due is applied. A rule without an effect only logs the call.
 
        clock wall [offset_ms=N] [rate=R]
 
-   is what the wall clock says instead: so much more (or less), and R seconds for each that passes from now on. The
-   monotonic clock is left alone. (libfaketime does this too, but its hold on waiting calls disturbs the node.)
+   shifts the wall clock by N ms, and from then on advances it by R seconds per second. The monotonic clock is not
+   affected. (libfaketime can do this too, but it also intercepts blocking calls, which disturbs the node.)
 
-   SIGUSR2 is the end of a machine that loses its power: as `lose crash`, at any moment.
-
-   Of the rules that fit a call each counts it, and the first whose count has come is applied. A rule that asks for
-   nothing only notes the call. */
+   SIGUSR2 simulates a power failure at any moment, like a rule with `lose` and `crash`. */
 
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -64,7 +63,7 @@ enum crash { NONE, BEFORE, AFTER };
 
 struct rule {
     char operation[16], path[64], text[160];
-    long n, from, calls; /* calls: those that it fitted */
+    long n, from, calls; /* `calls` counts the matching calls. */
     long delay_ms, short_bytes, offset_ms;
     double rate;
     int error, lose;
@@ -78,33 +77,33 @@ static const struct { const char *name; int number; } ERRORS[] = {
 
 static const char *root, *rules_path;
 static int client_port;
-static pthread_mutex_t guard = PTHREAD_MUTEX_INITIALIZER; /* over all that follows */
+static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER; /* Protects all variables below. */
 static struct rule rules[RULES_MAX];
-static int rule_count, synced_count, has_rules_of_connections;
-static struct timespec read_at; /* when the rules were, by the true wall clock */
-static struct stat seen; /* the file of rules, as it was read */
+static int rule_count, synced_count, has_connection_rules;
+static struct timespec read_at; /* when the rules were loaded, by the real wall clock */
+static struct stat seen; /* the rules file when it was loaded */
 static struct { dev_t device; ino_t file; off_t size; } synced[FILES_MAX]; /* sizes when they were last synced */
-static struct over {
+static struct overwrite {
     dev_t device;
     ino_t file;
     off_t offset;
     size_t size;
-    struct over *before;
+    struct overwrite *before;
     char data[];
-} *overs; /* what was written over since: the latest first */
+} *overwrites; /* the synced data that has been overwritten since, newest first */
 
-/* A handler of signals, which may write, must not interrupt who has the guard. */
-static void take_guard(sigset_t *before)
+/* Block signals while holding the mutex, because a signal handler may call write. */
+static void lock_state(sigset_t *before)
 {
     sigset_t all;
     sigfillset(&all);
     pthread_sigmask(SIG_BLOCK, &all, before);
-    pthread_mutex_lock(&guard);
+    pthread_mutex_lock(&mutex);
 }
 
-static void leave_guard(const sigset_t *before)
+static void unlock_state(const sigset_t *before)
 {
-    pthread_mutex_unlock(&guard);
+    pthread_mutex_unlock(&mutex);
     pthread_sigmask(SIG_SETMASK, before, NULL);
 }
 
@@ -124,7 +123,7 @@ static void path_of(int fd, char *path)
     errno = errno_before;
 }
 
-/* An open file once more, for reading or for writing. */
+/* Open a second descriptor for the same file. */
 static int open_again(int fd, int flags)
 {
     char link[32];
@@ -167,7 +166,7 @@ static void parse_line(char *line)
     while ((word = strtok_r(NULL, " ", &rest)))
         parse_word(rule, word);
     rule_count++;
-    has_rules_of_connections |= !strcmp(rule->operation, "send") || !strcmp(rule->operation, "recv");
+    has_connection_rules |= !strcmp(rule->operation, "send") || !strcmp(rule->operation, "recv");
 }
 
 static void read_rules(void)
@@ -178,7 +177,7 @@ static void read_rules(void)
         && now.st_mtim.tv_sec == seen.st_mtim.tv_sec && now.st_mtim.tv_nsec == seen.st_mtim.tv_nsec)
         return;
     seen = now;
-    rule_count = has_rules_of_connections = 0;
+    rule_count = has_connection_rules = 0;
     REAL(clock_gettime)(CLOCK_REALTIME, &read_at);
     int fd = REAL(open)(rules_path, O_RDONLY | O_CLOEXEC);
     if (fd < 0)
@@ -191,7 +190,7 @@ static void read_rules(void)
         parse_line(line);
 }
 
-static int fits(const struct rule *rule, const char *operation, const char *path)
+static int matches(const struct rule *rule, const char *operation, const char *path)
 {
     int is_sync = !strcmp(operation, "fsync") || !strcmp(operation, "fdatasync");
     int is_disk = strcmp(operation, "send") && strcmp(operation, "recv");
@@ -206,7 +205,7 @@ static int fits(const struct rule *rule, const char *operation, const char *path
     return !strcmp(rule->path, "*") || strstr(path, rule->path) != NULL;
 }
 
-static void note(const char *operation, const char *path, const struct rule *rule)
+static void log_fired(const char *operation, const char *path, const struct rule *rule)
 {
     char name[PATH_MAX], line[512];
     snprintf(name, sizeof name, "%s.fired", rules_path);
@@ -216,7 +215,7 @@ static void note(const char *operation, const char *path, const struct rule *rul
         abort();
 }
 
-/* What the disk holds: of each file what there was when it was last synced. */
+/* Durable state: the contents of each file at its last sync */
 
 static int find_synced(const struct stat *file)
 {
@@ -226,23 +225,23 @@ static int find_synced(const struct stat *file)
     return -1;
 }
 
-static int forget_overs(const struct stat *file)
+static int drop_overwrites(const struct stat *file)
 {
     int count = 0;
-    for (struct over **place = &overs; *place;) {
-        struct over *over = *place;
-        if (over->file == file->st_ino && over->device == file->st_dev) {
-            *place = over->before;
-            free(over);
+    for (struct overwrite **place = &overwrites; *place;) {
+        struct overwrite *overwrite = *place;
+        if (overwrite->file == file->st_ino && overwrite->device == file->st_dev) {
+            *place = overwrite->before;
+            free(overwrite);
             count++;
         } else {
-            place = &over->before;
+            place = &overwrite->before;
         }
     }
     return count;
 }
 
-static int note_sync(int fd, int result)
+static int record_sync(int fd, int result)
 {
     sigset_t signals;
     char path[PATH_MAX];
@@ -250,7 +249,7 @@ static int note_sync(int fd, int result)
     path_of(fd, path);
     if (result || !is_inside(path) || fstat(fd, &file) || !S_ISREG(file.st_mode))
         return result;
-    take_guard(&signals);
+    lock_state(&signals);
     int i = find_synced(&file);
     if (i < 0 && synced_count < FILES_MAX)
         i = synced_count++;
@@ -259,13 +258,13 @@ static int note_sync(int fd, int result)
         synced[i].file = file.st_ino;
         synced[i].size = file.st_size;
     }
-    forget_overs(&file);
-    leave_guard(&signals);
+    drop_overwrites(&file);
+    unlock_state(&signals);
     return result;
 }
 
-/* Bytes are about to be written: keep what is on the disk in their place. */
-static void note_over(int fd, size_t count, off_t offset)
+/* Save the synced bytes that a write is about to overwrite. */
+static void save_overwritten(int fd, size_t count, off_t offset)
 {
     sigset_t signals;
     char path[PATH_MAX];
@@ -273,43 +272,43 @@ static void note_over(int fd, size_t count, off_t offset)
     int errno_before = errno;
     path_of(fd, path);
     if (is_inside(path) && !fstat(fd, &file) && S_ISREG(file.st_mode)) {
-        take_guard(&signals);
+        lock_state(&signals);
         int i = find_synced(&file);
         if (i >= 0 && offset < synced[i].size) {
             size_t size = synced[i].size - offset < (off_t)count ? (size_t)(synced[i].size - offset) : count;
-            struct over *over = malloc(sizeof *over + size);
+            struct overwrite *overwrite = malloc(sizeof *overwrite + size);
             int readable = open_again(fd, O_RDONLY);
-            if (!over || readable < 0)
+            if (!overwrite || readable < 0)
                 abort();
-            ssize_t got = REAL(pread)(readable, over->data, size, offset);
+            ssize_t got = REAL(pread)(readable, overwrite->data, size, offset);
             REAL(close)(readable);
             if (got < 0)
                 abort();
-            over->device = file.st_dev;
-            over->file = file.st_ino;
-            over->offset = offset;
-            over->size = got;
-            over->before = overs;
-            overs = over;
+            overwrite->device = file.st_dev;
+            overwrite->file = file.st_ino;
+            overwrite->offset = offset;
+            overwrite->size = got;
+            overwrite->before = overwrites;
+            overwrites = overwrite;
         }
-        leave_guard(&signals);
+        unlock_state(&signals);
     }
     errno = errno_before;
 }
 
-static void restore_overs(int fd, const struct stat *file)
+static void undo_overwrites(int fd, const struct stat *file)
 {
-    int writable = overs ? open_again(fd, O_WRONLY) : -1;
-    for (struct over *over = overs; over; over = over->before)
-        if (over->file == file->st_ino && over->device == file->st_dev
-            && REAL(pwrite)(writable, over->data, over->size, over->offset) != (ssize_t)over->size)
+    int writable = overwrites ? open_again(fd, O_WRONLY) : -1;
+    for (struct overwrite *overwrite = overwrites; overwrite; overwrite = overwrite->before)
+        if (overwrite->file == file->st_ino && overwrite->device == file->st_dev
+            && REAL(pwrite)(writable, overwrite->data, overwrite->size, overwrite->offset) != (ssize_t)overwrite->size)
             abort();
     if (writable >= 0)
         REAL(close)(writable);
-    forget_overs(file);
+    drop_overwrites(file);
 }
 
-/* With the guard. */
+/* The caller must hold the mutex. */
 static void lose_unsynced(void)
 {
     char path[PATH_MAX];
@@ -321,23 +320,23 @@ static void lose_unsynced(void)
             continue;
         if (file.st_size > synced[i].size && REAL(ftruncate)(fd, synced[i].size) && errno != EINVAL)
             abort();
-        restore_overs(fd, &file);
+        undo_overwrites(fd, &file);
     }
 }
 
-/* The verdict over a call, which has waited already. */
+/* Choosing and applying the rule for a call. `decide` also sleeps for its delay. */
 
-static void crash(const struct rule *verdict)
+static void crash(const struct rule *fault)
 {
     sigset_t before;
-    if (verdict->lose) {
-        take_guard(&before); /* for good: nobody writes after that, or tells of it */
+    if (fault->lose) {
+        lock_state(&before); /* Never released, so no thread can write or acknowledge anything afterward. */
         lose_unsynced();
     }
     kill(getpid(), SIGKILL);
 }
 
-static void *wait_for_the_power_to_fail(void *signals)
+static void *wait_for_power_failure(void *signals)
 {
     int number;
     sigwait(signals, &number);
@@ -354,44 +353,44 @@ __attribute__((constructor)) static void begin(void)
     client_port = getenv("SHIM_CLIENT_PORT") ? atoi(getenv("SHIM_CLIENT_PORT")) : 0;
     sigemptyset(&signals);
     sigaddset(&signals, SIGUSR2);
-    if (root && (pthread_sigmask(SIG_BLOCK, &signals, NULL) /* before there are other threads: for all of them */
-                 || pthread_create(&thread, NULL, wait_for_the_power_to_fail, &signals)))
+    if (root && (pthread_sigmask(SIG_BLOCK, &signals, NULL) /* Later threads inherit this mask. */
+                 || pthread_create(&thread, NULL, wait_for_power_failure, &signals)))
         abort();
 }
 
 static struct rule decide(const char *operation, const char *path)
 {
     sigset_t signals;
-    struct rule verdict = {.short_bytes = NOT_SHORT};
+    struct rule fault = {.short_bytes = NOT_SHORT};
     int errno_before = errno, is_found = 0;
-    take_guard(&signals);
+    lock_state(&signals);
     read_rules();
     for (struct rule *rule = rules; rule < rules + rule_count; rule++) {
-        if (!fits(rule, operation, path))
+        if (!matches(rule, operation, path))
             continue;
         rule->calls++;
         if (!is_found && (rule->n ? rule->calls == rule->n : rule->calls >= rule->from)) {
             is_found = 1;
-            verdict = *rule;
-            note(operation, path, rule);
+            fault = *rule;
+            log_fired(operation, path, rule);
         }
     }
-    leave_guard(&signals);
-    struct timespec wait = {verdict.delay_ms / 1000, verdict.delay_ms % 1000 * 1000000};
-    while (verdict.delay_ms && nanosleep(&wait, &wait) && errno == EINTR)
+    unlock_state(&signals);
+    struct timespec wait = {fault.delay_ms / 1000, fault.delay_ms % 1000 * 1000000};
+    while (fault.delay_ms && nanosleep(&wait, &wait) && errno == EINTR)
         ;
-    if (verdict.crash == BEFORE)
-        crash(&verdict);
-    if (verdict.error && verdict.lose) {
-        take_guard(&signals);
+    if (fault.crash == BEFORE)
+        crash(&fault);
+    if (fault.error && fault.lose) {
+        lock_state(&signals);
         lose_unsynced();
-        leave_guard(&signals);
+        unlock_state(&signals);
     }
     errno = errno_before;
-    return verdict;
+    return fault;
 }
 
-static struct rule judge(const char *operation, const char *absolute)
+static struct rule rule_for_path(const char *operation, const char *absolute)
 {
     if (!is_inside(absolute))
         return (struct rule){.short_bytes = NOT_SHORT};
@@ -399,11 +398,11 @@ static struct rule judge(const char *operation, const char *absolute)
     return decide(operation, path[0] && path[1] ? path + 1 : "/");
 }
 
-static struct rule judge_fd(const char *operation, int fd)
+static struct rule rule_for_fd(const char *operation, int fd)
 {
     char path[PATH_MAX];
     path_of(fd, path);
-    return judge(operation, path);
+    return rule_for_path(operation, path);
 }
 
 /* Connections */
@@ -417,18 +416,18 @@ static int is_connection(int fd)
         errno = errno_before;
         return 0;
     }
-    take_guard(&signals);
+    lock_state(&signals);
     read_rules();
-    is_rule = has_rules_of_connections;
-    leave_guard(&signals);
+    is_rule = has_connection_rules;
+    unlock_state(&signals);
     errno = errno_before;
     return is_rule;
 }
 
-/* Add the types of the messages whose frames begin in `data`: a length of four bytes, an array, the type. */
-static void add_types(char *path, size_t room, const unsigned char *data, size_t size)
+/* Append the type of each frame that starts in `data`. It follows a 4-byte length and an array header. */
+static void add_types(char *path, size_t capacity, const unsigned char *data, size_t size)
 {
-    while (size > 6 && (data[4] & 0xf0) == 0x90 && data[5] < 0x80 && strlen(path) + 5 < room) {
+    while (size > 6 && (data[4] & 0xf0) == 0x90 && data[5] < 0x80 && strlen(path) + 5 < capacity) {
         size_t length = 4 + ((size_t)data[0] << 24 | data[1] << 16 | data[2] << 8 | data[3]);
         sprintf(path + strlen(path), "%d/", data[5]);
         if (length >= size)
@@ -438,7 +437,7 @@ static void add_types(char *path, size_t room, const unsigned char *data, size_t
     }
 }
 
-static struct rule judge_connection(const char *operation, int fd, const struct iovec *parts, int count)
+static struct rule rule_for_connection(const char *operation, int fd, const struct iovec *parts, int count)
 {
     char path[200] = "member/";
     struct sockaddr_in address;
@@ -469,7 +468,7 @@ int clock_gettime(clockid_t clock, struct timespec *time)
     if (result || clock != CLOCK_REALTIME || !rules_path)
         return result;
     int errno_before = errno;
-    take_guard(&signals);
+    lock_state(&signals);
     read_rules();
     for (const struct rule *rule = rules; rule < rules + rule_count; rule++)
         if (!strcmp(rule->operation, "clock")) {
@@ -477,28 +476,28 @@ int clock_gettime(clockid_t clock, struct timespec *time)
             long long now = ns_of(time) + (long long)((rule->rate - 1) * passed) + rule->offset_ms * 1000000LL;
             *time = (struct timespec){now / NS, now % NS};
         }
-    leave_guard(&signals);
+    unlock_state(&signals);
     errno = errno_before;
     return 0;
 }
 
-static size_t shorter(const struct rule *verdict, size_t count)
+static size_t shorter(const struct rule *fault, size_t count)
 {
-    long wanted = verdict->short_bytes < 0 ? (long)count + verdict->short_bytes : verdict->short_bytes;
+    long wanted = fault->short_bytes < 0 ? (long)count + fault->short_bytes : fault->short_bytes;
     return wanted < 0 ? 0 : (size_t)wanted < count ? (size_t)wanted : count;
 }
 
-/* The calls */
+/* Intercepted calls */
 
-#define CALL(verdict, call) \
+#define CALL(fault, call) \
     ({ \
         __typeof__(call) result = -1; \
-        if ((verdict).error) \
-            errno = (verdict).error; \
+        if ((fault).error) \
+            errno = (fault).error; \
         else \
             result = (call); \
-        if ((verdict).crash == AFTER) \
-            crash(&(verdict)); \
+        if ((fault).crash == AFTER) \
+            crash(&(fault)); \
         result; \
     })
 
@@ -509,35 +508,35 @@ static size_t shorter(const struct rule *verdict, size_t count)
         va_start(rest, flags); \
         mode_t mode = flags & O_CREAT ? va_arg(rest, mode_t) : 0; \
         va_end(rest); \
-        struct rule verdict = judge("open", path); \
-        return CALL(verdict, REAL(name)(path, flags, mode)); \
+        struct rule fault = rule_for_path("open", path); \
+        return CALL(fault, REAL(name)(path, flags, mode)); \
     }
 #define TRANSFER(name, operation, buffer, offset_t, before) \
     ssize_t name(int fd, buffer data, size_t count, offset_t offset) \
     { \
-        struct rule verdict = judge_fd(operation, fd); \
-        return CALL(verdict, (before(fd, count, offset), REAL(name)(fd, data, shorter(&verdict, count), offset))); \
+        struct rule fault = rule_for_fd(operation, fd); \
+        return CALL(fault, (before(fd, count, offset), REAL(name)(fd, data, shorter(&fault, count), offset))); \
     }
 #define NOTHING(fd, count, offset) (void)0
 #define SYNC(name) \
     int name(int fd) \
     { \
-        struct rule verdict = judge_fd(#name, fd); \
-        return CALL(verdict, note_sync(fd, REAL(name)(fd))); \
+        struct rule fault = rule_for_fd(#name, fd); \
+        return CALL(fault, record_sync(fd, REAL(name)(fd))); \
     }
 #define TRUNCATE(name, offset_t) \
     int name(int fd, offset_t size) \
     { \
-        struct rule verdict = judge_fd("ftruncate", fd); \
-        return CALL(verdict, REAL(name)(fd, size)); \
+        struct rule fault = rule_for_fd("ftruncate", fd); \
+        return CALL(fault, REAL(name)(fd, size)); \
     }
 
 OPEN(open)
 OPEN(open64)
 TRANSFER(pread, "pread", void *, off_t, NOTHING)
 TRANSFER(pread64, "pread", void *, off64_t, NOTHING)
-TRANSFER(pwrite, "pwrite", const void *, off_t, note_over)
-TRANSFER(pwrite64, "pwrite", const void *, off64_t, note_over)
+TRANSFER(pwrite, "pwrite", const void *, off_t, save_overwritten)
+TRANSFER(pwrite64, "pwrite", const void *, off64_t, save_overwritten)
 SYNC(fsync)
 SYNC(fdatasync)
 TRUNCATE(ftruncate, off_t)
@@ -546,48 +545,48 @@ TRUNCATE(ftruncate64, off64_t)
 ssize_t write(int fd, const void *data, size_t count)
 {
     struct iovec part = {(void *)data, count};
-    struct rule verdict = judge_connection("send", fd, &part, 1);
-    if (!verdict.crash)
-        verdict = judge_fd("write", fd);
-    return CALL(verdict, REAL(write)(fd, data, shorter(&verdict, count)));
+    struct rule fault = rule_for_connection("send", fd, &part, 1);
+    if (!fault.crash)
+        fault = rule_for_fd("write", fd);
+    return CALL(fault, REAL(write)(fd, data, shorter(&fault, count)));
 }
 
 ssize_t writev(int fd, const struct iovec *parts, int count)
 {
-    struct rule verdict = judge_connection("send", fd, parts, count);
-    return CALL(verdict, REAL(writev)(fd, parts, count));
+    struct rule fault = rule_for_connection("send", fd, parts, count);
+    return CALL(fault, REAL(writev)(fd, parts, count));
 }
 
 ssize_t read(int fd, void *data, size_t count)
 {
     ssize_t size = REAL(read)(fd, data, count);
     struct iovec part = {data, size > 0 ? (size_t)size : 0};
-    struct rule verdict = judge_connection("recv", fd, &part, size > 0);
-    if (verdict.crash)
-        crash(&verdict);
+    struct rule fault = rule_for_connection("recv", fd, &part, size > 0);
+    if (fault.crash)
+        crash(&fault);
     return size;
 }
 
 int close(int fd)
 {
-    struct rule verdict = judge_fd("close", fd);
-    return CALL(verdict, REAL(close)(fd));
+    struct rule fault = rule_for_fd("close", fd);
+    return CALL(fault, REAL(close)(fd));
 }
 
 int rename(const char *source, const char *target)
 {
-    struct rule verdict = judge("rename", target);
-    return CALL(verdict, REAL(rename)(source, target));
+    struct rule fault = rule_for_path("rename", target);
+    return CALL(fault, REAL(rename)(source, target));
 }
 
 int unlink(const char *path)
 {
-    struct rule verdict = judge("unlink", path);
-    return CALL(verdict, REAL(unlink)(path));
+    struct rule fault = rule_for_path("unlink", path);
+    return CALL(fault, REAL(unlink)(path));
 }
 
 int mkdir(const char *path, mode_t mode)
 {
-    struct rule verdict = judge("mkdir", path);
-    return CALL(verdict, REAL(mkdir)(path, mode));
+    struct rule fault = rule_for_path("mkdir", path);
+    return CALL(fault, REAL(mkdir)(path, mode));
 }

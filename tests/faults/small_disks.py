@@ -1,4 +1,4 @@
-"""Real nodes on separate small disks. `fill("A", room_bytes)` fills a disk, and `make_room("A")` frees the space.
+"""Real nodes on separate small disks. `fill("A", room_bytes)` fills a disk, and `free_space("A")` frees the space.
 
 Each disk is a tmpfs or an ext4 image. On ext4, space is reserved by the write and allocated in whole blocks by the
 fsync.
@@ -18,21 +18,21 @@ DISK_BYTES = 16 * 1024 * 1024
 PIECE_BYTES = 8192
 
 
-class CanNotMount(Exception):
-    """Mounting needs the right to."""
+class MountError(Exception):
+    """A disk could not be mounted, usually for lack of privileges."""
 
 
 def _run(*command: str) -> None:
     try:
         subprocess.run(command, capture_output=True, text=True, check=True)
     except FileNotFoundError:
-        raise CanNotMount(f"there is no {command[0]}") from None
+        raise MountError(f"there is no {command[0]}") from None
     except subprocess.CalledProcessError as error:
-        raise CanNotMount(error.stderr.strip()) from None
+        raise MountError(error.stderr.strip()) from None
 
 
 class SmallDisks(FaultyCluster):
-    """Each member's data directory is on a disk of its own. `kind`: tmpfs or ext4. `unmount` after `close`."""
+    """A cluster with a separate disk for each node. `kind` is tmpfs or ext4. Call `unmount` after `close`."""
 
     def __init__(
         self, directory: Path, ids: Iterable[str], options: Mapping[str, object] | None, library: Path, kind: str
@@ -70,11 +70,11 @@ class SmallDisks(FaultyCluster):
         _run("mount", "-o", f"remount,size={size}", str(self._disk(id)))
 
     def fail(self, id: str) -> None:
-        """Of an ext4: what its driver does when the disk below it fails. From now on it can only be read."""
+        """Abort an ext4 file system, as its driver does after a device failure. It becomes read-only."""
         _run("mount", "-o", "remount,abort", str(self._disk(id)))
 
-    def exchange(self, id: str) -> None:
-        """The same disk, which can be written again; nobody uses it now."""
+    def remount(self, id: str) -> None:
+        """Remount a failed disk to make it writable again. The disk must not be in use."""
         _run("umount", str(self._disk(id)))
         _run("mount", "-o", "loop", str(self._disk(id).with_suffix(".img")), str(self._disk(id)))
 
@@ -85,22 +85,22 @@ class SmallDisks(FaultyCluster):
     def _ballast(self, id: str) -> Path:
         return self._disk(id) / "ballast"
 
-    def fill(self, id: str, room_bytes: int = 0) -> None:
-        """Leave so much room on the disk, a page more or less, and what its node takes meanwhile."""
+    def fill(self, id: str, free_bytes: int = 0) -> None:
+        """Fill the disk until about `free_bytes` remain. The node may use some of that space meanwhile."""
         with self._ballast(id).open("wb") as ballast:
             size = 0
-            while (left := self._room_bytes(id) - room_bytes) >= PIECE_BYTES:
-                with suppress(OSError):  # the node was quicker
+            while (left := self._free_bytes(id) - free_bytes) >= PIECE_BYTES:
+                with suppress(OSError):  # The node took the space first.
                     os.posix_fallocate(ballast.fileno(), size, min(left, DISK_BYTES // 8))
                     size += min(left, DISK_BYTES // 8)
 
-    def _room_bytes(self, id: str) -> int:
+    def _free_bytes(self, id: str) -> int:
         state = os.statvfs(self._disk(id))
         return state.f_bavail * state.f_frsize
 
-    def make_room(self, id: str) -> None:
+    def free_space(self, id: str) -> None:
         self._ballast(id).unlink()
 
     def is_full(self, id: str) -> bool:
-        """What the node says: whether it has met the end of its disk, and not yet room again."""
+        """Whether the node reports that its disk is full."""
         return bool(self.info(id, "persistence")["disk_full"])

@@ -16,7 +16,7 @@ import signal
 import pytest
 
 from tests.faults.conftest import MakeFaulty
-from tests.faults.disks import KILLED, WRITERS, FaultyCluster, end_and_return, wait_for_a_leader
+from tests.faults.disks import KILLED, WRITERS, FaultyCluster, fail_and_restart, wait_for_a_leader
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import eventually
 from tests.support.cluster.load import load
@@ -69,9 +69,9 @@ def test_acknowledged_writes_survive_a_crash_at_each_disk_call(cluster_of_five: 
                 if number < len(HARD_STATE_CRASHES):
                     rules[voter] = HARD_STATE_CRASHES[number]
                 rules = {id: rule.format(n=rng.randrange(1, 40)) for id, rule in rules.items()}
-                end_and_return(cluster, writers, rules, KILLED, in_a_hurry=True)
-        told = writers.stop()
-    check_everywhere(cluster, told)
+                fail_and_restart(cluster, writers, rules, KILLED, restart_at_once=True)
+        results = writers.stop()
+    check_everywhere(cluster, results)
 
 
 def test_acknowledged_writes_survive_power_loss_on_all_nodes(cluster: FaultyCluster) -> None:
@@ -81,20 +81,20 @@ def test_acknowledged_writes_survive_power_loss_on_all_nodes(cluster: FaultyClus
         with load(cluster, f"round{number}:", pipeline=4) as writers:
             writers.wait_for(20)
             leader = wait_for_a_leader(cluster)
-            cluster.break_disk(leader, rng.choice(APPEND_CRASHES[:5]).format(n=rng.randrange(1, 40)) + " lose")
+            cluster.inject_faults(leader, rng.choice(APPEND_CRASHES[:5]).format(n=rng.randrange(1, 40)) + " lose")
             assert cluster.wait_for_exit(leader) == KILLED
             for id in cluster.running:
-                cluster.break_disk(id, "* * lose crash=before")
+                cluster.inject_faults(id, "* * lose crash=before")
                 # Shutting down makes the disk call that triggers the crash. The second signal skips the leadership
                 # transfer, which is slow when no peer is left.
                 for _ in range(2):
                     cluster.send_signal(id, signal.SIGTERM)
             for id in cluster.ids:
                 assert cluster.wait_for_exit(id) == KILLED
-                cluster.mend_disk(id)
-            told = writers.stop()
+                cluster.clear_faults(id)
+            results = writers.stop()
         cluster.start()
-        check_everywhere(cluster, told)
+        check_everywhere(cluster, results)
 
 
 def test_the_checkpoint_process_exits_when_its_node_is_killed(make_faulty: MakeFaulty) -> None:
@@ -102,7 +102,7 @@ def test_the_checkpoint_process_exits_when_its_node_is_killed(make_faulty: MakeF
     cluster = make_faulty("A")
     client = started(cluster).client("A")
     client.set("key", "value")
-    cluster.break_disk("A", "sync checkpoints/ delay_ms=600000")
+    cluster.inject_faults("A", "sync checkpoints/ delay_ms=600000")
     client.bgsave()
     eventually(lambda: cluster.faults("A"), "the checkpoint process stalls")
     assert len(cluster.pids("A")) == 2

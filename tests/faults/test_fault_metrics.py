@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.faults import damage
-from tests.faults.disks import leader_and_follower, who_leads
+from tests.faults.disks import current_leader, leader_and_follower
 from tests.support.cluster.checkpoints import SMALL, oldest
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import eventually
@@ -32,7 +32,7 @@ def test_a_follower_with_a_full_disk_lags_and_is_not_ready(cluster):
     client = cluster.client(leader)
     for number in range(30):
         client.set(f"key{number}", bytes(500_000))
-    cluster.break_disk(full, "pwrite .log ENOSPC")
+    cluster.inject_faults(full, "pwrite .log ENOSPC")
     cluster.start(full)
     wait_for(cluster, full, {"disk_full": 1, "state:disk_full": 1})
     wait_until_above(cluster, full, "lag_entries")
@@ -41,7 +41,7 @@ def test_a_follower_with_a_full_disk_lags_and_is_not_ready(cluster):
     wait_for(cluster, leader, {"members_available": 2, f"peer_reachable:{full}": 1})
     wait_until_above(cluster, leader, f"peer_lag_entries:{full}", 29)
 
-    cluster.mend_disk(full)
+    cluster.clear_faults(full)
     wait_for(cluster, full, {"disk_full": 0, "state:disk_full": 0, "lag_entries": 0, "keys:0": 30})
     wait_for_reason(cluster, full, "")
     wait_for(cluster, cluster.wait_for_leader(), {"members_available": 3})
@@ -49,14 +49,14 @@ def test_a_follower_with_a_full_disk_lags_and_is_not_ready(cluster):
 
 def test_a_stalled_disk_and_a_wrong_clock(cluster):
     leader, faulty = leader_and_follower(cluster, 0)
-    cluster.break_disk(faulty, "fdatasync .log delay_ms=4000")
+    cluster.inject_faults(faulty, "fdatasync .log delay_ms=4000")
     cluster.client(leader).set("key", "value")
     wait_until_above(cluster, faulty, "disk_stalled_seconds")
-    cluster.mend_disk(faulty)
+    cluster.clear_faults(faulty)
     wait_for(cluster, faulty, {"disk_stalled_seconds": 0})
     wait_until_above(cluster, faulty, "fsync_duration_seconds_sum", 4)
 
-    cluster.break_disk(faulty, "clock wall offset_ms=3600000")
+    cluster.inject_faults(faulty, "clock wall offset_ms=3600000")
     wait_until_above(cluster, faulty, "clock_skew_seconds", 3500)
     assert scrape(cluster, faulty)["clock_skew_seconds"] < 3700
     assert abs(scrape(cluster, leader)["clock_skew_seconds"]) < 100
@@ -93,7 +93,7 @@ def test_failing_checkpoints(make_faulty):
     client = cluster.client("A")
     client.set("key", "value")
     eventually(lambda: cluster.info("A")["cluster_version"], "the cluster version allows checkpoints")
-    cluster.break_disk("A", "open checkpoints/ EIO")
+    cluster.inject_faults("A", "open checkpoints/ EIO")
     client.bgsave()
     wait_for(cluster, "A", {"checkpoint_failing": 1, "checkpoints_made_total": 0})
     assert scrape(cluster, "A")["checkpoint_failures_total"] >= 1
@@ -108,7 +108,7 @@ def test_two_members_with_different_logs(cluster):
     cluster.kill(*cluster.ids)
     damage.forge(cluster.data("A"), damage.last_seq(cluster.data("A")) // 2)
     cluster.start("A", "B")
-    leader = eventually(lambda: who_leads(cluster), "one of the two leads")
+    leader = eventually(lambda: current_leader(cluster), "one of the two leads")
     follower = "B" if leader == "A" else "A"
     wait_for(cluster, leader, {f"peer_diverged:{follower}": 1, "peer_diverged:C": 0})
     assert fetch(cluster, follower, "/readyz").status == 503
@@ -121,7 +121,7 @@ def test_a_node_that_truncates_its_diverged_log_is_loading_at_every_endpoint(clu
     cluster.wait_until_equal()
     cluster.kill(wrong)
     damage.forge(cluster.data(wrong), damage.last_seq(cluster.data(wrong)) // 2)
-    cluster.break_disk(wrong, "ftruncate .log delay_ms=600000")
+    cluster.inject_faults(wrong, "ftruncate .log delay_ms=600000")
     cluster.launch(wrong)
     eventually(lambda: "set aside: this log is not" in cluster.log_text(wrong), "it begins to resync")
     wait_for(cluster, wrong, {"state:loading": 1, "divergences_total:log": 1})

@@ -18,8 +18,8 @@ from tests.faults.disks import (
     EXIT_REFUSED,
     WRITERS,
     FaultyCluster,
-    check_one_sentence,
-    end_and_return,
+    check_fatal_error,
+    fail_and_restart,
     leader_and_follower,
     wait_for_a_leader,
 )
@@ -34,14 +34,14 @@ def test_the_nth_fsync_fails(cluster_of_five: FaultyCluster) -> None:
     with load(cluster, "key", **WRITERS) as writers:
         for number in range(1, FSYNCS + 1):
             rules = dict.fromkeys(leader_and_follower(cluster, number), f"sync * n={number} EIO lose")
-            said = end_and_return(cluster, writers, rules, EXIT_DISK_FAILED, in_a_hurry=number % 5 > 0)
+            output = fail_and_restart(cluster, writers, rules, EXIT_DISK_FAILED, restart_at_once=number % 5 > 0)
             for id in rules:
-                check_one_sentence(cluster, id, said[id], "Input/output error")
-        told = writers.stop()
-    check_everywhere(cluster, told)
+                check_fatal_error(cluster, id, output[id], "Input/output error")
+        results = writers.stop()
+    check_everywhere(cluster, results)
 
 
-# Of an append, and of the making of the next segment: one every 16 KiB.
+# Faults in an append or in a segment rollover, which happens every 16 KiB.
 SEGMENT_CALLS = [
     "pwrite .log n=3 EIO",
     "pwrite .log n=7 short=1 | pwrite .log from=8 EIO",
@@ -63,8 +63,10 @@ def reason_of(rules: str) -> str:
 
 @pytest.mark.parametrize("half", [0, pytest.param(1, marks=pytest.mark.long)])
 def test_a_call_fails(cluster_of_five: FaultyCluster, half: int) -> None:
-    """Each call at the leader, or at a follower, and in the other half the other way round; the first times the ballot
-    of a voter fails, too, in the election that follows."""
+    """Inject each fault on the leader in one half of the test, and on a follower in the other.
+
+    In the first rounds, a third node also fails to save its hard state in the election that follows.
+    """
     cluster = cluster_of_five
     with load(cluster, "key", **WRITERS) as writers:
         middle = len(SEGMENT_CALLS) // 2
@@ -74,15 +76,15 @@ def test_a_call_fails(cluster_of_five: FaultyCluster, half: int) -> None:
             rules = {leader: SEGMENT_CALLS[number], follower: SEGMENT_CALLS[number - middle]}
             if number < len(HARD_STATE_CALLS):
                 rules[voter] = HARD_STATE_CALLS[number]
-            said = end_and_return(cluster, writers, rules, EXIT_DISK_FAILED, in_a_hurry=True)
+            output = fail_and_restart(cluster, writers, rules, EXIT_DISK_FAILED, restart_at_once=True)
             for id in rules:
-                check_one_sentence(cluster, id, said[id], reason_of(rules[id]))
-        told = writers.stop()
-    check_everywhere(cluster, told)
+                check_fatal_error(cluster, id, output[id], reason_of(rules[id]))
+        results = writers.stop()
+    check_everywhere(cluster, results)
 
 
-# Of a start: (rules, exit code).
-STARTS = [
+# Each case is (rules, expected exit code).
+STARTUP_FAULTS = [
     ("fsync identity EIO", EXIT_DISK_FAILED),
     ("fsync .log EIO", EXIT_DISK_FAILED),
     ("fsync / EIO", EXIT_DISK_FAILED),
@@ -92,41 +94,40 @@ STARTS = [
 
 
 def test_a_call_fails_at_the_start(cluster: FaultyCluster) -> None:
-    """Nothing is changed, and the next start finds everything as it was."""
     cluster.client(cluster.wait_for_leader()).set("key", "value")
     cluster.wait_until_equal()
     id = cluster.followers()[0]
     cluster.kill(id)
     before = files_of(cluster, id)
-    for rules, code in STARTS:
-        cluster.break_disk(id, rules)
-        ended, said = cluster.refused_start(id)
+    for rules, code in STARTUP_FAULTS:
+        cluster.inject_faults(id, rules)
+        exit_code, output = cluster.refused_start(id)
         assert cluster.faults(id), rules
-        assert ended == code, f"{rules}: {said}"
-        assert reason_of(rules) in said
-        assert "Traceback" not in said
+        assert exit_code == code, f"{rules}: {output}"
+        assert reason_of(rules) in output
+        assert "Traceback" not in output
         assert files_of(cluster, id) == before
-    cluster.mend_disk(id)
+    cluster.clear_faults(id)
     cluster.start(id)
     cluster.wait_until_equal()
 
 
 @pytest.mark.parametrize("rules", ["fdatasync mark EIO", "ftruncate .log EIO", "fsync .log EIO"])
 def test_a_call_fails_at_the_stop(cluster: FaultyCluster, rules: str) -> None:
-    """Nothing acknowledged depends on it. But whoever stops a node must not believe that its disk is well."""
+    """No acknowledged write depends on these calls, but the operator must learn that the disk is failing."""
     leader = cluster.wait_for_leader()
     cluster.client(leader).set("key", "value")
     cluster.wait_until_equal()
     id = cluster.followers()[0]
     length = len(cluster.log_text(id))
-    cluster.break_disk(id, rules)
-    cluster.client(leader).set("key", "another")  # so that the mark is not on the disk yet
-    ended = cluster.stop(id)
-    said = cluster.log_text(id)[length:]
-    assert cluster.faults(id), said
-    assert ended == EXIT_DISK_FAILED, said
-    check_one_sentence(cluster, id, said, reason_of(rules))
-    cluster.mend_disk(id)
+    cluster.inject_faults(id, rules)
+    cluster.client(leader).set("key", "another")  # This leaves the durable marker unsynced.
+    exit_code = cluster.stop(id)
+    output = cluster.log_text(id)[length:]
+    assert cluster.faults(id), output
+    assert exit_code == EXIT_DISK_FAILED, output
+    check_fatal_error(cluster, id, output, reason_of(rules))
+    cluster.clear_faults(id)
     cluster.start(id)
     cluster.wait_until_equal()
 

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from tests.faults import damage
 from tests.faults.conftest import MakeFaulty
-from tests.faults.disks import EXIT_DISK_FAILED, EXIT_REFUSED, KILLED, QUICK, WRITERS, FaultyCluster
+from tests.faults.disks import EXIT_DISK_FAILED, EXIT_REFUSED, KILLED, SHORT_TIMEOUTS, WRITERS, FaultyCluster
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import eventually
 from tests.support.cluster.load import Told, load
@@ -26,7 +26,7 @@ SEED = os.environ.get("KVNODE_TEST_SEED", "faults")
 
 OPERATIONS = ["open", "pread", "pwrite", "fsync", "fdatasync", "sync", "ftruncate", "rename", "unlink", "mkdir", "*"]
 PATHS = [".log", ".log.tmp", "mark", "ballot", "identity", "discarded", "/", "*"]
-WHATS = [
+EFFECTS = [
     "EIO",
     "EIO lose",
     "ENOSPC",
@@ -44,20 +44,20 @@ WHATS = [
 def random_rules(rng: random.Random) -> str:
     def rule() -> str:
         when = rng.choice(["n", "n", "from"]) + f"={rng.randrange(1, rng.choice((3, 30)))}"
-        what = rng.choice(WHATS).format(n=rng.randrange(60))
-        return f"{rng.choice(OPERATIONS)} {rng.choice(PATHS)} {when} {what}"
+        effect = rng.choice(EFFECTS).format(n=rng.randrange(60))
+        return f"{rng.choice(OPERATIONS)} {rng.choice(PATHS)} {when} {effect}"
 
     return " | ".join(rule() for _ in range(rng.choice((1, 1, 2, 4))))
 
 
-def spoil_some(directory: Path, rng: random.Random) -> str:
-    """Damage that the other members can mend."""
+def corrupt_randomly(directory: Path, rng: random.Random) -> str:
+    """Corrupt the data directory in a way that peers can repair, and return a description."""
     path = rng.choice(damage.segments(directory))
-    kind = rng.choice(["bytes", "bytes", "notes", "segment", "end"])
+    kind = rng.choice(["bytes", "bytes", "metadata", "segment", "end"])
     if kind == "bytes":
         for _ in range(rng.choice((1, 1, 10))):
             damage.flip(path, rng.randrange(path.stat().st_size))
-    elif kind == "notes":
+    elif kind == "metadata":
         path = directory / rng.choice(["mark", "ballot", "identity"])
         damage.flip(path, rng.randrange(path.stat().st_size))
     elif kind == "segment":
@@ -76,63 +76,63 @@ def within(seconds: float, condition: Callable[[], object]) -> bool:
 
 
 def test_any_fault_anywhere(make_faulty: MakeFaulty) -> None:
-    cluster = make_faulty(segment_bytes=16384, **QUICK)  # The longest delay must outlast an election timeout.
+    cluster = make_faulty(segment_bytes=16384, **SHORT_TIMEOUTS)  # The longest delay must outlast an election timeout.
     started(cluster)
     rng = random.Random(SEED)
-    told = Told()
+    results = Told()
     for number in range(ROUNDS):
-        happened: list[str] = []
+        events: list[str] = []
         try:
             with load(cluster, f"round{number}:", value_bytes=rng.choice((0, 500)), **WRITERS) as writers:
                 writers.wait_for(10)
-                one_round(cluster, rng, happened)
+                run_round(cluster, rng, events)
                 writers.wait_for(20)
                 part = writers.stop()
-            told.acknowledged |= part.acknowledged
-            told.refused |= part.refused
-            told.faults += part.faults
+            results.acknowledged |= part.acknowledged
+            results.refused |= part.refused
+            results.faults += part.faults
             cluster.wait_until_all_vote()
-            check_everywhere(cluster, told)
+            check_everywhere(cluster, results)
             for id in cluster.ids:
-                assert "Traceback" not in cluster.log_text(id), f"a defect at {id}"
+                assert "Traceback" not in cluster.log_text(id), f"{id} logged a traceback"
         except BaseException as error:
-            error.add_note(f"seed {SEED}, round {number}: {happened}")
+            error.add_note(f"seed {SEED}, round {number}: {events}")
             raise
 
 
-def one_round(cluster: FaultyCluster, rng: random.Random, happened: list[str]) -> None:
-    """Faults at some nodes. Who ended is started again: first perhaps with other faults, one of them damaged."""
+def run_round(cluster: FaultyCluster, rng: random.Random, events: list[str]) -> None:
+    """Inject faults on some nodes, and restart those that exit. A restart may meet new faults or a corrupt file."""
     for id in rng.sample(cluster.ids, rng.choice((1, 2, 3))):
         rules = random_rules(rng)
-        happened.append(f"{id}: {rules}")
-        cluster.break_disk(id, rules)
+        events.append(f"{id}: {rules}")
+        cluster.inject_faults(id, rules)
     within(rng.choice((0.3, 1.0)), lambda: len(cluster.running) < 2)
-    check_ended(cluster, (KILLED, EXIT_DISK_FAILED), happened)
+    check_exit_codes(cluster, (KILLED, EXIT_DISK_FAILED), events)
     cluster.kill(*(id for id in rng.sample(cluster.ids, rng.choice((0, 0, 1, 2, 3))) if id in cluster.running))
-    ended = [id for id in cluster.ids if id not in cluster.running]
-    happened.append(f"ended: {ended}")
-    if ended and rng.random() < 0.7:
-        happened.append(f"{ended[0]}: {spoil_some(cluster.data(ended[0]), rng)}")
-    for id in ended:
+    exited = [id for id in cluster.ids if id not in cluster.running]
+    events.append(f"ended: {exited}")
+    if exited and rng.random() < 0.7:
+        events.append(f"{exited[0]}: {corrupt_randomly(cluster.data(exited[0]), rng)}")
+    for id in exited:
         rules = random_rules(rng)
         if rng.random() < 0.5:
-            happened.append(f"{id} at start: {rules}")
-            cluster.break_disk(id, rules)
+            events.append(f"{id} at start: {rules}")
+            cluster.inject_faults(id, rules)
         else:
-            cluster.mend_disk(id)
-    cluster.launch(*ended)
+            cluster.clear_faults(id)
+    cluster.launch(*exited)
     within(rng.choice((0.5, 1.5)), lambda: len(cluster.running) < 3)
     for id in cluster.ids:
-        cluster.mend_disk(id)
-    for id in cluster.ids:  # it may be just about to end
+        cluster.clear_faults(id)
+    for id in cluster.ids:  # A node may be about to exit.
         eventually(lambda: id not in cluster.running or cluster.maybe_info(id), f"{id} serves or ends")  # noqa: B023
-    check_ended(cluster, (KILLED, EXIT_DISK_FAILED, EXIT_REFUSED), happened)
+    check_exit_codes(cluster, (KILLED, EXIT_DISK_FAILED, EXIT_REFUSED), events)
     cluster.start()
 
 
-def check_ended(cluster: FaultyCluster, codes: tuple[int, ...], happened: list[str]) -> None:
+def check_exit_codes(cluster: FaultyCluster, codes: tuple[int, ...], events: list[str]) -> None:
     for id in cluster.ids:
         if id not in cluster.running:
             code = cluster.wait_for_exit(id)
-            happened.append(f"{id} ended with {code}")
+            events.append(f"{id} ended with {code}")
             assert code in codes, cluster.log_text(id)[-3000:]

@@ -32,7 +32,10 @@ while not is_over:
 
 
 def test_a_signal_at_any_moment(library: Path, tmp_path: Path) -> None:
-    """The handler writes into a socket, which the shim looks at: also while the same thread is in the shim already."""
+    """The signal handler writes to a socket.
+
+    The shim intercepts that write, even if the thread is already in the shim.
+    """
     watched = {"LD_PRELOAD": str(library), "SHIM_ROOT": str(tmp_path), "SHIM_RULES": str(tmp_path / "rules")}
     child = subprocess.Popen([sys.executable, "-c", CHILD], env=os.environ | watched, stdout=subprocess.PIPE)
     try:

@@ -10,33 +10,32 @@ import re
 
 import pytest
 
-from tests.faults.disks import FaultyCluster, leader_and_follower, wait_for_a_leader, who_leads
+from tests.faults.disks import FaultyCluster, current_leader, leader_and_follower, wait_for_a_leader
 from tests.support.cluster.harness import HANG_S, eventually
 from tests.support.cluster.load import load
 from tests.support.cluster.recovery import check_everywhere
 
 SLOW_MS = 3000
-SERVED_S = 1.5
-"""A write that the slow disk does not hold up is answered within this; far below SLOW_MS."""
+LATENCY_MAX_S = 1.5
+"""The latency limit for a write that does not wait for the slow disk. It is far below SLOW_MS."""
 
 
-def slow_lines(cluster: FaultyCluster, id: str) -> list[int]:
-    """The milliseconds in the node's lines about a slow disk."""
+def logged_delays_ms(cluster: FaultyCluster, id: str) -> list[int]:
+    """Return the durations in the node's slow disk warnings."""
     lines = [line for line in cluster.log_text(id).splitlines() if "slow disk" in line]
     return [int(match[1]) for line in lines if (match := re.search(r"\bms=(\d+)", line))]
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_an_fsync_takes_a_while(cluster: FaultyCluster, role: str) -> None:
-    """Below the election timeout nothing changes."""
     leader, follower = leader_and_follower(cluster, 0)
     term = cluster.info(leader)["term"]
     with load(cluster, "key", pipeline=4) as writers:
-        cluster.break_disk(leader if role == "leader" else follower, "sync * delay_ms=50")
+        cluster.inject_faults(leader if role == "leader" else follower, "sync * delay_ms=50")
         writers.wait_for(300)
-        told = writers.stop()
+        results = writers.stop()
     assert cluster.faults(leader if role == "leader" else follower)
-    check_everywhere(cluster, told)
+    check_everywhere(cluster, results)
     assert (wait_for_a_leader(cluster), cluster.info(leader)["term"]) == (leader, term)
 
 
@@ -44,17 +43,17 @@ def test_the_leaders_fsync_takes_longer_than_an_election(cluster: FaultyCluster,
     slow, timeout_s = wait_for_a_leader(cluster), 6 if is_timed else HANG_S
     with load(cluster, "key", clients=1) as writers:
         writers.wait_for(20)
-        cluster.break_disk(slow, f"fdatasync .log delay_ms={SLOW_MS}")
-        eventually(lambda: who_leads(cluster) not in (None, slow), "another one leads", timeout_s)
+        cluster.inject_faults(slow, f"fdatasync .log delay_ms={SLOW_MS}")
+        eventually(lambda: current_leader(cluster) not in (None, slow), "another one leads", timeout_s)
         writers.wait_for(300)
-        assert who_leads(cluster) != slow
-        eventually(lambda: slow_lines(cluster, slow), "it says how slow its disk is")
-        assert slow_lines(cluster, slow)[0] >= SLOW_MS
+        assert current_leader(cluster) != slow
+        eventually(lambda: logged_delays_ms(cluster, slow), "the node logs its slow disk")
+        assert logged_delays_ms(cluster, slow)[0] >= SLOW_MS
         if is_timed:
-            assert slow_lines(cluster, slow)[0] < SLOW_MS + 2000
-        cluster.mend_disk(slow)
-        told = writers.stop()
-    check_everywhere(cluster, told)
+            assert logged_delays_ms(cluster, slow)[0] < SLOW_MS + 2000
+        cluster.clear_faults(slow)
+        results = writers.stop()
+    check_everywhere(cluster, results)
 
 
 def test_a_followers_fsync_takes_longer_than_an_election(cluster: FaultyCluster, is_timed: bool) -> None:
@@ -63,24 +62,24 @@ def test_a_followers_fsync_takes_longer_than_an_election(cluster: FaultyCluster,
     others = [id for id in cluster.ids if id != slow]
     with load(cluster, "key", *others, clients=1) as writers:
         writers.wait_for(20)
-        cluster.break_disk(slow, f"fdatasync .log delay_ms={SLOW_MS}")
-        eventually(lambda: slow_lines(cluster, slow), "it says how slow its disk is")
+        cluster.inject_faults(slow, f"fdatasync .log delay_ms={SLOW_MS}")
+        eventually(lambda: logged_delays_ms(cluster, slow), "the node logs its slow disk")
         writers.wait_for(300)
-        told = writers.stop()
+        results = writers.stop()
     if is_timed:
-        assert told.longest_s < SERVED_S
-    cluster.mend_disk(slow)
-    check_everywhere(cluster, told)
+        assert results.longest_s < LATENCY_MAX_S
+    cluster.clear_faults(slow)
+    check_everywhere(cluster, results)
     assert (wait_for_a_leader(cluster), cluster.info(leader)["term"]) == (leader, term)
 
 
 def test_a_stalled_disk_does_not_keep_a_node_that_is_told_to_stop(cluster: FaultyCluster) -> None:
     leader, slow = leader_and_follower(cluster, 0)
-    cluster.break_disk(slow, "fdatasync .log delay_ms=600000")
+    cluster.inject_faults(slow, "fdatasync .log delay_ms=600000")
     assert cluster.client(leader).set("key", "value")
     eventually(lambda: cluster.faults(slow), "its disk stalls")
     assert cluster.stop(slow) == 0
     cluster.wait_for_log(slow, "stopping without it")
-    cluster.mend_disk(slow)
+    cluster.clear_faults(slow)
     cluster.start(slow)
     cluster.wait_until_equal()

@@ -8,22 +8,22 @@ from collections import Counter
 from aiocache import Cache, cached, cached_stampede
 from aiocache.lock import OptimisticLock, OptimisticLockError
 from aiocache.serializers import PickleSerializer
-from driver import HOST, PATIENCE_S, PORT, Expiry, equal, main, told
+from driver import HOST, PORT, SOCKET_TIMEOUT_S, Expiry, equal, logged_errors, main
 
-where = {"endpoint": HOST, "port": PORT, "timeout": PATIENCE_S}
+where = {"endpoint": HOST, "port": PORT, "timeout": SOCKET_TIMEOUT_S}
 cache = Cache(Cache.REDIS, namespace="main", **where)
 calls: Counter[str] = Counter()
 
 
-class Telling(logging.Handler):
-    """The decorators log what the cache answers, and compute."""
+class ErrorCollector(logging.Handler):
+    """The decorators only log the cache's errors, and then call the function."""
 
     def emit(self, record: logging.LogRecord) -> None:
         if record.exc_info and record.exc_info[1]:
-            told.append(record.exc_info[1])
+            logged_errors.append(record.exc_info[1])
 
 
-logging.getLogger("aiocache").addHandler(Telling())
+logging.getLogger("aiocache").addHandler(ErrorCollector())
 
 
 @cached(ttl=60, cache=Cache.REDIS, serializer=PickleSerializer(), namespace="functions", **where)
@@ -42,7 +42,7 @@ async def functions(name: str) -> None:
     for number in range(20):
         equal((await load(name, number), await load(name, number)), ((name, number),) * 2)
     equal(calls[name], 20)
-    # One after the other: several callers in one process trip over aiocache's own table of locks, with any server.
+    # Call sequentially, because concurrent callers in one process break aiocache's lock table with any server.
     for _ in range(5):
         equal(await load_once(f"{name}:once"), f"{name}:once")
     equal(calls[f"{name}:once"], 1)
@@ -92,7 +92,7 @@ async def expiry(name: str) -> None:
     for ttl in (1, 0.5):
         expiry = Expiry(ttl)
         await cache.set(name, "value", ttl=ttl)
-        while expiry.awaited(await cache.get(name), "value", None):
+        while expiry.is_pending(await cache.get(name), "value", None):
             pass
 
 

@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 
 from apscheduler.jobstores.redis import RedisJobStore
 from apscheduler.schedulers.background import BackgroundScheduler
-from driver import HOST, PORT, equal, main, not_before, told, wait_until
+from driver import HOST, PORT, equal, logged_errors, main, not_before, wait_until
 
 runs: Counter[str] = Counter()
 
@@ -20,7 +20,7 @@ class Errors(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         if "maximum number of running instances" not in record.getMessage():  # Late runs can overlap.
-            told.append(AssertionError(self.format(record)))
+            logged_errors.append(AssertionError(self.format(record)))
 
 
 def count(name: str) -> None:

@@ -5,7 +5,7 @@ import BeeQueue from 'bee-queue'
 import Bull from 'bull'
 import { Queue, Worker } from 'bullmq'
 import Redis from 'ioredis'
-import { equal, host, main, port, tell, waitUntil } from './driver.mjs'
+import { equal, host, main, port, recordError, waitUntil } from './driver.mjs'
 
 const jobs = Number(process.env.BACKLOG_JOBS)
 const data = { payload: 'x'.repeat(1000) }
@@ -33,7 +33,7 @@ async function multiply(prefix, { id }, state) {
 }
 
 async function runOne(queue, options) {
-  const worker = new Worker(queue.name, async () => 1, { connection }).on('error', tell).on('failed', (_, e) => tell(e))
+  const worker = new Worker(queue.name, async () => 1, { connection }).on('error', recordError).on('failed', (_, e) => recordError(e))
   const ended = Promise.race([once(worker, 'completed'), once(worker, 'failed')])
   const job = await queue.add('job', data, options)
   await ended
@@ -42,7 +42,7 @@ async function runOne(queue, options) {
 }
 
 async function bullmqWith(name, state) {
-  const queue = new Queue(name, { connection }).on('error', tell)
+  const queue = new Queue(name, { connection }).on('error', recordError)
   const options = state === 'delayed' ? { delay: 3_600_000 } : {}
   await multiply(`bull:${name}:`, await (state === 'completed' ? runOne(queue) : queue.add('job', data, options)), state)
   return queue
@@ -76,7 +76,7 @@ async function bullmqPromote(name) {
 }
 
 async function bullWithCompleted(name) {
-  const queue = new Bull(name, { redis: connection }).on('error', tell).on('failed', (_, error) => tell(error))
+  const queue = new Bull(name, { redis: connection }).on('error', recordError).on('failed', (_, error) => recordError(error))
   queue.process(async () => 1)
   const [[job]] = await Promise.all([once(queue, 'completed'), queue.add(data)])
   await multiply(`bull:${name}:`, job, 'completed')
@@ -99,7 +99,7 @@ async function beeQueueRaiseDelayed(name) {
     to.hset(`bq:${name}:jobs`, ids.flatMap((id) => [id, stored]))
     to.zadd(`bq:${name}:delayed`, ids.flatMap((id) => [1, id]))
   })
-  const queue = new BeeQueue(name, { redis: connection, activateDelayedJobs: true }).on('error', tell)
+  const queue = new BeeQueue(name, { redis: connection, activateDelayedJobs: true }).on('error', recordError)
   queue.process(() => new Promise(() => {})) // Only a worker raises jobs. This one takes the first and keeps it.
   await waitUntil(async () => (await queue.checkHealth()).waiting === jobs - 1)
 }

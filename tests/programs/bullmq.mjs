@@ -1,16 +1,16 @@
 // BullMQ, with ioredis: https://docs.bullmq.io
 
 import { FlowProducer, Queue, QueueEvents, Worker } from 'bullmq'
-import { earlyMs, equal, host, main, port, resultMs, tell } from './driver.mjs'
+import { earlyMs, equal, host, main, port, resultMs, recordError } from './driver.mjs'
 
 const options = { connection: { host, port } }
 const numbers = (count) => Array.from({ length: count }, (_, n) => n)
 
 /** Run `use` with a new queue and a worker. Its second argument waits for a job's result on the stream of events. */
 async function withWorker(name, processor, use) {
-  const queue = new Queue(name, options).on('error', tell)
-  const events = new QueueEvents(name, { ...options, lastEventId: '0' }).on('error', tell).setMaxListeners(0)
-  const worker = new Worker(name, processor, { ...options, concurrency: 5 }).on('error', tell)
+  const queue = new Queue(name, options).on('error', recordError)
+  const events = new QueueEvents(name, { ...options, lastEventId: '0' }).on('error', recordError).setMaxListeners(0)
+  const worker = new Worker(name, processor, { ...options, concurrency: 5 }).on('error', recordError)
   await use(queue.setMaxListeners(0), (job) => job.waitUntilFinished(events, resultMs))
   await worker.close()
   await events.close()
@@ -51,7 +51,7 @@ async function flows(name) {
   const size = async (job) => Object.values(await job.getChildrenValues()).reduce((sum, n) => sum + n, 1)
   const tree = (depth) => ({ name: 'size', queueName: name, children: numbers(depth && 3).map(() => tree(depth - 1)) })
   await withWorker(name, size, async (_, resultOf) => {
-    const producer = new FlowProducer(options).on('error', tell)
+    const producer = new FlowProducer(options).on('error', recordError)
     equal(await resultOf((await producer.add(tree(3))).job), 1 + 3 + 9 + 27)
     await producer.close()
   })
@@ -59,7 +59,7 @@ async function flows(name) {
 
 /** One script deletes 10,000 waiting jobs. */
 async function drain(name) {
-  const queue = new Queue(name, options).on('error', tell)
+  const queue = new Queue(name, options).on('error', recordError)
   let jobs
   for (let batch = 0; batch < 10; batch++) jobs = await queue.addBulk(numbers(1000).map((n) => ({ name: 'idle', data: { n } })))
   equal(await queue.getWaitingCount(), 10_000)

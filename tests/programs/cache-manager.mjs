@@ -3,11 +3,11 @@
 import KeyvRedis from '@keyv/redis'
 import { createCache } from 'cache-manager'
 import Keyv from 'keyv'
-import { equal, Expiry, main, tell, url } from './driver.mjs'
+import { equal, Expiry, main, recordError, url } from './driver.mjs'
 
 const keyv = new Keyv({ store: new KeyvRedis(url, { throwOnErrors: true }), throwOnErrors: true })
 const cache = createCache({ stores: [keyv], ttl: 60_000 })
-keyv.on('error', tell) // `get` and `wrap` take an error for a key that is not there
+keyv.on('error', recordError) // `get` and `wrap` treat an error as a cache miss.
 
 async function values(name) {
   equal(await cache.set(name, { a: [1, 2] }), { a: [1, 2] })
@@ -39,7 +39,7 @@ async function functions(name) {
 async function expiry(name) {
   const expiry = new Expiry(500)
   await cache.set(name, 'value', 500)
-  while (await expiry.awaited(await cache.get(name), 'value', undefined));
+  while (await expiry.isPending(await cache.get(name), 'value', undefined));
 }
 
 async function clear(name) {

@@ -6,9 +6,9 @@ import asyncio
 from collections import Counter
 
 from cashews import RateLimitError, cache
-from driver import PATIENCE_S, URL, Expiry, equal, main
+from driver import SOCKET_TIMEOUT_S, URL, Expiry, equal, main
 
-cache.setup(URL, suppress=False, socket_timeout=PATIENCE_S)
+cache.setup(URL, suppress=False, socket_timeout=SOCKET_TIMEOUT_S)
 calls: Counter[str] = Counter()
 
 
@@ -68,7 +68,7 @@ async def many(name: str) -> None:
 
 
 async def lock(name: str) -> None:
-    """Who counts without INCR needs the lock."""
+    """The lock protects a read-modify-write counter."""
     await cache.set(name, 0)
 
     async def count() -> None:
@@ -97,14 +97,14 @@ async def limits(name: str) -> None:
         raise AssertionError("it was asked too often")
     expiry = Expiry(1)
     equal([await is_allowed(name), await is_allowed(name)], [True, True])
-    while expiry.awaited(await is_allowed(name), False, True):
+    while expiry.is_pending(await is_allowed(name), False, True):
         pass
 
 
 async def expiry(name: str) -> None:
     expiry = Expiry(0.5)
     await cache.set(name, "value", expire=0.5)
-    while expiry.awaited(await cache.get(name), "value", None):
+    while expiry.is_pending(await cache.get(name), "value", None):
         pass
 
 

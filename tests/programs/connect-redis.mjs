@@ -4,7 +4,7 @@ import { RedisStore } from 'connect-redis'
 import express from 'express'
 import session from 'express-session'
 import { createClient } from 'redis'
-import { equal, Expiry, main, tell, url } from './driver.mjs'
+import { equal, Expiry, main, recordError, url } from './driver.mjs'
 
 const client = await createClient({ url }).connect()
 const store = new RedisStore({ client, prefix: 'app:' })
@@ -26,9 +26,9 @@ app.get('/login/:user', (request, response, next) =>
 app.get('/logout', ({ session }, response, next) =>
   session.destroy((error) => (error ? next(error) : response.json('goodbye'))),
 )
-// A session that could not be saved is told of after the response.
+// A failure to save the session is reported after the response.
 app.use((error, request, response, next) => {
-  tell(error)
+  recordError(error)
   if (!response.headersSent) response.status(500).json(error.message)
 })
 const server = app.listen(0, '127.0.0.1')
@@ -68,7 +68,7 @@ async function expiry(name) {
   const expiry = new Expiry(1000)
   equal(await browser.get(`/login/${name}?ms=1000`), 'welcome')
   const id = decodeURIComponent(browser.cookie).match(/s:([^.]*)/)[1]
-  while (await expiry.awaited(await client.exists(`app:${id}`), 1, 0));
+  while (await expiry.isPending(await client.exists(`app:${id}`), 1, 0));
   equal(await browser.get('/whoami'), {})
 }
 

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from django.conf import settings
-from driver import PATIENCE_S, URL, Expiry, equal, main
+from driver import SOCKET_TIMEOUT_S, URL, Expiry, equal, main
 
 settings.configure(
     CACHES={
         "default": {
             "BACKEND": "django.core.cache.backends.redis.RedisCache",
             "LOCATION": URL,
-            "OPTIONS": {"socket_timeout": PATIENCE_S},
+            "OPTIONS": {"socket_timeout": SOCKET_TIMEOUT_S},
         }
     },
     SESSION_ENGINE="django.contrib.sessions.backends.cache",
@@ -60,7 +60,7 @@ def counter(name: str) -> None:
 def expiry(name: str) -> None:
     expiry = Expiry(1)
     cache.set(name, "value", timeout=1)
-    while expiry.awaited(cache.get(name), "value", None):
+    while expiry.is_pending(cache.get(name), "value", None):
         pass
 
 
@@ -75,7 +75,7 @@ def session(name: str) -> None:
     expiry = Expiry(1)
     again.set_expiry(1)
     again.save()
-    while expiry.awaited(SessionStore(again.session_key).get("user"), name, None):
+    while expiry.is_pending(SessionStore(again.session_key).get("user"), name, None):
         pass
 
 

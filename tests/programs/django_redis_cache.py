@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from django.conf import settings
-from driver import PATIENCE_S, URL, Expiry, equal, main, together
+from driver import SOCKET_TIMEOUT_S, URL, Expiry, equal, main, run_concurrently
 
 settings.configure(
     CACHES={
@@ -11,8 +11,8 @@ settings.configure(
             "BACKEND": "django_redis.cache.RedisCache",
             "LOCATION": URL,
             "OPTIONS": {
-                "SOCKET_CONNECT_TIMEOUT": PATIENCE_S,
-                "SOCKET_TIMEOUT": PATIENCE_S,
+                "SOCKET_CONNECT_TIMEOUT": SOCKET_TIMEOUT_S,
+                "SOCKET_TIMEOUT": SOCKET_TIMEOUT_S,
             },
         }
     }
@@ -44,7 +44,7 @@ def times_to_live(name: str) -> None:
     equal(cache.ttl(f"{name}:none"), 0)
     expiry = Expiry(0.5)
     equal(cache.pexpire(name, timeout=500), True)
-    while expiry.awaited(cache.get(name), "value", None):
+    while expiry.is_pending(cache.get(name), "value", None):
         pass
 
 
@@ -82,7 +82,7 @@ def lock(name: str) -> None:
             with cache.lock(f"{name}:lock", timeout=10, sleep=0.002, blocking_timeout=60):
                 cache.set(name, cache.get(name) + 1)
 
-    together(3, count)
+    run_concurrently(3, count)
     equal(cache.get(name), 15)
 
 

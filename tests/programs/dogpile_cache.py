@@ -6,12 +6,12 @@ from collections import Counter
 
 from dogpile.cache import make_region
 from dogpile.cache.api import NO_VALUE
-from driver import PATIENCE_S, URL, Expiry, equal, main, together
+from driver import SOCKET_TIMEOUT_S, URL, Expiry, equal, main, run_concurrently
 
 calls: Counter[str] = Counter()
 arguments = {
     "url": URL,
-    "socket_timeout": PATIENCE_S,
+    "socket_timeout": SOCKET_TIMEOUT_S,
     "redis_expiration_time": 7200,
     "distributed_lock": True,
     "thread_local_lock": False,
@@ -29,8 +29,8 @@ def load(name: str, number: int) -> list[object]:
 
 
 def functions(name: str) -> None:
-    """Many ask, one computes: that is what the lock is for."""
-    together(5, lambda: equal(load(name, 1), [name, 1]))
+    """The lock lets only one of several concurrent callers compute the value."""
+    run_concurrently(5, lambda: equal(load(name, 1), [name, 1]))
     equal(calls[name], 1)
     for number in range(20):
         equal((load(name, number), load(name, number)), ([name, number],) * 2)
@@ -56,7 +56,7 @@ def values(name: str) -> None:
 def expiry(name: str) -> None:
     expiry = Expiry(1)
     brief.set(name, "value")
-    while expiry.awaited(brief.get(name), "value", NO_VALUE):
+    while expiry.is_pending(brief.get(name), "value", NO_VALUE):
         pass
 
 

@@ -1,4 +1,4 @@
-// What the drivers in JavaScript share: see driver.py, which says the same in Python.
+// Shared code for the JavaScript drivers. It mirrors driver.py.
 //
 //     node tests/programs/keyv.mjs 127.0.0.1:6379 10
 
@@ -10,34 +10,34 @@ const [address, seconds, ...chosen] = process.argv.slice(2)
 export const [host, port] = [address.slice(0, address.lastIndexOf(':')), Number(address.split(':').at(-1))]
 export const url = `redis://${host}:${port}`
 
-/** The time limit of sockets: an election holds up answers for some seconds. */
-export const patienceMs = 15_000
+/** An election can delay replies by several seconds. */
+export const socketTimeoutMs = 15_000
 /** How long to wait for a job or a message. */
 export const resultMs = 60_000
 const pollMs = 10
-/** By so much servers may be ahead: they read the clock once for many commands, and count milliseconds. */
+/** How early a key may expire, because servers read the clock once for many commands and count milliseconds. */
 export const earlyMs = 50
 
 let operations = 0
-/** Errors that a program has only told by an event, and gone on. */
-const told = []
-export const tell = (error) => told.push(error)
+/** Errors that a library emitted as events instead of throwing. */
+const recordedErrors = []
+export const recordError = (error) => recordedErrors.push(error)
 
-/** Each answer that is checked is an operation. */
+/** Check a result and count it as one operation. */
 export function equal(got, wanted) {
   operations += 1
   if (!isDeepStrictEqual(got, wanted)) throw new Error(`${inspect(got)} instead of ${inspect(wanted)}`)
 }
 
-/** When something has to change by itself. Made before the command that sets the time to live is sent:
- *  while (await expiry.awaited(await cache.get(name), 'value', undefined)); */
+/** Checks that a value expires on time. Create it before sending the command that sets the TTL:
+ *  while (await expiry.isPending(await cache.get(name), 'value', undefined)); */
 export class Expiry {
   constructor(ttlMs) {
     this.due = performance.now() + ttlMs
   }
 
-  /** Whether to ask again: it may change neither too early, nor long after its time, nor to something else. */
-  async awaited(got, before, after) {
+  /** Return whether to poll again. Fail if the value changes early, very late or to an unexpected value. */
+  async isPending(got, before, after) {
     const lateMs = performance.now() - this.due
     if (isDeepStrictEqual(got, after)) {
       if (lateMs < -earlyMs) throw new Error(`${-lateMs} ms too early: ${inspect(got)}`)
@@ -45,7 +45,7 @@ export class Expiry {
       return false
     }
     equal(got, before)
-    if (lateMs > patienceMs) throw new Error(`still ${inspect(got)}`)
+    if (lateMs > socketTimeoutMs) throw new Error(`still ${inspect(got)}`)
     await sleep(pollMs)
     return true
   }
@@ -60,7 +60,7 @@ export async function waitUntil(condition) {
 }
 
 /** Run `work` several times at once, and throw the first error. */
-export const together = (count, work) => Promise.all(Array.from({ length: count }, work))
+export const runConcurrently = (count, work) => Promise.all(Array.from({ length: count }, work))
 
 /** Run rounds until the time is over. Any error ends the program, even one that the library only reported. */
 export async function main(...works) {
@@ -69,7 +69,7 @@ export async function main(...works) {
   for (; !rounds || performance.now() < end; rounds += 1)
     for (const work of works.filter(({ name }) => !chosen.length || chosen.includes(name))) {
       await work(`${work.name}-${randomUUID().slice(0, 13)}`)
-      if (told.length) throw told[0]
+      if (recordedErrors.length) throw recordedErrors[0]
     }
   console.log(JSON.stringify({ rounds, operations }))
   process.exit() // The libraries' clients and servers would keep the process alive.

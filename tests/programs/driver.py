@@ -31,49 +31,49 @@ PORT = int(_port)
 URL = f"redis://{HOST}:{PORT}/0"
 SECONDS = float(_seconds)
 
-PATIENCE_S = 15
-"""The time limit of sockets: an election holds up answers for some seconds."""
+SOCKET_TIMEOUT_S = 15
+"""An election can delay replies by several seconds."""
 RESULT_S = 60
 """How long to wait for a job. The first one also waits for the worker to start."""
 POLL_S = 0.01
 EARLY_S = 0.05
-"""By so much servers may be ahead: they read the clock once for many commands, and count milliseconds."""
+"""How early a key may expire, because servers read the clock once for many commands and count whole milliseconds."""
 
 done: Counter[str] = Counter()
-told: list[BaseException] = []
-"""Errors that a program has only logged, and gone on."""
+logged_errors: list[BaseException] = []
+"""Errors that a library logged instead of raising."""
 
 
 def equal(got: object, wanted: object) -> None:
-    """Each answer that is checked is an operation."""
+    """Check a result and count it as one operation."""
     done["operations"] += 1
     if got != wanted:
         raise AssertionError(f"{got!r} instead of {wanted!r}")
 
 
 class Expiry:
-    """When something has to change by itself. Made before the command that sets the time to live is sent:
+    """Checks that a value expires on time. Create it before sending the command that sets the TTL:
 
-    while expiry.awaited(cache.get(name), "value", None): pass
+    while expiry.is_pending(cache.get(name), "value", None): pass
     """
 
     def __init__(self, ttl_s: float) -> None:
         self.due = time.monotonic() + ttl_s
 
-    def awaited(self, got: object, before: object, after: object) -> bool:
-        """Whether to ask again: it may change neither too early, nor long after its time, nor to something else."""
+    def is_pending(self, got: object, before: object, after: object) -> bool:
+        """Return whether to poll again. Fail if the value changes early, very late or to an unexpected value."""
         now = time.monotonic()
         if got == after:
             assert now > self.due - EARLY_S, f"{self.due - now:.3f} s too early: {got!r}"
             equal(got, after)
             return False
         equal(got, before)
-        assert now < self.due + PATIENCE_S, f"still {got!r}"
+        assert now < self.due + SOCKET_TIMEOUT_S, f"still {got!r}"
         time.sleep(POLL_S)
         return True
 
 
-def together(count: int, work: Callable[[], object]) -> None:
+def run_concurrently(count: int, work: Callable[[], object]) -> None:
     """Run `work` in several threads at once, and raise the first error."""
     with ThreadPoolExecutor(count) as threads:
         for future in [threads.submit(work) for _ in range(count)]:
@@ -123,7 +123,7 @@ def main(*works: Callable[[str], object]) -> None:
                 result = work(f"{work.__name__}-{uuid4().hex[:12]}")
                 if inspect.iscoroutine(result):
                     runner.run(result)
-                if told:
-                    raise told[0]
+                if logged_errors:
+                    raise logged_errors[0]
             done["rounds"] += 1
     print(json.dumps({"rounds": done["rounds"], "operations": done["operations"]}))

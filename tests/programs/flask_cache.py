@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
-from driver import PATIENCE_S, URL, Expiry, equal, main
+from driver import SOCKET_TIMEOUT_S, URL, Expiry, equal, main
 from flask import Flask
 from flask_caching import Cache
 
@@ -14,7 +14,7 @@ app.config.update(
     CACHE_TYPE="RedisCache",
     CACHE_REDIS_URL=URL,
     CACHE_DEFAULT_TIMEOUT=300,
-    CACHE_OPTIONS={"socket_timeout": PATIENCE_S},
+    CACHE_OPTIONS={"socket_timeout": SOCKET_TIMEOUT_S},
 )
 cache = Cache(app)
 calls: Counter[str] = Counter()
@@ -68,7 +68,7 @@ def values(name: str) -> None:
 def expiry(name: str) -> None:
     expiry = Expiry(1)
     cache.set(name, "value", timeout=1)
-    while expiry.awaited(cache.get(name), "value", None):
+    while expiry.is_pending(cache.get(name), "value", None):
         pass
 
 

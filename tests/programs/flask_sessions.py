@@ -5,14 +5,14 @@ from __future__ import annotations
 from datetime import timedelta
 
 import redis
-from driver import HOST, PATIENCE_S, PORT, Expiry, equal, main
+from driver import HOST, PORT, SOCKET_TIMEOUT_S, Expiry, equal, main
 from flask import Flask, session
 from flask_session import Session
 
 app = Flask(__name__)
 app.config.update(
     SESSION_TYPE="redis",
-    SESSION_REDIS=redis.Redis(host=HOST, port=PORT, socket_timeout=PATIENCE_S),
+    SESSION_REDIS=redis.Redis(host=HOST, port=PORT, socket_timeout=SOCKET_TIMEOUT_S),
     TESTING=True,  # errors are raised here, not shown to the visitor
 )
 Session(app)
@@ -56,7 +56,7 @@ def expiry(name: str) -> None:
     expiry = Expiry(1)
     equal(browser.get(f"/login/{name}").text, "welcome")
     cookie = browser.get_cookie("session").value
-    while expiry.awaited(app.session_interface.client.exists(f"session:{cookie}"), 1, 0):
+    while expiry.is_pending(app.session_interface.client.exists(f"session:{cookie}"), 1, 0):
         pass
     equal(browser.get("/visit").json, {"visits": 1, "user": None})
 

@@ -45,7 +45,7 @@ async function namespaces(name) {
 async function expiry(name) {
   const expiry = new Expiry(500)
   await keyv.set(name, 'value', 500)
-  while (await expiry.awaited(await keyv.get(name), 'value', undefined));
+  while (await expiry.isPending(await keyv.get(name), 'value', undefined));
 }
 
 await main(values, many, namespaces, expiry)

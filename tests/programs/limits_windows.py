@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from driver import PATIENCE_S, URL, Expiry, equal, main
+from driver import SOCKET_TIMEOUT_S, URL, Expiry, equal, main
 from limits import RateLimitItemPerMinute, RateLimitItemPerSecond, storage, strategies
 
-server = storage.storage_from_string(URL, socket_timeout=PATIENCE_S)
+server = storage.storage_from_string(URL, socket_timeout=SOCKET_TIMEOUT_S)
 
 
 def use(limiter: strategies.RateLimiter, name: str) -> None:
@@ -25,7 +25,7 @@ def again(limiter: strategies.RateLimiter, name: str) -> None:
     per_second = RateLimitItemPerSecond(3)
     expiry = Expiry(1)
     equal([limiter.hit(per_second, name) for _ in range(3)], [True] * 3)
-    while expiry.awaited(limiter.hit(per_second, name), False, True):
+    while expiry.is_pending(limiter.hit(per_second, name), False, True):
         pass
 
 
@@ -42,7 +42,7 @@ def moving(name: str) -> None:
 
 
 def sliding(name: str) -> None:
-    """The last window counts by the part of it that is less than a window ago."""
+    """The previous window is weighted by its overlap with the sliding window."""
     limiter = strategies.SlidingWindowCounterRateLimiter(server)
     use(limiter, name)
     again(limiter, name)

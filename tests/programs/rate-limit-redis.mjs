@@ -4,7 +4,7 @@ import express from 'express'
 import { rateLimit } from 'express-rate-limit'
 import { RedisStore } from 'rate-limit-redis'
 import { createClient } from 'redis'
-import { equal, Expiry, main, tell, url } from './driver.mjs'
+import { equal, Expiry, main, recordError, url } from './driver.mjs'
 
 const client = await createClient({ url }).connect()
 const limit = (prefix, limit, windowMs) =>
@@ -19,7 +19,7 @@ const app = express()
 app.get('/slow/:user', limit('slow:', 5, 60_000), (request, response) => response.json('slow'))
 app.get('/fast/:user', limit('fast:', 3, 500), (request, response) => response.json('fast'))
 app.use((error, request, response, next) => {
-  tell(error)
+  recordError(error)
   response.status(500).json(error.message)
 })
 const server = app.listen(0, '127.0.0.1')
@@ -41,7 +41,7 @@ async function limits(name) {
 async function expiry(name) {
   const expiry = new Expiry(500)
   for (let times = 0; times < 3; times++) equal(await status(`/fast/${name}`), 200)
-  while (await expiry.awaited(await status(`/fast/${name}`), 429, 200));
+  while (await expiry.isPending(await status(`/fast/${name}`), 429, 200));
 }
 
 await main(limits, expiry)

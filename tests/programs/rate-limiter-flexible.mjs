@@ -2,9 +2,9 @@
 
 import Redis from 'ioredis'
 import { RateLimiterRedis, RateLimiterRes } from 'rate-limiter-flexible'
-import { equal, Expiry, host, main, patienceMs, port, together } from './driver.mjs'
+import { equal, Expiry, host, main, socketTimeoutMs, port, runConcurrently } from './driver.mjs'
 
-const storeClient = new Redis({ host, port, commandTimeout: patienceMs, enableOfflineQueue: false })
+const storeClient = new Redis({ host, port, commandTimeout: socketTimeoutMs, enableOfflineQueue: false })
 const perMinute = new RateLimiterRedis({ storeClient, keyPrefix: 'minute', points: 10, duration: 60, blockDuration: 60 })
 const perSecond = new RateLimiterRedis({ storeClient, keyPrefix: 'second', points: 3, duration: 1 })
 
@@ -20,7 +20,7 @@ const isAllowed = async (limiter, name) => {
 
 async function limits(name) {
   for (let left = 9; left >= 5; left--) equal((await perMinute.consume(name)).remainingPoints, left)
-  await together(5, async () => equal(await isAllowed(perMinute, name), true))
+  await runConcurrently(5, async () => equal(await isAllowed(perMinute, name), true))
   equal([await isAllowed(perMinute, name), await isAllowed(perMinute, `${name}:other`)], [false, true])
   equal((await perMinute.get(name)).consumedPoints, 11)
   equal(await perMinute.delete(name), true)
@@ -37,7 +37,7 @@ async function points(name) {
 async function expiry(name) {
   const expiry = new Expiry(1000)
   for (let times = 0; times < 3; times++) equal(await isAllowed(perSecond, name), true)
-  while (await expiry.awaited(await isAllowed(perSecond, name), false, true));
+  while (await expiry.isPending(await isAllowed(perSecond, name), false, true));
 }
 
 await new Promise((ready) => storeClient.once('ready', ready))

@@ -3,21 +3,21 @@
 from __future__ import annotations
 
 import redis
-from driver import HOST, PATIENCE_S, PORT, Expiry, equal, main, together
+from driver import HOST, PORT, SOCKET_TIMEOUT_S, Expiry, equal, main, run_concurrently
 from redis.exceptions import LockError, LockNotOwnedError
 
-client = redis.Redis(host=HOST, port=PORT, socket_timeout=PATIENCE_S, decode_responses=True)
+client = redis.Redis(host=HOST, port=PORT, socket_timeout=SOCKET_TIMEOUT_S, decode_responses=True)
 
 
 def exclusion(name: str) -> None:
-    """Who counts without INCR needs the lock."""
+    """The lock protects a read-modify-write counter."""
 
     def count() -> None:
         for _ in range(5):
             with client.lock(f"{name}:lock", timeout=10, sleep=0.002, blocking_timeout=60):
                 client.set(name, int(client.get(name) or 0) + 1)
 
-    together(4, count)
+    run_concurrently(4, count)
     equal(client.get(name), "20")
     equal(client.exists(f"{name}:lock"), 0)
 
@@ -43,11 +43,11 @@ def ownership(name: str) -> None:
 
 
 def expiry(name: str) -> None:
-    """A lock whose owner is silent for too long is another's."""
+    """Another client can acquire a lock once it has expired."""
     lost, other = client.lock(name, timeout=0.5), client.lock(name, timeout=60)
     expiry = Expiry(0.5)
     equal(lost.acquire(), True)
-    while expiry.awaited(other.acquire(blocking=False), False, True):
+    while expiry.is_pending(other.acquire(blocking=False), False, True):
         pass
     try:
         lost.release()

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import redis
-from driver import HOST, PATIENCE_S, PORT, equal, main, together
+from driver import HOST, PORT, SOCKET_TIMEOUT_S, equal, main, run_concurrently
 from redis.client import Pipeline
 
-client = redis.Redis(host=HOST, port=PORT, socket_timeout=PATIENCE_S, decode_responses=True)
+client = redis.Redis(host=HOST, port=PORT, socket_timeout=SOCKET_TIMEOUT_S, decode_responses=True)
 
 
 def pipeline(name: str) -> None:
-    """MULTI and EXEC, as `pipeline()` does it if nothing else is said."""
+    """`pipeline()` uses MULTI and EXEC by default."""
     keys = [f"{name}:{number}" for number in range(50)]
     with client.pipeline() as pipe:
         for key in keys:
@@ -27,7 +27,7 @@ def error(name: str) -> None:
 
 
 def check_and_set(name: str) -> None:
-    """The documentation's example: INCR by hand. Who was overtaken between WATCH and EXEC does it again."""
+    """The documentation's example implements INCR with WATCH, and retries after a conflict."""
 
     def increment(pipe: Pipeline) -> None:
         current = int(pipe.get(name) or 0)
@@ -38,7 +38,7 @@ def check_and_set(name: str) -> None:
         for _ in range(10):
             equal(client.transaction(increment, name), [True])
 
-    together(3, increments)
+    run_concurrently(3, increments)
     equal(client.get(name), "30")
 
 
@@ -57,7 +57,7 @@ def overtaken(name: str) -> None:
 
 
 def transfer(name: str) -> None:
-    """Money goes from one account to the other, several at a time; none is made or lost."""
+    """Concurrent transfers between two accounts preserve the total."""
     accounts = f"{name}:a", f"{name}:b"
     client.mset({accounts[0]: 100, accounts[1]: 0})
 
@@ -66,7 +66,7 @@ def transfer(name: str) -> None:
         pipe.multi()
         pipe.mset({accounts[0]: rich - 5, accounts[1]: poor + 5})
 
-    together(4, lambda: client.transaction(move, *accounts))
+    run_concurrently(4, lambda: client.transaction(move, *accounts))
     equal(client.mget(accounts), ["80", "20"])
 
 

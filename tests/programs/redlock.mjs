@@ -2,12 +2,12 @@
 
 import Redis from 'ioredis'
 import Redlock from 'redlock'
-import { equal, Expiry, host, main, patienceMs, port, tell, together } from './driver.mjs'
+import { equal, Expiry, host, main, socketTimeoutMs, port, recordError, runConcurrently } from './driver.mjs'
 
-const client = new Redis({ host, port, commandTimeout: patienceMs })
+const client = new Redis({ host, port, commandTimeout: socketTimeoutMs })
 const patient = new Redlock([client], { retryCount: -1, retryDelay: 5, retryJitter: 5 })
 const hasty = new Redlock([client], { retryCount: 0 })
-for (const redlock of [patient, hasty]) redlock.on('clientError', tell) // an error is a vote that it did not get
+for (const redlock of [patient, hasty]) redlock.on('clientError', recordError) // It treats an error as a lost vote.
 
 const isTaken = async (name) => {
   try {
@@ -19,9 +19,9 @@ const isTaken = async (name) => {
   }
 }
 
-/** Who counts without INCR needs the lock. */
+/** The lock protects a read-modify-write counter. */
 async function exclusion(name) {
-  await together(5, async () => {
+  await runConcurrently(5, async () => {
     for (let times = 0; times < 5; times++) {
       const lock = await patient.lock(`${name}:lock`, 10_000)
       await client.set(name, Number(await client.get(name)) + 1)
@@ -43,7 +43,7 @@ async function ownership(name) {
 async function expiry(name) {
   const expiry = new Expiry(500)
   await hasty.lock(name, 500)
-  while (await expiry.awaited(await isTaken(name), true, false));
+  while (await expiry.isPending(await isTaken(name), true, false));
 }
 
 await main(exclusion, ownership, expiry)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from driver import PATIENCE_S, URL, Expiry, equal, main
+from driver import SOCKET_TIMEOUT_S, URL, Expiry, equal, main
 from slowapi import Limiter, _rate_limit_exceeded_handler
 from slowapi.errors import RateLimitExceeded
 from starlette.applications import Starlette
@@ -14,7 +14,7 @@ from starlette.testclient import TestClient
 limiter = Limiter(
     key_func=lambda request: request.headers["x-user"],
     storage_uri=URL,
-    storage_options={"socket_timeout": PATIENCE_S},
+    storage_options={"socket_timeout": SOCKET_TIMEOUT_S},
     headers_enabled=True,
 )
 
@@ -50,7 +50,7 @@ def limits(name: str) -> None:
 def expiry(name: str) -> None:
     expiry = Expiry(1)
     equal([status("/fast", name) for _ in range(3)], [200] * 3)
-    while expiry.awaited(status("/fast", name), 429, 200):
+    while expiry.is_pending(status("/fast", name), 429, 200):
         pass
 
 

@@ -7,10 +7,10 @@ import { createAdapter } from '@socket.io/redis-adapter'
 import { createClient } from 'redis'
 import { Server } from 'socket.io'
 import { io } from 'socket.io-client'
-import { equal, main, tell, url, waitUntil } from './driver.mjs'
+import { equal, main, recordError, url, waitUntil } from './driver.mjs'
 
 const count = Number(process.env.NAMESPACES ?? 20_000)
-const connect = () => createClient({ url }).on('error', tell).setMaxListeners(0).connect()
+const connect = () => createClient({ url }).on('error', recordError).setMaxListeners(0).connect()
 
 async function serve(names) {
   const [http, publisher, subscriber] = [createServer(), await connect(), await connect()]

@@ -9,12 +9,12 @@ import { createAdapter, createShardedAdapter } from '@socket.io/redis-adapter'
 import { createClient } from 'redis'
 import { Server } from 'socket.io'
 import { io } from 'socket.io-client'
-import { equal, main, patienceMs, tell, url, waitUntil } from './driver.mjs'
+import { equal, main, socketTimeoutMs, recordError, url, waitUntil } from './driver.mjs'
 
 const numbers = Array.from({ length: 50 }, (_, n) => n)
 
 async function serve(adapter) {
-  const connect = () => createClient({ url }).on('error', tell).connect()
+  const connect = () => createClient({ url }).on('error', recordError).connect()
   const http = createServer()
   const server = new Server(http, { adapter: adapter(await connect(), await connect()) })
   await once(http.listen(0, '127.0.0.1'), 'listening')
@@ -33,7 +33,7 @@ async function exchange([near, far], room) {
   equal([near.received.splice(0), far.received.splice(0)], [numbers, numbers])
 
   const ids = [near.client.id, far.client.id].sort()
-  equal((await near.server.timeout(patienceMs).emitWithAck('question')).sort(), ids)
+  equal((await near.server.timeout(socketTimeoutMs).emitWithAck('question')).sort(), ids)
 
   near.server.in(far.client.id).socketsJoin(room)
   await waitUntil(() => far.server.sockets.adapter.rooms.has(room))

@@ -50,10 +50,10 @@ ALL = [
     "socket-io.mjs",
     "unstorage.mjs",
 ]
-"""Drivers; where not all of their functions are meant, with the names of those that are."""
+"""The drivers. Names after a driver select some of its functions."""
 
 ENDS_S = 90
-"""A program ends with a whole round, and may have waited for locks that nobody releases any more."""
+"""A program finishes its current round, and may have to wait for abandoned locks to expire."""
 
 
 def drive(
@@ -79,7 +79,7 @@ def drive(
 
 
 def use(program: str, request: pytest.FixtureRequest, directory: Path, seconds: int, kills_s: list[int]) -> None:
-    """At the server that the environment names, which is not killed, or at a follower."""
+    """Run a program against a follower, or against KVNODE_PROGRAMS_SERVER, which is never killed."""
     if SERVER:
         drive(program, SERVER, directory, seconds, [], int)
         return

@@ -119,7 +119,7 @@ def test_client_leaves_a_leader_that_is_partitioned_from_its_peers(program: str,
     ):
         start_with_links(cluster, links)
         with running(program, cluster, tmp_path) as client:
-            links.impose(isolate(cluster.ids, cluster.wait_for_leader()), held=True)
+            links.add_rule(isolate(cluster.ids, cluster.wait_for_leader()), held=True)
             client.wait_for_progress()
             assert client.repeated_writes() <= 1
             assert client.error_codes() <= (set() if program in DEFAULTS else {"UNKNOWN", "CLUSTERDOWN"})
@@ -136,7 +136,7 @@ def test_client_asks_the_next_node_if_the_first_is_partitioned(program: str, por
             add_sentinel_ports(cluster)
         start_with_links(cluster, links)
         leader, (first, last) = cluster.wait_for_leader(), cluster.followers()
-        links.impose(isolate(cluster.ids, first), held=True)
+        links.add_rule(isolate(cluster.ids, first), held=True)
         cluster.wait_for_info(first, leader="")
         assert not cluster.client(first, protocol=2).sentinel_masters()  # This waits until it expects no leader.
         with running(program, cluster, tmp_path, order=first + leader + last) as client:

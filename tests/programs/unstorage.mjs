@@ -2,9 +2,9 @@
 
 import { createStorage, prefixStorage } from 'unstorage'
 import redisDriver from 'unstorage/drivers/redis'
-import { equal, Expiry, host, main, patienceMs, port } from './driver.mjs'
+import { equal, Expiry, host, main, socketTimeoutMs, port } from './driver.mjs'
 
-const storage = createStorage({ driver: redisDriver({ base: 'unstorage', host, port, commandTimeout: patienceMs }) })
+const storage = createStorage({ driver: redisDriver({ base: 'unstorage', host, port, commandTimeout: socketTimeoutMs }) })
 
 async function values(name) {
   for (const value of ['text', 7, { a: [1, 2] }]) {
@@ -31,7 +31,7 @@ async function many(name) {
 async function expiry(name) {
   const expiry = new Expiry(1000)
   await storage.setItem(name, 'value', { ttl: 1 })
-  while (await expiry.awaited(await storage.getItem(name), 'value', null));
+  while (await expiry.isPending(await storage.getItem(name), 'value', null));
 }
 
 await main(values, many, expiry)

@@ -72,13 +72,13 @@ from pathlib import Path
 
 from kvnode.raft import Options
 from kvnode.raft.messages import Heartbeat
-from tests.raft.cluster import Cluster, Letter
-from tests.raft.spelling import Record, read
+from tests.raft.cluster import Cluster, Envelope
+from tests.raft.spelling import Record, parse_message
 
 
 def run_script(text: str) -> str:
-    """The script with what has happened in place of what was expected."""
-    stage = Stage()
+    """Run a scenario and return its text with the actual output in place of the expected output."""
+    interpreter = Interpreter()
     blocks = []
     for commands in _blocks(text):
         if not any(map(_is_command, commands)):
@@ -87,21 +87,21 @@ def run_script(text: str) -> str:
         trace: list[str] = []
         for command in filter(_is_command, commands):
             try:
-                trace += stage.do(command)
+                trace += interpreter.do(command)
             except Exception as error:
-                error.add_note(f"at the command: {command}\nafter: " + "\n       ".join(stage.unread() or trace))
+                error.add_note(f"at the command: {command}\nafter: " + "\n       ".join(interpreter.unread() or trace))
                 raise
         blocks.append("\n".join([*commands, "---", *trace] if trace else commands))
     return "\n\n".join(blocks) + "\n"
 
 
 def run_file(path: Path, *, rewrite: bool) -> tuple[str, str]:
-    """(what is written, what has happened)."""
+    """Run a scenario file and return its expected and actual text."""
     expected = path.read_text()
-    happened = run_script(expected)
+    actual = run_script(expected)
     if rewrite:
-        path.write_text(happened)
-    return expected, happened
+        path.write_text(actual)
+    return expected, actual
 
 
 def _is_command(line: str) -> bool:
@@ -109,24 +109,24 @@ def _is_command(line: str) -> bool:
 
 
 def _blocks(text: str) -> Iterator[list[str]]:
-    """The commands and comments of each block."""
+    """Yield the commands and comments of each block."""
     for block in re.split(r"\n\s*\n", text.strip()):
         lines = [line.rstrip() for line in block.split("\n")]
         yield lines[: lines.index("---")] if "---" in lines else lines
 
 
-class Stage:
-    """The cluster of one script, and the commands that move it."""
+class Interpreter:
+    """Runs a scenario's commands on its cluster."""
 
     def __init__(self) -> None:
         self.cluster: Cluster
-        self._told = 0
+        self._lines_read = 0
 
     def unread(self) -> list[str]:
-        return self.cluster.trace[self._told :] if hasattr(self, "cluster") else []
+        return self.cluster.trace[self._lines_read :] if hasattr(self, "cluster") else []
 
     def do(self, line: str) -> list[str]:
-        """Carry out one command; what happened."""
+        """Run one command and return its output."""
         verb, _, rest = line.strip().partition(" ")
         is_quiet = verb == "quietly"
         if is_quiet:
@@ -140,11 +140,11 @@ class Stage:
             if command is None:
                 raise ValueError(f"no such command: {verb}")
             command(self, rest.split())
-        happened = self.unread()
-        self._told = len(self.cluster.trace)
-        return happened
+        actual = self.unread()
+        self._lines_read = len(self.cluster.trace)
+        return actual
 
-    # The cast
+    # Members and disks
 
     def members(self, words: list[str]) -> None:
         given = dict(word.split("=") for word in words if "=" in word)
@@ -154,7 +154,7 @@ class Stage:
         )
         names = words[: words.index("led")] if "led" in words else words
         self.cluster = Cluster([name for name in names if "=" not in name], options)
-        self._told = 0
+        self._lines_read = 0
         if "led" in words:
             self.start(["all"])
             self.elect(words[-1:])
@@ -182,9 +182,9 @@ class Stage:
                 self.cluster.finish_op(name)
             disk.is_held = False
         else:
-            self._past(name, " ".join(words[1:]))
+            self._preload_disk(name, " ".join(words[1:]))
 
-    def _past(self, name: str, text: str) -> None:
+    def _preload_disk(self, name: str, text: str) -> None:
         disk = self.cluster.members[name].disk
         term, vote = disk.hard_state
         for part in text.split(";"):
@@ -212,12 +212,12 @@ class Stage:
             self.cluster.start(name)
 
     def script(self, words: list[str]) -> None:
-        *played, candidate = [word.rstrip(",") for word in words[1:] if word not in ("who", "elect")]
+        *scripted, candidate = [word.rstrip(",") for word in words[1:] if word not in ("who", "elect")]
         if "elect" not in words:
-            played, candidate = [*played, candidate], ""
-        for name in played:
+            scripted, candidate = [*scripted, candidate], ""
+        for name in scripted:
             member = self.cluster.members[name]
-            member.is_played = True
+            member.is_scripted = True
             for other in self.cluster.members.values():
                 if other.is_running:
                     self.cluster.link(other.id, name, up=True)
@@ -225,7 +225,7 @@ class Stage:
             self.campaign([candidate])
             term = self.cluster.members[candidate].raft.term + 1
             for kind in ("PreVoteReply", "VoteReply"):
-                for name in played:
+                for name in scripted:
                     self._receive(name, f"-> {candidate} {kind} term={term} granted")
             self.cluster.trace.clear()
 
@@ -249,12 +249,12 @@ class Stage:
         self.cluster.event(name, lambda raft: raft.compact(seq))
 
     def give(self, words: list[str]) -> None:
-        receiver, giver = (self.cluster.members[name].disk for name in words)
+        receiver, source = (self.cluster.members[name].disk for name in words)
         self.cluster.crash(words[0])
-        covered = [record for record in giver.records if record.last_seq <= giver.base_seq]
+        covered = [record for record in source.records if record.last_seq <= source.base_seq]
         if covered[-1] not in receiver.records:
             receiver.records = covered
-        receiver.base_seq = giver.base_seq
+        receiver.base_seq = source.base_seq
         self.cluster.start(words[0])
 
     def grant(self, words: list[str]) -> None:
@@ -267,15 +267,15 @@ class Stage:
 
     def _receive(self, sender: str, rest: str) -> None:
         _, receiver, text = rest.split(maxsplit=2)
-        message = read(text, self.cluster.promises.checksums)
+        message = parse_message(text, self.cluster.invariants.checksums)
         if isinstance(message, Heartbeat) and not message.checksum:
             index = self.cluster.members[receiver].raft.index
             is_there = index.ends_at(message.commit_seq)
             message = replace(message, checksum=index.checksum_at(message.commit_seq) if is_there else 0)
         self.cluster.event(receiver, lambda raft: raft.step(sender, message, self.cluster.now_ms))
 
-    def _pick(self, words: list[str]) -> list[Letter]:
-        """The messages on their way that `[A -> B] [Kind] [number]` names, taken out of the network."""
+    def _pick(self, words: list[str]) -> list[Envelope]:
+        """Remove and return the messages in flight that match `[A -> B] [Kind] [number]`."""
         sender = receiver = kind = None
         number = len(self.cluster.network)
         if words and words[-1].isdigit():
@@ -286,27 +286,27 @@ class Stage:
         if words:
             (kind,) = words
         network = self.cluster.network
-        picked: list[Letter] = []
-        left: list[Letter] = []
-        for letter in network:
-            fits = (
+        picked: list[Envelope] = []
+        left: list[Envelope] = []
+        for envelope in network:
+            matches = (
                 len(picked) < number
-                and sender in (None, "*", letter.sender)
-                and receiver in (None, "*", letter.to)
-                and kind in (None, type(letter.message).__name__)
+                and sender in (None, "*", envelope.sender)
+                and receiver in (None, "*", envelope.to)
+                and kind in (None, type(envelope.message).__name__)
             )
-            (picked if fits else left).append(letter)
+            (picked if matches else left).append(envelope)
         self.cluster.network = left
         if not picked:
-            raise ValueError(f"nothing like that is on its way, but {'; '.join(map(str, network)) or 'nothing'}")
+            raise ValueError(f"no message matches; in flight: {'; '.join(map(str, network)) or 'nothing'}")
         return picked
 
     def settle(self, words: list[str]) -> None:
         self.cluster.settle()
 
     def deliver(self, words: list[str]) -> None:
-        for letter in self._pick(words):
-            self.cluster.deliver(letter)
+        for envelope in self._pick(words):
+            self.cluster.deliver(envelope)
 
     def drop(self, words: list[str]) -> None:
         self._pick(words)
@@ -328,7 +328,7 @@ class Stage:
     def part(self, words: list[str]) -> None:
         groups = [group.split() for group in " ".join(words).split("|")]
         cluster = self.cluster
-        cluster.cut_pairs = {
+        cluster.blocked_pairs = {
             (one, other)
             for group in groups
             for one in group
@@ -336,10 +336,12 @@ class Stage:
             for other in others
             if others is not group
         }
-        cluster.network = [letter for letter in cluster.network if (letter.sender, letter.to) not in cluster.cut_pairs]
+        cluster.network = [
+            envelope for envelope in cluster.network if (envelope.sender, envelope.to) not in cluster.blocked_pairs
+        ]
 
     def heal(self, words: list[str]) -> None:
-        self.cluster.cut_pairs = set()
+        self.cluster.blocked_pairs = set()
 
     def link(self, words: list[str]) -> None:
         self.cluster.link(words[0], words[1], up=True)
@@ -347,7 +349,7 @@ class Stage:
     def unlink(self, words: list[str]) -> None:
         self.cluster.link(words[0], words[1], up=False)
 
-    # Time, and what a member is asked to do
+    # Timers and requests
 
     def campaign(self, words: list[str]) -> None:
         cluster = self.cluster
@@ -389,17 +391,17 @@ class Stage:
             for _ in range(times):
                 ticket = cluster.members[name].raft.read()
                 if ticket is None:
-                    cluster.say(f"{name} can not read: there is nobody to ask yet")
+                    cluster.emit(f"{name} can not read: there is nobody to ask yet")
                 else:
-                    cluster.promises.on_read(name, ticket)
-                    cluster.say(f"{name} reads with ticket {ticket}")
+                    cluster.invariants.on_read(name, ticket)
+                    cluster.emit(f"{name} reads with ticket {ticket}")
 
         cluster.event(name, ask)
 
     def transfer(self, words: list[str]) -> None:
         cluster, name = self.cluster, words[0]
         why = {f"for_{words[2]}": True} if len(words) > 1 else {}
-        cluster.event(name, lambda raft: cluster.say(f"{name} hands over to {raft.transfer(**why) or 'nobody'}"))
+        cluster.event(name, lambda raft: cluster.emit(f"{name} hands over to {raft.transfer(**why) or 'nobody'}"))
 
     def resign(self, words: list[str]) -> None:
         self.cluster.event(words[0], lambda raft: raft.step_down())
@@ -409,8 +411,10 @@ class Stage:
             self.cluster.show(name)
 
 
-COMMANDS: dict[str, Callable[[Stage, list[str]], None]] = {
-    name: command for name, command in vars(Stage).items() if not name.startswith("_") and name not in ("do", "unread")
+COMMANDS: dict[str, Callable[[Interpreter, list[str]], None]] = {
+    name: command
+    for name, command in vars(Interpreter).items()
+    if not name.startswith("_") and name not in ("do", "unread")
 }
 
 
@@ -419,7 +423,7 @@ def _milliseconds(word: str) -> float:
 
 
 def _log(terms: list[str]) -> Iterator[Record]:
-    """Records of the terms given, `2*3` being one of three entries."""
+    """Yield a record for each term. `2*3` is a record of term 2 with three entries."""
     seq = checksum = 0
     for word in terms:
         term, _, entries = word.partition("*")

@@ -20,7 +20,7 @@ from kvnode.record_head import RecordHead
 
 
 class Record(RecordHead):
-    """A record without content. `commit_seq`: what its leader knew committed when it made it."""
+    """A record without entries. `commit_seq` is the leader's commit index when it created the record."""
 
     def __init__(self, first_seq: int, last_seq: int, term: int, prev_checksum: int, commit_seq: int = 0) -> None:
         checksum = crc32(f"{prev_checksum} {first_seq} {last_seq} {term}".encode())
@@ -32,12 +32,12 @@ class Record(RecordHead):
         return f"{seqs}@{self.term}"
 
 
-def spell_records(records: Iterable[RecordHead]) -> str:
+def format_records(records: Iterable[RecordHead]) -> str:
     return " ".join(map(str, records))
 
 
-def read_records(words: Iterable[str], prev_checksum: int) -> Iterator[Record]:
-    """Records written as `3@2`, `4-6@2`, each chained to the one before."""
+def parse_records(words: Iterable[str], prev_checksum: int) -> Iterator[Record]:
+    """Parse records such as `3@2` and `4-6@2`, chaining each to the previous one."""
     for word in words:
         match = re.fullmatch(r"(?:(\d+)-)?(\d+)@(\d+)(!?)", word)
         if match is None:
@@ -49,59 +49,63 @@ def read_records(words: Iterable[str], prev_checksum: int) -> Iterator[Record]:
         prev_checksum = record.checksum
 
 
-# What differs from `field=value`: the pairs of seq and term that are written as one place, and shorter names.
-PLACES = {"last": ("last_seq", "last_term"), "prev": ("prev_seq", "prev_term"), "there": ("at_or_before", "term_there")}
+# Exceptions to `field=value`: (seq, term) pairs that are written as one position, and abbreviated names.
+POSITIONS = {
+    "last": ("last_seq", "last_term"),
+    "prev": ("prev_seq", "prev_term"),
+    "there": ("at_or_before", "term_there"),
+}
 SHORT = {"commit": "commit_seq", "match": "match_seq", "to": "last_seq", "checksum": "last_checksum"}
 KINDS: dict[str, type] = {kind.__name__: kind for kind in m.Message.__args__}
-PLACES_OF = {
-    kind: {word: pair for word, pair in PLACES.items() if set(pair) <= {field.name for field in fields(kind)}}
+POSITIONS_OF = {
+    kind: {word: pair for word, pair in POSITIONS.items() if set(pair) <= {field.name for field in fields(kind)}}
     for kind in KINDS.values()
 }
-UNSPOKEN = {"last_checksum", "checksum"}
-UNSPOKEN_WHEN_TRUE = {"voting", "has_disk_space"}
+OMITTED = {"last_checksum", "checksum"}
+OMITTED_WHEN_TRUE = {"voting", "has_disk_space"}
 
 
-def spell(message: m.Message, records: Iterable[RecordHead] = ()) -> str:
-    """`records`: what the bytes of an Append are."""
+def format_message(message: m.Message, records: Iterable[RecordHead] = ()) -> str:
+    """Format a message. `records` are the records that an Append carries."""
     words = [type(message).__name__]
-    places = {pair[0]: word for word, pair in PLACES_OF[type(message)].items()}
+    positions = {pair[0]: word for word, pair in POSITIONS_OF[type(message)].items()}
     names = {name: word for word, name in SHORT.items()}
-    hidden = {"records", *(pair[1] for pair in PLACES_OF[type(message)].values())}
+    hidden = {"records", *(pair[1] for pair in POSITIONS_OF[type(message)].values())}
     if isinstance(message, m.Append):
         hidden.add("last_seq")
     for field in fields(message):
         value = getattr(message, field.name)
         if field.name in hidden:
             continue
-        if field.name in places:
-            word = places[field.name]
-            words.append(f"{word}={value}@{getattr(message, PLACES[word][1])}")
+        if field.name in positions:
+            word = positions[field.name]
+            words.append(f"{word}={value}@{getattr(message, POSITIONS[word][1])}")
         elif isinstance(value, bool):
-            if value != (field.name in UNSPOKEN_WHEN_TRUE):
+            if value != (field.name in OMITTED_WHEN_TRUE):
                 words.append(field.name if value else f"not-{field.name}")
             elif field.name == "granted":
                 words.append("refused")
-        elif field.name in UNSPOKEN or value is None or (value == 0 and field.name in ("round", "catch_up_to")):
+        elif field.name in OMITTED or value is None or (value == 0 and field.name in ("round", "catch_up_to")):
             continue
         else:
             words.append(f"{names.get(field.name, field.name)}={value}")
     if isinstance(message, m.Append):
-        words.append(f"[{spell_records(records)}]")
+        words.append(f"[{format_records(records)}]")
     return " ".join(words)
 
 
-def read(text: str, checksum_at: dict[tuple[int, int], int]) -> m.Message:
-    """The message that `text` spells. `checksum_at`: of the records that exist, by (last seq, term)."""
+def parse_message(text: str, checksum_at: dict[tuple[int, int], int]) -> m.Message:
+    """Parse a message. `checksum_at` has the checksums of the existing records, by (last seq, term)."""
     head, _, inside = text.partition("[")
     kind_name, *words = head.split()
     kind = KINDS[kind_name]
     values: dict[str, object] = {
-        field.name: (field.name in UNSPOKEN_WHEN_TRUE) if field.type in ("bool", bool) else 0 for field in fields(kind)
+        field.name: (field.name in OMITTED_WHEN_TRUE) if field.type in ("bool", bool) else 0 for field in fields(kind)
     }
     for word in words:
         name, has_value, value = word.partition("=")
-        if name in PLACES_OF[kind]:
-            seq_name, term_name = PLACES_OF[kind][name]
+        if name in POSITIONS_OF[kind]:
+            seq_name, term_name = POSITIONS_OF[kind][name]
             seq, _, term = value.partition("@")
             values[seq_name], values[term_name] = int(seq), int(term)
         elif name == "refused":
@@ -114,13 +118,13 @@ def read(text: str, checksum_at: dict[tuple[int, int], int]) -> m.Message:
             values[name if name in values else SHORT.get(name, name)] = int(value)
     if kind is m.Append:
         prev = (values["prev_seq"], values["prev_term"])
-        records = tuple(read_records(inside.rstrip("]").split(), checksum_at.get(prev, 0)))  # type: ignore[arg-type]
+        records = tuple(parse_records(inside.rstrip("]").split(), checksum_at.get(prev, 0)))  # type: ignore[arg-type]
         values["records"] = records
         values["damage"] = values["damage"] or None
         values["last_seq"] = values["last_seq"] or (records[-1].last_seq if records else values["prev_seq"])
     elif kind is m.LogPosition and not values["last_checksum"]:
-        place = (values["last_seq"], values["last_term"])
-        values["last_checksum"] = checksum_at.get(place, 0)  # type: ignore[arg-type]
+        position = (values["last_seq"], values["last_term"])
+        values["last_checksum"] = checksum_at.get(position, 0)  # type: ignore[arg-type]
     unknown = set(values) - {field.name for field in fields(kind)}
     if unknown:
         raise ValueError(f"{kind_name} has no field {', '.join(sorted(unknown))}")

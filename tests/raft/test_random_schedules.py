@@ -15,12 +15,12 @@ import pytest
 from kvnode.raft import Options, Raft
 from kvnode.raft.follower import Follower
 from tests.raft.cluster import Cluster, FixedRandom, Member
-from tests.raft.promises import BrokenPromise
+from tests.raft.promises import InvariantViolation
 from tests.support.forms import size
 
 SEEDS = int(os.environ.get("KVNODE_SCHEDULES", size(20, 60)))
 STEPS = 400
-LETTERS_MAX = 60
+MESSAGES_MAX = 60
 
 
 class Schedule:
@@ -35,7 +35,7 @@ class Schedule:
         self.steps = [
             (self.deliver_any, 40),
             (self.deliver_next, 25),
-            (self.pass_time, 14),
+            (self.advance_time, 14),
             (self.propose, 10),
             (self.finish_op, 10),
             (self.read, 5),
@@ -47,10 +47,10 @@ class Schedule:
             (self.free_disk, 1.5),
             (self.start, 3),
             (self.crash, 1),
-            (self.cut_link, 1),
-            (self.join_link, 2),
-            (self.part, 1.5),
-            (self.unite, 1),
+            (self.disconnect, 1),
+            (self.connect, 2),
+            (self.partition, 1.5),
+            (self.heal_partition, 1),
             (self.transfer, 0.5),
             (self.step_down, 0.1),
         ]
@@ -58,14 +58,14 @@ class Schedule:
     def run(self) -> None:
         for member in self.cluster.members:
             self.cluster.start(member)
-        happenings, weights = zip(*self.steps, strict=True)
+        actions, weights = zip(*self.steps, strict=True)
         for _ in range(STEPS):
-            self.random.choices(happenings, weights)[0]()
+            self.random.choices(actions, weights)[0]()
 
     def heal(self) -> None:
-        """All run, all disks work, all links are up; in ten seconds they agree."""
+        """Remove all faults and check that the members converge within ten seconds."""
         cluster = self.cluster
-        self.unite()
+        self.heal_partition()
         for member in cluster.members.values():
             self._release(member)
             if member.is_running:
@@ -88,7 +88,7 @@ class Schedule:
     def states(self) -> str:
         return "; ".join(repr(member.raft) for member in self.cluster.members.values())
 
-    # What may happen
+    # Random actions
 
     def _running(self) -> list[Member]:
         return [member for member in self.cluster.members.values() if member.is_running]
@@ -99,7 +99,7 @@ class Schedule:
 
     def deliver_next(self) -> None:
         if network := self.cluster.network:
-            del network[:-LETTERS_MAX]
+            del network[:-MESSAGES_MAX]
             self.cluster.deliver(network.pop(0))
 
     def drop(self) -> None:
@@ -110,7 +110,7 @@ class Schedule:
         if network := self.cluster.network:
             network.append(self.random.choice(network))
 
-    def pass_time(self) -> None:
+    def advance_time(self) -> None:
         self.cluster.now_ms += self.random.choice([1, 5, 40, 100, 300, 600])
         for member in self._running():
             if member.raft.deadline_ms() <= self.cluster.now_ms:
@@ -132,7 +132,7 @@ class Schedule:
     def _ask(self, member: Member, raft: Raft) -> None:
         ticket = raft.read()
         if ticket is not None:
-            self.cluster.promises.on_read(member.id, ticket)
+            self.cluster.invariants.on_read(member.id, ticket)
 
     def transfer(self) -> None:
         why = self.random.choice([{}, {}, {"for_room": True}, {"for_speed": True}])
@@ -189,23 +189,23 @@ class Schedule:
         one, other = self.random.sample(list(self.cluster.members), 2)
         return one, other
 
-    def cut_link(self) -> None:
+    def disconnect(self) -> None:
         self.cluster.link(*self._pair(), up=False)
 
-    def part(self) -> None:
-        """Two groups do not hear each other; they notice nothing of it but silence."""
+    def partition(self) -> None:
+        """Silently drop all messages between two random groups."""
         here = {member for member in self.cluster.members if self.random.random() < 0.4}
-        self.cluster.cut_pairs = {
+        self.cluster.blocked_pairs = {
             (one, other)
             for one in self.cluster.members
             for other in self.cluster.members
             if (one in here) != (other in here)
         }
 
-    def unite(self) -> None:
-        self.cluster.cut_pairs = set()
+    def heal_partition(self) -> None:
+        self.cluster.blocked_pairs = set()
 
-    def join_link(self) -> None:
+    def connect(self) -> None:
         one, other = self._pair()
         if self.cluster.members[one].is_running and self.cluster.members[other].is_running:
             self.cluster.link(one, other, up=True)
@@ -227,15 +227,15 @@ def run_all() -> None:
         Schedule(seed).run()
 
 
-LIES = {
+BUGS = {
     "acknowledges what is not durable": (Follower, "acknowledged_seq", property(lambda follower: follower.matched_seq)),
     "votes for shorter logs": (Raft, "_is_up_to_date", lambda raft, last_seq, last_term: True),
 }
 
 
-@pytest.mark.parametrize("lie", LIES)
-def test_a_core_that_lies_is_caught(lie: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else the schedules and the promises were worth nothing."""
-    monkeypatch.setattr(*LIES[lie])
-    with pytest.raises(BrokenPromise):
+@pytest.mark.parametrize("bug", BUGS)
+def test_a_core_that_lies_is_caught(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """This shows that the schedules and the invariants can detect a bug."""
+    monkeypatch.setattr(*BUGS[bug])
+    with pytest.raises(InvariantViolation):
         run_all()

@@ -14,14 +14,14 @@ HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
 SCRIPTS = sorted(HERE.rglob("*.txt"))
 NAMED = re.findall(r"`([\w/]+\.(?:txt|py))(?:::(\w+))?`", (HERE / "README.md").read_text())
-"""What the README names: (file, test in it or nothing)."""
+"""The (file, test name) pairs in the README. The test name may be empty."""
 
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: path.stem)
 def test_scenario(path: Path) -> None:
     is_rewriting = bool(os.environ.get("REWRITE_SCENARIOS"))
-    expected, happened = run_file(path, rewrite=is_rewriting)
-    assert is_rewriting or happened.splitlines() == expected.splitlines()
+    expected, actual = run_file(path, rewrite=is_rewriting)
+    assert is_rewriting or actual.splitlines() == expected.splitlines()
 
 
 def test_each_script_says_what_it_is_about() -> None:

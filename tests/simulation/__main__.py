@@ -14,8 +14,7 @@ import click
 from tests.simulation.report import describe, revision
 from tests.simulation.run import Result, run
 
-SAY_S = 10.0
-"""How often it is said how far it is."""
+PROGRESS_INTERVAL_S = 10.0
 
 
 @click.command()
@@ -25,11 +24,11 @@ SAY_S = 10.0
 @click.option("--trace", is_flag=True, help="Print every event (single run only).")
 def main(seed: int, runs: int, jobs: int, trace: bool) -> None:
     """Run simulated clusters, each reproducible from its seed."""
-    tally = Tally(runs)
+    totals = Totals(runs)
     click.echo(f"simulation of {revision()}, seeds {seed} to {seed + runs - 1}")
     try:
         for result in _results(range(seed, seed + runs), jobs if runs > 1 else 1):
-            tally.add(result)
+            totals.add(result)
             if result.violation is not None:
                 click.echo(describe(result))
             if runs == 1:
@@ -37,31 +36,31 @@ def main(seed: int, runs: int, jobs: int, trace: bool) -> None:
                 click.echo("\n".join(result.trace) if trace else "")
     except KeyboardInterrupt:
         click.echo("\ninterrupted")
-        tally.say()
+        totals.print_summary()
         raise SystemExit(130) from None
-    tally.say()
-    raise SystemExit(1 if tally.failed else 0)
+    totals.print_summary()
+    raise SystemExit(1 if totals.failed else 0)
 
 
-class Tally:
-    """What has been run so far."""
+class Totals:
+    """Statistics of the runs so far."""
 
     def __init__(self, runs: int) -> None:
         self.failed = 0
         self._runs = runs
         self._done = 0
         self._counts: Counter[str] = Counter()
-        self._began_s = self._said_s = time.monotonic()
+        self._began_s = self._reported_s = time.monotonic()
 
     def add(self, result: Result) -> None:
         self._done += 1
         self.failed += result.violation is not None
         self._counts += Counter(result.counts, events=result.events, requests=result.requests, answered=result.answered)
-        if time.monotonic() - self._said_s > SAY_S:
-            self._said_s = time.monotonic()
+        if time.monotonic() - self._reported_s > PROGRESS_INTERVAL_S:
+            self._reported_s = time.monotonic()
             click.echo(self._progress())
 
-    def say(self) -> None:
+    def print_summary(self) -> None:
         click.echo(self._progress())
         click.echo(", ".join(f"{name} {count:,}" for name, count in sorted(self._counts.items())))
 
@@ -78,11 +77,11 @@ def _results(seeds: range, jobs: int) -> Iterable[Result]:
     if jobs == 1:
         yield from map(run, seeds)
         return
-    with multiprocessing.Pool(jobs, _leave_interrupts_to_the_parent, maxtasksperchild=50) as pool:
+    with multiprocessing.Pool(jobs, _ignore_interrupts, maxtasksperchild=50) as pool:
         yield from pool.imap_unordered(run, seeds)
 
 
-def _leave_interrupts_to_the_parent() -> None:
+def _ignore_interrupts() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
 
 

@@ -49,14 +49,14 @@ from tests.simulation.network import Network
 from tests.simulation.world import Violation, World
 from tests.support.key_space import committed_content
 
-RIVALS_MARGIN_MS = 500.0
-"""For turns and clocks; of two leaders one has stepped down by then."""
-STANDS_MARGIN_MS = 1500.0
-"""Disks of 60 ms and links of 50 ms together have taken 650 ms, in thousands of seeds."""
+STEP_DOWN_MARGIN_MS = 500.0
+"""Allows for turn delays and clock drift before one of two leaders must have stepped down."""
+STALL_MARGIN_MS = 1500.0
+"""The longest stall in thousands of seeds was 650 ms, with disk latencies of 60 ms and link latencies of 50 ms."""
 
 
 class Checks:
-    """`committed` is the one history: the end of each committed record -> its checksum."""
+    """Checks the invariants. `committed` maps the last seq of each committed record to its checksum."""
 
     def __init__(self, world: World, network: Network, hosts: list[Host]) -> None:
         self.world = world
@@ -67,43 +67,44 @@ class Checks:
         self._leaders: dict[int, str] = {}
         self._rivals: tuple[str, ...] = ()
         self._rivals_since_ms = 0.0
-        self._rivals_ms_max = 4 * world.options.election_ms + RIVALS_MARGIN_MS  # twice the longest election timeout
+        self._rivals_ms_max = 4 * world.options.election_ms + STEP_DOWN_MARGIN_MS  # twice the longest election timeout
         self._loses_frames = world.options.frames_lost_chance > 0 or world.options.frames_reordered_chance > 0
-        self._stands_ms_max = 2 * world.options.election_ms + STANDS_MARGIN_MS  # handing over may take the first part
-        self._stands: tuple[object, ...] = ()
-        self._stands_since_ms = 0.0
+        self._stall_ms_max = 2 * world.options.election_ms + STALL_MARGIN_MS  # includes a leadership transfer
+        self._position: tuple[object, ...] = ()
+        self._stalled_since_ms = 0.0
         self._votes: dict[tuple[str, int], str] = {}
         self._seen: dict[str, tuple[int, int, int, int]] = {}  # host -> (life, commit, applied, term)
-        self._digests: dict[int, int] = {}  # applied seq -> of the key space there, whoever was there first
-        self._strays: dict[str, int] = {}  # host -> the last life in which it found that the leader lacks what it has
+        self._digests: dict[int, int] = {}  # applied seq -> key space digest of the first node to reach it
+        # host -> the last life in which it had committed records that the leader lacked
+        self._diverged: dict[str, int] = {}
         self._past: dict[str, list[tuple[LogIndex, int]]] = {host.id: [] for host in hosts}
-        self._present: dict[str, Node] = {}
+        self._current: dict[str, Node] = {}
         for host in hosts:
             host.watch = self.after_turn
 
     @property
-    def led_term(self) -> int:
-        """The newest that anybody has led."""
+    def latest_leader_term(self) -> int:
+        """The highest term that has had a leader."""
         return max(self._leaders, default=0)
 
-    # Before a message leaves
+    # Before a message is sent
 
     def attach(self, host: Host) -> None:
-        """Look at what the node of this life says."""
+        """Intercept the messages that the host's current node sends."""
         node = host.node
-        if node is None or self._present.get(host.id) is node:
+        if node is None or self._current.get(host.id) is node:
             return
-        before = self._present.get(host.id)
+        before = self._current.get(host.id)
         if before is not None:
             self._past[host.id].append((before.raft.index, before.raft.durable_seq))
-        self._present[host.id] = node
+        self._current[host.id] = node
         send = node.peers.send
 
         def checked(peer: str, message: Any) -> None:
             self._on_send(host, node, peer, message)
             send(peer, message)
 
-        with suppress(AttributeError):  # of a compiled node, which see test_compiled.py
+        with suppress(AttributeError):  # A compiled node cannot be patched (see test_compiled.py).
             node.peers.send = checked  # type: ignore[method-assign]
 
     def _on_send(self, host: Host, node: Node, peer: str, message: Any) -> None:
@@ -122,15 +123,18 @@ class Checks:
                 log.hard_state.term >= message.term, host, f"a term is durable before it is claimed: {message}"
             )
 
-    def take_for_committed(self, host: Host) -> None:
-        """After disks were set back: what this member has, all being one again."""
+    def reset_committed(self, host: Host) -> None:
+        """Treat this member's log as the committed history.
+
+        Call this when the cluster has converged after a rollback.
+        """
         index = host.node.raft.index if host.node else LogIndex()
         self.committed_seq = index.last_seq
         self.committed = {0: 0, index.last_seq: index.last_checksum}
         self.committed |= {record.last_seq: record.checksum for record in self.records()}
 
     def records(self, after_seq: int = 0) -> list[Record]:
-        """The committed ones, whether or not there is a log that still has them."""
+        """Return the committed records, including those that every node has compacted."""
         found: list[Record] = []
         seq, checksum = self.committed_seq, self.committed[self.committed_seq]
         while seq > after_seq:
@@ -140,7 +144,7 @@ class Checks:
         return found[::-1]
 
     def _vote(self, host: Host, term: int, candidate: str) -> None:
-        if self.world.forgot is not None:
+        if self.world.rolled_back_at is not None:
             return
         given = self._votes.setdefault((host.id, term), candidate)
         self._require(given == candidate, host, f"S7 votes for {candidate} in term {term}, after {given}")
@@ -160,9 +164,13 @@ class Checks:
             self._require(raft.term >= term_before, host, f"S5 the term goes back from {term_before}")
         self._require(applied_seq <= raft.commit_seq, host, "S4 applied beyond the commit seq")
         self._check_role(host, node)
-        if raft.divergence is not None and self.world.forgot is not None and self._strays.get(host.id) != host.life:
-            self._strays[host.id] = host.life
-            self.world.forgot = self.world.tick()  # up to now it has answered in good faith
+        if (
+            raft.divergence is not None
+            and self.world.rolled_back_at is not None
+            and self._diverged.get(host.id) != host.life
+        ):
+            self._diverged[host.id] = host.life
+            self.world.rolled_back_at = self.world.tick()  # Its replies so far may come from the lost history.
         if life != host.life or raft.commit_seq != commit_before:
             self._check_commit(host, raft.index, raft.commit_seq)
         if (life != host.life or applied_seq != applied_before) and not node.applier.is_halfway:
@@ -173,44 +181,48 @@ class Checks:
         raft = node.raft
         role = raft._role
         if isinstance(role, Candidate) and not role._pre_vote and raft.id in role._granted:
-            self._require(raft.may_vote, host, "a candidate without the right to vote")
+            self._require(raft.may_vote, host, "a non-voter campaigns")
             self._vote(host, raft.term, raft.id)
         if raft.leading is not None:
-            leader = host.id if self.world.forgot is not None else self._leaders.setdefault(raft.term, host.id)
+            leader = host.id if self.world.rolled_back_at is not None else self._leaders.setdefault(raft.term, host.id)
             self._require(leader == host.id, host, f"S1 leads term {raft.term}, and so does {leader}")
             self._check_rivals(host)
             self._check_progress(host, node)
 
     def _check_rivals(self, host: Host) -> None:
-        """Who has been replaced hears of it, or hears from no majority and steps down."""
+        """S13: A deposed leader must step down soon, because it sees the newer term or loses its quorum."""
         leaders = [each for each in self.hosts if each.node and not each.is_paused and each.node.raft.leading]
         rivals = tuple(each.id for each in leaders) if len(leaders) > 1 else ()
         if rivals != self._rivals:
             self._rivals, self._rivals_since_ms = rivals, self.world.now_ms
         is_brief = self.world.now_ms - self._rivals_since_ms <= self._rivals_ms_max
-        self._require(not rivals or is_brief, host, f"S13 {' and '.join(rivals)} go on leading")
+        self._require(not rivals or is_brief, host, f"S13 {' and '.join(rivals)} both remain leaders")
 
     def _check_progress(self, host: Host, node: Node) -> None:
-        """While a majority is well and connected, a leader commits what there is to commit. It is not told when what it
-        has sent is lost on an open connection, which TCP never does, and may then wait for long."""
+        """S15: A leader must make progress while a quorum is healthy and connected.
+
+        This is skipped if open connections can lose frames. TCP never does that, so the leader may take long to notice.
+        """
         if self._loses_frames:
             return
         raft, now_ms = node.raft, self.world.now_ms
         followers = raft.leading.progress.values() if raft.leading else ()
         matched = sum(progress.match_seq for progress in followers)  # A voter that is needed may still be catching up.
-        stands = (host.id, host.life, raft.term, raft.commit_seq, matched)
+        position = (host.id, host.life, raft.term, raft.commit_seq, matched)
         has_work = (
             raft.commit_seq < raft.index.last_seq
             or node.services.leader.evaluation.effects
             or (len(node.sessions.waiting) and not self._may_wait_for_version(node))
         )
-        if stands != self._stands or not has_work:
-            self._stands, self._stands_since_ms = stands, now_ms
-        elif now_ms - self._stands_since_ms > 2 * host.world.options.heartbeat_ms:
-            well = [each for each in self.hosts if each.is_well and (each is host or self.network.connects(host, each))]
-            if host not in well or len(well) <= len(self.hosts) // 2:
-                self._stands_since_ms = now_ms
-            is_brief = now_ms - self._stands_since_ms <= self._stands_ms_max
+        if position != self._position or not has_work:
+            self._position, self._stalled_since_ms = position, now_ms
+        elif now_ms - self._stalled_since_ms > 2 * host.world.options.heartbeat_ms:
+            healthy = [
+                each for each in self.hosts if each.is_healthy and (each is host or self.network.connects(host, each))
+            ]
+            if host not in healthy or len(healthy) <= len(self.hosts) // 2:
+                self._stalled_since_ms = now_ms
+            is_brief = now_ms - self._stalled_since_ms <= self._stall_ms_max
             self._require(is_brief, host, f"S15 commits nothing, and has work and a majority: {node.services.leader!r}")
 
     def _may_wait_for_version(self, node: Node) -> bool:
@@ -219,16 +231,16 @@ class Checks:
         return node.applier.keyspace.version < versions.COLLECTIONS and options.workers + options.fuzzers > 0
 
     def _check_commit(self, host: Host, index: LogIndex, seq: int) -> None:
-        if self.world.forgot is not None:
+        if self.world.rolled_back_at is not None:
             return
         known = self.committed_seq
         if seq <= known and seq and index.checksum_at(seq) in host.forged:
-            return  # not committed by it: such a log may say so when it is read, and must never get any further
+            return  # A forged log may claim this commit index at startup, but must never advance it.
         if seq <= known:
             self._require(self.committed.get(seq) == index.checksum_at(seq), host, f"S3 another record at seq {seq}")
             return
-        is_forgotten = known < index.base_seq
-        has_known = is_forgotten or (index.ends_at(known) and index.checksum_at(known) == self.committed[known])
+        is_compacted = known < index.base_seq
+        has_known = is_compacted or (index.ends_at(known) and index.checksum_at(known) == self.committed[known])
         self._require(has_known, host, f"S2 commits {seq}, but has another record at committed seq {known}")
         for row in range(bisect_right(index._ends, known), bisect_right(index._ends, seq)):
             self.committed[index._ends[row]] = index._checksums[row]
@@ -238,7 +250,7 @@ class Checks:
         self._require(is_majority, host, f"S6 commits seq {seq}, which is durable at {holders} alone")
 
     def _check_key_space(self, host: Host, evaluation: Evaluation, seq: int) -> None:
-        if self.world.forgot is not None:
+        if self.world.rolled_back_at is not None:
             return
         digest = hash(frozenset(map(repr, committed_content(evaluation).items())))
         known = self._digests.setdefault(seq, digest)
@@ -247,15 +259,15 @@ class Checks:
     # When a reply arrives
 
     def on_seq(self, seq: int, what: object) -> None:
-        if seq > self.committed_seq and self.world.forgot is None:
-            raise Violation(f"S6 a reply tells seq {seq}, beyond what is committed, {self.committed_seq}: {what}")
+        if seq > self.committed_seq and self.world.rolled_back_at is None:
+            raise Violation(f"S6 a reply reports seq {seq}, beyond what is committed, {self.committed_seq}: {what}")
 
     def _holds(self, host: Host, seq: int) -> bool:
-        """Whether it ever had the record durably: also on a disk that was wiped since, or where it was replaced."""
+        """Whether the record was ever durable on the host, even if it was later wiped or replaced by a forged one."""
         lives = list(self._past[host.id])
-        present = self._present.get(host.id)
-        if present is not None:
-            lives.append((present.raft.index, present.raft.durable_seq))
+        current = self._current.get(host.id)
+        if current is not None:
+            lives.append((current.raft.index, current.raft.durable_seq))
         checksum = self.committed[seq]
         return checksum in host.replaced or any(
             index.base_seq > seq or (durable_seq >= seq and index.ends_at(seq) and index.checksum_at(seq) == checksum)

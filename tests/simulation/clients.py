@@ -23,36 +23,41 @@ REGISTERS = (b"r0", b"r1", b"r2", b"r3")
 LISTS = (b"l0", b"l1")
 COUNTERS = (b"c0", b"c1", b"c2")
 ACCOUNTS = (b"m0", b"m1", b"m2")
-"""Money is moved between these (movers.py): what they hold comes to nothing together."""
+"""The accounts of bank_clients.py. Their balances always sum to 0."""
 ANY = REGISTERS + LISTS + COUNTERS + ACCOUNTS
 ANSWER_MS_MAX = 4400.0
-"""A node answers within 4 s; the rest is the way there and the turns."""
+"""The request timeout of 4 s, plus a margin for network and turn delays."""
 TIMEOUT_MS_MIN = 3750.0
 """The request timeout on a clock that runs fast."""
 
 
-class Words(NamedTuple):
-    """What is to be asked. `token`: a value that it alone writes. `is_mode`: its reply tells nothing of keys.
-    `transaction`: what EXEC runs, as tests/checker/models.py has it."""
+class Planned(NamedTuple):
+    """A command that a client is about to send.
+
+    `token` is a value that only this command writes. `is_control` means that its reply says nothing about keys.
+    `transaction` describes an EXEC in the format of tests/checker/models.py.
+    """
 
     command: list[bytes]
     token: bytes | None = None
-    is_mode: bool = False
+    is_control: bool = False
     transaction: Any = None
 
 
-def transaction(token: bytes, requests: Iterable[tuple[str, bytes, Any]], watched: Any = ()) -> list[Words]:
-    """MULTI, the commands, EXEC."""
+def transaction(token: bytes, requests: Iterable[tuple[str, bytes, Any]], watched: Any = ()) -> list[Planned]:
+    """Wrap the requests in MULTI and EXEC."""
     requests = tuple(requests)
-    queued = [Words(words(*request), is_mode=True) for request in requests]
-    return [Words([b"MULTI"], is_mode=True), *queued, Words([b"EXEC"], token, transaction=(watched, requests))]
+    queued = [Planned(words(*request), is_control=True) for request in requests]
+    return [Planned([b"MULTI"], is_control=True), *queued, Planned([b"EXEC"], token, transaction=(watched, requests))]
 
 
 @dataclass(slots=True)
 class Request:
-    """One command. `invoked`, `returned`: the world's order of what clients do; `returned` None: no answer came.
-    `changed_within`: EXEC answered null, and so one of the watched keys has changed between these seqs.
-    `exactly_once_until_ms`: before this time, the node may answer -UNKNOWN only if it restarts."""
+    """A command in the history. `invoked` and `returned` are `World.order` values; `returned` is None without a reply.
+
+    If EXEC returned null, a watched key must have changed between the seqs in `changed_within`. Before
+    `exactly_once_until_ms`, the node may answer -UNKNOWN only if it restarts.
+    """
 
     command: list[bytes]
     token: bytes | None
@@ -60,7 +65,7 @@ class Request:
     connection: int
     member: str
     reads_locally: bool
-    is_mode: bool
+    is_control: bool
     transaction: Any
     invoked: int
     returned: int | None = None
@@ -75,7 +80,7 @@ class Request:
 
 
 def answer_ms(commands: Iterable[list[bytes]]) -> float:
-    """How long the last of them takes at most. A WAIT has time of its own from when its turn comes."""
+    """Return the time limit for a pipeline's last reply. A WAIT gets a new timeout when it starts."""
     return ANSWER_MS_MAX * (1 + any(command[0][:5].upper() == b"WAIT" for command in commands))
 
 
@@ -100,14 +105,14 @@ def after_timeout(connection: Connection, ms: float, check: Callable[..., None],
     host.world.after(ms, on_time)
 
 
-def some_node(hosts: Sequence[Host], random: Random) -> Host | None:
-    """One that serves clients, if one does."""
+def pick_node(hosts: Sequence[Host], random: Random) -> Host | None:
+    """Return a random host that serves clients, or None if there is none."""
     up = [host for host in hosts if host.node is not None and not host.is_paused]
     return random.choice(up) if up else None
 
 
 class Client:
-    """Sends pipelines of commands to one member after the other."""
+    """Sends pipelines of commands, and reconnects to a random member after a disconnect."""
 
     id = "client"
     reads_locally_chance = 0.15
@@ -136,17 +141,17 @@ class Client:
         self._only_reads = self.random.random() < 0.3
         self._depth = self.random.choice((1, 1, 2, 3))
         self._reader = hiredis.Reader()
-        self._tells_seq = self._reads_locally = False
-        self._number_of_value = 0
+        self._reports_seq = self._reads_locally = False
+        self._value_count = 0
 
     @property
-    def has_asked_all(self) -> bool:
+    def is_finished(self) -> bool:
         return self._requests_left <= 0 and not self.pending
 
     def connect(self) -> None:
         if self._connection is not None or self.is_done:
             return
-        host = some_node(self.hosts, self.random)
+        host = pick_node(self.hosts, self.random)
         if host is None:
             self.world.after(300, self.connect)
             return
@@ -154,12 +159,12 @@ class Client:
         self._connections += 1
         self._reader = hiredis.Reader()
         host.on_client(connection)
-        self._tells_seq = self.random.random() < 0.5
+        self._reports_seq = self.random.random() < 0.5
         self._reads_locally = self.random.random() < self.reads_locally_chance
         modes = [[b"HELLO", b"3"]] if self.random.random() < 0.3 else []
-        modes += [[b"CLIENT", b"REPLYSEQ", b"ON"]] if self._tells_seq else []
+        modes += [[b"CLIENT", b"REPLYSEQ", b"ON"]] if self._reports_seq else []
         modes += [[b"READONLY"]] if self._reads_locally else []
-        self._send([Words(command, is_mode=True) for command in modes])
+        self._send([Planned(command, is_control=True) for command in modes])
         self.step()
 
     def step(self) -> None:
@@ -173,8 +178,8 @@ class Client:
         if self._depth > 1 and self.random.random() < 0.5:
             self.world.after(self.random.expovariate(1 / options.think_ms), self.step)
 
-    def go_on(self, requests: int) -> None:
-        """So many more and no others, now that all is healed."""
+    def set_remaining(self, requests: int) -> None:
+        """Limit the client to `requests` more pipelines after the faults have stopped."""
         self._requests_left = requests
         self.step()
 
@@ -185,16 +190,16 @@ class Client:
     def _leave(self, connection: Connection) -> None:
         if connection is self._connection:
             self.network.close(connection, 0)
-            self._lose()
+            self._on_disconnect()
 
-    def _next(self) -> list[Words]:
-        """What it asks in one go."""
+    def _next(self) -> list[Planned]:
+        """Return the next pipeline."""
         return [words for _ in range(self.random.randint(1, self.world.options.pipeline)) for words in self._make()]
 
-    def _make(self) -> list[Words]:
+    def _make(self) -> list[Planned]:
         random = self.random
-        self._number_of_value += 1
-        token = b"t%d.%d." % (self.number, self._number_of_value)
+        self._value_count += 1
+        token = b"t%d.%d." % (self.number, self._value_count)
         value = token + random.choice((b"", b"", b"x" * random.choice((10, 100, 700))))
         register, other = random.sample(REGISTERS, 2)
         if not self._only_reads and random.random() < 0.08:
@@ -224,15 +229,15 @@ class Client:
             (1.0, [b"GET", register], None),
         )
         _, command, unique = next(row for row in table if choice <= row[0])
-        return [Words(command, unique)]
+        return [Planned(command, unique)]
 
-    def _send(self, asked: list[Words]) -> None:
+    def _send(self, planned: list[Planned]) -> None:
         connection = self._connection
-        if connection is None or not asked:
+        if connection is None or not planned:
             return
         data, node = b"", connection.ends[1].node
         logs_outcomes = node is not None and node.applier.keyspace.version >= versions.LOGGED_OUTCOMES
-        for command, token, is_mode, transaction in asked:
+        for command, token, is_control, transaction in planned:
             request = Request(
                 command,
                 token,
@@ -240,7 +245,7 @@ class Client:
                 self._connections,
                 connection.ends[1].id,
                 self._reads_locally,
-                is_mode,
+                is_control,
                 transaction,
                 self.world.tick(),
                 exactly_once_until_ms=self.world.now_ms + TIMEOUT_MS_MIN if logs_outcomes else 0.0,
@@ -253,7 +258,7 @@ class Client:
         after_timeout(connection, answer_ms_max, self._check_answered, connection, self.pending[-1])
 
     def _check_answered(self, connection: Connection, request: Request) -> None:
-        """No command hangs: a node that lives answers in time, be it with an error."""
+        """Check that a running node has replied in time, if only with an error."""
         host: Host = connection.ends[1]
         if request.returned is None and connection is self._connection and host.must_answer(connection):
             raise Violation(f"a command hangs: {request} [{host!r}]")
@@ -266,15 +271,15 @@ class Client:
             if not self.pending:
                 if isinstance(reply, hiredis.ReplyError):
                     continue  # too many clients, or shutting down
-                raise Violation(f"a reply that nobody asked for: client {self.number}: {reply!r}")
-            self._take(self.pending.pop(0), reply)
+                raise Violation(f"an unsolicited reply: client {self.number}: {reply!r}")
+            self._on_reply(self.pending.pop(0), reply)
         if not self.pending or self._depth > 1:
             self.world.after(self.random.expovariate(1 / self.world.options.think_ms), self.step)
 
-    def _take(self, request: Request, reply: Any) -> None:
+    def _on_reply(self, request: Request, reply: Any) -> None:
         request.returned = self.world.tick()
         request.reply = reply
-        if self._tells_seq and not request.is_mode:
+        if self._reports_seq and not request.is_control:
             if isinstance(reply, list) and len(reply) == 2 and isinstance(reply[0], int):
                 request.seq, request.reply = reply
                 self.checks.on_seq(reply[0], request)
@@ -293,10 +298,10 @@ class Client:
 
     def on_closed(self, connection: Connection) -> None:
         if connection is self._connection:
-            self._lose()
+            self._on_disconnect()
 
-    def _lose(self) -> None:
-        """What was not answered stays unknown for ever."""
+    def _on_disconnect(self) -> None:
+        """Reconnect later. The outcomes of pending requests remain unknown."""
         self.pending = []
         self._connection = None
         self.world.after(self.random.choice((1, 20, 200)), self.connect)

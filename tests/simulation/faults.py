@@ -22,7 +22,7 @@ from tests.crash.memory_disk import MODELS, MemoryDisk
 from tests.simulation import rot
 from tests.simulation.host import DIRECTORY, Host
 from tests.simulation.network import Network
-from tests.simulation.options import DAMAGE_NONE, Options
+from tests.simulation.options import NEVER, Options
 from tests.simulation.world import World
 
 
@@ -57,19 +57,19 @@ KINDS = {
 
 
 def plan(options: Options) -> list[Fault]:
-    """All faults of a run, in order of time."""
+    """Return all faults of a run in chronological order."""
     faults = []
     for kind, every in KINDS.items():
         mean_ms: float = getattr(options, every)
         random = Random(f"plan {kind} {options.seed}")
         at_ms = 2500.0
-        while mean_ms != DAMAGE_NONE and (at_ms := at_ms + random.expovariate(1 / mean_ms)) < 1000 + options.safety_ms:
+        while mean_ms != NEVER and (at_ms := at_ms + random.expovariate(1 / mean_ms)) < 1000 + options.safety_ms:
             faults.append(Fault(at_ms, kind, len(faults)))
     return sorted(faults, key=lambda fault: fault.at_ms)
 
 
 class Faults:
-    """Carries out a plan."""
+    """Injects the planned faults. Each kind has a method of the same name, and that name seeds its random generator."""
 
     def __init__(self, world: World, network: Network, hosts: list[Host], faults: list[Fault]) -> None:
         self.world = world
@@ -77,28 +77,28 @@ class Faults:
         self.hosts = hosts
         lossy = Random(f"lossy {world.options.seed}").sample(hosts, (len(hosts) - 1) // 2)
         self._lossy = lossy
-        self._unpunctual = Random(f"clocks {world.options.seed}").sample(hosts, (len(hosts) - 1) // 2)
-        for host in self._unpunctual:
+        self._skewed = Random(f"clocks {world.options.seed}").sample(hosts, (len(hosts) - 1) // 2)
+        for host in self._skewed:
             host.wall_clock_drifts = world.options.wall_clocks_drift
-        self.rotten: set[Host] = set()
+        self.corrupted: set[Host] = set()
         self._copies: dict[Host, MemoryDisk] = {}
         actions: dict[str, Callable[[Random], None]] = {kind: getattr(self, f"_{kind}") for kind in KINDS}
         for fault in faults:
             random = Random(f"fault {fault.kind} {fault.at_ms} {world.options.seed}")
-            world.at(fault.at_ms, self._happen, actions[fault.kind], fault.kind, random)
+            world.at(fault.at_ms, self._inject, actions[fault.kind], fault.kind, random)
 
-    def _happen(self, action: Callable[[Random], None], kind: str, random: Random) -> None:
+    def _inject(self, action: Callable[[Random], None], kind: str, random: Random) -> None:
         self.world.count(kind)
         action(random)
 
     def _pick(self, random: Random) -> Host:
-        """Any member; a leader more often than its share."""
+        """Pick a random member, with a bias toward the leader."""
         leaders = [host for host in self.hosts if host.node and host.node.raft.leading]
         return random.choice(leaders if leaders and random.random() < 0.4 else self.hosts)
 
     def _restart_later(self, host: Host, random: Random) -> None:
-        waits = (1, 1, 5, 50) if self.world.options.restarts_quickly else (1, 50, 300, 1500)
-        self.world.after(random.choice(waits), host.start)
+        delays_ms = (1, 1, 5, 50) if self.world.options.restarts_quickly else (1, 50, 300, 1500)
+        self.world.after(random.choice(delays_ms), host.start)
 
     # Processes
 
@@ -130,14 +130,14 @@ class Faults:
             if leader is not None and leader.raft.peers and not leader.is_transferring:
                 target = random.choice(leader.raft.peers)
                 refusal = leader.request_transfer(target)
-                self.world.say(f"{host.id} is asked to transfer leadership to {target}: {refusal or 'started'}")
+                self.world.log(f"{host.id} is asked to transfer leadership to {target}: {refusal or 'started'}")
                 self.world.count("transfers refused" if refusal else "transfers started")
                 host.post_all([])
 
     def _clock(self, random: Random) -> None:
-        """Of a minority, whoever leads."""
-        if self._unpunctual:
-            host = random.choice(self._unpunctual)
+        """Step the wall clock of one member of a fixed minority, which may include the leader."""
+        if self._skewed:
+            host = random.choice(self._skewed)
             host.wall_offset_ms += random.choice((-3_600_000.0, 1000.0, -1000.0, 86_400_000.0))
 
     def _all_clocks(self, random: Random) -> None:
@@ -146,14 +146,14 @@ class Faults:
         self.world.after(random.choice((20, 300, 1000)), self._set_all_clocks, 0.0)
 
     def _set_all_clocks(self, ahead_ms: float) -> None:
-        self.world.say(f"all wall clocks are ahead by {ahead_ms:.0f} ms")
+        self.world.log(f"all wall clocks are ahead by {ahead_ms:.0f} ms")
         self.world.clocks_ahead_ms = ahead_ms
 
     def _upgrade(self, random: Random) -> None:
         held = [host for host in self.hosts if host.version_max < versions.SUPPORTED]
         if held:
             host = random.choice(held)
-            self.world.say(f"{host.id} stops holding the cluster version back")
+            self.world.log(f"{host.id} stops holding the cluster version back")
             host.version_max = versions.SUPPORTED
             host.crash(loses_power=False)
             self._restart_later(host, random)
@@ -167,70 +167,77 @@ class Faults:
         one = self._pick(random).id
         rest = [each for each in ids if each != one]
         other = random.choice(rest)
-        waiters = set(random.sample(ids, random.randint(1, len(ids) - 1)))
+        group = set(random.sample(ids, random.randint(1, len(ids) - 1)))
         shapes = (
             {(one, each) for each in rest} | {(each, one) for each in rest},
             {(one, other)},
             {(one, other), (other, one)},
             {(each, one) for each in rest},
             {(one, each) for each in rest},
-            {(a, b) for a in ids for b in ids if (a in waiters) != (b in waiters)},
+            {(a, b) for a in ids for b in ids if (a in group) != (b in group)},
         )
         pairs = random.choice(shapes)
-        self.world.say(f"blocked: {sorted(pairs)}")
+        self.world.log(f"blocked: {sorted(pairs)}")
         self.network.block(pairs)
         self.world.after(random.choice((100, 700, 2000, 4000)), self.network.unblock, pairs)
 
     def _break(self, random: Random) -> None:
-        whole = [each for each in self.network.connections if all(each.is_open) and not each.is_broken]
-        if whole:
-            connection = random.choice(whole)
-            self.world.say(f"breaks: {connection!r}")
+        intact = [each for each in self.network.connections if all(each.is_open) and not each.is_broken]
+        if intact:
+            connection = random.choice(intact)
+            self.world.log(f"breaks: {connection!r}")
             self.network.break_one(connection)
 
     # Disks
 
     def _disk_failure(self, random: Random) -> None:
-        """The next fsync or write of a member fails."""
+        """Make one of a member's next disk operations fail."""
         host = random.choice(self.hosts)
         if host.is_up:
             position = len(host.disk.calls) + random.randint(0, 6)
             host.disk.fail_at[position] = OSError(errno.EIO, "Input/output error")
 
     def _fill(self, random: Random) -> None:
-        """The disk of a member, or of all, is full for a while, but for some bytes."""
+        """Temporarily fill one member's disk or all disks, leaving at most a few bytes free."""
         victims = self.hosts if random.random() < 0.3 else [self._pick(random)]
         for host in victims:
             host.disk.room = host.disk.bytes_used + random.choice((0, 0, 100, 5000))
-            host.disk.size_in_all = random.choice((0, 16 * 2000))  # little is left below 2,000 bytes, or never
-            self.world.say(f"{host.id}: the disk is full")
-            self.world.after(random.choice((50, 500, 2000)), self._make_room, host)
-            may_rot = self.world.options.rot_every_ms != DAMAGE_NONE and host in self._lossy
-            if may_rot and self._can_be_spared(host) and rot.corrupt_newest_checkpoint(host.disk, DIRECTORY, random):
-                self._spoiled(host)
-                self.world.say(f"{host.id}: the newest checkpoint is corrupt")
+            host.disk.size_in_all = random.choice((0, 16 * 2000))  # Space counts as low below 2,000 bytes, or never.
+            self.world.log(f"{host.id}: the disk is full")
+            self.world.after(random.choice((50, 500, 2000)), self._free_space, host)
+            may_corrupt = self.world.options.rot_every_ms != NEVER and host in self._lossy
+            if (
+                may_corrupt
+                and self._can_be_spared(host)
+                and rot.corrupt_newest_checkpoint(host.disk, DIRECTORY, random)
+            ):
+                self._mark_corrupted(host)
+                self.world.log(f"{host.id}: the newest checkpoint is corrupt")
 
-    def _make_room(self, host: Host) -> None:
+    def _free_space(self, host: Host) -> None:
         host.disk.room = None
 
     def _set_back(self, random: Random) -> None:
-        """Some members, or all, get the disks again that they have now: as when volumes are restored from a snapshot,
-        the nodes being stopped. They have forgotten what they have acknowledged, and whom they have voted for."""
+        """Copy some or all disks, and later stop the nodes and roll those disks back, as a volume snapshot restore
+        does.
+
+        The affected members lose acknowledged records and votes.
+        """
         if self._copies:
             return
         for host in random.sample(self.hosts, random.randint(1, len(self.hosts))):
             self._copies[host] = host.disk.after_crash(random.choice(MODELS), random.getrandbits(32))
-        self.world.after(random.choice((300, 1000, 2500)), self._put_back, random)
+        self.world.after(random.choice((300, 1000, 2500)), self._restore_copies, random)
 
-    def _put_back(self, random: Random) -> None:
+    def _restore_copies(self, random: Random) -> None:
         if not self.world.is_faulty:
             return
-        self.world.forgot = self.world.tick()
+        self.world.rolled_back_at = self.world.tick()
         for host in self.hosts:
             host.crash(loses_power=False)
             self._restart_later(host, random)
         for host, disk in self._copies.items():
-            self.world.say(f"{host.id} is set back")
+            self.world.log(f"{host.id} is set back")
             host.disk = disk
 
     def _wipe(self, random: Random) -> None:
@@ -243,8 +250,7 @@ class Faults:
             self._restart_later(host, random)
 
     def _rot(self, random: Random) -> None:
-        """Some bytes of a file, or of several, are others, or a segment cannot be read at a place. The process lives
-        on, or is started anew and finds it."""
+        """Corrupt bytes in one or more files, or make part of a segment unreadable. The node may then be restarted."""
         host = random.choice(self._lossy) if self._lossy else None
         if host is None or not self._can_be_spared(host):
             return
@@ -256,20 +262,23 @@ class Faults:
             file = host.disk.file(DIRECTORY / name)
             at = random.randrange(size)
             end = min(size, at + random.choice((1, 1, 16, 600)))
-            self._spoiled(host)
-            if name not in rot.NOTES and random.random() < 0.2:
+            self._mark_corrupted(host)
+            if name not in rot.METADATA_FILES and random.random() < 0.2:
                 file.unreadable.update(range(at, end))
-                self.world.say(f"{host.id}: {name} can not be read at offset {at}")
+                self.world.log(f"{host.id}: {name} can not be read at offset {at}")
             else:
-                rot.spoil(file, at, end, random)
-                self.world.say(f"{host.id}: {name} rots from offset {at} to {end}")
+                rot.corrupt_bytes(file, at, end, random)
+                self.world.log(f"{host.id}: {name} rots from offset {at} to {end}")
         if random.random() < 0.7 and host.is_up:
             host.crash(loses_power=random.random() < 0.5)
             self._restart_later(host, random)
 
     def _forge(self, random: Random) -> None:
-        """A member comes back with another history in which everything verifies. All others can tell: they have the
-        records in question. Who has not would believe it, if it led."""
+        """Restart a member with a diverged log whose checksums are valid.
+
+        All other members must have the original records. A member without them would accept the forged ones from a
+        leader.
+        """
         host = self._lossy[0] if len(self._lossy) == 1 else None
         if host is None or not self._can_be_spared(host) or not (host.node and host.node.raft.may_vote):
             return
@@ -277,28 +286,28 @@ class Faults:
         if mark is None or not all(rot.holds(other.disk, DIRECTORY, mark) for other in self.hosts):
             return
         host.crash(loses_power=False)
-        is_as_it_was = rot.mark_of(host.disk, DIRECTORY) == mark  # else it speaks of records that others may lack
-        forged = rot.forge(host.disk, DIRECTORY, random) if is_as_it_was else {}
+        is_unchanged = rot.mark_of(host.disk, DIRECTORY) == mark  # A newer marker may cover records that peers lack.
+        forged = rot.forge(host.disk, DIRECTORY, random) if is_unchanged else {}
         if forged:
             host.forged |= forged.keys()
             host.replaced |= set(forged.values())
-            self._spoiled(host)
-            self.world.say(f"{host.id}: {len(forged)} records are others now")
+            self._mark_corrupted(host)
+            self.world.log(f"{host.id}: {len(forged)} records are others now")
             self.world.count("forged logs")
         self._restart_later(host, random)
 
-    def _spoiled(self, host: Host) -> None:
-        self.rotten.add(host)
-        host.is_spoiled = True
+    def _mark_corrupted(self, host: Host) -> None:
+        self.corrupted.add(host)
+        host.is_corrupted = True
 
     def _can_be_spared(self, host: Host) -> bool:
-        """Whether the others can elect a leader without it: who is set aside comes back through one."""
+        """Whether the others can elect a leader without this host. A non-voter needs a leader to rejoin."""
         voters = [other for other in self.hosts if other is not host and other not in self._lossy and _may_vote(other)]
         return len(voters) > len(self.hosts) // 2
 
 
 def _may_vote(host: Host) -> bool:
-    """As its disk says, durably."""
+    """Whether the host's durable metadata makes it a voter."""
     directory = host.disk.synced.get(str(DIRECTORY), {})
     file = directory.get("identity")
     try:

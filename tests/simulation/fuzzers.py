@@ -9,128 +9,134 @@ from collections.abc import Sequence
 
 from kvnode.node.sessions.gate import changes_user
 from kvnode.store.limits import Limits
-from tests.checker.conversation import Asked, Conversation, Unexpected
+from tests.checker.conversation import Conversation, PendingRequest, UnexpectedReply
 from tests.simulation.checks import Checks
-from tests.simulation.clients import ANSWER_MS_MAX, after_timeout, answer_ms, some_node
+from tests.simulation.clients import ANSWER_MS_MAX, after_timeout, answer_ms, pick_node
 from tests.simulation.host import KEY_BYTES_MAX, REQUEST_BYTES_MAX, VALUE_BYTES_MAX, Host
 from tests.simulation.network import Connection, Network
 from tests.simulation.world import Violation, World
 
-DUE_MAX = 40
-"""Who is owed more replies than this waits for some."""
+PENDING_MAX = 40
+"""A fuzzer stops sending while this many replies are pending."""
 LIMITS = Limits(KEY_BYTES_MAX, VALUE_BYTES_MAX)
 
 
 class Fuzzer:
     def __init__(self, world: World, network: Network, hosts: Sequence[Host], number: int, checks: Checks) -> None:
         self.id = f"fuzzer{number}"
-        """Its address as well."""
+        """Also serves as the client's address."""
         self.world = world
         self.network = network
         self.hosts = hosts
         self.checks = checks
         self.random = world.random(self.id)
         self.is_done = False
-        self._says_left = world.options.says_max
+        self._sends_left = world.options.fuzzer_sends_max
         self._connections = 0
         self._connection: Connection | None = None
-        self._talk: Conversation
-        self._rest = b""
-        """What it has begun to say."""
+        self._conversation: Conversation
+        self._unsent = b""
+        """The rest of a partly sent pipeline."""
 
     def __repr__(self) -> str:
-        return f"{self.id} at {self._connection!r}: {self._talk!r}" if self._connection else f"{self.id} is away"
+        return (
+            f"{self.id} at {self._connection!r}: {self._conversation!r}"
+            if self._connection
+            else f"{self.id} is disconnected"
+        )
 
     @property
-    def has_asked_all(self) -> bool:
-        return self._says_left <= 0 and not self.pending
+    def is_finished(self) -> bool:
+        return self._sends_left <= 0 and not self.pending
 
     @property
-    def pending(self) -> list[Asked]:
-        return self._talk.due() if self._connection is not None else []
+    def pending(self) -> list[PendingRequest]:
+        return self._conversation.due() if self._connection is not None else []
 
     def connect(self) -> None:
-        if self._connection is not None or self.has_asked_all or self.is_done:
+        if self._connection is not None or self.is_finished or self.is_done:
             return
-        host = some_node(self.hosts, self.random)
+        host = pick_node(self.hosts, self.random)
         if host is None:
             self.world.after(300, self.connect)
             return
         options = self.world.options
         self._connections += 1
-        self._rest = b""
-        self._talk = Conversation(
+        self._unsent = b""
+        self._conversation = Conversation(
             self.random,
             b"%b.%d." % (self.id.encode(), self._connections),
             LIMITS,
             REQUEST_BYTES_MAX,
-            may_flush=options.flushes or self.world.forgot is not None,
+            may_flush=options.flushes or self.world.rolled_back_at is not None,
             victims=tuple(b"fuzzer%d" % number for number in range(options.fuzzers)) if options.kills else (),
             on_seq=lambda seq: self.checks.on_seq(seq, self),
         )
         connection = self._connection = Connection(self.network, (self, host), (0, host.next_id()), "")
         host.on_client(connection)
-        self._go_on(connection)
+        self._step(connection)
 
-    def go_on(self, says: int) -> None:
-        """So many times more, now that all is healed."""
-        self._says_left = says
+    def set_remaining(self, sends: int) -> None:
+        """Limit the fuzzer to `sends` more writes after the faults have stopped."""
+        self._sends_left = sends
         self.connect()
 
-    def _go_on(self, connection: Connection) -> None:
-        """Say something, or do something else that people do."""
-        random, talk = self.random, self._talk
-        if connection is not self._connection or talk.is_over:
+    def _step(self, connection: Connection) -> None:
+        """Send more data. Occasionally disconnect, half-close the connection or stop reading."""
+        random, conversation = self.random, self._conversation
+        if connection is not self._connection or conversation.is_over:
             return
-        if self.is_done or (self._says_left <= 0 and not talk.due()):
+        if self.is_done or (self._sends_left <= 0 and not conversation.due()):
             self._leave(connection)
             return
-        if self._says_left > 0 and len(talk.asked) < DUE_MAX:
-            self._say(connection)
+        if self._sends_left > 0 and len(conversation.asked) < PENDING_MAX:
+            self._send(connection)
         chance = random.random()
-        if talk.is_over:
+        if conversation.is_over:
             after_timeout(connection, self._answer_ms(), self._check_closed, connection)
         elif chance < 0.02:
             self._leave(connection)
         elif chance < 0.04:
-            talk.leave()
+            conversation.leave()
             self.network.finish(connection, 0)
             after_timeout(connection, self._answer_ms(), self._check_closed, connection)
         elif chance < 0.06:
             connection.ends[1].on_backed_up(connection, is_backed_up=True)
             self.world.after(random.random() * 500, connection.ends[1].on_backed_up, connection, False)
-        self.world.after(random.expovariate(1 / self.world.options.think_ms), self._go_on, connection)
+        self.world.after(random.expovariate(1 / self.world.options.think_ms), self._step, connection)
 
-    def _say(self, connection: Connection) -> None:
-        """Some commands, or a part of them."""
-        self._says_left -= 1
-        data = self._rest or self._talk.say(self.world.options.pipeline)
+    def _send(self, connection: Connection) -> None:
+        """Send a pipeline or a part of it."""
+        self._sends_left -= 1
+        data = self._unsent or self._conversation.generate(self.world.options.pipeline)
         end = self.random.randrange(len(data)) + 1 if self.random.random() < 0.2 else len(data)
-        data, self._rest = data[:end], data[end:]
-        self._talk.sent(data)
+        data, self._unsent = data[:end], data[end:]
+        self._conversation.sent(data)
         self.network.write(connection, 0, data)
-        after_timeout(connection, self._answer_ms(), self._check_answered, connection, self._talk.count)
+        after_timeout(connection, self._answer_ms(), self._check_answered, connection, self._conversation.count)
 
     def _answer_ms(self) -> float:
         """The commands behind a blocking one, or behind AUTH, HELLO or RESET, get a new deadline when it ends."""
-        waits_ms = ANSWER_MS_MAX * sum(asked.blocks or changes_user(asked.command[0]) for asked in self._talk.asked)
-        return answer_ms(asked.command for asked in self._talk.asked) + waits_ms
+        waits_ms = ANSWER_MS_MAX * sum(
+            asked.blocks or changes_user(asked.command[0]) for asked in self._conversation.asked
+        )
+        return answer_ms(asked.command for asked in self._conversation.asked) + waits_ms
 
     def _leave(self, connection: Connection) -> None:
         self.network.close(connection, 0)
-        self._lose()
+        self._on_disconnect()
 
-    def _lose(self) -> None:
+    def _on_disconnect(self) -> None:
         self._connection = None
         self.world.after(self.random.choice((1, 20, 200)), self.connect)
 
-    # What comes back
+    # Replies
 
     def on_data(self, connection: Connection, data: bytes) -> None:
         if connection is self._connection:
             try:
-                self._talk.heard(data)
-            except Unexpected as error:
+                self._conversation.received(data)
+            except UnexpectedReply as error:
                 self._fail(connection, str(error))
 
     def on_closed(self, connection: Connection) -> None:
@@ -138,14 +144,18 @@ class Fuzzer:
             return
         if connection.ends[1].must_serve(connection) and not self.world.options.kills:
             try:
-                self._talk.closed()
-            except Unexpected as error:
+                self._conversation.closed()
+            except UnexpectedReply as error:
                 self._fail(connection, str(error))
-        self._lose()
+        self._on_disconnect()
 
     def _check_answered(self, connection: Connection, count: int) -> None:
-        if connection is self._connection and connection.ends[1].must_answer(connection) and self._talk.due(count):
-            self._fail(connection, f"no reply to {self._talk.due(count)[0]}")
+        if (
+            connection is self._connection
+            and connection.ends[1].must_answer(connection)
+            and self._conversation.due(count)
+        ):
+            self._fail(connection, f"no reply to {self._conversation.due(count)[0]}")
 
     def _check_closed(self, connection: Connection) -> None:
         if connection is self._connection and connection.ends[1].must_answer(connection):

@@ -23,16 +23,16 @@ from tests.simulation.world import SLOW_DISK_TRANSFERS, Violation, World
 
 DIRECTORY = Path("/data")
 DRAIN_MS = 4500.0
-QUIET = ("log read again", "link dropped")
-"""Notes that would fill a trace."""
+UNTRACED_EVENTS = ("log read again", "link dropped")
+"""Server log events that would flood the trace."""
 KEY_BYTES_MAX, VALUE_BYTES_MAX, REQUEST_BYTES_MAX = 200, 16_384, 4096
 BUSY_TURNS_MAX = 10_000
-"""In a row that each ask for the next one at once: work that would take this many is never there."""
-START_AGAIN_MS = (20.0, 100.0, 500.0)
+"""The limit on consecutive turns that each request another turn immediately. No legitimate work needs this many."""
+RESTART_DELAYS_MS = (20.0, 100.0, 500.0)
 
 
 class Host(Machine):
-    """`node` is None while the machine is down or set aside."""
+    """A machine in the simulation. `node` is None while it is down or in repair mode."""
 
     def __init__(self, world: World, network: Network, member: Member, members: tuple[Member, ...]) -> None:
         self.world = world
@@ -51,11 +51,11 @@ class Host(Machine):
         self.before_turn: Callable[[Host, list[Event]], None] = lambda host, events: None
         self.retired: list[MemoryDisk] = []
         """Disks that were wiped."""
-        self.forged: set[int] = set()  # checksums of records, and of those that they have replaced
+        self.forged: set[int] = set()  # the checksums of the records that were forged into this log
         self.replaced: set[int] = set()
-        """Checksums of records that nobody ever wrote, and that were put into this log."""
-        self.is_spoiled = False
-        """Whether something was ever changed on this disk that nobody had written."""
+        """The checksums of the records that the forged ones replaced."""
+        self.is_corrupted = False
+        """Whether this disk was ever corrupted."""
 
     def _forget(self) -> None:
         super()._forget()
@@ -76,16 +76,16 @@ class Host(Machine):
         return self.machine.channels if self.machine else ()
 
     @property
-    def is_well(self) -> bool:
-        """Nothing keeps this machine from taking part, nor its log from being the cluster's."""
+    def is_healthy(self) -> bool:
+        """Whether the node is a running voter with an intact, responsive disk that has free space."""
         node = self.node
-        if node is None or self.is_paused or self.stopping_since_ms is not None or self.is_spoiled:
+        if node is None or self.is_paused or self.stopping_since_ms is not None or self.is_corrupted:
             return False
         return node.raft.may_vote and self.disk.room is None and self.stalls_until_ms < self.world.now_ms
 
     @property
     def now_ms(self) -> float:
-        """Of this machine's monotonic clock."""
+        """The time on this machine's monotonic clock."""
         return self.world.now_ms * self._clock_rate + self._clock_offset_ms
 
     @property
@@ -93,7 +93,7 @@ class Host(Machine):
         elapsed_ms = self.world.now_ms * (self._clock_rate if self.wall_clock_drifts else 1)
         return EPOCH_MS + elapsed_ms + self.wall_offset_ms + self.world.clocks_ahead_ms
 
-    # Lives
+    # Process lifecycle
 
     def start(self) -> None:
         if self.is_up:
@@ -110,20 +110,20 @@ class Host(Machine):
             return
         except LogError as error:
             if isinstance(error, DamageError) and error.damage.path.name == "identity":
-                self.world.count("directories moved away")  # nothing says whose it is: the operator does as advised
+                self.world.count("directories moved away")  # The operator follows the error's advice.
                 self.wipe()
-                self.world.after(self.random.choice(START_AGAIN_MS), self.start)
+                self.world.after(self.random.choice(RESTART_DELAYS_MS), self.start)
                 return
             if self.disk.room is None:
                 raise Violation(f"a node refuses to start: {self.id}: {error}") from error
-            self.world.count("starts without room")
-            self.world.say(f"{self.id} can not start: {error}")
-            self.world.after(self.random.choice(START_AGAIN_MS), self.start)
+            self.world.count("starts on a full disk")
+            self.world.log(f"{self.id} can not start: {error}")
+            self.world.after(self.random.choice(RESTART_DELAYS_MS), self.start)
             return
         node = self.node
         if node is not None:
             node.raft.options = options.raft_options(node.raft.options)
-        world.say(f"{self.id} starts life {self.life}: {self.machine!r}")
+        world.log(f"{self.id} starts life {self.life}: {self.machine!r}")
         for peer in self.network_hosts():
             for channel in ("control", "data", "records"):
                 world.after(self.random.random() * 5, self.network.dial, self, self.life, peer, channel)
@@ -157,41 +157,41 @@ class Host(Machine):
         )
         log_options = LogOptions(segment_bytes=options.segment_bytes, reserve_bytes=options.reserve_bytes)
         random = Random(self.random.getrandbits(64))
-        self.open(config, log_options, random, self.now_ms, self.wall_ms, self._require_spoiled)
+        self.open(config, log_options, random, self.now_ms, self.wall_ms, self._require_corrupted)
         if isinstance(self.machine, RepairMode):
-            self.world.count("lives set aside")
+            self.world.count("starts in repair mode")
         elif self.node is not None and options.reply_bytes_max < 1000:
             # A third of the time, memory is so tight that larger requests and replies have to wait.
             held = config.client_memory_limit * 7 // 8
             self.node.sessions.memory.shared.append(lambda: held if self.now_ms % 900 < 300 else 0)
         self._retry_writing(self.life)
 
-    def _require_spoiled(self, what: str) -> None:
-        """What a crash leaves is no damage: a node that lost nothing keeps its vote."""
-        if not self.is_spoiled:
-            raise Violation(f"S11 {self.id} takes for damage what a crash has left: {what}")
+    def _require_corrupted(self, what: str) -> None:
+        """S11: Recovery must not mistake the effects of a crash for corruption."""
+        if not self.is_corrupted:
+            raise Violation(f"S11 {self.id} reports corruption after a mere crash: {what}")
 
-    def _end(self, *, silently: bool = False, whole: bool = False) -> None:
+    def _exit(self, *, silently: bool = False, flushed: bool = False) -> None:
         self.machine = None
         for table in (self.connections, self.clients):
             for connection in list(table.values()):
                 side = connection.side_of(self)
                 quiet = silently and connection.is_between_members
-                self.network.abandon(connection, side, silently=quiet, whole=whole)
+                self.network.abandon(connection, side, silently=quiet, flushed=flushed)
         self._forget()
 
     def crash(self, *, loses_power: bool) -> None:
-        """In the middle of whatever the disk was doing."""
+        """Kill the process, interrupting any disk operation in progress."""
         if not self.is_up:
             return
-        self.world.say(f"{self.id} {'loses power' if loses_power else 'is killed'}")
+        self.world.log(f"{self.id} {'loses power' if loses_power else 'is killed'}")
         self._interrupt_writing()
         model = self.random.choice(MODELS) if loses_power else "kept"
         self._lose_cache(model)
-        self._end(silently=loses_power)
+        self._exit(silently=loses_power)
 
     def _lose_cache(self, model: str) -> None:
-        """The disk that the next life finds; it is as full as it was."""
+        """Replace the disk with its state after a crash. Space limits and unreadable ranges persist."""
         room, size = self.disk.room, self.disk.size_in_all
         unreadable = {name: file.unreadable for name, file in self.disk.cached.get(str(DIRECTORY), {}).items() if file}
         self.disk = self.disk.after_crash(model, self.random.getrandbits(32))
@@ -208,17 +208,17 @@ class Host(Machine):
             self.writing.perform(self._ops)
 
     def _fail(self, error: BaseException) -> None:
-        """The disk failed: the process ends at once. What an fsync did not confirm may be lost."""
-        self.world.say(f"{self.id} ends: {error}")
-        self.world.count("ended by its disk")
+        """Exit immediately after a disk error. Unsynced data may be lost."""
+        self.world.log(f"{self.id} ends: {error}")
+        self.world.count("exits after a disk error")
         self._lose_cache(self.random.choice(MODELS))
-        self._end()
-        self.world.after(self.random.choice(START_AGAIN_MS), self.start)
+        self._exit()
+        self.world.after(self.random.choice(RESTART_DELAYS_MS), self.start)
 
     def stop(self) -> None:
-        """SIGTERM."""
+        """Shut down gracefully, as after SIGTERM."""
         if self.is_up and self.stopping_since_ms is None and not self.is_paused:
-            self.world.say(f"{self.id} is told to stop")
+            self.world.log(f"{self.id} is told to stop")
             self.stopping_since_ms = self.world.now_ms
             self.post("on_shutdown")
             self.world.after(DRAIN_MS, self._post_turn)
@@ -233,21 +233,21 @@ class Host(Machine):
         with suppress(LogError):
             self.writing.perform(self._ops)
             self.log.close()
-        self.world.say(f"{self.id} has stopped")
+        self.world.log(f"{self.id} has stopped")
         self._lose_cache("kept")
-        self._end(whole=True)
+        self._exit(flushed=True)
         self.world.after(self.random.uniform(50, 1500), self.start)
         return True
 
     def pause(self) -> None:
-        """SIGSTOP."""
+        """Suspend the process, as after SIGSTOP."""
         if self.is_up and not self.is_paused:
-            self.world.say(f"{self.id} is paused")
+            self.world.log(f"{self.id} is paused")
             self.is_paused = True
 
     def resume(self, life: int) -> None:
         if self.is_paused and self.life == life:
-            self.world.say(f"{self.id} goes on")
+            self.world.log(f"{self.id} goes on")
             self.is_paused = False
             self.stalls_until_ms = max(self.stalls_until_ms, self.world.now_ms + 1)
             for connection in self.clients.values():
@@ -255,8 +255,8 @@ class Host(Machine):
             self._post_turn()
 
     def wipe(self) -> None:
-        """A new disk in a machine that is down."""
-        self.world.say(f"{self.id} is wiped")
+        """Give a stopped machine an empty disk."""
+        self.world.log(f"{self.id} is wiped")
         self.retired.append(self.disk)
         self.disk = MemoryDisk()
 
@@ -297,7 +297,7 @@ class Host(Machine):
         is_due = wait_ms <= 0 and self.node is not None and self.node.raft.may_vote
         self._busy_turns = self._busy_turns + 1 if outputs.wants_turn or is_due else 0
         if self._busy_turns > BUSY_TURNS_MAX:
-            raise Violation(f"S14 {self!r} asks for one turn after the other, and does not come to an end")
+            raise Violation(f"S14 {self!r} is in a busy loop")
         due_ms = self.world.now_ms + max(wait_ms, 0.01)
         if due_ms < 1e15 and (self._timer_ms is None or self._timer_ms > due_ms):
             self._timer_ms = due_ms
@@ -305,11 +305,11 @@ class Host(Machine):
         self._maybe_stopped()
 
     def _restart(self) -> None:
-        """As the runtime: everything is closed, the log is opened anew in the same process."""
+        """Close everything and reopen the log in the same process, as the runtime does."""
         self.world.count("restarts in the process")
         with suppress(LogError):
             self.log.close()
-        self._end(whole=True)
+        self._exit(flushed=True)
         self.start()
 
     def carry_out(self, outputs: Outputs) -> None:
@@ -318,32 +318,32 @@ class Host(Machine):
                 for record in op.records if isinstance(op, AppendRecords) else ():
                     self.world.records[record.last_seq, record.checksum] = record
             self._ops += outputs.disk
-            self._go_on_writing()
+            self._schedule_write()
         if outputs.reads:
             self._reads += outputs.reads
-            self._go_on_reading()
-        for fold in outputs.checkpoint_jobs:
-            self.world.after(10 * self._delay_ms(), self._fold, self.life, fold)
+            self._schedule_read()
+        for job in outputs.checkpoint_jobs:
+            self.world.after(10 * self._delay_ms(), self._run_checkpoint_job, self.life, job)
         for session_id in outputs.client_reading or ():
             if session_id in self.clients:
                 self.clients[session_id].was_held = True
         super().carry_out(outputs)
         for level, text, fields in outputs.log_events:
             if text.startswith("checkpoints differ"):
-                raise Violation(f"S17 of the same log other bytes are made: {fields}")
-            if text.startswith("set aside: this log is not") and self.world.forgot is not None:
-                self.world.forgot = self.world.tick()  # up to now it has answered in good faith
-                self.is_spoiled |= fields["after_seq"] == 0  # a crash while all of it goes leaves what looks damaged
-                # Its checkpoints may all go with what is cut: a log that begins later then lacks its front.
-                self.is_spoiled |= self.node is not None and self.node.raft.index.base_seq > 0
+                raise Violation(f"S17 the same log produced different checkpoints: {fields}")
+            if text.startswith("set aside: this log is not") and self.world.rolled_back_at is not None:
+                self.world.rolled_back_at = self.world.tick()  # Its replies so far may come from the lost history.
+                self.is_corrupted |= fields["after_seq"] == 0  # A crash in this truncation can look like corruption.
+                # The truncation may delete all checkpoints, which leaves a compacted log without its prefix.
+                self.is_corrupted |= self.node is not None and self.node.raft.index.base_seq > 0
             if text == "handing over leadership" and str(fields.get("because")).startswith("the disk is slow"):
                 self.world.count(SLOW_DISK_TRANSFERS)
             if text == "cluster time corrected":
                 self.world.count("time corrections")
             if text.startswith("fetching a checkpoint"):
                 self.world.count("checkpoints fetched")
-            if not text.startswith(QUIET):
-                self.world.say(f"{self.id} {level} {text} {fields}")
+            if not text.startswith(UNTRACED_EVENTS):
+                self.world.log(f"{self.id} {level} {text} {fields}")
 
     def send(self, connection: Connection, data: bytes) -> None:
         self.network.write(connection, connection.side_of(self), data)
@@ -364,7 +364,7 @@ class Host(Machine):
             return wait_ms
         return self.random.expovariate(1 / options.disk_ms)
 
-    def _go_on_writing(self) -> None:
+    def _schedule_write(self) -> None:
         if not self._is_writing and self._ops:
             self._is_writing = True
             self.world.after(self._delay_ms(), self._write, self.life)
@@ -382,7 +382,7 @@ class Host(Machine):
         except DiskError as error:
             self._fail(error)
             return
-        self._go_on_writing()
+        self._schedule_write()
         self._retry_writing(life)
 
     def _retry_writing(self, life: int) -> None:
@@ -400,7 +400,7 @@ class Host(Machine):
             return
         self._retry_writing(life)
 
-    def _go_on_reading(self) -> None:
+    def _schedule_read(self) -> None:
         if not self._is_reading and self._reads:
             self._is_reading = True
             self.world.after(self._delay_ms(), self._read, self.life)
@@ -415,23 +415,23 @@ class Host(Machine):
         except DiskError as error:
             self._fail(error)
             return
-        self._go_on_reading()
+        self._schedule_read()
 
-    def _fold(self, life: int, fold: Any) -> None:
-        """Another process, which ends with this one."""
+    def _run_checkpoint_job(self, life: int, job: Any) -> None:
+        """Run a job of the checkpoint process, which exits with the node."""
         if self.life != life or not self.is_up:
             return
         if self.random.random() < 0.1:
             self.disk.stop_at = len(self.disk.calls) + self.random.randint(0, 12)
             with suppress(PowerCut):
-                fold.perform(self.log)
+                job.perform(self.log)
             self.disk.stop_at = None
-            self.world.count("folds interrupted")
+            self.world.count("checkpoints interrupted")
             self.crash(loses_power=self.random.random() < 0.5)
-            self.world.after(self.random.choice(START_AGAIN_MS), self.start)
+            self.world.after(self.random.choice(RESTART_DELAYS_MS), self.start)
             return
         self.world.count("checkpoints")
-        self.post_all([fold.perform(self.log)])
+        self.post_all([job.perform(self.log)])
 
     # Connections
 
@@ -449,13 +449,13 @@ class Host(Machine):
             self.post("on_client", connection.ids[1], connection.ends[0].id)
 
     def must_serve(self, connection: Connection) -> bool:
-        """Whether it is still the life that this client knows, and means to go on."""
+        """Whether the process that accepted this connection is still running and not shutting down."""
         return self.is_up and self.life == connection.lives[1] and self.stopping_since_ms is None
 
     def must_answer(self, connection: Connection) -> bool:
-        """Whether what a client asked long ago must have been answered: unless time stood still for one of the two."""
-        is_whole = self.must_serve(connection) and all(connection.is_open)
-        return is_whole and not connection.was_held and not self.is_paused
+        """Whether reply deadlines apply to this connection. They do not if the node was paused or held its input."""
+        is_open = self.must_serve(connection) and all(connection.is_open)
+        return is_open and not connection.was_held and not self.is_paused
 
     def on_data(self, connection: Connection, data: bytes) -> None:
         side = connection.side_of(self)
@@ -465,17 +465,17 @@ class Host(Machine):
         if connection.is_between_members:
             self.post("on_link_bytes", number, data)
         elif self.node is None:
-            self.network.close(self.clients.pop(number), 1)  # set aside: it would hear -LOADING
+            self.network.close(self.clients.pop(number), 1)  # A node in repair mode would reply -LOADING.
         else:
             self.hear("on_client_bytes", number, data)
 
     def on_finished(self, connection: Connection) -> None:
-        """The client will send no more."""
+        """Handle a client's half-close."""
         if connection.lives[1] == self.life and self.node is not None:
             self.hear("on_client_eof", connection.ids[1])
 
     def on_backed_up(self, connection: Connection, is_backed_up: bool) -> None:
-        """The client leaves its replies unread."""
+        """Handle a client that stops or resumes reading its replies."""
         if connection.lives[1] == self.life and self.node is not None:
             connection.was_held = True
             self.post("on_client_backed_up", connection.ids[1], is_backed_up)

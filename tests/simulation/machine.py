@@ -36,8 +36,10 @@ EPOCH_MS = 1_700_000_000_000
 
 
 class Machine:
-    """`machine` takes the turns; it is None while no process runs. `connections` are those with members, `clients`
-    those with clients, each by its number here."""
+    """`machine` runs the turns, and is None while no process runs. `life` counts its starts.
+
+    `connections` holds the peer connections and `clients` the client connections, by their local IDs.
+    """
 
     def __init__(self, id: str, members: Sequence[Member], disk: Files, directory: Path) -> None:
         self.id = id
@@ -51,13 +53,13 @@ class Machine:
         self.log: Any = None
         self.wall_offset_ms = 0.0
         self.work_ms = 0.0
-        """What passes between two looks at the stopwatch."""
+        """The simulated time between two readings of the stopwatch."""
         self._stopwatch_s = 0.0
         self._last_id = 0
         self._forget()
 
     def _forget(self) -> None:
-        """What a process knows, and its end takes with it."""
+        """Reset the state that is lost when the process exits."""
         self.events: list[Event] = []
         self.connections: dict[int, Any] = {}
         self.clients: dict[int, Any] = {}
@@ -71,7 +73,7 @@ class Machine:
     def node(self) -> Node | None:
         return self.machine if isinstance(self.machine, Node) else None
 
-    def _look_at_stopwatch(self) -> float:
+    def _read_stopwatch(self) -> float:
         self._stopwatch_s += self.work_ms / 1000
         return self._stopwatch_s
 
@@ -83,7 +85,7 @@ class Machine:
     def whose(self) -> dict[str, Any]:
         return {"cluster_id": self.cluster_id, "node_id": self.id, "members": [each.id for each in self.members]}
 
-    # A life begins
+    # Startup
 
     def open(
         self,
@@ -92,9 +94,9 @@ class Machine:
         random: Random,
         now_ms: float,
         wall_ms: float,
-        on_damage: Callable[[str], None] = lambda what: None,
+        on_corruption: Callable[[str], None] = lambda what: None,
     ) -> None:
-        """Read the log, and begin a life with it."""
+        """Recover the log and create a Node, or a RepairMode if the log has gaps."""
         applier = Applier(KeySpace(Limits(config.key_bytes_max, config.value_bytes_max)))
         try:
             recovered = open_log(
@@ -106,7 +108,7 @@ class Machine:
                 on_record=applier.recover,
             )
         except DamageError as damage:
-            on_damage(str(damage))
+            on_corruption(str(damage))
             if not damage.holes:
                 raise
             from kvnode.log.repair.damaged import DamagedLog
@@ -124,7 +126,7 @@ class Machine:
         else:
             self.log = recovered.log
             if recovered.is_damaged:
-                on_damage("; ".join(recovered.findings))
+                on_corruption("; ".join(recovered.findings))
             self.machine = Node(
                 config,
                 self.cluster_id,
@@ -133,7 +135,7 @@ class Machine:
                 access=self.access,
                 log_counters=tuple,
                 clock=partial(next, count(0.0, 0.001)),
-                stopwatch=self._look_at_stopwatch,
+                stopwatch=self._read_stopwatch,
                 resend=self.resend,
                 random=random,
                 now_ms=now_ms,
@@ -146,10 +148,10 @@ class Machine:
 
     @property
     def now_ms(self) -> float:
-        """Of this machine's monotonic clock."""
+        """The time on this machine's monotonic clock."""
         raise NotImplementedError
 
-    # What it is told
+    # Inputs
 
     def post(self, handler: str, *arguments: Any) -> None:
         self.post_all([(handler, arguments)])
@@ -170,24 +172,24 @@ class Machine:
             raise Violation(f"retention at {self.id} has kept only corrupt checkpoints: {kept}")
 
     def hear(self, handler: str, number: int, *arguments: Any) -> None:
-        """From the connection of a client, unless the node has asked not to."""
+        """Post an event from a client connection, or hold it while the node has paused reading."""
         if number in self._held:
             self._held[number].append((handler, (number, *arguments)))
         else:
             self.post(handler, number, *arguments)
 
-    # What it wants
+    # Outputs
 
     def send(self, connection: Any, data: bytes) -> None:
-        """To a member."""
+        """Send data to a peer."""
         raise NotImplementedError
 
     def reply(self, connection: Any, data: bytes) -> None:
-        """To a client."""
+        """Send data to a client."""
         raise NotImplementedError
 
     def hang_up(self, connection: Any) -> None:
-        """On a member or a client, once what it was sent has left."""
+        """Close a peer or client connection after flushing its output."""
         raise NotImplementedError
 
     def resend(self, heartbeats: dict[int, bytes]) -> None:
@@ -197,7 +199,7 @@ class Machine:
                 self.send(self.connections[link_id], data)
 
     def carry_out(self, outputs: Outputs) -> None:
-        """What a turn wants of the network."""
+        """Perform the network operations in a turn's outputs."""
         for link_id, data in outputs.link_writes:
             if link_id in self.connections:
                 self.send(self.connections[link_id], data)
@@ -210,8 +212,8 @@ class Machine:
                     self._held.setdefault(session_id, [])
             elif events := self._held.pop(session_id, []):
                 self.post_all(events)
-        asked = {arguments[0] for handler, arguments in self.events if handler == "on_client_bytes"}
-        ends = [session_id for session_id in outputs.client_idle_closes if session_id not in asked]
+        active = {arguments[0] for handler, arguments in self.events if handler == "on_client_bytes"}
+        ends = [session_id for session_id in outputs.client_idle_closes if session_id not in active]
         for session_id in (*outputs.client_aborts, *outputs.client_closes, *ends):
             if session_id in self.clients:
                 self.hang_up(self.clients.pop(session_id))

@@ -10,8 +10,8 @@ from typing import Any
 
 import hiredis
 
-from tests.simulation.clients import ACCOUNTS, Client, Request, Words, transaction
-from tests.simulation.options import DAMAGE_NONE
+from tests.simulation.clients import ACCOUNTS, Client, Planned, Request, transaction
+from tests.simulation.options import NEVER
 from tests.simulation.world import SLOW_DISK_TRANSFERS
 
 
@@ -19,46 +19,49 @@ def amount(value: bytes | None) -> int:
     return int(value.partition(b"=")[2]) if value else 0
 
 
-class Mover(Client):
+class BankClient(Client):
     reads_locally_chance = 0.0
 
     _accounts: tuple[bytes, ...] = ()
-    _found: list[bytes | None] | None = None
-    """What they hold, after WATCH."""
+    _balances: list[bytes | None] | None = None
+    """The balances that were read after WATCH."""
     _has_failed = False
-    """A WATCH since the last EXEC was refused, or is in doubt: what is watched then counts as changed. Or the
-    MGET after one was: then the next WATCH adds to that, which is older than `_since`."""
+    """Whether a WATCH or its MGET has failed since the last EXEC.
+
+    After a failed WATCH, the watched keys count as changed. After a failed MGET, the next WATCH extends a watch that is
+    older than `_since`.
+    """
     _since = 0, 0
     """The term and the seq before WATCH."""
     _transfers = 0
     """How many leadership transfers a slow disk had caused before WATCH."""
 
-    def _next(self) -> list[Words]:
+    def _next(self) -> list[Planned]:
         if self.pending:
             return []
-        if self._found is None:
+        if self._balances is None:
             self._accounts = tuple(self.random.sample(ACCOUNTS, 2))
-            self._since = self.checks.led_term, self.checks.committed_seq
+            self._since = self.checks.latest_leader_term, self.checks.committed_seq
             self._transfers = self.world.counts.get(SLOW_DISK_TRANSFERS, 0)
-            return [Words([b"WATCH", *self._accounts]), Words([b"MGET", *self._accounts])]
-        self._number_of_value += 1
+            return [Planned([b"WATCH", *self._accounts]), Planned([b"MGET", *self._accounts])]
+        self._value_count += 1
         moved = self.random.randint(1, 100)
-        token = b"t%d.%d.=" % (self.number, self._number_of_value)
+        token = b"t%d.%d.=" % (self.number, self._value_count)
         values = [
-            b"%b%d" % (token, amount(was) + change) for was, change in zip(self._found, (-moved, moved), strict=True)
+            b"%b%d" % (token, amount(was) + change) for was, change in zip(self._balances, (-moved, moved), strict=True)
         ]
-        watched = tuple(zip(self._accounts, self._found, strict=True))
-        self._found = None
+        watched = tuple(zip(self._accounts, self._balances, strict=True))
+        self._balances = None
         sets = [("SET", key, value) for key, value in zip(self._accounts, values, strict=True)]
         return transaction(values[0], sets, watched)
 
-    def _take(self, request: Request, reply: Any) -> None:
-        super()._take(request, reply)
+    def _on_reply(self, request: Request, reply: Any) -> None:
+        super()._on_reply(request, reply)
         name = request.command[0]
         if name == b"WATCH":
             self._has_failed |= isinstance(request.reply, hiredis.ReplyError)
         elif name == b"MGET" and isinstance(request.reply, list):
-            self._found = request.reply
+            self._balances = request.reply
         elif name == b"MGET":
             self._has_failed = True
         elif name == b"EXEC":
@@ -70,15 +73,15 @@ class Mover(Client):
         """A leader whose disk is full or slow rolls back its open batch. An EXEC in it has consumed its watch."""
         if self.world.counts.get(SLOW_DISK_TRANSFERS, 0) != self._transfers:
             return False
-        is_led = self.checks.led_term == self._since[0]
-        return is_led and not self._has_failed and self.world.options.fill_every_ms == DAMAGE_NONE
+        is_same_term = self.checks.latest_leader_term == self._since[0]
+        return is_same_term and not self._has_failed and self.world.options.fill_every_ms == NEVER
 
     def _last_seq(self) -> int:
-        """Of all that anybody has evaluated."""
+        """Return the highest seq that any node has executed."""
         nodes = [host.node for host in self.hosts if host.node is not None]
         return max(node.raft.index.last_seq + len(node.applier.evaluation.effects) for node in nodes)
 
-    def _lose(self) -> None:
-        self._found = None
+    def _on_disconnect(self) -> None:
+        self._balances = None
         self._has_failed = False
-        super()._lose()
+        super()._on_disconnect()

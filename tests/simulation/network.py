@@ -21,14 +21,14 @@ if TYPE_CHECKING:
     from tests.simulation.host import Host
 
 USER_TIMEOUT_MS = 5000.0
-DIAL_AGAIN_MS = (50.0, 100.0, 200.0, 400.0)
+REDIAL_DELAYS_MS = (50.0, 100.0, 200.0, 400.0)
 CONNECT_TIMEOUT_MS = 2000.0
 _EXEMPT_MODULES = (wire.Forward.__module__, SubscriberCounts.__module__)
 _EXEMPT = {code for code, kind in enumerate(wire._TYPES) if kind.__module__ in _EXEMPT_MODULES}
 
 
-class End(Protocol):
-    """Who has an end of a connection."""
+class Endpoint(Protocol):
+    """A host or client at one end of a connection."""
 
     id: str
 
@@ -37,19 +37,21 @@ class End(Protocol):
 
 
 class Stream:
-    """One direction."""
+    """One direction of a connection."""
 
-    __slots__ = ("last_due_ms", "stalled_since_ms", "waits")
+    __slots__ = ("in_flight", "last_due_ms", "stalled_since_ms")
 
     def __init__(self) -> None:
-        self.waits: deque[tuple[float, bytes]] = deque()
+        self.in_flight: deque[tuple[float, bytes]] = deque()
         self.last_due_ms = 0.0
         self.stalled_since_ms: float | None = None
 
 
 class Connection:
-    """Between `ends[0]`, who dialed, and `ends[1]`. `ids[k]` is its number at that end; `lives[k]` the life of the
-    process there when it was made."""
+    """A connection from `ends[0]` to `ends[1]`.
+
+    `ids[k]` is its ID at that end, and `lives[k]` is that host's `life` when the connection was opened.
+    """
 
     def __init__(self, network: Network, ends: tuple[Any, Any], ids: tuple[int, int], channel: str) -> None:
         self.network = network
@@ -60,7 +62,7 @@ class Connection:
         self.is_open = [True, True]
         self.is_broken = False
         self.was_held = False
-        """Whether its bytes had to wait before the node: a client's requests are younger there than they are."""
+        """Whether the node delayed reading from it, so that request timeouts start later than the client expects."""
         self.streams = (Stream(), Stream())
         self.writes = [0, 0]
         self.since_ms = network.world.now_ms
@@ -87,7 +89,7 @@ class Network:
         self.connections: list[Connection] = []
 
     def connects(self, host: Host, other: Host) -> bool:
-        """Whether messages go both ways, on connections that are open."""
+        """Whether the two hosts have open, unblocked connections in both directions."""
         if (host.id, other.id) in self.blocked or (other.id, host.id) in self.blocked:
             return False
         channels = {
@@ -100,11 +102,11 @@ class Network:
     # Making connections
 
     def dial(self, host: Host, life: int, peer: Host, channel: str, attempt: int = 0) -> None:
-        """As the runtime does: keep one connection to each channel of each member."""
+        """Connect to a peer's channel, retrying until it succeeds, as the runtime does."""
         world = self.world
         if not host.is_up or host.life != life:
             return
-        again_ms = DIAL_AGAIN_MS[min(attempt, len(DIAL_AGAIN_MS) - 1)]
+        again_ms = REDIAL_DELAYS_MS[min(attempt, len(REDIAL_DELAYS_MS) - 1)]
         is_blocked = (host.id, peer.id) in self.blocked or (peer.id, host.id) in self.blocked
         if host.is_paused or channel not in host.channels:
             world.after(50, self.dial, host, life, peer, channel, attempt)
@@ -122,7 +124,7 @@ class Network:
         host, peer = connection.ends
         lasted = self.world.now_ms - connection.since_ms > 1000
         attempt = 0 if lasted else 1
-        wait_ms = DIAL_AGAIN_MS[attempt]
+        wait_ms = REDIAL_DELAYS_MS[attempt]
         self.world.after(wait_ms, self.dial, host, connection.lives[0], peer, connection.channel, attempt)
 
     # Bytes
@@ -134,11 +136,11 @@ class Network:
         connection.writes[side] += 1
         copies = [data]
         if connection.is_between_members and connection.writes[side] > 1 and self.world.is_faulty:
-            copies = self._misfortune(stream, data)
+            copies = self._apply_frame_faults(stream, data)
         for copy in copies:
             self._send(connection, side, stream, copy)
 
-    def _misfortune(self, stream: Stream, data: bytes) -> list[bytes]:
+    def _apply_frame_faults(self, stream: Stream, data: bytes) -> list[bytes]:
         options, random = self.options, self.random
         if len(data) > 5 and data[5] in _EXEMPT:
             return [data]
@@ -149,11 +151,11 @@ class Network:
         if random.random() < options.frames_repeated_chance:
             self.world.count("frames repeated")
             return [data, data]
-        if random.random() < options.frames_reordered_chance and stream.waits:
-            due_ms, before = stream.waits[-1]
+        if random.random() < options.frames_reordered_chance and stream.in_flight:
+            due_ms, before = stream.in_flight[-1]
             if len(before) > 5 and before[5] not in _EXEMPT and before[:4] == (len(before) - 4).to_bytes(4, "big"):
                 self.world.count("frames reordered")
-                stream.waits[-1] = (due_ms, data)
+                stream.in_flight[-1] = (due_ms, data)
                 return [before]
         return [data]
 
@@ -164,12 +166,12 @@ class Network:
         else:
             wait_ms = self.random.uniform(0.05, 1)
         stream.last_due_ms = max(stream.last_due_ms, self.world.now_ms + wait_ms)
-        stream.waits.append((stream.last_due_ms, data))
+        stream.in_flight.append((stream.last_due_ms, data))
         self.world.at(stream.last_due_ms, self._deliver, connection, side)
 
     def _deliver(self, connection: Connection, side: int) -> None:
         stream = connection.streams[side]
-        if not stream.waits or stream.waits[0][0] > self.world.now_ms:
+        if not stream.in_flight or stream.in_flight[0][0] > self.world.now_ms:
             return
         sender, receiver = connection.ends[side], connection.ends[1 - side]
         if connection.is_between_members:
@@ -177,78 +179,81 @@ class Network:
                 self._stall(connection, side)
                 return
             if (receiver.id, sender.id) in self.blocked:
-                self._stall(connection, side)  # nothing comes back to say that it arrived
-        _, data = stream.waits.popleft()
+                self._stall(connection, side)  # The TCP acknowledgment is blocked.
+        _, data = stream.in_flight.popleft()
         if not data:
             return
         if connection.is_open[1 - side]:
             receiver.on_data(connection, data)
         elif connection.is_open[side]:
-            self._close_side(connection, side)  # the answer is a reset
+            self._close_side(connection, side)  # The closed end answers with a reset.
 
     def _stall(self, connection: Connection, side: int) -> None:
         stream = connection.streams[side]
         if stream.stalled_since_ms is None:
             stream.stalled_since_ms = self.world.now_ms
-            self.world.after(USER_TIMEOUT_MS, self._give_up, connection, side)
+            self.world.after(USER_TIMEOUT_MS, self._time_out, connection, side)
 
-    def _give_up(self, connection: Connection, side: int) -> None:
+    def _time_out(self, connection: Connection, side: int) -> None:
         since_ms = connection.streams[side].stalled_since_ms
         if since_ms is not None and self.world.now_ms - since_ms >= USER_TIMEOUT_MS - 1:
-            connection.streams[side].waits.clear()
+            connection.streams[side].in_flight.clear()
             self._close_side(connection, side)
 
-    # Ends of connections
+    # Closing connections
 
     def finish(self, connection: Connection, side: int) -> None:
-        """This end sends no more, but still hears."""
+        """Half-close the connection: this end stops sending but still receives."""
         due_ms = max(connection.streams[side].last_due_ms, self.world.now_ms) + 0.01
         self.world.at(due_ms, connection.ends[1 - side].on_finished, connection)
 
     def close(self, connection: Connection, side: int) -> None:
-        """This end closes: the other one hears of it after everything that is on its way."""
+        """Close this end. The other end notices after it has received the data in flight."""
         if not connection.is_open[side]:
             return
         connection.is_open[side] = False
         due_ms = max(connection.streams[side].last_due_ms, self.world.now_ms) + 0.5
-        self.world.at(due_ms, self._hear_of_end, connection, 1 - side)
+        self.world.at(due_ms, self._deliver_close, connection, 1 - side)
         if side == 0 and connection.is_between_members:
             self.redial(connection)
 
-    def abandon(self, connection: Connection, side: int, *, silently: bool, whole: bool) -> None:
-        """The process at this end is gone. `silently`: so is its machine, and nobody says so; `whole`: what it wrote
-        still arrives, else a part of it does."""
-        if not whole:
-            self._cut_short(connection.streams[side])
+    def abandon(self, connection: Connection, side: int, *, silently: bool, flushed: bool) -> None:
+        """Close this end because its process has exited.
+
+        With `silently`, the machine is down too, so the peer notices late. With `flushed`, all written data still
+        arrives; otherwise only a prefix does.
+        """
+        if not flushed:
+            self._truncate(connection.streams[side])
         connection.is_open[side] = False
         wait_ms = self.random.choice((100.0, 1000.0, 5000.0)) if silently else 0.5
-        self.world.after(wait_ms, self._hear_of_end, connection, 1 - side)
+        self.world.after(wait_ms, self._deliver_close, connection, 1 - side)
 
     def break_one(self, connection: Connection) -> None:
-        """The connection breaks in the middle: of each direction a part arrives."""
+        """Break a connection. A prefix of the data in flight arrives in each direction."""
         connection.is_broken = True
         for side in (0, 1):
-            self._cut_short(connection.streams[side])
-            self.world.after(self.random.choice((0, 1, 20, 300)), self._hear_of_end, connection, side)
+            self._truncate(connection.streams[side])
+            self.world.after(self.random.choice((0, 1, 20, 300)), self._deliver_close, connection, side)
 
-    def _cut_short(self, stream: Stream) -> None:
-        left = self.random.randint(0, sum(len(data) for _, data in stream.waits))
+    def _truncate(self, stream: Stream) -> None:
+        left = self.random.randint(0, sum(len(data) for _, data in stream.in_flight))
         kept: deque[tuple[float, bytes]] = deque()
-        for due_ms, data in stream.waits:
+        for due_ms, data in stream.in_flight:
             kept.append((due_ms, data[:left]))
             left = max(0, left - len(data))
-        stream.waits = kept
+        stream.in_flight = kept
 
-    def _hear_of_end(self, connection: Connection, side: int) -> None:
+    def _deliver_close(self, connection: Connection, side: int) -> None:
         if not connection.is_open[side]:
             return
         source, receiver = connection.ends[1 - side], connection.ends[side]
         stream = connection.streams[1 - side]
         if connection.is_between_members and (source.id, receiver.id) in self.blocked:
-            self.world.after(self.random.choice((500, 3000)), self._hear_of_end, connection, side)
-        elif stream.waits:
-            due_ms = max(stream.waits[-1][0], self.world.now_ms) + 0.1
-            self.world.at(due_ms, self._hear_of_end, connection, side)
+            self.world.after(self.random.choice((500, 3000)), self._deliver_close, connection, side)
+        elif stream.in_flight:
+            due_ms = max(stream.in_flight[-1][0], self.world.now_ms) + 0.1
+            self.world.at(due_ms, self._deliver_close, connection, side)
         else:
             self._close_side(connection, side)
 
@@ -256,7 +261,7 @@ class Network:
         if not connection.is_open[side]:
             return
         connection.is_open[side] = False
-        connection.streams[side].waits.clear()
+        connection.streams[side].in_flight.clear()
         connection.ends[side].on_closed(connection)
         if side == 0 and connection.is_between_members:
             self.redial(connection)
@@ -267,7 +272,7 @@ class Network:
         self.blocked |= pairs
 
     def unblock(self, pairs: set[tuple[str, str]]) -> None:
-        """What waited arrives now, in order."""
+        """End a partition and deliver the delayed data in order."""
         self.blocked -= pairs
         self.connections = [each for each in self.connections if any(each.is_open)]
         for connection in self.connections:
@@ -279,6 +284,6 @@ class Network:
                 if (receiver, sender) not in self.blocked:
                     stream.stalled_since_ms = None
                 due_ms = self.world.now_ms
-                stream.waits = deque((max(due_ms, at_ms), data) for at_ms, data in stream.waits)
-                for at_ms, _ in stream.waits:
+                stream.in_flight = deque((max(due_ms, at_ms), data) for at_ms, data in stream.in_flight)
+                for at_ms, _ in stream.in_flight:
                     self.world.at(at_ms, self._deliver, connection, side)

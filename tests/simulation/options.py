@@ -22,8 +22,8 @@ from kvnode.node.sessions import intake, memory, session, sessions
 from kvnode.raft import Options as RaftOptions
 from kvnode.store.commands.keys import keys
 
-DAMAGE_NONE = 1e18
-"""A mean time between faults that never comes."""
+NEVER = 1e18
+"""A mean time between faults that disables the fault."""
 QUEUES_SHARE = 0.25
 
 
@@ -33,7 +33,7 @@ class Options:
 
     seed: int
     members: int
-    # the world
+    # the environment
     network_ms: float
     network_jitter_ms: float
     disk_ms: float
@@ -77,27 +77,27 @@ class Options:
     commands_per_turn: int
     entries_per_turn: int
     scrub_pause_ms: int
-    # faults that came later: drawn last, so that older seeds draw what they drew
+    # New options are drawn last, so that existing seeds keep their other options.
     forge_every_ms: float
     clock_drift: float
-    """The monotonic clock of a member is wrong by up to this share, and begins anywhere."""
-    # clients that say anything
+    """The maximum rate error of a member's monotonic clock, which also has an arbitrary origin."""
+    # protocol fuzzers
     fuzzers: int
-    says_max: int
+    fuzzer_sends_max: int
     kills: bool
-    """Whether they close each other's connections."""
+    """Whether the fuzzers kill each other's connections."""
     set_back_every_ms: float
-    """Once in a run, and then no disk loses anything else."""
+    """Disks are rolled back to old copies. This happens at most once, and disables other faults that lose data."""
     checkpoint_min_bytes: int
     retain_bytes: int
     away_every_ms: float
-    """For longer than others keep the log."""
-    movers: int
-    """Clients that move money."""
-    timers: int
-    """Clients that write keys with deadlines."""
+    """A member stays down long enough for the others to compact their logs."""
+    bank_clients: int
+    """The number of clients that transfer money between accounts."""
+    expiry_clients: int
+    """The number of clients that write keys with a TTL."""
     work_ms: float
-    """What a command takes by the stopwatch: with much, even short transactions take several turns."""
+    """The simulated duration of a command. If it is high, even short transactions take several turns."""
     run_bytes: int
     all_clocks_every_ms: float
     """All wall clocks are two hours ahead for a moment."""
@@ -121,7 +121,7 @@ class Options:
 
     @contextmanager
     def applied(self) -> Iterator[None]:
-        """While it lasts the limits of the node, which are constants of its modules, are what was drawn."""
+        """Temporarily patch the node's module-level limits with the values of these options."""
         reply_bytes_max = self.reply_bytes_max
         limits = (
             (tail, "TAIL_BYTES_MAX", self.tail_bytes_max),
@@ -150,24 +150,24 @@ class Options:
             (applying, "ENTRIES_PER_TURN", self.entries_per_turn),
             (subscriptions, "BACKLOG_BYTES_MAX", self.backlog_bytes_max),
         )
-        before = [(place, name, getattr(place, name)) for place, name, _ in limits]
+        before = [(owner, name, getattr(owner, name)) for owner, name, _ in limits]
         try:
-            for place, name, value in limits:
-                setattr(place, name, value)
+            for owner, name, value in limits:
+                setattr(owner, name, value)
             yield
         finally:
-            for place, name, value in before:
-                setattr(place, name, value)
+            for owner, name, value in before:
+                setattr(owner, name, value)
 
     def raft_options(self, options: RaftOptions) -> RaftOptions:
         return replace(options, chunk_bytes=self.chunk_bytes)
 
 
 def draw(seed: int) -> Options:
-    """The options of a seed."""
+    """Return the options for a seed."""
     options = _with_queues(_draw(seed))
-    if options.set_back_every_ms != DAMAGE_NONE:
-        return replace(options, wipe_every_ms=DAMAGE_NONE, rot_every_ms=DAMAGE_NONE, forge_every_ms=DAMAGE_NONE)
+    if options.set_back_every_ms != NEVER:
+        return replace(options, wipe_every_ms=NEVER, rot_every_ms=NEVER, forge_every_ms=NEVER)
     return options
 
 
@@ -185,7 +185,7 @@ def _with_queues(options: Options) -> Options:
     return replace(
         options,
         clients=2,
-        movers=min(options.movers, 1),
+        bank_clients=min(options.bank_clients, 1),
         fuzzers=min(options.fuzzers, 1),
         first_version=pick((options.first_version, _recent_version(options.seed))),
         upgrade_every_ms=300,
@@ -211,17 +211,17 @@ def _draw(seed: int) -> Options:
         frames_lost_chance=pick((0, 0, 0.01, 0.1)),
         frames_repeated_chance=pick((0, 0, 0.02, 0.2)),
         frames_reordered_chance=pick((0, 0, 0.02, 0.2)),
-        crash_every_ms=pick((DAMAGE_NONE, 500, 1000, 2500, 5000)),
+        crash_every_ms=pick((NEVER, 500, 1000, 2500, 5000)),
         restarts_quickly=random.random() < 0.3,
-        pause_every_ms=pick((DAMAGE_NONE, DAMAGE_NONE, 1000, 4000)),
-        partition_every_ms=pick((DAMAGE_NONE, 700, 2000, 5000)),
-        break_every_ms=pick((DAMAGE_NONE, 200, 800, 3000)),
-        stop_every_ms=pick((DAMAGE_NONE, DAMAGE_NONE, 2000, 5000)),
-        clock_every_ms=pick((DAMAGE_NONE, 1000)),
-        wipe_every_ms=pick((DAMAGE_NONE, DAMAGE_NONE, 3000)),
-        rot_every_ms=pick((DAMAGE_NONE, DAMAGE_NONE, 1000, 3000)),
-        disk_failure_every_ms=pick((DAMAGE_NONE, DAMAGE_NONE, 3000)),
-        fill_every_ms=pick((DAMAGE_NONE, DAMAGE_NONE, 2500)),
+        pause_every_ms=pick((NEVER, NEVER, 1000, 4000)),
+        partition_every_ms=pick((NEVER, 700, 2000, 5000)),
+        break_every_ms=pick((NEVER, 200, 800, 3000)),
+        stop_every_ms=pick((NEVER, NEVER, 2000, 5000)),
+        clock_every_ms=pick((NEVER, 1000)),
+        wipe_every_ms=pick((NEVER, NEVER, 3000)),
+        rot_every_ms=pick((NEVER, NEVER, 1000, 3000)),
+        disk_failure_every_ms=pick((NEVER, NEVER, 3000)),
+        fill_every_ms=pick((NEVER, NEVER, 2500)),
         safety_ms=pick((3000, 5000, 8000)),
         clients=pick((2, 4, 8)),
         pipeline=pick((1, 4, 12)),
@@ -244,22 +244,22 @@ def _draw(seed: int) -> Options:
         commands_per_turn=pick((1, 3, 20, 5000, 5000)),
         entries_per_turn=pick((3, 50, 20_000)),
         scrub_pause_ms=pick((200, 1000, 3_600_000)),
-        forge_every_ms=pick((DAMAGE_NONE, DAMAGE_NONE, 3000)),
+        forge_every_ms=pick((NEVER, NEVER, 3000)),
         clock_drift=pick((0, 0, 0.01, 0.05)),
         fuzzers=pick((0, 1, 2, 3)),
-        says_max=pick((20, 60)),
+        fuzzer_sends_max=pick((20, 60)),
         kills=random.random() < 0.2,
-        set_back_every_ms=1000 if random.random() < 0.1 else DAMAGE_NONE,
+        set_back_every_ms=1000 if random.random() < 0.1 else NEVER,
         checkpoint_min_bytes=pick((500, 2000, 10_000, 1 << 30)),
         retain_bytes=pick((0, 0, 3000, 1 << 30)),
-        away_every_ms=pick((DAMAGE_NONE, 3000)),
-        movers=pick((0, 1, 2, 3)),
-        timers=pick((0, 1, 2)),
+        away_every_ms=pick((NEVER, 3000)),
+        bank_clients=pick((0, 1, 2, 3)),
+        expiry_clients=pick((0, 1, 2)),
         work_ms=pick((0, 0, 4, 11)),
         run_bytes=pick((300, 1 << 27)),
-        all_clocks_every_ms=pick((DAMAGE_NONE, DAMAGE_NONE, DAMAGE_NONE, 3000)),
+        all_clocks_every_ms=pick((NEVER, NEVER, NEVER, 3000)),
         wall_clocks_drift=random.random() < 0.5,
         first_version=pick((1, _recent_version(seed))),
-        upgrade_every_ms=pick((DAMAGE_NONE, 300, 300)),
-        transfer_every_ms=pick((DAMAGE_NONE, DAMAGE_NONE, 400, 2000)),
+        upgrade_every_ms=pick((NEVER, 300, 300)),
+        transfer_every_ms=pick((NEVER, NEVER, 400, 2000)),
     )

@@ -19,80 +19,80 @@ from tests.simulation.world import Violation, World
 
 
 def check_calls(world: World, model: Model, calls: list[Call]) -> None:
-    """After disks were set back, only later calls are checked, and the commit seqs that they noted mean nothing."""
-    _Judge(world, model).run([call for call in calls if call.sent > (world.forgot or 0)])
+    """After a disk rollback, only later calls are checked, and their recorded commit seqs are ignored."""
+    _Checker(world, model).run([call for call in calls if call.sent > (world.rolled_back_at or 0)])
 
 
-def _is_of_workers(change: Change) -> bool:
+def _is_worker_change(change: Change) -> bool:
     has_keys = not change.is_flush and any(key in KEYS for _, key in change.values)
     return has_keys or any(message.channel in CHANNELS for message in change.messages)
 
 
-def _fits(reply: Any, expected: Any) -> bool:
+def _matches(reply: Any, expected: Any) -> bool:
     if expected is ANY_COUNT:
         return isinstance(reply, int)
     if isinstance(expected, str):
         return isinstance(reply, str) and reply.startswith(expected)
     if isinstance(expected, list) and isinstance(reply, list):
-        return len(reply) == len(expected) and all(map(_fits, reply, expected))
+        return len(reply) == len(expected) and all(map(_matches, reply, expected))
     return bool(reply == expected)
 
 
-class _Judge:
+class _Checker:
     def __init__(self, world: World, model: Model) -> None:
         self._world = world
         self._model = model
-        self._is_whole = world.forgot is None
-        self._unclaimed = {seq: None for seq, change in enumerate(model.changes) if _is_of_workers(change)}
+        self._is_complete = world.rolled_back_at is None
+        self._unclaimed = {seq: None for seq, change in enumerate(model.changes) if _is_worker_change(change)}
 
     def run(self, calls: list[Call]) -> None:
-        in_doubt: list[Call] = []
+        unknown: list[Call] = []
         previous: dict[object, int] = {}  # for each connection, the seq of its last command
         for call in calls:
             error = call.reply if isinstance(call.reply, str) else ""
             if call.answered_seq is None:
-                in_doubt += [call] if call.is_abandoned and not call.must_fail else []
+                unknown += [call] if call.is_abandoned and not call.must_fail else []
             elif error.startswith("UNKNOWN"):
                 if call.timeout_ms is not None or call.command[0] in READS:
                     raise Violation(f"S21 a read or a blocking command is never answered -UNKNOWN: {call}")
-                in_doubt += [] if call.must_fail else [call]
+                unknown += [] if call.must_fail else [call]
             elif call.must_fail:
                 if not error:
                     raise Violation(f"S21 should have failed: {call}")
                 self._world.count("rolled-back publishers")
             elif not error.startswith(NOT_APPLIED):
-                previous[call.connection] = self._place(call, previous.get(call.connection, 0))
+                previous[call.connection] = self._locate(call, previous.get(call.connection, 0))
                 self._world.count("queue replies checked")
-        if self._is_whole:
-            self._explain_unclaimed(in_doubt)
+        if self._is_complete:
+            self._explain_unclaimed(unknown)
 
-    def _place(self, call: Call, least: int) -> int:
+    def _locate(self, call: Call, least: int) -> int:
         """Return the first seq at which the reply is true, and claim its entry if the command changed something."""
         assert call.answered_seq is not None
         first, last = (
-            (max(least, call.sent_seq), call.answered_seq) if self._is_whole else (least, self._model.last_seq)
+            (max(least, call.sent_seq), call.answered_seq) if self._is_complete else (least, self._model.last_seq)
         )
-        for seq, is_write in self._places(call, first, last):
-            if call.told_seq in (None, seq):
+        for seq, is_write in self._candidates(call, first, last):
+            if call.reported_seq in (None, seq):
                 if is_write:
                     del self._unclaimed[seq]
-                return seq if is_write or call.told_seq is None else first
-        told = "" if call.told_seq is None else f", or not at the seq that it tells ({call.told_seq})"
-        raise Violation(f"S21 {call}: is not true from seq {first} to {last}{told}")
+                return seq if is_write or call.reported_seq is None else first
+        suffix = "" if call.reported_seq is None else f", or not at its reported seq ({call.reported_seq})"
+        raise Violation(f"S21 {call}: is not true from seq {first} to {last}{suffix}")
 
-    def _places(self, call: Call, first: int, last: int) -> Iterator[tuple[int, bool]]:
+    def _candidates(self, call: Call, first: int, last: int) -> Iterator[tuple[int, bool]]:
         """Yield each seq at which the reply is true, and whether the command wrote the entry there."""
         forms: list[Command] = []  # `$` may have been resolved at any seq so far
         for seq in range(first, last + 1):
             if seq > first and seq in self._unclaimed and b"$" not in call.command:
                 reply, has_written = self._write(call, seq)
-                if has_written and _fits(call.reply, reply):
+                if has_written and _matches(call.reply, reply):
                     yield seq, True
             form = with_last_ids(call.command, self._model, call.database, seq)
             forms += [] if form in forms else [form]
             for form in forms:
                 reference = Reference(self._model, call.database, seq)
-                if _fits(call.reply, _run(reference, call, form)) and reference.change == Change():
+                if _matches(call.reply, _run(reference, call, form)) and reference.change == Change():
                     yield seq, False
 
     def _write(self, call: Call, seq: int) -> tuple[Any, bool]:
@@ -101,9 +101,9 @@ class _Judge:
         reference = Reference(self._model, call.database, seq - 1, logged)
         return _run(reference, call, call.command), reference.change == logged
 
-    def _explain_unclaimed(self, in_doubt: list[Call]) -> None:
-        """Match the remaining entries to the calls in doubt, by augmenting paths."""
-        writes = [call for call in in_doubt if call.command[0] not in READS]
+    def _explain_unclaimed(self, unknown: list[Call]) -> None:
+        """Match the remaining entries to the calls with unknown outcomes, by augmenting paths."""
+        writes = [call for call in unknown if call.command[0] not in READS]
         candidates = {
             seq: [call for call in writes if call.sent_seq < seq and self._write(call, seq)[1]]
             for seq in self._unclaimed

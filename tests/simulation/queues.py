@@ -50,7 +50,7 @@ class Queues:
         self._idle_at: dict[object, int] = {}  # for each waiter, the last seq at which it had a reason to wait
         self._resolved: dict[Call, Command] = {}  # XREADs at rest, with ids that are at least what their `$` stands for
         for worker in self.workers:
-            worker.colleagues = self.workers
+            worker.all_workers = self.workers
         for host in hosts:
             host.before_turn = self._note_disconnects
             host.watch = self._after_turn
@@ -72,7 +72,7 @@ class Queues:
     def _after_turn(self, host: Host) -> None:
         self.checks.after_turn(host)
         node = host.node
-        if node is None or not node.services.waiters.count or self.world.forgot is not None:
+        if node is None or not node.services.waiters.count or self.world.rolled_back_at is not None:
             return
         applier, seq = node.applier, self.checks.committed_seq
         is_ahead = node.raft.leading is not None and (node.raft.index.last_seq > seq or applier.evaluation.effects)
@@ -100,7 +100,7 @@ class Queues:
         """Run the rounds and all checks. The cluster has converged, and the other clients are done."""
         world = self.world
         random = world.random("rounds")
-        if world.forgot is not None:
+        if world.rolled_back_at is not None:
             self._model = Model()  # Some of its entries may have been lost.
         self._wait_until(has_converged, self._why_not_at_rest)
         for _ in range(ROUNDS):
@@ -112,7 +112,7 @@ class Queues:
         check_subscribers(world, self._model, self.subscribers, self.calls)
         for client in (*self.workers, *self.subscribers):
             client.leave(client.connection)
-        self._wait_until(has_converged, self._what_remains)
+        self._wait_until(has_converged, self._leaked_state)
         check_calls(world, self._model, self.calls)
         self._check_contents()
 
@@ -120,8 +120,8 @@ class Queues:
         def reason() -> str | None:
             if not has_converged():
                 return f"no convergence: {'; '.join(map(repr, self.hosts))}"
-            if self.world.forgot is not None:
-                self.checks.take_for_committed(self.hosts[0])
+            if self.world.rolled_back_at is not None:
+                self.checks.reset_committed(self.hosts[0])
             self._model.extend(self.checks.records(self._model.last_seq))
             return why_not()
 
@@ -135,7 +135,7 @@ class Queues:
         for client in (*self.workers, *self.subscribers):
             connection = client.connection
             if connection is not None and (
-                any(each.waits for each in connection.streams) or not all(connection.is_open)
+                any(each.in_flight for each in connection.streams) or not all(connection.is_open)
             ):
                 return f"{client.id} is still busy"
         for worker in self.workers:
@@ -164,7 +164,7 @@ class Queues:
             return "a client stays blocked although its key can serve it"
         return None
 
-    def _what_remains(self) -> str | None:
+    def _leaked_state(self) -> str | None:
         """Fuzzers leave too once they are done, so no node has a waiter or a subscriber."""
         for host in self.hosts:
             services, sessions = host.node.services, host.node.sessions

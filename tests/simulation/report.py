@@ -10,7 +10,7 @@ TRACE_LINES_SHOWN = 40
 
 
 def describe(result: Result) -> str:
-    """Some lines about a run with a violation. The run is repeated, with fewer and fewer faults."""
+    """Return the report for a failed run. This reruns the seed to shrink its fault list."""
     seed = result.options.seed
     shorter = shrink(seed, result.faults)
     lines = [
@@ -24,9 +24,9 @@ def describe(result: Result) -> str:
 
 
 def revision() -> str:
-    """The commit, as far as git knows one: a seed is a run again only with the same code."""
-    asked = ["git", "describe", "--always", "--dirty"]
+    """Return the Git revision, if known. A seed reproduces a run only with the same code."""
+    command = ["git", "describe", "--always", "--dirty"]
     try:
-        return subprocess.run(asked, capture_output=True, text=True, check=True).stdout.strip()
+        return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
     except (OSError, subprocess.CalledProcessError):
         return "an unknown commit"

@@ -15,9 +15,9 @@ from kvnode.log.record import BadRecord, Record, SegmentHeader, decode_header, e
 from kvnode.log.segment import first_seq_of, segment_name
 from tests.crash.memory_disk import MemoryDisk, MemoryFile
 
-NOTES = ("ballot", "mark", "identity")
+METADATA_FILES = ("ballot", "mark", "identity")
 Content = tuple[SegmentHeader, int, list[Record]]
-"""Of a segment: its header, where that ends, its records."""
+"""A segment's header, the header's end offset, and its records."""
 
 
 def segments_of(disk: MemoryDisk, directory: Path) -> list[str]:
@@ -26,7 +26,7 @@ def segments_of(disk: MemoryDisk, directory: Path) -> list[str]:
 
 
 def mark_of(disk: MemoryDisk, directory: Path) -> RecordEnd | None:
-    """The one that a start after a loss of power would find; None without one that speaks of a record."""
+    """Return the durable marker as it would be after a power failure, or None if it is missing, invalid or empty."""
     try:
         mark = decode_mark(disk.file(directory / "mark").synced)
     except (BadRecord, FileNotFoundError):
@@ -35,12 +35,12 @@ def mark_of(disk: MemoryDisk, directory: Path) -> RecordEnd | None:
 
 
 def choices(disk: MemoryDisk, directory: Path) -> list[tuple[str, int]]:
-    """(name, how much of it from its beginning) of the files that may rot, segments several times."""
+    """Return (file name, prefix length) for the data that may be corrupted. Segments are repeated to weight them."""
     mark = mark_of(disk, directory)
     segments = segments_of(disk, directory)
     if mark is None or not segments or "identity" not in disk.listdir(directory):
         return []
-    found = [(name, _common_size(disk.file(directory / name))) for name in [*segments[:-1] * 3, *NOTES]]
+    found = [(name, _common_size(disk.file(directory / name))) for name in [*segments[:-1] * 3, *METADATA_FILES]]
     end = _end_of(disk.file(directory / segments[-1]), mark.seq)
     found += [(segments[-1], end)] * 3 if end else []
     for seq in checkpoint_seqs(disk, directory):
@@ -49,8 +49,8 @@ def choices(disk: MemoryDisk, directory: Path) -> list[tuple[str, int]]:
     return [(name, size) for name, size in found if size]
 
 
-def spoil(file: MemoryFile, at: int, end: int, random: Random) -> None:
-    """Some bytes from there on are others, now and on the platter."""
+def corrupt_bytes(file: MemoryFile, at: int, end: int, random: Random) -> None:
+    """Change the bytes from `at` to `end`, both in the page cache and on disk."""
     for position in range(at, end):
         file.data[position] ^= random.randint(1, 255)
     synced = bytearray(file.synced)
@@ -64,7 +64,7 @@ def corrupt_newest_checkpoint(disk: MemoryDisk, directory: Path, random: Random)
     if seqs:
         file = disk.file(checkpoint_path(directory, seqs[-1]))
         at = random.randrange(_common_size(file))
-        spoil(file, at, at + 1, random)
+        corrupt_bytes(file, at, at + 1, random)
     return bool(seqs)
 
 
@@ -78,8 +78,10 @@ def intact_restore_points(disk: MemoryDisk, directory: Path) -> set[int]:
 
 
 def forge(disk: MemoryDisk, directory: Path, random: Random) -> dict[int, int]:
-    """Let the log have another history from some durable record on: the same entries, another time, and so other
-    checksums. Everything verifies. Returns the new checksums, each with the one that was there before."""
+    """Make the log diverge at a random durable record, by changing timestamps and recomputing the checksums.
+
+    Return a map from the new checksums to the old ones.
+    """
     mark = mark_of(disk, directory)
     names = segments_of(disk, directory)
     contents = [_content(disk.file(directory / name)) for name in names]
@@ -112,7 +114,7 @@ def forge(disk: MemoryDisk, directory: Path, random: Random) -> dict[int, int]:
 
 
 def holds(disk: MemoryDisk, directory: Path, mark: RecordEnd) -> bool:
-    """Whether the record that the mark speaks of is on the platter, in a log without damage."""
+    """Whether the log is intact and durably contains the record at `mark`."""
     contents = [_content(disk.file(directory / name)) for name in segments_of(disk, directory)]
     records = [record for content in contents if content is not None for record in content[2]]
     is_there = any(record.last_seq == mark.seq and record.checksum == mark.checksum for record in records)
@@ -123,13 +125,14 @@ def holds(disk: MemoryDisk, directory: Path, mark: RecordEnd) -> bool:
 def _content(file: MemoryFile) -> Content | None:
     try:
         header, end = decode_header(bytes(file.data))
-        return header, end, split(bytes(file.data[end:]).rstrip(b"\0"))  # zeros are room, and no record ends in one
+        # Zeros are preallocated; no record ends in one.
+        return header, end, split(bytes(file.data[end:]).rstrip(b"\0"))
     except BadRecord:
         return None
 
 
 def _end_of(file: MemoryFile, seq: int) -> int:
-    """Where the record that ends at `seq` does; 0 when it is not there, or something before it is bad."""
+    """Return the end offset of the record that ends at `seq`, or 0 if it is missing or follows corruption."""
     try:
         _, end = decode_header(file.synced)
         while True:

@@ -17,19 +17,19 @@ from tests.simulation.clients import Client, Request
 from tests.simulation.faults import Fault, Faults, plan
 from tests.simulation.fuzzers import Fuzzer
 from tests.simulation.host import Host
-from tests.simulation.movers import Mover
+from tests.simulation.movers import BankClient
 from tests.simulation.network import Network
 from tests.simulation.options import Options, draw
 from tests.simulation.queues import Queues
 from tests.simulation.time_checks import SETTLE_MS, check_settled_time, check_timestamps
-from tests.simulation.timers import Timer
-from tests.simulation.verdict import judge
+from tests.simulation.timers import ExpiryClient
+from tests.simulation.verdict import check_history
 from tests.simulation.world import Violation, World
 
-GO_ON_MS = 4000.0
+FINAL_LOAD_MS = 4000.0
 CONVERGE_MS = 30_000.0
-"""In virtual time. Some waits are long: a paused disk, a broken connection that nobody tells of, a rejoining member."""
-REQUESTS_AFTER = 3
+"""In virtual time. It allows for a stalled disk, a silently broken connection and a rejoining member."""
+FINAL_REQUESTS = 3
 READ_BYTES = 1 << 20
 
 
@@ -59,16 +59,18 @@ class Simulation:
         self.checks = Checks(self.world, self.network, self.hosts)
         self.faults = Faults(self.world, self.network, self.hosts, faults)
         self.history: list[Request] = []
-        around = (self.world, self.network, self.hosts)
-        kinds = [Client] * options.clients + [Mover] * options.movers + [Timer] * options.timers
+        context = (self.world, self.network, self.hosts)
+        kinds = (
+            [Client] * options.clients + [BankClient] * options.bank_clients + [ExpiryClient] * options.expiry_clients
+        )
         self.clients: list[Client | Fuzzer] = [
-            *(kind(*around, number, self.checks, self.history) for number, kind in enumerate(kinds)),
-            *(Fuzzer(*around, number, self.checks) for number in range(options.fuzzers)),
+            *(kind(*context, number, self.checks, self.history) for number, kind in enumerate(kinds)),
+            *(Fuzzer(*context, number, self.checks) for number in range(options.fuzzers)),
         ]
-        self.queues = Queues(*around, self.checks) if options.workers else None
+        self.queues = Queues(*context, self.checks) if options.workers else None
 
     def run(self) -> None:
-        """Raises Violation, or whatever a node raised."""
+        """Run the simulation. Raise Violation, or any exception from a node."""
         with self.options.applied():
             self._run()
 
@@ -82,8 +84,8 @@ class Simulation:
         if self.queues:
             self.queues.start()
         world.run_until(1000 + self.options.safety_ms)
-        self._heal()
-        world.run_until(world.now_ms + GO_ON_MS, self._is_all_done)
+        self._clear_faults()
+        world.run_until(world.now_ms + FINAL_LOAD_MS, self._is_all_done)
         for client in self.clients:
             client.is_done = True
         world.run_until(world.now_ms + CONVERGE_MS, self._has_converged)
@@ -91,7 +93,7 @@ class Simulation:
             raise Violation(f"S10 no convergence: {'; '.join(map(repr, self.hosts))}")
         if self.queues:
             self.queues.finish(self._has_converged)
-        judge(self._committed_records(), self.history, world.forgot)
+        check_history(self._committed_records(), self.history, world.rolled_back_at)
         version = max(host.node.applier.keyspace.version for host in self.hosts if host.node)
         world.count(f"runs from version {self.options.first_version} to {version}")
         if world.were_clocks_ahead or self.options.clock_drift:
@@ -105,10 +107,10 @@ class Simulation:
         peers = [host.node.peers for host in self.hosts if host.node]
         return all(each.can_forward_to(member) for each in peers for member in each.raft.peers)
 
-    def _heal(self) -> None:
-        """No more faults; what is broken is mended."""
+    def _clear_faults(self) -> None:
+        """Stop injecting faults, undo the active ones and restart stopped nodes."""
         world = self.world
-        world.say("everything heals")
+        world.log("everything heals")
         world.is_faulty = False
         world.clocks_ahead_ms = 0.0
         self.network.unblock(set(self.network.blocked))
@@ -118,10 +120,10 @@ class Simulation:
             host.resume(host.life)
             world.after(1000, host.start)
         for client in self.clients:
-            client.go_on(REQUESTS_AFTER)
+            client.set_remaining(FINAL_REQUESTS)
 
     def _is_all_done(self) -> bool:
-        return all(client.has_asked_all for client in self.clients) and self._has_converged()
+        return all(client.is_finished for client in self.clients) and self._has_converged()
 
     def _has_converged(self) -> bool:
         nodes = [host.node for host in self.hosts]
@@ -142,10 +144,10 @@ class Simulation:
         return is_settled and len(leaders) == 1 and leaders[0].services.leader.can_serve()
 
     def _committed_records(self) -> list[Record]:
-        """As a disk has them, as far as it goes back, and compared with what was seen to be committed."""
-        if self.world.forgot is not None:
-            self.checks.take_for_committed(self.hosts[0])
-        log = next(host.log for host in self.hosts if host not in self.faults.rotten)
+        """Return the committed records, after comparing them with the retained log on an intact disk."""
+        if self.world.rolled_back_at is not None:
+            self.checks.reset_committed(self.hosts[0])
+        log = next(host.log for host in self.hosts if host not in self.faults.corrupted)
         records = self.checks.records()
         parts: list[bytes] = []
         at_seq = log.base.seq
@@ -155,10 +157,10 @@ class Simulation:
                 break
             parts.append(data)
             at_seq = last_seq
-        there = [record.raw for record in split(b"".join(parts)) if record.last_seq <= self.checks.committed_seq]
-        wanted = [record.raw for record in records if record.first_seq > log.base.seq]
-        if there != wanted:
-            raise Violation(f"S3 the log has {len(there)} of the {len(wanted)} records that were committed")
+        stored = [record.raw for record in split(b"".join(parts)) if record.last_seq <= self.checks.committed_seq]
+        expected = [record.raw for record in records if record.first_seq > log.base.seq]
+        if stored != expected:
+            raise Violation(f"S3 the log has {len(stored)} of the {len(expected)} records that were committed")
         for record in records:
             if self.checks.committed.get(record.last_seq) != record.checksum:
                 raise Violation(f"S3 {record!r} is not what was committed")
@@ -167,7 +169,7 @@ class Simulation:
 
 
 def run(seed: int, faults: list[Fault] | None = None) -> Result:
-    """Run a seed, with the plan that it draws or with another one."""
+    """Run a seed with its own fault schedule, or with `faults` if given."""
     options = draw(seed)
     if faults is None:
         faults = plan(options)
@@ -177,9 +179,9 @@ def run(seed: int, faults: list[Fault] | None = None) -> Result:
         simulation.run()
     except Violation as found:
         violation = str(found)
-    except Exception as error:  # any other one is a defect of a node, or of the simulator: both must be seen
-        place = "".join(traceback.format_exception(error)[-6:])
-        violation = f"{type(error).__name__}: {error}\n{place}"
+    except Exception as error:  # This is a bug in a node or in the simulator, and both must be reported.
+        stack = "".join(traceback.format_exception(error)[-6:])
+        violation = f"{type(error).__name__}: {error}\n{stack}"
     world = simulation.world
     answered = sum(request.returned is not None for request in simulation.history)
     return Result(
@@ -195,7 +197,7 @@ def run(seed: int, faults: list[Fault] | None = None) -> Result:
 
 
 def shrink(seed: int, faults: list[Fault], rounds_max: int = 60) -> list[Fault]:
-    """A shorter list of faults with which the seed still fails: halves, quarters … are left out where that can be."""
+    """Return a shorter fault list with which the seed still fails, by removing ever smaller chunks."""
     size = max(1, len(faults) // 2)
     while rounds_max > 0:
         start = 0

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 import hiredis
 
 from tests.simulation.checks import Checks
-from tests.simulation.clients import ANSWER_MS_MAX, after_timeout, some_node
+from tests.simulation.clients import ANSWER_MS_MAX, after_timeout, pick_node
 from tests.simulation.host import Host
 from tests.simulation.model import Message, Model
 from tests.simulation.network import Connection, Network
@@ -38,15 +38,17 @@ TOPICS = (*(Topic(b"", channel) for channel in CHANNELS), Topic(b"p", b"ch:*"), 
 
 @dataclass(slots=True)
 class Subscription:
-    """`confirmed` is the world's order. `heard` holds all messages of the connection, each with the commit seq on its
-    arrival. `heard_count` is their number when UNSUBSCRIBE was confirmed, and `left_seq` the commit seq when it was
-    sent."""
+    """`confirmed` is a `World.order` value.
+
+    `delivered` holds all messages of the connection, each with the commit seq on its arrival. `delivered_count` is
+    their number when UNSUBSCRIBE was confirmed, and `left_seq` is the commit seq when it was sent.
+    """
 
     topic: Topic
     connection: Connection
     confirmed: int
-    heard: list[tuple[Message, int]]
-    heard_count: int | None = None
+    delivered: list[tuple[Message, int]]
+    delivered_count: int | None = None
     left_seq: int = 0
     messages: list[Message] = field(default_factory=list)
 
@@ -68,7 +70,7 @@ class Subscriber:
         self.pending: list[bytes] | None = None
         self.subscriptions: list[Subscription] = []
         self.active: dict[Topic, Subscription] = {}
-        self._heard: list[tuple[Message, int]] = []
+        self._delivered: list[tuple[Message, int]] = []
         self._reader = hiredis.Reader()
         self._sent_at_seq = 0
 
@@ -80,9 +82,9 @@ class Subscriber:
     def act(self) -> None:
         random = self.random
         if self.connection is None:
-            if (host := some_node(self.hosts, random)) is not None:
+            if (host := pick_node(self.hosts, random)) is not None:
                 self.connection = Connection(self.network, (self, host), (0, host.next_id()), "")
-                self._reader, self._heard = hiredis.Reader(), []
+                self._reader, self._delivered = hiredis.Reader(), []
                 host.on_client(self.connection)
                 self._send([b"HELLO", random.choice((b"2", b"3"))])
         elif random.random() < 0.05:
@@ -119,16 +121,16 @@ class Subscriber:
         if connection is self.connection:
             self._reader.feed(data)
             while (reply := self._reader.gets()) is not False:
-                self._take(connection, reply)
+                self._on_reply(connection, reply)
 
-    def _take(self, connection: Connection, reply: Any) -> None:
+    def _on_reply(self, connection: Connection, reply: Any) -> None:
         if isinstance(reply, list) and reply[0].endswith(b"message"):
             topic = Topic(reply[0].removesuffix(b"message"), reply[1])
             if topic not in self.active:
                 raise Violation(f"S23 {self.id} receives {reply} without a confirmed subscription")
             message = Message("SPUBLISH" if topic.prefix == b"s" else "PUBLISH", *reply[-2:])
             self.active[topic].messages.append(message)
-            self._heard.append((message, self.checks.committed_seq))
+            self._delivered.append((message, self.checks.committed_seq))
             return
         command, self.pending = self.pending, None
         if command is not None and command[0] == b"HELLO":
@@ -138,32 +140,32 @@ class Subscriber:
         topic = Topic(command[0].removesuffix(b"subscribe").removesuffix(b"un"), command[1])
         if topic in self.active:
             ended = self.active.pop(topic)
-            ended.heard_count, ended.left_seq = len(self._heard), self._sent_at_seq
+            ended.delivered_count, ended.left_seq = len(self._delivered), self._sent_at_seq
         else:
-            self.active[topic] = Subscription(topic, connection, self.world.tick(), self._heard)
+            self.active[topic] = Subscription(topic, connection, self.world.tick(), self._delivered)
             self.subscriptions.append(self.active[topic])
 
 
 def check_subscribers(world: World, model: Model, subscribers: list[Subscriber], calls: list[Call]) -> None:
     """Call this when nothing is in flight, so that an open subscription must have received everything."""
     logged = [(message, seq) for seq, change in enumerate(model.changes) for message in change.messages]
-    places = {message: place for place, (message, _) in enumerate(logged)}
+    positions = {message: position for position, (message, _) in enumerate(logged)}
     sent = {command[-1]: call.sent for call in calls for command in (*call.queued, call.command)}
     for subscriber in subscribers:
         for subscription in subscriber.subscriptions:
-            if subscription.confirmed < (world.forgot or 0):
+            if subscription.confirmed < (world.rolled_back_at or 0):
                 continue
-            heard = subscription.heard[: subscription.heard_count]
+            delivered = subscription.delivered[: subscription.delivered_count]
             for message, committed_seq in (
-                heard if world.forgot is None else [(m, model.last_seq) for m in subscription.messages]
+                delivered if world.rolled_back_at is None else [(m, model.last_seq) for m in subscription.messages]
             ):
-                if message not in places or logged[places[message]][1] > committed_seq:
+                if message not in positions or logged[positions[message]][1] > committed_seq:
                     raise Violation(f"S23 {subscription}: its connection receives {message}, which is not committed")
-            order = [places[message] for message, _ in heard if message in places]
+            order = [positions[message] for message, _ in delivered if message in positions]
             if order != sorted(order):
                 raise Violation(f"S23 {subscription}: its connection receives messages out of log order: {order}")
             is_open = subscriber.active.get(subscription.topic) is subscription
-            committed = sum(seq <= subscription.left_seq for _, seq in logged) if world.forgot is None else 0
+            committed = sum(seq <= subscription.left_seq for _, seq in logged) if world.rolled_back_at is None else 0
             end = len(logged) if is_open else max(committed, *order, 0)
             _check_run(subscription, [message for message, _ in logged], end, sent)
             world.counts["messages received"] = world.counts.get("messages received", 0) + len(subscription.messages)

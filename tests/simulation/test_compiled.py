@@ -16,7 +16,7 @@ from tests.simulation.run import run
 from tests.support.cluster.harness import ROOT, is_installed_as_it_stands
 
 SEEDS = range(2_000_000, 2_000_006)
-PLAY = f"""
+SCRIPT = f"""
 import json, kvnode.node.node, tests.simulation.run
 assert kvnode.node.node.__file__.endswith(".so"), kvnode.node.node.__file__
 results = [tests.simulation.run.run(seed) for seed in range({SEEDS.start}, {SEEDS.stop})]
@@ -26,8 +26,8 @@ print(json.dumps([[result.violation, result.events, result.trace] for result in 
 
 @pytest.mark.skipif(not is_installed_as_it_stands(), reason="kvnode is not compiled here, or was changed since")
 def test_compiled_nodes_play_a_seed_as_their_source_does(tmp_path: Path) -> None:
-    (tmp_path / "tests").symlink_to(ROOT / "tests")  # and nothing else that python could take for kvnode
-    done = subprocess.run([sys.executable, "-c", PLAY], cwd=tmp_path, capture_output=True, text=True, check=False)
+    (tmp_path / "tests").symlink_to(ROOT / "tests")  # Link only the tests, so that the installed kvnode is imported.
+    done = subprocess.run([sys.executable, "-c", SCRIPT], cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     for seed, (violation, events, trace) in zip(SEEDS, json.loads(done.stdout), strict=True):
         result = run(seed)

@@ -46,9 +46,9 @@ def _quiet_simulation(faults: list[Fault], **options: object) -> Simulation:
     quiet = {
         "workers": 0,
         "clients": 0,
-        "movers": 0,
+        "bank_clients": 0,
         "fuzzers": 0,
-        "timers": 1,
+        "expiry_clients": 1,
         "disk_stall_chance": 0,
         "frames_lost_chance": 0,
     }
@@ -110,16 +110,15 @@ def test_a_seed_runs_the_same_way_each_time() -> None:
 
 
 def test_the_checks_see_what_they_are_for() -> None:
-    """A canary: a node that claims more to be committed than is."""
     options = draw(3)
     simulation = Simulation(options, plan(options))
     host = simulation.hosts[0]
-    simulation.world.at(2000.0, lambda: setattr(host, "watch", lambda host: _claim(simulation, host)))
+    simulation.world.at(2000.0, lambda: setattr(host, "watch", lambda host: _commit_everything(simulation, host)))
     with pytest.raises(Violation, match="S"):
         simulation.run()
 
 
-def _claim(simulation: Simulation, host: object) -> None:
+def _commit_everything(simulation: Simulation, host: object) -> None:
     node = host.node  # type: ignore[attr-defined]
     if node is not None:
         node.raft.commit_seq = node.raft.index.last_seq

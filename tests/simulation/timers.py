@@ -11,63 +11,63 @@ from typing import Any
 
 import hiredis
 
-from tests.simulation.clients import Client, Request, Words
+from tests.simulation.clients import Client, Planned, Request
 from tests.simulation.world import Violation
 
-LEFT_MS = (100, 1000, 3000)
-UNCERTAIN_MS = 300.0
-"""What clocks were told, and when; beside that, they go too fast or too slowly."""
-LOOKS_AFTER = 3
+TTLS_MS = (100, 1000, 3000)
+TOLERANCE_MS = 300.0
+"""Allows for the delay of clock readings between members. Drift is added separately."""
+READS_AFTER_EXPIRY = 3
 
 
-class Timer(Client):
+class ExpiryClient(Client):
     reads_locally_chance = 0.0
 
     _key = b""
     _is_set = False
-    _left_ms = 0
-    _looks = 0
-    """At what was not there any more."""
-    _asked_ms = 0.0
+    _ttl_ms = 0
+    _misses = 0
+    """The number of reads that found the key expired."""
+    _sent_ms = 0.0
     _set_ms = 0.0, 0.0
-    """When it was asked for, and when that was answered."""
+    """When the SET was sent and when it was answered."""
 
-    def _next(self) -> list[Words]:
+    def _next(self) -> list[Planned]:
         if self.pending:
             return []
-        self._asked_ms = self.world.now_ms
+        self._sent_ms = self.world.now_ms
         if self._is_set:
-            return [Words([b"GET", self._key])]
-        self._number_of_value += 1
-        value = b"t%d.%d." % (self.number, self._number_of_value)
+            return [Planned([b"GET", self._key])]
+        self._value_count += 1
+        value = b"t%d.%d." % (self.number, self._value_count)
         self._key = b"d" + value
-        self._left_ms = self.random.choice(LEFT_MS)
-        return [Words([b"SET", self._key, value, b"PX", b"%d" % self._left_ms], value)]
+        self._ttl_ms = self.random.choice(TTLS_MS)
+        return [Planned([b"SET", self._key, value, b"PX", b"%d" % self._ttl_ms], value)]
 
-    def _take(self, request: Request, reply: Any) -> None:
-        super()._take(request, reply)
-        if request.is_mode or isinstance(request.reply, hiredis.ReplyError):
+    def _on_reply(self, request: Request, reply: Any) -> None:
+        super()._on_reply(request, reply)
+        if request.is_control or isinstance(request.reply, hiredis.ReplyError):
             return
         if request.command[0] == b"SET":
-            self._is_set, self._looks = True, 0
-            self._set_ms = self._asked_ms, self.world.now_ms
+            self._is_set, self._misses = True, 0
+            self._set_ms = self._sent_ms, self.world.now_ms
             return
         self._check(request)
-        self._looks += request.reply is None
-        self._is_set = self._looks < LOOKS_AFTER
+        self._misses += request.reply is None
+        self._is_set = self._misses < READS_AFTER_EXPIRY
 
     def _check(self, request: Request) -> None:
         world, options = self.world, self.world.options
-        if world.forgot is not None or options.flushes or world.were_clocks_ahead or not self._is_time_known():
+        if world.rolled_back_at is not None or options.flushes or world.were_clocks_ahead or not self._is_time_known():
             return
         # Drift counts only during the key's life if time can be corrected, however long the cluster has run.
         is_corrected = options.first_version >= 2 and not any(host.wall_offset_ms for host in self.hosts)
-        uncertain_ms = UNCERTAIN_MS + options.clock_drift * (world.now_ms - (self._set_ms[0] if is_corrected else 0))
-        first_ms, last_ms = (set_ms + self._left_ms for set_ms in self._set_ms)
-        if request.reply is None and world.now_ms < first_ms - uncertain_ms:
-            raise Violation(f"S19 gone {first_ms - world.now_ms:.0f} ms before its time: {request}")
-        if request.reply is not None and self._asked_ms > last_ms + uncertain_ms:
-            raise Violation(f"S19 there {self._asked_ms - last_ms:.0f} ms after its time: {request}")
+        tolerance_ms = TOLERANCE_MS + options.clock_drift * (world.now_ms - (self._set_ms[0] if is_corrected else 0))
+        first_ms, last_ms = (set_ms + self._ttl_ms for set_ms in self._set_ms)
+        if request.reply is None and world.now_ms < first_ms - tolerance_ms:
+            raise Violation(f"S19 a key expired {first_ms - world.now_ms:.0f} ms early: {request}")
+        if request.reply is not None and self._sent_ms > last_ms + tolerance_ms:
+            raise Violation(f"S19 a key still exists {self._sent_ms - last_ms:.0f} ms after its expiry: {request}")
 
     def _is_time_known(self) -> bool:
         """If one clock is behind and a member is down, no quorum can confirm how long the cluster was stopped."""

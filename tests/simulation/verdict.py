@@ -28,7 +28,7 @@ NOT_APPLIED = ("CLUSTERDOWN", "LOADING", "MISCONF", "ERR max number")
 WITHOUT_STATE = (b"PING", b"WAIT", b"WATCH")
 WRITES = (b"SET", b"UPD", b"APPEND", b"INCR", b"DEL", b"MSET", b"FLUSHALL", b"EXEC")
 
-Holds = Callable[[Any], bool]
+Predicate = Callable[[Any], bool]
 
 
 class History:
@@ -45,7 +45,7 @@ class History:
         self.sets: dict[tuple[bytes, bytes], list[int]] = defaultdict(list)
         self.deletions: dict[bytes, list[int]] = defaultdict(list)
         self.flushes: list[int] = []
-        self._terms: list[int] = []  # where they begin
+        self._terms: list[int] = []  # the first seq of each term
         self.last_seq = 0
         for record in records:
             for entry in record.entries:
@@ -55,7 +55,7 @@ class History:
                 for value in found:
                     self.unique[value].append(self.last_seq)
                 if sum(amount(self._now.get(key)) for key in ACCOUNTS):
-                    raise Violation(f"S18 a transfer in part, at seq {self.last_seq}: {entry}")
+                    raise Violation(f"S18 a partial transfer, at seq {self.last_seq}: {entry}")
                 keys = frozenset(self._now)
                 if keys != self._key_sets[1][-1]:
                     self._key_sets[0].append(self.last_seq)
@@ -63,7 +63,7 @@ class History:
 
     @property
     def keys(self) -> set[bytes]:
-        """All that there ever were."""
+        """All keys that ever existed."""
         return set(self._values)
 
     def final(self, key: bytes) -> bytes | None:
@@ -76,12 +76,12 @@ class History:
         return values[bisect_right(seqs, seq) - 1]
 
     def changes(self, keys: Iterable[bytes], after_seq: int, to_seq: int) -> bool:
-        """Whether one of them did between these, or may have for a leader that was lost, and the change with it."""
+        """Whether one of the keys changed between these seqs, or a leader change may have discarded such a change."""
         seqs = chain(self._terms, *(self._values[key][0] for key in keys))
         return any(after_seq < seq <= to_seq + 1 for seq in seqs)
 
-    def first(self, conditions: Iterable[tuple[bytes, Holds]], from_seq: int) -> int | None:
-        """The first seq from there on at which all conditions on values hold at once."""
+    def first(self, conditions: Iterable[tuple[bytes, Predicate]], from_seq: int) -> int | None:
+        """Return the first seq, from `from_seq` on, at which all conditions hold."""
         pairs = list(conditions)
         seq: int | None = from_seq
         while seq is not None:
@@ -141,33 +141,33 @@ class History:
             self._terms.append(seq)
 
 
-def _first(seqs: list[int], values: list[Any], from_seq: int, holds: Holds) -> int | None:
-    for place in range(bisect_right(seqs, from_seq) - 1, len(seqs)):
-        if holds(values[place]):
-            return max(from_seq, seqs[place])
+def _first(seqs: list[int], values: list[Any], from_seq: int, holds: Predicate) -> int | None:
+    for position in range(bisect_right(seqs, from_seq) - 1, len(seqs)):
+        if holds(values[position]):
+            return max(from_seq, seqs[position])
     return None
 
 
-def judge(records: list[Record], requests: list[Request], forgot: int | None = None) -> None:
-    """Raises Violation at the first reply that cannot be explained.
+def check_history(records: list[Record], requests: list[Request], rolled_back_at: int | None = None) -> None:
+    """Raise Violation at the first reply that the log cannot explain.
 
-    `forgot`: when disks were set back to older copies, or a member has noticed it, in the order of what clients do.
-    Of what was asked before, anything may be lost. What was told later is true in the history that all have in the end.
+    `rolled_back_at` is the `World.order` at which disks were rolled back, or at which a member noticed it. Earlier
+    requests may be lost, but later replies must be consistent with the final log.
     """
     history = History(records)
     for value, seqs in history.unique.items():
         if len(seqs) > 1:
             raise Violation(f"applied twice: {value[:20]!r} at {seqs}")
-    if forgot is not None:
-        requests = [request for request in requests if request.invoked > forgot]
-    _Judge(history, is_whole=forgot is None).run(requests)
+    if rolled_back_at is not None:
+        requests = [request for request in requests if request.invoked > rolled_back_at]
+    _Checker(history, is_complete=rolled_back_at is None).run(requests)
 
 
-class _Judge:
-    def __init__(self, history: History, *, is_whole: bool) -> None:
+class _Checker:
+    def __init__(self, history: History, *, is_complete: bool) -> None:
         self.history = history
-        self._is_whole = is_whole
-        self._returned: list[tuple[int, int]] = []  # a heap: (order of the return, place)
+        self._is_complete = is_complete
+        self._returned: list[tuple[int, int]] = []  # a heap of (return order, log position)
         self._floor = 0
         self._of_connection: dict[tuple[int, int], int] = defaultdict(int)
         self._local: dict[tuple[int, int], int] = defaultdict(int)
@@ -177,26 +177,28 @@ class _Judge:
         for request in requests:
             while self._returned and self._returned[0][0] < request.invoked:
                 self._floor = max(self._floor, heappop(self._returned)[1])
-            if not request.is_mode:
-                self._take(request)
-        if self._is_whole and not self.history.flushes:
+            if not request.is_control:
+                self._check_request(request)
+        if self._is_complete and not self.history.flushes:
             for key, (certain, unknown) in self._increments.items():
                 count = int(self.history.final(key) or 0)
                 if not certain <= count <= certain + unknown:
                     raise Violation(f"{key!r} is {count} after {certain} increments and {unknown} unknown ones")
 
-    def _take(self, request: Request) -> None:
+    def _check_request(self, request: Request) -> None:
         name = request.command[0]
         error = str(request.reply) if isinstance(request.reply, hiredis.ReplyError) else ""
-        places = self.history.unique.get(request.token, []) if request.token else []
+        positions = self.history.unique.get(request.token, []) if request.token else []
         if name in WITHOUT_STATE:
             return
         if error.startswith(NOT_APPLIED):
-            self._require(not places, request, f"said not to be applied, but is, at {places}")
+            self._require(not positions, request, f"said not to be applied, but is, at {positions}")
             return
         if request.returned is None or error.startswith("UNKNOWN"):
-            self._require(not error or name in WRITES, request, "a read is never in doubt")
-            self._require(not places or places[0] >= self._floor, request, f"applied at {places}, before it was asked")
+            self._require(not error or name in WRITES, request, "a read returned -UNKNOWN")
+            self._require(
+                not positions or positions[0] >= self._floor, request, f"applied at {positions}, before it was asked"
+            )
             if name == b"INCR":
                 self._increments[request.command[1]][1] += 1
             return
@@ -205,26 +207,26 @@ class _Judge:
         connection = (request.client, request.connection)
         is_local = request.reads_locally and name not in WRITES
         least = self._local[connection] if is_local else max(self._floor, self._of_connection[connection])
-        place = self._place(request, name, error, places, least)
-        self._require(place is not None, request, f"is true nowhere from seq {least} on")
-        assert place is not None
+        position = self._locate(request, name, error, positions, least)
+        self._require(position is not None, request, f"is true nowhere from seq {least} on")
+        assert position is not None
         if is_local:
-            self._local[connection] = place
+            self._local[connection] = position
             return
         if request.seq is not None and not error:
-            self._require(request.seq >= self._floor, request, f"tells a seq before {self._floor}")
-            told = self._place(request, name, error, places, request.seq)
-            self._require(told == request.seq, request, f"tells a seq at which it is not true ({told})")
-        self._of_connection[connection] = max(self._of_connection[connection], place)
-        heappush(self._returned, (request.returned, place))
+            self._require(request.seq >= self._floor, request, f"reports a seq before {self._floor}")
+            reported = self._locate(request, name, error, positions, request.seq)
+            self._require(reported == request.seq, request, f"reports a seq at which it is not true ({reported})")
+        self._of_connection[connection] = max(self._of_connection[connection], position)
+        heappush(self._returned, (request.returned, position))
 
-    def _place(self, request: Request, name: bytes, error: str, places: list[int], least: int) -> int | None:
+    def _locate(self, request: Request, name: bytes, error: str, positions: list[int], least: int) -> int | None:
         history, command, reply = self.history, request.command, request.reply
         if name == b"EXEC":
-            return self._place_of_transaction(request, places, least)
+            return self._locate_transaction(request, positions, least)
         if name in (b"SET", b"UPD", b"MSET", b"APPEND"):
-            return self._place_of_write(request, name, error, places, least)
-        self._require(not error, request, "an error that it should not be")
+            return self._locate_write(request, name, error, positions, least)
+        self._require(not error, request, "unexpected error")
         if name == b"INCR":
             return next((seq for seq in history.sets[command[1], b"%d" % reply] if seq >= least), None)
         if name == b"DEL":
@@ -237,58 +239,60 @@ class _Judge:
         if name == b"DBSIZE":
             return history.first_keys(lambda keys: len(keys) == reply, least)
         if name == b"KEYS":
-            known = set(ANY) if request.reads_locally else history.keys  # it does without what is past its deadline
+            known = set(ANY) if request.reads_locally else history.keys  # A local KEYS omits expired keys.
             return history.first_keys(lambda keys: keys & known == known & set(reply), least)
         if name == b"EXISTS":
             return history.first([(command[1], lambda value: (value is not None) == bool(reply))], least)
         replies = reply if name == b"MGET" else [reply]
         return history.first([(key, _is(value)) for key, value in zip(command[1:], replies, strict=True)], least)
 
-    def _place_of_write(self, request: Request, name: bytes, error: str, places: list[int], least: int) -> int | None:
+    def _locate_write(self, request: Request, name: bytes, error: str, positions: list[int], least: int) -> int | None:
         history, command, reply = self.history, request.command, request.reply
         key, option = command[1], command[3:4]
         has_effect = not error and (name != b"SET" or option != [b"NX"] or reply == b"OK")
         if not has_effect:
-            self._require(not places, request, f"said to have no effect, but is applied at {places}")
+            self._require(not positions, request, f"said to have no effect, but is applied at {positions}")
             wants_none = name == b"UPD" and error.startswith("ERR no such key")
-            self._require(wants_none or option == [b"NX"], request, "an error that it should not be")
+            self._require(wants_none or option == [b"NX"], request, "unexpected error")
             return history.first([(key, lambda value: (value is None) == wants_none)], least)
-        self._require(bool(places), request, "acknowledged and lost")
-        place = places[0]
+        self._require(bool(positions), request, "acknowledged and lost")
+        position = positions[0]
         if name == b"APPEND":
-            self._require(len(history.value(key, place) or b"") == reply, request, f"another length at {place}")
+            self._require(len(history.value(key, position) or b"") == reply, request, f"another length at {position}")
         elif option == [b"GET"]:
-            self._require(history.value(key, place - 1) == reply, request, f"another value before {place}")
+            self._require(history.value(key, position - 1) == reply, request, f"another value before {position}")
         elif option == [b"NX"]:
-            self._require(history.value(key, place - 1) is None, request, f"there was a value before {place}")
-        return place if place >= least else None
+            self._require(history.value(key, position - 1) is None, request, f"there was a value before {position}")
+        return position if position >= least else None
 
-    def _place_of_transaction(self, request: Request, places: list[int], least: int) -> int | None:
-        """All of it takes effect at one seq, where the watched keys are what they were; or nothing does."""
+    def _locate_transaction(self, request: Request, positions: list[int], least: int) -> int | None:
+        """A transaction applies atomically at one seq at which its watched keys are unchanged, or not at all."""
         history = self.history
         watched, requests = request.transaction
         if request.reply is None:
             self._require(
-                not places and bool(watched), request, f"said to have done nothing, but is applied at {places}"
+                not positions and bool(watched), request, f"said to have done nothing, but is applied at {positions}"
             )
-            if request.changed_within is not None and self._is_whole:
+            if request.changed_within is not None and self._is_complete:
                 has_changed = history.changes((key for key, _ in watched), *request.changed_within)
                 self._require(has_changed, request, f"null, and nothing has changed within {request.changed_within}")
             return least
-        self._require(isinstance(request.reply, list), request, "an error that it should not be")
-        self._require(bool(places), request, "acknowledged and lost")
-        place = places[0]
-        result, changes = KINDS["EXEC"].evaluate(lambda key: history.value(key, place - 1), None, (watched, requests))
-        told = tuple(tuple(each) if isinstance(each, list) else each for each in request.reply)
-        self._require(result == told, request, f"should have been answered {result} at {place}")
-        left = {key: history.value(key, place) for key in changes}
-        self._require(left == changes, request, f"is applied in part at {place}: {left}")
-        return place if place >= least else None
+        self._require(isinstance(request.reply, list), request, "unexpected error")
+        self._require(bool(positions), request, "acknowledged and lost")
+        position = positions[0]
+        result, changes = KINDS["EXEC"].evaluate(
+            lambda key: history.value(key, position - 1), None, (watched, requests)
+        )
+        reported = tuple(tuple(each) if isinstance(each, list) else each for each in request.reply)
+        self._require(result == reported, request, f"should have been answered {result} at {position}")
+        left = {key: history.value(key, position) for key in changes}
+        self._require(left == changes, request, f"is applied in part at {position}: {left}")
+        return position if position >= least else None
 
     def _require(self, condition: bool, request: Request, what: str) -> None:
         if not condition:
             raise Violation(f"S9 {request}: {what}")
 
 
-def _is(value: Any) -> Holds:
+def _is(value: Any) -> Predicate:
     return lambda found: found == value

@@ -13,7 +13,7 @@ from typing import Any
 import hiredis
 
 from tests.simulation.checks import Checks
-from tests.simulation.clients import ANSWER_MS_MAX, after_timeout, some_node
+from tests.simulation.clients import ANSWER_MS_MAX, after_timeout, pick_node
 from tests.simulation.host import Host
 from tests.simulation.network import Connection, Network
 from tests.simulation.queue_commands import Command
@@ -45,7 +45,7 @@ class Call:
     command: Command
     queued: list[Command] = field(default_factory=list)
     timeout_ms: float | None = None
-    is_mode: bool = False
+    is_control: bool = False
     """Its reply says nothing about keys."""
     must_fail: bool = False
     connection: Connection | None = None
@@ -55,7 +55,7 @@ class Call:
     sent_seq: int = 0
     answered_seq: int | None = None
     reply: Any = None
-    told_seq: int | None = None
+    reported_seq: int | None = None
     is_abandoned: bool = False
     """Its connection ended before the reply."""
     is_canceled: bool = False
@@ -80,13 +80,13 @@ class Worker:
         self.checks = checks
         self.calls = calls
         self.random = world.random(self.id)
-        self.colleagues: list[Worker] = []
+        self.all_workers: list[Worker] = []
         self.pending: list[Call] = []
         self.connection: Connection | None = None
         self._produces_chance = (0.8, 0.05, 0.1)[number % 3]
         self._reader = hiredis.Reader()
         self._database = self._elements = 0
-        self._tells_seq = self._is_leaving = False
+        self._reports_seq = self._is_leaving = False
         self._unacknowledged: list[Command] = []
         self._last_ids: dict[tuple[int, bytes], bytes] = {}
 
@@ -99,17 +99,17 @@ class Worker:
             self.world.after(self.random.expovariate(options.requests_max / options.safety_ms), self.start)
 
     def _connect(self) -> None:
-        host, random = some_node(self.hosts, self.random), self.random
+        host, random = pick_node(self.hosts, self.random), self.random
         if host is None:
             return
         self.connection = Connection(self.network, (self, host), (0, host.next_id()), "")
         host.on_client(self.connection)
         self._reader = hiredis.Reader()
         self._database, self._is_leaving = 0, False
-        self._tells_seq = random.random() < 0.4
+        self._reports_seq = random.random() < 0.4
         modes = [[b"HELLO", b"3"]] if random.random() < 0.3 else []
-        modes += [[b"CLIENT", b"REPLYSEQ", b"ON"]] if self._tells_seq else []
-        self._send([*(Call(command, is_mode=True) for command in modes), self._select()])
+        modes += [[b"CLIENT", b"REPLYSEQ", b"ON"]] if self._reports_seq else []
+        self._send([*(Call(command, is_control=True) for command in modes), self._select()])
 
     def leave(self, connection: Connection | None, is_half_close: bool = False) -> None:
         if connection is None or connection is not self.connection:
@@ -144,12 +144,12 @@ class Worker:
 
     def _ask_for_push(self) -> None:
         """Have an idle worker push to all keys that this one waits for, so that the pushes race with its attempt."""
-        idle = [each for each in self.colleagues if each.connection and not (each.pending or each._is_leaving)]
+        idle = [each for each in self.all_workers if each.connection and not (each.pending or each._is_leaving)]
         for call in self.pending:
             if idle and call.timeout_ms is not None:
                 other = self.random.choice(idle)
                 pushes = [Call(other._push_to(key, 1)) for key in call.command if key in KEYS and key != MOVED]
-                other._send([Call([b"SELECT", b"%d" % call.database], is_mode=True), *pushes])
+                other._send([Call([b"SELECT", b"%d" % call.database], is_control=True), *pushes])
 
     def _send(self, calls: list[Call]) -> None:
         connection = self.connection
@@ -162,7 +162,7 @@ class Worker:
             call.sent, call.sent_ms, call.sent_seq = self.world.tick(), self.world.now_ms, self.checks.committed_seq
         was_idle = not self.pending
         self.pending += calls
-        self.calls += [call for call in calls if not call.is_mode]
+        self.calls += [call for call in calls if not call.is_control]
         self.network.write(connection, 0, b"".join(hiredis.pack_command(tuple(call.command)) for call in calls))
         if was_idle:
             self._expect_reply()
@@ -186,7 +186,7 @@ class Worker:
     # Commands
 
     def _select(self) -> Call:
-        return Call([b"SELECT", b"%d" % self.random.choice(self.world.options.databases)], is_mode=True)
+        return Call([b"SELECT", b"%d" % self.random.choice(self.world.options.databases)], is_control=True)
 
     def _element(self) -> bytes:
         self._elements += 1
@@ -228,8 +228,8 @@ class Worker:
         self.random.shuffle(queued)
         queued += [[b"RPUSH"]] if ending == "invalid" else []
         last = Call([b"EXEC"], queued, must_fail=ending == "invalid")
-        calls = [Call(command, is_mode=True) for command in ([b"MULTI"], *queued)]
-        return [*calls, Call([b"DISCARD"], is_mode=True) if ending == "discard" else last]
+        calls = [Call(command, is_control=True) for command in ([b"MULTI"], *queued)]
+        return [*calls, Call([b"DISCARD"], is_control=True) if ending == "discard" else last]
 
     def _read(self) -> Command:
         pick = self.random.choice
@@ -296,17 +296,17 @@ class Worker:
         self._reader.feed(data)
         while (reply := self._reader.gets()) is not False:
             if not self.pending:
-                raise Violation(f"a reply that nobody asked for: {self.id}: {reply!r}")
-            self._take(self.pending.pop(0), reply)
+                raise Violation(f"an unsolicited reply: {self.id}: {reply!r}")
+            self._on_reply(self.pending.pop(0), reply)
             self._expect_reply()
 
-    def _take(self, call: Call, reply: Any) -> None:
+    def _on_reply(self, call: Call, reply: Any) -> None:
         call.answered_seq = self.checks.committed_seq
-        if call.is_mode:
+        if call.is_control:
             return
-        if self._tells_seq and not isinstance(reply, hiredis.ReplyError):
-            call.told_seq, reply = reply
-            self.checks.on_seq(call.told_seq, call)
+        if self._reports_seq and not isinstance(reply, hiredis.ReplyError):
+            call.reported_seq, reply = reply
+            self.checks.on_seq(call.reported_seq, call)
         call.reply = reply = _normalized(call.command[0], reply)
         if reply is None and call.timeout_ms is not None:
             self.world.count("waits that timed out")

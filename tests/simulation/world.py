@@ -18,18 +18,18 @@ from kvnode.log.record import Record
 from tests.simulation.options import Options
 
 TRACE_LINES_MAX = 5000
-LOOK_STEPS = 64
-LOOK_S_MAX = 20.0
-"""Of CPU time for so many steps, which take some milliseconds."""
+POLL_STEPS = 64
+POLL_CPU_S_MAX = 20.0
+"""The CPU time limit for POLL_STEPS steps, which normally take milliseconds."""
 
 SLOW_DISK_TRANSFERS = "transfers for a slow disk"
 
 
 class Violation(Exception):
-    """Something happened that never may. The text begins with the name of the rule."""
+    """An invariant was violated. The message starts with its name."""
 
 
-def _on_no_end(number: int, frame: FrameType | None) -> None:
+def _on_hang(number: int, frame: FrameType | None) -> None:
     raise Violation("S14 a turn does not end")
 
 
@@ -38,19 +38,19 @@ class World:
         self.options = options
         self.now_ms = 1000.0
         self.events = 0
-        """What nodes were told: the unit in which runs are counted."""
+        """The number of events that nodes have processed, which measures the size of a run."""
         self.order = 0
-        """Counts on with everything that a client does: real-time order, also within one instant."""
+        """A counter that orders all client actions in real time, even within one instant."""
         self.is_faulty = True
         self.clocks_ahead_ms = 0.0
         """The present error that all wall clocks share."""
         self.were_clocks_ahead = False
-        self.forgot: int | None = None
-        """The order of what clients do at which disks were set back to older copies."""
+        self.rolled_back_at: int | None = None
+        """The `order` at which disks were rolled back to older copies, if they were."""
         self.trace: deque[str] = deque(maxlen=TRACE_LINES_MAX)
         self.counts: dict[str, int] = {}
         self.records: dict[tuple[int, int], Record] = {}
-        """Every one that was ever on its way to a disk, by its last seq and checksum: two may have one checksum."""
+        """Every record ever submitted to a disk, by (last seq, checksum). The checksum alone can collide."""
         self._heap: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
         self._number = 0
         self._randoms: dict[str, Random] = {}
@@ -67,21 +67,21 @@ class World:
     def after(self, wait_ms: float, what: Callable[..., None], *arguments: Any) -> None:
         self.at(self.now_ms + wait_ms, what, *arguments)
 
-    def run_until(self, end_ms: float, is_enough: Callable[[], bool] = lambda: False) -> None:
-        """Let everything happen that is due until then, or until `is_enough`, asked now and then."""
-        signal(SIGVTALRM, _on_no_end)
+    def run_until(self, end_ms: float, is_done: Callable[[], bool] = lambda: False) -> None:
+        """Run the events that are due until `end_ms`. Stop early if `is_done`, which is polled, returns true."""
+        signal(SIGVTALRM, _on_hang)
         try:
-            self._run_until(end_ms, is_enough)
+            self._run_until(end_ms, is_done)
         finally:
             setitimer(ITIMER_VIRTUAL, 0)
 
-    def _run_until(self, end_ms: float, is_enough: Callable[[], bool]) -> None:
+    def _run_until(self, end_ms: float, is_done: Callable[[], bool]) -> None:
         steps = 0
         while self._heap and self._heap[0][0] <= end_ms:
-            if steps % LOOK_STEPS == 0:
-                if is_enough():
+            if steps % POLL_STEPS == 0:
+                if is_done():
                     return
-                setitimer(ITIMER_VIRTUAL, LOOK_S_MAX)
+                setitimer(ITIMER_VIRTUAL, POLL_CPU_S_MAX)
             at_ms, _, what, arguments = heappop(self._heap)
             self.now_ms = max(self.now_ms, at_ms)
             what(*arguments)
@@ -91,7 +91,7 @@ class World:
     def count(self, what: str) -> None:
         self.counts[what] = self.counts.get(what, 0) + 1
 
-    def say(self, text: str) -> None:
+    def log(self, text: str) -> None:
         self.trace.append(f"{self.now_ms:10.1f} {text}")
 
     def tick(self) -> int:

@@ -38,7 +38,7 @@ def main(
     directory.mkdir(parents=True, exist_ok=True)
     library = build_shim(directory)
     options = {"minutes": minutes, "rounds": rounds, "members": members, "kinds": fault}
-    totals = Run(directory, library, seed, **options, say=click.echo).run(cluster)
+    totals = Run(directory, library, seed, **options, log=click.echo).run(cluster)
     click.echo(str(totals))
     if not totals.violations:
         library.unlink()

@@ -35,36 +35,37 @@ from tests.checker.models import KINDS, words
 from tests.checker.workloads import Bank, Counters, Lists, Registers, Request, Workload
 
 CONNECT_S = 1.0
-AGAIN_S = (0.02, 0.05, 0.2)
-"""How long to wait before the next connection: one of these."""
+RECONNECT_DELAYS_S = (0.02, 0.05, 0.2)
 POLL_S = 0.005
 CLIENTS = 8
 THREAD_STOP_S = 30.0
-LEAVES = 0.002
-"""Chance that a client closes its connection right after it has asked, and hears no answer."""
+DISCONNECT_CHANCE = 0.002
+"""The chance that a client disconnects right after sending, without reading the replies."""
 
 Address = tuple[str, int]
 
 
 @dataclass(frozen=True, slots=True)
 class Spec:
-    """A client. `nodes`: one that it stays with, or several, another one after each lost connection."""
+    """A client's configuration. It moves to the next of its `nodes` after each disconnect."""
 
     nodes: tuple[str, ...]
     depth: int = 1
-    """Requests in one write, at most."""
+    """The maximum number of requests in a pipeline."""
     pause_ms: float = 20.0
-    """From the last reply to the next request, on average."""
+    """The mean time from the last reply to the next request."""
     protocol: int = 2
     reads: bool = False
-    """It asks for nothing else, and so does not wait for a write that cannot be committed: only then does a leader
-    that is none any more have occasion to answer what it should not."""
-    tells_seq: bool = True
-    """Whether to ask for it: others than kvnode do not know it."""
+    """Whether the client only reads.
+
+    It then never blocks on a write, so it can expose a deposed leader's stale reads.
+    """
+    reports_seq: bool = True
+    """Whether to send CLIENT REPLYSEQ ON, which only kvnode supports."""
 
 
 def specs(ids: Sequence[str], random: Random, count: int = CLIENTS, pause_ms: float = 20.0) -> list[Spec]:
-    """Of four clients three are pinned to one node, in turn, and one goes to all; some pipeline, some speak RESP3."""
+    """Return random client configurations. Three in four are pinned to one node, and the others use all nodes."""
     turns = cycle(ids)
     return [
         Spec(
@@ -78,12 +79,12 @@ def specs(ids: Sequence[str], random: Random, count: int = CLIENTS, pause_ms: fl
 
 
 def readers(ids: Iterable[str], pause_ms: float = 20.0) -> list[Spec]:
-    """One at each node."""
+    """Return the configuration of one read-only client for each node."""
     return [Spec((id,), pause_ms=pause_ms, reads=True) for id in ids]
 
 
 def all_workloads(name: str, width: int = 2) -> list[Workload]:
-    """One of each, with keys and values of their own. `width`: keys of each that are in use at one time."""
+    """Return one workload of each kind, with disjoint keys and values. Each uses `width` keys at a time."""
     return [
         Registers(f"{name}.register.", width=width),
         Registers(f"{name}.mixed.", mixed=True, width=width),
@@ -94,16 +95,16 @@ def all_workloads(name: str, width: int = 2) -> list[Workload]:
 
 
 class Overdue(NamedTuple):
-    """What a node did not do in time, or ended too early: which node, what, and since when."""
+    """A request that a node did not answer in time, or a connection that it closed unexpectedly."""
 
     node: str
     request: Request | str
-    asked_s: float
-    given_up_s: float
+    sent_s: float
+    timed_out_s: float
 
 
-class Null(NamedTuple):
-    """An EXEC that was answered null: from its WATCH to that reply, as times and as the seqs that were told."""
+class AbortedExec(NamedTuple):
+    """An EXEC that returned null. The times and reported seqs span from its WATCH to its reply."""
 
     process: str
     watched: tuple[bytes, ...]
@@ -117,35 +118,35 @@ class Call(NamedTuple):
     ticket: int
     workload: Workload
     request: Request
-    asked_s: float
+    sent_s: float
 
 
 @dataclass(slots=True)
 class Shared:
-    """What all clients of a run have in common, whatever thread they are in."""
+    """The state that all clients of a run share across threads."""
 
     workloads: list[Workload]
     recorder: Recorder = field(default_factory=lambda: Recorder(time.monotonic))
     counts: Counter[str] = field(default_factory=Counter)
     overdue: list[Overdue] = field(default_factory=list)
-    nulls: list[Null] = field(default_factory=list)
+    aborts: list[AbortedExec] = field(default_factory=list)
     faults: list[str] = field(default_factory=list)
-    """Replies that no protocol allows, and clients that failed themselves."""
+    """Descriptions of invalid replies and of crashed clients."""
     written_s: dict[str, float] = field(default_factory=dict)
-    """When a node has last acknowledged a write."""
-    may_forget: bool = False
-    """Whether nodes may have forgotten what a connection has written."""
+    """When each node last acknowledged a write."""
+    may_lose_writes: bool = False
+    """Whether a disk rollback may have lost acknowledged writes."""
     is_paused: bool = False
-    is_over: bool = False
-    guard: threading.Lock = field(default_factory=threading.Lock)
+    is_done: bool = False
+    lock: threading.Lock = field(default_factory=threading.Lock)
 
     def use(self, workloads: Iterable[Workload]) -> None:
-        """Let them ask these from now on."""
-        with self.guard:
+        """Switch all clients to these workloads."""
+        with self.lock:
             self.workloads = list(workloads)
 
     def _next(self, random: Random, *, reads: bool) -> tuple[Workload, Request]:
-        with self.guard:
+        with self.lock:
             workload = random.choice(self.workloads)
             if not reads:
                 return workload, workload.next(random)
@@ -153,11 +154,11 @@ class Shared:
             return workload, Request("MGET" if isinstance(key, tuple) else "GET", key)
 
     def invoke(self, process: str, random: Random, *, reads: bool = False) -> Call:
-        """Draw a request, and note that it is about to be sent."""
+        """Generate a request and record its invocation."""
         return self.begin(process, *self._next(random, reads=reads))
 
     def begin(self, process: str, workload: Workload, request: Request) -> Call:
-        """Note that this is about to be sent."""
+        """Record the invocation of a request that is about to be sent."""
         ticket = self.recorder.invoke(process, *request)
         return Call(ticket, workload, request, time.monotonic())
 
@@ -168,41 +169,41 @@ class Shared:
             self.written_s[node] = time.monotonic()
 
     def error(self, call: Call, text: str, seq: int | None) -> bool:
-        """An error reply; whether it leaves the outcome unknown."""
+        """Record an error reply, and return whether the outcome is unknown."""
         status = self.recorder.error(call.ticket, text, seq)
         is_loading = text.startswith("LOADING")
-        self.counts["loading" if is_loading else status.value if status is not UNKNOWN else "said to be unknown"] += 1
+        self.counts["loading" if is_loading else status.value if status is not UNKNOWN else "reported as unknown"] += 1
         if status is UNKNOWN:
             self._note_unknown(call)
         return status is UNKNOWN
 
     def lose(self, call: Call) -> None:
-        """There will be no reply."""
+        """Record that a call will never get a reply."""
         self.counts["lost"] += 1
         self._note_unknown(call)
 
     def _note_unknown(self, call: Call) -> None:
         if KINDS[call.request.kind].wrote is not None:
-            with self.guard:
+            with self.lock:
                 call.workload.keys.note_unknown(call.request.key)
 
 
 class Connection(asyncio.Protocol):
-    """To one node: replies are matched with what was asked, in order."""
+    """A connection to one node, which matches replies to requests in order."""
 
-    def __init__(self, shared: Shared, node: str, *, tells_seq: bool) -> None:
+    def __init__(self, shared: Shared, node: str, *, reports_seq: bool) -> None:
         self.node = node
         self.pending: deque[Call] = deque()
         self.is_open = True
         self.has_unknown = False
-        """An outcome is unknown: what is asked next is another process's."""
+        """Whether an outcome is unknown, so that later requests need a new process id."""
         self.settled = asyncio.Event()
-        """Nothing is pending, or the connection is over."""
+        """Set when no reply is pending or the connection is closed."""
         self._shared = shared
-        self._tells_seq = tells_seq
+        self._reports_seq = reports_seq
         self._reader = hiredis.Reader()
-        self._greetings: list[Any] = []
-        self._awaited_greetings = 0
+        self._setup_replies: list[Any] = []
+        self._awaited_setup_replies = 0
         self.transport: asyncio.Transport
 
     def __repr__(self) -> str:
@@ -211,15 +212,15 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
 
-    async def greet(self, commands: list[bytes]) -> list[Any]:
-        """Send commands whose replies tell no seq; the replies, or fewer where the connection ended."""
-        self._awaited_greetings = len(commands)
+    async def handshake(self, commands: list[bytes]) -> list[Any]:
+        """Send setup commands and return their raw replies. Some are missing if the connection closed."""
+        self._awaited_setup_replies = len(commands)
         self.settled.clear()
         self.transport.write(b"".join(commands))
         await self.settled.wait()
-        return self._greetings
+        return self._setup_replies
 
-    def ask(self, calls: list[Call]) -> None:
+    def send(self, calls: list[Call]) -> None:
         self.pending += calls
         self.settled.clear()
         request = [hiredis.pack_command(tuple(words(*call.request))) for call in calls]
@@ -228,21 +229,21 @@ class Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         self._reader.feed(data)
         while (reply := self._reader.gets()) is not False:
-            if self._awaited_greetings:
-                self._awaited_greetings -= 1
-                self._greetings.append(reply)
+            if self._awaited_setup_replies:
+                self._awaited_setup_replies -= 1
+                self._setup_replies.append(reply)
             elif self.pending:
-                self._take(self.pending.popleft(), reply)
+                self._on_reply(self.pending.popleft(), reply)
             elif not isinstance(reply, hiredis.ReplyError):
-                self._shared.faults.append(f"a reply of {self.node} that nobody asked for: {reply!r:.200}")
-        if not self.pending and not self._awaited_greetings:
+                self._shared.faults.append(f"an unsolicited reply from {self.node}: {reply!r:.200}")
+        if not self.pending and not self._awaited_setup_replies:
             self.settled.set()
 
-    def _take(self, call: Call, reply: Any) -> None:
+    def _on_reply(self, call: Call, reply: Any) -> None:
         seq = None
-        if self._tells_seq and not isinstance(reply, hiredis.ReplyError):
+        if self._reports_seq and not isinstance(reply, hiredis.ReplyError):
             if not isinstance(reply, list) or len(reply) != 2 or not isinstance(reply[0], int):
-                self._shared.faults.append(f"a reply of {self.node} that tells no seq: {call.request}: {reply!r:.200}")
+                self._shared.faults.append(f"{self.node} replied without a seq: {call.request}: {reply!r:.200}")
                 return
             seq, reply = reply
         if isinstance(reply, hiredis.ReplyError):
@@ -258,7 +259,7 @@ class Connection(asyncio.Protocol):
 
 
 class Client:
-    """One of them; see Spec."""
+    """A client that behaves as its Spec describes."""
 
     def __init__(
         self, shared: Shared, addresses: Mapping[str, Address], spec: Spec, name: str, seed: int, answer_s_max: float
@@ -281,44 +282,44 @@ class Client:
         return f"{self.name}.{self._processes}"
 
     async def run(self) -> None:
-        while not self._shared.is_over:
+        while not self._shared.is_done:
             self.connection = await self._connect()
             if self.connection is not None:
                 await self._use(self.connection)
                 self.connection.transport.abort()
-            await asyncio.sleep(self._random.choice(AGAIN_S))
+            await asyncio.sleep(self._random.choice(RECONNECT_DELAYS_S))
 
     async def _connect(self) -> Connection | None:
-        """A connection that is ready, or None: it may be another node's turn next time."""
+        """Connect to the next node and complete the handshake. Return None on failure."""
         nodes = self._spec.nodes
         node = nodes[self._nodes % len(nodes)]
         self._nodes += 1
-        make = lambda: Connection(self._shared, node, tells_seq=self._spec.tells_seq)  # noqa: E731
+        make = lambda: Connection(self._shared, node, reports_seq=self._spec.reports_seq)  # noqa: E731
         connection = None
         try:
             async with asyncio.timeout(CONNECT_S):
                 _, connection = await asyncio.get_running_loop().create_connection(make, *self._addresses[node])
-                greetings = self._greetings()
-                replies = await connection.greet(greetings) if greetings else []
+                commands = self._setup_commands()
+                replies = await connection.handshake(commands) if commands else []
         except (OSError, TimeoutError):
             replies = []
         if connection is None:
             return None
-        if len(replies) < len(greetings) or any(isinstance(each, hiredis.ReplyError) for each in replies):
+        if len(replies) < len(commands) or any(isinstance(each, hiredis.ReplyError) for each in replies):
             connection.transport.abort()
             return None
         return connection
 
-    def _greetings(self) -> list[bytes]:
+    def _setup_commands(self) -> list[bytes]:
         hello = [b"HELLO 3\r\n"] if self._spec.protocol == 3 else []
-        return hello + ([b"CLIENT REPLYSEQ ON\r\n"] if self._spec.tells_seq else [])
+        return hello + ([b"CLIENT REPLYSEQ ON\r\n"] if self._spec.reports_seq else [])
 
     async def _use(self, connection: Connection) -> None:
-        """Ask again and again, until the connection is lost."""
+        """Send requests until the connection is lost."""
         process = self._new_process()
         while True:
             await asyncio.sleep(self._random.expovariate(1000 / self._spec.pause_ms))
-            if not connection.is_open or self._shared.is_over:
+            if not connection.is_open or self._shared.is_done:
                 return
             if self._shared.is_paused:
                 continue
@@ -326,17 +327,17 @@ class Client:
                 process = self._new_process()
                 connection.has_unknown = False
             count = self._random.randint(1, self._spec.depth)
-            connection.ask([self._shared.invoke(process, self._random, reads=self._spec.reads) for _ in range(count)])
-            if self._random.random() < LEAVES:
+            connection.send([self._shared.invoke(process, self._random, reads=self._spec.reads) for _ in range(count)])
+            if self._random.random() < DISCONNECT_CHANCE:
                 return
             try:
                 async with asyncio.timeout(self._answer_s_max):
                     await connection.settled.wait()
             except TimeoutError:
                 if not connection.pending:
-                    continue  # the last answer came, or the connection ended, in the same turn of the event loop
+                    continue  # The last reply or a disconnect arrived in the same event loop iteration.
                 oldest = connection.pending[0]
-                overdue = Overdue(connection.node, oldest.request, oldest.asked_s, time.monotonic())
+                overdue = Overdue(connection.node, oldest.request, oldest.sent_s, time.monotonic())
                 self._shared.overdue.append(overdue)
                 return
 
@@ -345,7 +346,7 @@ class Client:
         return self.connection is not None and bool(self.connection.pending)
 
 
-class Runs(Protocol):
+class Runnable(Protocol):
     """A client of any kind."""
 
     @property
@@ -355,7 +356,7 @@ class Runs(Protocol):
 
 
 class Clients:
-    """See the module. Its thread begins with `with` and ends with it. `others` share it."""
+    """A context manager that runs the clients, including `others`, in one thread."""
 
     def __init__(
         self,
@@ -365,10 +366,10 @@ class Clients:
         *,
         answer_s_max: float,
         seed: int,
-        others: Iterable[Runs] = (),
+        others: Iterable[Runnable] = (),
     ) -> None:
         self.shared = shared
-        self._clients: list[Runs] = [
+        self._clients: list[Runnable] = [
             Client(shared, addresses, spec, f"client{number}", seed, answer_s_max) for number, spec in enumerate(specs)
         ]
         self._clients += others
@@ -382,7 +383,7 @@ class Clients:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
-        self.shared.is_over = True
+        self.shared.is_done = True
         self._thread.join(THREAD_STOP_S)
         if self._thread.is_alive():
             raise RuntimeError(f"the clients do not end: {self._clients}")
@@ -390,7 +391,7 @@ class Clients:
     def _run(self) -> None:
         try:
             uvloop.run(self._run_all())
-        except BaseException as error:  # a violation, for who looks at the faults
+        except BaseException as error:  # The checks report it as a violation.
             self.shared.faults.append(f"the clients have failed: {error!r}")
 
     async def _run_all(self) -> None:
@@ -400,5 +401,5 @@ class Clients:
 
     @property
     def is_busy(self) -> bool:
-        """Whether a call is under way."""
+        """Whether a request is in flight."""
         return any(client.is_busy for client in self._clients)

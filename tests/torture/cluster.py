@@ -10,8 +10,8 @@ from tests.support.cluster.harness import HOST
 from tests.torture.links import Links
 
 
-class TorturedCluster(FaultyCluster):
-    """`library` is the compiled shim.c. `links` says what happens between the members; it ends with the cluster."""
+class ProxiedCluster(FaultyCluster):
+    """`library` is the compiled shim.c. `links` controls the proxies, which are closed with the cluster."""
 
     def __init__(
         self,
@@ -25,7 +25,7 @@ class TorturedCluster(FaultyCluster):
         self.links = Links(self.peer_ports, seed)
 
     def spec_of(self, id: str) -> str:
-        """The value of --cluster at this node: the others' peer ports are those of its own proxies."""
+        """Return a node's --cluster value, in which the peer ports are those of its proxies."""
         peer_ports = {other: self.links.ports.get((id, other), self.peer_ports[other]) for other in self.ids}
         return ",".join(f"{other}={HOST}:{self.client_ports[other]}/{peer_ports[other]}" for other in self.ids)
 

@@ -27,8 +27,8 @@ from tests.checker.collection_workloads import (
 from tests.checker.history import UNKNOWN, Recorder
 from tests.checker.subscribers import Subscription
 from tests.checker.workloads import Request
-from tests.torture.clients import AGAIN_S, CONNECT_S, Address, Overdue, Runs, Shared
-from tests.torture.traders import Ended, Line
+from tests.torture.clients import CONNECT_S, RECONNECT_DELAYS_S, Address, Overdue, Runnable, Shared
+from tests.torture.traders import ConnectionEnded, StreamConnection
 
 DATABASES = (0, 3)
 WORKERS_PER_DATABASE = 3
@@ -52,8 +52,8 @@ class Collected:
 
 
 @dataclass(frozen=True, slots=True)
-class Setting:
-    """`tells_seq` is False for Redis, which has no CLIENT REPLYSEQ."""
+class ClientConfig:
+    """`reports_seq` is False for Redis, which has no CLIENT REPLYSEQ."""
 
     shared: Shared
     collected: Collected
@@ -61,9 +61,9 @@ class Setting:
     seed: int
     answer_s_max: float
     pause_ms: float
-    tells_seq: bool = True
+    reports_seq: bool = True
 
-    def clients(self) -> list[Runs]:
+    def clients(self) -> list[Runnable]:
         databases = DATABASES * WORKERS_PER_DATABASE
         workers = [Worker(self, f"worker{number}", database) for number, database in enumerate(databases)]
         return [*workers, *(Subscriber(self, f"subscriber{number}") for number in range(SUBSCRIBERS))]
@@ -72,94 +72,94 @@ class Setting:
 class Reconnecting:
     """A client that connects to a random node, in RESP2 or RESP3, whenever its connection has ended."""
 
-    def __init__(self, setting: Setting, name: str) -> None:
+    def __init__(self, config: ClientConfig, name: str) -> None:
         self.name = name
         self.is_busy = False
-        self._setting = setting
-        self._random = Random(f"{name} {setting.seed}")
+        self._config = config
+        self._random = Random(f"{name} {config.seed}")
         self._connections = 0
 
     def __repr__(self) -> str:
         return f"{self.name} busy={self.is_busy}"
 
     async def run(self) -> None:
-        while not self._setting.shared.is_over:
-            node, line = self._random.choice(sorted(self._setting.addresses)), None
+        while not self._config.shared.is_done:
+            node, connection = self._random.choice(sorted(self._config.addresses)), None
             self._connections += 1
             try:
                 async with asyncio.timeout(CONNECT_S):
-                    line = Line(node, *await asyncio.open_connection(*self._setting.addresses[node]))
-                    await _require(line, b"HELLO", self._random.choice((b"2", b"3")))
-                await self._use(line, f"{self.name}.{self._connections}")
-            except (OSError, Ended):  # A TimeoutError is an OSError.
+                    connection = StreamConnection(node, *await asyncio.open_connection(*self._config.addresses[node]))
+                    await _require(connection, b"HELLO", self._random.choice((b"2", b"3")))
+                await self._use(connection, f"{self.name}.{self._connections}")
+            except (OSError, ConnectionEnded):  # A TimeoutError is an OSError.
                 pass
             finally:
-                if line is not None:
-                    line.writer.transport.abort()
-            await asyncio.sleep(self._random.choice(AGAIN_S))
+                if connection is not None:
+                    connection.writer.transport.abort()
+            await asyncio.sleep(self._random.choice(RECONNECT_DELAYS_S))
 
-    async def _use(self, line: Line, process: str) -> None:
+    async def _use(self, connection: StreamConnection, process: str) -> None:
         raise NotImplementedError
 
 
-async def _require(line: Line, *command: bytes) -> None:
-    line.send(list(command))
-    if isinstance(await line.hear(), hiredis.ReplyError):
-        raise Ended
+async def _require(connection: StreamConnection, *command: bytes) -> None:
+    connection.send(list(command))
+    if isinstance(await connection.receive(), hiredis.ReplyError):
+        raise ConnectionEnded
 
 
 class Worker(Reconnecting):
     """Sends short pipelines in one database. Requests that have no reply when the connection ends stay unknown."""
 
-    def __init__(self, setting: Setting, name: str, database: int) -> None:
-        super().__init__(setting, name)
+    def __init__(self, config: ClientConfig, name: str, database: int) -> None:
+        super().__init__(config, name)
         self._database = database
         self._pending: deque[tuple[int, CollectionWorkload, Request]] = deque()
 
-    async def _use(self, line: Line, process: str) -> None:
-        setting = self._setting
+    async def _use(self, connection: StreamConnection, process: str) -> None:
+        config = self._config
         async with asyncio.timeout(CONNECT_S):
-            await _require(line, b"SELECT", b"%d" % self._database)
-            if setting.tells_seq:
-                await _require(line, b"CLIENT", b"REPLYSEQ", b"ON")
-        while not setting.shared.is_over:
-            await asyncio.sleep(self._random.expovariate(1000 / setting.pause_ms))
-            if setting.shared.is_paused:
+            await _require(connection, b"SELECT", b"%d" % self._database)
+            if config.reports_seq:
+                await _require(connection, b"CLIENT", b"REPLYSEQ", b"ON")
+        while not config.shared.is_done:
+            await asyncio.sleep(self._random.expovariate(1000 / config.pause_ms))
+            if config.shared.is_paused:
                 continue
             self.is_busy = True
             try:
-                await self._run_pipeline(line, process)
+                await self._run_pipeline(connection, process)
             finally:
                 while self._pending:
                     self._note_unknown(*self._pending.popleft()[1:])
                 self.is_busy = False
 
-    async def _run_pipeline(self, line: Line, process: str) -> None:
+    async def _run_pipeline(self, connection: StreamConnection, process: str) -> None:
         """Raises Ended if an outcome is unknown, because later requests belong to another process."""
-        setting, random = self._setting, self._random
+        config, random = self._config, self._random
         for _ in range(random.choice(DEPTHS)):
-            workload = random.choice(setting.collected.workloads[self._database])
+            workload = random.choice(config.collected.workloads[self._database])
             request = workload.next(random)
-            self._pending.append((setting.collected.recorder.invoke(process, *request), workload, request))
-        line.send(*(words(*request) for _, _, request in self._pending))
+            self._pending.append((config.collected.recorder.invoke(process, *request), workload, request))
+        connection.send(*(words(*request) for _, _, request in self._pending))
         if random.random() < DISCONNECTS:
-            raise Ended
-        asked_s, has_unknown = time.monotonic(), False
+            raise ConnectionEnded
+        sent_s, has_unknown = time.monotonic(), False
         while self._pending:
             try:
-                async with asyncio.timeout(setting.answer_s_max):
-                    reply = await line.hear()
+                async with asyncio.timeout(config.answer_s_max):
+                    reply = await connection.receive()
             except TimeoutError:
-                setting.shared.overdue.append(Overdue(line.node, self._pending[0][2], asked_s, time.monotonic()))
+                config.shared.overdue.append(Overdue(connection.node, self._pending[0][2], sent_s, time.monotonic()))
                 raise
             has_unknown |= self._record(reply, *self._pending.popleft())
         if has_unknown:
-            raise Ended
+            raise ConnectionEnded
 
     def _record(self, reply: Any, ticket: int, workload: CollectionWorkload, request: Request) -> bool:
         """Return whether the outcome is unknown."""
-        recorder, seq = self._setting.collected.recorder, None
-        if self._setting.tells_seq and not isinstance(reply, hiredis.ReplyError):
+        recorder, seq = self._config.collected.recorder, None
+        if self._config.reports_seq and not isinstance(reply, hiredis.ReplyError):
             seq, reply = reply
         if not isinstance(reply, hiredis.ReplyError):
             recorder.answer(ticket, normalize(request.kind, reply), seq)
@@ -179,20 +179,20 @@ class Worker(Reconnecting):
 class Subscriber(Reconnecting):
     """Subscribes to all channels, by name or with a pattern, and records the messages after the last confirmation."""
 
-    async def _use(self, line: Line, process: str) -> None:
-        setting = self._setting
+    async def _use(self, connection: StreamConnection, process: str) -> None:
+        config = self._config
         channels = self._random.choice(([b"SUBSCRIBE", *CHANNELS], [b"PSUBSCRIBE", PREFIX + b"*"]))
-        line.send(channels, [b"SSUBSCRIBE", SHARD_CHANNEL])
+        connection.send(channels, [b"SSUBSCRIBE", SHARD_CHANNEL])
         async with asyncio.timeout(CONNECT_S):
-            while (await self._push(line))[0] != b"ssubscribe":
+            while (await self._push(connection))[0] != b"ssubscribe":
                 pass
-        subscription = Subscription(f"{process} at {line.node}", time.monotonic())
-        setting.collected.subscriptions.append(subscription)
+        subscription = Subscription(f"{process} at {connection.node}", time.monotonic())
+        config.collected.subscriptions.append(subscription)
         try:
-            while not setting.shared.is_over:
+            while not config.shared.is_done:
                 try:
                     async with asyncio.timeout(LISTEN_S):
-                        *_, channel, message = await self._push(line)
+                        *_, channel, message = await self._push(connection)
                 except TimeoutError:
                     continue
                 subscription.messages.append((channel, message))
@@ -201,8 +201,8 @@ class Subscriber(Reconnecting):
         finally:
             subscription.is_open = False
 
-    async def _push(self, line: Line) -> Any:
-        reply = await line.hear()
+    async def _push(self, connection: StreamConnection) -> Any:
+        reply = await connection.receive()
         if isinstance(reply, hiredis.ReplyError):
-            raise Ended
+            raise ConnectionEnded
         return reply

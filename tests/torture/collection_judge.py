@@ -63,7 +63,7 @@ def check_values(cluster: Cluster, entries: Entries) -> None:
 
 def _whole_read(key: bytes) -> Operation:
     kind = READ_BY_WORKLOAD[key.split(b":")[-2]]
-    return Operation("judge", kind, key, WHOLE[kind], 0, 0, OK)
+    return Operation("checker", kind, key, WHOLE[kind], 0, 0, OK)
 
 
 def _plain_client(cluster: Cluster, id: str, database: int) -> Any:

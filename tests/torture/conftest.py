@@ -8,23 +8,23 @@ from pathlib import Path
 import pytest
 
 from tests.faults.conftest import library
-from tests.faults.disks import QUICK
+from tests.faults.disks import SHORT_TIMEOUTS
 from tests.support.cluster.fixtures import clusters, is_timed, pytest_runtest_makereport, started
 from tests.support.cluster.harness import PRODUCT_TIMEOUTS, Cluster
-from tests.torture.cluster import TorturedCluster
+from tests.torture.cluster import ProxiedCluster
 
 __all__ = ["clusters", "is_timed", "library", "pytest_runtest_makereport"]
 
-MakeTortured = Callable[..., TorturedCluster]
+MakeProxied = Callable[..., ProxiedCluster]
 
 
 @pytest.fixture
-def make_tortured(tmp_path: Path, library: Path, clusters: list[Cluster]) -> MakeTortured:
-    """`make_tortured(ids, **options)`: a cluster that is not started, quick to elect. It ends with the test."""
+def make_proxied(tmp_path: Path, library: Path, clusters: list[Cluster]) -> MakeProxied:
+    """`make_proxied(ids, **options)` creates a stopped cluster with short timeouts. It is closed after the test."""
 
-    def make(ids: str = "ABC", **options: object) -> TorturedCluster:
-        cluster = TorturedCluster(
-            tmp_path / f"cluster{len(clusters)}", ids, PRODUCT_TIMEOUTS | QUICK | options, library
+    def make(ids: str = "ABC", **options: object) -> ProxiedCluster:
+        cluster = ProxiedCluster(
+            tmp_path / f"cluster{len(clusters)}", ids, PRODUCT_TIMEOUTS | SHORT_TIMEOUTS | options, library
         )
         clusters.append(cluster)
         return cluster
@@ -33,8 +33,8 @@ def make_tortured(tmp_path: Path, library: Path, clusters: list[Cluster]) -> Mak
 
 
 @pytest.fixture
-def cluster(make_tortured: MakeTortured) -> TorturedCluster:
-    """Three new nodes with a leader, that reach each other through proxies."""
-    cluster = make_tortured()
+def cluster(make_proxied: MakeProxied) -> ProxiedCluster:
+    """Three new nodes with a leader, connected through proxies."""
+    cluster = make_proxied()
     started(cluster)
     return cluster

@@ -8,7 +8,7 @@ So are the clients of collection_clients.py, which record what they do in `colle
         ...
         fleet.pause()                   # Returns when no request is in flight.
         fleet.use(all_workloads("second"))
-        fleet.go_on()
+        fleet.resume()
     fleet.shared.recorder.history()
 """
 
@@ -24,17 +24,17 @@ from typing import Any, Self
 from tests.checker.history import History
 from tests.checker.workloads import Workload
 from tests.torture.clients import CLIENTS, POLL_S, Address, Clients, Shared, readers, specs
-from tests.torture.collection_clients import Collected, Setting
+from tests.torture.collection_clients import ClientConfig, Collected
 from tests.torture.fuzzers import Fuzzer
 from tests.torture.libraries import callers
-from tests.torture.traders import Trader
+from tests.torture.traders import TransactionClient
 
 PAUSE_S = 20.0
-QUIET_LOOKS = 3
+IDLE_POLLS = 3
 
 
 class Fleet:
-    """`pause_ms`: from a client's last reply to its next request, on average. `answer_s_max`: see clients.py."""
+    """`pause_ms` is the mean time from a client's last reply to its next request. See clients.py for `answer_s_max`."""
 
     def __init__(
         self,
@@ -47,7 +47,7 @@ class Fleet:
         count: int = CLIENTS,
         has_libraries: bool = True,
         fuzzers: int = 0,
-        traders: int = 0,
+        transaction_clients: int = 0,
         collected: Collected | None = None,
     ) -> None:
         self.shared = Shared(list(workloads))
@@ -56,8 +56,11 @@ class Fleet:
         self.specs = specs(ids, random, count, pause_ms) + readers(ids, pause_ms)
         options: Any = {"pause_ms": pause_ms, "answer_s_max": answer_s_max, "seed": seed}
         others: list[Any] = [Fuzzer(self.shared, addresses, f"fuzzer{number}", **options) for number in range(fuzzers)]
-        others += [Trader(self.shared, addresses, f"trader{number}", **options) for number in range(traders)]
-        others += Setting(self.shared, collected, addresses, **options).clients() if collected else []
+        others += [
+            TransactionClient(self.shared, addresses, f"trader{number}", **options)
+            for number in range(transaction_clients)
+        ]
+        others += ClientConfig(self.shared, collected, addresses, **options).clients() if collected else []
         self._clients = Clients(self.shared, addresses, self.specs, answer_s_max=answer_s_max, seed=seed, others=others)
         self._callers = callers(self.shared, addresses, **options) if has_libraries else ()
         self._stack = ExitStack()
@@ -71,7 +74,7 @@ class Fleet:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
-        self.shared.is_over = True
+        self.shared.is_done = True
         self._stack.__exit__(kind, error, at)
 
     @property
@@ -79,21 +82,21 @@ class Fleet:
         return self._clients.is_busy or any(caller.is_busy for caller in self._callers)
 
     def pause(self) -> None:
-        """Nobody asks any more; returns when nothing is under way."""
+        """Pause all clients and wait until no request is in flight."""
         self.shared.is_paused = True
         deadline = time.monotonic() + PAUSE_S
         quiet = 0
-        while quiet < QUIET_LOOKS:  # one look could fall between a client's decision to ask and its asking
+        while quiet < IDLE_POLLS:  # A single poll could miss a client that is about to send.
             quiet = 0 if self.is_busy else quiet + 1
             if time.monotonic() > deadline:
                 raise RuntimeError(f"calls do not end: {self._clients!r}, {self._callers}")
             time.sleep(POLL_S)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         self.shared.is_paused = False
 
     def use(self, workloads: Iterable[Workload]) -> None:
-        """Ask these from now on; while paused, so that none is split between two."""
+        """Switch workloads. Call this while paused, so that no operation spans the switch."""
         self.shared.use(workloads)
 
     @property

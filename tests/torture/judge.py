@@ -4,7 +4,7 @@ converge(cluster)                 all nodes vote, have a leader and have applied
 read_logs(cluster)                all logs are intact and have the same records; returns the entries
 check_history(...)                C1 on the whole history, C2 per key, and the workloads' own checks
 check_values(cluster, entries)    every node's values match the log
-check_nulls(...)                  every EXEC that returned null had a reason to abort
+check_aborts(...)                 every EXEC that returned null had a reason to abort
 check_processes(cluster)          no tracebacks, and memory and descriptor use are bounded
 check_replies(...)                every reply was valid, and on time unless a fault explains the delay
 """
@@ -30,27 +30,27 @@ from tests.checker.history import FAIL, OK, UNKNOWN, History, Operation
 from tests.checker.models import KINDS, may_write, value_of
 from tests.checker.workloads import Workload
 from tests.support.cluster.harness import Cluster, Info, eventually
-from tests.torture.clients import Null, Overdue, Shared
+from tests.torture.clients import AbortedExec, Overdue, Shared
 
-ASKED = re.compile(rb".+\.[a-z]+\.\d+(\.\d+)?")
+WORKLOAD_KEY = re.compile(rb".+\.[a-z]+\.\d+(\.\d+)?")
 """A key of a string workload. The checks here ignore all others. They belong to the collection workloads (see
 collection_judge.py) or to the fuzzers, whose broken framing can make a key of any word."""
 CONVERGE_S = 60.0
-"""Twenty times what it takes on an idle machine; I7 of the fault matrix (10 s) is measured, and reported."""
+"""Twenty times the duration on an idle machine. The fault matrix's 10 s target (I7) is only measured and reported."""
 SECONDS_PER_KEY_MAX = 60.0
 RESIDENT_BYTES_MAX = 512 * 1024 * 1024
 FILES_MAX = 200
-"""Of a node with a dozen clients and four other members: some 60 are open."""
-KEYS_PER_QUESTION = 500
-READINGS_MAX = 20
-"""Of all logs, until none has grown between the first and the last: a key may go at any time."""
+"""The descriptor limit. A node with a dozen clients and four peers has about 60 open."""
+KEYS_PER_READ = 500
+LOG_READS_MAX = 20
+"""How often to reread the logs until they have the same length. A key can expire at any time and add an entry."""
 FAULTS_SHOWN = 5
 
 Entries = list[tuple[int, Sequence[Any]]]
 
 
 class Violation(AssertionError):
-    """Something happened that never may."""
+    """An invariant was violated."""
 
 
 def require(condition: object, text: str) -> None:
@@ -62,7 +62,7 @@ def require(condition: object, text: str) -> None:
 
 
 def converge(cluster: Cluster, timeout_s: float = CONVERGE_S) -> int:
-    """Wait until all is well again, and durable everywhere; the last seq."""
+    """Wait until all nodes are voters with the same durable log, and return its last seq."""
     try:
         cluster.wait_until_all_vote(timeout_s)
         leader = cluster.wait_for_leader(timeout_s)
@@ -82,15 +82,17 @@ def _is_durable(info: Info) -> bool:
 
 
 def items_of(directory: Path) -> list[Item]:
-    """What the files hold now."""
+    """Return the records and faults that are in the log files now."""
     return list(Reader(list_log(directory)))
 
 
-def whole_log(directory: Path) -> list[Record] | None:
-    """The records, None where there is still something else in the files: a scrub may be about to mend it. Before the
-    newest checkpoint damage may stay, where a start has met it: the log then begins after it."""
+def intact_log(directory: Path) -> list[Record] | None:
+    """Return the log's records, or None if it has corruption that a scrub has yet to repair.
+
+    Corruption that recovery found before the newest checkpoint may remain. The log then starts after it.
+    """
     items = items_of(directory)
-    begin = max((place for place, item in enumerate(items, 1) if not _is_found(item)), default=0)
+    begin = max((index for index, item in enumerate(items, 1) if not _is_found(item)), default=0)
     records = [item.record for item in items[begin:] if isinstance(item, Found)]
     covered = max(checkpoint_seqs(REAL, directory), default=0)
     return records if not begin or (records and records[0].first_seq <= covered + 1) else None
@@ -101,13 +103,15 @@ def _is_found(item: Item) -> bool:
 
 
 def read_logs(cluster: Cluster, known: Entries = (), timeout_s: float = CONVERGE_S) -> Entries:
-    """Every entry, from the files of all nodes, which agree byte for byte where they have them; nobody writes.
-    `known`: what was read before. Where a disk was full the front of a log may be gone."""
+    """Check that all logs are identical where they overlap, and return every entry. No client may be writing.
+
+    `known` holds the entries that were read earlier, because a node with a full disk may have compacted its log.
+    """
     logs = _logs(cluster, timeout_s)
-    for _ in range(READINGS_MAX):
+    for _ in range(LOG_READS_MAX):
         if len({records[-1].last_seq if records else 0 for records in logs.values()}) == 1:
             break
-        logs = _logs(cluster, timeout_s)  # a key has reached its deadline meanwhile
+        logs = _logs(cluster, timeout_s)  # A key has expired meanwhile.
     longest = min(logs, key=lambda id: (logs[id][0].first_seq if logs[id] else inf, id))
     first = logs[longest]
     for id, records in logs.items():
@@ -120,7 +124,7 @@ def read_logs(cluster: Cluster, known: Entries = (), timeout_s: float = CONVERGE
     before = [(seq, entry) for seq, entry in known if seq < begin]
     require(len(before) == begin - 1, f"no log has the entries from {len(before) + 1} to {begin - 1}")
     return before + [
-        (record.first_seq + place, entry) for record in first for place, entry in enumerate(record.entries)
+        (record.first_seq + index, entry) for record in first for index, entry in enumerate(record.entries)
     ]
 
 
@@ -128,7 +132,7 @@ def _logs(cluster: Cluster, timeout_s: float) -> dict[str, list[Record]]:
     logs: dict[str, list[Record]] = {}
     for id in cluster.ids:
         try:
-            found = eventually(lambda id=id: whole_log(cluster.data(id)), "", timeout_s, 0.2)  # type: ignore[misc]
+            found = eventually(lambda id=id: intact_log(cluster.data(id)), "", timeout_s, 0.2)  # type: ignore[misc]
         except AssertionError:
             faults = [str(item) for item in items_of(cluster.data(id)) if not _is_found(item)]
             raise Violation(f"{id} still has a corrupt log: {faults}") from None
@@ -137,8 +141,7 @@ def _logs(cluster: Cluster, timeout_s: float) -> dict[str, list[Record]]:
 
 
 def check_terms(cluster: Cluster) -> None:
-    """A record is known by its place and term. What lost an election is kept in discarded/: it is another record, of
-    another term, or the very one that is in the log."""
+    """Check that records with the same seq and term are identical on all nodes, including those in discarded/."""
     seen: dict[tuple[int, int], tuple[bytes, Path]] = {}
     for id in cluster.ids:
         directory = cluster.data(id)
@@ -154,8 +157,10 @@ def check_terms(cluster: Cluster) -> None:
 def check_history(
     history: History, new_from: int, entries: Entries, workloads: Iterable[Workload], *, has_fuzzers: bool = True
 ) -> None:
-    """`history`: everything that clients ever did to this cluster, for C1. From `new_from` on its operations have keys
-    of their own: those are for C2, and for the workloads that made them."""
+    """Run C1 on the cluster's whole `history`.
+
+    Run C2 and the workloads' checks on the operations from `new_from` on, which have their own keys.
+    """
     check_against_log(history, entries, has_fuzzers=has_fuzzers)
     recent = with_deletions(history[new_from:])
     for keys, operations in linearizable.parts(recent):
@@ -168,20 +173,20 @@ def check_history(
 
 
 def check_against_log(history: History, entries: Entries, *, has_fuzzers: bool = True) -> None:
-    """C1. What fuzzers have written has been checked when they heard of it, and is nobody's here."""
-    others = [(seq, ("NOOP",) if has_fuzzers and _is_said(entry) else entry) for seq, entry in entries]
-    verdict = witness.check(with_deletions(told(history)), others)
+    """Run C1. It ignores the fuzzers' entries, because they check their own replies."""
+    others = [(seq, ("NOOP",) if has_fuzzers and _is_foreign(entry) else entry) for seq, entry in entries]
+    verdict = witness.check(with_deletions(with_known_seqs(history)), others)
     require(verdict.is_linearizable, f"C1 {verdict}")
     check_written(history, entries)
 
 
-def _is_said(entry: Sequence[Any]) -> bool:
-    """An entry is one command's, or one transaction's."""
+def _is_foreign(entry: Sequence[Any]) -> bool:
+    """Whether an entry, which holds one command or transaction, is from outside the string workloads."""
     if entry[0] == "TX":
-        return all(map(_is_said, entry[1]))
+        return all(map(_is_foreign, entry[1]))
     if entry[0].startswith("SCRIPT") or entry[0] == "IN":
         return True
-    return len(entry) > 1 and isinstance(entry[1], bytes) and not ASKED.fullmatch(entry[1])
+    return len(entry) > 1 and isinstance(entry[1], bytes) and not WORKLOAD_KEY.fullmatch(entry[1])
 
 
 def _keys_of(entry: Sequence[Any]) -> set[bytes]:
@@ -190,38 +195,43 @@ def _keys_of(entry: Sequence[Any]) -> set[bytes]:
     return set().union(*map(_keys_of, entry[1])) if entry[0] == "TX" else {entry[1]}
 
 
-def after_a_loss(history: History, lost_s: float, writes: Callable[[Operation], bool] = may_write) -> History:
-    """Members were set back to older disks then: whatever was asked before may be lost, or not."""
+def after_rollback(history: History, lost_s: float, writes: Callable[[Operation], bool] = may_write) -> History:
+    """Adjust the history for a disk rollback at `lost_s`.
+
+    Earlier writes become unknown, and earlier reads are dropped.
+    """
     later = [operation for operation in history if operation.invoked > lost_s]
     before = (operation for operation in history if operation.invoked <= lost_s and operation.status is not FAIL)
-    return [*map(_in_doubt, filter(writes, before)), *later]
+    return [*map(_as_unknown, filter(writes, before)), *later]
 
 
-def _in_doubt(operation: Operation) -> Operation:
+def _as_unknown(operation: Operation) -> Operation:
     return operation._replace(status=UNKNOWN, returned=inf, result=None, seq=None)
 
 
-def told(history: History) -> History:
-    """For C1, which goes by the seqs that replies tell: a library that asks for none leaves open what it has done."""
-    return [operation for each in history for operation in _told(each)]
+def with_known_seqs(history: History) -> History:
+    """Prepare the history for C1, which needs seqs. A write without one becomes unknown, and such a read is dropped."""
+    return [operation for each in history for operation in _with_known_seq(each)]
 
 
-def _told(operation: Operation) -> Iterator[Operation]:
+def _with_known_seq(operation: Operation) -> Iterator[Operation]:
     if operation.status is not OK or operation.seq is not None:
         yield operation
     elif may_write(operation):
-        yield _in_doubt(operation)
+        yield _as_unknown(operation)
 
 
 def check_written(history: History, entries: Entries) -> None:
-    """Every acknowledged write whose value is its own is in the log: that needs no seq to look for."""
+    """Check that every acknowledged write with a unique value is in the log. This needs no seqs."""
     written = {pair for _, entry in entries for pair in _pairs(entry)}
-    lost = [operation for operation in history if operation.status is OK and not set(_left(operation)) <= written]
+    lost = [
+        operation for operation in history if operation.status is OK and not set(_expected_pairs(operation)) <= written
+    ]
     require(not lost, f"{len(lost)} acknowledged writes are lost: {[*map(str, lost[:FAULTS_SHOWN])]}")
 
 
 def _pairs(entry: Sequence[Any]) -> Iterator[tuple[bytes, bytes]]:
-    """(key, value) or (key, what was appended)."""
+    """Yield (key, value) for each value that the entry sets or appends."""
     match entry:
         case ["SET" | "UPD" | "APPEND", key, value]:
             yield key, value
@@ -230,46 +240,45 @@ def _pairs(entry: Sequence[Any]) -> Iterator[tuple[bytes, bytes]]:
                 yield from _pairs(effect)
 
 
-def _left(operation: Operation) -> Iterator[tuple[bytes, bytes]]:
-    """What an acknowledged write must have left in the log."""
+def _expected_pairs(operation: Operation) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the (key, value) pairs that an acknowledged write must have logged."""
     if not may_write(operation):
         return
     if operation.kind == "INCR":
         yield operation.key, b"%d" % operation.result
     elif operation.kind == "EXEC":
         for (kind, key, argument), result in zip(operation.argument[1], operation.result, strict=True):
-            yield from _left(operation._replace(kind=kind, key=key, argument=argument, result=result))
+            yield from _expected_pairs(operation._replace(kind=kind, key=key, argument=argument, result=result))
     elif operation.kind == "MSET":
         yield from zip(operation.key, operation.argument, strict=True)
     elif isinstance(value_of(operation), bytes):
         yield operation.key, value_of(operation)
 
 
-def check_nulls(nulls: Iterable[Null], history: History, entries: Entries) -> None:
-    """EXEC did nothing since somebody else may have changed a watched key, or since another leader has come."""
+def check_aborts(aborts: Iterable[AbortedExec], history: History, entries: Entries) -> None:
+    """Check that each aborted EXEC overlaps a leader change, or another client's write to a watched key."""
     terms = [seq for seq, entry in entries if entry[0] == "NOOP"]
     writes: dict[bytes, History] = defaultdict(list)
     for operation in history:
         if KINDS[operation.kind].wrote is not None:
             for key in operation.keys:
                 writes[key].append(operation)
-    for null in nulls:
-        has_reason = any(null.first_seq < seq <= null.last_seq for seq in terms) or any(
-            other.process != null.process and other.invoked < null.ended_s and other.returned > null.began_s
-            for key in null.watched
+    for abort in aborts:
+        has_reason = any(abort.first_seq < seq <= abort.last_seq for seq in terms) or any(
+            other.process != abort.process and other.invoked < abort.ended_s and other.returned > abort.began_s
+            for key in abort.watched
             for other in writes[key]
         )
-        require(has_reason, f"EXEC returned null although nothing has changed: {null}")
+        require(has_reason, f"EXEC returned null although nothing has changed: {abort}")
 
 
 # Nodes
 
 
 def state_after(entries: Entries, *, has_fuzzers: bool = True) -> dict[bytes, bytes]:
-    """The key space that a log comes to, without what fuzzers have written: that may be of any type, or
-    go by itself."""
+    """Replay the entries and return the key space. Omit the fuzzers' keys, which may have any type or expire."""
     state: dict[bytes, bytes] = {}
-    for entry in [entry for _, entry in entries if not (has_fuzzers and _is_said(entry))]:
+    for entry in [entry for _, entry in entries if not (has_fuzzers and _is_foreign(entry))]:
         for key, value in witness.STRINGS.changes_of(entry, state).items():
             if value is None:
                 state.pop(key, None)
@@ -278,8 +287,8 @@ def state_after(entries: Entries, *, has_fuzzers: bool = True) -> dict[bytes, by
     return state
 
 
-def _mortal(entries: Entries) -> set[bytes]:
-    """Keys that have a deadline: they may have gone since."""
+def _keys_with_ttl(entries: Entries) -> set[bytes]:
+    """Return the keys that have a TTL, and so may have expired since."""
     found: set[bytes] = set()
     for effect in (effect for _, entry in entries for effect in (entry[1] if entry[0] == "TX" else (entry,))):
         if effect[0] == "EXPIREAT":
@@ -290,18 +299,18 @@ def _mortal(entries: Entries) -> set[bytes]:
 
 
 def check_values(cluster: Cluster, entries: Entries, *, has_fuzzers: bool = True) -> None:
-    """Each node, asked for what it has itself, answers what the log says."""
+    """Check that local reads on each node return the values in the log."""
     state = state_after(entries, has_fuzzers=has_fuzzers)
-    others: set[bytes] = set().union(*[_keys_of(entry) for _, entry in entries if has_fuzzers and _is_said(entry)])
-    others |= _mortal(entries)
+    others: set[bytes] = set().union(*[_keys_of(entry) for _, entry in entries if has_fuzzers and _is_foreign(entry)])
+    others |= _keys_with_ttl(entries)
     keys = sorted(state.keys() - others)
     for id in cluster.ids:
         client: Any = cluster.client(id)
         client.readonly()
         count = len(set(client.keys("*")) - others)
         require(count == len(keys), f"{id} has {count} keys, {len(keys)} are in the log")
-        for start in range(0, len(keys), KEYS_PER_QUESTION):
-            part = keys[start : start + KEYS_PER_QUESTION]
+        for start in range(0, len(keys), KEYS_PER_READ):
+            part = keys[start : start + KEYS_PER_READ]
             found = client.mget(part)
             wrong = [key for key, value in zip(part, found, strict=True) if value != state[key]]
             require(not wrong, f"{id} returned values that differ from the log for {wrong[:FAULTS_SHOWN]}")
@@ -318,29 +327,29 @@ def check_processes(cluster: Cluster) -> None:
         require(files < FILES_MAX, f"{id} has {files} open files")
 
 
-class Spell(NamedTuple):
-    """When a node could not answer: it was stopped, killed, or its disk made it wait."""
+class Outage(NamedTuple):
+    """A period in which a node could not answer, because it was paused, down or waiting for its disk."""
 
     node: str
     began_s: float
     ended_s: float
 
 
-def check_replies(shared: Shared, spells: Iterable[Spell]) -> None:
-    """No reply that no protocol allows, or that a fuzzer knows to be wrong; and none is missing."""
+def check_replies(shared: Shared, outages: Iterable[Outage]) -> None:
+    """Check that no reply was invalid or missing."""
     require(not shared.faults, f"{shared.faults}")
-    check_overdue(shared.overdue, spells)
+    check_overdue(shared.overdue, outages)
 
 
-def check_overdue(overdue: Iterable[Overdue], spells: Iterable[Spell]) -> None:
-    """What was not answered in time, or ended too early, was at a node that could do nothing for some of that time."""
-    spells = list(spells)
+def check_overdue(overdue: Iterable[Overdue], outages: Iterable[Outage]) -> None:
+    """Check that each overdue reply or unexpected disconnect overlaps an outage of its node."""
+    outages = list(outages)
     hung = [
         call
         for call in overdue
         if not any(
-            spell.node == call.node and spell.began_s < call.given_up_s and spell.ended_s > call.asked_s
-            for spell in spells
+            outage.node == call.node and outage.began_s < call.timed_out_s and outage.ended_s > call.sent_s
+            for outage in outages
         )
     ]
     require(not hung, f"{len(hung)} calls hung: {hung[:FAULTS_SHOWN]}")

@@ -1,7 +1,7 @@
 """Proxies that falsify a real node's replies, to test that the checkers notice.
 
-The liar answers some reads with a stale value, and passes writes and reply seqs through unchanged. The garbler modifies
-the raw bytes of any reply.
+StaleReadProxy answers some reads with a stale value, and passes writes and reply seqs through unchanged. GarblingProxy
+modifies the raw bytes of any reply.
 """
 
 from __future__ import annotations
@@ -23,29 +23,28 @@ from tests.support.cluster.harness import HOST
 from tests.torture.clients import Address
 
 READS = (b"GET", b"MGET")
-LIES = 0.05
+STALE_CHANCE = 0.05
 POLL_S = 0.01
 ANSWER_S_MAX = 10.0
-"""Then the node has ended, and so does the conversation."""
+"""The proxy closes the connection if the node is silent for this long."""
 
 
-class Liar(ThreadingTCPServer):
-    """`address` is where it answers, from `with` on. Its clients end before it does: each has a thread of its own, and
-    the end waits for them."""
+class StaleReadProxy(ThreadingTCPServer):
+    """A context manager that listens at `address`. Close its clients first, because it waits for their threads."""
 
-    def __init__(self, node: Address, seed: int = 1, chance: float = LIES) -> None:
-        super().__init__((HOST, 0), Conversation)
+    def __init__(self, node: Address, seed: int = 1, chance: float = STALE_CHANCE) -> None:
+        super().__init__((HOST, 0), StaleReadHandler)
         self.address: Address = (HOST, self.server_address[1])
         self.node = node
-        self.lies = 0
+        self.stale_replies = 0
         self._random = Random(f"liar {seed}")
         self._chance = chance
-        self._before: dict[bytes, list[Any]] = defaultdict(list)  # what reads of a key have answered
-        self._guard = threading.Lock()
-        self._thread = threading.Thread(target=self.serve_forever, args=(POLL_S,), name="liar", daemon=True)
+        self._before: dict[bytes, list[Any]] = defaultdict(list)  # the earlier replies to each read
+        self._lock = threading.Lock()
+        self._thread = threading.Thread(target=self.serve_forever, args=(POLL_S,), name="faulty proxy", daemon=True)
 
     def __repr__(self) -> str:
-        return f"Liar before {self.node} lies={self.lies}"
+        return f"StaleReadProxy for {self.node} stale={self.stale_replies}"
 
     def __enter__(self) -> Self:
         self._thread.start()
@@ -56,56 +55,56 @@ class Liar(ThreadingTCPServer):
         self._thread.join()
         self.server_close()
 
-    def maybe_lie(self, request: list[bytes], reply: Any) -> Any:
-        """What to answer."""
+    def maybe_make_stale(self, request: list[bytes], reply: Any) -> Any:
+        """Return the reply to forward, which is sometimes a stale one."""
         if request[0] not in READS or not isinstance(reply, list):
             return reply
-        seq, truth = reply
-        with self._guard:
+        seq, current = reply
+        with self._lock:
             before = self._before[b" ".join(request)]
-            before.append(truth)
-            if before[0] != truth and self._random.random() < self._chance:
-                self.lies += 1
-                return [seq, self._random.choice([each for each in before if each != truth])]
+            before.append(current)
+            if before[0] != current and self._random.random() < self._chance:
+                self.stale_replies += 1
+                return [seq, self._random.choice([each for each in before if each != current])]
         return reply
 
 
-class Conversation(BaseRequestHandler):
-    """Of one client, which asks nothing more until all is answered."""
+class StaleReadHandler(BaseRequestHandler):
+    """Serves one client, which must wait for all replies before it sends more."""
 
-    server: Liar
+    server: StaleReadProxy
 
     def handle(self) -> None:
         with suppress(OSError), socket.create_connection(self.server.node, ANSWER_S_MAX) as node:
             requests, replies = hiredis.Reader(), hiredis.Reader()
-            asked: deque[list[bytes]] = deque()
+            pending: deque[list[bytes]] = deque()
             while data := self.request.recv(65536):
                 node.sendall(data)
-                if data.startswith(b"CLIENT"):  # the greeting is inline
-                    asked.append([data])
+                if data.startswith(b"CLIENT"):  # The handshake is an inline command.
+                    pending.append([data])
                 else:
                     requests.feed(data)
                 while (request := requests.gets()) is not False:
-                    asked.append(request)
-                while asked:
+                    pending.append(request)
+                while pending:
                     if not (answer := node.recv(65536)):
                         return
                     replies.feed(answer)
                     while (reply := replies.gets()) is not False:
-                        self.request.sendall(encode(self.server.maybe_lie(asked.popleft(), reply)))
+                        self.request.sendall(encode(self.server.maybe_make_stale(pending.popleft(), reply)))
 
 
-class Garbler(Liar):
-    """`garbled`: what comes in the place of some bytes of the node; None ends the connection."""
+class GarblingProxy(StaleReadProxy):
+    """`garbled` transforms each chunk of the node's output. If it returns None, the connection is closed."""
 
     def __init__(self, node: Address, garbled: Callable[[bytes], bytes | None]) -> None:
         super().__init__(node)
-        self.RequestHandlerClass = Garbled
+        self.RequestHandlerClass = GarblingHandler
         self.garbled = garbled
 
 
-class Garbled(BaseRequestHandler):
-    server: Garbler
+class GarblingHandler(BaseRequestHandler):
+    server: GarblingProxy
 
     def handle(self) -> None:
         with suppress(OSError), socket.create_connection(self.server.node, ANSWER_S_MAX) as node:
@@ -120,14 +119,14 @@ class Garbled(BaseRequestHandler):
                         node.shutdown(socket.SHUT_WR)
                     elif side is self.request:
                         node.sendall(data)
-                    elif (told := self.server.garbled(data)) is not None:
-                        self.request.sendall(told)
+                    elif (output := self.server.garbled(data)) is not None:
+                        self.request.sendall(output)
                     else:
                         return
 
 
 def encode(reply: Any) -> bytes:
-    """In RESP2; what was a simple string becomes a bulk string, which reads alike."""
+    """Encode a reply in RESP2. A simple string becomes a bulk string, which parses to the same value."""
     if reply is None:
         return b"$-1\r\n"
     if isinstance(reply, int):

@@ -30,7 +30,7 @@ from kvclient.errors import CommandError, NotApplied, Unknown
 from tests.checker.models import words
 from tests.checker.workloads import Request
 from tests.support.cluster.load import CERTAINLY_NOT, code_of
-from tests.torture.clients import AGAIN_S, POLL_S, THREAD_STOP_S, Address, Overdue, Shared
+from tests.torture.clients import POLL_S, RECONNECT_DELAYS_S, THREAD_STOP_S, Address, Overdue, Shared
 
 
 class Failed(Exception):
@@ -46,7 +46,7 @@ class NoAnswer(Failed):
 
 
 class Refused(Failed):
-    """`seq`: where the reply tells one."""
+    """An error reply, with its `seq` if it has one."""
 
     def __init__(self, text: str, seq: int | None = None) -> None:
         super().__init__(text)
@@ -56,10 +56,10 @@ class Refused(Failed):
 
 class Library(Protocol):
     node: str
-    """Whose fault it is if there is no answer; empty: there are several."""
+    """The node that is responsible for a missing reply. It is empty if the client uses several."""
 
     def prepare(self) -> None:
-        """Connect, so that what fails from here on had been sent. Raises NotSent."""
+        """Connect, so that any later failure counts as possibly sent. Raise NotSent on failure."""
 
     def ask(self, request: Request) -> tuple[Any, int | None]: ...
 
@@ -106,7 +106,7 @@ class RedisPy:
             if code_of(error) in CERTAINLY_NOT:
                 raise Refused(_text_of(error)) from error
             raise NoAnswer(str(error)) from error
-        if isinstance(reply, redis.RedisError):  # -LOADING is a ConnectionError to it
+        if isinstance(reply, redis.RedisError):  # redis-py represents -LOADING as a ConnectionError.
             raise Refused(_text_of(reply), seq)
         return reply, seq
 
@@ -117,7 +117,7 @@ class RedisPy:
 
 
 def _text_of(error: redis.RedisError) -> str:
-    """The error reply, whole: redis-py takes the code off where it has a class for it."""
+    """Return the complete error reply. redis-py strips the code if it has an exception class for it."""
     code, text = code_of(error), str(error)
     return text if text.startswith(code) else f"{code} {text}"
 
@@ -133,7 +133,7 @@ class KvClient:
         return repr(self._client)
 
     def prepare(self) -> None:
-        """It does what is needed by itself, and tells."""
+        """Do nothing, because kvclient connects automatically and reports whether it sent a request."""
 
     def ask(self, request: Request) -> tuple[Any, int | None]:
         try:
@@ -150,7 +150,7 @@ class KvClient:
 
 
 class Caller:
-    """Asks with a library, in a thread that begins with `with` and ends with it."""
+    """A context manager that sends requests through a library in its own thread."""
 
     def __init__(
         self,
@@ -162,8 +162,7 @@ class Caller:
         pause_ms: float,
         answer_s_max: float,
     ) -> None:
-        """`make` is called again after an answer did not come. `answer_s_max`: for `Shared.overdue`, where the node is
-        known."""
+        """`make` is called again after an unknown outcome. A call to a known node is overdue after `answer_s_max`."""
         self.is_busy = False
         self._shared = shared
         self._make = make
@@ -182,27 +181,27 @@ class Caller:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
-        self._shared.is_over = True
+        self._shared.is_done = True
         self._thread.join(THREAD_STOP_S)
         if self._thread.is_alive():
             raise RuntimeError(f"{self!r} does not end")
 
     def _run(self) -> None:
         try:
-            while not self._shared.is_over:
+            while not self._shared.is_done:
                 library = self._make()
                 try:
                     self._use(library)
                 finally:
                     library.close()
-        except BaseException as error:  # a violation, for who looks at the faults
+        except BaseException as error:  # The checks report it as a violation.
             self._shared.faults.append(f"{self._name} has failed: {error!r}")
 
     def _use(self, library: Library) -> None:
-        """Ask until an answer does not come."""
+        """Send requests until an outcome is unknown."""
         self._processes += 1
         process = f"{self._name}.{self._processes}"
-        while not self._shared.is_over:
+        while not self._shared.is_done:
             time.sleep(self._random.expovariate(1 / self._pause_s))
             if self._shared.is_paused:
                 time.sleep(POLL_S)
@@ -215,11 +214,11 @@ class Caller:
                 self.is_busy = False
 
     def _ask(self, library: Library, process: str) -> bool:
-        """One call; whether its outcome is unknown."""
+        """Send one request, and return whether its outcome is unknown."""
         try:
             library.prepare()
         except NotSent:
-            time.sleep(self._random.choice(AGAIN_S))
+            time.sleep(self._random.choice(RECONNECT_DELAYS_S))
             return False
         call = self._shared.invoke(process, self._random)
         try:
@@ -232,9 +231,9 @@ class Caller:
             return self._shared.error(call, refusal.text, refusal.seq)
         except NoAnswer:
             self._shared.lose(call)
-            waited_s = time.monotonic() - call.asked_s
+            waited_s = time.monotonic() - call.sent_s
             if library.node and waited_s >= self._answer_s_max:
-                self._shared.overdue.append(Overdue(library.node, call.request, call.asked_s, time.monotonic()))
+                self._shared.overdue.append(Overdue(library.node, call.request, call.sent_s, time.monotonic()))
             return True
         self._shared.answer(call, result, seq)
         return False
@@ -243,7 +242,7 @@ class Caller:
 def callers(
     shared: Shared, addresses: Mapping[str, Address], *, seed: int, pause_ms: float, answer_s_max: float
 ) -> Sequence[Caller]:
-    """One client of each library."""
+    """Return one client for each library."""
     random = Random(f"callers {seed}")
     node = random.choice(sorted(addresses))
     options: dict[str, Any] = {"seed": seed, "pause_ms": pause_ms, "answer_s_max": answer_s_max}

@@ -1,7 +1,7 @@
 """The nemesis injects faults into a cluster, following a schedule generated from a seed.
 
     nemesis = Nemesis(cluster, seed)
-    nemesis.carry_out(plan(Random(7), sorted(FAULTS), seconds=2), seconds=4)
+    nemesis.run_faults(plan(Random(7), sorted(FAULTS), seconds=2), seconds=4)
     nemesis.heal()                      # Clear all faults and start all nodes.
 
 Each fault chooses its target when it starts, using its own random generator. Faults that destroy durable data (wiped or
@@ -26,44 +26,44 @@ from typing import Any, NamedTuple
 from tests.faults.disks import EXIT_DISK_FAILED, EXIT_REFUSED, KILLED
 from tests.support.cluster.harness import eventually
 from tests.torture import links, rot
-from tests.torture.cluster import TorturedCluster
+from tests.torture.cluster import ProxiedCluster
 from tests.torture.faults import FAULTS, RESTARTS_S, STAGGER_S
-from tests.torture.judge import Spell, require
+from tests.torture.judge import Outage, require
 
 STOPPED = 0
 TERMINATED = -signal.SIGTERM
 BOOT_S = 5.0
-"""A process that is this young may end by a signal that it would handle a little later."""
+"""A process that is younger than this may not have installed its signal handlers yet."""
 TICK_S = 0.02
-END_S = 20.0
-"""A node that was told to stop has stopped."""
+EXIT_S = 20.0
+"""The time limit for a node to exit after a signal."""
 LIVE_S = 60.0
-"""A healed node answers, or has ended."""
+"""The time limit for a node to answer after the faults are cleared."""
 AFTER_S = 3.0
-"""How long what a node could not do may be felt."""
+"""How long the effects of an outage may last after its end."""
 BEFORE_S = 1.0
-"""On a busy machine connections may have ended so long before the line that tells why is written."""
-ANEW = b"opening the log anew"
-"""It has found damage, or that its log is not the cluster's, and closes the connections of its clients."""
-STRAYS = b"the leader lacks entries that are committed here"
+"""On a busy machine, connections may close this long before the node logs the reason."""
+REOPEN_EVENT = b"opening the log anew"
+"""A node logs this when it has found corruption or divergence and closes its client connections."""
+DIVERGENCE_EVENT = b"the leader lacks entries that are committed here"
 LEADER_CHANCE = 0.4
-"""That a fault which may hit anybody hits the leader."""
+"""The chance that a fault with no specific target is aimed at the leader."""
 
 
 class Fault(NamedTuple):
-    """`lasts_s`: until it is lifted, where that is for the nemesis to do."""
+    """A scheduled fault. `duration_s` applies to the faults that the nemesis must undo."""
 
     at_s: float
     kind: str
-    lasts_s: float
+    duration_s: float
     number: int
 
     def __str__(self) -> str:
-        return f"{self.at_s:.2f} s {self.kind} ({self.lasts_s:.1f} s)"
+        return f"{self.at_s:.2f} s {self.kind} ({self.duration_s:.1f} s)"
 
 
 def plan(random: Random, kinds: Sequence[str], seconds: float, faults_max: int = 4) -> list[Fault]:
-    """One fault or some, within so many seconds; the same kind may come twice."""
+    """Schedule one or more faults that start within `seconds`. A kind may occur more than once."""
     faults = [
         Fault(random.uniform(0, seconds), random.choice(kinds), random.choice((0.2, 0.5, 1, 2, 4)), number)
         for number in range(random.randint(1, faults_max))
@@ -72,72 +72,75 @@ def plan(random: Random, kinds: Sequence[str], seconds: float, faults_max: int =
 
 
 class Nemesis:
-    """See the module. `told` is what has happened, for people; `counts` how often, by kind."""
+    """Injects faults. `events` is a readable log of its actions, and `counts` has the number of faults by kind."""
 
-    def __init__(self, cluster: TorturedCluster, seed: object) -> None:
+    def __init__(self, cluster: ProxiedCluster, seed: object) -> None:
         self.cluster = cluster
-        self.told: list[str] = []
+        self.events: list[str] = []
         self.counts: Counter[str] = Counter()
         self.exits: Counter[str] = Counter()
-        self.spells: list[Spell] = []
+        self.outages: list[Outage] = []
         self.lossy = Random(f"lossy {seed}").sample(cluster.ids, (len(cluster.ids) - 1) // 2)
-        self.has_room = next(id for id in cluster.ids if id not in self.lossy)
-        """Its disk is never full."""
-        self.rotten: set[str] = set()
-        """Whose disk has rotten in this round: it is not to lose its latest mark too, for what the mark on disk does
-        not cover cannot be told from a torn write."""
+        self.never_full = next(id for id in cluster.ids if id not in self.lossy)
+        """The node whose disk is never filled."""
+        self.corrupted: set[str] = set()
+        """The nodes that were corrupted in this round.
+
+        They must not also lose their latest durable marker, because corruption beyond the marker looks like a torn
+        write.
+        """
         self._seed = seed
         self._began_s = time.monotonic()
         self._numbers = count()
         self._due: list[tuple[float, int, Callable[[], None]]] = []
         self._paused: dict[str, float] = {}
         self._down: dict[str, float] = {}
-        self._ending: dict[str, float] = {}
-        """Who has been made to end, and when: from then on it may close connections."""
-        self._may_end: dict[str, set[int]] = {id: set() for id in cluster.ids}
-        """How each node may end, this life."""
+        self._exiting: dict[str, float] = {}
+        """When each exiting node was signaled. From then on, it may close connections."""
+        self._allowed_exit_codes: dict[str, set[int]] = {id: set() for id in cluster.ids}
+        """The exit codes that the faults can explain, for each node's current process."""
         self._disk_since: dict[str, float] = {}
         self._started_s: dict[str, float] = {}
-        self.strayed_s = 0.0
-        """When a node has last found that the cluster lacks what it has: up to then it answers in good faith."""
-        self._heard: dict[str, tuple[int, float]] = dict.fromkeys(cluster.ids, (0, self._began_s))
-        """How much of the output of each node has been read, and when."""
+        self.diverged_s = 0.0
+        """When a node last found committed entries that the leader lacks. Earlier replies may reflect lost writes."""
+        self._log_positions: dict[str, tuple[int, float]] = dict.fromkeys(cluster.ids, (0, self._began_s))
+        """How far each node's server log has been read, and when."""
         self._terminated: dict[str, int] = {}
-        """Who was told to stop, and its process id then."""
+        """The process ID of each node that was sent SIGTERM."""
 
     def __repr__(self) -> str:
         return f"Nemesis {dict(self.counts)} paused={[*self._paused]} down={[*self._down]}"
 
     # Time
 
-    def carry_out(self, faults: Iterable[Fault], seconds: float) -> None:
-        """All that is planned, and what follows from it, for so long."""
+    def run_faults(self, faults: Iterable[Fault], seconds: float) -> None:
+        """Inject the faults on schedule and run their follow-up actions, for `seconds`."""
         began_s = time.monotonic()
         for fault in faults:
-            self._at(began_s + fault.at_s, lambda fault=fault: self._happen(fault))  # type: ignore[misc]
+            self._at(began_s + fault.at_s, lambda fault=fault: self._inject(fault))  # type: ignore[misc]
         while time.monotonic() < began_s + seconds:
-            self._do_what_is_due()
+            self._run_due_actions()
             time.sleep(TICK_S)
 
-    def _do_what_is_due(self) -> None:
+    def _run_due_actions(self) -> None:
         while self._due and self._due[0][0] <= time.monotonic():
             heappop(self._due)[2]()
-        self.note_ended()
+        self.check_exits()
 
-    def _at(self, at_s: float, what: Callable[[], None]) -> None:
-        heappush(self._due, (at_s, next(self._numbers), what))
+    def _at(self, at_s: float, action: Callable[[], None]) -> None:
+        heappush(self._due, (at_s, next(self._numbers), action))
 
-    def after(self, wait_s: float, what: Callable[[], None]) -> None:
-        self._at(time.monotonic() + wait_s, what)
+    def after(self, wait_s: float, action: Callable[[], None]) -> None:
+        self._at(time.monotonic() + wait_s, action)
 
-    def _happen(self, fault: Fault) -> None:
+    def _inject(self, fault: Fault) -> None:
         random = Random(f"fault {self._seed} {fault}")
-        self.say(f"-- {fault.kind}")
-        FAULTS[fault.kind](self, random, fault.lasts_s)
+        self.log(f"-- {fault.kind}")
+        FAULTS[fault.kind](self, random, fault.duration_s)
         self.counts[fault.kind] += 1
 
-    def say(self, text: str) -> None:
-        self.told.append(f"{time.monotonic() - self._began_s:8.2f} {text}")
+    def log(self, text: str) -> None:
+        self.events.append(f"{time.monotonic() - self._began_s:8.2f} {text}")
 
     # Processes
 
@@ -146,12 +149,12 @@ class Nemesis:
         return [id for id in self.cluster.running if id not in self._paused]
 
     def leader(self) -> str | None:
-        """The node that says so, if one does; what stands still is not asked."""
+        """Return the leader with the highest term, if there is one. Paused nodes are not queried."""
         infos = [info for id in self.awake if (info := self.cluster.maybe_info(id)) and info["role"] == "leader"]
         return str(max(infos, key=lambda info: info["term"])["node"]) if infos else None
 
     def pick(self, random: Random, role: str = "any") -> str | None:
-        """A node that runs: the leader, another one, or any; the leader more often than its share."""
+        """Pick a running node whose role is "leader", "follower" or "any". "any" is biased toward the leader."""
         awake = self.awake
         if not awake:
             return None
@@ -161,122 +164,124 @@ class Nemesis:
         others = [id for id in awake if id != leader or role == "any"]
         return random.choice(others) if others else None
 
-    def listen(self) -> None:
-        """What nodes print that explains what clients meet."""
-        for id, (offset, heard_s) in self._heard.items():
+    def read_server_logs(self) -> None:
+        """Scan the server logs for events that explain disconnects and lost writes."""
+        for id, (offset, read_s) in self._log_positions.items():
             now_s = time.monotonic()
             with self.cluster.output(id).open("rb") as file:
                 file.seek(offset)
                 lines = file.read().rpartition(b"\n")[0]
-            self._heard[id] = offset + len(lines), now_s
-            if ANEW in lines:
-                self.spells.append(Spell(id, heard_s - BEFORE_S, now_s + AFTER_S))
-            if STRAYS in lines:
-                self.strayed_s = now_s
+            self._log_positions[id] = offset + len(lines), now_s
+            if REOPEN_EVENT in lines:
+                self.outages.append(Outage(id, read_s - BEFORE_S, now_s + AFTER_S))
+            if DIVERGENCE_EVENT in lines:
+                self.diverged_s = now_s
 
-    def note_ended(self) -> None:
-        """Processes that have ended, each of which must have had a reason, and starts them again later."""
-        self.listen()
+    def check_exits(self) -> None:
+        """Check that a fault explains each new exit, and schedule the node's restart."""
+        self.read_server_logs()
         for id in self.cluster.ids:
             if id not in self.cluster.running and id not in self._down:
-                self._note_end(id)
+                self._record_exit(id)
                 self.start_later(id, Random(f"restart {self._seed} {next(self._numbers)}").choice(RESTARTS_S))
 
-    def _note_end(self, id: str, why: str = "") -> None:
-        code = self.cluster.wait_for_exit(id, END_S)
-        self._down[id] = self._ending.pop(id, time.monotonic())
-        self.say(f"{id} exited with {code}")
+    def _record_exit(self, id: str, why: str = "") -> None:
+        code = self.cluster.wait_for_exit(id, EXIT_S)
+        self._down[id] = self._exiting.pop(id, time.monotonic())
+        self.log(f"{id} exited with {code}")
         self.exits[why or f"code {code}"] += 1
         end = self.cluster.log_text(id)[-2000:]
-        require(code in self._may_end[id], f"{id} exited unexpectedly with {code}:\n{end}")
+        require(code in self._allowed_exit_codes[id], f"{id} exited unexpectedly with {code}:\n{end}")
 
     def start(self, id: str) -> None:
         if id in self.cluster.running:
             return
-        was_hindered = id in self._disk_since
-        self._may_end[id] = {KILLED, EXIT_DISK_FAILED, EXIT_REFUSED} if was_hindered else set()
+        has_disk_fault = id in self._disk_since
+        self._allowed_exit_codes[id] = {KILLED, EXIT_DISK_FAILED, EXIT_REFUSED} if has_disk_fault else set()
         self.cluster.launch(id)
         self._started_s[id] = time.monotonic()
-        self.say(f"{id} starts")
-        self.spells.append(Spell(id, self._down.pop(id, time.monotonic()), time.monotonic() + AFTER_S))
+        self.log(f"{id} starts")
+        self.outages.append(Outage(id, self._down.pop(id, time.monotonic()), time.monotonic() + AFTER_S))
 
     def kill(self, *ids: str, restart_s: Callable[[], float] | None, number: int = signal.SIGKILL) -> None:
-        """SIGKILL, or SIGUSR2 for a loss of power (shim.c), at the same moment as far as possible; and, but with None,
-        a start after so long."""
+        """Send SIGKILL, or SIGUSR2 for a power failure (see shim.c), to the nodes almost simultaneously.
+
+        Restart each after `restart_s()` seconds, unless `restart_s` is None.
+        """
         ids = tuple(id for id in ids if id in self.cluster.running)
         for id in ids:
-            self._may_end[id] |= {KILLED, -number} if self._is_young(id) else {KILLED}
+            self._allowed_exit_codes[id] |= {KILLED, -number} if self._is_starting(id) else {KILLED}
             self._wake(id)
-        self.say(f"{signal.Signals(number).name} to {' '.join(ids)}")
+        self.log(f"{signal.Signals(number).name} to {' '.join(ids)}")
         for id in ids:
-            self._ending.setdefault(id, time.monotonic())
+            self._exiting.setdefault(id, time.monotonic())
             self.cluster.send_signal(id, number)
         for id in ids:
-            self._note_end(id, signal.Signals(number).name)
+            self._record_exit(id, signal.Signals(number).name)
             if restart_s is not None:
                 self.start_later(id, restart_s())
 
-    def _is_young(self, id: str) -> bool:
-        """It may still be about to start, and not know yet what a signal means."""
+    def _is_starting(self, id: str) -> bool:
+        """Whether the node may not have installed its signal handlers yet."""
         return time.monotonic() < self._started_s.get(id, 0.0) + BOOT_S
 
     def start_later(self, id: str, wait_s: float) -> None:
         self.after(wait_s, lambda: self.start(id))
 
     def terminate(self, id: str) -> None:
-        """SIGTERM: it hands over, answers, and ends by itself; then it is started again."""
+        """Send SIGTERM. The node shuts down gracefully and is then restarted."""
         if id not in self.cluster.running:
             return
-        self._may_end[id].add(STOPPED)
-        if self._is_young(id):
-            self._may_end[id].add(TERMINATED)
-        self.say(f"SIGTERM to {id}")
-        self._ending.setdefault(id, time.monotonic())
+        self._allowed_exit_codes[id].add(STOPPED)
+        if self._is_starting(id):
+            self._allowed_exit_codes[id].add(TERMINATED)
+        self.log(f"SIGTERM to {id}")
+        self._exiting.setdefault(id, time.monotonic())
         self.cluster.send_signal(id, signal.SIGTERM)
         self._terminated[id] = self.cluster.pid(id)
 
-    def pause(self, id: str, lasts_s: float) -> None:
+    def pause(self, id: str, duration_s: float) -> None:
         if id in self._paused or id not in self.cluster.running:
             return
         self._paused[id] = time.monotonic()
-        self.say(f"SIGSTOP to {id}")
+        self.log(f"SIGSTOP to {id}")
         self.cluster.send_signal(id, signal.SIGSTOP)
-        self.after(lasts_s, lambda: self._wake(id))
+        self.after(duration_s, lambda: self._wake(id))
 
     def _wake(self, id: str) -> None:
         if id in self._paused:
-            self.spells.append(Spell(id, self._paused.pop(id), time.monotonic() + AFTER_S))
+            self.outages.append(Outage(id, self._paused.pop(id), time.monotonic() + AFTER_S))
             if id in self.cluster.running:
-                self.say(f"SIGCONT to {id}")
+                self.log(f"SIGCONT to {id}")
                 self.cluster.send_signal(id, signal.SIGCONT)
 
     # Links
 
-    def impose(self, pairs: Iterable[links.Pair], lasts_s: float, **rule: Any) -> None:
+    def add_rule(self, pairs: Iterable[links.Pair], duration_s: float, **rule: Any) -> None:
         pairs = frozenset(pairs)
-        self.say(f"{links.shown(pairs)}: {' '.join(f'{name}={value}' for name, value in rule.items())}")
-        number = self.cluster.links.impose(pairs, **rule)
-        self.after(lasts_s, lambda: self.cluster.links.lift(number))
+        self.log(f"{links.format_pairs(pairs)}: {' '.join(f'{name}={value}' for name, value in rule.items())}")
+        number = self.cluster.links.add_rule(pairs, **rule)
+        self.after(duration_s, lambda: self.cluster.links.remove_rule(number))
 
     # Disks
 
-    def break_disk(self, id: str, rules: str, lasts_s: float, codes: Collection[int] = ()) -> None:
-        """Rules of the shim, until they are lifted; the node may end with these codes."""
-        self.say(f"the disk of {id}: {rules}")
+    def inject_faults(self, id: str, rules: str, duration_s: float, codes: Collection[int] = ()) -> None:
+        """Apply shim rules for `duration_s`. They may make the node exit with one of `codes`."""
+        self.log(f"the disk of {id}: {rules}")
         self._disk_since.setdefault(id, time.monotonic())
-        self._may_end[id] |= set(codes)
-        if codes and self._is_young(id):
-            self._may_end[id].add(EXIT_REFUSED)  # the start itself meets it
-        self.cluster.break_disk(id, rules)
-        self.after(lasts_s, lambda: self.mend_disk(id))
+        self._allowed_exit_codes[id] |= set(codes)
+        if codes and self._is_starting(id):
+            self._allowed_exit_codes[id].add(EXIT_REFUSED)  # The fault may hit the startup.
+        self.cluster.inject_faults(id, rules)
+        self.after(duration_s, lambda: self.clear_faults(id))
 
-    def mend_disk(self, id: str) -> None:
+    def clear_faults(self, id: str) -> None:
         if id in self._disk_since:
-            self.cluster.mend_disk(id)
-            self.spells.append(Spell(id, self._disk_since.pop(id), time.monotonic() + AFTER_S))
+            self.cluster.clear_faults(id)
+            self.outages.append(Outage(id, self._disk_since.pop(id), time.monotonic() + AFTER_S))
 
     def copy_disks(self, ids: Iterable[str]) -> dict[str, Path]:
-        """As snapshots of volumes: each at one moment of a node that runs."""
+        """Copy each running node's data directory atomically, like a volume snapshot."""
         copies = {}
         for id in ids:
             self.pause(id, 0.0)
@@ -285,50 +290,52 @@ class Nemesis:
             self._wake(id)
         return copies
 
-    def set_back(self, copies: Mapping[str, Path], random: Random) -> float:
-        """All nodes are stopped, these get older disks, and all start again; when nobody ran. Who was set back has
-        forgotten what it has acknowledged, and whom it has voted for."""
+    def roll_back(self, copies: Mapping[str, Path], random: Random) -> float:
+        """Kill all nodes, restore the copies and schedule the restarts. Return a time at which no node was running.
+
+        The restored nodes lose acknowledged records and votes.
+        """
         self.kill(*self.cluster.ids, restart_s=None)
         for id, copy in copies.items():
             self.cluster.wipe(id)
             copy.rename(self.cluster.data(id))
-            self.say(f"{id} is rolled back to an old copy")
+            self.log(f"{id} is rolled back to an old copy")
         for id in self.cluster.ids:
             self.start_later(id, random.uniform(0, STAGGER_S))
         return time.monotonic()
 
-    def may_rot(self, id: str) -> bool:
+    def may_corrupt(self, id: str) -> bool:
         return id not in self._disk_since and self.can_be_spared(id)
 
     def can_be_spared(self, id: str) -> bool:
-        """Whether the others can elect a leader without it: who is set aside comes back through one."""
+        """Whether the others can elect a leader without this node. A non-voter needs a leader to rejoin."""
         others = [other for other in self.cluster.ids if other != id and other not in self.lossy]
         voters = [other for other in others if rot.may_vote(self.cluster.data(other))]
         return len(voters) > len(self.cluster.ids) // 2
 
-    # The end
+    # Recovery
 
     def heal(self) -> None:
-        """No fault holds any more. All nodes run, and answer."""
-        self.say("-- all faults are cleared")
+        """Clear all faults, and wait until all nodes run and answer."""
+        self.log("-- all faults are cleared")
         self._due.clear()
-        self.rotten.clear()
+        self.corrupted.clear()
         self.cluster.links.heal()
         for id in self.cluster.ids:
             self._wake(id)
-            self.mend_disk(id)
+            self.clear_faults(id)
         for id, pid in self._terminated.items():
-            eventually(lambda id=id, pid=pid: self._has_ended(id, pid), f"{id} ends after SIGTERM", END_S)  # type: ignore[misc]
+            eventually(lambda id=id, pid=pid: self._has_exited(id, pid), f"{id} ends after SIGTERM", EXIT_S)  # type: ignore[misc]
         self._terminated.clear()
         for id in self.cluster.ids:
-            eventually(lambda id=id: self._lives(id), f"{id} answers or ends", LIVE_S)  # type: ignore[misc]
+            eventually(lambda id=id: self._ensure_running(id), f"{id} answers or ends", LIVE_S)  # type: ignore[misc]
 
-    def _has_ended(self, id: str, pid: int) -> bool:
+    def _has_exited(self, id: str, pid: int) -> bool:
         return id not in self.cluster.running or self.cluster.pid(id) != pid
 
-    def _lives(self, id: str) -> bool:
+    def _ensure_running(self, id: str) -> bool:
         if id not in self.cluster.running:
             if id not in self._down:
-                self._note_end(id)
+                self._record_exit(id)
             self.start(id)
         return self.cluster.maybe_info(id) is not None

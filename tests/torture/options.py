@@ -13,15 +13,15 @@ KINDS_MIN = 3
 @dataclass(frozen=True, slots=True)
 class Options:
     number: int
-    """Of the cluster in its run."""
+    """The cluster's number within its run."""
     ids: str
     node: dict[str, int]
     """The options of `kvnode start`."""
     kinds: tuple[str, ...]
-    """The faults that are on."""
+    """The enabled kinds of fault."""
     rounds: int
     pause_ms: float
-    """Of the clients, on average."""
+    """The mean pause between a client's requests."""
 
     def __str__(self) -> str:
         node = " ".join(f"{name}={value}" for name, value in self.node.items())
@@ -29,12 +29,12 @@ class Options:
 
     @property
     def answer_s_max(self) -> float:
-        """When a client gives up: the node's time, and what a busy machine may take."""
+        """The clients' timeout: the node's request timeout plus a margin for a busy machine."""
         return self.node["request_timeout_ms"] / 1000 + 5.0
 
 
 def draw(seed: int, number: int, kinds: list[str], members: int | None = None) -> Options:
-    """The options of the cluster `number` of a seed; `kinds` are all faults that there are."""
+    """Return the options for cluster `number` of a seed. `kinds` are the faults to choose from."""
     random = Random(f"options {seed} {number}")
     pick = random.choice
     heartbeat_ms, election_ms = pick(((29, 271), (50, 250), (101, 521), (100, 500), (100, 1000)))

@@ -12,7 +12,7 @@ Differences from a real network:
     - Whole frames are lost, duplicated and reordered, as can happen across successive connections. The handshake is
       exempt. So are forwarded requests, whose exactly-once delivery relies on the TCP stream.
     - The sender's kernel sees all bytes as acknowledged. To emulate TCP_USER_TIMEOUT, the proxy resets the sender's
-      end if no bytes have got through for `gives_up_s`. The other end is not notified and stays half-open.
+      end if no bytes have got through for `user_timeout_s`. The other end is not notified and stays half-open.
     - A connection is accepted immediately. If the target is unreachable, it is reset after CONNECT_S.
 
 Two options support servers other than kvnode. With "is_framed": false, the data from each read counts as one frame.
@@ -42,15 +42,15 @@ from kvnode.node.peers import wire
 
 HOST = "127.0.0.1"
 QUEUE_BYTES_MAX = 1 << 20
-"""Of one connection in one direction, and a frame; then its sender has to wait."""
+"""The sender is paused once one direction of a connection has queued more than this."""
 RECEIVE_BUFFER_BYTES = 256 * 1024
 CONNECT_S = 2.0
 RECORDED_BYTES_MAX = 256 * 1024
-"""What is kept of a connection that may be replayed."""
+"""How much of a connection's traffic is kept for replay."""
 RECORDINGS = 6
 REPLAY_S = 0.5
 PIECES_PER_SECOND = 50
-"""Into how many pieces a bandwidth cuts what is sent."""
+"""A bandwidth limit delivers data in this many pieces per second."""
 
 _LENGTH = struct.Struct(">I")
 _RESET = struct.pack("ii", 1, 0)
@@ -59,69 +59,72 @@ _FORWARDS = {code for code, kind in enumerate(wire._TYPES) if kind.__module__ ==
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """What happens to the bytes of a directed link."""
+    """The faults on a directed link."""
 
     delay_ms: float = 0.0
     jitter_ms: float = 0.0
-    """Up to so much more or less than `delay_ms`. Nothing overtakes within a connection."""
+    """The maximum deviation from `delay_ms`. Jitter does not reorder frames within a connection."""
     bytes_per_second: int = 0
-    """For each connection; 0: no limit."""
+    """The bandwidth of each connection, or 0 for no limit."""
     lost: float = 0.0
-    """Chance for a frame; and so for the next ones."""
+    """The chance that a frame is dropped. The next three fields are also chances per frame."""
     repeated: float = 0.0
     reordered: float = 0.0
-    """To overtake the one before, if that still waits (so it takes a delay)."""
+    """A frame overtakes the previous one if that is still queued, so this needs a delay."""
     cuts: float = 0.0
-    """To be cut off somewhere in its middle, the connection with it."""
+    """The connection breaks in the middle of a frame."""
     held: bool = False
-    """Bytes wait, and go on when this is over: a partition, where TCP sends again."""
-    vanishes: bool = False
-    """A connection that loses a byte delivers none ever after: a black hole. It stays open."""
-    gives_up_s: float | None = 5.0
-    """For the two above: when the sender's end is reset. None: never, as behind a middlebox that acknowledges."""
+    """Data is held until the rule is removed, like a partition after which TCP retransmits."""
+    black_hole: bool = False
+    """Data is dropped. A connection that has lost a byte stays open but never delivers again."""
+    user_timeout_s: float | None = 5.0
+    """When `held` or `black_hole` resets the sender's end.
+
+    None means never, as behind a middlebox that acknowledges.
+    """
     refused: bool = False
     """New connections that the sender of this link dials are reset."""
 
     @property
     def blocks(self) -> bool:
-        return self.held or self.vanishes
+        return self.held or self.black_hole
 
 
-NOTHING = Rule()
+NO_FAULTS = Rule()
 END = b"end"
-"""In the queue of a stream, told by identity: the sender has closed."""
+"""A sentinel in a stream's queue, compared by identity. It means that the sender has closed."""
 CUT = b"cut"
-"""Likewise: the connection is cut here."""
+"""A sentinel that breaks the connection at this point."""
 
 
 class Link:
-    """From one member to another: the rule, and the streams that it holds for."""
+    """A directed link between two members, with its rule and its streams."""
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self.rule = NOTHING
+        self.rule = NO_FAULTS
         self.streams: set[Stream] = set()
         self.recordings: deque[list[bytes]] = deque(maxlen=RECORDINGS)
-        """The frames of connections that the sender dialed, and that have ended."""
+        """The frames of closed connections that the sender dialed."""
 
     def __repr__(self) -> str:
         return f"{self.name} streams={len(self.streams)} {self.rule}"
 
 
 class Side(asyncio.Protocol):
-    """One end of a connection, towards a member: what comes in goes into `stream`."""
+    """The proxy's socket to one member. Incoming data goes to `stream`."""
 
     def __init__(self) -> None:
         self.transport: asyncio.Transport | None = None
         self.stream: Stream | None = None
         self.other_stream: Stream | None = None
-        self.is_choked = True
-        """It takes nothing now; not before it is connected either."""
-        self.is_over = False
+        self.is_write_paused = True
+        """Whether the socket cannot accept data, because its buffer is full or it is not connected yet."""
+        self.is_closed = False
 
     @property
     def is_open(self) -> bool:
-        return self.transport is not None and not self.is_over
+        return self.transport is not None and not self.is_closed
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -129,18 +132,18 @@ class Side(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         if self.stream is not None:
-            self.stream.take(data)
+            self.stream.receive(data)
 
     def connection_lost(self, error: Exception | None) -> None:
-        self.is_over = True
+        self.is_closed = True
         if self.stream is not None:
-            self.stream.take_end()
+            self.stream.receive_eof()
 
     def pause_writing(self) -> None:
-        self.is_choked = True
+        self.is_write_paused = True
 
     def resume_writing(self) -> None:
-        self.is_choked = False
+        self.is_write_paused = False
         if self.other_stream is not None:
             self.other_stream.pump()
 
@@ -151,9 +154,9 @@ class Side(asyncio.Protocol):
 
 
 class Stream:
-    """One direction of a connection: frames on their way, in order, each with the time when it is due."""
+    """One direction of a connection: an ordered queue of frames, each with its delivery time."""
 
-    def __init__(self, network: Network, link: Link, source: Side, target: Side, *, is_dialers: bool) -> None:
+    def __init__(self, network: Network, link: Link, source: Side, target: Side, *, is_from_dialer: bool) -> None:
         self.link = link
         self.source = source
         self.target = target
@@ -168,19 +171,19 @@ class Stream:
         self._free_at = 0.0
         self._is_lost = False
         self._timer: asyncio.TimerHandle | None = None
-        self._gives_up: asyncio.TimerHandle | None = None
-        self._recording: deque[bytes] | None = deque() if is_dialers else None
+        self._user_timeout: asyncio.TimerHandle | None = None
+        self._recording: deque[bytes] | None = deque() if is_from_dialer else None
         self._recorded_bytes = 0
         link.streams.add(self)
 
     def __repr__(self) -> str:
         return f"stream {self.link.name} queued={self._queued_bytes} lost={self._is_lost}"
 
-    # What comes in
+    # Input
 
-    def take(self, data: bytes) -> None:
+    def receive(self, data: bytes) -> None:
         if not self._network.is_framed:
-            self._take_frame(data)
+            self._receive_frame(data)
             self.pump()
             return
         rest = self._rest
@@ -190,28 +193,28 @@ class Stream:
             end = position + 4 + _LENGTH.unpack_from(rest, position)[0]
             if end > len(rest):
                 break
-            self._take_frame(bytes(rest[position:end]))
+            self._receive_frame(bytes(rest[position:end]))
             position = end
         del rest[:position]
         self.pump()
 
-    def take_end(self) -> None:
-        if not self._vanishes():
+    def receive_eof(self) -> None:
+        if not self._is_black_holed():
             if self._rest:
-                self._put(bytes(self._rest), may_move=False)  # of a sender that ended in the middle of a frame
+                self._put(bytes(self._rest), may_move=False)  # The sender closed in the middle of a frame.
             self._put(END, may_move=False)
             self.pump()
-        self._maybe_forget()
+        self._maybe_release()
 
-    def _vanishes(self) -> bool:
-        self._is_lost = self._is_lost or self.link.rule.vanishes
+    def _is_black_holed(self) -> bool:
+        self._is_lost = self._is_lost or self.link.rule.black_hole
         return self._is_lost
 
-    def _take_frame(self, frame: bytes) -> None:
-        rule, random, count = self.link.rule, self._network.random, self._network.counted
+    def _receive_frame(self, frame: bytes) -> None:
+        rule, random, count = self.link.rule, self._network.random, self._network.counters
         self._frames += 1
         count["frames"] += 1
-        if self._vanishes():
+        if self._is_black_holed():
             count["vanished"] += 1
             self._arm()
             return
@@ -257,10 +260,10 @@ class Stream:
             self._queue.append((self._last_due, piece, may_move and piece is data))
             self._queued_bytes += len(piece)
 
-    # What goes out
+    # Output
 
     def pump(self) -> None:
-        """Deliver what is due, if the rule and the target let it."""
+        """Deliver the frames that are due, unless the rule or the target blocks them."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -270,12 +273,12 @@ class Stream:
         else:
             self._disarm()
             self._deliver()
-        self._wait_or_go_on()
+        self._apply_backpressure()
 
     def _deliver(self) -> None:
         now, queue, target = self._loop.time(), self._queue, self.target
         pieces: list[bytes] = []
-        while queue and not target.is_choked:
+        while queue and not target.is_write_paused:
             due, data, _ = queue[0]
             if due > now:
                 self._timer = self._loop.call_at(due, self.pump)
@@ -288,8 +291,8 @@ class Stream:
         if pieces:
             if target.is_open and target.transport is not None:
                 target.transport.write(b"".join(pieces))
-            elif target.is_over:
-                self.source.reset()  # nobody is there any more
+            elif target.is_closed:
+                self.source.reset()  # The target has closed.
         if queue and queue[0][0] <= now and (queue[0][1] is END or queue[0][1] is CUT):
             self._end(is_cut=queue[0][1] is CUT)
 
@@ -300,33 +303,33 @@ class Stream:
             self._is_lost = True
             self.source.reset()
         if self.target.is_open and self.target.transport is not None:
-            self.target.transport.close()  # after what was written
+            self.target.transport.close()  # This flushes the written data first.
 
-    def _wait_or_go_on(self) -> None:
-        """Let the sender wait while too much is on its way."""
-        is_much = self._queued_bytes > QUEUE_BYTES_MAX
-        if is_much != self._is_waiting and self.source.is_open and self.source.transport is not None:
-            self._is_waiting = is_much
-            if is_much:
+    def _apply_backpressure(self) -> None:
+        """Pause reading from the sender while the queue is full."""
+        is_full = self._queued_bytes > QUEUE_BYTES_MAX
+        if is_full != self._is_waiting and self.source.is_open and self.source.transport is not None:
+            self._is_waiting = is_full
+            if is_full:
                 self.source.transport.pause_reading()
             else:
                 self.source.transport.resume_reading()
 
-    # Ends
+    # Timeouts and closing
 
     def _arm(self) -> None:
-        after_s = self.link.rule.gives_up_s
-        if self._gives_up is None and after_s is not None:
-            self._gives_up = self._loop.call_later(after_s, self._give_up)
+        after_s = self.link.rule.user_timeout_s
+        if self._user_timeout is None and after_s is not None:
+            self._user_timeout = self._loop.call_later(after_s, self._on_user_timeout)
 
     def _disarm(self) -> None:
-        if self._gives_up is not None and not self._is_lost:
-            self._gives_up.cancel()
-            self._gives_up = None
+        if self._user_timeout is not None and not self._is_lost:
+            self._user_timeout.cancel()
+            self._user_timeout = None
 
-    def _give_up(self) -> None:
-        """What the sender's kernel does. The other end hears nothing."""
-        self._network.counted["given up"] += 1
+    def _on_user_timeout(self) -> None:
+        """Reset the sender's end, as its kernel would. The other end is not notified."""
+        self._network.counters["given up"] += 1
         self._is_lost = True
         self._queue.clear()
         self._queued_bytes = 0
@@ -337,16 +340,16 @@ class Stream:
         self.source.reset()
         self.target.reset()
 
-    def _maybe_forget(self) -> None:
-        """Both ends are over: nothing will happen any more."""
-        if self.source.is_over and (self.target.is_over or self.target.transport is None):
-            self._forget()
+    def _maybe_release(self) -> None:
+        """Release both streams once both ends are closed."""
+        if self.source.is_closed and (self.target.is_closed or self.target.transport is None):
+            self._release()
             if self.target.stream is not None:
-                self.target.stream._forget()
+                self.target.stream._release()
 
-    def _forget(self) -> None:
+    def _release(self) -> None:
         self.link.streams.discard(self)
-        for timer in (self._timer, self._gives_up):
+        for timer in (self._timer, self._user_timeout):
             if timer is not None:
                 timer.cancel()
         if self._recording:
@@ -355,7 +358,7 @@ class Stream:
 
 
 class Network:
-    """All links between the members. `targets`: the port at which each member listens for others."""
+    """All links between the members. `targets` has each member's peer port."""
 
     def __init__(self, targets: dict[str, int], seed: int, *, is_framed: bool = True, is_named: bool = True) -> None:
         self.is_framed = is_framed
@@ -363,17 +366,17 @@ class Network:
         self._pids: dict[str, int] = {}
         self.loop = asyncio.get_running_loop()
         self.random = Random(f"network {seed}")
-        self.counted: Counter[str] = Counter()
+        self.counters: Counter[str] = Counter()
         self.links = {(a, b): Link(f"{a}->{b}") for a in targets for b in targets if a != b}
         self._targets = targets
         self._changed = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
 
     def __repr__(self) -> str:
-        return f"Network {len(self.links)} links {dict(self.counted)}"
+        return f"Network {len(self.links)} links {dict(self.counters)}"
 
     async def listen(self) -> dict[str, int]:
-        """A port for each link, by its name."""
+        """Listen on a port for each link, and return the ports by link name."""
         ports = {}
         for dialer, target in self.links if self._is_named else [("", target) for target in self._targets]:
             listening = socket.create_server((HOST, 0))
@@ -384,22 +387,22 @@ class Network:
         return ports
 
     def join(self, near: Side, dialer: str, target: str) -> None:
-        """Someone has dialed: dial the target, and let bytes pass both ways."""
+        """Connect an accepted socket to its target, and forward data in both directions."""
         link, back = self.links[dialer, target], self.links[target, dialer]
         if link.rule.refused:
-            self.counted["refused"] += 1
+            self.counters["refused"] += 1
             near.reset()
             return
         far = Side()
-        near.stream = far.other_stream = Stream(self, link, near, far, is_dialers=True)
-        far.stream = near.other_stream = Stream(self, back, far, near, is_dialers=False)
+        near.stream = far.other_stream = Stream(self, link, near, far, is_from_dialer=True)
+        far.stream = near.other_stream = Stream(self, back, far, near, is_from_dialer=False)
         self.start(self._dial(link, back, near, far, self._targets[target]))
 
-    def who(self, transport: asyncio.BaseTransport) -> str | None:
-        """The member that is at the other end of a connection which was accepted."""
+    def identify_dialer(self, transport: asyncio.BaseTransport) -> str | None:
+        """Return the member that opened an accepted connection."""
         inode = _inode_of_socket(transport.get_extra_info("peername")[1], transport.get_extra_info("sockname")[1])
         for name, pid in self._pids.items():
-            with suppress(OSError):  # a process that has ended
+            with suppress(OSError):  # The process may have exited.
                 if any(str(each.readlink()) == f"socket:[{inode}]" for each in Path(f"/proc/{pid}/fd").iterdir()):
                     return name
         return None
@@ -410,25 +413,25 @@ class Network:
         started.add_done_callback(self._tasks.discard)
 
     async def _dial(self, link: Link, back: Link, near: Side, far: Side, port: int) -> None:
-        """Connect to the target, as soon as a way leads there and back."""
+        """Connect to the target once neither direction is blocked."""
         try:
             async with asyncio.timeout(CONNECT_S):
                 while link.rule.blocks or back.rule.blocks:
                     await self._changed.wait()
-                if near.is_over:
+                if near.is_closed:
                     return
                 await self.loop.create_connection(lambda: far, HOST, port)
         except (OSError, TimeoutError):
             near.reset()
             return
-        self.counted["connections"] += 1
-        if near.is_over:
+        self.counters["connections"] += 1
+        if near.is_closed:
             far.reset()
 
-    # The calls
+    # Commands from links.py
 
     def set(self, links: Iterable[Iterable[str]], rule: dict[str, Any]) -> None:
-        """The rule of these links from now on."""
+        """Replace the rule of these links."""
         made = Rule(**rule)
         for pair in links:
             link = self.links[tuple(pair)]  # type: ignore[index]
@@ -439,7 +442,7 @@ class Network:
         self._changed = asyncio.Event()
 
     def cut(self, links: Iterable[Iterable[str]]) -> int:
-        """Reset every connection that has these links; how many there were."""
+        """Reset all connections on these links, and return their number."""
         streams = {stream for pair in links for stream in self.links[tuple(pair)].streams}  # type: ignore[index]
         connections = {frozenset((stream, stream.target.stream)) for stream in streams}
         for stream in streams:
@@ -447,13 +450,16 @@ class Network:
         return len(connections)
 
     def replay(self, links: Iterable[Iterable[str]]) -> int:
-        """Send what ended connections had brought, handshake included, once more over new ones; how many frames."""
+        """Resend the frames of closed connections, with their handshakes, over new ones.
+
+        Return the number of frames.
+        """
         frames = 0
         for dialer, target in links:
             for recording in self.links[dialer, target].recordings:
                 frames += len(recording)
                 self.start(self._replay(recording, self._targets[target]))
-        self.counted["replayed"] += frames
+        self.counters["replayed"] += frames
         return frames
 
     async def _replay(self, recording: list[bytes], port: int) -> None:
@@ -471,20 +477,20 @@ class Network:
         writer.transport.abort()
 
     def processes(self, pids: dict[str, int]) -> None:
-        """Whose connections are whose from now on, where they dial at the same port."""
+        """Set the process IDs that identify dialers on a shared port."""
         self._pids = pids
 
     def counts(self) -> dict[str, int]:
-        """What has happened so far."""
-        return dict(self.counted)
+        """Return the frame and connection counters."""
+        return dict(self.counters)
 
     def connections(self) -> dict[str, int]:
-        """How many streams each link has now, by its name."""
+        """Return the number of streams on each link, by link name."""
         return {f"{a} {b}": len(link.streams) for (a, b), link in self.links.items()}
 
 
 class Dialed(Side):
-    """The end towards the member that dials. `dialer` is empty where it has to be looked up."""
+    """The socket to the member that dialed. `dialer` is empty if it must be looked up."""
 
     def __init__(self, network: Network, dialer: str, target: str) -> None:
         super().__init__()
@@ -492,16 +498,16 @@ class Dialed(Side):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        dialer = self._dialer or self._network.who(transport)
+        dialer = self._dialer or self._network.identify_dialer(transport)
         if dialer is None:
-            self._network.counted["unknown dialers"] += 1
+            self._network.counters["unknown dialers"] += 1
             self.reset()
         else:
             self._network.join(self, dialer, self._target)
 
 
 def _inode_of_socket(port: int, to_port: int) -> str:
-    """Of the local socket with this port that is connected to that one; empty if there is none."""
+    """Return the inode of the local socket that connects `port` to `to_port`, or "" if there is none."""
     for line in Path("/proc/net/tcp").read_text().splitlines()[1:]:
         _, local, remote, *rest = line.split()
         if int(local.rpartition(":")[2], 16) == port and int(remote.rpartition(":")[2], 16) == to_port:

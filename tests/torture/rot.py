@@ -15,13 +15,13 @@ from kvnode.log.mark import RecordEnd, decode_mark
 from kvnode.log.record import BadRecord
 from tests.faults import damage
 
-NOTES = ("mark", "ballot", "identity")
+METADATA_FILES = ("mark", "ballot", "identity")
 Segments = list[tuple[Path, int]]
-"""Files, and how far they are known durable."""
+"""Segment files, each with the offset up to which it is known to be durable."""
 
 
 def may_vote(directory: Path) -> bool:
-    """As the disk says."""
+    """Whether the metadata on disk makes the node a voter."""
     try:
         return decode_identity((directory / "identity").read_bytes()).may_vote
     except (BadRecord, FileNotFoundError):
@@ -29,7 +29,7 @@ def may_vote(directory: Path) -> bool:
 
 
 def mark_of(directory: Path) -> RecordEnd:
-    """An empty one where it is missing or bad."""
+    """Return the durable marker, or an empty one if it is missing or invalid."""
     try:
         return decode_mark((directory / "mark").read_bytes())
     except (BadRecord, FileNotFoundError):
@@ -37,16 +37,16 @@ def mark_of(directory: Path) -> RecordEnd:
 
 
 def durable(directory: Path) -> Segments:
-    """The segments with durable records, and how far they go. Empty where there is damage already."""
+    """Return the durable part of each segment, or an empty list if the log is already corrupt."""
     ends: dict[Path, int] = {}
     seq = mark_of(directory).seq
     try:
-        for place in damage.places(directory):
-            ends[place.path] = place.offset + place.size
-            if place.record.last_seq >= seq:
-                return list(ends.items()) if place.record.last_seq == seq else []
+        for location in damage.record_locations(directory):
+            ends[location.path] = location.offset + location.size
+            if location.record.last_seq >= seq:
+                return list(ends.items()) if location.record.last_seq == seq else []
     except (BadRecord, FileNotFoundError):
-        pass  # damaged already, or a running node has moved it
+        pass  # The log is already corrupt, or a running node has moved the file.
     return []
 
 
@@ -55,22 +55,22 @@ def _flip(segments: Segments, random: Random) -> str:
     count = min(random.choice((1, 1, 16, 600)), end)
     offset = random.randrange(end - count + 1)
     damage.flip(path, offset, count)
-    return f"{count} bytes of {path.name} at offset {offset} are others"
+    return f"{count} bytes of {path.name} at offset {offset} are flipped"
 
 
-def _flip_a_note(segments: Segments, random: Random) -> str:
-    path = segments[0][0].with_name(random.choice(NOTES))
+def _flip_metadata(segments: Segments, random: Random) -> str:
+    path = segments[0][0].with_name(random.choice(METADATA_FILES))
     damage.flip(path, random.randrange(path.stat().st_size))
-    return f"a byte of {path.name} is another one"
+    return f"a byte of {path.name} is flipped"
 
 
 def _remove(segments: Segments, random: Random) -> str:
     path, _ = random.choice(segments)
     path.unlink()
-    return f"{path.name} is gone"
+    return f"{path.name} is deleted"
 
 
-def _shorten(segments: Segments, random: Random) -> str:
+def _truncate(segments: Segments, random: Random) -> str:
     path, end = random.choice(segments)
     size = random.randrange(end)
     with path.open("r+b") as file:
@@ -78,18 +78,20 @@ def _shorten(segments: Segments, random: Random) -> str:
     return f"{path.name} ends at {size}"
 
 
-WAYS: tuple[Callable[[Segments, Random], str], ...] = (_flip, _flip, _flip_a_note, _remove, _shorten)
+CORRUPTIONS: tuple[Callable[[Segments, Random], str], ...] = (_flip, _flip, _flip_metadata, _remove, _truncate)
 
 
-def spoil(directory: Path, random: Random, *, is_running: bool) -> str | None:
-    """Do one of these, and say what; None where there is nothing durable, or damage already. Of a running node bytes
-    of the log alone: it has its files open, and its notes in memory."""
+def corrupt(directory: Path, random: Random, *, is_running: bool) -> str | None:
+    """Apply a random corruption and describe it. Return None if nothing is durable or the log is already corrupt.
+
+    On a running node, only flip bytes in the log, because the node has its files open and its metadata in memory.
+    """
     segments = durable(directory)
-    if not segments or not all((directory / name).exists() for name in NOTES):
+    if not segments or not all((directory / name).exists() for name in METADATA_FILES):
         return None
     if not is_running:
-        return random.choice(WAYS)(segments, random)
+        return random.choice(CORRUPTIONS)(segments, random)
     try:
         return _flip(segments, random)
     except FileNotFoundError:
-        return None  # just cut by the node
+        return None  # The node has just truncated its log.

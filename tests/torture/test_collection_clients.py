@@ -9,13 +9,13 @@ from tests.checker.history import OK
 from tests.support.cluster.harness import eventually
 from tests.torture import collection_judge, judge
 from tests.torture.clients import all_workloads
-from tests.torture.cluster import TorturedCluster
+from tests.torture.cluster import ProxiedCluster
 from tests.torture.collection_clients import Collected
 from tests.torture.fleet import Fleet
 from tests.torture.judge import Violation
 
 
-def test_a_real_run_is_accepted_and_planted_violations_are_found(cluster: TorturedCluster) -> None:
+def test_a_real_run_is_accepted_and_planted_violations_are_found(cluster: ProxiedCluster) -> None:
     collected = Collected()
     collected.use_new_keys("test")
     addresses = {id: cluster.address(id) for id in cluster.ids}

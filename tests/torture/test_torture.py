@@ -26,29 +26,29 @@ from tests.faults import damage
 from tests.support.cluster.harness import ROOT, eventually, node_environment
 from tests.torture import judge, rot
 from tests.torture.clients import Clients, Overdue, Shared, Spec, all_workloads
-from tests.torture.cluster import TorturedCluster
+from tests.torture.cluster import ProxiedCluster
 from tests.torture.faults import FAULTS
 from tests.torture.fuzzers import Fuzzer
 from tests.torture.judge import Violation
-from tests.torture.liar import Garbler, Liar
+from tests.torture.liar import GarblingProxy, StaleReadProxy
 from tests.torture.nemesis import Fault, Nemesis
 from tests.torture.options import draw
 from tests.torture.run import Run
 
 ROUNDS = int(os.environ.get("KVNODE_TEST_TORTURE_ROUNDS", "1"))
 SEED = int(os.environ.get("KVNODE_TEST_SEED", "1"))
-AT_ONCE = 4
+BATCH_SIZE = 4
 
 
 def test_a_tortured_cluster_keeps_its_promises(tmp_path: Path, library: Path, is_timed: bool) -> None:
-    totals = Run(tmp_path, library, SEED, rounds=ROUNDS, say=print).run()
+    totals = Run(tmp_path, library, SEED, rounds=ROUNDS, log=print).run()
     print(totals)
     assert totals.violations == []
     assert totals.rounds == ROUNDS
-    assert min(totals.operations, totals.said, totals.collection_operations["ok"], totals.messages) > 0
+    assert min(totals.operations, totals.fuzzer_commands, totals.collection_operations["ok"], totals.messages) > 0
     if is_timed:  # A round lasts for a fixed time, so these are rates.
         assert totals.operations > 100 * ROUNDS
-        assert totals.said > 100 * ROUNDS
+        assert totals.fuzzer_commands > 100 * ROUNDS
         assert totals.collection_operations["ok"] > 20 * ROUNDS
         assert totals.messages > 5 * ROUNDS
     assert totals.faults["set back"] == totals.clusters
@@ -57,18 +57,20 @@ def test_a_tortured_cluster_keeps_its_promises(tmp_path: Path, library: Path, is
 
 @pytest.mark.long
 def test_every_fault_happens_and_heals(tmp_path: Path, library: Path) -> None:
-    """Each line of the table, so many at a time."""
+    """Inject every entry of FAULTS, in batches."""
     kinds = sorted(FAULTS)
-    cluster = TorturedCluster(tmp_path / "cluster", "ABC", draw(1, 1, sorted(FAULTS)).node, library)
+    cluster = ProxiedCluster(tmp_path / "cluster", "ABC", draw(1, 1, sorted(FAULTS)).node, library)
     try:
         cluster.start()
         cluster.wait_until_all_vote()
         nemesis = Nemesis(cluster, 1)
-        for number, some in enumerate([kinds[start : start + AT_ONCE] for start in range(0, len(kinds), AT_ONCE)]):
+        for number, batch in enumerate(
+            [kinds[start : start + BATCH_SIZE] for start in range(0, len(kinds), BATCH_SIZE)]
+        ):
             cluster.wait_for_leader()
             cluster.client(cluster.ids[0]).set(f"key{number}", number)
-            faults = [Fault(0.3 * place, kind, 0.2, number) for place, kind in enumerate(some)]
-            nemesis.carry_out(faults, 0.3 * AT_ONCE)
+            faults = [Fault(0.3 * position, kind, 0.2, number) for position, kind in enumerate(batch)]
+            nemesis.run_faults(faults, 0.3 * BATCH_SIZE)
             nemesis.heal()
             judge.converge(cluster)
         assert nemesis.counts == dict.fromkeys(FAULTS, 1)
@@ -76,28 +78,28 @@ def test_every_fault_happens_and_heals(tmp_path: Path, library: Path) -> None:
         judge.check_values(cluster, entries)
         judge.check_processes(cluster)
         assert {entry[1] for _, entry in entries if entry[0] == "SET"} == {
-            b"key%d" % n for n in range(-(-len(kinds) // AT_ONCE))
+            b"key%d" % n for n in range(-(-len(kinds) // BATCH_SIZE))
         }
     finally:
         cluster.close()
 
 
 @pytest.mark.tools
-def test_rot_hits_what_is_known_durable_and_nothing_above_it(cluster: TorturedCluster, tmp_path: Path) -> None:
+def test_rot_hits_what_is_known_durable_and_nothing_above_it(cluster: ProxiedCluster, tmp_path: Path) -> None:
     client = cluster.client("A")
     for number in range(200):
         client.set(f"key{number}", "x" * 50)
     cluster.wait_until_equal()
     cluster.kill("A")
-    places = list(damage.places(cluster.data("A")))
-    middle = next(place for place in places if place.record.last_seq >= 100)
+    locations = list(damage.record_locations(cluster.data("A")))
+    middle = next(position for position in locations if position.record.last_seq >= 100)
     mark = RecordEnd(middle.record.last_seq, middle.record.term, middle.record.checksum)
     (cluster.data("A") / "mark").write_bytes(encode_mark(mark))
     seen = set()
     for seed in range(60):
         copy = tmp_path / "copy"
         shutil.copytree(cluster.data("A"), copy)
-        what = rot.spoil(copy, Random(seed), is_running=False)
+        what = rot.corrupt(copy, Random(seed), is_running=False)
         assert what is not None
         seen.add(what.split()[1])
         before = {path.name: path.read_bytes() for path in cluster.data("A").glob("*.log")}
@@ -108,24 +110,24 @@ def test_rot_hits_what_is_known_durable_and_nothing_above_it(cluster: TorturedCl
         shutil.rmtree(copy)
     assert seen == {"bytes", "byte", "is", "ends"}
     (cluster.data("A") / "mark").write_bytes(bytes(128))
-    assert rot.spoil(cluster.data("A"), Random(1), is_running=False) is None
+    assert rot.corrupt(cluster.data("A"), Random(1), is_running=False) is None
 
 
-# Canaries
+# Tests that the harness detects violations
 
 
 @pytest.mark.tools
-def test_a_node_that_ends_without_a_reason_is_found(cluster: TorturedCluster) -> None:
+def test_a_node_that_ends_without_a_reason_is_found(cluster: ProxiedCluster) -> None:
     nemesis = Nemesis(cluster, 1)
     nemesis.kill("A", restart_s=None)
-    nemesis.note_ended()
+    nemesis.check_exits()
     cluster.kill("B")
     with pytest.raises(Violation, match="B exited unexpectedly with -9"):
-        nemesis.carry_out([], 1.0)
+        nemesis.run_faults([], 1.0)
 
 
 @pytest.mark.tools
-def test_a_node_that_prints_a_traceback_is_found(cluster: TorturedCluster) -> None:
+def test_a_node_that_prints_a_traceback_is_found(cluster: ProxiedCluster) -> None:
     judge.check_processes(cluster)
     with (cluster.directory / "B.out").open("a") as out:
         out.write("Traceback (most recent call last):\n")
@@ -134,22 +136,22 @@ def test_a_node_that_prints_a_traceback_is_found(cluster: TorturedCluster) -> No
 
 
 @pytest.mark.tools
-def test_a_node_that_opens_its_log_anew_may_end_connections_and_no_other_one(cluster: TorturedCluster) -> None:
+def test_a_node_that_opens_its_log_anew_may_end_connections_and_no_other_one(cluster: ProxiedCluster) -> None:
     nemesis = Nemesis(cluster, 1)
-    nemesis.listen()
+    nemesis.read_server_logs()
     with cluster.output("B").open("a") as out:
         out.write('event="opening the log anew"\n')
     now_s = time.monotonic()
-    nemesis.listen()
-    nemesis.listen()
-    judge.check_overdue([Overdue("B", "closed", now_s, now_s)], nemesis.spells)
+    nemesis.read_server_logs()
+    nemesis.read_server_logs()
+    judge.check_overdue([Overdue("B", "closed", now_s, now_s)], nemesis.outages)
     with pytest.raises(Violation, match="hung"):
-        judge.check_overdue([Overdue("A", "closed", now_s, now_s)], nemesis.spells)
-    assert len(nemesis.spells) == 1
+        judge.check_overdue([Overdue("A", "closed", now_s, now_s)], nemesis.outages)
+    assert len(nemesis.outages) == 1
 
 
 @pytest.mark.tools
-def test_two_leaders_of_one_term_are_found_in_the_files(cluster: TorturedCluster) -> None:
+def test_two_leaders_of_one_term_are_found_in_the_files(cluster: ProxiedCluster) -> None:
     cluster.client("A").set("key", "value")
     cluster.wait_until_equal()
     judge.check_terms(cluster)
@@ -161,30 +163,30 @@ def test_two_leaders_of_one_term_are_found_in_the_files(cluster: TorturedCluster
         judge.read_logs(cluster)
 
 
-def wire_clients(cluster: TorturedCluster, shared: Shared, liar: Liar | None = None) -> Clients:
-    """Two at each node, the liar in the place of the first one."""
+def wire_clients(cluster: ProxiedCluster, shared: Shared, stale_proxy: StaleReadProxy | None = None) -> Clients:
+    """Return two clients for each node. `stale_proxy`, if given, replaces the first node."""
     addresses = {id: cluster.address(id) for id in cluster.ids}
-    if liar is not None:
-        addresses[cluster.ids[0]] = liar.address
+    if stale_proxy is not None:
+        addresses[cluster.ids[0]] = stale_proxy.address
     return Clients(shared, addresses, [Spec((id,), 4, 5.0) for id in cluster.ids] * 2, answer_s_max=6.0, seed=1)
 
 
 @pytest.mark.tools
-def test_a_node_that_answers_from_a_stale_cache_is_found_with_and_without_the_seqs(cluster: TorturedCluster) -> None:
+def test_a_node_that_answers_from_a_stale_cache_is_found_with_and_without_the_seqs(cluster: ProxiedCluster) -> None:
     shared = Shared(all_workloads("test"))
-    with Liar(cluster.address("A")) as liar, wire_clients(cluster, shared, liar):
-        eventually(lambda: liar.lies >= 20, "it has lied")
+    with StaleReadProxy(cluster.address("A")) as stale_proxy, wire_clients(cluster, shared, stale_proxy):
+        eventually(lambda: stale_proxy.stale_replies >= 20, "the proxy has sent stale replies")
     judge.converge(cluster)
     history, entries = shared.recorder.history(), judge.read_logs(cluster)
     assert shared.faults == []
     with pytest.raises(Violation, match="C1"):
         judge.check_history(history, 0, entries, [])
     assert not linearizable.check(history).is_linearizable
-    judge.check_written(history, entries)  # of the writes it has told the truth
+    judge.check_written(history, entries)  # The proxy did not alter writes.
 
 
 @pytest.mark.tools
-def test_stale_reads_and_lost_writes_that_are_planted_into_a_real_history_are_found(cluster: TorturedCluster) -> None:
+def test_stale_reads_and_lost_writes_that_are_planted_into_a_real_history_are_found(cluster: ProxiedCluster) -> None:
     shared = Shared(all_workloads("test"))
     with wire_clients(cluster, shared):
         eventually(lambda: shared.counts["answered"] >= 1500, "some history")
@@ -197,15 +199,17 @@ def test_stale_reads_and_lost_writes_that_are_planted_into_a_real_history_are_fo
         with pytest.raises(Violation, match="C1"):
             judge.check_history(stale, 0, entries, [])
         assert not linearizable.check(stale).is_linearizable
-    # A write that nobody was told of is no promise, and no loss.
-    untold = [operation.argument for operation in history if operation.status is not OK and may_write(operation)]
-    told = [
-        place
-        for place, (_, entry) in enumerate(entries)
-        if entry[0] not in ("NOOP", "IDENTITY") and entry[-1] not in untold
+    # Losing an unacknowledged write is not a violation.
+    unacknowledged = [
+        operation.argument for operation in history if operation.status is not OK and may_write(operation)
+    ]
+    acknowledged = [
+        position
+        for position, (_, entry) in enumerate(entries)
+        if entry[0] not in ("NOOP", "IDENTITY") and entry[-1] not in unacknowledged
     ]
     for seed in range(20):
-        lost = Random(seed).choice(told)
+        lost = Random(seed).choice(acknowledged)
         with pytest.raises(Violation, match="C1"):
             judge.check_history(history, 0, [*entries[:lost], (lost + 1, ("NOOP",)), *entries[lost + 1 :]], [])
 
@@ -214,19 +218,19 @@ def test_stale_reads_and_lost_writes_that_are_planted_into_a_real_history_are_fo
     ("garbled", "found"),
     [
         (lambda data: data.replace(b"+OK\r\n", b"+KO\r\n"), "KO.* and not"),
-        (lambda data: data + b"+OK\r\n", "nobody asked|and not"),
+        (lambda data: data + b"+OK\r\n", "unsolicited reply|and not"),
         (lambda data: b"", "hung"),
         (lambda data: None, "closed"),
     ],
-    ids=["another reply", "one too many", "none", "an end"],
+    ids=["wrong reply", "extra reply", "no reply", "disconnect"],
 )
 @pytest.mark.tools
 def test_what_a_fuzzer_should_not_hear_is_found(
-    cluster: TorturedCluster, garbled: Callable[[bytes], bytes | None], found: str
+    cluster: ProxiedCluster, garbled: Callable[[bytes], bytes | None], found: str
 ) -> None:
     shared = Shared([])
-    with Garbler(cluster.address("A"), garbled) as garbler:
-        fuzzer = Fuzzer(shared, {"A": garbler.address}, "fuzzer", seed=1, answer_s_max=2.0, pause_ms=5.0)
+    with GarblingProxy(cluster.address("A"), garbled) as proxy:
+        fuzzer = Fuzzer(shared, {"A": proxy.address}, "fuzzer", seed=1, answer_s_max=2.0, pause_ms=5.0)
         with Clients(shared, {}, [], answer_s_max=2.0, seed=1, others=[fuzzer]):
             is_missing_reply = found in ("hung", "closed")
             eventually(lambda: shared.overdue if is_missing_reply else shared.faults, "something is found")
@@ -235,17 +239,17 @@ def test_what_a_fuzzer_should_not_hear_is_found(
 
 
 @pytest.mark.tools
-def test_what_was_told_before_a_loss_may_be_lost_and_nothing_that_was_told_later(cluster: TorturedCluster) -> None:
+def test_what_was_told_before_a_loss_may_be_lost_and_nothing_that_was_told_later(cluster: ProxiedCluster) -> None:
     shared = Shared(all_workloads("test"))
     with wire_clients(cluster, shared):
         eventually(lambda: shared.counts["answered"] >= 500, "some history")
     judge.converge(cluster)
     history, entries = shared.recorder.history(), judge.read_logs(cluster)
     half = entries[: len(entries) // 2]
-    judge.check_against_log(judge.after_a_loss(history, history[-1].invoked), half)
-    judge.check_against_log(judge.after_a_loss(history, history[len(history) // 2].invoked), entries)
+    judge.check_against_log(judge.after_rollback(history, history[-1].invoked), half)
+    judge.check_against_log(judge.after_rollback(history, history[len(history) // 2].invoked), entries)
     with pytest.raises(Violation, match="C1"):
-        judge.check_against_log(judge.after_a_loss(history, history[len(history) // 2].invoked), half)
+        judge.check_against_log(judge.after_rollback(history, history[len(history) // 2].invoked), half)
 
 
 @pytest.mark.tools
@@ -274,7 +278,7 @@ def test_ctrl_c_ends_a_run_with_its_summary(tmp_path: Path) -> None:
         text=True,
         cwd=ROOT,
         env=node_environment(),
-        start_new_session=True,  # the nodes are to hear it too, as they would in a terminal
+        start_new_session=True,  # The nodes must receive the signal too, as they would in a terminal.
     )
     assert process.stdout is not None
     printed = process.stdout.readline()

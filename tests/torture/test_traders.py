@@ -6,27 +6,27 @@ from math import inf
 
 import pytest
 
-from tests.checker.deadlines import Timers
+from tests.checker.deadlines import ExpiringKeys
 from tests.checker.history import OK, UNKNOWN, Operation
 from tests.checker.transactions import Bundles, Transfers
 from tests.support.cluster.harness import eventually
 from tests.torture import judge
-from tests.torture.clients import Null
-from tests.torture.cluster import TorturedCluster
+from tests.torture.clients import AbortedExec
+from tests.torture.cluster import ProxiedCluster
 from tests.torture.fleet import Fleet
 from tests.torture.judge import Violation
 
-NULL = Null("trader0.1", (b"k",), 10.0, 12.0, 5, 7)
+ABORTED = AbortedExec("trader0.1", (b"k",), 10.0, 12.0, 5, 7)
 
 
-def test_transactions_and_deadlines_hold_while_the_leader_is_killed(cluster: TorturedCluster) -> None:
+def test_transactions_and_deadlines_hold_while_the_leader_is_killed(cluster: ProxiedCluster) -> None:
     workloads = [
         Transfers("t.transfer.", width=1),
         Bundles("t.bundle.", width=2),
-        Timers("t.timer.", width=5, uncertain_s=4),
+        ExpiringKeys("t.timer.", width=5, tolerance_s=4),
     ]
     addresses = {id: cluster.address(id) for id in cluster.ids}
-    with Fleet(addresses, workloads, seed=1, answer_s_max=6, pause_ms=5, traders=3) as fleet:
+    with Fleet(addresses, workloads, seed=1, answer_s_max=6, pause_ms=5, transaction_clients=3) as fleet:
         counts = fleet.shared.counts
         eventually(lambda: counts["null"] >= 5 and counts["answered"] >= 500, "some transactions")
         killed = cluster.wait_for_leader()
@@ -38,15 +38,17 @@ def test_transactions_and_deadlines_hold_while_the_leader_is_killed(cluster: Tor
         judge.converge(cluster)
         history, entries = fleet.history, judge.read_logs(cluster)
     judge.check_history(history, 0, entries, workloads)
-    judge.check_nulls(fleet.shared.nulls, history, entries)
+    judge.check_aborts(fleet.shared.aborts, history, entries)
     judge.check_values(cluster, entries)
     judge.check_replies(fleet.shared, [])
     done = [each for each in history if each.kind == "EXEC" and each.status is OK]
     assert {len(each.argument[0]) for each in done} == {0, 2}
-    # A part of a transaction, or one that was not isolated, is none that anybody has asked for.
-    asked = (place for place, (_, entry) in enumerate(entries) if entry[0] == "TX" and entry[1][-1][0] != "EXPIREAT")
-    place = next(asked)
-    half = [*entries[:place], (entries[place][0], entries[place][1][1][0]), *entries[place + 1 :]]
+    # A partial transaction in the log matches no request.
+    transactions = (
+        index for index, (_, entry) in enumerate(entries) if entry[0] == "TX" and entry[1][-1][0] != "EXPIREAT"
+    )
+    index = next(transactions)
+    half = [*entries[:index], (entries[index][0], entries[index][1][1][0]), *entries[index + 1 :]]
     with pytest.raises(Violation, match="C1"):
         judge.check_against_log(history, half)
 
@@ -60,13 +62,13 @@ def written(began_s: float, ended_s: float, process: str = "client1.1") -> Opera
     [([written(1, 10.5)], 1), ([written(11, 13)], 1), ([written(1, inf)], 1), ([], 6), ([], 7)],
 )
 def test_an_exec_that_did_nothing_had_a_reason(history: list[Operation], noop_seq: int) -> None:
-    judge.check_nulls([NULL], history, [(noop_seq, ("NOOP",))])
+    judge.check_aborts([ABORTED], history, [(noop_seq, ("NOOP",))])
 
 
 @pytest.mark.parametrize(
     ("history", "noop_seq"),
-    [([], 5), ([], 8), ([written(1, 9)], 1), ([written(13, 14)], 1), ([written(11, 13, NULL.process)], 1)],
+    [([], 5), ([], 8), ([written(1, 9)], 1), ([written(13, 14)], 1), ([written(11, 13, ABORTED.process)], 1)],
 )
 def test_an_exec_that_did_nothing_without_a_reason_is_found(history: list[Operation], noop_seq: int) -> None:
     with pytest.raises(Violation, match="nothing has changed"):
-        judge.check_nulls([NULL], history, [(noop_seq, ("NOOP",))])
+        judge.check_aborts([ABORTED], history, [(noop_seq, ("NOOP",))])

@@ -1,7 +1,7 @@
 """Clients that run transactions on real nodes as libraries do: WATCH and MGET, then MULTI ... EXEC in one write.
 
 Each EXEC is one operation in the shared history (see tests/checker/models.py). An EXEC that returns null was not
-applied and is recorded as failed. `Shared.nulls` keeps the data needed to check that the abort was justified.
+applied and is recorded as failed. `Shared.aborts` keeps the data needed to check that the abort was justified.
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ from tests.checker.history import Error
 from tests.checker.models import words
 from tests.checker.transactions import Transactions
 from tests.checker.workloads import Request, Workload
-from tests.torture.clients import AGAIN_S, CONNECT_S, POLL_S, Address, Call, Null, Overdue, Shared
+from tests.torture.clients import CONNECT_S, POLL_S, RECONNECT_DELAYS_S, AbortedExec, Address, Call, Overdue, Shared
 
 READ_BYTES = 65_536
 
 
-class Ended(Exception):
-    """The connection is over, or nothing may be asked on it any more."""
+class ConnectionEnded(Exception):
+    """The connection is closed, or must not be used any more."""
 
 
-class Told(NamedTuple):
-    """`seq` is None with an error."""
+class Response(NamedTuple):
+    """A reply and its seq, which is None for an error."""
 
     reply: Any
     seq: int | None
@@ -39,12 +39,12 @@ class Told(NamedTuple):
         return isinstance(self.reply, hiredis.ReplyError)
 
 
-def _told(reply: Any) -> Told:
-    return Told(reply, None) if isinstance(reply, hiredis.ReplyError) else Told(reply[1], reply[0])
+def _parse_response(reply: Any) -> Response:
+    return Response(reply, None) if isinstance(reply, hiredis.ReplyError) else Response(reply[1], reply[0])
 
 
-class Line:
-    """One connection, on which each reply tells its seq."""
+class StreamConnection:
+    """A connection on which each reply includes its seq."""
 
     def __init__(self, node: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.node = node
@@ -53,37 +53,37 @@ class Line:
         self._replies = hiredis.Reader()
 
     def __repr__(self) -> str:
-        return f"Line {self.node}"
+        return f"StreamConnection {self.node}"
 
-    async def ask(self, *commands: list[bytes]) -> list[Told]:
-        """In one write; the replies. Raises Ended."""
+    async def ask(self, *commands: list[bytes]) -> list[Response]:
+        """Send the commands in one write and return their replies. Raise ConnectionEnded on a disconnect."""
         self.send(*commands)
-        return [_told(await self.hear()) for _ in commands]
+        return [_parse_response(await self.receive()) for _ in commands]
 
     def send(self, *commands: list[bytes]) -> None:
         if self.writer.is_closing():
-            raise Ended
+            raise ConnectionEnded
         self.writer.write(b"".join(hiredis.pack_command(tuple(command)) for command in commands))
 
-    async def greet(self) -> bool:
-        """Whether the node serves."""
-        (told,) = await self.ask([b"CLIENT", b"REPLYSEQ", b"ON"])
-        return not told.is_error
+    async def handshake(self) -> bool:
+        """Enable reply seqs, and return whether the node serves clients."""
+        (response,) = await self.ask([b"CLIENT", b"REPLYSEQ", b"ON"])
+        return not response.is_error
 
-    async def hear(self) -> Any:
+    async def receive(self) -> Any:
         while (reply := self._replies.gets()) is False:
             try:
                 data = await self._reader.read(READ_BYTES)
             except OSError as error:
-                raise Ended from error
+                raise ConnectionEnded from error
             if not data:
-                raise Ended
+                raise ConnectionEnded
             self._replies.feed(data)
         return reply
 
 
-class Trader:
-    """One after the other it has many connections. `pause_ms`: between two transactions."""
+class TransactionClient:
+    """Runs transactions over successive connections. `pause_ms` is the mean time between transactions."""
 
     def __init__(
         self,
@@ -102,106 +102,106 @@ class Trader:
         self._random = Random(f"{name} {seed}")
         self._answer_s_max = answer_s_max
         self._pause_ms = pause_ms
-        self._lines = 0
-        self._under_way: list[Call] = []
+        self._connections = 0
+        self._in_flight: list[Call] = []
 
     def __repr__(self) -> str:
-        return f"Trader {self.name} busy={self.is_busy} {self._under_way}"
+        return f"TransactionClient {self.name} busy={self.is_busy} {self._in_flight}"
 
     async def run(self) -> None:
-        while not self._shared.is_over:
-            line = await self._connect()
-            if line is not None:
-                await self._use(line)
-                line.writer.transport.abort()
-            await asyncio.sleep(self._random.choice(AGAIN_S))
+        while not self._shared.is_done:
+            connection = await self._connect()
+            if connection is not None:
+                await self._use(connection)
+                connection.writer.transport.abort()
+            await asyncio.sleep(self._random.choice(RECONNECT_DELAYS_S))
 
-    async def _connect(self) -> Line | None:
+    async def _connect(self) -> StreamConnection | None:
         node = self._random.choice(sorted(self._addresses))
-        line = None
-        with suppress(OSError, TimeoutError, Ended):
+        connection = None
+        with suppress(OSError, TimeoutError, ConnectionEnded):
             async with asyncio.timeout(CONNECT_S):
-                line = Line(node, *await asyncio.open_connection(*self._addresses[node]))
-                if await line.greet():
-                    return line
-        if line is not None:
-            line.writer.transport.abort()
+                connection = StreamConnection(node, *await asyncio.open_connection(*self._addresses[node]))
+                if await connection.handshake():
+                    return connection
+        if connection is not None:
+            connection.writer.transport.abort()
         return None
 
-    async def _use(self, line: Line) -> None:
-        """Until an answer does not come, or an outcome is unknown."""
-        self._lines += 1
-        process = f"{self.name}.{self._lines}"
-        while not self._shared.is_over:
+    async def _use(self, connection: StreamConnection) -> None:
+        """Run transactions until a reply is missing or an outcome is unknown."""
+        self._connections += 1
+        process = f"{self.name}.{self._connections}"
+        while not self._shared.is_done:
             await asyncio.sleep(self._random.expovariate(1000 / self._pause_ms))
             if self._shared.is_paused:
                 await asyncio.sleep(POLL_S)
                 continue
             self.is_busy = True
-            asked_s = time.monotonic()
+            sent_s = time.monotonic()
             try:
                 async with asyncio.timeout(2 * self._answer_s_max):
-                    await self._trade(line, process)
-            except Ended:
+                    await self._run_transaction(connection, process)
+            except ConnectionEnded:
                 return
             except TimeoutError:
-                what = self._under_way[0].request if self._under_way else "WATCH"
-                self._shared.overdue.append(Overdue(line.node, what, asked_s, time.monotonic()))
+                what = self._in_flight[0].request if self._in_flight else "WATCH"
+                self._shared.overdue.append(Overdue(connection.node, what, sent_s, time.monotonic()))
                 return
             finally:
-                for call in self._under_way:
+                for call in self._in_flight:
                     self._shared.lose(call)
-                self._under_way.clear()
+                self._in_flight.clear()
                 self.is_busy = False
 
-    async def _trade(self, line: Line, process: str) -> None:
-        """One transaction. Raises Ended."""
+    async def _run_transaction(self, connection: StreamConnection, process: str) -> None:
+        """Run one transaction. Raise ConnectionEnded on a disconnect."""
         shared, random = self._shared, self._random
-        with shared.guard:
+        with shared.lock:
             workload: Any = random.choice([each for each in shared.workloads if isinstance(each, Transactions)])
             keys, watched = workload.begin(random)
-        asked_s = time.monotonic()
+        sent_s = time.monotonic()
         found: Any = ()
         since_seq = 0
         if watched:
             read = self._begin(process, workload, Request("MGET", watched))
-            watch, values = await line.ask([b"WATCH", *watched], words(*read.request))
-            self._settle(line, read, values)
+            watch, values = await connection.ask([b"WATCH", *watched], words(*read.request))
+            self._record(connection, read, values)
             if watch.is_error or values.is_error:
-                await line.ask([b"UNWATCH"])  # else it would count for the next ones, too
+                await connection.ask([b"UNWATCH"])  # Otherwise the watch would affect the next transaction.
                 return
             found, since_seq = values.reply, watch.seq or 0
-        with shared.guard:
+        with shared.lock:
             request = workload.execute(random, keys, watched, found)
         call = self._begin(process, workload, request)
         commands = [words(*each) for each in request.argument[1]]
-        *queued, result = await line.ask([b"MULTI"], *commands, [b"EXEC"])
+        *queued, result = await connection.ask([b"MULTI"], *commands, [b"EXEC"])
         if result.reply is None:
-            self._under_way.remove(call)
+            self._in_flight.remove(call)
             shared.recorder.fail(call.ticket)
             shared.counts["null"] += 1
-            shared.nulls.append(Null(process, watched, asked_s, time.monotonic(), since_seq, result.seq or 0))
+            shared.aborts.append(AbortedExec(process, watched, sent_s, time.monotonic(), since_seq, result.seq or 0))
             return
-        if not result.is_error and [told.reply for told in queued] != [b"OK", *[b"QUEUED"] * len(commands)]:
-            shared.faults.append(f"{line.node} runs a transaction that it has not queued: {request}: {queued}")
-        self._settle(line, call, result)
+        if not result.is_error and [response.reply for response in queued] != [b"OK", *[b"QUEUED"] * len(commands)]:
+            shared.faults.append(f"{connection.node} runs a transaction that it has not queued: {request}: {queued}")
+        self._record(connection, call, result)
 
     def _begin(self, process: str, workload: Workload, request: Request) -> Call:
         call = self._shared.begin(process, workload, request)
-        self._under_way.append(call)
+        self._in_flight.append(call)
         return call
 
-    def _settle(self, line: Line, call: Call, told: Told) -> None:
-        """Raises Ended where the outcome is unknown: what is asked next is another process's."""
-        self._under_way.remove(call)
-        if not told.is_error:
-            self._shared.answer(call, _plain(told.reply), told.seq, line.node)
-        elif self._shared.error(call, str(told.reply), told.seq):
-            raise Ended
+    def _record(self, connection: StreamConnection, call: Call, response: Response) -> None:
+        """Record a reply. Raise ConnectionEnded if the outcome is unknown, so that the process id changes."""
+        self._in_flight.remove(call)
+        if not response.is_error:
+            self._shared.answer(call, _normalize(response.reply), response.seq, connection.node)
+        elif self._shared.error(call, str(response.reply), response.seq):
+            raise ConnectionEnded
 
 
-def _plain(reply: Any) -> Any:
-    """As a history has it."""
+def _normalize(reply: Any) -> Any:
+    """Convert a reply to the history's format."""
     if isinstance(reply, hiredis.ReplyError):
         return Error(str(reply).removeprefix("ERR "))
-    return tuple(map(_plain, reply)) if isinstance(reply, list) else reply
+    return tuple(map(_normalize, reply)) if isinstance(reply, list) else reply

@@ -31,7 +31,7 @@ def is_installed() -> bool:
 
 
 def post(connection: http.client.HTTPConnection, path: str, **fields: Any) -> dict[str, Any]:
-    """The answer to a call of the gateway. Raises OSError, HTTPException, or NoAnswer with what it says."""
+    """Call the gateway and return its response. Raise OSError, HTTPException, or NoAnswer for an error status."""
     connection.request("POST", path, json.dumps(fields), {"Content-Type": "application/json"})
     response = connection.getresponse()
     body = response.read()
@@ -90,7 +90,7 @@ class EtcdCluster(Cluster):
         return next((str(info["node"]) for info in infos if info and info["role"] == "leader"), None)
 
     def read(self, id: str, key: bytes) -> bytes | None:
-        """What this member answers in the end."""
+        """Read a key from one member, retrying until it answers."""
         client = EtcdClient(id, self.address(id), LEADER_S)
 
         def answer() -> tuple[bytes | None] | None:
@@ -112,10 +112,10 @@ class EtcdCluster(Cluster):
 
 
 class EtcdClient:
-    """SET and GET as calls of a library: see tests/torture/libraries.py."""
+    """SET and GET for etcd. It implements `Library` in tests/torture/libraries.py."""
 
     def __init__(self, node: str, address: Address, answer_s_max: float) -> None:
-        self.node = ""  # etcd gives up by itself later than we do
+        self.node = ""  # No call counts as overdue, because etcd's timeout is longer than this client's.
         self._connection = http.client.HTTPConnection(*address, timeout=answer_s_max)
         self._name = node
 

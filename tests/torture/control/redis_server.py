@@ -42,7 +42,7 @@ class RedisCluster(Cluster):
         super().__init__(directory, ids)
         self.links = Links(self.client_ports, seed, is_framed=False)
         self.masters: Mapping[str, str] = {NEAR: self.ids[0], FAR: self.ids[0]}
-        """Whom the clients of each side take for the master."""
+        """The server that the clients on each side of a partition use as the master."""
 
     def command(self, id: str, **options: object) -> list[str]:
         merged = {"port": self.client_ports[id], "dir": self.data(id), **OPTIONS, **options}
@@ -59,12 +59,12 @@ class RedisCluster(Cluster):
         return {**info, "node": id, "role": "leader" if info["role"] == "master" else "follower", "term": 0}
 
     def begin(self) -> None:
-        """The first one is the master of all."""
+        """Start all servers, with the first as the master."""
         self.start()
-        self.lead(self.ids[0])
+        self.set_master(self.ids[0])
 
-    def lead(self, master: str) -> None:
-        """It is the master from now on, and all others that run follow it; returns when they do."""
+    def set_master(self, master: str) -> None:
+        """Promote `master`, and wait until all other running servers replicate from it."""
         self.promote(master)
         for id in self.running:
             if id != master:
@@ -105,7 +105,7 @@ class RedisCluster(Cluster):
 
 
 class RedisClient:
-    """Redis, by redis-py: see tests/torture/libraries.py. It asks whom its side takes for the master."""
+    """A redis-py client of its side's master. It implements `Library` in tests/torture/libraries.py."""
 
     node = ""
 

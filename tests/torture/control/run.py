@@ -54,7 +54,7 @@ ETCD_FAULTS = (
 )
 
 
-class Once:
+class SingleUseKeys:
     """Keys that are used once."""
 
     def __init__(self, name: str) -> None:
@@ -62,38 +62,38 @@ class Once:
         self.numbers = count()
 
     def note_unknown(self, key: object) -> None:
-        """It is never asked about again, before the end."""
+        """Do nothing, because the key is not used again before the final check."""
 
 
 class Additions:
-    """SET of a new key each time, which nobody touches again."""
+    """A workload that sets a new key each time and never modifies it."""
 
     def __init__(self, name: str) -> None:
-        self.keys = Once(name)
+        self.keys = SingleUseKeys(name)
 
     def next(self, random: Random) -> Request:
         key = b"%b%d" % (self.keys.name.encode(), next(self.keys.numbers))
         return Request("SET", key, b"value of " + key)
 
     def faults(self, history: Iterable[Operation]) -> list[str]:
-        """See `lost`: it takes a look at the servers."""
+        """Return no violations. `Findings.lost` comes from reading the servers instead."""
         return []
 
 
 @dataclass(slots=True)
 class Findings:
-    """Of one control run."""
+    """The results of one control run."""
 
     server: str
     operations: int = 0
     acknowledged: int = 0
-    """Additions."""
+    """The number of acknowledged additions."""
     lost: list[Operation] = field(default_factory=list)
     not_linearizable: list[str] = field(default_factory=list)
-    """Keys, by C2, with what it says."""
+    """The keys that C2 rejects, with its explanations."""
     unexplained: list[str] = field(default_factory=list)
-    """What C3 says."""
-    happened: list[str] = field(default_factory=list)
+    """The anomalies that C3 reports."""
+    injected: list[str] = field(default_factory=list)
 
     @property
     def is_clean(self) -> bool:
@@ -101,7 +101,7 @@ class Findings:
 
     def __str__(self) -> str:
         lines = [
-            f"{self.server}: {self.operations:,} operations; {len(self.happened)} faults: {', '.join(self.happened)}",
+            f"{self.server}: {self.operations:,} operations; {len(self.injected)} faults: {', '.join(self.injected)}",
             f"acknowledged writes lost: {len(self.lost)} of {self.acknowledged:,}",
             *(f"    {operation}" for operation in self.lost[:SHOWN]),
             f"registers that are not linearizable (C2): {len(self.not_linearizable)}",
@@ -128,12 +128,12 @@ def control_etcd(directory: Path, seed: int = 1, rounds: int = ETCD_ROUNDS) -> F
         with _clients(shared, make, seed) as callers:
             for number in range(rounds):
                 faults = plan(Random(f"control {seed} {number}"), ETCD_FAULTS, 1.0, faults_max=3)
-                findings.happened += [fault.kind for fault in faults]
-                nemesis.carry_out(faults, FAULTS_S)
+                findings.injected += [fault.kind for fault in faults]
+                nemesis.run_faults(faults, FAULTS_S)
                 nemesis.heal()
                 _wait_for_more(shared, 100)
             _pause(shared, callers)
-        _judge(findings, shared.recorder.history(), lambda key: [cluster.read(id, key) for id in cluster.ids])
+        _check_history(findings, shared.recorder.history(), lambda key: [cluster.read(id, key) for id in cluster.ids])
     finally:
         cluster.close()
     return findings
@@ -154,23 +154,25 @@ def control_redis(directory: Path, seed: int = 1, rounds: int = REDIS_ROUNDS) ->
                 for fail_over in (_partition, _kill):
                     _wait_for_more(shared, 200)
                     fail_over(cluster, shared)
-                    findings.happened.append(fail_over.__name__.strip("_"))
+                    findings.injected.append(fail_over.__name__.strip("_"))
             _wait_for_more(shared, 200)
             _pause(shared, callers)
         cluster.wait_for_replicas(cluster.masters[FAR])
-        _judge(findings, shared.recorder.history(), lambda key: [cluster.read(id, key) for id in cluster.ids])
+        _check_history(findings, shared.recorder.history(), lambda key: [cluster.read(id, key) for id in cluster.ids])
     finally:
         cluster.close()
     return findings
 
 
 def _partition(cluster: RedisCluster, shared: Shared) -> None:
-    """The master and half of the clients on one side, the replicas and the other half on the other one. The master
-    takes writes all the time."""
+    """Partition the master and half of the clients from the rest, and fail over.
+
+    The old master keeps accepting writes.
+    """
     old = cluster.masters[FAR]
     others = [id for id in cluster.ids if id != old]
-    cut = cluster.links.impose([pair for pair in cluster.links.all if old in pair], held=True, gives_up_s=None)
-    _wait_for_more(shared, 200)  # nobody has noticed yet
+    cut = cluster.links.add_rule([pair for pair in cluster.links.all if old in pair], held=True, user_timeout_s=None)
+    _wait_for_more(shared, 200)  # The partition has not been detected yet.
     new = cluster.best_replica(*others)
     cluster.promote(new)
     for id in others:
@@ -178,19 +180,19 @@ def _partition(cluster: RedisCluster, shared: Shared) -> None:
             cluster.follow(id, new)
     cluster.masters = {NEAR: old, FAR: new}
     _wait_for_more(shared, 200)
-    cluster.links.lift(cut)
+    cluster.links.remove_rule(cut)
     cluster.follow(old, new)
     cluster.masters = {NEAR: new, FAR: new}
     cluster.wait_for_replicas(new)
 
 
 def _kill(cluster: RedisCluster, shared: Shared) -> None:
-    """The master is gone; what it had not sent yet is gone with it, though it is on its disk."""
+    """Kill the master and fail over. Its unreplicated writes are lost, although they are on its disk."""
     old = cluster.masters[FAR]
     cluster.kill(old)
     new = cluster.best_replica(*cluster.running)
     cluster.masters = {NEAR: new, FAR: new}
-    cluster.lead(new)
+    cluster.set_master(new)
     _wait_for_more(shared, 100)
     cluster.start(old, replicaof=f"127.0.0.1 {cluster.links.ports[old, new]}")
     cluster.wait_for_replicas(new)
@@ -217,7 +219,7 @@ def _clients(shared: Shared, make: Callable[[int], Library], seed: int) -> Itera
         for caller in callers:
             stack.enter_context(caller)
         yield callers
-        shared.is_over = True
+        shared.is_done = True
     assert shared.faults == []
 
 
@@ -228,10 +230,10 @@ def _wait_for_more(shared: Shared, more: int) -> None:
 
 def _pause(shared: Shared, callers: list[Caller]) -> None:
     shared.is_paused = True
-    eventually(lambda: not any(caller.is_busy for caller in callers), "no call is under way", WRITES_S, POLL_S)
+    eventually(lambda: not any(caller.is_busy for caller in callers), "no call is in flight", WRITES_S, POLL_S)
 
 
-def _judge(findings: Findings, history: History, read: Callable[[bytes], list[bytes | None]]) -> None:
+def _check_history(findings: Findings, history: History, read: Callable[[bytes], list[bytes | None]]) -> None:
     registers = [operation for operation in history if operation.key.startswith(b"register.")]
     added = [operation for operation in history if operation.key.startswith(b"addition.") and operation.status is OK]
     findings.operations = len(history)

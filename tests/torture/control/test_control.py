@@ -15,7 +15,7 @@ from tests.checker.history import OK
 from tests.checker.workloads import Request
 from tests.support.cluster.harness import eventually
 from tests.torture.clients import Clients, Shared
-from tests.torture.collection_clients import DATABASES, Collected, Setting, Worker
+from tests.torture.collection_clients import DATABASES, ClientConfig, Collected, Worker
 from tests.torture.control import etcd, redis_server
 from tests.torture.control.etcd import EtcdClient, EtcdCluster
 from tests.torture.control.redis_server import RedisCluster
@@ -38,7 +38,7 @@ needs_etcd = pytest.mark.skipif(
 def test_the_writes_that_redis_loses_are_found(tmp_path: Path) -> None:
     findings = control_redis(tmp_path / "redis", rounds=1)
     print(findings)
-    assert findings.happened == ["partition", "kill"]
+    assert findings.injected == ["partition", "kill"]
     assert len(findings.lost) >= 20
     assert findings.not_linearizable
     assert findings.unexplained
@@ -57,8 +57,8 @@ def test_the_collection_models_accept_redis(tmp_path: Path) -> None:
     collected.use_new_keys("control")
     try:
         cluster.start(appendonly="no", hz=100)  # `hz` sets the precision of timeouts.
-        setting = Setting(shared, collected, {"A": cluster.address("A")}, SEED, 10.0, 1.0, tells_seq=False)
-        workers = [Worker(setting, f"worker{number}", database) for number, database in enumerate(DATABASES * 3)]
+        config = ClientConfig(shared, collected, {"A": cluster.address("A")}, SEED, 10.0, 1.0, reports_seq=False)
+        workers = [Worker(config, f"worker{number}", database) for number, database in enumerate(DATABASES * 3)]
         with Clients(shared, {}, [], answer_s_max=10.0, seed=SEED, others=workers):
             eventually(lambda: shared.faults or len(collected.recorder.history()) >= 1500, "1,500 operations", 60)
     finally:
@@ -75,7 +75,7 @@ def test_a_leader_of_etcd_that_is_cut_off_by_the_proxies_is_replaced_and_answers
     try:
         cluster.start()
         old = cluster.wait_for_leader()
-        cluster.links.impose(isolate(cluster.ids, old), held=True)
+        cluster.links.add_rule(isolate(cluster.ids, old), held=True)
         others = [id for id in cluster.ids if id != old]
         new = eventually(lambda: next((id for id in others if leads(cluster, id)), None), "another one leads")
         assert ask(cluster, new, Request("SET", b"k", b"v")) == b"OK"
@@ -106,5 +106,5 @@ def test_nothing_is_found_in_etcd(tmp_path: Path) -> None:
     findings = control_etcd(tmp_path / "etcd", SEED, ROUNDS)
     print(findings)
     assert findings.is_clean, str(findings)
-    assert len(findings.happened) >= ROUNDS
+    assert len(findings.injected) >= ROUNDS
     assert findings.acknowledged >= 100
