@@ -93,8 +93,8 @@ class Disk:
 
 def format_op(op: SaveHardState | TruncateSuffix | Record) -> str:
     if isinstance(op, SaveHardState):
-        return f"ballot term {op.term}" + (f" vote {op.vote}" if op.vote else "")
-    return f"cut after {op.after_seq}" if isinstance(op, TruncateSuffix) else f"append {op}"
+        return f"save term {op.term}" + (f" vote {op.vote}" if op.vote else "")
+    return f"truncate after {op.after_seq}" if isinstance(op, TruncateSuffix) else f"append {op}"
 
 
 class Member:
@@ -241,7 +241,7 @@ class Cluster:
         member = self.members[member_id]
         op = member.disk.do_next()
         if member.disk.is_held:
-            self.emit(f"{member_id} disk has done: {format_op(op)}", is_detail=True)
+            self.emit(f"{member_id} disk completed: {format_op(op)}", is_detail=True)
         if unseen:
             return
         if isinstance(op, SaveHardState):
@@ -255,7 +255,7 @@ class Cluster:
         for _level, event, fields in output.log_events:
             if event not in HIDDEN_EVENTS:
                 details = ", ".join(f"{name} {value}" for name, value in fields.items())
-                self.emit(f"{member.id} notes: {event} ({details})")
+                self.emit(f"{member.id} logs: {event} ({details})")
         for op in output.disk:
             if isinstance(op, TruncateSuffix):
                 member.records = [record for record in member.records if record.last_seq <= op.after_seq]
@@ -268,14 +268,14 @@ class Cluster:
         for to, message in output.messages:
             self._send(member, to, message)
         if output.reads_void and self.invariants.on_reads_void(member.id):
-            self.emit(f"{member.id} must ask again for its reads")
+            self.emit(f"{member.id} must retry its reads")
         for ticket, seq in output.reads_ready:
             self.invariants.on_reads_ready(member.id, ticket, seq)
             self.emit(f"{member.id} may answer reads up to {ticket} at seq {seq}")
         for peer, seq in output.differences:
-            self.emit(f"{member.id} has another checksum than {peer} at seq {seq}")
+            self.emit(f"{member.id} has a different checksum than {peer} at seq {seq}")
         for peer in output.behind:
-            self.emit(f"{member.id} begins after seq {member.raft.index.base_seq}: {peer} needs a checkpoint")
+            self.emit(f"{member.id} is compacted through seq {member.raft.index.base_seq}: {peer} needs a checkpoint")
         for after_seq in output.suspect_after:
             self.emit(f"{member.id} suspects its records after seq {after_seq}")
         for peer, reason in output.drop_links:
@@ -359,7 +359,7 @@ class Cluster:
         others = member.records[len(committed) :]
         log = f"{format_records(committed)} | {format_records(others)}".strip()
         durable = "" if raft.durable_seq == raft.index.last_seq else f", durable up to {raft.durable_seq}"
-        suffix = "" if raft.may_vote else ", without a vote"
+        suffix = "" if raft.may_vote else ", non-voter"
         self.emit(f"{member_id} {describe(raft.role, raft.leader)} in term {raft.term}: {log}{durable}{suffix}")
 
 

@@ -8,9 +8,9 @@ Setup:
     members A B C                  create members with empty disks; options: `window=bytes chunk=bytes` (an entry has
                                    100 bytes)
     members A B C led by A         also start them and elect A in term 1
-    disk A: log 1 1 2*3; term 2; vote B; commit 2; no right
+    disk A: log 1 1 2*3; term 2; vote B; commit 2; non-voter
                                    set A's disk before it starts; `log` lists the terms of its records (`2*3` is one
-                                   record with three entries), and `no right` makes it a non-voter
+                                   record with three entries), and `non-voter` takes away its vote
     start A B C | start all        start or restart members, and link all running members
     script plays B C               do not run B and C; show the messages to them, and let the script send theirs
     script plays B C, who elect A  also make A the leader, newly elected by them
@@ -23,22 +23,22 @@ Network:
     deliver [A -> B] [Kind] [2]    deliver only the messages now in flight (or the first two); `*` matches any member
     drop, duplicate, reverse       select messages like `deliver`; `duplicate` moves both copies to the end
     hold [A -> B] [Kind] as NAME   hold messages back until `release NAME`
-    part A | B C                   drop all messages between the groups, including those in flight, until `heal`
+    partition A | B C              drop all messages between the groups, including those in flight, until `heal`
     unlink A B                     tell both members that their link is down, until `link A B`
 
 Disks:
 
     disk A holds                   queue A's disk operations without completing them
-    disk A does 2 [unseen]         complete two operations (`unseen`: without notifying A)
-    disk A goes on                 complete all queued operations and resume normal operation
-    disk A is full [but for 1]     fail record writes (after one more) until `disk A has room`; other operations succeed
+    disk A completes 2 [unseen]    complete two operations (`unseen`: without notifying A)
+    disk A resumes                 complete all queued operations and resume normal operation
+    disk A is full [but for 1]     fail record writes (after one more) until `disk A has space`; other operations work
     disk A stalls                  like `holds`, but already for longer than an election timeout
     crash A                        stop A and lose its queued disk operations
     wipe A                         also erase its disk
     tear A 4                       truncate the log on A's disk
-    forget A 4                     compact A's log so that it starts after seq 4
-    give C A                       reopen C with A's checkpoint
-    grant A                        make A a voter that refuses to vote in terms up to its current one
+    compact A 4                    compact A's log so that it starts after seq 4
+    install C A                    reopen C with A's checkpoint
+    promote A                      make A a voter that refuses to vote in terms up to its current one
 
 Timers and requests:
 
@@ -171,12 +171,12 @@ class Interpreter:
             self.cluster.members[name].raft.is_disk_stalled = True
         elif words[1:3] == ["is", "full"]:
             self.cluster.set_disk_space(name, int(words[-1]) if len(words) > 3 else 0)
-        elif words[1:] == ["has", "room"]:
+        elif words[1:] == ["has", "space"]:
             self.cluster.set_disk_space(name, None)
-        elif words[1] == "does":
+        elif words[1] == "completes":
             for _ in range(int(words[2])):
                 self.cluster.finish_op(name, unseen=words[3:] == ["unseen"])
-        elif words[1:] == ["goes", "on"]:
+        elif words[1:] == ["resumes"]:
             self.cluster.members[name].raft.is_disk_stalled = False
             while disk.queue:
                 self.cluster.finish_op(name)
@@ -198,7 +198,7 @@ class Interpreter:
                 vote = values[0]
             elif word == "commit":
                 disk.commit_seq = int(values[0])
-            elif (word, values) == ("no", ["right"]):
+            elif word == "non-voter":
                 disk.may_vote = False
             else:
                 raise ValueError(f"a disk has no {part!r}")
@@ -243,12 +243,12 @@ class Interpreter:
         disk = self.cluster.members[words[0]].disk
         disk.records = [record for record in disk.records if record.last_seq <= int(words[1])]
 
-    def forget(self, words: list[str]) -> None:
+    def compact(self, words: list[str]) -> None:
         name, seq = words[0], int(words[1])
         self.cluster.members[name].disk.base_seq = seq
         self.cluster.event(name, lambda raft: raft.compact(seq))
 
-    def give(self, words: list[str]) -> None:
+    def install(self, words: list[str]) -> None:
         receiver, source = (self.cluster.members[name].disk for name in words)
         self.cluster.crash(words[0])
         covered = [record for record in source.records if record.last_seq <= source.base_seq]
@@ -257,7 +257,7 @@ class Interpreter:
         receiver.base_seq = source.base_seq
         self.cluster.start(words[0])
 
-    def grant(self, words: list[str]) -> None:
+    def promote(self, words: list[str]) -> None:
         member = self.cluster.members[words[0]]
         self.cluster.event(member.id, lambda raft: raft.refuse_votes_through(raft.term))
         member.disk.may_vote = True
@@ -325,7 +325,7 @@ class Interpreter:
     def release(self, words: list[str]) -> None:
         self.cluster.network = self.cluster.held.pop(words[0]) + self.cluster.network
 
-    def part(self, words: list[str]) -> None:
+    def partition(self, words: list[str]) -> None:
         groups = [group.split() for group in " ".join(words).split("|")]
         cluster = self.cluster
         cluster.blocked_pairs = {
@@ -391,7 +391,7 @@ class Interpreter:
             for _ in range(times):
                 ticket = cluster.members[name].raft.read()
                 if ticket is None:
-                    cluster.emit(f"{name} can not read: there is nobody to ask yet")
+                    cluster.emit(f"{name} cannot read: no leader is ready")
                 else:
                     cluster.invariants.on_read(name, ticket)
                     cluster.emit(f"{name} reads with ticket {ticket}")
@@ -401,7 +401,9 @@ class Interpreter:
     def transfer(self, words: list[str]) -> None:
         cluster, name = self.cluster, words[0]
         why = {f"for_{words[2]}": True} if len(words) > 1 else {}
-        cluster.event(name, lambda raft: cluster.emit(f"{name} hands over to {raft.transfer(**why) or 'nobody'}"))
+        cluster.event(
+            name, lambda raft: cluster.emit(f"{name} transfers leadership to {raft.transfer(**why) or 'nobody'}")
+        )
 
     def resign(self, words: list[str]) -> None:
         self.cluster.event(words[0], lambda raft: raft.step_down())
