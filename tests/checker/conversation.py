@@ -47,8 +47,8 @@ from kvnode.store.execution.spec import CommandSpec, Kind
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
 from kvnode.store.running import evaluation_of
-from tests.checker.collecting import ANY_ERROR, MultiState
 from tests.checker.commands import Speech
+from tests.checker.multi_state import ANY_ERROR, MultiState
 
 NOT_APPLIED = ("CLUSTERDOWN ", "LOADING ", "MISCONF ", "ERR max number of clients")
 ANYTHING: Final[Any] = object()

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.checker import linearizable
-from tests.checker.deadlines import with_deletions
+from tests.checker.expiry import with_deletions
 from tests.checker.history import FAIL, OK, UNKNOWN, Error, History, Operation
 from tests.checker.models import may_write
 from tests.checker.simulated import simulate

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.checker.deadlines import OPERATIONS_PER_KEY, ExpiringKeys
+from tests.checker.expiry import OPERATIONS_PER_KEY, ExpiringKeys
 from tests.checker.history import FAIL, OK, UNKNOWN, Error, History, Operation
 from tests.checker.models import KINDS
 from tests.checker.transactions import Bundles, Transactions, Transfers

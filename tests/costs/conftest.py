@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
-from tests.faults.conftest import clusters, library, make_faulty, pytest_runtest_makereport
+from tests.support.cluster.fixtures import clusters, pytest_runtest_makereport
+from tests.support.faults.fixtures import library, make_faulty
 
 __all__ = ["clusters", "library", "make_faulty", "pytest_runtest_makereport"]

@@ -1,7 +1,7 @@
 """Checks lower and upper bounds on the disk and network system calls that real nodes make per record.
 
-One client sends pipelines one at a time, so each becomes one record. tests/faults/shim.c records the calls on the data
-directory and on sockets. Heartbeats are distinguished by their message type.
+One client sends pipelines one at a time, so each becomes one record. tests/support/faults/shim.c records the calls on
+the data directory and on sockets. Heartbeats are distinguished by their message type.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from collections.abc import Callable
 import pytest
 
 from tests.costs.counting import set_pipeline
-from tests.faults.disks import FaultyCluster
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.wire import Wire
+from tests.support.faults.cluster import FaultyCluster
 
 RECORDS = 50
 COMMANDS = 16

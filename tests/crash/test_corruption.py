@@ -1,4 +1,4 @@
-"""Starts a node on each corrupt data directory in damages.py.
+"""Starts a node on each corrupt data directory in corruption_cases.py.
 
 Recovery must start normally, truncate a torn write, wait for repair, continue as a non-voter or refuse to start, as the
 table specifies. It must replay only correct records, and `kvnode verify` must predict the outcome.
@@ -17,15 +17,15 @@ from kvnode.log.errors import DamageError, LogError
 from kvnode.log.mark import encode_mark
 from kvnode.log.record import Record
 from kvnode.log.repair.survey import Outcome
+from tests.crash.corruption_cases import CASES, LAST, Case, flip, put, voter_disk
 from tests.crash.damage_maker import LOG, RECORDS, end_of, heal, identity_of, look
-from tests.crash.damages import DAMAGES, LAST, Case, flip, put, voter_disk
 from tests.crash.log_maker import DIRECTORY, open_memory, raws
 from tests.crash.memory_disk import MemoryDisk
 
 
-@pytest.fixture(params=DAMAGES)
+@pytest.fixture(params=CASES)
 def case(request: pytest.FixtureRequest) -> Case:
-    return DAMAGES[request.param]
+    return CASES[request.param]
 
 
 def start(disk: MemoryDisk) -> tuple[Outcome, list[Record]]:

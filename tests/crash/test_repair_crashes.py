@@ -15,6 +15,7 @@ from kvnode.log.errors import DamageError
 from kvnode.log.hard_state import HardState
 from kvnode.log.record import Record
 from kvnode.log.repair.survey import Outcome
+from tests.crash.corruption_cases import CASES
 from tests.crash.damage_maker import (
     RECORDS,
     end_of,
@@ -26,13 +27,12 @@ from tests.crash.damage_maker import (
     missing,
     open_damaged,
 )
-from tests.crash.damages import DAMAGES
 from tests.crash.log_maker import DIRECTORY, open_memory, raws
 from tests.crash.memory_disk import MemoryDisk, crashes
 
 TRUNCATION_REASON = "never committed"
-GAP_CASES = {name: case for name, case in DAMAGES.items() if case.outcome is Outcome.HEALS}
-NON_VOTER_CASES = {name: case for name, case in DAMAGES.items() if case.outcome is Outcome.REJOINS}
+GAP_CASES = {name: case for name, case in CASES.items() if case.outcome is Outcome.HEALS}
+NON_VOTER_CASES = {name: case for name, case in CASES.items() if case.outcome is Outcome.REJOINS}
 
 
 def lost_records(disk: MemoryDisk) -> set[int]:

@@ -95,12 +95,12 @@ def test_restore_is_atomic_across_a_crash() -> None:
 def test_restore_on_a_full_disk_leaves_no_files() -> None:
     complete = MemoryDisk()
     restore(complete)
-    for room in range(0, complete.bytes_used, 97):
+    for capacity in range(0, complete.bytes_used, 97):
         disk = MemoryDisk()
-        disk.room = room
+        disk.room = capacity
         with pytest.raises(OSError, match="No space left"):
             restore(disk)
         assert disk.contents() == {}
         disk.room = None
         restore(disk)
-        assert check_restored(disk, f"after {room} bytes")
+        assert check_restored(disk, f"after {capacity} bytes")

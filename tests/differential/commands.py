@@ -14,7 +14,17 @@ from random import Random
 
 from kvnode.store.execution.spec import CommandSpec
 from kvnode.store.execution.syntax import Arg
-from tests.differential.words import BY_NAME, INTEGERS, KEYS, MEMBERS, NOT_TIMES, NUMBERS, ODD_NUMBERS, PATTERNS, VALUES
+from tests.differential.arguments import (
+    BY_NAME,
+    INTEGERS,
+    KEYS,
+    MEMBERS,
+    NOT_TIMES,
+    NUMBERS,
+    ODD_NUMBERS,
+    PATTERNS,
+    VALUES,
+)
 
 Command = list[bytes]
 

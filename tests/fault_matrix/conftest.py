@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from tests.fault_matrix.rounds import options_for
-from tests.faults.conftest import MakeFaulty, library, make_faulty
-from tests.faults.disks import SHORT_TIMEOUTS, FaultyCluster
+from tests.fault_matrix.traffic import options_for
 from tests.support.cluster.fixtures import clusters, pytest_runtest_makereport, started
 from tests.support.cluster.harness import Cluster
-from tests.torture.cluster import ProxiedCluster
+from tests.support.faults.cluster import SHORT_TIMEOUTS, FaultyCluster
+from tests.support.faults.fixtures import MakeFaulty, library, make_faulty
+from tests.torture.cluster import MakeProxied, ProxiedCluster
 
 __all__ = ["clusters", "library", "make_faulty", "pytest_runtest_makereport"]
-
-MakeCluster = Callable[..., FaultyCluster]
-MakeNetwork = Callable[..., ProxiedCluster]
 
 
 @pytest.fixture
@@ -26,7 +22,7 @@ def small_disk_timeouts() -> dict[str, int]:
 
 
 @pytest.fixture
-def make_cluster(make_faulty: MakeFaulty) -> MakeCluster:
+def make_cluster(make_faulty: MakeFaulty) -> MakeFaulty:
     """`make_cluster(row, ids, **options)` starts a cluster that supports disk and clock faults."""
 
     def make(row: str, ids: str = "ABC", *, is_started: bool = True, **options: object) -> FaultyCluster:
@@ -39,7 +35,7 @@ def make_cluster(make_faulty: MakeFaulty) -> MakeCluster:
 
 
 @pytest.fixture
-def make_network(tmp_path: Path, library: Path, clusters: list[Cluster]) -> MakeNetwork:
+def make_network(tmp_path: Path, library: Path, clusters: list[Cluster]) -> MakeProxied:
     """`make_network(row, ids, **options)` starts a cluster that also supports network faults."""
 
     def make(row: str, ids: str = "ABC", **options: object) -> ProxiedCluster:

@@ -17,8 +17,7 @@ from random import Random
 import pytest
 
 from kvnode.node.cluster.cluster_time import ROUND_INTERVAL_MS
-from tests.fault_matrix.conftest import MakeCluster
-from tests.fault_matrix.rounds import (
+from tests.fault_matrix.traffic import (
     DEFAULT_TIMEOUTS,
     LONG_TIMEOUTS,
     Traffic,
@@ -30,9 +29,10 @@ from tests.fault_matrix.rounds import (
     wait_for_leader_among,
 )
 from tests.faults import damage
-from tests.faults.disks import FaultyCluster
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import HANG_S, eventually, node_environment, program
+from tests.support.faults.cluster import FaultyCluster
+from tests.support.faults.fixtures import MakeFaulty
 from tests.support.releases import release_environment
 
 HOUR_MS = 3_600_000
@@ -43,7 +43,7 @@ BUSY_MS = 1_200
 
 
 def set_clock(cluster: FaultyCluster, id: str, setting: str) -> None:
-    """Change a node's wall clock. `setting` is offset_ms=N or rate=R (see tests/faults/shim.c)."""
+    """Change a node's wall clock. `setting` is offset_ms=N or rate=R (see tests/support/faults/shim.c)."""
     cluster.inject_faults(id, f"clock wall {setting}")
 
 
@@ -87,7 +87,7 @@ TOLERANCE_S = 0.1
 
 
 @pytest.mark.timing
-def test_c01_keys_go_when_they_are_to(make_cluster: MakeCluster) -> None:
+def test_c01_keys_go_when_they_are_to(make_cluster: MakeFaulty) -> None:
     """First a follower's clock jumps, then the leader's."""
     cluster, rng = make_cluster("c01-keys", **LONG_TIMEOUTS), Random("c01-keys")
     expiries_s: dict[str, float] = {}  # each key's earliest expiry time, by the test's clock
@@ -114,7 +114,7 @@ def test_c01_keys_go_when_they_are_to(make_cluster: MakeCluster) -> None:
         hold_for(4 * ROUND_INTERVAL_MS / 1000)  # Two clocks must never be wrong at once.
 
 
-def test_c01_wall_clock_jumps(make_cluster: MakeCluster) -> None:
+def test_c01_wall_clock_jumps(make_cluster: MakeFaulty) -> None:
     """A follower's clock, then the leader's, jumps by an hour or ten years every 100 ms.
 
     There must be no election, and cluster time must never decrease.
@@ -136,7 +136,7 @@ def test_c01_wall_clock_jumps(make_cluster: MakeCluster) -> None:
 
 @pytest.mark.root
 @pytest.mark.timing
-def test_c02_monotonic_clocks_begin_elsewhere(make_cluster: MakeCluster) -> None:
+def test_c02_monotonic_clocks_begin_elsewhere(make_cluster: MakeFaulty) -> None:
     """Each node's monotonic clock has its own origin, which changes at a restart as it does after a reboot."""
     cluster = make_cluster("c02", is_started=False, **DEFAULT_TIMEOUTS)
     with time_namespaces({"A": 0, "B": 86_400, "C": 1_000 * 86_400, "again": 3}) as enter:
@@ -189,7 +189,7 @@ def time_namespaces(offsets_s: dict[str, int]) -> Iterator[dict[str, list[str]]]
 
 
 @pytest.mark.timing
-def test_c03_leaders_wall_clock_is_set_back(make_cluster: MakeCluster) -> None:
+def test_c03_leaders_wall_clock_is_set_back(make_cluster: MakeFaulty) -> None:
     """The clock moves an hour back or forward. Cluster time must advance normally, also under the next leader."""
     cluster = make_cluster("c03", **DEFAULT_TIMEOUTS)
     with under_traffic(cluster, "c03") as traffic:
@@ -216,7 +216,7 @@ def test_c03_leaders_wall_clock_is_set_back(make_cluster: MakeCluster) -> None:
 
 
 @pytest.mark.timing
-def test_c04_wall_clock_of_another_rate(make_cluster: MakeCluster) -> None:
+def test_c04_wall_clock_of_another_rate(make_cluster: MakeFaulty) -> None:
     """Two of three clocks run slow or fast. There must be no election, and cluster time must follow the quorum."""
     cluster = make_cluster("c04", **LONG_TIMEOUTS)
     with under_traffic(cluster, "c04") as traffic:
@@ -235,7 +235,7 @@ def test_c04_wall_clock_of_another_rate(make_cluster: MakeCluster) -> None:
 
 
 @pytest.mark.timing
-def test_c05_stopped_leader(make_cluster: MakeCluster) -> None:
+def test_c05_stopped_leader(make_cluster: MakeFaulty) -> None:
     """Cluster time must advance while the leader is paused and replaced, and must not jump if it is reelected."""
     cluster = make_cluster("c05", **DEFAULT_TIMEOUTS)
     with under_traffic(cluster, "c05") as traffic:
@@ -278,7 +278,7 @@ def run_kvnode(*arguments: str | Path) -> None:
     subprocess.run([*program("kvnode"), *arguments], env=node_environment(), check=True)
 
 
-def test_c06_all_clocks_ahead_for_a_moment(make_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_c06_all_clocks_ahead_for_a_moment(make_cluster: MakeFaulty, tmp_path: Path) -> None:
     cluster, backup = make_cluster("c06", **LONG_TIMEOUTS), tmp_path / "ahead.backup"
     move_all_clocks_ahead_for_a_moment(cluster)
     run_kvnode("backup", f"{cluster.host}:{cluster.client_ports['A']}", backup)  # Its last record is still ahead.
@@ -298,7 +298,7 @@ def test_c06_all_clocks_ahead_for_a_moment(make_cluster: MakeCluster, tmp_path: 
     assert keeps_a_key_for_an_hour(cluster)
 
 
-def test_c06_time_left_ahead_by_release_0_2_0_recovers_after_the_upgrade(make_cluster: MakeCluster) -> None:
+def test_c06_time_left_ahead_by_release_0_2_0_recovers_after_the_upgrade(make_cluster: MakeFaulty) -> None:
     cluster = make_cluster("c06-upgrade", is_started=False, **LONG_TIMEOUTS)
     current = dict(cluster.environments)
     for id in cluster.ids:

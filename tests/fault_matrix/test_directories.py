@@ -13,15 +13,15 @@ from typing import NamedTuple
 from kvnode.log.identity import decode_identity
 from kvnode.log.record import SegmentHeader, decode_header, encode, encode_header
 from kvnode.log.segment import segment_name
-from tests.fault_matrix.conftest import MakeCluster
-from tests.fault_matrix.rounds import scaled, under_traffic
+from tests.fault_matrix.traffic import scaled, under_traffic
 from tests.faults import damage
-from tests.faults.disks import EXIT_REFUSED, SHORT_TIMEOUTS
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import Cluster, eventually
 from tests.support.cluster.restoring import NAME
 from tests.support.cluster.restoring import restore as restore_member
-from tests.torture import judge
+from tests.support.faults.cluster import EXIT_REFUSED, SHORT_TIMEOUTS
+from tests.support.faults.fixtures import MakeFaulty
+from tests.torture import checks
 
 MIB = 1024 * 1024
 NOBODY = 65534
@@ -101,7 +101,7 @@ WITHOUT_PRIVILEGE = ["setpriv", "--bounding-set=-dac_override,-dac_read_search",
 """Drops the capabilities that let root read any file."""
 
 
-def test_d15_d16_strange_directories(make_cluster: MakeCluster) -> None:
+def test_d15_d16_strange_directories(make_cluster: MakeFaulty) -> None:
     """The node repairs or ignores each problem, or exits with code 2 and a one-line explanation."""
     cluster = make_cluster("d15", segment_bytes=8192, **SHORT_TIMEOUTS)
     with under_traffic(cluster, "d15") as traffic:
@@ -144,7 +144,7 @@ def copied(cluster: Cluster, id: str) -> Iterator[Callable[[], None]]:
 # D20
 
 
-def test_d20_two_of_three_wiped(make_cluster: MakeCluster) -> None:
+def test_d20_two_of_three_wiped(make_cluster: MakeFaulty) -> None:
     """The remaining node cannot know that its log is complete, so there is no leader and no request is served.
 
     As the manual advises, `kvnode restore` then creates a new cluster from its directory.
@@ -153,7 +153,7 @@ def test_d20_two_of_three_wiped(make_cluster: MakeCluster) -> None:
     with under_traffic(cluster, "d20") as traffic:
         traffic.wait_for(300)
     left, *wiped = cluster.ids
-    entries = judge.read_logs(cluster)
+    entries = checks.read_logs(cluster)
     cluster.kill(*cluster.ids)
     for id in wiped:
         cluster.wipe(id)
@@ -168,13 +168,13 @@ def test_d20_two_of_three_wiped(make_cluster: MakeCluster) -> None:
     for id in "AB":
         restore_member(new, id, cluster.data(left))
     started(new).wait_until_equal()
-    judge.check_values(new, entries, has_fuzzers=False)
+    checks.check_values(new, entries, has_fuzzers=False)
 
 
 # D22
 
 
-def test_d22_endless_end(make_cluster: MakeCluster) -> None:
+def test_d22_endless_end(make_cluster: MakeFaulty) -> None:
     """The segment ends in zeros, with or without garbage after them. Startup reads it all in bounded memory."""
     cluster = make_cluster("d22.sparse", **SHORT_TIMEOUTS)
     with under_traffic(cluster, "d22.sparse") as traffic:
@@ -200,7 +200,7 @@ SEGMENTS = scaled(2_000, 100_000)
 BYTES_PER_SEGMENT = 2048
 
 
-def test_d22_very_many_segments(make_cluster: MakeCluster) -> None:
+def test_d22_very_many_segments(make_cluster: MakeFaulty) -> None:
     """A single node's startup time and memory grow with the number of segments, but its open files do not."""
     cluster = make_cluster("d22.segments", "A", **SHORT_TIMEOUTS)
     client = cluster.client("A")

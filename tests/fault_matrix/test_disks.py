@@ -13,8 +13,7 @@ import pytest
 
 from kvnode.log.directory import read_mark
 from kvnode.log.files import REAL
-from tests.fault_matrix.conftest import MakeCluster
-from tests.fault_matrix.rounds import (
+from tests.fault_matrix.traffic import (
     DEFAULT_TIMEOUTS,
     IS_FULL,
     LONG_TIMEOUTS,
@@ -27,16 +26,22 @@ from tests.fault_matrix.rounds import (
     wait_for_leader_among,
 )
 from tests.faults import damage
-from tests.faults.conftest import small_disks
-from tests.faults.disks import EXIT_DISK_FAILED, EXIT_REFUSED, SHORT_TIMEOUTS, FaultyCluster, check_fatal_error
-from tests.faults.small_disks import SmallDisks
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import eventually
+from tests.support.faults.cluster import (
+    EXIT_DISK_FAILED,
+    EXIT_REFUSED,
+    SHORT_TIMEOUTS,
+    FaultyCluster,
+    check_fatal_error,
+)
+from tests.support.faults.fixtures import MakeFaulty, small_disks
+from tests.support.faults.small_disks import SmallDisks
 
 __all__ = ["small_disks"]
 
 
-def test_d05_flipped_bytes_at_a_minority(make_cluster: MakeCluster) -> None:
+def test_d05_flipped_bytes_at_a_minority(make_cluster: MakeFaulty) -> None:
     """Corrupt random bytes in a stopped leader's or follower's log. The others keep serving, and it is repaired."""
     cluster, rng = make_cluster("d05", segment_bytes=16384, **SHORT_TIMEOUTS), Random("d05")
     with under_traffic(cluster, "d05") as traffic:
@@ -53,7 +58,7 @@ def test_d05_flipped_bytes_at_a_minority(make_cluster: MakeCluster) -> None:
             cluster.wait_until_all_vote()
 
 
-def test_d08_misplaced_and_old_chunks(make_cluster: MakeCluster) -> None:
+def test_d08_misplaced_and_old_chunks(make_cluster: MakeFaulty) -> None:
     """Overwrite a record or a block with another one, or roll a segment back to an earlier state."""
     cluster, rng = make_cluster("d08", segment_bytes=8192, **SHORT_TIMEOUTS), Random("d08")
     with under_traffic(cluster, "d08") as traffic:
@@ -100,7 +105,7 @@ def _overwrite(path: Path, offset: int, data: bytes) -> None:
 PARTIAL_SIZES = (1, 10, 11, 40, -1) if not IS_FULL else (*range(1, 70), -1, -2)
 
 
-def test_d11_part_of_a_write_then_an_error(make_cluster: MakeCluster) -> None:
+def test_d11_part_of_a_write_then_an_error(make_cluster: MakeFaulty) -> None:
     """The node exits, and recovery removes the partial record. A short write without an error is completed."""
     cluster = make_cluster("d11", **SHORT_TIMEOUTS)
     with under_traffic(cluster, "d11") as traffic:
@@ -129,7 +134,7 @@ def slow_fsyncs(cluster: FaultyCluster, id: str, ms: int) -> Iterator[None]:
 DELAYS_MS = (50, 1000) if not IS_FULL else (50, 1000, 10_000)
 
 
-def test_d14_slow_fsync_of_the_leader(make_cluster: MakeCluster) -> None:
+def test_d14_slow_fsync_of_the_leader(make_cluster: MakeFaulty) -> None:
     """The leader is replaced only if an fsync outlasts the election timeout."""
     cluster = make_cluster("d14.leader", **DEFAULT_TIMEOUTS)
     with under_traffic(cluster, "d14.leader") as traffic:
@@ -147,7 +152,7 @@ def test_d14_slow_fsync_of_the_leader(make_cluster: MakeCluster) -> None:
 
 
 @pytest.mark.timing
-def test_d14_slow_fsync_of_a_follower(make_cluster: MakeCluster) -> None:
+def test_d14_slow_fsync_of_a_follower(make_cluster: MakeFaulty) -> None:
     cluster = make_cluster("d14.follower", **LONG_TIMEOUTS)
     with under_traffic(cluster, "d14.follower") as traffic:
         traffic.wait_for(100)
@@ -189,7 +194,7 @@ def test_d21_the_file_system_becomes_read_only(small_disks: SmallDisks) -> None:
             cluster.start(id)
 
 
-def test_d21_too_many_clients_for_the_descriptors(make_cluster: MakeCluster) -> None:
+def test_d21_too_many_clients_for_the_descriptors(make_cluster: MakeFaulty) -> None:
     """Excess clients are refused, so the log can still open files and existing clients keep working."""
     cluster = make_cluster("d21", is_started=False, segment_bytes=16384)
     cluster.prefixes = {id: ["prlimit", "--nofile=150:150"] for id in cluster.ids}

@@ -13,12 +13,12 @@ import pytest
 
 from kvnode.node.peers import wire
 from kvnode.raft import messages as m
-from tests.fault_matrix.conftest import MakeCluster
-from tests.fault_matrix.rounds import IS_FULL, Traffic, under_traffic, wait_for_leader_among
+from tests.fault_matrix.traffic import IS_FULL, Traffic, under_traffic, wait_for_leader_among
 from tests.faults import damage
-from tests.faults.disks import KILLED, SHORT_TIMEOUTS, FaultyCluster
 from tests.support.cluster.harness import eventually
-from tests.torture.judge import require
+from tests.support.faults.cluster import KILLED, SHORT_TIMEOUTS, FaultyCluster
+from tests.support.faults.fixtures import MakeFaulty
+from tests.torture.checks import require
 
 LEADER, FOLLOWER, VOTER = "leader", "follower", "voter or candidate"
 
@@ -85,7 +85,7 @@ def kill_at(traffic: Traffic, cluster: FaultyCluster, role: str, rule: str, turn
     cluster.start()
 
 
-def test_p07_killed_at_each_failpoint(make_cluster: MakeCluster) -> None:
+def test_p07_killed_at_each_failpoint(make_cluster: MakeFaulty) -> None:
     cluster, rng = make_cluster("p07", **SHORT_TIMEOUTS | {"segment_bytes": 16384}), Random("p07")
     points = MESSAGES + CALLS if IS_FULL else MESSAGES
     with under_traffic(cluster, "p07") as traffic:
@@ -106,7 +106,7 @@ TRUNCATION_CRASHES = [
 
 
 @pytest.mark.parametrize("lose", ["", " lose"] if IS_FULL else [" lose"])
-def test_p07_killed_while_it_cuts_what_lost_an_election(make_cluster: MakeCluster, lose: str) -> None:
+def test_p07_killed_while_it_cuts_what_lost_an_election(make_cluster: MakeFaulty, lose: str) -> None:
     """A leader without a quorum appends records and is replaced, so it must truncate them when it rejoins."""
     cluster = make_cluster(f"p07.cut{lose}", **SHORT_TIMEOUTS)
     with under_traffic(cluster, f"p07.cut{lose}", pause_ms=5) as traffic:

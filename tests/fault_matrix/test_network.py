@@ -15,8 +15,7 @@ import hiredis
 import pytest
 
 from tests.checker.history import OK
-from tests.fault_matrix.conftest import MakeNetwork
-from tests.fault_matrix.rounds import (
+from tests.fault_matrix.traffic import (
     DEFAULT_TIMEOUTS,
     LONG_TIMEOUTS,
     NOISE_MS,
@@ -29,10 +28,10 @@ from tests.fault_matrix.rounds import (
     under_traffic,
     wait_for_leader_among,
 )
-from tests.faults.disks import SHORT_TIMEOUTS
 from tests.support.cluster.harness import eventually
+from tests.support.faults.cluster import SHORT_TIMEOUTS
 from tests.torture import links
-from tests.torture.cluster import ProxiedCluster
+from tests.torture.cluster import MakeProxied, ProxiedCluster
 
 ELECTION_S = 1.0
 """The longest election timeout in DEFAULT_TIMEOUTS."""
@@ -50,7 +49,7 @@ def terms(cluster: ProxiedCluster, ids: Collection[str] | None = None) -> set[in
 
 
 @pytest.mark.timing
-def test_n01_leader_isolated(make_network: MakeNetwork) -> None:
+def test_n01_leader_isolated(make_network: MakeProxied) -> None:
     """A new leader is elected within two election timeouts. The old one steps down and serves no requests."""
     cluster, rng = make_network("n01", **DEFAULT_TIMEOUTS), Random("n01")
     durations_s = []
@@ -77,7 +76,7 @@ def test_n01_leader_isolated(make_network: MakeNetwork) -> None:
     assert statistics.median(durations_s) < FAILOVER_S, durations_s
 
 
-def test_n02_follower_isolated_again_and_again(make_network: MakeNetwork) -> None:
+def test_n02_follower_isolated_again_and_again(make_network: MakeProxied) -> None:
     """Each isolation outlasts the election timeout, but the follower causes no election when it rejoins."""
     cluster = make_network("n02", **LONG_TIMEOUTS)
     with under_traffic(cluster, "n02") as traffic:
@@ -92,7 +91,7 @@ def test_n02_follower_isolated_again_and_again(make_network: MakeNetwork) -> Non
         assert terms(cluster) == {1}
 
 
-def test_n03_leader_hears_nobody(make_network: MakeNetwork) -> None:
+def test_n03_leader_hears_nobody(make_network: MakeProxied) -> None:
     """Its heartbeats still prevent an election, so it must step down on its own."""
     cluster = make_network("n03", **DEFAULT_TIMEOUTS)
     with under_traffic(cluster, "n03") as traffic:
@@ -105,7 +104,7 @@ def test_n03_leader_hears_nobody(make_network: MakeNetwork) -> None:
         cluster.links.heal()
 
 
-def test_n04_follower_hears_nobody(make_network: MakeNetwork) -> None:
+def test_n04_follower_hears_nobody(make_network: MakeProxied) -> None:
     """Its pre-vote requests arrive, but change neither the term nor the leader."""
     cluster = make_network("n04", **LONG_TIMEOUTS)
     with under_traffic(cluster, "n04") as traffic:
@@ -121,7 +120,7 @@ def test_n04_follower_hears_nobody(make_network: MakeNetwork) -> None:
 
 
 @pytest.mark.parametrize("ids", ["ABC", "ABCDE"])
-def test_n05_partial_partition(make_network: MakeNetwork, ids: str) -> None:
+def test_n05_partial_partition(make_network: MakeProxied, ids: str) -> None:
     """A stable leader must emerge within seconds.
 
     With three nodes, the leader cannot reach one follower. With five, one node bridges two halves.
@@ -143,7 +142,7 @@ def test_n05_partial_partition(make_network: MakeNetwork, ids: str) -> None:
         cluster.links.heal()
 
 
-def test_n06_no_majority(make_network: MakeNetwork) -> None:
+def test_n06_no_majority(make_network: MakeProxied) -> None:
     """Five nodes are split into groups of two, two and one. Every request must fail in time."""
     cluster = make_network("n06", "ABCDE", **SHORT_TIMEOUTS)
     with under_traffic(cluster, "n06") as traffic:
@@ -170,7 +169,7 @@ def test_n06_no_majority(make_network: MakeNetwork) -> None:
 
 
 @pytest.mark.timing
-def test_n07_flapping_links(make_network: MakeNetwork) -> None:
+def test_n07_flapping_links(make_network: MakeProxied) -> None:
     """The leader's links go down and up every 100 ms. Requests keep completing, and elections are rare."""
     cluster = make_network("n07", **DEFAULT_TIMEOUTS)
     seconds = scaled(4, 60)
@@ -188,7 +187,7 @@ def test_n07_flapping_links(make_network: MakeNetwork) -> None:
 
 
 @pytest.mark.timing
-def test_n11_black_hole(make_network: MakeNetwork) -> None:
+def test_n11_black_hole(make_network: MakeProxied) -> None:
     """All of the leader's traffic is dropped without a reset, so the failover must not wait for a TCP timeout.
 
     Afterward the nodes must reconnect and close the old connections.
@@ -208,7 +207,7 @@ def test_n11_black_hole(make_network: MakeNetwork) -> None:
         cluster.wait_for_leader()
 
 
-def test_n12_cut_in_the_middle_of_a_frame(make_network: MakeNetwork) -> None:
+def test_n12_cut_in_the_middle_of_a_frame(make_network: MakeProxied) -> None:
     """A partial frame is discarded with its connection, and is never mistaken for a message or for corruption."""
     cluster = make_network("n12", **DEFAULT_TIMEOUTS)
     with under_traffic(cluster, "n12") as traffic:
@@ -224,7 +223,7 @@ def test_n12_cut_in_the_middle_of_a_frame(make_network: MakeNetwork) -> None:
 
 
 @pytest.mark.timing
-def test_n13_narrow_link_to_a_follower(make_network: MakeNetwork) -> None:
+def test_n13_narrow_link_to_a_follower(make_network: MakeProxied) -> None:
     """The link is saturated at 32 kB/s. The other nodes must stay fast, and the leader's memory must stay bounded."""
     cluster = make_network("n13", **LONG_TIMEOUTS, catch_up_window_bytes=65536)
     with under_traffic(cluster, "n13", pause_ms=5) as traffic:
@@ -246,7 +245,7 @@ def test_n13_narrow_link_to_a_follower(make_network: MakeNetwork) -> None:
         assert during < SLOWDOWN_MAX * max(before, NOISE_MS), f"p99 {before:.0f} ms, then {during:.0f} ms"
 
 
-def test_n14_healed_in_the_middle_of_an_election(make_network: MakeNetwork) -> None:
+def test_n14_healed_in_the_middle_of_an_election(make_network: MakeProxied) -> None:
     """The old leader rejoins just as another node starts to campaign."""
     cluster = make_network("n14", **SHORT_TIMEOUTS)
     with under_traffic(cluster, "n14") as traffic:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.fault_matrix.rounds import scaled
+from tests.fault_matrix.traffic import scaled
 from tests.torture.run import Run
 
 FAULTS_OF_ROWS = {

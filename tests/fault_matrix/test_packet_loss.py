@@ -14,10 +14,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.fault_matrix.conftest import MakeCluster
-from tests.fault_matrix.rounds import LONG_TIMEOUTS, scaled, under_traffic
-from tests.faults.disks import FaultyCluster
+from tests.fault_matrix.traffic import LONG_TIMEOUTS, scaled, under_traffic
 from tests.support.cluster.fixtures import started
+from tests.support.faults.cluster import FaultyCluster
+from tests.support.faults.fixtures import MakeFaulty
 
 LOST_PERCENT = 30
 OUTSIDE, INSIDE, NET_BITS = "198.18.77.1", "198.18.77.2", 30
@@ -90,7 +90,7 @@ def namespace() -> Iterator[Namespace]:
         made.close()
 
 
-def test_n09_lost_packets(make_cluster: MakeCluster, namespace: Namespace) -> None:
+def test_n09_lost_packets(make_cluster: MakeFaulty, namespace: Namespace) -> None:
     """The cluster keeps making progress, although TCP's retransmission delays cause elections and slow it down."""
     cluster: FaultyCluster = make_cluster("n09.packets", is_started=False, **LONG_TIMEOUTS)
     cluster.host = INSIDE

@@ -13,9 +13,8 @@ import hiredis
 import pytest
 
 from kvnode.log.mark import decode_mark
-from tests.fault_matrix.conftest import MakeCluster
-from tests.fault_matrix.defective import BUG_SITES
-from tests.fault_matrix.rounds import (
+from tests.fault_matrix.buggy_node import BUG_SITES
+from tests.fault_matrix.traffic import (
     DEFAULT_TIMEOUTS,
     IS_FULL,
     LONG_TIMEOUTS,
@@ -30,9 +29,10 @@ from tests.fault_matrix.rounds import (
     wait_for_leader_among,
 )
 from tests.faults import damage
-from tests.faults.disks import KILLED, SHORT_TIMEOUTS
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import eventually
+from tests.support.faults.cluster import KILLED, SHORT_TIMEOUTS
+from tests.support.faults.fixtures import MakeFaulty
 
 EXIT_FAILED = 1
 FAILOVER_S = 2.0
@@ -41,7 +41,7 @@ SIGTERM_S = 5.0
 
 
 @pytest.mark.timing
-def test_p01_leader_killed(make_cluster: MakeCluster) -> None:
+def test_p01_leader_killed(make_cluster: MakeFaulty) -> None:
     """Writes usually resume within two seconds, and always within five."""
     cluster = make_cluster("p01", **DEFAULT_TIMEOUTS)
     durations_s = []
@@ -61,7 +61,7 @@ def test_p01_leader_killed(make_cluster: MakeCluster) -> None:
 
 
 @pytest.mark.timing
-def test_p02_follower_killed(make_cluster: MakeCluster) -> None:
+def test_p02_follower_killed(make_cluster: MakeFaulty) -> None:
     """The other nodes keep at least half of their throughput."""
     cluster = make_cluster("p02", **LONG_TIMEOUTS)
     with under_traffic(cluster, "p02") as traffic:
@@ -85,7 +85,7 @@ def test_p02_follower_killed(make_cluster: MakeCluster) -> None:
     assert all(cluster.info(id)["term"] == 1 for id in cluster.ids)
 
 
-def test_p04_majority_killed(make_cluster: MakeCluster) -> None:
+def test_p04_majority_killed(make_cluster: MakeFaulty) -> None:
     """Kill the leader and a follower, then both followers. The remaining node must serve no requests."""
     cluster = make_cluster("p04", **SHORT_TIMEOUTS | {"request_timeout_ms": 1000})
     with under_traffic(cluster, "p04") as traffic:
@@ -107,7 +107,7 @@ def test_p04_majority_killed(make_cluster: MakeCluster) -> None:
 PAUSES_S = (0.2, 0.6, 3.0) if not IS_FULL else (0.2, 0.6, 1.0, 3.0, 5.0, 10.0, 30.0)
 
 
-def test_p05_paused_leader_answers_no_stale_read(make_cluster: MakeCluster) -> None:
+def test_p05_paused_leader_answers_no_stale_read(make_cluster: MakeFaulty) -> None:
     """Reads queue up at the paused leader, both before and after a new leader has overwritten their key."""
     cluster = make_cluster("p05", **DEFAULT_TIMEOUTS)
     with under_traffic(cluster, "p05") as traffic:
@@ -134,7 +134,7 @@ def test_p05_paused_leader_answers_no_stale_read(make_cluster: MakeCluster) -> N
 
 
 @pytest.mark.timing
-def test_p06_paused_follower_holds_up_nobody(make_cluster: MakeCluster) -> None:
+def test_p06_paused_follower_holds_up_nobody(make_cluster: MakeFaulty) -> None:
     cluster = make_cluster("p06", **LONG_TIMEOUTS)
     with under_traffic(cluster, "p06") as traffic:
         traffic.wait_for(100)
@@ -172,7 +172,7 @@ STARTUP_CRASHES = [
 """Crash points in replay, truncation and catch-up. Each start uses the next one."""
 
 
-def test_p09_killed_while_it_recovers_and_catches_up(make_cluster: MakeCluster) -> None:
+def test_p09_killed_while_it_recovers_and_catches_up(make_cluster: MakeFaulty) -> None:
     cluster = make_cluster("p09", segment_bytes=16384)
     with under_traffic(cluster, "p09") as traffic:
         killed = cluster.followers()[0]
@@ -190,7 +190,7 @@ def test_p09_killed_while_it_recovers_and_catches_up(make_cluster: MakeCluster) 
 
 
 @pytest.mark.timing
-def test_p11_sigterm_under_load(make_cluster: MakeCluster) -> None:
+def test_p11_sigterm_under_load(make_cluster: MakeFaulty) -> None:
     """The leader and each follower answer the requests that they have read, sync their log and exit with 0."""
     cluster = make_cluster("p11", **DEFAULT_TIMEOUTS)
     with under_traffic(cluster, "p11") as traffic:
@@ -213,11 +213,11 @@ def test_p11_sigterm_under_load(make_cluster: MakeCluster) -> None:
             cluster.wait_until_all_vote()
 
 
-def test_p12_unexpected_exception_ends_the_process(make_cluster: MakeCluster) -> None:
+def test_p12_unexpected_exception_ends_the_process(make_cluster: MakeFaulty) -> None:
     """The node must exit whether the exception is in a thread or in the event loop."""
     cluster = make_cluster("p12", is_started=False, scrub_pause_ms=100, **SHORT_TIMEOUTS)
     file = cluster.directory / "defect"
-    cluster.modules = {id: ["tests.fault_matrix.defective", str(file)] for id in cluster.ids}
+    cluster.modules = {id: ["tests.fault_matrix.buggy_node", str(file)] for id in cluster.ids}
     started(cluster)
     with under_traffic(cluster, "p12", has_injected_bugs=True) as traffic:
         for site in BUG_SITES:
@@ -236,7 +236,7 @@ def test_p12_unexpected_exception_ends_the_process(make_cluster: MakeCluster) ->
             cluster.start(id)
 
 
-def test_p13_rolling_restarts(make_cluster: MakeCluster) -> None:
+def test_p13_rolling_restarts(make_cluster: MakeFaulty) -> None:
     """No request to a node that has finished loading fails or has an unknown outcome."""
     cluster = make_cluster("p13", **DEFAULT_TIMEOUTS)
     with under_traffic(cluster, "p13") as traffic:

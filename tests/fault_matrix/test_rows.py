@@ -8,11 +8,11 @@ import sys
 
 import pytest
 
-from tests.fault_matrix.conftest import MakeCluster
-from tests.fault_matrix.rounds import DEFAULT_TIMEOUTS, under_traffic
 from tests.fault_matrix.rows import ROWS
+from tests.fault_matrix.traffic import DEFAULT_TIMEOUTS, under_traffic
 from tests.support.cluster.harness import ROOT
-from tests.torture import judge
+from tests.support.faults.fixtures import MakeFaulty
+from tests.torture import checks
 
 COUNTS = {"N": 14, "P": 13, "D": 22, "C": 6}
 COLLECT_S = 120
@@ -56,14 +56,14 @@ def test_every_matrix_test_is_listed_in_its_rows() -> None:
         assert all(name in rows[f"{kind.upper()}{int(number)}"].tests for kind, number in found), name
 
 
-def test_harness_passes_without_a_fault_and_detects_a_wrong_value(make_cluster: MakeCluster) -> None:
+def test_harness_passes_without_a_fault_and_detects_a_wrong_value(make_cluster: MakeFaulty) -> None:
     """`make test` runs no rows, so this test checks that their harness still works with the torture test's checks."""
     with under_traffic(make_cluster("none", **DEFAULT_TIMEOUTS), "none") as traffic:
         traffic.wait_for(100)
         with traffic.probe("A") as probe:
             assert probe.ask("SET", b"of the row", b"x") == b"OK"
-    entries = judge.read_logs(traffic.cluster)
+    entries = checks.read_logs(traffic.cluster)
     traffic.cluster.client("A").set("of the row", "another")
     traffic.cluster.wait_until_equal()
-    with pytest.raises(judge.Violation, match="of the row"):
-        judge.check_values(traffic.cluster, entries, has_fuzzers=False)
+    with pytest.raises(checks.Violation, match="of the row"):
+        checks.check_values(traffic.cluster, entries, has_fuzzers=False)

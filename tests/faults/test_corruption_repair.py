@@ -14,8 +14,11 @@ import pytest
 
 from kvnode.log.mark import decode_mark
 from tests.faults import damage
-from tests.faults.conftest import MakeFaulty
-from tests.faults.disks import (
+from tests.support.cluster.fixtures import started
+from tests.support.cluster.harness import HANG_S, ROOT, Cluster, Info, eventually, node_environment, program
+from tests.support.cluster.load import Told, load
+from tests.support.cluster.recovery import check_everywhere
+from tests.support.faults.cluster import (
     EXIT_LOST,
     KILLED,
     SHORT_TIMEOUTS,
@@ -25,10 +28,7 @@ from tests.faults.disks import (
     leader_and_follower,
     wait_for_a_leader,
 )
-from tests.support.cluster.fixtures import started
-from tests.support.cluster.harness import HANG_S, ROOT, Cluster, Info, eventually, node_environment, program
-from tests.support.cluster.load import Told, load
-from tests.support.cluster.recovery import check_everywhere
+from tests.support.faults.fixtures import MakeFaulty
 
 KEYS = 600
 

@@ -15,12 +15,12 @@ import signal
 
 import pytest
 
-from tests.faults.conftest import MakeFaulty
-from tests.faults.disks import KILLED, WRITERS, FaultyCluster, fail_and_restart, wait_for_a_leader
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import eventually
 from tests.support.cluster.load import load
 from tests.support.cluster.recovery import check_everywhere
+from tests.support.faults.cluster import KILLED, WRITERS, FaultyCluster, fail_and_restart, wait_for_a_leader
+from tests.support.faults.fixtures import MakeFaulty
 
 ROUNDS = int(os.environ.get("KVNODE_TEST_CRASH_ROUNDS", "1"))
 SEED = os.environ.get("KVNODE_TEST_SEED", "crashes")

@@ -5,9 +5,9 @@ import os
 import pytest
 import redis
 
-from tests.faults.disks import wait_for_a_leader
 from tests.support.cluster.checkpoints import make_checkpoint, persistence
 from tests.support.cluster.harness import eventually
+from tests.support.faults.cluster import wait_for_a_leader
 
 MIB = 1024 * 1024
 

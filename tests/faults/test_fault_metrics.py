@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from tests.faults import damage
-from tests.faults.disks import current_leader, leader_and_follower
 from tests.support.cluster.checkpoints import SMALL, oldest
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import eventually
 from tests.support.cluster.load import load
 from tests.support.cluster.probes import scrape, wait_for, wait_for_reason
 from tests.support.cluster.web import fetch
+from tests.support.faults.cluster import current_leader, leader_and_follower
 
 pytestmark = pytest.mark.long
 

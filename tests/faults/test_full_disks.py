@@ -13,7 +13,10 @@ import redis
 
 from kvnode.log.record import BadRecord
 from tests.faults import damage
-from tests.faults.disks import (
+from tests.support.cluster.harness import Cluster, eventually
+from tests.support.cluster.load import load
+from tests.support.cluster.recovery import check_everywhere
+from tests.support.faults.cluster import (
     EXIT_DISK_FAILED,
     FaultyCluster,
     check_fatal_error,
@@ -22,10 +25,7 @@ from tests.faults.disks import (
     leader_and_follower,
     wait_for_a_leader,
 )
-from tests.faults.small_disks import SmallDisks
-from tests.support.cluster.harness import Cluster, eventually
-from tests.support.cluster.load import load
-from tests.support.cluster.recovery import check_everywhere
+from tests.support.faults.small_disks import SmallDisks
 
 FREE_BYTES = 64 * 1024
 

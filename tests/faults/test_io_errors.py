@@ -13,7 +13,9 @@ import os
 
 import pytest
 
-from tests.faults.disks import (
+from tests.support.cluster.load import load
+from tests.support.cluster.recovery import check_everywhere
+from tests.support.faults.cluster import (
     EXIT_DISK_FAILED,
     EXIT_REFUSED,
     WRITERS,
@@ -23,8 +25,6 @@ from tests.faults.disks import (
     leader_and_follower,
     wait_for_a_leader,
 )
-from tests.support.cluster.load import load
-from tests.support.cluster.recovery import check_everywhere
 
 FSYNCS = int(os.environ.get("KVNODE_TEST_FSYNCS", "4"))
 

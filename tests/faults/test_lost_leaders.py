@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from tests.faults.conftest import MakeFaulty
-from tests.faults.disks import KILLED, FaultyCluster, leader_and_follower
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import eventually
 from tests.support.cluster.load import load
 from tests.support.cluster.recovery import check_everywhere, recovered_seq
+from tests.support.faults.cluster import KILLED, FaultyCluster, leader_and_follower
+from tests.support.faults.fixtures import MakeFaulty
 
 PARTS = 50
 PART_BYTES = 20_000

@@ -11,7 +11,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.faults.disks import KILLED
+from tests.support.faults.cluster import KILLED
 
 WRITER = """
 import os, sys

@@ -14,12 +14,12 @@ from collections.abc import Callable
 from pathlib import Path
 
 from tests.faults import damage
-from tests.faults.conftest import MakeFaulty
-from tests.faults.disks import EXIT_DISK_FAILED, EXIT_REFUSED, KILLED, SHORT_TIMEOUTS, WRITERS, FaultyCluster
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import eventually
 from tests.support.cluster.load import Told, load
 from tests.support.cluster.recovery import check_everywhere
+from tests.support.faults.cluster import EXIT_DISK_FAILED, EXIT_REFUSED, KILLED, SHORT_TIMEOUTS, WRITERS, FaultyCluster
+from tests.support.faults.fixtures import MakeFaulty
 
 ROUNDS = int(os.environ.get("KVNODE_TEST_FAULT_ROUNDS", "3"))
 SEED = os.environ.get("KVNODE_TEST_SEED", "faults")

@@ -10,10 +10,10 @@ import re
 
 import pytest
 
-from tests.faults.disks import FaultyCluster, current_leader, leader_and_follower, wait_for_a_leader
 from tests.support.cluster.harness import HANG_S, eventually
 from tests.support.cluster.load import load
 from tests.support.cluster.recovery import check_everywhere
+from tests.support.faults.cluster import FaultyCluster, current_leader, leader_and_follower, wait_for_a_leader
 
 SLOW_MS = 3000
 LATENCY_MAX_S = 1.5

@@ -43,7 +43,7 @@ def test_a_subscriber_gets_messages_again(program: str, fault: Callable, cluster
     node, other = cluster.followers()
     output = tmp_path / "output"
 
-    def hears(message: str) -> bool:
+    def receives(message: str) -> bool:
         assert process.poll() is None, output.read_text()
         with suppress(redis.RedisError):
             cluster.client(other).publish("news", message)
@@ -52,9 +52,9 @@ def test_a_subscriber_gets_messages_again(program: str, fault: Callable, cluster
     command = [interpreter(program), HERE / program, *map(str, cluster.address(node))]
     with output.open("wb") as out, subprocess.Popen(command, stdout=out, stderr=out, env=ENVIRONMENT) as process:
         try:
-            eventually(lambda: hears("before"), "the program has subscribed", poll_s=0.3)
+            eventually(lambda: receives("before"), "the program has subscribed", poll_s=0.3)
             fault(cluster, node)
-            eventually(lambda: hears("after"), "the program has subscribed again", poll_s=0.3)
+            eventually(lambda: receives("after"), "the program has subscribed again", poll_s=0.3)
         finally:
             process.kill()
 

@@ -12,7 +12,7 @@ from random import Random
 
 from kvnode.raft import LogIndex, Options, Output, Raft, Role, SaveHardState, TruncateSuffix
 from kvnode.raft import messages as m
-from tests.raft.promises import Invariants
+from tests.raft.invariants import Invariants
 from tests.raft.spelling import Record, format_message, format_records
 
 HIDDEN_EVENTS = {"following", "leadership won", "leadership lost"}

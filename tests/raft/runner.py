@@ -59,7 +59,7 @@ Output:
     show A B | show all            print the role, term and log; records before `|` are committed
     quietly COMMAND                run a command without showing messages or disk operations
 
-The invariants in promises.py are checked after every event. Set REWRITE_SCENARIOS=1 to rewrite the expected output
+The invariants in invariants.py are checked after every event. Set REWRITE_SCENARIOS=1 to rewrite the expected output
 instead of comparing it.
 """
 

@@ -1,6 +1,6 @@
 """Randomized Raft tests: delayed, lost, duplicated and reordered messages, slow and full disks, crashes, broken links.
 
-The invariants in promises.py must always hold, and the members must converge after the faults stop. A failure prints
+The invariants in invariants.py must always hold, and the members must converge after the faults stop. A failure prints
 its seed and the last events. KVNODE_SCHEDULES=n runs n seeds.
 """
 
@@ -15,7 +15,7 @@ import pytest
 from kvnode.raft import Options, Raft
 from kvnode.raft.follower import Follower
 from tests.raft.cluster import Cluster, FixedRandom, Member
-from tests.raft.promises import InvariantViolation
+from tests.raft.invariants import InvariantViolation
 from tests.support.forms import size
 
 SEEDS = int(os.environ.get("KVNODE_SCHEDULES", size(20, 60)))

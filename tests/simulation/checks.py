@@ -15,17 +15,17 @@ Each message is also checked when it is sent: its vote, its term and all that it
 
 Other modules check the remaining invariants:
 
-    S9   The history is linearizable (verdict.py, at the end of a run).
+    S9   The history is linearizable (history_checks.py, at the end of a run).
     S10  The cluster converges after the faults stop (at the end of a run).
     S11  Only real corruption is reported as corruption (host.py, at each start).
     S12  Cluster time follows the clocks of a quorum (time_checks.py).
     S14  Turns terminate (host.py, world.py).
     S16  Arbitrary client input gets the correct replies (fuzzers.py).
     S17  All members build identical checkpoints (host.py).
-    S18  Transactions are atomic (verdict.py).
-    S19  Keys expire on time (timers.py).
+    S18  Transactions are atomic (history_checks.py).
+    S19  Keys expire on time (expiry_clients.py).
     S20  From cluster version 2 on, only a timeout or a restart of its node leaves a write unknown (clients.py).
-    S21  The replies to queue commands and the log explain each other (queue_verdict.py).
+    S21  The replies to queue commands and the log explain each other (queue_checks.py).
     S22  No wake-up is lost, no wait ends early, and no state outlives its client (queues.py, workers.py).
     S23  A subscription receives the log's messages in order and without gaps (subscribers.py).
 """

@@ -1,6 +1,6 @@
 """Simulated clients, and the history of their requests and replies.
 
-Every written value is unique, so verdict.py can locate each reply in the log.
+Every written value is unique, so history_checks.py can locate each reply in the log.
 """
 
 from __future__ import annotations

@@ -24,8 +24,8 @@ from tests.simulation.checks import Checks
 from tests.simulation.host import Host
 from tests.simulation.model import Model, Stream
 from tests.simulation.network import Network
+from tests.simulation.queue_checks import check_calls
 from tests.simulation.queue_commands import Command, Reference, with_last_ids
-from tests.simulation.queue_verdict import check_calls
 from tests.simulation.subscribers import Subscriber, check_subscribers
 from tests.simulation.workers import KEYS, Call, Worker
 from tests.simulation.world import Violation, World

@@ -12,18 +12,18 @@ from dataclasses import dataclass
 from kvnode.config.config import Member
 from kvnode.log.record import Record, split
 from kvnode.node.peers.wire import CHANNELS
+from tests.simulation.bank_clients import BankClient
 from tests.simulation.checks import Checks
 from tests.simulation.clients import Client, Request
+from tests.simulation.expiry_clients import ExpiryClient
 from tests.simulation.faults import Fault, Faults, plan
 from tests.simulation.fuzzers import Fuzzer
+from tests.simulation.history_checks import check_history
 from tests.simulation.host import Host
-from tests.simulation.movers import BankClient
 from tests.simulation.network import Network
 from tests.simulation.options import Options, draw
 from tests.simulation.queues import Queues
 from tests.simulation.time_checks import SETTLE_MS, check_settled_time, check_timestamps
-from tests.simulation.timers import ExpiryClient
-from tests.simulation.verdict import check_history
 from tests.simulation.world import Violation, World
 
 FINAL_LOAD_MS = 4000.0

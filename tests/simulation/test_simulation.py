@@ -17,7 +17,7 @@ from kvnode.versions import SUPPORTED
 from tests.simulation.faults import Fault, plan
 from tests.simulation.model import Model
 from tests.simulation.options import draw
-from tests.simulation.queue_verdict import check_calls
+from tests.simulation.queue_checks import check_calls
 from tests.simulation.run import Simulation, run
 from tests.simulation.subscribers import check_subscribers
 from tests.simulation.world import Violation

@@ -1,6 +1,6 @@
 """Simulated queue workers. They push, pop, block and publish at any node and in several databases.
 
-Every element and message is unique. queue_verdict.py checks the replies against the log at the end of a run.
+Every element and message is unique. queue_checks.py checks the replies against the log at the end of a run.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from tests.faults.disks import build_shim
+from tests.support.faults.cluster import build_shim
 from tests.torture.faults import FAULTS
 from tests.torture.run import Run
 

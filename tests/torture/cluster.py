@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 
-from tests.faults.disks import FaultyCluster
 from tests.support.cluster.harness import HOST
+from tests.support.faults.cluster import FaultyCluster
 from tests.torture.links import Links
 
 
@@ -35,3 +35,6 @@ class ProxiedCluster(FaultyCluster):
     def close(self) -> None:
         super().close()
         self.links.close()
+
+
+MakeProxied = Callable[..., ProxiedCluster]

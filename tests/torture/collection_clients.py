@@ -28,7 +28,7 @@ from tests.checker.history import UNKNOWN, Recorder
 from tests.checker.subscribers import Subscription
 from tests.checker.workloads import Request
 from tests.torture.clients import CONNECT_S, RECONNECT_DELAYS_S, Address, Overdue, Runnable, Shared
-from tests.torture.traders import ConnectionEnded, StreamConnection
+from tests.torture.transaction_clients import ConnectionEnded, StreamConnection
 
 DATABASES = (0, 3)
 WORKERS_PER_DATABASE = 3

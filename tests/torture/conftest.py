@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from tests.faults.conftest import library
-from tests.faults.disks import SHORT_TIMEOUTS
 from tests.support.cluster.fixtures import clusters, is_timed, pytest_runtest_makereport, started
 from tests.support.cluster.harness import PRODUCT_TIMEOUTS, Cluster
-from tests.torture.cluster import ProxiedCluster
+from tests.support.faults.cluster import SHORT_TIMEOUTS
+from tests.support.faults.fixtures import library
+from tests.torture.cluster import MakeProxied, ProxiedCluster
 
 __all__ = ["clusters", "is_timed", "library", "pytest_runtest_makereport"]
-
-MakeProxied = Callable[..., ProxiedCluster]
 
 
 @pytest.fixture

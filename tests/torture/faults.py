@@ -11,8 +11,8 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from tests.faults.disks import EXIT_DISK_FAILED, KILLED
-from tests.torture import links, rot
+from tests.support.faults.cluster import EXIT_DISK_FAILED, KILLED
+from tests.torture import links, random_corruption
 
 if TYPE_CHECKING:
     from tests.torture.nemesis import Nemesis
@@ -247,7 +247,7 @@ def _corrupt(nemesis: Nemesis, random: Random, _: float) -> None:
     is_running = random.random() < 0.4 and id in nemesis.awake
     if not is_running:
         nemesis.kill(id, restart_s=None)
-    what = rot.corrupt(nemesis.cluster.data(id), random, is_running=is_running)
+    what = random_corruption.corrupt(nemesis.cluster.data(id), random, is_running=is_running)
     nemesis.log(f"the disk of {id}: {what or 'nothing to corrupt'}")
     if not is_running:
         nemesis.start_later(id, random.choice(RESTARTS_S))

@@ -1,7 +1,7 @@
 """The full set of clients for a torture run.
 
 There are 8 general clients, as in etcd's tests, 2 of which use real client libraries. Each node also has a reader.
-Transaction clients (traders.py, which needs transaction workloads) and fuzzers are optional.
+Transaction clients (transaction_clients.py, which needs transaction workloads) and fuzzers are optional.
 So are the clients of collection_clients.py, which record what they do in `collected`.
 
     with Fleet(addresses, all_workloads("first"), seed=1, answer_s_max=6) as fleet:
@@ -27,7 +27,7 @@ from tests.torture.clients import CLIENTS, POLL_S, Address, Clients, Shared, rea
 from tests.torture.collection_clients import ClientConfig, Collected
 from tests.torture.fuzzers import Fuzzer
 from tests.torture.libraries import callers
-from tests.torture.traders import TransactionClient
+from tests.torture.transaction_clients import TransactionClient
 
 PAUSE_S = 20.0
 IDLE_POLLS = 3

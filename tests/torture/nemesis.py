@@ -23,12 +23,12 @@ from pathlib import Path
 from random import Random
 from typing import Any, NamedTuple
 
-from tests.faults.disks import EXIT_DISK_FAILED, EXIT_REFUSED, KILLED
 from tests.support.cluster.harness import eventually
-from tests.torture import links, rot
+from tests.support.faults.cluster import EXIT_DISK_FAILED, EXIT_REFUSED, KILLED
+from tests.torture import links, random_corruption
+from tests.torture.checks import Outage, require
 from tests.torture.cluster import ProxiedCluster
 from tests.torture.faults import FAULTS, RESTARTS_S, STAGGER_S
-from tests.torture.judge import Outage, require
 
 STOPPED = 0
 TERMINATED = -signal.SIGTERM
@@ -310,7 +310,7 @@ class Nemesis:
     def can_be_spared(self, id: str) -> bool:
         """Whether the others can elect a leader without this node. A non-voter needs a leader to rejoin."""
         others = [other for other in self.cluster.ids if other != id and other not in self.lossy]
-        voters = [other for other in others if rot.may_vote(self.cluster.data(other))]
+        voters = [other for other in others if random_corruption.may_vote(self.cluster.data(other))]
         return len(voters) > len(self.cluster.ids) // 2
 
     # Recovery

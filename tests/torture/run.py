@@ -22,18 +22,18 @@ from random import Random
 
 from tests.checker import collection_models
 from tests.checker import history as histories
-from tests.checker.deadlines import ExpiringKeys
+from tests.checker.expiry import ExpiringKeys
 from tests.checker.history import OK, History
 from tests.checker.transactions import Bundles, Transfers
 from tests.checker.workloads import Workload
 from tests.support.cluster.harness import eventually
-from tests.torture import collection_judge, judge
+from tests.torture import checks, collection_checks
+from tests.torture.checks import Violation
 from tests.torture.clients import all_workloads
 from tests.torture.cluster import ProxiedCluster
 from tests.torture.collection_clients import Collected
 from tests.torture.faults import FAULTS
 from tests.torture.fleet import Fleet
-from tests.torture.judge import Violation
 from tests.torture.nemesis import Nemesis, plan
 from tests.torture.options import Options, draw
 
@@ -125,7 +125,7 @@ class ClusterRun:
         )
         self.faults: list[str] = []
         """The faults of the current round."""
-        self.entries: judge.Entries = []
+        self.entries: checks.Entries = []
 
     def __repr__(self) -> str:
         return f"ClusterRun seed={self.seed} {self.options} rounds={self.rounds}"
@@ -172,7 +172,7 @@ class ClusterRun:
         totals.faults += Counter(fault.kind for fault in faults)
         recovery_s = self._wait_for_writes(healed_s)
         self.fleet.pause()
-        judge.converge(self.cluster)
+        checks.converge(self.cluster)
         self._check(new_from, workloads)
         self._check_collections(collections_from, totals)
         recent = self.fleet.history[new_from:]
@@ -205,12 +205,12 @@ class ClusterRun:
         totals.faults["set back"] += 1
         self._wait_for_writes(healed_s)
         self.fleet.pause()
-        judge.converge(self.cluster)
+        checks.converge(self.cluster)
         self._check_nodes()
         lost_s = max(lost_s, self.nemesis.diverged_s)
-        judge.check_against_log(judge.after_rollback(self.fleet.history, lost_s), self.entries)
-        history = judge.after_rollback(self.collected.recorder.history(), lost_s, collection_models.may_write)
-        collection_judge.check_against_log(history, self.entries)
+        checks.check_against_log(checks.after_rollback(self.fleet.history, lost_s), self.entries)
+        history = checks.after_rollback(self.collected.recorder.history(), lost_s, collection_models.may_write)
+        collection_checks.check_against_log(history, self.entries)
 
     def _wait_for_writes(self, healed_s: float) -> float:
         """Wait until every node has acknowledged a write, and return the time since `healed_s`."""
@@ -229,28 +229,28 @@ class ClusterRun:
 
     def _check(self, new_from: int, workloads: list[Workload]) -> None:
         self._check_nodes()
-        judge.check_history(self.fleet.history, new_from, self.entries, workloads)
+        checks.check_history(self.fleet.history, new_from, self.entries, workloads)
         if FULL not in self.options.kinds:  # A full leader rolls back writes, which also aborts watchers.
-            judge.check_aborts(self.fleet.shared.aborts, self.fleet.history[new_from:], self.entries)
+            checks.check_aborts(self.fleet.shared.aborts, self.fleet.history[new_from:], self.entries)
         self.fleet.shared.aborts.clear()
-        judge.check_terms(self.cluster)
+        checks.check_terms(self.cluster)
 
     def _check_collections(self, new_from: int, totals: Totals) -> None:
         history = self.collected.recorder.history()
-        collection_judge.check_history(history, new_from, self.entries)
-        collection_judge.check_subscribers(self.collected, self.entries)
+        collection_checks.check_history(history, new_from, self.entries)
+        collection_checks.check_subscribers(self.collected, self.entries)
         totals.collection_operations += Counter(operation.status.value for operation in history[new_from:])
         if self.rounds % 2:
-            collection_judge.flush_last_database(self.cluster, self.collected)
-            judge.converge(self.cluster)
+            collection_checks.flush_last_database(self.cluster, self.collected)
+            checks.converge(self.cluster)
 
     def _check_nodes(self) -> None:
         self.nemesis.read_server_logs()
-        judge.check_replies(self.fleet.shared, self.nemesis.outages)
-        self.entries = judge.read_logs(self.cluster, self.entries)
-        judge.check_values(self.cluster, self.entries)
-        collection_judge.check_values(self.cluster, self.entries)
-        judge.check_processes(self.cluster)
+        checks.check_replies(self.fleet.shared, self.nemesis.outages)
+        self.entries = checks.read_logs(self.cluster, self.entries)
+        checks.check_values(self.cluster, self.entries)
+        collection_checks.check_values(self.cluster, self.entries)
+        checks.check_processes(self.cluster)
 
     def save(self, error: BaseException) -> None:
         """Save the histories and faults of a failed run next to the data directories and server logs."""

@@ -1,4 +1,4 @@
-"""Tests that the torture clients record an accurate history, and that judge.py detects inconsistencies in it."""
+"""Tests that the torture clients record an accurate history, and that checks.py detects inconsistencies in it."""
 
 from __future__ import annotations
 
@@ -13,12 +13,11 @@ import pytest
 from tests.checker.history import FAIL, OK, UNKNOWN, Operation
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import STABLE_TIMEOUTS, eventually
-from tests.torture import judge
+from tests.torture import checks
+from tests.torture.checks import Outage, Violation
 from tests.torture.clients import Clients, Overdue, Shared, Spec, all_workloads
-from tests.torture.cluster import ProxiedCluster
-from tests.torture.conftest import MakeProxied
+from tests.torture.cluster import MakeProxied, ProxiedCluster
 from tests.torture.fleet import Fleet
-from tests.torture.judge import Outage, Violation
 from tests.torture.links import isolate
 
 ANSWER_S_MAX = 6.0
@@ -36,14 +35,14 @@ def wait_for_replies(fleet: Fleet, more: int) -> None:
     eventually(lambda: fleet.shared.counts["answered"] >= until, f"{more} more answers: {fleet!r}")
 
 
-def check_all(cluster: ProxiedCluster, fleet: Fleet) -> judge.Entries:
+def check_all(cluster: ProxiedCluster, fleet: Fleet) -> checks.Entries:
     """Run all checks and return the log's entries."""
     fleet.pause()
-    judge.converge(cluster)
-    entries = judge.read_logs(cluster)
-    judge.check_history(fleet.history, 0, entries, fleet.shared.workloads)
-    judge.check_values(cluster, entries)
-    judge.check_processes(cluster)
+    checks.converge(cluster)
+    entries = checks.read_logs(cluster)
+    checks.check_history(fleet.history, 0, entries, fleet.shared.workloads)
+    checks.check_values(cluster, entries)
+    checks.check_processes(cluster)
     assert not fleet.shared.faults
     return entries
 
@@ -60,7 +59,7 @@ def test_all_is_written_down_and_holds_on_a_network_without_faults(make_proxied:
         wait_for_replies(fleet, 300)
         fleet.pause()
         recent = fleet.history[before:]
-        judge.check_history(fleet.history, before, judge.read_logs(cluster), fleet.shared.workloads)
+        checks.check_history(fleet.history, before, checks.read_logs(cluster), fleet.shared.workloads)
     assert all(operation.keys[0].startswith(b"second.") for operation in recent)
     assert not [operation for operation in fleet.history if operation.status is FAIL]
     processes = {str(operation.process).partition(".")[0] for operation in fleet.history}
@@ -82,7 +81,7 @@ def test_all_holds_when_a_node_is_killed_and_the_leader_is_cut_off(cluster: Prox
         wait_for_replies(fleet, 200)
         check_all(cluster, fleet)
     assert [operation for operation in fleet.history if operation.status is UNKNOWN]
-    judge.check_overdue(fleet.shared.overdue, [])
+    checks.check_overdue(fleet.shared.overdue, [])
 
 
 def test_a_process_asks_nothing_after_an_unknown_outcome_but_what_had_left_with_it(cluster: ProxiedCluster) -> None:
@@ -118,18 +117,18 @@ def test_calls_at_a_node_that_stands_still_end_in_time_and_are_noted(cluster: Pr
         ended_s = time.monotonic()
         check_all(cluster, fleet)
     assert {call.node for call in fleet.shared.overdue} == {stopped}
-    judge.check_overdue(fleet.shared.overdue, [Outage(stopped, began_s, ended_s)])
+    checks.check_overdue(fleet.shared.overdue, [Outage(stopped, began_s, ended_s)])
     with pytest.raises(Violation, match="hung"):
-        judge.check_overdue(fleet.shared.overdue, [])
+        checks.check_overdue(fleet.shared.overdue, [])
 
 
 def test_a_hung_call_is_excused_by_its_own_node_and_time_alone() -> None:
     call = Overdue("A", all_workloads("w")[0].next(Random(1)), 10.0, 16.0)
-    judge.check_overdue([call], [Outage("A", 1.0, 10.5)])
-    judge.check_overdue([call], [Outage("A", 15.5, 20.0)])
+    checks.check_overdue([call], [Outage("A", 1.0, 10.5)])
+    checks.check_overdue([call], [Outage("A", 15.5, 20.0)])
     for outage in (Outage("B", 1.0, 20.0), Outage("A", 1.0, 9.0), Outage("A", 17.0, 20.0)):
         with pytest.raises(Violation, match="hung"):
-            judge.check_overdue([call], [outage])
+            checks.check_overdue([call], [outage])
 
 
 def test_resp3_and_pipelines(cluster: ProxiedCluster) -> None:
@@ -138,8 +137,8 @@ def test_resp3_and_pipelines(cluster: ProxiedCluster) -> None:
     addresses = {id: cluster.address(id) for id in cluster.ids}
     with Clients(shared, addresses, specs, answer_s_max=ANSWER_S_MAX, seed=1):
         eventually(lambda: shared.counts["answered"] >= 1000, "a thousand answers")
-    judge.converge(cluster)
-    judge.check_history(shared.recorder.history(), 0, judge.read_logs(cluster), shared.workloads)
+    checks.converge(cluster)
+    checks.check_history(shared.recorder.history(), 0, checks.read_logs(cluster), shared.workloads)
     assert not shared.faults
 
 
@@ -152,12 +151,12 @@ def test_the_judge_finds_what_is_lost_or_from_nowhere(cluster: ProxiedCluster) -
     index = next(index for index, (_, entry) in enumerate(entries) if entry[0] == "SET")
     for log in (entries[:-50], [*entries[:index], (entries[index][0], ("NOOP",)), *entries[index + 1 :]]):
         with pytest.raises(Violation, match="C1"):
-            judge.check_history(history, 0, log, workloads)
+            checks.check_history(history, 0, log, workloads)
         with pytest.raises(Violation, match="acknowledged writes are lost"):
-            judge.check_written(history, log)
+            checks.check_written(history, log)
     failed = [each._replace(status=FAIL, result=None, seq=None) if each is writes[0] else each for each in history]
     with pytest.raises(Violation, match="C1"):  # The log contains a write that was reported as refused.
-        judge.check_history(failed, 0, entries, workloads)
-    key = min(judge.state_after(entries))
+        checks.check_history(failed, 0, entries, workloads)
+    key = min(checks.state_after(entries))
     with pytest.raises(Violation, match="returned values that differ"):
-        judge.check_values(cluster, [*entries, (len(entries) + 1, ("SET", key, b"another"))])
+        checks.check_values(cluster, [*entries, (len(entries) + 1, ("SET", key, b"another"))])

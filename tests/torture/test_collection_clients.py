@@ -7,12 +7,12 @@ import pytest
 from tests.checker.collection_log import state_after
 from tests.checker.history import OK
 from tests.support.cluster.harness import eventually
-from tests.torture import collection_judge, judge
+from tests.torture import checks, collection_checks
+from tests.torture.checks import Violation
 from tests.torture.clients import all_workloads
 from tests.torture.cluster import ProxiedCluster
 from tests.torture.collection_clients import Collected
 from tests.torture.fleet import Fleet
-from tests.torture.judge import Violation
 
 
 def test_a_real_run_is_accepted_and_planted_violations_are_found(cluster: ProxiedCluster) -> None:
@@ -22,28 +22,28 @@ def test_a_real_run_is_accepted_and_planted_violations_are_found(cluster: Proxie
     with Fleet(addresses, all_workloads("test"), seed=1, answer_s_max=10, collected=collected) as fleet:
         eventually(lambda: sum(each.status is OK for each in collected.recorder.history()) >= 600, "600 replies", 60)
         fleet.pause()
-        judge.converge(cluster)
-        history, entries = collected.recorder.history(), judge.read_logs(cluster)
-        collection_judge.check_subscribers(collected, entries)
+        checks.converge(cluster)
+        history, entries = collected.recorder.history(), checks.read_logs(cluster)
+        collection_checks.check_subscribers(collected, entries)
     assert fleet.shared.faults == []
-    collection_judge.check_history(history, 0, entries)
-    collection_judge.check_values(cluster, entries)
+    collection_checks.check_history(history, 0, entries)
+    collection_checks.check_values(cluster, entries)
 
     longest = max(collected.subscriptions, key=lambda subscription: len(subscription.messages))
     del longest.messages[-2]
     with pytest.raises(Violation, match="out of order"):
-        collection_judge.check_subscribers(collected, entries, timeout_s=0)
+        collection_checks.check_subscribers(collected, entries, timeout_s=0)
 
     last_add = max(each.seq or 0 for each in history if each.kind == "XADD")
     shorter = [(seq, ("NOOP",) if seq == last_add else entry) for seq, entry in entries]
     with pytest.raises(Violation, match="C1"):
-        collection_judge.check_history(history, 0, shorter)
+        collection_checks.check_history(history, 0, shorter)
     with pytest.raises(Violation, match="the log"):
-        collection_judge.check_values(cluster, shorter)
+        collection_checks.check_values(cluster, shorter)
 
-    collection_judge.flush_last_database(cluster, collected)
-    judge.converge(cluster)
-    entries = judge.read_logs(cluster)
+    collection_checks.flush_last_database(cluster, collected)
+    checks.converge(cluster)
+    entries = checks.read_logs(cluster)
     assert {key[:2] for key in state_after(entries) if not key.startswith(b"message/")} == {b"0/"}
-    collection_judge.check_against_log(collected.recorder.history(), entries)
-    collection_judge.check_values(cluster, entries)
+    collection_checks.check_against_log(collected.recorder.history(), entries)
+    collection_checks.check_values(cluster, entries)

@@ -24,13 +24,13 @@ from tests.checker.models import may_write
 from tests.checker.simulated import plant_stale_read
 from tests.faults import damage
 from tests.support.cluster.harness import ROOT, eventually, node_environment
-from tests.torture import judge, rot
+from tests.torture import checks, random_corruption
+from tests.torture.checks import Violation
 from tests.torture.clients import Clients, Overdue, Shared, Spec, all_workloads
 from tests.torture.cluster import ProxiedCluster
 from tests.torture.faults import FAULTS
+from tests.torture.faulty_proxies import GarblingProxy, StaleReadProxy
 from tests.torture.fuzzers import Fuzzer
-from tests.torture.judge import Violation
-from tests.torture.liar import GarblingProxy, StaleReadProxy
 from tests.torture.nemesis import Fault, Nemesis
 from tests.torture.options import draw
 from tests.torture.run import Run
@@ -72,11 +72,11 @@ def test_every_fault_happens_and_heals(tmp_path: Path, library: Path) -> None:
             faults = [Fault(0.3 * position, kind, 0.2, number) for position, kind in enumerate(batch)]
             nemesis.run_faults(faults, 0.3 * BATCH_SIZE)
             nemesis.heal()
-            judge.converge(cluster)
+            checks.converge(cluster)
         assert nemesis.counts == dict.fromkeys(FAULTS, 1)
-        entries = judge.read_logs(cluster)
-        judge.check_values(cluster, entries)
-        judge.check_processes(cluster)
+        entries = checks.read_logs(cluster)
+        checks.check_values(cluster, entries)
+        checks.check_processes(cluster)
         assert {entry[1] for _, entry in entries if entry[0] == "SET"} == {
             b"key%d" % n for n in range(-(-len(kinds) // BATCH_SIZE))
         }
@@ -99,7 +99,7 @@ def test_rot_hits_what_is_known_durable_and_nothing_above_it(cluster: ProxiedClu
     for seed in range(60):
         copy = tmp_path / "copy"
         shutil.copytree(cluster.data("A"), copy)
-        what = rot.corrupt(copy, Random(seed), is_running=False)
+        what = random_corruption.corrupt(copy, Random(seed), is_running=False)
         assert what is not None
         seen.add(what.split()[1])
         before = {path.name: path.read_bytes() for path in cluster.data("A").glob("*.log")}
@@ -110,7 +110,7 @@ def test_rot_hits_what_is_known_durable_and_nothing_above_it(cluster: ProxiedClu
         shutil.rmtree(copy)
     assert seen == {"bytes", "byte", "is", "ends"}
     (cluster.data("A") / "mark").write_bytes(bytes(128))
-    assert rot.corrupt(cluster.data("A"), Random(1), is_running=False) is None
+    assert random_corruption.corrupt(cluster.data("A"), Random(1), is_running=False) is None
 
 
 # Tests that the harness detects violations
@@ -128,11 +128,11 @@ def test_a_node_that_ends_without_a_reason_is_found(cluster: ProxiedCluster) -> 
 
 @pytest.mark.tools
 def test_a_node_that_prints_a_traceback_is_found(cluster: ProxiedCluster) -> None:
-    judge.check_processes(cluster)
+    checks.check_processes(cluster)
     with (cluster.directory / "B.out").open("a") as out:
         out.write("Traceback (most recent call last):\n")
     with pytest.raises(Violation, match="a traceback in what B printed"):
-        judge.check_processes(cluster)
+        checks.check_processes(cluster)
 
 
 @pytest.mark.tools
@@ -144,9 +144,9 @@ def test_a_node_that_opens_its_log_anew_may_end_connections_and_no_other_one(clu
     now_s = time.monotonic()
     nemesis.read_server_logs()
     nemesis.read_server_logs()
-    judge.check_overdue([Overdue("B", "closed", now_s, now_s)], nemesis.outages)
+    checks.check_overdue([Overdue("B", "closed", now_s, now_s)], nemesis.outages)
     with pytest.raises(Violation, match="hung"):
-        judge.check_overdue([Overdue("A", "closed", now_s, now_s)], nemesis.outages)
+        checks.check_overdue([Overdue("A", "closed", now_s, now_s)], nemesis.outages)
     assert len(nemesis.outages) == 1
 
 
@@ -154,13 +154,13 @@ def test_a_node_that_opens_its_log_anew_may_end_connections_and_no_other_one(clu
 def test_two_leaders_of_one_term_are_found_in_the_files(cluster: ProxiedCluster) -> None:
     cluster.client("A").set("key", "value")
     cluster.wait_until_equal()
-    judge.check_terms(cluster)
+    checks.check_terms(cluster)
     cluster.kill("B")
     damage.forge(cluster.data("B"), 1)
     with pytest.raises(Violation, match="different records of one term"):
-        judge.check_terms(cluster)
+        checks.check_terms(cluster)
     with pytest.raises(Violation, match="files of B and A differ"):
-        judge.read_logs(cluster)
+        checks.read_logs(cluster)
 
 
 def wire_clients(cluster: ProxiedCluster, shared: Shared, stale_proxy: StaleReadProxy | None = None) -> Clients:
@@ -176,13 +176,13 @@ def test_a_node_that_answers_from_a_stale_cache_is_found_with_and_without_the_se
     shared = Shared(all_workloads("test"))
     with StaleReadProxy(cluster.address("A")) as stale_proxy, wire_clients(cluster, shared, stale_proxy):
         eventually(lambda: stale_proxy.stale_replies >= 20, "the proxy has sent stale replies")
-    judge.converge(cluster)
-    history, entries = shared.recorder.history(), judge.read_logs(cluster)
+    checks.converge(cluster)
+    history, entries = shared.recorder.history(), checks.read_logs(cluster)
     assert shared.faults == []
     with pytest.raises(Violation, match="C1"):
-        judge.check_history(history, 0, entries, [])
+        checks.check_history(history, 0, entries, [])
     assert not linearizable.check(history).is_linearizable
-    judge.check_written(history, entries)  # The proxy did not alter writes.
+    checks.check_written(history, entries)  # The proxy did not alter writes.
 
 
 @pytest.mark.tools
@@ -190,14 +190,14 @@ def test_stale_reads_and_lost_writes_that_are_planted_into_a_real_history_are_fo
     shared = Shared(all_workloads("test"))
     with wire_clients(cluster, shared):
         eventually(lambda: shared.counts["answered"] >= 1500, "some history")
-    judge.converge(cluster)
-    history, entries = shared.recorder.history(), judge.read_logs(cluster)
-    judge.check_history(history, 0, entries, shared.workloads)
+    checks.converge(cluster)
+    history, entries = shared.recorder.history(), checks.read_logs(cluster)
+    checks.check_history(history, 0, entries, shared.workloads)
     for seed in range(20):
         stale = plant_stale_read(Random(seed), history)
         assert stale is not None
         with pytest.raises(Violation, match="C1"):
-            judge.check_history(stale, 0, entries, [])
+            checks.check_history(stale, 0, entries, [])
         assert not linearizable.check(stale).is_linearizable
     # Losing an unacknowledged write is not a violation.
     unacknowledged = [
@@ -211,7 +211,7 @@ def test_stale_reads_and_lost_writes_that_are_planted_into_a_real_history_are_fo
     for seed in range(20):
         lost = Random(seed).choice(acknowledged)
         with pytest.raises(Violation, match="C1"):
-            judge.check_history(history, 0, [*entries[:lost], (lost + 1, ("NOOP",)), *entries[lost + 1 :]], [])
+            checks.check_history(history, 0, [*entries[:lost], (lost + 1, ("NOOP",)), *entries[lost + 1 :]], [])
 
 
 @pytest.mark.parametrize(
@@ -235,7 +235,7 @@ def test_what_a_fuzzer_should_not_hear_is_found(
             is_missing_reply = found in ("hung", "closed")
             eventually(lambda: shared.overdue if is_missing_reply else shared.faults, "something is found")
     with pytest.raises(Violation, match=found):
-        judge.check_replies(shared, [])
+        checks.check_replies(shared, [])
 
 
 @pytest.mark.tools
@@ -243,13 +243,13 @@ def test_what_was_told_before_a_loss_may_be_lost_and_nothing_that_was_told_later
     shared = Shared(all_workloads("test"))
     with wire_clients(cluster, shared):
         eventually(lambda: shared.counts["answered"] >= 500, "some history")
-    judge.converge(cluster)
-    history, entries = shared.recorder.history(), judge.read_logs(cluster)
+    checks.converge(cluster)
+    history, entries = shared.recorder.history(), checks.read_logs(cluster)
     half = entries[: len(entries) // 2]
-    judge.check_against_log(judge.after_rollback(history, history[-1].invoked), half)
-    judge.check_against_log(judge.after_rollback(history, history[len(history) // 2].invoked), entries)
+    checks.check_against_log(checks.after_rollback(history, history[-1].invoked), half)
+    checks.check_against_log(checks.after_rollback(history, history[len(history) // 2].invoked), entries)
     with pytest.raises(Violation, match="C1"):
-        judge.check_against_log(judge.after_rollback(history, history[len(history) // 2].invoked), half)
+        checks.check_against_log(checks.after_rollback(history, history[len(history) // 2].invoked), half)
 
 
 @pytest.mark.tools
@@ -259,7 +259,7 @@ def test_a_failure_is_kept_with_all_that_is_needed_to_look_at_it(
     def find(*_: object) -> None:
         raise Violation("found")
 
-    monkeypatch.setattr(judge, "check_values", find)
+    monkeypatch.setattr(checks, "check_values", find)
     (violation,) = Run(tmp_path, library, 7, minutes=2, kinds=["kill the leader"]).run().violations
     assert violation.startswith("seed 7, cluster 1, round 1: Violation: found")
     assert "kill the leader" in violation

@@ -6,15 +6,15 @@ from math import inf
 
 import pytest
 
-from tests.checker.deadlines import ExpiringKeys
+from tests.checker.expiry import ExpiringKeys
 from tests.checker.history import OK, UNKNOWN, Operation
 from tests.checker.transactions import Bundles, Transfers
 from tests.support.cluster.harness import eventually
-from tests.torture import judge
+from tests.torture import checks
+from tests.torture.checks import Violation
 from tests.torture.clients import AbortedExec
 from tests.torture.cluster import ProxiedCluster
 from tests.torture.fleet import Fleet
-from tests.torture.judge import Violation
 
 ABORTED = AbortedExec("trader0.1", (b"k",), 10.0, 12.0, 5, 7)
 
@@ -35,12 +35,12 @@ def test_transactions_and_deadlines_hold_while_the_leader_is_killed(cluster: Pro
         eventually(lambda: counts["answered"] >= until, "more transactions")
         cluster.start(killed)
         fleet.pause()
-        judge.converge(cluster)
-        history, entries = fleet.history, judge.read_logs(cluster)
-    judge.check_history(history, 0, entries, workloads)
-    judge.check_aborts(fleet.shared.aborts, history, entries)
-    judge.check_values(cluster, entries)
-    judge.check_replies(fleet.shared, [])
+        checks.converge(cluster)
+        history, entries = fleet.history, checks.read_logs(cluster)
+    checks.check_history(history, 0, entries, workloads)
+    checks.check_aborts(fleet.shared.aborts, history, entries)
+    checks.check_values(cluster, entries)
+    checks.check_replies(fleet.shared, [])
     done = [each for each in history if each.kind == "EXEC" and each.status is OK]
     assert {len(each.argument[0]) for each in done} == {0, 2}
     # A partial transaction in the log matches no request.
@@ -50,7 +50,7 @@ def test_transactions_and_deadlines_hold_while_the_leader_is_killed(cluster: Pro
     index = next(transactions)
     half = [*entries[:index], (entries[index][0], entries[index][1][1][0]), *entries[index + 1 :]]
     with pytest.raises(Violation, match="C1"):
-        judge.check_against_log(history, half)
+        checks.check_against_log(history, half)
 
 
 def written(began_s: float, ended_s: float, process: str = "client1.1") -> Operation:
@@ -62,7 +62,7 @@ def written(began_s: float, ended_s: float, process: str = "client1.1") -> Opera
     [([written(1, 10.5)], 1), ([written(11, 13)], 1), ([written(1, inf)], 1), ([], 6), ([], 7)],
 )
 def test_an_exec_that_did_nothing_had_a_reason(history: list[Operation], noop_seq: int) -> None:
-    judge.check_aborts([ABORTED], history, [(noop_seq, ("NOOP",))])
+    checks.check_aborts([ABORTED], history, [(noop_seq, ("NOOP",))])
 
 
 @pytest.mark.parametrize(
@@ -71,4 +71,4 @@ def test_an_exec_that_did_nothing_had_a_reason(history: list[Operation], noop_se
 )
 def test_an_exec_that_did_nothing_without_a_reason_is_found(history: list[Operation], noop_seq: int) -> None:
     with pytest.raises(Violation, match="nothing has changed"):
-        judge.check_aborts([ABORTED], history, [(noop_seq, ("NOOP",))])
+        checks.check_aborts([ABORTED], history, [(noop_seq, ("NOOP",))])

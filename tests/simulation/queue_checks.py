@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from tests.simulation.history_checks import NOT_APPLIED
 from tests.simulation.model import Change, Model
 from tests.simulation.queue_commands import ANY_COUNT, READS, Command, Reference, with_last_ids
-from tests.simulation.verdict import NOT_APPLIED
 from tests.simulation.workers import CHANNELS, KEYS, Call
 from tests.simulation.world import Violation, World
 

@@ -1,6 +1,6 @@
 """Runs `kvnode` with an injected bug: after SIGUSR1, a chosen method raises an unexpected exception.
 
-    python -m tests.fault_matrix.defective FILE start --id A ...
+    python -m tests.fault_matrix.buggy_node FILE start --id A ...
 
 When the signal arrives, FILE must contain a key of BUG_SITES, which selects the method.
 """

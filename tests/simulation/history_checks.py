@@ -19,9 +19,9 @@ import hiredis
 
 from kvnode.log.record import Record
 from tests.checker.models import KINDS
+from tests.simulation.bank_clients import amount
 from tests.simulation.clients import ACCOUNTS, ANY, COUNTERS, Request
 from tests.simulation.model import FLUSHES, Model, effects_of
-from tests.simulation.movers import amount
 from tests.simulation.world import Violation
 
 NOT_APPLIED = ("CLUSTERDOWN", "LOADING", "MISCONF", "ERR max number")
@@ -192,7 +192,7 @@ class _Checker:
         if name in WITHOUT_STATE:
             return
         if error.startswith(NOT_APPLIED):
-            self._require(not positions, request, f"said not to be applied, but is, at {positions}")
+            self._require(not positions, request, f"was refused, but is applied at {positions}")
             return
         if request.returned is None or error.startswith("UNKNOWN"):
             self._require(not error or name in WRITES, request, "a read returned -UNKNOWN")
@@ -251,7 +251,7 @@ class _Checker:
         key, option = command[1], command[3:4]
         has_effect = not error and (name != b"SET" or option != [b"NX"] or reply == b"OK")
         if not has_effect:
-            self._require(not positions, request, f"said to have no effect, but is applied at {positions}")
+            self._require(not positions, request, f"reported no effect, but is applied at {positions}")
             wants_none = name == b"UPD" and error.startswith("ERR no such key")
             self._require(wants_none or option == [b"NX"], request, "unexpected error")
             return history.first([(key, lambda value: (value is None) == wants_none)], least)
@@ -270,9 +270,7 @@ class _Checker:
         history = self.history
         watched, requests = request.transaction
         if request.reply is None:
-            self._require(
-                not positions and bool(watched), request, f"said to have done nothing, but is applied at {positions}"
-            )
+            self._require(not positions and bool(watched), request, f"was aborted, but is applied at {positions}")
             if request.changed_within is not None and self._is_complete:
                 has_changed = history.changes((key for key, _ in watched), *request.changed_within)
                 self._require(has_changed, request, f"null, and nothing has changed within {request.changed_within}")

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from tests.faults.disks import FaultyCluster
+from tests.support.faults.cluster import FaultyCluster
 
 DISK_BYTES = 16 * 1024 * 1024
 PIECE_BYTES = 8192

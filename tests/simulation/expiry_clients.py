@@ -1,7 +1,7 @@
 """Simulated clients that write keys with a TTL and read them on any node around their expiry time.
 
 The simulator knows the true time. A key must exist before its expiry time and be absent after it. Within the clock
-skew, either reply is accepted. verdict.py uses the same replies to check that the key expires at one seq for all
+skew, either reply is accepted. history_checks.py uses the same replies to check that the key expires at one seq for all
 clients.
 """
 

@@ -6,7 +6,7 @@
         ...
         cluster.start("A")          # The fault must be over when the block ends.
 
-After the block, every node must accept a write. The traffic then stops, and tests/torture/judge.py checks:
+After the block, every node must accept a write. The traffic then stops, and tests/torture/checks.py checks:
 
     I1  The history is linearizable. C1 checks this using the log on disk, and C2 without trusting the log.
     I2  Every acknowledged write is in every node's log, and every node's replies match that log.
@@ -37,10 +37,10 @@ import hiredis
 from tests.checker.history import OK, History, Recorder, write
 from tests.checker.models import words
 from tests.support.cluster.harness import Cluster, eventually
-from tests.torture import judge
+from tests.torture import checks
+from tests.torture.checks import Outage
 from tests.torture.clients import all_workloads
 from tests.torture.fleet import Fleet
-from tests.torture.judge import Outage
 
 IS_FULL = os.environ.get("KVNODE_TEST_MATRIX", "") == "full"
 """Without this, long rows are scaled down."""
@@ -212,17 +212,17 @@ def under_traffic(
         for id in cluster.ids:
             _wait_until_writable(traffic, id)
         fleet.pause()
-        judge.converge(cluster, CONVERGE_S)
-        entries = judge.read_logs(cluster, timeout_s=CONVERGE_S)
+        checks.converge(cluster, CONVERGE_S)
+        entries = checks.read_logs(cluster, timeout_s=CONVERGE_S)
     history = fleet.history
     try:
         assert not fleet.shared.faults, fleet.shared.faults
-        judge.check_overdue(fleet.shared.overdue, traffic.outages)
-        judge.check_history(history, 0, entries, workloads, has_fuzzers=False)
-        judge.check_values(cluster, entries, has_fuzzers=False)
+        checks.check_overdue(fleet.shared.overdue, traffic.outages)
+        checks.check_history(history, 0, entries, workloads, has_fuzzers=False)
+        checks.check_values(cluster, entries, has_fuzzers=False)
         check_terms(cluster)
         if not has_injected_bugs:
-            judge.check_processes(cluster)
+            checks.check_processes(cluster)
         for id in cluster.ids:
             eventually(
                 lambda id=id: cluster.descriptors(id) <= descriptors + EXTRA_DESCRIPTORS_MAX,  # type: ignore[misc]

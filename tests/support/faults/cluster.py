@@ -1,7 +1,7 @@
 """A cluster of real nodes whose disk calls go through shim.c, which injects faults and documents the rule syntax.
 
-cluster.break_disk("A", "fdatasync .log n=3 EIO")     fail the third matching call from now
-cluster.mend_disk("A")                               stop injecting faults
+cluster.inject_faults("A", "fdatasync .log n=3 EIO")  fail the third matching call from now
+cluster.clear_faults("A")                             stop injecting faults
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def build_shim(directory: Path) -> Path:
     """Compile shim.c into `directory`. Raise FileNotFoundError if there is no compiler."""
     compiler = shutil.which("cc")
     if compiler is None:
-        raise FileNotFoundError("there is no C compiler (cc) to build tests/faults/shim.c with")
+        raise FileNotFoundError("there is no C compiler (cc) to build tests/support/faults/shim.c with")
     library = directory / "shim.so"
     source = Path(__file__).with_name("shim.c")
     flags = ["-shared", "-fPIC", "-O2", "-Wall", "-Wextra", "-Werror", "-pthread"]

@@ -1,7 +1,7 @@
 """Simulated clients that transfer money between two accounts with WATCH, MGET, MULTI, SET, SET and EXEC.
 
-An atomic read of all accounts must always sum to 0 (verdict.py). EXEC may return null only if one of the two accounts
-changed after WATCH, or if the leader that tracked the watch lost leadership.
+An atomic read of all accounts must always sum to 0 (history_checks.py). EXEC may return null only if one of the two
+accounts changed after WATCH, or if the leader that tracked the watch lost leadership.
 """
 
 from __future__ import annotations

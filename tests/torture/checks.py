@@ -25,7 +25,7 @@ from kvnode.log.record import Record
 from kvnode.log.viewing.listing import list_log
 from kvnode.log.viewing.reader import Found, Item, Reader
 from tests.checker import linearizable, witness
-from tests.checker.deadlines import with_deletions
+from tests.checker.expiry import with_deletions
 from tests.checker.history import FAIL, OK, UNKNOWN, History, Operation
 from tests.checker.models import KINDS, may_write, value_of
 from tests.checker.workloads import Workload
@@ -34,7 +34,7 @@ from tests.torture.clients import AbortedExec, Overdue, Shared
 
 WORKLOAD_KEY = re.compile(rb".+\.[a-z]+\.\d+(\.\d+)?")
 """A key of a string workload. The checks here ignore all others. They belong to the collection workloads (see
-collection_judge.py) or to the fuzzers, whose broken framing can make a key of any word."""
+collection_checks.py) or to the fuzzers, whose broken framing can make a key of any word."""
 CONVERGE_S = 60.0
 """Twenty times the duration on an idle machine. The fault matrix's 10 s target (I7) is only measured and reported."""
 SECONDS_PER_KEY_MAX = 60.0

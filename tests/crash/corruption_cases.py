@@ -125,7 +125,7 @@ starts, truncates, repairs, rejoins, refuses = map(case_factory, Outcome)
 STALE_MARKER: Final = put("mark", encode_mark(end_of(RECORDS[:11])))
 """Leaves the durable marker one record behind the log, as a power failure can."""
 
-DAMAGES: Final[dict[str, Case]] = {
+CASES: Final[dict[str, Case]] = {
     "no corruption": starts(),
     "one copy of the hard state is corrupt": starts(put("ballot", b"x" + encode_hard_state(HardState(3, "B"))[1:])),
     "a stale marker": starts(STALE_MARKER),

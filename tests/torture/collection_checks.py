@@ -1,4 +1,4 @@
-"""Checks the collection workloads and the subscribers after a round. Each check raises Violation, as in judge.py."""
+"""Checks the collection workloads and the subscribers after a round. Each check raises Violation, as in checks.py."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from tests.checker.collection_models import PUBLISHES, evaluate, key_in, name_of
 from tests.checker.collection_workloads import PREFIX, WHOLE
 from tests.checker.history import OK, History, Operation
 from tests.support.cluster.harness import Cluster, eventually
+from tests.torture.checks import FAULTS_SHOWN, Entries, require
 from tests.torture.collection_clients import DATABASES, Collected
-from tests.torture.judge import FAULTS_SHOWN, Entries, require
 
 DELIVERY_S = 20.0
 READ_BY_WORKLOAD = {b"queues": "LRANGE", b"sets": "SMEMBERS", b"sortedsets": "ZRANGE", b"streams": "XRANGE"}
