@@ -41,7 +41,7 @@ class ReadQueue:
 
     @property
     def is_busy(self) -> bool:
-        return self.running is not None and self.running.reading is not None
+        return self.running is not None and self.running.long_read is not None
 
 
 class ReadQueues:
@@ -120,6 +120,6 @@ class ReadQueues:
                 if pending.deadline_ms > self._turn.now_ms and pending.conditions and not pending.session.is_gone:
                     queue.waiting.append(pending)
                 else:
-                    pending.reading = None  # It refers to `pending`.
+                    pending.long_read = None  # It refers to `pending`.
                     overdue.append(pending)
         return overdue

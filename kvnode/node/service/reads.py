@@ -192,9 +192,9 @@ class Reads:
         else:
             heappush(self._applying, (self._applier.applied_seq, next(self._order), pending))
 
-    def start_session_command(self, pending: PendingReply, reading: LongCommand, spec: CommandSpec) -> None:
+    def start_session_command(self, pending: PendingReply, long_read: LongCommand, spec: CommandSpec) -> None:
         """Queue a session command that runs in slices, such as CLIENT LIST."""
-        self._prepare_long(pending, reading, sees_keys=spec.name in READS_ANY_KEY)
+        self._prepare_long(pending, long_read, sees_keys=spec.name in READS_ANY_KEY)
         queue = self._queues.admit(pending, spec.name, self._memory_for(spec, pending.commands[0]))
         if queue is None:
             self._start(pending)
@@ -203,29 +203,29 @@ class Reads:
 
     def _start(self, pending: PendingReply) -> None:
         """Run a read that its queue has admitted."""
-        if pending.reading is None:
+        if pending.long_read is None:
             self._evaluate(pending)
         else:
             self._long.append(pending)
             self._turn.outputs.wants_turn = True
 
-    def _prepare_long(self, pending: PendingReply, reading: LongCommand, *, sees_keys: bool) -> None:
+    def _prepare_long(self, pending: PendingReply, long_read: LongCommand, *, sees_keys: bool) -> None:
         """Set up the slices of the last command of `pending`."""
         command = pending.commands[-1]
         pending.is_deferred, pending.is_detached = sees_keys, not sees_keys
-        answering = self._answer_in_slices(pending, reading, resolve(command))
+        answering = self._answer_in_slices(pending, long_read, resolve(command))
         if pending.session.database:
             answering = in_database(self._keyspace, pending.session.database, answering)
-        pending.reading = self._slow_log.timed(pending.session, command, answering)
+        pending.long_read = self._slow_log.timed(pending.session, command, answering)
 
     def _answer_in_slices(
-        self, pending: PendingReply, reading: LongCommand, spec: CommandSpec
+        self, pending: PendingReply, long_read: LongCommand, spec: CommandSpec
     ) -> Generator[Any, None, bytes]:
         """Run a long read and encode its reply, both in slices. Return the encoded reply."""
         session = pending.session
         if spec.lists_keys and not session.reads_locally:
             yield from self._wait_for_expiry(pending)
-        reply = yield from reading
+        reply = yield from long_read
         pending.is_detached = True
         seq = pending.read_seq if pending.is_deferred else self._sessions.known_seq
         if spec.name == "MGET" and isinstance(reply, list):
@@ -364,7 +364,7 @@ class Reads:
 
     def _finish(self, pending: PendingReply) -> None:
         """Release the replies, or hold them until everything that they may reveal is committed."""
-        pending.reading = None
+        pending.long_read = None
         pending.conditions = 0
         self._batches.add(pending, OPEN if pending.read_seq > self._sessions.raft.index.last_seq else pending.read_seq)
         if pending.conditions and pending.deadline_ms <= self._turn.now_ms:
@@ -380,12 +380,12 @@ class Reads:
         blocked: list[PendingReply] = []
         while self._long:
             pending = self._long.popleft()
-            if pending.reading is None or pending.conditions == 0 or pending.session.is_gone:
-                if pending.reading is not None:
-                    pending.reading.close()
-                    pending.reading = None
+            if pending.long_read is None or pending.conditions == 0 or pending.session.is_gone:
+                if pending.long_read is not None:
+                    pending.long_read.close()
+                    pending.long_read = None
                     turn.outputs.wants_turn = True  # The next read of its queue can start.
-            elif not self._run_slice(pending, pending.reading):
+            elif not self._run_slice(pending, pending.long_read):
                 blocked.append(pending)
             else:
                 turn.budget -= SLICE_COST
@@ -396,14 +396,14 @@ class Reads:
             turn.outputs.wants_turn = True
         self._long += blocked
 
-    def _run_slice(self, pending: PendingReply, reading: Generator[Any, None, bytes]) -> bool:
+    def _run_slice(self, pending: PendingReply, long_read: Generator[Any, None, bytes]) -> bool:
         """Run the next slice of a long read. Return False if it is blocked."""
         if not pending.is_detached:
             if self._applier.is_halfway:
                 return False
             pending.read_seq = self._seq_of(self._keyspace.journal.last_seq)
         try:
-            pause = next(reading)
+            pause = next(long_read)
         except StopIteration as stop:
             pending.replies.append(stop.value)
         except CommandError as error:

@@ -153,7 +153,7 @@ class PendingReply:
     `waiters` while it was open."""
     skips_reply = False
     """Whether CLIENT REPLY SKIP suppressed the reply. It must be suppressed again on a retry."""
-    reading: Generator[Any, None, bytes] | None = None
+    long_read: Generator[Any, None, bytes] | None = None
     """The long read in progress, if any. It yields between slices and returns the encoded reply."""
     timeout_error = ""
     """The error to return on a timeout if the cause is not a missing leader."""
