@@ -189,6 +189,7 @@ class ClusterStatus:
             "time_ms": int(event.at_ms + self._wall_offset_ms),
             "member": member,
             "kind": event.kind,
+            "tag": event.tag or None,
             "text": event.text,
             "from_seq": event.from_seq or None,
             "to_seq": event.to_seq or None,

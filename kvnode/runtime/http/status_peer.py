@@ -6,7 +6,7 @@ from math import inf
 from typing import Final
 
 from kvnode.node.monitoring.reports.messages import EVENT_FIELDS, StatusQuery, StatusReport
-from kvnode.node.monitoring.reports.timeline import RecentEvents, TimelineEvent
+from kvnode.node.monitoring.reports.timeline import TAGS, RecentEvents, TimelineEvent
 
 RETRY_MS: Final = 1000.0
 """A query without an answer is replaced by a new one after this long."""
@@ -66,4 +66,5 @@ class PeerStatus:
             if number > self._last_event:
                 self._last_event = number
                 self._last_event_ms = at_ms = max(sent_ms - age_ms, self._last_event_ms)
-                self.events.add(TimelineEvent(report.run_id, number, at_ms, kind, text, from_seq, to_seq))
+                tag = row[EVENT_FIELDS] if len(row) > EVENT_FIELDS and row[EVENT_FIELDS] in TAGS else ""
+                self.events.add(TimelineEvent(report.run_id, number, at_ms, kind, text, from_seq, to_seq, tag))

@@ -214,7 +214,7 @@ def test_the_timeline_omits_the_first_cluster_version_and_shows_an_upgrade(page,
         return [event for event in status["events"] if "cluster version" in event["text"]]
 
     def upgrade(status):
-        status["events"].append(versions(status)[0] | {"id": "upgrade"})
+        status["events"].append(versions(status)[0] | {"id": "upgrade", "tag": None})
 
     proxy.edit = lambda status: status.update(cluster_name=f"{len(versions(status))} reported")
     page.open(proxy.url)

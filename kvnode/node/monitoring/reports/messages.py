@@ -34,7 +34,8 @@ class StatusReport:
 
     match_seqs, responsive   from a leader, for each member in id order: the seq that it has acknowledged, and whether
                              it replies; empty from other members
-    events                   rows of [number, age in ms, kind, text, from_seq, to_seq], oldest first; a seq of 0 is none
+    events                   rows of [number, age in ms, kind, text, from_seq, to_seq, tag], oldest first; a seq of 0 is
+                             none, and release 0.3.0 sends no tag
     has_more_events          whether newer events did not fit
     """
 
@@ -68,7 +69,7 @@ def _text(chars_max: int) -> Rule:
 
 
 EVENT_FIELDS: Final = 6
-"""Later releases may add fields to an event, which are ignored."""
+"""The required fields of an event. Further fields are ignored unless this release knows them."""
 _is_name: Final = _text(NAME_CHARS_MAX)
 _is_event: Final = row_of(number(1), number(bits=48), _is_name, _text(TEXT_CHARS_MAX), is_number, is_number)
 FIELD_RULES: Final[dict[str, Rule]] = {

@@ -18,7 +18,7 @@ from kvnode.node.peers.wire import CONTROL
 
 EVENT_BYTES_MAX: Final = 2500
 """The space for events in one report. The other fields fit into the rest of a control frame."""
-EVENT_OVERHEAD_BYTES: Final = 55
+EVENT_OVERHEAD_BYTES: Final = 61
 """An upper bound on the encoded size of an event without its text."""
 SILENCE_MS: Final = 1000.0
 """A member that should reply counts as unresponsive after this long, or after an election timeout if that is longer."""
@@ -119,5 +119,5 @@ class Reporter:
             if size > EVENT_BYTES_MAX or len(rows) == EVENTS_MAX:
                 return rows, True
             age_ms = max(0, round(self._turn.now_ms - event.at_ms))
-            rows.append([event.number, age_ms, event.kind, event.text, event.from_seq, event.to_seq])
+            rows.append([event.number, age_ms, event.kind, event.text, event.from_seq, event.to_seq, event.tag])
         return rows, False

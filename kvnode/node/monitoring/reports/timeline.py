@@ -13,12 +13,18 @@ from kvnode.node.monitoring.reports.messages import TEXT_CHARS_MAX
 
 EVENTS_PER_KIND: Final = 20
 
+LOSS: Final = "loss"
+"""Tags the loss of a member or of the quorum."""
+SETUP: Final = "setup"
+"""Tags the first cluster version of a member that started empty. Only a later version is an upgrade."""
+TAGS: Final = (LOSS, SETUP)
+
 
 @dataclass(frozen=True, slots=True)
 class TimelineEvent:
     """`number` counts the events of the process `run_id` from 1. `at_ms` is on this process's monotonic clock.
 
-    `from_seq` and `to_seq` are 0 if they do not apply."""
+    `from_seq` and `to_seq` are 0 if they do not apply. `tag` is one of TAGS, or empty."""
 
     run_id: str
     number: int
@@ -27,6 +33,7 @@ class TimelineEvent:
     text: str
     from_seq: int = 0
     to_seq: int = 0
+    tag: str = ""
 
 
 class RecentEvents:
@@ -55,6 +62,7 @@ class Timeline:
         self.events = RecentEvents()
         self._member = member
         self._count = 0
+        self._is_new = False
         self._lost_peers: set[object] = set()
         self._add(now_ms, sentences.START, f"{member} started with kvnode {__version__}.", 0, 0)
 
@@ -66,8 +74,18 @@ class Timeline:
             return  # The first connection to a peer is part of every start.
         described = sentences.describe(self._member, event, fields)
         if described is not None:
-            self._add(now_ms, *described)
+            self._add(now_ms, *described, self._tag(event, fields))
 
-    def _add(self, now_ms: float, kind: str, text: str, from_seq: int, to_seq: int) -> None:
+    def _tag(self, event: str, fields: Mapping[str, object]) -> str:
+        if event == log_events.LOG_REPLAYED:
+            self._is_new = not fields.get("last_seq")
+        elif event == log_events.VERSION_RAISED and self._is_new:
+            self._is_new = False
+            return SETUP
+        return LOSS if event in (log_events.MEMBER_LOST, log_events.QUORUM_LOST) else ""
+
+    def _add(self, now_ms: float, kind: str, text: str, from_seq: int, to_seq: int, tag: str = "") -> None:
         self._count += 1
-        self.events.add(TimelineEvent(self.run_id, self._count, now_ms, kind, text[:TEXT_CHARS_MAX], from_seq, to_seq))
+        self.events.add(
+            TimelineEvent(self.run_id, self._count, now_ms, kind, text[:TEXT_CHARS_MAX], from_seq, to_seq, tag)
+        )

@@ -229,6 +229,15 @@ def test_what_a_later_release_adds_to_events_is_ignored(cluster: Cluster) -> Non
     assert [event.text for event in peer.events.all()] == ["A started."]
 
 
+def test_a_peers_losses_and_its_first_cluster_version_are_tagged(cluster: Cluster) -> None:
+    timeline = cluster["A"].reporter.timeline
+    timeline.record(cluster.now_ms, log_events.LOG_REPLAYED, {"last_seq": 0})
+    for event in log_events.VERSION_RAISED, log_events.VERSION_RAISED, log_events.MEMBER_LOST, log_events.QUORUM_LOST:
+        timeline.record(cluster.now_ms, event, {})
+    tags = [event["tag"] for event in Viewer(cluster, "B").get()["events"] if event["member"] == "A"]
+    assert tags[-4:] == ["setup", None, "loss", "loss"]
+
+
 def test_frequent_events_do_not_displace_an_election() -> None:
     timeline = Timeline("A", "run", 0)
     timeline.record(1, "leadership won", {"term": 2})
