@@ -9,12 +9,25 @@ import sys
 
 
 def main() -> None:
-    if sys.platform != "linux":
-        sys.stderr.write(
-            f"kvnode: Linux is required, but this system is {sys.platform}. Run kvnode in a Linux container or "
-            "virtual machine.\n"
-        )
-        sys.exit(2)
+    if sys.platform == "linux":
+        _run()
+        return
+    # Elsewhere, a tool such as `status` works as long as it needs no module or system call that only Linux has.
+    cause = ""
+    if sys.argv[1:2] not in (["start"], ["cluster"]):
+        try:
+            _run()
+            return
+        except (ImportError, AttributeError) as error:
+            cause = f" ({error})"
+    sys.stderr.write(
+        f"kvnode: Linux is required, but this system is {sys.platform}. Run kvnode in a Linux container or "
+        f"virtual machine{cause}.\n"
+    )
+    sys.exit(2)
+
+
+def _run() -> None:
     previous = signal.getsignal(signal.SIGINT)
     if previous != signal.SIG_IGN:
         # Catching KeyboardInterrupt is not enough, because an import can swallow it or turn it into another error.

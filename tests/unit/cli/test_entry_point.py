@@ -45,8 +45,15 @@ def test_an_ignored_sigint_stays_ignored():
     assert run_after(interrupt_at("click", "SIG_IGN"), "--version").stdout.startswith("kvnode ")
 
 
-@pytest.mark.parametrize("platform", ["darwin", "win32"])
-def test_another_operating_system_is_refused_before_any_import_fails(platform):
-    result = run_after(f"sys.platform = {platform!r}; sys.modules['fcntl'] = None", "--version")
+@pytest.mark.parametrize(
+    ("missing", "command"), [("pass", "start"), ("pass", "cluster"), ("sys.modules['fcntl'] = None", "verify")]
+)
+def test_a_command_that_needs_linux_says_so_on_another_system(tmp_path, missing, command):
+    result = run_after(f"sys.platform = 'freebsd14'; {missing}", command, str(tmp_path))
     assert (result.returncode, result.stderr.count("\n")) == (2, 1)
-    assert result.stderr.startswith(f"kvnode: Linux is required, but this system is {platform}.")
+    assert result.stderr.startswith("kvnode: Linux is required, but this system is freebsd14.")
+
+
+def test_a_portable_tool_runs_on_another_system(tmp_path):
+    assert run_after("sys.platform = 'freebsd14'", "cert", "ca", str(tmp_path)).returncode == 0
+    assert (tmp_path / "ca.crt").is_file()
