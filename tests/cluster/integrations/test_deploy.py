@@ -46,7 +46,7 @@ def test_kubernetes(tmp_path: Path, clusters: list[Cluster]) -> None:
     pods.follow()
     assert "3 of 3 members up" in pods.printed
     assert_is_secured(pods)
-    pods.check("kvnode verify kvnode.admin.backup")
+    pods.check("kvnode verify kvnode.backup")
     for id in pods.ids:
         assert [pods.probe(id, kind) for kind in ("startup", "liveness", "readiness")] == [200, 200, 200]
         assert pods.get(id, "/metrics") == 401
@@ -76,7 +76,7 @@ def test_compose(tmp_path: Path, clusters: list[Cluster]) -> None:
     compose.follow()
     assert "3 of 3 members up" in compose.printed
     assert_is_secured(compose)
-    compose.check("kvnode verify kvnode.admin.backup")
+    compose.check("kvnode verify kvnode.backup")
     for id in compose.ids:
         assert compose.client(id, **compose.credentials).get("greeting") == b"hello"
         assert compose.get(id, "/metrics") == 401
@@ -189,7 +189,7 @@ def test_the_unit_allows_every_system_call_of_a_node(tmp_path: Path, clusters: l
         client.set(f"key:{number}", bytes(200_000))
     assert client.eval("return redis.call('incr', KEYS[1])", 1, "counter") == 1
     machines.check("kvnode checkpoint")
-    machines.check(f"kvnode backup {machines.hosts[leader]}:3000 kvnode.admin.backup")
+    machines.check(f"kvnode backup {machines.hosts[leader]}:3000 kvnode.backup")
     machines.check(f"kvnode cert renew --ca operator {files.CONFIG}/node.crt", leader)
     eventually(lambda: "TLS reloaded" in machines.log_text(leader), "the certificate is reloaded")
     machines.stop(follower)
