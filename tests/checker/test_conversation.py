@@ -23,12 +23,11 @@ CREATE = {
     "hash": [[b"HSET", b"5", b"5"]],
     "list": [[b"RPUSH", b"5"]],
     "set": [[b"SADD", b"5"]],
-    "sorted_set": [[b"ZADD", b"5", b"5"]],
-    "sort": [[b"RPUSH", b"5"]],
+    "sorted-set": [[b"ZADD", b"5", b"5"]],
     "stream": [[b"XADD", b"5", b"5", b"5"], [b"XGROUP CREATE", b"5", b"0"]],
-    "": [[b"SET", b"5"]],
+    "string": [[b"SET", b"5"]],
 }
-"""By the start of a handler's module name: the commands, without their key, that create a value for it."""
+"""By command group: the commands, without their key, that create a value for it."""
 REFUSED = {
     "ACL|CAT": "Unknown category",
     "ACL|DRYRUN": "not found",
@@ -100,8 +99,8 @@ def ask(cluster: Cluster, client: Client, row: CommandSpec, command: list[bytes]
     """Create every key with the type that the command needs, run the command and return its reply."""
     keys = Speech(Random(1), b"mine.").keys
     client.ask([b"DEL", *keys])
-    module = row.evaluate.__module__.rpartition(".")[2] if row.evaluate else ""
-    for name, *arguments in next(commands for start, commands in CREATE.items() if module.startswith(start)):
+    group = "list" if row.name.startswith("SORT") else row.group
+    for name, *arguments in CREATE.get(group, CREATE["string"]):
         for key in keys:
             client.ask([*name.split(), key, *arguments])
     client.send(command)
