@@ -44,7 +44,7 @@ COMPILED = {
     "kvnode/node/pubsub": "barriers counts subscriptions",
     "kvnode/node/repair": "messages",
     "kvnode/node/service": "batches executor follower leader read_queues reads receipts scheduler services "
-    "transactions waiters waits",
+    "transactions wait_command waiters",
     "kvnode/node/sessions": "clients gate intake memory session sessions",
     "kvnode/raft": "candidate core follower index leader messages progress read_index state",
     "kvnode/runtime": "client_output connections loop",

@@ -9,7 +9,7 @@ from kvnode import log_events
 from kvnode.invariant import InvariantError
 from kvnode.log.errors import DiskError, LogError
 from kvnode.node.repair.repair_mode import EntriesLost
-from kvnode.runtime.operator_log import log_traceback
+from kvnode.runtime.server_log import log_traceback
 
 EXIT_STOPPED: Final = 0
 EXIT_FAILED: Final = 1

@@ -26,8 +26,8 @@ from kvnode.runtime.connections import Hub
 from kvnode.runtime.disk.disk import Worker
 from kvnode.runtime.disk.log_writer import LogReader, LogWriter
 from kvnode.runtime.loading import PROGRESS, SET_ASIDE
-from kvnode.runtime.operator_log import TimelineLogger
 from kvnode.runtime.pulse import PulseThread
+from kvnode.runtime.server_log import TimelineLogger
 from kvnode.runtime.tuning.affinity import Affinity, can_bind_threads
 from kvnode.runtime.tuning.garbage import collect_garbage
 from kvnode.runtime.watchdog import Watchdog

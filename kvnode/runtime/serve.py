@@ -30,8 +30,8 @@ from kvnode.runtime.disk.opening import StartError, open_machine
 from kvnode.runtime.exit_codes import EXIT_STOPPED, log_fatal_error
 from kvnode.runtime.listening import BACKLOG, listen
 from kvnode.runtime.loop import Runtime
-from kvnode.runtime.operator_log import follow_level, make_logger
 from kvnode.runtime.peers.address_book import AddressBook
+from kvnode.runtime.server_log import follow_level, make_logger
 from kvnode.runtime.tuning.garbage import release_memory
 from kvnode.runtime.tuning.huge_pages import HugePages
 

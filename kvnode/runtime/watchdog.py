@@ -25,7 +25,7 @@ from typing import Any, Final
 
 from kvnode import log_events
 from kvnode.runtime.exit_codes import EXIT_FAILED
-from kvnode.runtime.operator_log import close_log
+from kvnode.runtime.server_log import close_log
 
 TURN_S_MAX: Final = 10
 """CPU time limit for one turn. Even long turns normally take under 0.1 s; the margin is for slow machines."""

@@ -1,8 +1,8 @@
-"""How the leader executes writes: it changes the key space immediately and keeps a journal to roll the changes back.
+"""How the leader executes writes: it changes the keyspace immediately and keeps a journal to roll the changes back.
 
 Each command therefore sees the effects of all earlier ones, although those are not committed yet.
 
-Safety: nothing reads or changes the key space while a rollback is in progress (`is_rolling_back`).
+Safety: nothing reads or changes the keyspace while a rollback is in progress (`is_rolling_back`).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The key space: the state that results from applying the log.
+"""The keyspace: the state that results from applying the log.
 
 The leader applies the same effects when it executes a command, so its state cannot differ from a replay of its log.
 """

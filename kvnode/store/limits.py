@@ -13,7 +13,7 @@ MIB: Final = 1024 * KIB
 
 @dataclass(slots=True)
 class Limits:
-    """Each key space has its own copy, which its views share and CONFIG SET changes in place."""
+    """Each keyspace has its own copy, which its views share and CONFIG SET changes in place."""
 
     key_bytes_max: int = 64 * KIB
     value_bytes_max: int = 16 * MIB

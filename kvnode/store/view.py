@@ -1,4 +1,4 @@
-"""What commands read. There is one key space, and on the leader it includes changes that are not committed yet.
+"""What commands read. There is one keyspace, and on the leader it includes changes that are not committed yet.
 
 Safety: a reply is valid only once everything that the command saw is committed. `View.seen` tracks how far that is.
 """
@@ -21,7 +21,7 @@ MUTABLE: Final[tuple[type, ...]] = (bytearray, Collection)
 """The types of the values that can change in place."""
 
 DETACHED: Final = "detached"
-"""A long read yields this once it no longer reads the live key space, but only a snapshot or a copy."""
+"""A long read yields this once it no longer reads the live keyspace, but only a snapshot or a copy."""
 
 
 class View:

@@ -57,8 +57,8 @@ def _serve(config: Config, options: dict[str, str | None], file: Path | None) ->
         from kvnode.runtime.access_files import Origin
         from kvnode.runtime.disk.opening import StartError
         from kvnode.runtime.exit_codes import resource_limit_advice
-        from kvnode.runtime.operator_log import close_log
         from kvnode.runtime.serve import serve
+        from kvnode.runtime.server_log import close_log
 
     gc.enable()
     try:

@@ -48,7 +48,7 @@ def truncate_log(
     """Truncate the log after `end` and save the removed data in discarded/. Return None if nothing was removed.
 
     `kept` is the (file, offset) at which to truncate, and `later` lists the segments to remove entirely. If `kept` is
-    None, no segment is usable and an empty one is created. discard.py explains the order of the steps.
+    None, no segment is usable and an empty one is created. log/discard.py explains the order of the steps.
     """
     discarded(files, directory)
     header = header_after(end, identity)

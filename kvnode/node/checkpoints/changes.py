@@ -7,7 +7,7 @@ A change is the key's new string value without a TTL, None if the key was delete
     edits   the key's effects, each packed with msgpack and without the key; large edits are an iterable of pieces
     last    None, or a final (verb, argument) that is not packed yet, because a repeat of that verb supersedes it
 
-Packed effects take no more memory than they do in the log, however busy the key is. Only the scratch key space
+Packed effects take no more memory than they do in the log, however busy the key is. Only the scratch keyspace
 interprets them, so this module needs no code for any value type.
 """
 
@@ -270,7 +270,7 @@ def fold(before: Iterator[Entry], runs: Sequence[Run], rest: Callable[[], None])
 
 
 class _Scratch:
-    """A key space in which the changes of one key at a time are replayed."""
+    """A keyspace in which the changes of one key at a time are replayed."""
 
     def __init__(self, rest: Callable[[], None]) -> None:
         self.keyspace = KeySpace()

@@ -3,7 +3,7 @@
 The version is part of the replicated state and only grows. A log entry raises it when the entry commits. Version 1
 is also implied by any entry that needs it, so a command does not have to wait for the leader to raise it.
 
-From version 3 on, the leader also logs a cluster identity (compatibility.py) if there is none.
+From version 3 on, the leader also logs a cluster identity (node/peers/compatibility.py) if there is none.
 
 Safety: the version rises only while every member is connected and advertises it. A member that is down may have been
 stopped for a rollback, whatever it advertised before.

@@ -24,8 +24,8 @@ granted its pre-vote or a leader has transferred leadership to it, and those mem
 
 Safety: if those members restarted at the same time and forgot that term, this node may vote twice in it, but only the
 second vote can count. The first went to a candidate that no longer exists. No member will vote for that candidate
-later, because its connections are closed when the restarted node completes its handshake (links.py). Any member that
-voted for it earlier has the term and reports it.
+later, because its connections are closed when the restarted node completes its handshake (node/peers/links.py). Any
+member that voted for it earlier has the term and reports it.
 
 A node that became a non-voter because of corruption never counts as empty, so it must meet the second condition.
 

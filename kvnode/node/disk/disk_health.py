@@ -6,7 +6,7 @@
 A node with a full disk still votes, and confirms and serves reads, but acknowledges no new entries. A leader with a
 full disk transfers leadership to a member that reports free space. If there is no such member, or no quorum has free
 space, the leader stays but becomes read-only. (Without a quorum that can write, a successor could not commit its no-op
-entry and so could not confirm reads.) A read-only leader refuses writes and rolls its key space back to the commit
+entry and so could not confirm reads.) A read-only leader refuses writes and rolls its keyspace back to the commit
 seq, so that reads never wait for a record that cannot be written. Writes resume automatically once there is space.
 
 Safety: a refused write is never in a record, because the open batch is rolled back first. A record that was already

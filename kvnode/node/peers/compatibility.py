@@ -4,8 +4,9 @@ A member's origin names the state that its history starts from: an empty cluster
 wrote. Raft compares logs only by term and seq, so a member restored from a later state would win an election and
 overwrite writes that the others have acknowledged.
 
-The cluster identity is a random value that a leader logs once (cluster_version.py). It tells apart clusters that have
-the same name, member ids and origin. A node has none below cluster version 3, or until it has learned it.
+The cluster identity is a random value that a leader logs once (node/cluster/cluster_version.py). It tells apart
+clusters that have the same name, member ids and origin. A node has none below cluster version 3, or until it has
+learned it.
 
 Safety: members with different identities never connect. A node takes only a committed identity, from its log or from
 its leader, so a crash cannot leave the members of one cluster with two.

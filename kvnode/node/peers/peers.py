@@ -65,7 +65,7 @@ class Peers:
         self._on_gone = on_gone
         self._queues: dict[str, deque[_QueuedAppend]] = {}
         self.sent_heartbeats: dict[int, bytes] = {}
-        """Link id -> the last heartbeat or heartbeat reply of an earlier turn, for long_turns.py."""
+        """Link id -> the last heartbeat or heartbeat reply of an earlier turn, for node/long_turns.py."""
         self._queued_heartbeats: dict[int, bytes] = {}  # the same for this turn, whose outputs are not sent yet
         self._last_token = 0
         self._reading: dict[str, int] = {}  # member -> token of the disk read in flight for it

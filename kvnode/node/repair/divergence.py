@@ -18,8 +18,8 @@ If a quorum agrees with the follower, the leader resyncs instead. It does not tr
 the wrong one. If neither has a quorum, nothing is truncated and the verdict names the members that are missing.
 
 To resync, a node durably becomes a non-voter, truncates its log after the last common record (keeping a copy in
-discarded/), reopens the log, and rejoins like a node with an empty data directory (voter_admission.py). If the logs
-diverge before the start of either one, the node drops its whole log and fetches a checkpoint.
+discarded/), reopens the log, and rejoins like a node with an empty data directory (node/cluster/voter_admission.py). If
+the logs diverge before the start of either one, the node drops its whole log and fetches a checkpoint.
 
 Safety: A node may resync at any time, although it drops acknowledged entries that commits may depend on. Like a member
 that lost its disk, it neither votes nor counts toward a quorum until it has caught up to the commit index of a leader

@@ -50,7 +50,7 @@ class Fetch:
 
 @dataclass(frozen=True, slots=True)
 class Fetched:
-    """The reply to a Fetch: either durable `records`, or `why` there are none (see disk_ops.py).
+    """The reply to a Fetch: either durable `records`, or `why` there are none (see node/disk/disk_ops.py).
 
     `leads` means that the sender is the leader and has committed an entry in its term, so any entry that it lacks is
     uncommitted."""

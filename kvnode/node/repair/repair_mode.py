@@ -8,8 +8,8 @@ can still read, so two nodes with corruption in different places can repair each
 
 Safety: If a leader that has committed in its term has no records that chain on both sides, this node's records at the
 gap were never committed. The node then truncates its log at the gap, and must resync from a leader before it votes
-again (voter_admission.py). Acting on a stale leader's answer causes an unnecessary resync but is still safe, because a
-non-voter does not count toward any quorum.
+again (node/cluster/voter_admission.py). Acting on a stale leader's answer causes an unnecessary resync but is still
+safe, because a non-voter does not count toward any quorum.
 
 A peer with an uncommitted suffix from an old term can supply records that chain to the start of the gap but not to its
 end. If a partly filled gap cannot be completed, the repair therefore restarts without the peers that supplied those

@@ -38,7 +38,7 @@ SLOW_SCRIPT_S: Final = 0.02
 class Executor:
     """After `run`, the following describe the commands that ran and why the next one did not.
 
-    `has_read`: they accessed the key space, which even an error reply can reveal. `wrote`: they added to the open
+    `has_read`: they accessed the keyspace, which even an error reply can reveal. `wrote`: they added to the open
     batch. `is_full`: that batch must be proposed. `is_stuck`: the next command must wait, because too much of the log
     is uncommitted, too many replies are held, or it raised NotYet. `takes_long`: it must run in slices, or wait for
     memory. `is_cut_short`: the forwarded request must end here (see UNLOGGED_BYTES_MAX). `written`: the number of

@@ -22,8 +22,8 @@ from kvnode.node.peers.peers import Peers
 from kvnode.node.service.node_commands import NodeCommands
 from kvnode.node.service.reads import Reads
 from kvnode.node.service.transactions import Transactions
+from kvnode.node.service.wait_command import Waits
 from kvnode.node.service.waiters import Waiters
-from kvnode.node.service.waits import Waits
 from kvnode.node.sessions.intake import SHORT_BYTES
 from kvnode.node.sessions.session import Command, RequestBatch, Session
 from kvnode.node.sessions.sessions import Sessions

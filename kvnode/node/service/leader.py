@@ -21,8 +21,8 @@ from kvnode.node.service.executor import NEVER, Executor
 from kvnode.node.service.node_commands import NodeCommands
 from kvnode.node.service.reads import Reads
 from kvnode.node.service.transactions import Transactions
+from kvnode.node.service.wait_command import Waits
 from kvnode.node.service.waiters import Waiters
-from kvnode.node.service.waits import Waits
 from kvnode.node.sessions.session import (
     REPLY_BYTES_MAX,
     SLICE_COST,

@@ -4,7 +4,7 @@ The leader evaluates ordinary reads on arrival, and they wait here only for a Re
 those on a follower or of the whole keyspace, are deferred. They are evaluated once Raft has confirmed their ticket and
 the seq that it returned has been applied.
 
-Safety: Deferred reads see the live key space, which on the leader includes uncommitted writes. Their replies wait until
+Safety: Deferred reads see the live keyspace, which on the leader includes uncommitted writes. Their replies wait until
 those are committed, even after READONLY. After a rollback, the reads run again.
 """
 

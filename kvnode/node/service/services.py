@@ -27,8 +27,8 @@ from kvnode.node.service.reads import Reads
 from kvnode.node.service.receipts import Receipts
 from kvnode.node.service.scheduler import Scheduler
 from kvnode.node.service.transactions import Transactions
+from kvnode.node.service.wait_command import Waits
 from kvnode.node.service.waiters import Waiters
-from kvnode.node.service.waits import Waits
 from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import Sessions
 

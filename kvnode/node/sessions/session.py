@@ -160,7 +160,7 @@ class PendingReply:
     is_deferred = False
     """Whether the commands are reads that `Reads` evaluates, rather than the leader on arrival."""
     is_detached = False
-    """Whether the long read in progress no longer accesses the live key space."""
+    """Whether the long read in progress no longer accesses the live keyspace."""
     is_joined = False
     """Whether `replies` holds the replies to several forwarded commands as one element."""
     read_seq = 0

@@ -32,7 +32,8 @@ class TlsTransport:
     `on_tls_established` and `on_tls_failed(error)` report the outcome. The owner is backed up while the socket's
     transport is, and while there is a backlog of plaintext.
 
-    Safety: An SSL object is not thread-safe. The pulse thread writes only while it holds `links_lock` (pulse.py).
+    Safety: An SSL object is not thread-safe. The pulse thread writes only while it holds `links_lock`
+    (runtime/pulse.py).
     """
 
     def __init__(

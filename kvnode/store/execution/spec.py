@@ -29,7 +29,7 @@ def is_scalar(reply: object) -> bool:
 
 
 class Kind(Enum):
-    SESSION = "session"  # answered by the node, without the key space
+    SESSION = "session"  # answered by the node, without the keyspace
     READ = "read"
     WRITE = "write"
 
@@ -68,7 +68,7 @@ class CommandSpec:
     internal_name: bytes = b""  # Only nodes send the command, under this name.
     grows: bool = False  # It may increase memory usage (Redis's `denyoom`).
     frees: bool = False  # It only deletes data, so it is accepted when the disk is full.
-    whole: bool = False  # It reads the whole key space.
+    whole: bool = False  # It reads the whole keyspace.
     lists_keys: bool = False
     """Safety: It runs after expired keys have been deleted, because it may neither return nor hide one."""
     splits: bool | Callable[[Any, list[bytes]], LongCommand] = False
@@ -86,11 +86,11 @@ class CommandSpec:
     no_multi: bool = False  # MULTI refuses it for another reason.
     not_queued: bool = False  # It runs immediately inside MULTI.
     controls_transaction: bool = False  # It is handled by node/service/transactions.py.
-    waits_for_replicas: bool = False  # It is handled by the leader, in node/service/waits.py.
+    waits_for_replicas: bool = False  # It is handled by the leader, in node/service/wait_command.py.
 
     @property
     def is_local(self) -> bool:
-        """Whether any node can handle the command without the leader or the key space."""
+        """Whether any node can handle the command without the leader or the keyspace."""
         return self.kind is Kind.SESSION and not self.waits_for_replicas
 
     def keys_of(self, args: list[bytes]) -> list[bytes]:

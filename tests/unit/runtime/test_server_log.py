@@ -6,7 +6,7 @@ import io
 
 import pytest
 
-from kvnode.runtime.operator_log import _Lines
+from kvnode.runtime.server_log import _Lines
 
 pytestmark = pytest.mark.system
 

@@ -13,7 +13,7 @@ PRELUDE = """
 import asyncio, sys, threading, time
 from itertools import repeat
 from kvnode.runtime import watchdog
-from kvnode.runtime.operator_log import make_logger
+from kvnode.runtime.server_log import make_logger
 
 watchdog.TURN_S_MAX = 1
 

@@ -78,4 +78,4 @@ FIELD_RULES: Final[dict[str, Rule]] = {
     "responsive": some(is_a(bool)),
     "events": some(lambda row: type(row) is list and _is_event(row[:EVENT_FIELDS]), most=EVENTS_MAX),
 }
-"""The rules for the fields that need more than a type check or an integer range (see wire.py)."""
+"""The rules for the fields that need more than a type check or an integer range (see node/peers/wire.py)."""

@@ -1,6 +1,6 @@
-"""Reads of the whole key space. They run in slices, so they block neither the node nor writes.
+"""Reads of the whole keyspace. They run in slices, so they block neither the node nor writes.
 
-KEYS and RANGE read a snapshot in key order. SCAN reads the live keys, in the order of scan_order.py.
+KEYS and RANGE read a snapshot in key order. SCAN reads the live keys, in the order of store/scan_order.py.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Unions, intersections and differences of sets.
 
-The computations need a view that does not change: a snapshot, or the key space during a write. They look a set up again
+The computations need a view that does not change: a snapshot, or the keyspace during a write. They look a set up again
 after each yield, because a snapshot switches to a copy when the set changes.
 """
 
