@@ -70,7 +70,7 @@ FORBIDDEN = {
 
 
 def imports(source: str) -> Iterator[str]:
-    """The full name of everything that is imported anywhere in `source`."""
+    """Yield the full name of everything that is imported anywhere in `source`."""
     for statement in ast.walk(ast.parse(source)):
         if isinstance(statement, ast.Import):
             yield from (alias.name for alias in statement.names)
@@ -86,13 +86,13 @@ def imports(source: str) -> Iterator[str]:
 
 
 def part_of(name: str) -> str:
-    """The part of kvnode that a dotted name belongs to; what is none of its modules is in kvnode/__init__.py."""
+    """Return the package or top-level module that a dotted name belongs to. The default is kvnode/__init__.py."""
     second = name.split(".")[1] if "." in name else "__init__"
     return second if second in RANKS else "__init__"
 
 
 def violations(part: str, source: str) -> list[str]:
-    """The imports that a module of this part of kvnode must not have."""
+    """Return the imports that a module of this part of kvnode must not have."""
     bad = []
     for name in imports(source):
         package = name.split(".")[0]
@@ -145,7 +145,7 @@ def test_a_forbidden_import_is_noticed(part: str, line: str) -> None:
 
 
 def graph(sources: dict[str, str]) -> dict[str, set[str]]:
-    """Module -> the modules that it imports, of those in `sources` (dotted name -> text)."""
+    """Map each module to those that it imports. `sources` maps dotted names to source text."""
     found: dict[str, set[str]] = {}
     for module, source in sources.items():
         found[module] = set()
@@ -239,7 +239,7 @@ def typed_lines() -> list[str]:
 
 
 def calls_of(program: str) -> list[list[str]]:
-    """The words after `program` wherever it is called, up to the end of the call."""
+    """Return the arguments of each call of `program` in the manual."""
     pattern = re.compile(rf"(?:^|[\s/]){program} ([^|;#&>]*)")
     return [match[1].split() for line in typed_lines() for match in pattern.finditer(line)]
 
@@ -329,7 +329,7 @@ def test_what_the_architecture_pages_name_is_there(page: str) -> None:
 
 
 def test_what_inherits_from_compiled_classes_is_compiled() -> None:
-    """mypyc's classes refuse to be inherited from by interpreted ones, and only when one of these is made."""
+    """An interpreted subclass of a compiled class fails, but only when it is instantiated."""
     compiled = compiled_modules()
     assert "kvnode.node.node" in compiled
     for found in pkgutil.walk_packages(kvnode.__path__, "kvnode."):
