@@ -68,7 +68,7 @@ LOADED_FINGERPRINT: Final = _fingerprint()
 
 
 class CheckpointProcess:
-    """Runs each MakeCheckpoint operation in a child process. A Worker thread (runtime/disk/disk.py) calls it and waits."""
+    """Runs each MakeCheckpoint in a child process. A Worker thread (runtime/disk/disk.py) calls it and waits."""
 
     pause_s: float | None = None
     rest_s = 0.0

@@ -1,7 +1,7 @@
 """Keys, values and the commands on them. This package is deterministic: it has no clock, disk or network.
 
 commands/       the handlers, by Redis group
-execution/      what handlers build on: declarations, argument parsing, blocking and long commands (store/execution/slicing.py)
+execution/      what handlers build on: declarations, argument parsing, blocking and long commands (slicing.py)
 types/          the value types: their log entries, dumps and digests
 
 command_table   finds the declaration for a request

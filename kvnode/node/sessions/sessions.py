@@ -170,7 +170,7 @@ class Sessions:
             self.enqueue(session)
 
     def extend_deadlines(self, ms: float) -> None:
-        """Give all requests `ms` more time, which they have spent waiting for one long command (see node/long_turns.py)."""
+        """Give all requests `ms` more time, which they have spent waiting for one long command (node/long_turns.py)."""
         self.extended_ms += ms
         latest_ms = self.turn.now_ms + self.config.request_timeout_ms  # A request may have arrived during that time.
         self.had_leader_ms = min(self.had_leader_ms + ms, self.turn.now_ms)
