@@ -30,7 +30,7 @@ EXCLUDED_TESTS = (
     "tests/cluster/manual/test_security_manual.py",
     "tests/fault_matrix/test_network.py::test_n03_",
     "tests/fault_matrix/test_one_fault.py",
-    "tests/torture/test_torture.py::test_every_fault_happens_and_heals",
+    "tests/torture/test_torture.py::test_cluster_recovers_from_every_kind_of_fault",
     # These compare Redis and etcd with their own guarantees, under faults whose timing is random.
     "tests/benchmarks/",
     "tests/torture/control/",

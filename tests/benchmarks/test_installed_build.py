@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.support.cluster.harness import ROOT, is_installed_as_it_stands
+from tests.support.cluster.harness import ROOT, is_build_current
 
 PROGRAM = """
 import inspect
@@ -18,7 +18,7 @@ print(inspect.getfile(KeySpace), in_new_process(inspect.getfile, KeySpace), sep=
 
 
 def test_the_store_is_compiled_although_the_benchmarks_run_in_the_checkout():
-    if not is_installed_as_it_stands():
+    if not is_build_current():
         pytest.skip("the compiled build is missing or outdated")
     files = subprocess.check_output([sys.executable, "-c", PROGRAM], cwd=ROOT, text=True).splitlines()
     assert [file.endswith(".so") for file in files] == [True, True], files

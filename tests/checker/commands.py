@@ -1,9 +1,9 @@
 """Generates valid commands from the command table, and mutations of them (extra argument, other case, unknown name).
 
-    speech = Speech(Random(1), b"mine.")
-    speech.right()                          [b"SET", b"mine.k1", b"mine.7", b"NX"]
-    speech.wrong([b"SET", b"mine.k1"])      [b"SEX", b"mine.k1"]
-    speech.written(command)                 encoded as an array or as an inline command
+    generator = CommandGenerator(Random(1), b"mine.")
+    generator.valid()                          [b"SET", b"mine.k1", b"mine.7", b"NX"]
+    generator.mutate([b"SET", b"mine.k1"])     [b"SEX", b"mine.k1"]
+    generator.encode(command)                  encoded as an array or as an inline command
 
 Except for a few unusual arguments, every key, and every argument that a mutation could turn into a key, starts with the
 given prefix.
@@ -92,7 +92,7 @@ EMPTY_REQUESTS = (b"\r\n", b"\n", b"*0\r\n", b"*-1\r\n")
 """The node ignores these."""
 
 
-class Speech:
+class CommandGenerator:
     def __init__(self, random: Random, prefix: bytes) -> None:
         self.prefix = prefix
         self._random = random
@@ -104,7 +104,7 @@ class Speech:
         self._words += 1
         return b"%b%d" % (self.prefix, self._words)
 
-    def right(self, row: CommandSpec | None = None) -> list[bytes]:
+    def valid(self, row: CommandSpec | None = None) -> list[bytes]:
         """Return a command that follows the syntax of `row`, or of a random command."""
         row = row or self._random.choice(ROWS)
         command = row.name.encode().split(b"|")
@@ -154,7 +154,7 @@ class Speech:
             return [*token, random.choice((*PATTERNS, self.prefix + b"*"))]
         return [*token, random.choice((b"5", self.word()))]
 
-    def wrong(self, command: Sequence[bytes]) -> list[bytes]:
+    def mutate(self, command: Sequence[bytes]) -> list[bytes]:
         """Return a randomly mutated command, which may still be valid."""
         random = self._random
         words = list(command)
@@ -177,7 +177,7 @@ class Speech:
             words[at] = random.choice(UNUSUAL)
         return words
 
-    def written(self, command: Sequence[bytes]) -> bytes:
+    def encode(self, command: Sequence[bytes]) -> bytes:
         """Encode a command as a RESP array or, occasionally, inline."""
         random = self._random
         before = random.choice(EMPTY_REQUESTS) if random.random() < 0.02 else b""
@@ -186,7 +186,7 @@ class Speech:
         packed: bytes = pack_command(tuple(command))  # type: ignore[arg-type]
         return before + packed
 
-    def damaged(self, data: bytes) -> bytes:
+    def break_framing(self, data: bytes) -> bytes:
         """Break the framing of encoded requests at a random point."""
         random = self._random
         if random.random() < 0.5:

@@ -47,7 +47,7 @@ from kvnode.store.execution.spec import CommandSpec, Kind
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
 from kvnode.store.running import evaluation_of
-from tests.checker.commands import Speech
+from tests.checker.commands import CommandGenerator
 from tests.checker.multi_state import ANY_ERROR, MultiState
 
 NOT_APPLIED = ("CLUSTERDOWN ", "LOADING ", "MISCONF ", "ERR max number of clients")
@@ -148,7 +148,7 @@ class Conversation:
         self._evaluation.scripts = Scripts(SCRIPT_MS_MAX, SCRIPT_BYTES_MAX, lambda: 0.0)
         self._multi = MultiState()
         self._key_generation = 0
-        self._speech = Speech(random, b"%b0." % prefix)
+        self._generator = CommandGenerator(random, b"%b0." % prefix)
         self._last: list[bytes] = []
         self._is_multi_aborted = self._has_just_blocked = self._is_unpredictable = False
         self._is_silent = self._skips = self._reads_locally = self._reports_seq = False
@@ -160,19 +160,19 @@ class Conversation:
 
     def generate(self, commands_max: int) -> bytes:
         """Return up to `commands_max` encoded commands. Report them with `sent` once they are sent."""
-        random, speech = self._random, self._speech
+        random, generator = self._random, self._generator
         commands = [self._command() for _ in range(random.randint(1, commands_max))]
-        data = b"".join(map(speech.written, commands))
+        data = b"".join(map(generator.encode, commands))
         # Broken framing could give a blocking command another command's argument as its timeout.
-        return speech.damaged(data) if random.random() < 0.02 and not any(map(_blocks, commands)) else data
+        return generator.break_framing(data) if random.random() < 0.02 and not any(map(_blocks, commands)) else data
 
     def _command(self) -> list[bytes]:
         """Return a random command that does not interfere with other clients."""
-        random, speech = self._random, self._speech
+        random, generator = self._random, self._generator
         while True:
-            command = self._last if self._last and random.random() < 0.3 else speech.right()
+            command = self._last if self._last and random.random() < 0.3 else generator.valid()
             if random.random() < 0.4:
-                command = speech.wrong(command)
+                command = generator.mutate(command)
             if self._is_harmless(command):
                 self._last = command
                 return command
@@ -310,11 +310,11 @@ class Conversation:
         if asked.may_write and any(map(self._is_known, asked.runs)):
             self._last = []
             self._key_generation += 1
-            self._speech = Speech(self._random, b"%b%d." % (self._prefix, self._key_generation))
+            self._generator = CommandGenerator(self._random, b"%b%d." % (self._prefix, self._key_generation))
 
     def _is_known(self, command: list[bytes]) -> bool:
         """Whether the command uses no abandoned key."""
-        known = self._speech.prefix
+        known = self._generator.prefix
         return all(word.startswith(known) for word in command if word.startswith(self._prefix))
 
     def _expected(self, asked: PendingRequest) -> Any:

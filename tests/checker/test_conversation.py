@@ -10,7 +10,7 @@ import pytest
 from kvnode.store.execution.spec import CommandSpec
 from kvnode.store.execution.syntax import Arg
 from kvnode.store.limits import Limits
-from tests.checker.commands import PROTOCOL_ERRORS, ROWS, Speech
+from tests.checker.commands import PROTOCOL_ERRORS, ROWS, CommandGenerator
 from tests.checker.conversation import Conversation, UnexpectedReply
 from tests.support.small_cluster import Client, Cluster, led_by
 
@@ -73,7 +73,7 @@ def make_conversation(random: Random | None = None, prefix: bytes = b"mine.") ->
 
 @pytest.mark.parametrize("member", ["A", "B"])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_nodes_answer_whatever_is_said(member: str, seed: int) -> None:
+def test_model_accepts_node_replies_to_fuzzed_input(member: str, seed: int) -> None:
     random = Random(f"{member} {seed}")
     cluster = make_cluster()
     for number in range(8):
@@ -97,7 +97,7 @@ def test_nodes_answer_whatever_is_said(member: str, seed: int) -> None:
 
 def ask(cluster: Cluster, client: Client, row: CommandSpec, command: list[bytes]) -> object:
     """Create every key with the type that the command needs, run the command and return its reply."""
-    keys = Speech(Random(1), b"mine.").keys
+    keys = CommandGenerator(Random(1), b"mine.").keys
     client.ask([b"DEL", *keys])
     group = "list" if row.name.startswith("SORT") else row.group
     for name, *arguments in CREATE.get(group, CREATE["string"]):
@@ -113,20 +113,20 @@ def ask(cluster: Cluster, client: Client, row: CommandSpec, command: list[bytes]
 @pytest.mark.parametrize(
     "row", [row for row in ROWS if row.name not in CLOSING + NOT_ONE_REPLY], ids=lambda row: row.name
 )
-def test_what_is_as_its_row_says_is_no_error_and_what_is_not_is_one(row: CommandSpec) -> None:
+def test_valid_commands_succeed_and_invalid_ones_fail(row: CommandSpec) -> None:
     cluster = make_cluster()
-    speech = Speech(Random(row.name), b"mine.")
+    generator = CommandGenerator(Random(row.name), b"mine.")
     name = row.name.encode().split(b"|")
     for client in map(cluster.client, "AB"):
         for _ in range(5):
-            command = speech.right(row)
+            command = generator.valid(row)
             reply = ask(cluster, client, row, command)
             client.ask("RESET")
             assert not is_error(reply) or (row.name in REFUSED and REFUSED[row.name] in str(reply)), (command, reply)
         wrong = [[*name[:-1], b"X" * len(name[-1]), *command[len(name) :]]]
         wrong += [[*command, b"more"]] * (row.arity > 0)
         wrong += [command[:-1]] * (row.arity > len(name))
-        wrong += [speech.right(without_integers(row))] * any(map(is_number, row.arguments))
+        wrong += [generator.valid(without_integers(row))] * any(map(is_number, row.arguments))
         for command in wrong:
             assert is_error(ask(cluster, client, row, command)), command
 
@@ -164,14 +164,14 @@ def without_integers(row: CommandSpec) -> CommandSpec:
         ("READONLY\r\nGET mine.0.a\r\n", "+OK\r\n-ERR no\r\n", "no error"),
     ],
 )
-def test_another_answer_is_noticed(sent: str, received: str, why: str) -> None:
+def test_wrong_reply_is_detected(sent: str, received: str, why: str) -> None:
     conversation = make_conversation()
     conversation.sent(sent.encode())
     with pytest.raises(UnexpectedReply, match=why):
         conversation.received(received.encode())
 
 
-def test_a_connection_ends_for_a_reason_and_after_all_replies() -> None:
+def test_unexplained_or_premature_close_is_detected() -> None:
     for sent, received in (
         ("PING\r\n", ""),
         ("PING\r\n", "+PONG\r\n"),
@@ -194,14 +194,14 @@ def test_only_a_blocking_command_that_has_started_may_end_the_connection() -> No
     conversation.closed()
 
 
-def test_what_is_in_doubt_is_not_judged() -> None:
+def test_values_are_not_checked_after_an_unknown_outcome() -> None:
     conversation = make_conversation()
     conversation.sent(b"SET mine.0.a 1\r\nGET mine.0.a\r\nGET mine.0.a\r\n")
     conversation.received(b"-UNKNOWN x\r\n$-1\r\n$1\r\n1\r\n")
     assert not conversation.due()
 
 
-def test_what_others_have_made_of_a_word_is_theirs() -> None:
+def test_keys_without_the_fuzzers_prefix_may_hold_anything() -> None:
     """Broken framing can turn any argument into a key, which another fuzzer may have written."""
     conversation = make_conversation()
     conversation.sent(b"STRLEN +1\r\nGET +1\r\nCOPY +1 mine.0.a\r\nGET mine.0.a\r\n")
@@ -223,7 +223,7 @@ def test_a_transaction_in_which_a_command_was_refused_does_nothing() -> None:
 
 
 @pytest.mark.parametrize("fault", PROTOCOL_ERRORS)
-def test_a_fault_is_one(fault: bytes) -> None:
+def test_each_protocol_error_ends_the_conversation(fault: bytes) -> None:
     conversation = make_conversation()
     conversation.sent(fault)
     conversation.sent(b"PING\r\n")

@@ -41,13 +41,13 @@ def operations(draw: st.DrawFn) -> Operation:
 
 
 @given(st.lists(operations(), max_size=5))
-def test_a_file_gives_back_what_was_written(written: history.History) -> None:
+def test_history_file_round_trips(written: history.History) -> None:
     file = io.StringIO()
     history.write(written, file)
     assert list(history.read(file.getvalue().splitlines())) == written
 
 
-def test_the_file_is_the_one_of_the_docstring() -> None:
+def test_file_format_matches_the_docstring() -> None:
     assert history.__doc__ is not None
     text = " ".join(line.strip() for line in history.__doc__.splitlines())
     (line,) = re.findall(r"\{\"process.*?\}", text)
@@ -58,7 +58,7 @@ def test_the_file_is_the_one_of_the_docstring() -> None:
     assert file.getvalue() == line + "\n"
 
 
-def test_the_recorder_writes_down_what_happens() -> None:
+def test_recorder_records_each_kind_of_outcome() -> None:
     recorder = Recorder(count().__next__)
     one, two, three, four, five = (recorder.invoke(process, "GET", b"k") for process in range(5))
     recorder.answer(two, [b"v", None], seq=7)
@@ -94,7 +94,7 @@ def frequent_thread_switches() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("frequent_thread_switches")
-def test_it_can_be_read_while_threads_write() -> None:
+def test_history_can_be_read_while_threads_record() -> None:
     recorder, is_over = Recorder(count().__next__), Event()
 
     def write() -> None:
@@ -118,12 +118,12 @@ def test_it_can_be_read_while_threads_write() -> None:
 @pytest.mark.parametrize(
     "text", ["CLUSTERDOWN ", "EXECABORT ", "LOADING ", "MISCONF ", "ERR max number of clients reached", "UNKNOWN "]
 )
-def test_the_texts_are_those_of_the_product(text: str) -> None:
+def test_classified_error_prefixes_exist_in_kvnode(text: str) -> None:
     sources = Path(kvnode.__file__).parent.rglob("*.py")
     assert any(f'"{text}' in path.read_text() for path in sources)
     assert status_of_error(text) is (UNKNOWN if text == "UNKNOWN " else FAIL)
 
 
-def test_other_errors_are_answers() -> None:
+def test_other_errors_count_as_results() -> None:
     assert status_of_error("ERR UNKNOWN ") is OK
     assert status_of_error("WRONGTYPE") is OK

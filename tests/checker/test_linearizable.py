@@ -55,20 +55,20 @@ def operations(draw: st.DrawFn, keys: list[bytes]) -> Operation:
 
 @settings(max_examples=400)
 @given(st.lists(operations([b"a"]), max_size=5))
-def test_one_key_by_definition(history: History) -> None:
+def test_agrees_with_brute_force_on_one_key(history: History) -> None:
     assert check(history).is_linearizable == is_linearizable(history, Keys([b"a"]))
 
 
 @settings(max_examples=200)
 @given(st.lists(operations([b"a", b"b"]), max_size=5))
-def test_two_keys_by_definition(history: History) -> None:
+def test_agrees_with_brute_force_on_two_keys(history: History) -> None:
     """This also shows that checking independent keys separately does not change the verdict."""
     assert check(history).is_linearizable == is_linearizable(history, Keys([b"a", b"b"]))
 
 
 @settings(max_examples=200)
 @given(st.integers(0, 10**6), st.data())
-def test_nearly_right_by_definition(seed: int, data: st.DataObject) -> None:
+def test_agrees_with_brute_force_on_nearly_valid_histories(seed: int, data: st.DataObject) -> None:
     """Fully random histories usually fail at once, so this alters one read in a valid history."""
     history, _ = simulate(Random(seed), Registers(width=1, mixed=True).next, 3, 6, unknown=0.2)
     reads = [number for number, each in enumerate(history) if each.status is OK and each.kind in ("GET", "GETSET")]
@@ -79,7 +79,7 @@ def test_nearly_right_by_definition(seed: int, data: st.DataObject) -> None:
     assert check(history).is_linearizable == is_linearizable(history, Keys([history[0].key]))
 
 
-def test_nothing_is_linearizable() -> None:
+def test_empty_history_is_linearizable() -> None:
     assert check([]).is_linearizable
 
 
@@ -112,7 +112,7 @@ def test_equal_times_are_concurrent() -> None:
     assert not check([write, read._replace(invoked=5.1)]).is_linearizable
 
 
-def test_operations_on_several_keys_tie_them() -> None:
+def test_keys_of_a_multi_key_operation_are_checked_together() -> None:
     """Each key alone is linearizable, but the read sees only a part of the second MSET."""
     history = [
         op("MSET", (b"a", b"b"), (b"1", b"1"), b"OK", at=(0, 9)),
@@ -130,7 +130,7 @@ def hard_history() -> History:
     return [*writes, op("GET", b"k", None, b"0", at=(2, 3)), op("GET", b"k", None, b"1", at=(4, 5))]
 
 
-def test_it_gives_up_after_so_many_steps_and_so_long() -> None:
+def test_search_stops_at_its_step_and_time_limits() -> None:
     assert check(hard_history(), steps_max=2000).outcome is Outcome.UNDECIDED
     seconds = count(step=10)
     verdict = check(hard_history(), seconds_max=5, clock=lambda: next(seconds))
@@ -139,17 +139,17 @@ def test_it_gives_up_after_so_many_steps_and_so_long() -> None:
     assert check(hard_history()).outcome is Outcome.NOT_LINEARIZABLE
 
 
-def test_a_part_that_is_wrong_decides_even_if_another_is_undecided() -> None:
+def test_violation_takes_precedence_over_an_undecided_partition() -> None:
     wrong = [op("GET", b"other", None, b"1")]
     assert check([*hard_history(), *wrong], steps_max=2000).outcome is Outcome.NOT_LINEARIZABLE
 
 
-def test_a_thousand_levels_need_no_recursion() -> None:
+def test_long_history_does_not_overflow_the_stack() -> None:
     history = [op("APPEND", b"k", b"x", number + 1, at=(2 * number, 2 * number + 1)) for number in range(3000)]
     assert check(history).is_linearizable
 
 
-def test_what_is_wrong_is_explained() -> None:
+def test_verdict_explains_the_violation() -> None:
     history = [
         op("SET", b"k", b"1", b"OK", at=(0, 1)),
         op("SET", b"k", b"2", b"OK", at=(2, 3)),

@@ -53,7 +53,7 @@ def result_of(reply: Any) -> Any:
 
 @settings(max_examples=400)
 @given(st.lists(requests(), max_size=12))
-def test_as_the_product(commands: list[tuple[str, Any, Any]]) -> None:
+def test_models_agree_with_the_store(commands: list[tuple[str, Any, Any]]) -> None:
     keyspace = KeySpace()
     state: dict[bytes, bytes] = {}
     for kind, key, argument in commands:
@@ -87,7 +87,7 @@ SWAP = (("GET", b"a", None), ("SET", b"a", b"2"), ("GET", b"a", None), ("DEL", (
     [((), (b"1", b"OK", b"2", 0), {b"a": b"2"}), (((b"a", b"1"),), (b"1", b"OK", b"2", 0), {b"a": b"2"}),
      (((b"a", b"0"),), None, {})],
 )  # fmt: skip
-def test_a_transaction_sees_what_it_has_done_and_does_nothing_after_a_change(
+def test_transaction_reads_its_own_writes_and_aborts_if_a_watched_key_changed(
     watched: Any, result: Any, changes: Any
 ) -> None:
     operation = Operation(0, "EXEC", (b"a", b"b"), (watched, SWAP), 0, 1, OK, result)
@@ -95,7 +95,7 @@ def test_a_transaction_sees_what_it_has_done_and_does_nothing_after_a_change(
     assert may_write(operation) == bool(changes)
 
 
-def test_transactions_are_held_against_an_order_of_all() -> None:
+def test_conflicting_transactions_are_not_linearizable() -> None:
     """Both transactions saw the key missing and set it, so one of them was not isolated."""
     swap = ((b"a", None),), (("SET", b"a", b"1"),)
     one = Operation(0, "EXEC", (b"a",), swap, 0, 5, OK, (b"OK",))

@@ -68,7 +68,7 @@ def _outcome(status: Status, kind: str, value: Any) -> tuple[Status, Any]:
 
 
 @pytest.mark.parametrize("name", VERDICTS)
-def test_the_verdict_is_the_known_one(name: str) -> None:
+def test_recorded_history_gets_its_known_verdict(name: str) -> None:
     text = RECORDED[name]
     is_jepsen = name.startswith("jepsen")
     history = history_of(jepsen_events(text) if is_jepsen else porcupine_events(text))

@@ -42,14 +42,14 @@ def histories(draw: st.DrawFn, size_max: int) -> History:
 
 @settings(max_examples=300)
 @given(histories(6))
-def test_by_definition(history: History) -> None:
+def test_agrees_with_brute_force(history: History) -> None:
     history = [each._replace(result=b"OK") if each.kind == "SET" and each.status is OK else each for each in history]
     assert check(history).is_linearizable == is_linearizable(history, Keys([b"k"]))
 
 
 @settings(max_examples=300)
 @given(histories(12))
-def test_as_the_black_box(history: History) -> None:
+def test_agrees_with_the_general_checker(history: History) -> None:
     history = [each._replace(result=b"OK") if each.kind == "SET" and each.status is OK else each for each in history]
     assert check(history).is_linearizable == linearizable.check(history).is_linearizable
 
@@ -67,7 +67,7 @@ FAULTS = {
 
 
 @pytest.mark.parametrize("text", FAULTS)
-def test_faults_are_told(text: str) -> None:
+def test_violations_are_described(text: str) -> None:
     verdict = check(FAULTS[text])
     assert text in verdict.text
 
@@ -86,6 +86,6 @@ def test_an_unknown_write_counts_once_it_was_seen() -> None:
         [wrote(b"1", 0, 1)._replace(argument=(b"1", b"NX"))],
     ],
 )
-def test_it_refuses_what_it_can_not_judge(history: History) -> None:
+def test_unsupported_history_is_refused(history: History) -> None:
     with pytest.raises(ValueError, match="SET"):
         check(history)

@@ -47,7 +47,7 @@ UPD_TWO = answered("UPD", b"2", b"OK", 3, (2, 3))
 READ_TWO = answered("GET", None, b"2", 3, (4, 5), process=2)
 
 
-def test_what_is_right_has_no_fault() -> None:
+def test_valid_history_has_no_violations() -> None:
     assert fault([SET_ONE, UPD_TWO, READ_TWO], ONE, TWO) == ""
     assert fault([]) == ""
 
@@ -124,7 +124,7 @@ def test_mutants_are_found(name: str) -> None:
     assert text in found
 
 
-def test_a_key_with_a_deadline_may_go_once_and_any_other_may_not() -> None:
+def test_only_a_key_with_a_ttl_may_expire_and_only_once() -> None:
     timed = answered("SET", (b"1", b"PX", b"100"), b"OK", 2, (0, 1))
     entry = "TX", (ONE, ("EXPIREAT", b"k", 100))
     gone = answered("GET", None, None, 3, (2, 3), process=2)
@@ -135,7 +135,7 @@ def test_a_key_with_a_deadline_may_go_once_and_any_other_may_not() -> None:
     assert not linearizable.check(with_deletions([SET_ONE, gone])).is_linearizable
 
 
-def test_an_unknown_transaction_may_leave_a_key_that_decides() -> None:
+def test_unknown_transaction_may_depend_on_a_key_that_it_does_not_change() -> None:
     commands = ("SETNX", b"k", b"2"), ("SET", b"other", b"3")
     transaction = Operation(9, "EXEC", (b"k", b"other"), ((), commands), 2, INF, UNKNOWN)
     assert fault([SET_ONE, transaction], ONE, ("SET", b"other", b"3")) == ""
@@ -149,7 +149,7 @@ def test_an_unknown_write_may_be_in_the_log_late_or_not_at_all() -> None:
     assert fault([late, SET_ONE, answered("UPD", b"3", b"OK", 3, (2, 3))], ONE, ("UPD", b"k", b"3"), TWO) == ""
 
 
-def test_unknown_writes_are_given_to_entries_so_that_all_have_one() -> None:
+def test_each_unclaimed_entry_is_matched_to_its_own_unknown_write() -> None:
     """Either write can explain the first entry, but only the SET the second. The order of trying must not matter."""
     four, five = ("SET", b"k", b"4"), ("SET", b"k", b"5")
     wrote = answered("SET", b"4", b"OK", 2, (0, 1))
@@ -177,12 +177,12 @@ def test_values_may_grow_within_an_entry() -> None:
     assert fault([answered("SET", b"12", b"OK", 2, (0, 1))], entry) == ""
 
 
-def test_entries_that_no_operation_makes_are_refused() -> None:
+def test_unsupported_entries_are_refused() -> None:
     with pytest.raises(ValueError, match="FLUSHALL"):
         fault([], ("FLUSHALL",))
 
 
-def test_only_the_first_faults_are_told() -> None:
+def test_number_of_reported_violations_is_limited() -> None:
     history = [answered("GET", None, b"1", 1, (at, at + 1)) for at in range(0, 100, 2)]
     assert len(Witness(history).faults([(1, ("NOOP",))])) == FAULTS_MAX
 
@@ -217,7 +217,7 @@ def future_reply(random: Random, history: History, log: Entries) -> None:
 
 @pytest.mark.parametrize("corrupt", [lost_write, doubled_write, failed_write, shared_seq, future_reply])
 @pytest.mark.parametrize("workload", [Registers, Counters, Bank])
-def test_spoilt_runs_are_found(
+def test_corrupted_histories_are_rejected(
     workload: Callable[[], Any], corrupt: Callable[[Random, History, Entries], None]
 ) -> None:
     for seed in range(30):
@@ -230,7 +230,7 @@ def test_spoilt_runs_are_found(
 
 @settings(max_examples=300)
 @given(st.integers(0, 10**6), st.data())
-def test_what_it_accepts_is_linearizable(seed: int, data: st.DataObject) -> None:
+def test_accepted_histories_are_linearizable(seed: int, data: st.DataObject) -> None:
     """Alter replies, seqs and times at random. If a witness is still found, the black-box checker must agree."""
     history, log = simulate(Random(seed), Registers(width=1, mixed=True).next, 3, 8, unknown=0.1)
     for _ in range(data.draw(st.integers(1, 3))):

@@ -110,7 +110,7 @@ def test_faults_are_found(workload: Workload, text: str, history: History) -> No
     assert any(text in fault for fault in workload.faults(history)), workload.faults(history)
 
 
-def test_what_is_right_has_no_fault() -> None:
+def test_valid_histories_pass_the_quick_checks() -> None:
     assert Lists().faults([*APPENDED, answered("GET", b"a;", (0, 3)), unanswered("APPEND", 0, b"c;")]) == []
     assert Counters().faults([unanswered("INCR", 0), answered("INCR", 2, (1, 2)), answered("GET", b"2", (3, 4))]) == []
     assert Bank().faults([MOVED, answered("MGET", (None,) * 3, (0, 1), None, ACCOUNTS)]) == []
@@ -120,7 +120,7 @@ def test_what_is_right_has_no_fault() -> None:
 
 
 @pytest.mark.parametrize("workload", [Registers(), Registers(mixed=True), Counters(), Lists(), Bank()])
-def test_keys_are_left_when_they_have_had_enough(workload: Workload) -> None:
+def test_keys_are_replaced_at_their_operation_limits(workload: Workload) -> None:
     random = Random(1)
     count: dict[Any, int] = {}
     unknown: dict[Any, int] = {}
@@ -139,7 +139,7 @@ def test_keys_are_left_when_they_have_had_enough(workload: Workload) -> None:
     assert KEYS == 5
 
 
-def test_a_key_with_a_deadline_is_set_once_and_then_looked_at() -> None:
+def test_expiring_key_is_set_once_and_then_only_read() -> None:
     timers, random = ExpiringKeys(width=3, tolerance_s=1), Random(1)
     kinds_by_key: dict[Any, list[str]] = {}
     for _ in range(500):
@@ -150,7 +150,7 @@ def test_a_key_with_a_deadline_is_set_once_and_then_looked_at() -> None:
 
 
 @pytest.mark.parametrize("workload", [Transfers(width=1), Bundles(width=1)])
-def test_transactions_one_after_the_other_keep_the_sum_and_have_values_of_their_own(workload: Transactions) -> None:
+def test_serial_transactions_preserve_the_sum_and_write_unique_values(workload: Transactions) -> None:
     random = Random(1)
     state: dict[bytes, bytes | None] = {}
     written: set[bytes] = set()

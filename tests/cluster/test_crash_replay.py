@@ -15,7 +15,7 @@ import re
 import pytest
 
 from tests.support.cluster.harness import Cluster, eventually
-from tests.support.cluster.load import Told, load
+from tests.support.cluster.load import WriteOutcomes, load
 from tests.support.cluster.recovery import check_everywhere, recovered_seq
 
 ROUNDS = int(os.environ.get("KVNODE_TEST_KILL_ROUNDS", "3"))
@@ -68,7 +68,7 @@ def test_restarted_node_that_missed_nothing_fetches_nothing(cluster: Cluster) ->
 def test_acknowledged_writes_survive_killing_all_nodes(cluster: Cluster) -> None:
     """Kill all nodes at a random moment, together or with one going first. Every round reuses the same logs."""
     rng = random.Random(os.environ.get("KVNODE_TEST_SEED", "kills"))
-    all_rounds = Told()
+    all_rounds = WriteOutcomes()
     for number in range(ROUNDS):
         with load(cluster, f"round{number}:", clients=2, pipeline=rng.choice((1, 1, 16))) as writers:
             writers.wait_for(rng.randrange(1, 600))

@@ -73,7 +73,7 @@ def call(line: str) -> str:
     return f"{operation} {'log' if path.endswith('.log') else path}"
 
 
-def test_calls_for_one_record(traced: tuple[str, dict[str, Counter[str]]]) -> None:
+def test_system_calls_per_record_stay_within_limits(traced: tuple[str, dict[str, Counter[str]]]) -> None:
     leader, calls = traced
     for id, counts in calls.items():
         at_most = AT_MOST["leader" if id == leader else "follower"]

@@ -103,7 +103,7 @@ def measured(name: str) -> dict[str, Counts]:
 
 
 @pytest.mark.parametrize("name", WORKLOADS)
-def test_what_a_pipeline_costs(name: str) -> None:
+def test_pipeline_costs_stay_within_limits(name: str) -> None:
     counts = measured(name)
     for cost in COSTS:
         if cost.workload == name:
@@ -111,7 +111,7 @@ def test_what_a_pipeline_costs(name: str) -> None:
             assert value <= cost.at_most, f"{cost.figure} at {cost.node} for {name}: {value}, {cost.reason}"
 
 
-def test_it_is_the_same_each_time() -> None:
+def test_counts_are_deterministic() -> None:
     assert measured("SET 16") == measured("SET 16")
 
 
@@ -122,7 +122,9 @@ def test_it_is_the_same_each_time() -> None:
         pytest.param(100_000, 2, id="new keys: a key and a value"),
     ],
 )
-def test_memory_that_a_command_leaves_behind(first: int, blocks: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_memory_retained_per_command_stays_within_limits(
+    first: int, blocks: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(tail, "TAIL_BYTES_MAX", 0)  # Exclude the fixed-size cache of recent records.
     cluster = led_by(LEADER)
     # Start above SPREAD_MIN keys, so that the dicts of the key space already exist.

@@ -1,6 +1,6 @@
 """A table of corrupt data directories and the expected result of starting a node on each.
 
-Every case starts from the log in damage_maker.py, which has 12 records in 3 segments, on a node that is a voter.
+Every case starts from the log in repairable_log.py, which has 12 records in 3 segments, on a node that is a voter.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from kvnode.log.mark import RecordEnd, encode_mark
 from kvnode.log.record import SegmentHeader, encode_header
 from kvnode.log.repair.survey import Outcome
 from kvnode.log.segment import segment_name
-from tests.crash.damage_maker import LOG, RECORDS, SEGMENTS, damaged_log, end_of, identity_of
-from tests.crash.log_maker import DIRECTORY, MEMBERS
-from tests.crash.memory_disk import MemoryDisk
+from tests.support.log.memory_disk import MemoryDisk
+from tests.support.log.memory_logs import DIRECTORY, MEMBERS
+from tests.support.log.repairable_log import LOG, RECORDS, SEGMENTS, copy_of_log, end_of, identity_of
 
 Corruption = Callable[[MemoryDisk], None]
 FIRST, SECOND, LAST = SEGMENTS
@@ -42,7 +42,7 @@ class Case:
 
 def voter_disk(*corruptions: Corruption) -> MemoryDisk:
     """Return a voter's disk with `corruptions` applied."""
-    disk = damaged_log()
+    disk = copy_of_log()
     disk.put(DIRECTORY / "identity", encode_identity(replace(identity_of(disk), may_vote=True)))
     disk.put(DIRECTORY / "ballot", encode_hard_state(HardState(3, "B")))
     for corrupt in corruptions:

@@ -21,10 +21,10 @@ from kvnode.log.identity import cluster_id, encode_identity
 from kvnode.log.incoming import find_part, receive, save_piece
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import Record
-from tests.crash.damage_maker import identity_of
-from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, end_of, make_log, open_memory, raws, segment_paths
-from tests.crash.memory_disk import MODELS, MemoryDisk, PowerCut
 from tests.support.forms import size
+from tests.support.log.memory_disk import MODELS, MemoryDisk, PowerFailure
+from tests.support.log.memory_logs import DIRECTORY, MEMBERS, chain, end_of, make_log, open_memory, raws, segment_paths
+from tests.support.log.repairable_log import identity_of
 
 RECORDS = chain(30)
 STATE = [("SET", b"key %02d" % number, b"value") for number in range(20)]
@@ -66,7 +66,7 @@ def crash_at_every_call(
         disk = make()
         disk.calls.clear()
         disk.stop_at = calls
-        with suppress(PowerCut):
+        with suppress(PowerFailure):
             work(disk)
             is_done = True
         found += [(disk.after_crash(model, calls), is_done, f"call {calls}, {model}") for model in MODELS]

@@ -18,9 +18,9 @@ from kvnode.log.mark import encode_mark
 from kvnode.log.record import Record
 from kvnode.log.repair.survey import Outcome
 from tests.crash.corruption_cases import CASES, LAST, Case, flip, put, voter_disk
-from tests.crash.damage_maker import LOG, RECORDS, end_of, heal, identity_of, look
-from tests.crash.log_maker import DIRECTORY, open_memory, raws
-from tests.crash.memory_disk import MemoryDisk
+from tests.support.log.memory_disk import MemoryDisk
+from tests.support.log.memory_logs import DIRECTORY, open_memory, raws
+from tests.support.log.repairable_log import LOG, RECORDS, end_of, identity_of, repair_gaps, survey_log
 
 
 @pytest.fixture(params=CASES)
@@ -48,14 +48,14 @@ def test_startup_has_the_expected_outcome(case: Case) -> None:
     outcome, seen = start(disk)
     assert outcome == case.outcome
     if outcome is Outcome.HEALS:
-        heal(disk)
+        repair_gaps(disk)
         outcome, seen = start(disk)
         assert outcome == case.then
     if outcome is Outcome.REFUSES:
         return
     assert raws(seen) == raws(RECORDS[: case.good])
     assert identity_of(disk).may_vote == (outcome is not Outcome.REJOINS)
-    found = look(disk)
+    found = survey_log(disk)
     assert (found.findings, found.outcome(3)) == ([], Outcome.STARTS), "the next start must find no problems"
 
 
@@ -64,7 +64,7 @@ def test_gap_above_the_marker_is_repaired_even_if_the_tail_is_torn() -> None:
     old_mark = put("mark", encode_mark(end_of(RECORDS[:1])))
     disk = voter_disk(old_mark, flip(2), put(LAST.name, bytes(LOG.file(LAST).data) + b"junk"))
     assert start(disk) == (Outcome.HEALS, [])
-    heal(disk)
+    repair_gaps(disk)
     outcome, seen = start(disk)
     assert (outcome, raws(seen)) == (Outcome.CUTS, raws(RECORDS))
 

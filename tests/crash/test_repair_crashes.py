@@ -16,19 +16,19 @@ from kvnode.log.hard_state import HardState
 from kvnode.log.record import Record
 from kvnode.log.repair.survey import Outcome
 from tests.crash.corruption_cases import CASES
-from tests.crash.damage_maker import (
+from tests.support.log.memory_disk import MemoryDisk, crashes
+from tests.support.log.memory_logs import DIRECTORY, open_memory, raws
+from tests.support.log.repairable_log import (
     RECORDS,
     end_of,
     hard_state_of,
-    heal,
     identity_of,
-    look,
     mark_of,
     missing,
     open_damaged,
+    repair_gaps,
+    survey_log,
 )
-from tests.crash.log_maker import DIRECTORY, open_memory, raws
-from tests.crash.memory_disk import MemoryDisk, crashes
 
 TRUNCATION_REASON = "never committed"
 GAP_CASES = {name: case for name, case in CASES.items() if case.outcome is Outcome.HEALS}
@@ -37,7 +37,7 @@ NON_VOTER_CASES = {name: case for name, case in CASES.items() if case.outcome is
 
 def lost_records(disk: MemoryDisk) -> set[int]:
     """Return the last seq of each record that can no longer be read."""
-    found = look(disk)
+    found = survey_log(disk)
     kept = {seq for run in found.layout.kept for seq in run.last_seqs}
     return {record.last_seq for record in RECORDS} - kept
 
@@ -48,7 +48,7 @@ def recover_and_repair(disk: MemoryDisk) -> list[Record]:
     with suppress(DamageError):
         open_memory(disk, seen=seen).log.close()
         return seen
-    heal(disk)
+    repair_gaps(disk)
     seen.clear()
     open_memory(disk, seen=seen).log.close()
     return seen
@@ -60,7 +60,7 @@ def test_gap_repair_survives_a_crash_at_any_point(name: str) -> None:
     lost = lost_records(case.make())
     is_fully_repaired = case.then is Outcome.STARTS
     count = 0
-    for disk, what in crashes(case.make(), heal):
+    for disk, what in crashes(case.make(), repair_gaps):
         assert lost_records(disk) <= lost, what
         seen = recover_and_repair(disk)
         assert raws(seen) == raws(RECORDS[: case.good]), what
@@ -77,8 +77,8 @@ def test_interrupted_repair_keeps_its_progress() -> None:
     """A large gap is repaired one segment at a time. Finished segments survive a crash."""
     case = GAP_CASES["two segments are missing"]
     sizes = set()
-    for disk, _ in crashes(case.make(), heal):
-        sizes |= {sum(len(missing(hole)) for hole in look(disk).holes)}
+    for disk, _ in crashes(case.make(), repair_gaps):
+        sizes |= {sum(len(missing(hole)) for hole in survey_log(disk).holes)}
     assert sizes == {11, 5, 0}
 
 
@@ -144,7 +144,7 @@ def test_marker_is_lowered_before_truncating_at_a_gap(name: str) -> None:
 def test_truncation_at_a_gap_survives_a_crash_at_any_point(name: str) -> None:
     """Wherever the crash occurs, the node ends up as a non-voter with exactly the records before the gap."""
     case = GAP_CASES[name]
-    before = look(case.make()).holes[0].before
+    before = survey_log(case.make()).holes[0].before
     expected = [record for record in RECORDS if record.last_seq <= before.seq]
 
     def truncate_at_gap(disk: MemoryDisk) -> None:
@@ -175,7 +175,7 @@ def test_records_truncated_at_a_gap_are_saved_in_a_copy(name: str) -> None:
     disk = GAP_CASES[name].make()
     log = open_damaged(disk)
     hole = log.holes[0]
-    kept_before = {seq for run in look(disk).layout.kept for seq in run.last_seqs if seq > hole.before.seq}
+    kept_before = {seq for run in survey_log(disk).layout.kept for seq in run.last_seqs if seq > hole.before.seq}
     copies = log.truncate_at_gap(TRUNCATION_REASON).copies
     data = b"".join(bytes(disk.file(path).data) for path in copies)
     for record in RECORDS:

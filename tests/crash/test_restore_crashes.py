@@ -18,8 +18,8 @@ from kvnode.log.errors import LogError
 from kvnode.log.identity import Identity, cluster_id
 from kvnode.log.record import SEQ_MAX
 from kvnode.log.recovery import Recovered, open_log
-from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, end_of, make_log
-from tests.crash.memory_disk import MODELS, MemoryDisk, PowerCut
+from tests.support.log.memory_disk import MODELS, MemoryDisk, PowerFailure
+from tests.support.log.memory_logs import DIRECTORY, MEMBERS, chain, end_of, make_log
 
 NEW = Identity(cluster_id(MEMBERS, "new"), "B", MEMBERS, may_vote=False)
 RECORDS = chain(10)
@@ -74,7 +74,7 @@ def test_restore_is_atomic_across_a_crash() -> None:
     while not is_done:
         disk = MemoryDisk()
         disk.stop_at = calls
-        with suppress(PowerCut):
+        with suppress(PowerFailure):
             assert restore(disk).end == end_of(RECORDS[-1])
             is_done = True
         for model in MODELS:
@@ -97,10 +97,10 @@ def test_restore_on_a_full_disk_leaves_no_files() -> None:
     restore(complete)
     for capacity in range(0, complete.bytes_used, 97):
         disk = MemoryDisk()
-        disk.room = capacity
+        disk.capacity = capacity
         with pytest.raises(OSError, match="No space left"):
             restore(disk)
         assert disk.contents() == {}
-        disk.room = None
+        disk.capacity = None
         restore(disk)
         assert check_restored(disk, f"after {capacity} bytes")

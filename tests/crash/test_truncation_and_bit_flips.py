@@ -24,22 +24,22 @@ from kvnode.log.damage import Hole
 from kvnode.log.discard import DISCARDED
 from kvnode.log.errors import DamageError
 from kvnode.log.record import Record, encode, encode_header
-from tests.crash.damage_maker import (
+from tests.support.forms import size
+from tests.support.log.memory_disk import MemoryDisk
+from tests.support.log.memory_logs import DIRECTORY, chain, make_log, open_memory, raws, segment_paths
+from tests.support.log.repairable_log import (
     LOG,
     MARKS,
     RECORDS,
     SEGMENTS,
-    damaged_log,
+    copy_of_log,
     end_of,
-    heal,
     identity_of,
-    look,
     mark_of,
+    repair_gaps,
     segments_of,
+    survey_log,
 )
-from tests.crash.log_maker import DIRECTORY, chain, make_log, open_memory, raws, segment_paths
-from tests.crash.memory_disk import MemoryDisk
-from tests.support.forms import size
 
 
 @dataclass
@@ -96,7 +96,7 @@ def test_fixture_log_has_three_segments() -> None:
 
 def check_torn(disk: MemoryDisk, good: int, what: str) -> None:
     """Check that recovery truncates a torn write after the first `good` records, without demoting the node."""
-    found = look(disk)
+    found = survey_log(disk)
     assert (found.torn is not None, found.holes, found.tail_damage) == (True, [], None), what
     assert found.last_seq == end_of(RECORDS[:good]).seq, what
     assert [finding.severity for finding in found.findings] == ["WARNING"], what
@@ -106,7 +106,7 @@ def check_torn(disk: MemoryDisk, good: int, what: str) -> None:
     assert recovered.cut is not None, what
     assert recovered.findings == [str(recovered.cut)], what
     assert identity_of(disk).set_aside == "", what
-    assert look(disk.copy()).findings == [], what
+    assert survey_log(disk.copy()).findings == [], what
 
 
 def check_gap(
@@ -123,7 +123,7 @@ def check_gap(
     Recovery must replay the records before the gap, or `read_first` if given, and then fail. With `splits`, repair
     cannot tell that the missing records belong to the preceding segment, so it must put them in a new one.
     """
-    found = look(disk)
+    found = survey_log(disk)
     assert (found.torn, found.tail_damage, len(found.holes)) == (None, None, 1), what
     hole = found.holes[0]
     assert hole.before == end_of(RECORDS[:first]), what
@@ -139,7 +139,7 @@ def check_gap(
     assert caught.value.holes == (hole,), what
     assert raws(seen) == (raws(RECORDS[:first]) if read_first is None else read_first), what
     assert disk.contents() == before, what
-    assert heal(disk) == 1, what
+    assert repair_gaps(disk) == 1, what
     if splits:
         assert len(segments_of(disk)) == len(SEGMENTS) + 1, what
     else:
@@ -151,7 +151,7 @@ def check_gap(
 
 def check_corrupt_tail(disk: MemoryDisk, good: int, what: str) -> None:
     """Check that recovery keeps the first `good` records and makes the node a non-voter."""
-    found = look(disk)
+    found = survey_log(disk)
     assert (found.torn, found.holes) == (None, []), what
     assert found.tail_damage is not None, what
     assert found.last_seq == end_of(RECORDS[:good]).seq, what
@@ -194,7 +194,7 @@ def test_corruption_of_any_byte_is_detected(synced: int) -> None:
     """The position of the durable marker matters only in the last segment."""
     for layout in LAYOUTS[-1:] if synced else LAYOUTS:
         for offset in range(len(layout.data)):
-            disk = damaged_log(synced)
+            disk = copy_of_log(synced)
             change = bytes([layout.data[offset] ^ 0xFF])
             disk.put(layout.path, layout.data[:offset] + change + layout.data[offset + 1 :])
             check_corrupt_byte(
@@ -211,7 +211,7 @@ def test_last_segment_truncated_at_any_length_keeps_complete_records(synced: int
     layout = LAYOUTS[-1]
     for length in range(0, len(layout.data), size(5, 1)):
         what = f"truncated at {length}, then {tail}, marker after {synced}"
-        disk = damaged_log(synced)
+        disk = copy_of_log(synced)
         disk.put(layout.path, layout.data[:length] + TAILS[tail])
         good = layout.good_in(layout.data[:length] + TAILS[tail])
         if good < 0:
@@ -230,7 +230,7 @@ def test_last_segment_truncated_at_any_length_keeps_complete_records(synced: int
 def test_earlier_segment_truncated_at_any_length_is_a_gap(layout: Layout, synced: int, tail: str) -> None:
     for length in range(0, len(layout.data), size(5, 1)):
         what = f"{layout.path.name} truncated at {length}, then {tail}, marker after {synced}"
-        disk = damaged_log(synced)
+        disk = copy_of_log(synced)
         disk.put(layout.path, layout.data[:length] + TAILS[tail])
         good = layout.good_in(layout.data[:length] + TAILS[tail])
         is_clean = layout.ends_cleanly(layout.data[:length] + TAILS[tail])
@@ -268,11 +268,11 @@ def test_bit_rot_above_the_marker_does_not_truncate_later_records() -> None:
     """Later records show that the corrupt one was committed, so this node may have acknowledged it."""
     disk = long_log(1)
     good = overwrite(disk, 9000, b"\xff")
-    (hole,) = look(disk).holes
+    (hole,) = survey_log(disk).holes
     assert (hole.first_seq, hole.last_seq) == (good + 1, good + 1)
     with pytest.raises(DamageError):
         open_memory(disk)
-    assert heal(disk, LONG) == 1
+    assert repair_gaps(disk, LONG) == 1
     seen: list[Record] = []
     assert open_memory(disk, seen=seen).findings == []
     assert raws(seen) == raws(LONG)
@@ -287,7 +287,7 @@ def test_corruption_before_a_later_segment_is_not_a_torn_write() -> None:
     disk = make_log(records, synced=0)
     path = segment_paths(disk)[-2]
     disk.put(path, bytes(disk.file(path).data).rstrip(b"\0")[:-1] + b"\xff")
-    found = look(disk)
+    found = survey_log(disk)
     assert (found.torn, len(found.holes), found.last_seq) == (None, 1, 12)
 
 
@@ -298,7 +298,7 @@ def test_torn_write_of_many_records_is_truncated() -> None:
     """
     disk = long_log(len(LONG))
     good = overwrite(disk, 9216, bytes(512))
-    found = look(disk)
+    found = survey_log(disk)
     assert (found.holes, found.tail_damage, found.last_seq) == ([], None, good)
     recovered = open_memory(disk)
     assert (recovered.last_seq, recovered.is_damaged, recovered.identity.set_aside) == (good, False, "")
@@ -308,7 +308,7 @@ def test_torn_write_of_many_records_is_truncated() -> None:
 def test_zeros_that_cover_no_whole_sector_are_not_a_torn_write(zeros: tuple[int, int]) -> None:
     disk = long_log(len(LONG))
     overwrite(disk, zeros[0], bytes(zeros[1]))
-    assert look(disk).holes
+    assert survey_log(disk).holes
 
 
 def test_zeroed_sector_far_from_the_end_is_not_a_torn_write(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -316,13 +316,13 @@ def test_zeroed_sector_far_from_the_end_is_not_a_torn_write(monkeypatch: pytest.
     monkeypatch.setattr("kvnode.log.repair.layout.WRITE_BYTES_MAX", 100_000)
     disk = long_log(1)
     overwrite(disk, 9216, bytes(512))
-    assert look(disk).holes
+    assert survey_log(disk).holes
     with pytest.raises(DamageError):
         open_memory(disk)
 
 
 def test_torn_tail_is_saved_in_a_copy_and_reported() -> None:
-    disk = damaged_log(9)
+    disk = copy_of_log(9)
     layout = LAYOUTS[-1]
     disk.put(layout.path, layout.data[:-5])
     recovered = open_memory(disk)
@@ -338,10 +338,10 @@ def test_torn_tail_is_saved_in_a_copy_and_reported() -> None:
 
 @pytest.mark.parametrize("count", [1, 700, 1 << 20])
 def test_trailing_zeros_are_treated_as_preallocated_space(count: int) -> None:
-    disk = damaged_log(11)
+    disk = copy_of_log(11)
     layout = LAYOUTS[-1]
     disk.put(layout.path, layout.data + bytes(count))
-    assert look(disk).findings == []
+    assert survey_log(disk).findings == []
     recovered = open_memory(disk)
     assert (recovered.cut, recovered.findings) == (None, [])
     follow = encode(recovered.last_checksum, recovered.last_seq + 1, recovered.last_term, 0, 0, [["NOOP"]])
@@ -365,10 +365,10 @@ def test_trailing_zeros_are_treated_as_preallocated_space(count: int) -> None:
     ],
 )
 def test_truncation_report_describes_the_torn_tail(tail: bytes, reason_suffix: str) -> None:
-    disk = damaged_log(11)
+    disk = copy_of_log(11)
     layout = LAYOUTS[-1]
     disk.put(layout.path, layout.data[: layout.starts[-1]] + tail)
-    found = look(disk)
+    found = survey_log(disk)
     assert found.torn is not None
     cut = open_memory(disk).cut
     assert cut is not None
@@ -379,30 +379,30 @@ def test_truncation_report_describes_the_torn_tail(tail: bytes, reason_suffix: s
 @pytest.mark.parametrize("synced", [0, len(RECORDS)])
 def test_missing_earlier_segment_is_a_gap(synced: int) -> None:
     for layout in LAYOUTS[:-1]:
-        disk = damaged_log(synced)
+        disk = copy_of_log(synced)
         disk.remove(layout.path)
         hole = check_gap(disk, layout.before, layout.end, f"{layout.path.name} missing, marker after {synced}")
         assert "the previous segment is missing" in str(hole)
 
 
 def test_missing_last_segment_is_detected_by_the_marker() -> None:
-    disk = damaged_log()
+    disk = copy_of_log()
     disk.remove(SEGMENTS[-1])
     check_corrupt_tail(disk, LAYOUTS[-1].before, "the last segment is missing")
-    above_the_marker = damaged_log(11)
+    above_the_marker = copy_of_log(11)
     above_the_marker.remove(SEGMENTS[-1])
     check_intact(above_the_marker, LAYOUTS[-1].before, "a lost segment above the marker cannot be detected")
 
 
 def test_two_adjacent_missing_segments_are_one_gap() -> None:
-    disk = damaged_log()
+    disk = copy_of_log()
     disk.remove(SEGMENTS[0])
     disk.remove(SEGMENTS[1])
     check_gap(disk, 0, LAYOUTS[-1].before, "the first two segments are missing")
 
 
 def test_losing_all_segments_makes_the_node_a_non_voter() -> None:
-    disk = damaged_log()
+    disk = copy_of_log()
     for path in SEGMENTS:
         disk.remove(path)
     check_corrupt_tail(disk, 0, "no segment")
@@ -414,7 +414,7 @@ def test_misplaced_valid_record_is_corruption_even_above_the_marker(synced: int)
     wrong_chain = encode(before_last.checksum ^ 1, last.first_seq, 1, 0, 0, [["NOOP"]])
     wrong_seq = encode(before_last.checksum, last.first_seq - 1, 1, 0, 0, [["NOOP"]])
     for wrong in (RECORDS[0], before_last, wrong_chain, wrong_seq):
-        disk = damaged_log(synced)
+        disk = copy_of_log(synced)
         layout = LAYOUTS[-1]
         disk.put(layout.path, layout.data[: layout.starts[-1]] + wrong.raw)
         check_corrupt_tail(disk, 11, f"{wrong} in place of the last record")
@@ -422,11 +422,11 @@ def test_misplaced_valid_record_is_corruption_even_above_the_marker(synced: int)
 
 def test_valid_record_that_skips_seqs_marks_the_end_of_a_gap() -> None:
     """Only the repair of the gap can show whether the record really belongs to this log."""
-    disk = damaged_log(11)
+    disk = copy_of_log(11)
     layout = LAYOUTS[-1]
     later = encode(77, RECORDS[-1].first_seq + 1, 1, 0, 0, [["NOOP"]])
     disk.put(layout.path, layout.data[: layout.starts[-1]] + later.raw)
-    (hole,) = look(disk).holes
+    (hole,) = survey_log(disk).holes
     assert (hole.before, hole.next_seq, hole.next_prev_checksum) == (end_of(RECORDS[:11]), later.first_seq, 77)
 
 
@@ -442,12 +442,12 @@ def test_decreasing_term_is_corruption() -> None:
 
 
 def test_swapped_segments_are_detected() -> None:
-    disk = damaged_log(0)
+    disk = copy_of_log(0)
     disk.put(SEGMENTS[0], LAYOUTS[1].data)
     disk.put(SEGMENTS[1], LAYOUTS[0].data)
     hole = check_gap(disk, 0, LAYOUTS[-1].before, "the first two segments swapped")
     assert "the file name has 1" in str(hole)
-    disk = damaged_log(0)
+    disk = copy_of_log(0)
     disk.put(SEGMENTS[1], LAYOUTS[2].data)
     disk.put(SEGMENTS[2], LAYOUTS[1].data)
     check_corrupt_tail(disk, LAYOUTS[1].before, "the last two segments swapped")
@@ -458,7 +458,7 @@ OTHER = make_log(chain(12, value=b"w"))
 
 @pytest.mark.parametrize("layout", LAYOUTS[:-1], ids=str)
 def test_earlier_segment_from_a_diverged_log_is_a_gap(layout: Layout) -> None:
-    disk = damaged_log(0)
+    disk = copy_of_log(0)
     disk.put(layout.path, bytes(OTHER.file(layout.path).data))
     # Recovery replays a diverged first segment, because the mismatch only shows at the second one.
     read_first = raws(chain(6, value=b"w")) if layout.before == 0 else None
@@ -466,7 +466,7 @@ def test_earlier_segment_from_a_diverged_log_is_a_gap(layout: Layout) -> None:
 
 
 def test_last_segment_from_a_diverged_log_is_a_corrupt_tail() -> None:
-    disk = damaged_log(0)
+    disk = copy_of_log(0)
     disk.put(SEGMENTS[-1], bytes(OTHER.file(SEGMENTS[-1]).data))
     check_corrupt_tail(disk, LAYOUTS[-1].before, "diverged records in the last segment")
 
@@ -474,9 +474,9 @@ def test_last_segment_from_a_diverged_log_is_a_corrupt_tail() -> None:
 @pytest.mark.parametrize("owner", [("other", "A"), ("", "B")])
 @pytest.mark.parametrize("position", range(3))
 def test_segment_from_another_node_or_cluster_is_treated_as_missing(owner: tuple[str, str], position: int) -> None:
-    disk = damaged_log(0)
+    disk = copy_of_log(0)
     layout = LAYOUTS[position]
-    (segment,) = [s for s in look(disk).segments if s.path == layout.path]
+    (segment,) = [s for s in survey_log(disk).segments if s.path == layout.path]
     header = segment.header
     assert header is not None
     foreign = type(header)(
@@ -493,7 +493,7 @@ def test_segment_from_another_node_or_cluster_is_treated_as_missing(owner: tuple
 def test_unreadable_tail_is_corruption(synced: int) -> None:
     """A crash does not cause read errors, so this is never a torn write. The readable part is saved in a copy."""
     for offset in (0, LAYOUTS[-1].starts[-1] + 20):
-        disk = damaged_log(synced)
+        disk = copy_of_log(synced)
         disk.file(SEGMENTS[-1]).unreadable = {offset}
         check_corrupt_tail(disk, LAYOUTS[-1].before, f"byte {offset} is unreadable, marker after {synced}")
         assert len(disk.listdir(DIRECTORY / DISCARDED)) == 1
@@ -501,7 +501,7 @@ def test_unreadable_tail_is_corruption(synced: int) -> None:
 
 @pytest.mark.parametrize("layout", LAYOUTS[:-1], ids=str)
 def test_unreadable_earlier_segment_is_a_gap(layout: Layout) -> None:
-    disk = damaged_log(0)
+    disk = copy_of_log(0)
     disk.file(layout.path).unreadable = {0}
     hole = check_gap(disk, layout.before, layout.end, f"{layout.path.name} is unreadable")
     assert "read error" in hole.reason
@@ -519,7 +519,7 @@ FOREIGN_CONTENTS = {
 @pytest.mark.parametrize("content", FOREIGN_CONTENTS)
 @pytest.mark.parametrize("layout", LAYOUTS, ids=str)
 def test_segment_with_foreign_contents_is_treated_as_missing(layout: Layout, content: str) -> None:
-    disk = damaged_log(0)
+    disk = copy_of_log(0)
     disk.put(layout.path, FOREIGN_CONTENTS[content])
     what = f"{content} in place of {layout.path.name}"
     if layout is LAYOUTS[-1]:
@@ -529,7 +529,7 @@ def test_segment_with_foreign_contents_is_treated_as_missing(layout: Layout, con
 
 
 def test_corruption_error_names_the_file_offset_and_entries() -> None:
-    disk = damaged_log()
+    disk = copy_of_log()
     layout = LAYOUTS[1]
     offset = layout.starts[1]
     disk.put(layout.path, layout.data[: offset + 20] + b"\0" + layout.data[offset + 21 :])

@@ -3,7 +3,8 @@
 After each crash the WAL must open and contain every acknowledged record, term and vote. The same guarantee is checked
 with each fsync failing in turn, and with each operation that needs disk space failing with ENOSPC.
 
-`run_workload` is the workload, `check_recovery` holds the checks, and memory_disk.py describes the crash models.
+`run_workload` is the workload, and `check_recovery` holds the checks. tests/support/log/memory_disk.py describes the
+crash models.
 """
 
 from __future__ import annotations
@@ -23,9 +24,9 @@ from kvnode.log.mark import RecordEnd
 from kvnode.log.record import Record
 from kvnode.log.recovery import Recovered, open_log
 from kvnode.log.wal import LogOptions, WriteAheadLog
-from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, end_of, raws
-from tests.crash.memory_disk import MODELS, MemoryDisk, crashes
 from tests.support.forms import size
+from tests.support.log.memory_disk import MODELS, MemoryDisk, crashes
+from tests.support.log.memory_logs import DIRECTORY, MEMBERS, chain, end_of, raws
 
 OPTIONS = LogOptions(segment_bytes=400, reserve_bytes=5000)
 SYNCS = ("fsync", "fdatasync", "fsync_dir")
@@ -124,7 +125,7 @@ class Expectations:
 
     def append_on_full_disk(self, log: WriteAheadLog, records: list[Record], free_bytes: int) -> None:
         """Fail an append by leaving only `free_bytes` free, then save the hard state by using the reserved space."""
-        self.disk.room = self.disk.bytes_used + free_bytes
+        self.disk.capacity = self.disk.bytes_used + free_bytes
         self.ceiling = self.floor + records
         with suppress(NoSpaceError):
             log.append(records)
@@ -132,7 +133,7 @@ class Expectations:
         self.ceiling = self.floor
         self.attempt(log.release_reserve)
         self.hard_state(log, log.hard_state.term + 1, "B")
-        self.disk.room = None
+        self.disk.capacity = None
         self.refill_reserve(log)
 
     def truncate_on_full_disk(self, log: WriteAheadLog, after_seq: int, moves: int) -> None:

@@ -14,8 +14,8 @@ import pytest
 
 from kvnode.log.identity import cluster_id
 from kvnode.log.recovery import open_log
-from tests.crash.log_maker import MEMBERS
 from tests.support.cluster.harness import node_environment
+from tests.support.log.memory_logs import MEMBERS
 
 CHILD = """
 import sys

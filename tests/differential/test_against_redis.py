@@ -47,7 +47,7 @@ def test_a_difference_is_found_and_its_sequence_is_short(tmp_path: Path) -> None
 
 
 @pytest.mark.usefixtures("needs_redis")
-def test_two_of_redis_do_not_differ(tmp_path: Path) -> None:
+def test_two_redis_servers_do_not_differ(tmp_path: Path) -> None:
     """Randomness and timing cause no false positives, even for the types that kvnode does not have."""
     with redis_server(tmp_path) as theirs, redis_server(tmp_path) as ours:
         rows = compared(rows_of_redis(theirs))
@@ -56,12 +56,12 @@ def test_two_of_redis_do_not_differ(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("needs_redis")
-def test_the_commands_of_redis_are_those_that_it_tells(tmp_path: Path) -> None:
+def test_recorded_command_list_covers_the_servers_data_commands(tmp_path: Path) -> None:
     with redis_server(tmp_path) as theirs:
         rows = rows_of_redis(theirs)
     listed = {line.split()[1] for line in REDIS_COMMANDS.read_text().splitlines()}
     assert {row.name for row in rows} <= listed
 
 
-def test_the_page_is_what_the_tables_say() -> None:
+def test_commands_page_is_up_to_date() -> None:
     assert PAGE.read_text(encoding="utf-8") == render(), f"regenerate the page: {COMMAND_LINE}"

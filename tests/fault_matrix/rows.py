@@ -48,19 +48,19 @@ ROWS = (
         "N2",
         "A follower is isolated repeatedly",
         "The leader and the term do not change when it rejoins",
-        (NETWORK + "test_n02_follower_isolated_again_and_again",),
+        (NETWORK + "test_n02_follower_isolated_repeatedly",),
     ),
     Row(
         "N3",
         "The leader can send but not receive",
         "It steps down, and another node is elected",
-        (NETWORK + "test_n03_leader_hears_nobody",),
+        (NETWORK + "test_n03_leader_can_send_but_not_receive",),
     ),
     Row(
         "N4",
         "A follower can send but not receive",
         "The leader and the term do not change",
-        (NETWORK + "test_n04_follower_hears_nobody",),
+        (NETWORK + "test_n04_follower_can_send_but_not_receive",),
     ),
     Row(
         "N5",
@@ -115,7 +115,7 @@ ROWS = (
         "N13",
         "The link to one follower is limited to 256 kbit/s",
         "The p99 latency at most doubles, and the leader's memory use stays bounded",
-        (NETWORK + "test_n13_narrow_link_to_a_follower",),
+        (NETWORK + "test_n13_low_bandwidth_to_a_follower",),
     ),
     Row(
         "N14",
@@ -129,7 +129,7 @@ ROWS = (
         "Writes usually resume within 2 s, and always within 5 s",
         (
             PROCESSES + "test_p01_leader_killed",
-            "cluster/node/test_failover.py::test_the_leader_is_killed",
+            "cluster/node/test_failover.py::test_clients_of_followers_see_no_error_when_the_leader_is_killed",
             "cluster/node/test_failover.py::test_writes_resume_within_3_s_after_the_leader_is_killed",
         ),
     ),
@@ -161,7 +161,7 @@ ROWS = (
         "P6",
         "A follower is paused with SIGSTOP for 60 s",
         "The p99 latency at most doubles, and the follower catches up",
-        (PROCESSES + "test_p06_paused_follower_holds_up_nobody",),
+        (PROCESSES + "test_p06_paused_follower_does_not_delay_other_nodes",),
     ),
     Row(
         "P7",
@@ -169,7 +169,7 @@ ROWS = (
         "No acknowledged write is lost, and the node always restarts",
         (
             FAILPOINTS + "test_p07_killed_at_each_failpoint",
-            FAILPOINTS + "test_p07_killed_while_it_cuts_what_lost_an_election",
+            FAILPOINTS + "test_p07_killed_while_truncating_uncommitted_records",
             "faults/test_crashes.py::test_acknowledged_writes_survive_a_crash_at_each_disk_call",
             CHECKPOINT_CRASHES + "test_crash_during_compaction_leaves_no_gap",
         ),
@@ -187,8 +187,8 @@ ROWS = (
         (
             PROCESSES + "test_p09_killed_while_it_recovers_and_catches_up",
             "cluster/test_crash_replay.py::test_node_killed_during_catch_up_recovers",
-            REPAIR + "test_killed_while_it_heals",
-            REPAIR + "test_killed_while_it_mends",
+            REPAIR + "test_repair_resumes_after_a_crash",
+            REPAIR + "test_node_with_lost_data_stays_a_non_voter_after_a_crash_in_recovery",
             WAL_CRASHES + "test_acknowledged_writes_survive_a_second_crash_during_recovery",
             CHECKPOINT_CRASHES + "test_checkpoint_transfer_completes_or_resumes_after_a_crash",
         ),
@@ -198,8 +198,8 @@ ROWS = (
         "Two processes use the same data directory",
         "The second one refuses to start",
         (
-            "cluster/runtime/test_startup_errors.py::test_a_second_process_on_a_directory",
-            "cluster/runtime/test_startup_errors.py::test_the_same_command_twice",
+            "cluster/runtime/test_startup_errors.py::test_locked_data_directory_is_refused",
+            "cluster/runtime/test_startup_errors.py::test_starting_a_node_twice_reports_the_port_conflict",
         ),
     ),
     Row(
@@ -208,8 +208,8 @@ ROWS = (
         "It answers the requests that it has read, syncs its log and exits with code 0 within 5 s",
         (
             PROCESSES + "test_p11_sigterm_under_load",
-            "cluster/node/test_failover.py::test_sigterm_under_load",
-            "cluster/node/test_failover.py::test_sigterm_without_a_majority",
+            "cluster/node/test_failover.py::test_sigterm_under_load_loses_no_write",
+            "cluster/node/test_failover.py::test_leader_without_a_quorum_exits_cleanly_on_sigterm",
             "cluster/node/test_failover.py::test_a_leader_without_a_quorum_exits_within_5_s_of_sigterm",
         ),
     ),
@@ -223,7 +223,10 @@ ROWS = (
         "P13",
         "20 rolling restarts under load",
         "No request to a running node fails or has an unknown outcome",
-        (PROCESSES + "test_p13_rolling_restarts", "cluster/node/test_failover.py::test_rolling_restart_under_load"),
+        (
+            PROCESSES + "test_p13_rolling_restarts",
+            "cluster/node/test_failover.py::test_rolling_restart_under_load_fails_no_write",
+        ),
     ),
     Row(
         "D1",
@@ -240,7 +243,7 @@ ROWS = (
             WAL_CRASHES + "test_acknowledged_writes_survive_a_second_crash_during_recovery",
             "crash/test_repair_crashes.py::test_gap_repair_survives_a_crash_at_any_point",
             CHECKPOINT_CRASHES + "test_checkpoint_transfer_completes_or_resumes_after_a_crash",
-            "unit/log/test_checkpoint.py::test_after_a_crash_it_is_whole_or_not_there",
+            "unit/log/test_checkpoint.py::test_checkpoint_is_complete_or_absent_after_a_crash",
         ),
     ),
     Row(
@@ -255,28 +258,27 @@ ROWS = (
         "The fault is classified as a torn write, a gap or a corrupt tail, and no corrupt entry is returned",
         (
             BIT_FLIPS + "test_corruption_of_any_byte_is_detected",
-            "unit/log/test_record.py::test_every_bit_changed_and_every_length_is_bad",
-            "unit/log/viewing/test_reader.py::"
-            "test_whatever_is_damaged_no_wrong_record_is_given_and_what_is_not_given_is_told",
+            "unit/log/test_record.py::test_every_bit_flip_and_truncation_of_a_record_is_detected",
+            "unit/log/viewing/test_reader.py::test_random_corruption_yields_only_valid_records_and_reports_every_loss",
         ),
     ),
     Row(
         "D5",
         "Bytes are corrupted in the log of one stopped node",
         "It repairs its log from its peers, which keep serving. No acknowledged write is lost",
-        (DISKS + "test_d05_flipped_bytes_at_a_minority", REPAIR + "test_holes_are_filled_while_clients_write"),
+        (DISKS + "test_d05_flipped_bytes_at_a_minority", REPAIR + "test_gaps_are_repaired_while_clients_write"),
     ),
     Row(
         "D6",
         "Different entries are corrupt on each node",
         "The nodes repair each other",
-        (REPAIR + "test_helix",),
+        (REPAIR + "test_nodes_with_different_gaps_repair_each_other",),
     ),
     Row(
         "D7",
         "The same entry is corrupt on all nodes",
         "All nodes exit and report the lost entry",
-        (REPAIR + "test_lost_at_every_member",),
+        (REPAIR + "test_nodes_exit_if_a_record_is_corrupt_on_all_of_them",),
     ),
     Row(
         "D8",
@@ -293,7 +295,7 @@ ROWS = (
         "The node exits with code 3 without acknowledging that batch, and verifies its log when it restarts. "
         "The others keep serving",
         (
-            IO_ERRORS + "test_the_nth_fsync_fails",
+            IO_ERRORS + "test_node_exits_after_a_failed_fsync_and_rejoins",
             WAL_CRASHES + "test_failed_fsync_is_fatal_and_the_next_start_recovers",
         ),
     ),
@@ -301,13 +303,16 @@ ROWS = (
         "D10",
         "The fsync of a directory, a new segment or the hard state fails",
         "Same as D9",
-        (IO_ERRORS + "test_a_call_fails", IO_ERRORS + "test_a_call_fails_at_the_start"),
+        (
+            IO_ERRORS + "test_node_exits_after_an_io_error_and_rejoins",
+            IO_ERRORS + "test_io_error_at_startup_leaves_the_files_unchanged",
+        ),
     ),
     Row(
         "D11",
         "A write is short, or fails after storing only some of its bytes",
         "No partial record remains in the log",
-        (DISKS + "test_d11_part_of_a_write_then_an_error", IO_ERRORS + "test_a_call_fails"),
+        (DISKS + "test_d11_part_of_a_write_then_an_error", IO_ERRORS + "test_node_exits_after_an_io_error_and_rejoins"),
     ),
     Row(
         "D12",
@@ -315,19 +320,22 @@ ROWS = (
         "A full leader transfers leadership if it can. "
         "Reads work while a quorum has all committed entries, and writes resume automatically",
         (
-            FULL_DISKS + "test_one_is_full",
-            FULL_DISKS + "test_all_are_full",
-            FULL_DISKS + "test_what_the_reserve_does_not_hold",
-            FULL_DISKS + "test_a_majority_is_full",
-            FULL_DISKS + "test_no_room_half_way",
-            FULL_DISKS + "test_no_room_at_an_fsync_is_final",
+            FULL_DISKS + "test_writes_continue_while_one_disk_is_full",
+            FULL_DISKS + "test_cluster_with_all_disks_full_serves_reads_and_refuses_writes",
+            FULL_DISKS + "test_full_node_that_lags_beyond_its_reserve_cannot_form_a_quorum",
+            FULL_DISKS + "test_writes_are_refused_while_a_majority_of_disks_is_full",
+            FULL_DISKS + "test_disk_that_fills_during_a_write_leaves_no_partial_record",
+            FULL_DISKS + "test_enospc_from_fsync_is_fatal",
         ),
     ),
     Row(
         "D13",
         "A read fails with EIO at startup, or while a peer is catching up",
         "The error is not mistaken for the end of the log",
-        (REPAIR + "test_read_errors_at_start", REPAIR + "test_read_errors_while_another_catches_up"),
+        (
+            REPAIR + "test_segment_that_is_unreadable_at_startup_is_repaired",
+            REPAIR + "test_follower_catches_up_despite_a_read_error_on_the_leader",
+        ),
     ),
     Row(
         "D14",
@@ -336,7 +344,7 @@ ROWS = (
         (
             DISKS + "test_d14_slow_fsync_of_the_leader",
             DISKS + "test_d14_slow_fsync_of_a_follower",
-            "faults/test_slow_disks.py::test_the_leaders_fsync_takes_longer_than_an_election",
+            "faults/test_slow_disks.py::test_leader_whose_fsync_outlasts_the_election_timeout_is_replaced",
         ),
     ),
     Row(
@@ -344,9 +352,9 @@ ROWS = (
         "A segment is missing, renamed, empty, unreadable or not a regular file, or a crash left temporary files",
         "The node repairs or ignores the problem, or exits with code 2 and a one-line error",
         (
-            DIRECTORIES + "test_d15_d16_strange_directories",
-            "unit/log/test_recovery.py::test_something_else_in_place_of_a_file_is_refused",
-            "cluster/runtime/test_startup_errors.py::test_links_in_the_directory",
+            DIRECTORIES + "test_d15_d16_missing_foreign_and_unexpected_files",
+            "unit/log/test_recovery.py::test_directory_or_pipe_in_place_of_a_file_is_refused",
+            "cluster/runtime/test_startup_errors.py::test_symlink_in_the_data_directory_is_refused",
         ),
     ),
     Row(
@@ -354,26 +362,29 @@ ROWS = (
         "The log belongs to another node or cluster, or has another format version",
         "The node exits with code 2. A single segment from another node is repaired like a missing one",
         (
-            DIRECTORIES + "test_d15_d16_strange_directories",
-            "cluster/runtime/test_startup_errors.py::test_the_id_of_another_member",
-            "cluster/runtime/test_startup_errors.py::test_another_cluster",
-            "cluster/runtime/test_startup_errors.py::test_another_set_of_members",
+            DIRECTORIES + "test_d15_d16_missing_foreign_and_unexpected_files",
+            "cluster/runtime/test_startup_errors.py::test_data_directory_of_another_member_is_refused",
+            "cluster/runtime/test_startup_errors.py::test_start_is_refused_with_a_changed_cluster_name",
+            "cluster/runtime/test_startup_errors.py::test_start_is_refused_with_a_changed_member_set",
         ),
     ),
     Row(
         "D17",
         "One or both copies of the hard state in the `ballot` file are corrupt",
         "The node uses the intact copy. If both are corrupt, it becomes a non-voter",
-        (REPAIR + "test_one_copy_of_the_ballot_is_enough", REPAIR + "test_what_a_leader_has_to_mend"),
+        (
+            REPAIR + "test_one_intact_copy_of_the_hard_state_is_enough",
+            REPAIR + "test_node_with_lost_tail_or_metadata_is_a_non_voter_until_resynced",
+        ),
     ),
     Row(
         "D18",
         "A checkpoint is corrupt, truncated, missing or newer than the log",
         "The node recovers from an older checkpoint or from a peer",
         (
-            "unit/log/repair/test_origin.py::test_a_bad_checkpoint_is_passed_over",
-            "unit/log/repair/test_origin.py::test_a_log_that_ends_before_its_checkpoint_has_lost_something",
-            "cluster/node/test_checkpoints.py::test_an_empty_disk_and_a_bad_checkpoint",
+            "unit/log/test_checkpoint_recovery.py::test_recovery_skips_a_corrupt_checkpoint",
+            "unit/log/test_checkpoint_recovery.py::test_log_that_ends_before_its_checkpoint_counts_as_data_loss",
+            "cluster/node/test_checkpoints.py::test_nodes_recover_from_a_wiped_disk_and_from_corrupt_checkpoints",
         ),
     ),
     Row(
@@ -382,8 +393,8 @@ ROWS = (
         "It is a non-voter until it has caught up, and no acknowledged write is lost",
         (
             "cluster/node/test_wiped_node.py::test_a_wiped_node_catches_up_under_load_and_becomes_a_voter",
-            "unit/node/cluster/test_voter_admission.py::test_a_wiped_member_does_not_believe_a_leader_that_was_deposed",
-            "unit/node/cluster/test_voter_admission.py::test_a_wiped_member_does_not_count_for_commits_or_rounds_before_it_may_vote",
+            "unit/node/cluster/test_voter_admission.py::test_deposed_leader_cannot_admit_a_wiped_member",
+            "unit/node/cluster/test_voter_admission.py::test_non_voter_does_not_count_toward_commits_or_read_confirmation",
             "unit/node/cluster/test_wiped_disks.py::test_a_leader_that_returns_with_an_empty_disk_catches_up_and_becomes_a_voter",
         ),
     ),
@@ -393,7 +404,7 @@ ROWS = (
         "No leader is elected. `kvnode restore` creates a new cluster from the remaining directory",
         (
             DIRECTORIES + "test_d20_two_of_three_wiped",
-            "unit/node/cluster/test_voter_admission.py::test_a_new_cluster_votes_when_all_members_have_said_that_they_are_empty",
+            "unit/node/cluster/test_voter_admission.py::test_new_cluster_forms_only_when_all_members_report_empty_logs",
         ),
     ),
     Row(
@@ -403,28 +414,28 @@ ROWS = (
         (
             DISKS + "test_d21_the_file_system_becomes_read_only",
             DISKS + "test_d21_too_many_clients_for_the_descriptors",
-            IO_ERRORS + "test_a_call_fails",
-            IO_ERRORS + "test_a_call_fails_at_the_start",
+            IO_ERRORS + "test_node_exits_after_an_io_error_and_rejoins",
+            IO_ERRORS + "test_io_error_at_startup_leaves_the_files_unchanged",
         ),
     ),
     Row(
         "D22",
         "A node starts with a 10 GB sparse segment, or with 100,000 segments",
         "Startup takes longer, but memory use stays bounded",
-        (DIRECTORIES + "test_d22_endless_end", DIRECTORIES + "test_d22_very_many_segments"),
+        (DIRECTORIES + "test_d22_huge_sparse_segment", DIRECTORIES + "test_d22_very_many_segments"),
         "1,000,000 segments. Each segment adds 0.7 ms to startup and uses 1 kB of memory.",
     ),
     Row(
         "C1",
         "One node's wall clock jumps by 1 hour or 10 years every 100 ms",
         "There is no election, cluster time ignores that clock, and keys expire on time",
-        (CLOCKS + "test_c01_wall_clock_jumps", CLOCKS + "test_c01_keys_go_when_they_are_to"),
+        (CLOCKS + "test_c01_wall_clock_jumps", CLOCKS + "test_c01_keys_expire_on_time_while_a_clock_jumps"),
     ),
     Row(
         "C2",
         "Each node's monotonic clock has a different origin",
         "There is no effect",
-        (CLOCKS + "test_c02_monotonic_clocks_begin_elsewhere",),
+        (CLOCKS + "test_c02_monotonic_clocks_have_different_origins",),
     ),
     Row(
         "C3",
@@ -436,7 +447,7 @@ ROWS = (
         "C4",
         "The wall clocks of 2 out of 3 nodes run at half or double speed",
         "There is no election, and cluster time follows the quorum's clocks",
-        (CLOCKS + "test_c04_wall_clock_of_another_rate",),
+        (CLOCKS + "test_c04_wall_clocks_run_slow_or_fast",),
     ),
     Row(
         "C5",

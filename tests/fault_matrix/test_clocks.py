@@ -28,9 +28,9 @@ from tests.fault_matrix.traffic import (
     under_traffic,
     wait_for_leader_among,
 )
-from tests.faults import damage
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import HANG_S, eventually, node_environment, program
+from tests.support.faults import corruption
 from tests.support.faults.cluster import FaultyCluster
 from tests.support.faults.fixtures import MakeFaulty
 from tests.support.releases import release_environment
@@ -67,7 +67,7 @@ class TimedWrites:
     def read(self, *, may_decrease: bool = False) -> dict[str, tuple[float, float, int]]:
         """Return (wall clock, monotonic clock, cluster time) for each write, by name."""
         cluster = self._traffic.cluster
-        records = [location.record for location in damage.record_locations(cluster.data(cluster.ids[0]))]
+        records = [location.record for location in corruption.record_locations(cluster.data(cluster.ids[0]))]
         times = [record.time_ms for record in records]
         assert may_decrease or times == sorted(times), "cluster time decreases"
         log_ms = {entry[1]: record.time_ms for record in records for entry in record.entries if entry[0] == "SET"}
@@ -87,7 +87,7 @@ TOLERANCE_S = 0.1
 
 
 @pytest.mark.timing
-def test_c01_keys_go_when_they_are_to(make_cluster: MakeFaulty) -> None:
+def test_c01_keys_expire_on_time_while_a_clock_jumps(make_cluster: MakeFaulty) -> None:
     """First a follower's clock jumps, then the leader's."""
     cluster, rng = make_cluster("c01-keys", **LONG_TIMEOUTS), Random("c01-keys")
     expiries_s: dict[str, float] = {}  # each key's earliest expiry time, by the test's clock
@@ -136,7 +136,7 @@ def test_c01_wall_clock_jumps(make_cluster: MakeFaulty) -> None:
 
 @pytest.mark.root
 @pytest.mark.timing
-def test_c02_monotonic_clocks_begin_elsewhere(make_cluster: MakeFaulty) -> None:
+def test_c02_monotonic_clocks_have_different_origins(make_cluster: MakeFaulty) -> None:
     """Each node's monotonic clock has its own origin, which changes at a restart as it does after a reboot."""
     cluster = make_cluster("c02", is_started=False, **DEFAULT_TIMEOUTS)
     with time_namespaces({"A": 0, "B": 86_400, "C": 1_000 * 86_400, "again": 3}) as enter:
@@ -216,7 +216,7 @@ def test_c03_leaders_wall_clock_is_set_back(make_cluster: MakeFaulty) -> None:
 
 
 @pytest.mark.timing
-def test_c04_wall_clock_of_another_rate(make_cluster: MakeFaulty) -> None:
+def test_c04_wall_clocks_run_slow_or_fast(make_cluster: MakeFaulty) -> None:
     """Two of three clocks run slow or fast. There must be no election, and cluster time must follow the quorum."""
     cluster = make_cluster("c04", **LONG_TIMEOUTS)
     with under_traffic(cluster, "c04") as traffic:

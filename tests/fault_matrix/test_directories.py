@@ -14,11 +14,11 @@ from kvnode.log.identity import decode_identity
 from kvnode.log.record import SegmentHeader, decode_header, encode, encode_header
 from kvnode.log.segment import segment_name
 from tests.fault_matrix.traffic import scaled, under_traffic
-from tests.faults import damage
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import Cluster, eventually
 from tests.support.cluster.restoring import NAME
 from tests.support.cluster.restoring import restore as restore_member
+from tests.support.faults import corruption
 from tests.support.faults.cluster import EXIT_REFUSED, SHORT_TIMEOUTS
 from tests.support.faults.fixtures import MakeFaulty
 from tests.torture import checks
@@ -30,15 +30,15 @@ NOBODY = 65534
 
 
 def first(directory: Path) -> Path:
-    return damage.segments(directory)[0]
+    return corruption.segments(directory)[0]
 
 
 def middle(directory: Path) -> Path:
-    return damage.segments(directory)[1]
+    return corruption.segments(directory)[1]
 
 
 def last(directory: Path) -> Path:
-    return damage.segments(directory)[-1]
+    return corruption.segments(directory)[-1]
 
 
 def replace(path: Path, make: Callable[[Path], object]) -> None:
@@ -101,7 +101,7 @@ WITHOUT_PRIVILEGE = ["setpriv", "--bounding-set=-dac_override,-dac_read_search",
 """Drops the capabilities that let root read any file."""
 
 
-def test_d15_d16_strange_directories(make_cluster: MakeFaulty) -> None:
+def test_d15_d16_missing_foreign_and_unexpected_files(make_cluster: MakeFaulty) -> None:
     """The node repairs or ignores each problem, or exits with code 2 and a one-line explanation."""
     cluster = make_cluster("d15", segment_bytes=8192, **SHORT_TIMEOUTS)
     with under_traffic(cluster, "d15") as traffic:
@@ -174,7 +174,7 @@ def test_d20_two_of_three_wiped(make_cluster: MakeFaulty) -> None:
 # D22
 
 
-def test_d22_endless_end(make_cluster: MakeFaulty) -> None:
+def test_d22_huge_sparse_segment(make_cluster: MakeFaulty) -> None:
     """The segment ends in zeros, with or without garbage after them. Startup reads it all in bounded memory."""
     cluster = make_cluster("d22.sparse", **SHORT_TIMEOUTS)
     with under_traffic(cluster, "d22.sparse") as traffic:
@@ -220,7 +220,7 @@ def test_d22_very_many_segments(make_cluster: MakeFaulty) -> None:
 def make_segments(directory: Path, count: int) -> None:
     """Append `count` segments with one entry each."""
     identity = decode_identity((directory / "identity").read_bytes())
-    *_, end = damage.record_locations(directory)
+    *_, end = corruption.record_locations(directory)
     record = end.record
     for number in range(count):
         seq = record.last_seq + 1

@@ -25,9 +25,9 @@ from tests.fault_matrix.traffic import (
     under_traffic,
     wait_for_leader_among,
 )
-from tests.faults import damage
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import eventually
+from tests.support.faults import corruption
 from tests.support.faults.cluster import (
     EXIT_DISK_FAILED,
     EXIT_REFUSED,
@@ -51,8 +51,8 @@ def test_d05_flipped_bytes_at_a_minority(make_cluster: MakeFaulty) -> None:
             id = leader if number % 3 == 2 else nodes_except(cluster, leader)[number % 2]
             cluster.kill(id)
             for _ in range(rng.choice((1, 1, 3, 20))):
-                path = rng.choice(damage.segments(cluster.data(id)))
-                damage.flip(path, rng.randrange(path.stat().st_size))
+                path = rng.choice(corruption.segments(cluster.data(id)))
+                corruption.flip(path, rng.randrange(path.stat().st_size))
             traffic.wait_for(20)
             cluster.start(id)
             cluster.wait_until_all_vote()
@@ -68,11 +68,11 @@ def test_d08_misplaced_and_old_chunks(make_cluster: MakeFaulty) -> None:
         for kind in ("record", "block", "old segment", "old end"):
             traffic.wait_for(100)
             cluster.kill(id)
-            while (locations := _durable_locations(directory))[-1].path != damage.segments(directory)[-1]:
+            while (locations := _durable_locations(directory))[-1].path != corruption.segments(directory)[-1]:
                 cluster.start(id)  # The node had just started a new segment, which has no durable record yet.
                 traffic.wait_for(100)
                 cluster.kill(id)
-            first, *_, last = segments = damage.segments(directory)
+            first, *_, last = segments = corruption.segments(directory)
             assert len(segments) > 2
             if kind == "record":
                 source, target = rng.sample(locations[:100], 2)
@@ -90,10 +90,10 @@ def test_d08_misplaced_and_old_chunks(make_cluster: MakeFaulty) -> None:
             assert "damage in the" in cluster.log_text(id)[log_offset:], kind
 
 
-def _durable_locations(directory: Path) -> list[damage.RecordLocation]:
+def _durable_locations(directory: Path) -> list[corruption.RecordLocation]:
     """Return the records up to the durable marker. Losing a later one is an ordinary torn write, not corruption."""
     durable_seq = read_mark(REAL, directory).seq
-    return [location for location in damage.record_locations(directory) if location.record.last_seq <= durable_seq]
+    return [location for location in corruption.record_locations(directory) if location.record.last_seq <= durable_seq]
 
 
 def _overwrite(path: Path, offset: int, data: bytes) -> None:
@@ -199,7 +199,7 @@ def test_d21_too_many_clients_for_the_descriptors(make_cluster: MakeFaulty) -> N
     cluster = make_cluster("d21", is_started=False, segment_bytes=16384)
     cluster.prefixes = {id: ["prlimit", "--nofile=150:150"] for id in cluster.ids}
     started(cluster)
-    before = {id: len(damage.segments(cluster.data(id))) for id in cluster.ids}
+    before = {id: len(corruption.segments(cluster.data(id))) for id in cluster.ids}
     with under_traffic(cluster, "d21.descriptors") as traffic:
         traffic.wait_for(50)
         crowd = [cluster.connect(id) for _ in range(100) for id in cluster.ids]
@@ -209,4 +209,4 @@ def test_d21_too_many_clients_for_the_descriptors(make_cluster: MakeFaulty) -> N
         finally:
             for connection in crowd:
                 connection.close()
-        assert all(len(damage.segments(cluster.data(id))) > before[id] for id in cluster.ids)
+        assert all(len(corruption.segments(cluster.data(id))) > before[id] for id in cluster.ids)

@@ -14,8 +14,8 @@ import pytest
 from kvnode.node.peers import wire
 from kvnode.raft import messages as m
 from tests.fault_matrix.traffic import IS_FULL, Traffic, under_traffic, wait_for_leader_among
-from tests.faults import damage
 from tests.support.cluster.harness import eventually
+from tests.support.faults import corruption
 from tests.support.faults.cluster import KILLED, SHORT_TIMEOUTS, FaultyCluster
 from tests.support.faults.fixtures import MakeFaulty
 from tests.torture.checks import require
@@ -106,7 +106,7 @@ TRUNCATION_CRASHES = [
 
 
 @pytest.mark.parametrize("lose", ["", " lose"] if IS_FULL else [" lose"])
-def test_p07_killed_while_it_cuts_what_lost_an_election(make_cluster: MakeFaulty, lose: str) -> None:
+def test_p07_killed_while_truncating_uncommitted_records(make_cluster: MakeFaulty, lose: str) -> None:
     """A leader without a quorum appends records and is replaced, so it must truncate them when it rejoins."""
     cluster = make_cluster(f"p07.cut{lose}", **SHORT_TIMEOUTS)
     with under_traffic(cluster, f"p07.cut{lose}", pause_ms=5) as traffic:
@@ -121,7 +121,7 @@ def test_p07_killed_while_it_cuts_what_lost_an_election(make_cluster: MakeFaulty
             eventually(lambda: cluster.info(old)["role"] != "leader", "it notices that it is alone")
             cluster.kill(old)
             traffic.fleet.resume()
-        ends = {id: damage.last_seq(cluster.data(id)) for id in cluster.ids}
+        ends = {id: corruption.last_seq(cluster.data(id)) for id in cluster.ids}
         assert ends[old] > max(ends[id] for id in others), "it has logged something that nobody else has"
         cluster.start(*others)
         traffic.wait_for(50)

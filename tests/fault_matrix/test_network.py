@@ -76,7 +76,7 @@ def test_n01_leader_isolated(make_network: MakeProxied) -> None:
     assert statistics.median(durations_s) < FAILOVER_S, durations_s
 
 
-def test_n02_follower_isolated_again_and_again(make_network: MakeProxied) -> None:
+def test_n02_follower_isolated_repeatedly(make_network: MakeProxied) -> None:
     """Each isolation outlasts the election timeout, but the follower causes no election when it rejoins."""
     cluster = make_network("n02", **LONG_TIMEOUTS)
     with under_traffic(cluster, "n02") as traffic:
@@ -91,7 +91,7 @@ def test_n02_follower_isolated_again_and_again(make_network: MakeProxied) -> Non
         assert terms(cluster) == {1}
 
 
-def test_n03_leader_hears_nobody(make_network: MakeProxied) -> None:
+def test_n03_leader_can_send_but_not_receive(make_network: MakeProxied) -> None:
     """Its heartbeats still prevent an election, so it must step down on its own."""
     cluster = make_network("n03", **DEFAULT_TIMEOUTS)
     with under_traffic(cluster, "n03") as traffic:
@@ -104,7 +104,7 @@ def test_n03_leader_hears_nobody(make_network: MakeProxied) -> None:
         cluster.links.heal()
 
 
-def test_n04_follower_hears_nobody(make_network: MakeProxied) -> None:
+def test_n04_follower_can_send_but_not_receive(make_network: MakeProxied) -> None:
     """Its pre-vote requests arrive, but change neither the term nor the leader."""
     cluster = make_network("n04", **LONG_TIMEOUTS)
     with under_traffic(cluster, "n04") as traffic:
@@ -223,7 +223,7 @@ def test_n12_cut_in_the_middle_of_a_frame(make_network: MakeProxied) -> None:
 
 
 @pytest.mark.timing
-def test_n13_narrow_link_to_a_follower(make_network: MakeProxied) -> None:
+def test_n13_low_bandwidth_to_a_follower(make_network: MakeProxied) -> None:
     """The link is saturated at 32 kB/s. The other nodes must stay fast, and the leader's memory must stay bounded."""
     cluster = make_network("n13", **LONG_TIMEOUTS, catch_up_window_bytes=65536)
     with under_traffic(cluster, "n13", pause_ms=5) as traffic:

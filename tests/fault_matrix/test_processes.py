@@ -28,9 +28,9 @@ from tests.fault_matrix.traffic import (
     under_traffic,
     wait_for_leader_among,
 )
-from tests.faults import damage
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import eventually
+from tests.support.faults import corruption
 from tests.support.faults.cluster import KILLED, SHORT_TIMEOUTS
 from tests.support.faults.fixtures import MakeFaulty
 
@@ -134,7 +134,7 @@ def test_p05_paused_leader_answers_no_stale_read(make_cluster: MakeFaulty) -> No
 
 
 @pytest.mark.timing
-def test_p06_paused_follower_holds_up_nobody(make_cluster: MakeFaulty) -> None:
+def test_p06_paused_follower_does_not_delay_other_nodes(make_cluster: MakeFaulty) -> None:
     cluster = make_cluster("p06", **LONG_TIMEOUTS)
     with under_traffic(cluster, "p06") as traffic:
         traffic.wait_for(100)
@@ -206,7 +206,7 @@ def test_p11_sigterm_under_load(make_cluster: MakeFaulty) -> None:
             assert cluster.wait_for_exit(id) == 0
             assert time.monotonic() - began_s < SIGTERM_S
             assert replies == [b"OK"] * 200
-            *_, last = damage.record_locations(cluster.data(id))
+            *_, last = corruption.record_locations(cluster.data(id))
             assert decode_mark((cluster.data(id) / "mark").read_bytes()).seq == last.record.last_seq
             traffic.wait_for(50)
             cluster.start(id)

@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 
 from kvnode.log.mark import decode_mark
-from tests.faults import damage
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import HANG_S, ROOT, Cluster, Info, eventually, node_environment, program
-from tests.support.cluster.load import Told, load
+from tests.support.cluster.load import WriteOutcomes, load
 from tests.support.cluster.recovery import check_everywhere
+from tests.support.faults import corruption
 from tests.support.faults.cluster import (
     EXIT_LOST,
     KILLED,
@@ -55,7 +55,7 @@ def verify(cluster: Cluster, id: str) -> None:
     assert done.returncode == 0, f"{id}: {done.stdout}{done.stderr}"
 
 
-def check_repaired(cluster: Cluster, results: Told) -> None:
+def check_repaired(cluster: Cluster, results: WriteOutcomes) -> None:
     """Check that all nodes are voters, have the same data with every acknowledged write, and pass `kvnode verify`."""
     cluster.wait_until_all_vote()
     check_everywhere(cluster, results)
@@ -63,18 +63,18 @@ def check_repaired(cluster: Cluster, results: Told) -> None:
         verify(cluster, id)
 
 
-def fill(cluster: Cluster) -> Told:
+def fill(cluster: Cluster) -> WriteOutcomes:
     """Fill several segments with acknowledged writes."""
     with load(cluster, "before", clients=1, pipeline=4, value_bytes=200) as writers:
         writers.wait_for(KEYS)
         results = writers.stop()
     cluster.wait_until_equal()
-    counts = {id: len(damage.segments(cluster.data(id))) for id in cluster.ids}
+    counts = {id: len(corruption.segments(cluster.data(id))) for id in cluster.ids}
     assert min(counts.values()) >= 5, counts
     return results
 
 
-def merge_results(first: Told, second: Told) -> Told:
+def merge_results(first: WriteOutcomes, second: WriteOutcomes) -> WriteOutcomes:
     first.acknowledged |= second.acknowledged
     first.refused |= second.refused
     first.faults += second.faults
@@ -88,47 +88,47 @@ def repaired_entries(cluster: Cluster, id: str) -> list[int]:
 
 
 def flip_one(directory: Path) -> None:
-    damage.flip_records(directory, [damage.last_seq(directory) // 2])
+    corruption.flip_records(directory, [corruption.last_seq(directory) // 2])
 
 
 def flip_several(directory: Path) -> None:
-    end = damage.last_seq(directory)
-    damage.flip_records(directory, [end * part // 8 for part in range(1, 8)])
+    end = corruption.last_seq(directory)
+    corruption.flip_records(directory, [end * part // 8 for part in range(1, 8)])
 
 
 def flip_first_record(directory: Path) -> None:
-    damage.flip_records(directory, [1])
+    corruption.flip_records(directory, [1])
 
 
 def flip_a_header(directory: Path) -> None:
-    damage.flip(damage.segments(directory)[2], 20, 4)
+    corruption.flip(corruption.segments(directory)[2], 20, 4)
 
 
 def zero_a_block(directory: Path) -> None:
-    (location,) = damage.locate_records(directory, [damage.last_seq(directory) // 3])
+    (location,) = corruption.locate_records(directory, [corruption.last_seq(directory) // 3])
     with location.path.open("r+b") as file:
         file.seek(location.offset // 4096 * 4096)
         file.write(bytes(4096))
 
 
 def remove_a_segment(directory: Path) -> None:
-    damage.segments(directory)[2].unlink()
+    corruption.segments(directory)[2].unlink()
 
 
 def remove_the_first_segment(directory: Path) -> None:
-    damage.segments(directory)[0].unlink()
+    corruption.segments(directory)[0].unlink()
 
 
 def truncate_a_segment(directory: Path) -> None:
-    path = damage.segments(directory)[1]
+    path = corruption.segments(directory)[1]
     with path.open("r+b") as file:
         file.truncate(path.stat().st_size // 2)
 
 
 def copy_a_record(directory: Path) -> None:
     """Overwrite a record with another valid record, as a misdirected write would (D8)."""
-    end = damage.last_seq(directory)
-    source, target = damage.locate_records(directory, [end // 4, end // 2])
+    end = corruption.last_seq(directory)
+    source, target = corruption.locate_records(directory, [end // 4, end // 2])
     data = source.path.read_bytes()[source.offset : source.offset + source.size]
     with target.path.open("r+b") as file:
         file.seek(target.offset)
@@ -147,7 +147,7 @@ def parametrize_corruptions(some: Corruptions, others: Corruptions) -> pytest.Ma
 
 
 @parametrize_corruptions(SOME_GAPS, OTHER_GAPS)
-def test_holes_are_filled_while_clients_write(cluster: FaultyCluster, corruptions: Corruptions) -> None:
+def test_gaps_are_repaired_while_clients_write(cluster: FaultyCluster, corruptions: Corruptions) -> None:
     """Corrupt the leader and the followers in turn. Each repair must fetch only the missing records."""
     results = fill(cluster)
     with load(cluster, "key", **WRITERS) as writers:
@@ -170,26 +170,26 @@ def test_holes_are_filled_while_clients_write(cluster: FaultyCluster, corruption
 def corrupt_tail(directory: Path) -> None:
     """Corrupt the log from the durable marker's record on. A later record alone would look like a torn write."""
     marked = decode_mark((directory / "mark").read_bytes()).seq
-    damage.flip_records(directory, range(marked, damage.last_seq(directory) + 1))
+    corruption.flip_records(directory, range(marked, corruption.last_seq(directory) + 1))
 
 
 def lose_the_last_segments(directory: Path) -> None:
-    for path in damage.segments(directory)[-2:]:
+    for path in corruption.segments(directory)[-2:]:
         path.unlink()
 
 
 def lose_all_segments(directory: Path) -> None:
-    for path in damage.segments(directory):
+    for path in corruption.segments(directory):
         path.unlink()
 
 
 def corrupt_both_hard_states(directory: Path) -> None:
-    damage.flip(directory / "ballot", 12, 4)
-    damage.flip(directory / "ballot", 4096 + 12, 4)
+    corruption.flip(directory / "ballot", 12, 4)
+    corruption.flip(directory / "ballot", 4096 + 12, 4)
 
 
 def corrupt_marker(directory: Path) -> None:
-    damage.flip(directory / "mark", 12, 4)
+    corruption.flip(directory / "mark", 12, 4)
 
 
 def empty(name: str) -> Callable[[Path], None]:
@@ -221,7 +221,9 @@ OTHER_LOSSES: Corruptions = [
 
 
 @parametrize_corruptions(SOME_LOSSES, OTHER_LOSSES)
-def test_what_a_leader_has_to_mend(cluster: FaultyCluster, corruptions: Corruptions) -> None:
+def test_node_with_lost_tail_or_metadata_is_a_non_voter_until_resynced(
+    cluster: FaultyCluster, corruptions: Corruptions
+) -> None:
     """The node no longer knows what it acknowledged or voted for, so it must not vote until it has caught up."""
     results = fill(cluster)
     with load(cluster, "key", **WRITERS) as writers:
@@ -240,12 +242,12 @@ def test_what_a_leader_has_to_mend(cluster: FaultyCluster, corruptions: Corrupti
     check_repaired(cluster, results)
 
 
-def test_one_copy_of_the_ballot_is_enough(cluster: FaultyCluster) -> None:
+def test_one_intact_copy_of_the_hard_state_is_enough(cluster: FaultyCluster) -> None:
     results = fill(cluster)
     for number, offset in enumerate((12, 4096 + 12)):
         _, id = leader_and_follower(cluster, number)
         cluster.kill(id)
-        damage.flip(cluster.data(id) / "ballot", offset, 4)
+        corruption.flip(cluster.data(id) / "ballot", offset, 4)
         before = len(cluster.log_text(id))
         cluster.start(id)
         assert "set aside" not in cluster.log_text(id)[before:]
@@ -266,15 +268,15 @@ REPAIR_CRASHES = [
 
 
 @pytest.mark.long
-def test_killed_while_it_heals(cluster: FaultyCluster) -> None:
+def test_repair_resumes_after_a_crash(cluster: FaultyCluster) -> None:
     """Crash the node at each kind of disk call. Every restart must continue with the remaining gaps."""
     results = fill(cluster)
     rng = random.Random("healing")
     with load(cluster, "key", **WRITERS) as writers:
         _, id = leader_and_follower(cluster, 0)
         cluster.kill(id)
-        end = damage.last_seq(cluster.data(id))
-        damage.flip_records(cluster.data(id), [end * part // 41 for part in range(1, 41)])
+        end = corruption.last_seq(cluster.data(id))
+        corruption.flip_records(cluster.data(id), [end * part // 41 for part in range(1, 41)])
         for call in REPAIR_CRASHES:
             cluster.inject_faults(id, call.format(n=rng.randrange(1, 4)) + " lose")
             cluster.launch(id)
@@ -298,7 +300,7 @@ RECOVERY_CRASHES = [
 
 
 @pytest.mark.long
-def test_killed_while_it_mends(cluster: FaultyCluster) -> None:
+def test_node_with_lost_data_stays_a_non_voter_after_a_crash_in_recovery(cluster: FaultyCluster) -> None:
     """Recovery must make the node a non-voter before it changes anything else."""
     results = fill(cluster)
     for number, (corrupt, call) in enumerate(RECOVERY_CRASHES):
@@ -318,20 +320,20 @@ def test_killed_while_it_mends(cluster: FaultyCluster) -> None:
 
 
 @pytest.mark.long
-def test_helix(cluster: FaultyCluster) -> None:
+def test_nodes_with_different_gaps_repair_each_other(cluster: FaultyCluster) -> None:
     """Each node has lost different entries, so none can become the leader before it is repaired."""
     results = fill(cluster)
     cluster.kill(*cluster.ids)
     for turn, id in enumerate(cluster.ids):
-        end = damage.last_seq(cluster.data(id))
-        damage.flip_records(cluster.data(id), [end * (3 * part + turn + 1) // 25 for part in range(8)])
+        end = corruption.last_seq(cluster.data(id))
+        corruption.flip_records(cluster.data(id), [end * (3 * part + turn + 1) // 25 for part in range(8)])
     cluster.start()
     assert all(len(repaired_entries(cluster, id)) == 1 for id in cluster.ids)
     cluster.wait_for_leader()
     check_repaired(cluster, results)
 
 
-def test_one_other_is_enough_to_heal(cluster: FaultyCluster) -> None:
+def test_one_peer_is_enough_for_repair(cluster: FaultyCluster) -> None:
     """The third node is down, so the intact node has no quorum and there is no leader."""
     results = fill(cluster)
     cluster.kill(*cluster.ids)
@@ -345,18 +347,18 @@ def test_one_other_is_enough_to_heal(cluster: FaultyCluster) -> None:
     check_repaired(cluster, results)
 
 
-def test_lost_at_every_member(make_faulty: MakeFaulty) -> None:
+def test_nodes_exit_if_a_record_is_corrupt_on_all_of_them(make_faulty: MakeFaulty) -> None:
     """Every node exits and names the lost entries. Restoring one segment on one node recovers the cluster."""
     cluster = make_faulty(segment_bytes=16384)
     cluster.start()
     cluster.wait_until_all_vote()
     results = fill(cluster)
     cluster.kill(*cluster.ids)
-    files = {path: path.read_bytes() for path in damage.segments(cluster.data("B"))}
-    seq = damage.last_seq(cluster.data("A")) // 2
+    files = {path: path.read_bytes() for path in corruption.segments(cluster.data("B"))}
+    seq = corruption.last_seq(cluster.data("A")) // 2
     for id in cluster.ids:
-        (corrupted,) = damage.flip_records(cluster.data(id), [seq])
-    names = {id: {path.name: path.read_bytes() for path in damage.segments(cluster.data(id))} for id in cluster.ids}
+        (corrupted,) = corruption.flip_records(cluster.data(id), [seq])
+    names = {id: {path.name: path.read_bytes() for path in corruption.segments(cluster.data(id))} for id in cluster.ids}
     cluster.launch(*cluster.ids, **SHORT_TIMEOUTS)  # A node gives up after ten election timeouts.
     for id in cluster.ids:
         assert cluster.wait_for_exit(id) == EXIT_LOST
@@ -366,7 +368,7 @@ def test_lost_at_every_member(make_faulty: MakeFaulty) -> None:
             entries = f"entry {corrupted.record.first_seq}"
         assert entries in errors[-1]
         assert "No other member has an intact copy of these entries" in errors[-1]
-        assert {path.name: path.read_bytes() for path in damage.segments(cluster.data(id))} == names[id]
+        assert {path.name: path.read_bytes() for path in corruption.segments(cluster.data(id))} == names[id]
     for path, data in files.items():
         if path.read_bytes() != data:
             path.write_bytes(data)
@@ -378,7 +380,7 @@ def test_lost_at_every_member(make_faulty: MakeFaulty) -> None:
 SCRUB = {"scrub_bytes_per_second": "64MiB", "scrub_pause_ms": 20}
 
 
-def test_damage_under_a_running_node(make_faulty: MakeFaulty) -> None:
+def test_scrub_finds_and_repairs_corruption_on_a_running_node(make_faulty: MakeFaulty) -> None:
     """INFO reports the corruption, and the node keeps serving. A leader first transfers its leadership."""
     cluster = make_faulty(segment_bytes=16384, **SCRUB)
     cluster.start()
@@ -409,7 +411,7 @@ def test_damage_under_a_running_node(make_faulty: MakeFaulty) -> None:
 
 def forge_and_start(cluster: FaultyCluster, id: str, part: float, *, rules: str = "") -> None:
     """Give a stopped node a diverged log, start it, and wait until it has resynced."""
-    damage.forge(cluster.data(id), int(damage.last_seq(cluster.data(id)) * part))
+    corruption.forge(cluster.data(id), int(corruption.last_seq(cluster.data(id)) * part))
     log_offset = len(cluster.log_text(id))
     if rules:
         cluster.inject_faults(id, rules)
@@ -422,7 +424,7 @@ def forge_and_start(cluster: FaultyCluster, id: str, part: float, *, rules: str 
 
 
 @pytest.mark.long
-def test_another_history_with_right_checksums(cluster: FaultyCluster) -> None:
+def test_diverged_log_with_valid_checksums_is_resynced(cluster: FaultyCluster) -> None:
     """A node whose log differs from the majority's becomes a non-voter and fetches the majority's log."""
     results = fill(cluster)
     with load(cluster, "key", **WRITERS) as writers:
@@ -440,14 +442,14 @@ def test_another_history_with_right_checksums(cluster: FaultyCluster) -> None:
 
 
 @pytest.mark.long
-def test_two_histories_and_no_third(make_faulty: MakeFaulty) -> None:
+def test_two_diverged_nodes_acknowledge_nothing_until_the_third_returns(make_faulty: MakeFaulty) -> None:
     """Two nodes cannot tell which log is correct. The majority's log wins, whichever of them was the leader."""
     cluster = make_faulty(segment_bytes=16384, request_timeout_ms=1000)
     cluster.start()
     cluster.wait_until_all_vote()
     results = fill(cluster)
     cluster.kill(*cluster.ids)
-    damage.forge(cluster.data("A"), damage.last_seq(cluster.data("A")) // 2)
+    corruption.forge(cluster.data("A"), corruption.last_seq(cluster.data("A")) // 2)
     cluster.start("A", "B")
     leader = eventually(lambda: current_leader(cluster), "one of the two leads")
     eventually(lambda: cluster.info(leader)["histories_differ"], "the leader reports the divergence")
@@ -457,11 +459,11 @@ def test_two_histories_and_no_third(make_faulty: MakeFaulty) -> None:
     check_repaired(cluster, results)
 
 
-def test_read_errors_at_start(cluster: FaultyCluster) -> None:
+def test_segment_that_is_unreadable_at_startup_is_repaired(cluster: FaultyCluster) -> None:
     """A read error must not be treated as the end of the file, which would truncate the log."""
     results = fill(cluster)
     cluster.kill(*cluster.ids)
-    name = damage.segments(cluster.data("A"))[2].name
+    name = corruption.segments(cluster.data("A"))[2].name
     cluster.inject_faults("A", f"pread {name} from=2 EIO")
     cluster.launch("A")
     eventually(lambda: "set aside until the log is healed" in cluster.log_text("A"), "A is in repair mode")
@@ -474,7 +476,7 @@ def test_read_errors_at_start(cluster: FaultyCluster) -> None:
 
 
 @pytest.mark.long
-def test_read_errors_while_another_catches_up(cluster: FaultyCluster) -> None:
+def test_follower_catches_up_despite_a_read_error_on_the_leader(cluster: FaultyCluster) -> None:
     results = fill(cluster)
     leader, lagging = leader_and_follower(cluster, 0)
     cluster.kill(lagging)

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from tests.faults import damage
 from tests.support.cluster.checkpoints import SMALL, oldest
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import eventually
 from tests.support.cluster.load import load
 from tests.support.cluster.probes import scrape, wait_for, wait_for_reason
 from tests.support.cluster.web import fetch
+from tests.support.faults import corruption
 from tests.support.faults.cluster import current_leader, leader_and_follower
 
 pytestmark = pytest.mark.long
@@ -47,7 +47,7 @@ def test_a_follower_with_a_full_disk_lags_and_is_not_ready(cluster):
     wait_for(cluster, cluster.wait_for_leader(), {"members_available": 3})
 
 
-def test_a_stalled_disk_and_a_wrong_clock(cluster):
+def test_metrics_report_a_stalled_disk_and_clock_skew(cluster):
     leader, faulty = leader_and_follower(cluster, 0)
     cluster.inject_faults(faulty, "fdatasync .log delay_ms=4000")
     cluster.client(leader).set("key", "value")
@@ -88,7 +88,7 @@ def test_a_received_checkpoint_is_counted_and_settings_outlast_its_installation(
     assert any(event["text"].startswith(f"{behind} fetched the checkpoint") for event in events)
 
 
-def test_failing_checkpoints(make_faulty):
+def test_metrics_report_failing_checkpoints(make_faulty):
     cluster = started(make_faulty("A").with_http())
     client = cluster.client("A")
     client.set("key", "value")
@@ -99,14 +99,14 @@ def test_failing_checkpoints(make_faulty):
     assert scrape(cluster, "A")["checkpoint_failures_total"] >= 1
 
 
-def test_two_members_with_different_logs(cluster):
+def test_metrics_report_diverged_logs(cluster):
     """Without the third member, neither of them can resync, so the divergence lasts."""
     client = cluster.client("A")
     for number in range(10):
         client.set("key", number)
     cluster.wait_until_equal()
     cluster.kill(*cluster.ids)
-    damage.forge(cluster.data("A"), damage.last_seq(cluster.data("A")) // 2)
+    corruption.forge(cluster.data("A"), corruption.last_seq(cluster.data("A")) // 2)
     cluster.start("A", "B")
     leader = eventually(lambda: current_leader(cluster), "one of the two leads")
     follower = "B" if leader == "A" else "A"
@@ -120,7 +120,7 @@ def test_a_node_that_truncates_its_diverged_log_is_loading_at_every_endpoint(clu
         cluster.client(leader).set("key", number)
     cluster.wait_until_equal()
     cluster.kill(wrong)
-    damage.forge(cluster.data(wrong), damage.last_seq(cluster.data(wrong)) // 2)
+    corruption.forge(cluster.data(wrong), corruption.last_seq(cluster.data(wrong)) // 2)
     cluster.inject_faults(wrong, "ftruncate .log delay_ms=600000")
     cluster.launch(wrong)
     eventually(lambda: "set aside: this log is not" in cluster.log_text(wrong), "it begins to resync")

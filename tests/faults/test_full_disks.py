@@ -12,10 +12,10 @@ import pytest
 import redis
 
 from kvnode.log.record import BadRecord
-from tests.faults import damage
 from tests.support.cluster.harness import Cluster, eventually
 from tests.support.cluster.load import load
 from tests.support.cluster.recovery import check_everywhere
+from tests.support.faults import corruption
 from tests.support.faults.cluster import (
     EXIT_DISK_FAILED,
     FaultyCluster,
@@ -35,7 +35,7 @@ def check_no_partial_record(cluster: Cluster, id: str) -> None:
 
     def is_complete() -> bool:
         with suppress(BadRecord):
-            return damage.last_seq(cluster.data(id)) > 0
+            return corruption.last_seq(cluster.data(id)) > 0
         return False
 
     eventually(is_complete, f"the log of {id} ends with a whole record")
@@ -48,7 +48,7 @@ def wait_for_free_space(cluster: SmallDisks, *ids: str) -> None:
         cluster.wait_for_info(id, "persistence", disk_full=0)
 
 
-def test_one_is_full(small_disks: SmallDisks) -> None:
+def test_writes_continue_while_one_disk_is_full(small_disks: SmallDisks) -> None:
     """Fill a follower's disk, then the leader's. The leader must transfer its leadership."""
     cluster = small_disks
     pids = {id: cluster.pid(id) for id in cluster.ids}
@@ -77,7 +77,7 @@ def test_one_is_full(small_disks: SmallDisks) -> None:
 
 
 @pytest.mark.parametrize("small_disks", [pytest.param("tmpfs", marks=pytest.mark.long), "ext4"], indirect=True)
-def test_all_are_full(small_disks: SmallDisks) -> None:
+def test_cluster_with_all_disks_full_serves_reads_and_refuses_writes(small_disks: SmallDisks) -> None:
     """Elections and restarts also keep working, and writes resume when space is freed."""
     cluster = small_disks
     cluster.client("A").set("before", "1")
@@ -117,7 +117,7 @@ def test_all_are_full(small_disks: SmallDisks) -> None:
     assert {id: cluster.pid(id) for id in cluster.running} == pids
 
 
-def test_what_the_reserve_does_not_hold(small_disks: SmallDisks) -> None:
+def test_full_node_that_lags_beyond_its_reserve_cannot_form_a_quorum(small_disks: SmallDisks) -> None:
     """B's disk fills long before the others.
 
     After the leader is killed, only one running node has all committed records. Nothing can commit, and no read can be
@@ -157,7 +157,7 @@ def test_what_the_reserve_does_not_hold(small_disks: SmallDisks) -> None:
     check_everywhere(cluster, results)
 
 
-def test_a_majority_is_full(small_disks: SmallDisks) -> None:
+def test_writes_are_refused_while_a_majority_of_disks_is_full(small_disks: SmallDisks) -> None:
     """Only the leader has free space, so it could not commit a write."""
     cluster = small_disks
     leader = wait_for_a_leader(cluster)
@@ -182,14 +182,14 @@ def test_a_majority_is_full(small_disks: SmallDisks) -> None:
     check_everywhere(cluster, results)
 
 
-def test_no_room_to_heal_in(small_disks: SmallDisks) -> None:
+def test_repair_waits_for_free_disk_space(small_disks: SmallDisks) -> None:
     cluster = small_disks
     with load(cluster, "key", clients=1, pipeline=4, value_bytes=1000) as writers:
         writers.wait_for(600)
         results = writers.stop()
     cluster.wait_until_equal()
     cluster.kill("A")
-    damage.flip_records(cluster.data("A"), [10, 200, 400])
+    corruption.flip_records(cluster.data("A"), [10, 200, 400])
     cluster.fill("A")
     cluster.launch("A")
     eventually(lambda: "the disk is full: healing goes on when there is room" in cluster.log_text("A"), "A waits")
@@ -215,7 +215,7 @@ FULL_CALLS = [
 
 
 @pytest.mark.long
-def test_no_room_half_way(cluster: FaultyCluster) -> None:
+def test_disk_that_fills_during_a_write_leaves_no_partial_record(cluster: FaultyCluster) -> None:
     """The disk fills up at various points in a write, alternately on the leader and on a follower."""
     pids = {id: cluster.pid(id) for id in cluster.ids}
     with load(cluster, "key", clients=1) as writers:
@@ -238,7 +238,7 @@ def test_no_room_half_way(cluster: FaultyCluster) -> None:
     assert {id: cluster.pid(id) for id in cluster.running} == pids
 
 
-def test_no_room_at_an_fsync_is_final(cluster_of_five: FaultyCluster) -> None:
+def test_enospc_from_fsync_is_fatal(cluster_of_five: FaultyCluster) -> None:
     """With delayed allocation, this error can mean that the written data is not on disk."""
     cluster = cluster_of_five
     with load(cluster, "key", clients=1) as writers:
@@ -250,7 +250,7 @@ def test_no_room_at_an_fsync_is_final(cluster_of_five: FaultyCluster) -> None:
     check_everywhere(cluster, results)
 
 
-def test_what_is_deleted_makes_room(small_disks: SmallDisks) -> None:
+def test_deletions_are_accepted_on_full_disks_and_free_space(small_disks: SmallDisks) -> None:
     """The nodes' own data fills the disks, so only a deletion can free space."""
     cluster = small_disks
     with load(cluster, "key", clients=1, pipeline=4, value_bytes=50_000) as writers:

@@ -29,7 +29,7 @@ from tests.support.faults.cluster import (
 FSYNCS = int(os.environ.get("KVNODE_TEST_FSYNCS", "4"))
 
 
-def test_the_nth_fsync_fails(cluster_of_five: FaultyCluster) -> None:
+def test_node_exits_after_a_failed_fsync_and_rejoins(cluster_of_five: FaultyCluster) -> None:
     cluster = cluster_of_five
     with load(cluster, "key", **WRITERS) as writers:
         for number in range(1, FSYNCS + 1):
@@ -62,7 +62,7 @@ def reason_of(rules: str) -> str:
 
 
 @pytest.mark.parametrize("half", [0, pytest.param(1, marks=pytest.mark.long)])
-def test_a_call_fails(cluster_of_five: FaultyCluster, half: int) -> None:
+def test_node_exits_after_an_io_error_and_rejoins(cluster_of_five: FaultyCluster, half: int) -> None:
     """Inject each fault on the leader in one half of the test, and on a follower in the other.
 
     In the first rounds, a third node also fails to save its hard state in the election that follows.
@@ -93,7 +93,7 @@ STARTUP_FAULTS = [
 ]
 
 
-def test_a_call_fails_at_the_start(cluster: FaultyCluster) -> None:
+def test_io_error_at_startup_leaves_the_files_unchanged(cluster: FaultyCluster) -> None:
     cluster.client(cluster.wait_for_leader()).set("key", "value")
     cluster.wait_until_equal()
     id = cluster.followers()[0]
@@ -113,7 +113,7 @@ def test_a_call_fails_at_the_start(cluster: FaultyCluster) -> None:
 
 
 @pytest.mark.parametrize("rules", ["fdatasync mark EIO", "ftruncate .log EIO", "fsync .log EIO"])
-def test_a_call_fails_at_the_stop(cluster: FaultyCluster, rules: str) -> None:
+def test_io_error_at_shutdown_is_reported(cluster: FaultyCluster, rules: str) -> None:
     """No acknowledged write depends on these calls, but the operator must learn that the disk is failing."""
     leader = cluster.wait_for_leader()
     cluster.client(leader).set("key", "value")

@@ -21,7 +21,7 @@ def part(number: int) -> bytes:
     return str(number).rjust(PART_BYTES, ".").encode()
 
 
-def test_the_leader_is_killed_while_it_sends(make_faulty: MakeFaulty) -> None:
+def test_catch_up_resumes_after_the_leader_is_killed(make_faulty: MakeFaulty) -> None:
     """X5: The next leader continues from the member's position. No entry is skipped or applied twice."""
     cluster = make_faulty(segment_bytes=16384, catch_up_window_bytes=PART_BYTES)
     started(cluster)
@@ -70,7 +70,7 @@ QUICK_CASES = 2
         for number, end in enumerate(FOLLOWER_CRASHES)
     ],
 )
-def test_what_two_had_is_there_when_the_leader_is_not(cluster: FaultyCluster, end: str) -> None:
+def test_acknowledged_writes_survive_a_follower_crash_and_loss_of_the_leader(cluster: FaultyCluster, end: str) -> None:
     """X7: Only the leader and one follower have the writes, because the third node is down.
 
     The follower crashes, and its last record is torn, lost or kept. Without the leader, it must win the election and

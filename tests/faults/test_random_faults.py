@@ -13,11 +13,11 @@ import random
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.faults import damage
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import eventually
-from tests.support.cluster.load import Told, load
+from tests.support.cluster.load import WriteOutcomes, load
 from tests.support.cluster.recovery import check_everywhere
+from tests.support.faults import corruption
 from tests.support.faults.cluster import EXIT_DISK_FAILED, EXIT_REFUSED, KILLED, SHORT_TIMEOUTS, WRITERS, FaultyCluster
 from tests.support.faults.fixtures import MakeFaulty
 
@@ -52,14 +52,14 @@ def random_rules(rng: random.Random) -> str:
 
 def corrupt_randomly(directory: Path, rng: random.Random) -> str:
     """Corrupt the data directory in a way that peers can repair, and return a description."""
-    path = rng.choice(damage.segments(directory))
+    path = rng.choice(corruption.segments(directory))
     kind = rng.choice(["bytes", "bytes", "metadata", "segment", "end"])
     if kind == "bytes":
         for _ in range(rng.choice((1, 1, 10))):
-            damage.flip(path, rng.randrange(path.stat().st_size))
+            corruption.flip(path, rng.randrange(path.stat().st_size))
     elif kind == "metadata":
         path = directory / rng.choice(["mark", "ballot", "identity"])
-        damage.flip(path, rng.randrange(path.stat().st_size))
+        corruption.flip(path, rng.randrange(path.stat().st_size))
     elif kind == "segment":
         path.unlink()
     else:
@@ -75,11 +75,11 @@ def within(seconds: float, condition: Callable[[], object]) -> bool:
         return False
 
 
-def test_any_fault_anywhere(make_faulty: MakeFaulty) -> None:
+def test_acknowledged_writes_survive_random_disk_faults(make_faulty: MakeFaulty) -> None:
     cluster = make_faulty(segment_bytes=16384, **SHORT_TIMEOUTS)  # The longest delay must outlast an election timeout.
     started(cluster)
     rng = random.Random(SEED)
-    results = Told()
+    results = WriteOutcomes()
     for number in range(ROUNDS):
         events: list[str] = []
         try:

@@ -31,7 +31,7 @@ while not is_over:
 """
 
 
-def test_a_signal_at_any_moment(library: Path, tmp_path: Path) -> None:
+def test_signal_handler_does_not_deadlock_the_shim(library: Path, tmp_path: Path) -> None:
     """The signal handler writes to a socket.
 
     The shim intercepts that write, even if the thread is already in the shim.

@@ -27,7 +27,7 @@ def logged_delays_ms(cluster: FaultyCluster, id: str) -> list[int]:
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_an_fsync_takes_a_while(cluster: FaultyCluster, role: str) -> None:
+def test_fsync_delay_below_the_election_timeout_causes_no_election(cluster: FaultyCluster, role: str) -> None:
     leader, follower = leader_and_follower(cluster, 0)
     term = cluster.info(leader)["term"]
     with load(cluster, "key", pipeline=4) as writers:
@@ -39,7 +39,7 @@ def test_an_fsync_takes_a_while(cluster: FaultyCluster, role: str) -> None:
     assert (wait_for_a_leader(cluster), cluster.info(leader)["term"]) == (leader, term)
 
 
-def test_the_leaders_fsync_takes_longer_than_an_election(cluster: FaultyCluster, is_timed: bool) -> None:
+def test_leader_whose_fsync_outlasts_the_election_timeout_is_replaced(cluster: FaultyCluster, is_timed: bool) -> None:
     slow, timeout_s = wait_for_a_leader(cluster), 6 if is_timed else HANG_S
     with load(cluster, "key", clients=1) as writers:
         writers.wait_for(20)
@@ -56,7 +56,7 @@ def test_the_leaders_fsync_takes_longer_than_an_election(cluster: FaultyCluster,
     check_everywhere(cluster, results)
 
 
-def test_a_followers_fsync_takes_longer_than_an_election(cluster: FaultyCluster, is_timed: bool) -> None:
+def test_slow_follower_disk_does_not_delay_writes(cluster: FaultyCluster, is_timed: bool) -> None:
     leader, slow = leader_and_follower(cluster, 0)
     term = cluster.info(leader)["term"]
     others = [id for id in cluster.ids if id != slow]
@@ -73,7 +73,7 @@ def test_a_followers_fsync_takes_longer_than_an_election(cluster: FaultyCluster,
     assert (wait_for_a_leader(cluster), cluster.info(leader)["term"]) == (leader, term)
 
 
-def test_a_stalled_disk_does_not_keep_a_node_that_is_told_to_stop(cluster: FaultyCluster) -> None:
+def test_stalled_disk_does_not_block_shutdown(cluster: FaultyCluster) -> None:
     leader, slow = leader_and_follower(cluster, 0)
     cluster.inject_faults(slow, "fdatasync .log delay_ms=600000")
     assert cluster.client(leader).set("key", "value")

@@ -17,7 +17,7 @@ ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.sta
 
 
 @pytest.mark.skipif(not WHEELS, reason="`make build` has made no wheel")
-def test_a_node_runs_where_nothing_else_is(tmp_path: Path) -> None:
+def test_installed_wheel_runs_a_node_in_an_empty_environment(tmp_path: Path) -> None:
     venv.create(tmp_path / "venv", with_pip=True)
     bin = tmp_path / "venv" / "bin"
     where = {"cwd": tmp_path, "env": ENVIRONMENT}

@@ -94,7 +94,7 @@ def use(program: str, request: pytest.FixtureRequest, directory: Path, seconds: 
 
 
 @pytest.mark.parametrize("program", QUICK)
-def test_one_kill(program: str, request: pytest.FixtureRequest, tmp_path: Path) -> None:
+def test_library_survives_one_leader_kill(program: str, request: pytest.FixtureRequest, tmp_path: Path) -> None:
     use(program, request, tmp_path, 3, [1])
 
 
@@ -103,5 +103,7 @@ def test_socket_io_with_many_namespaces(request: pytest.FixtureRequest, tmp_path
 
 
 @pytest.mark.parametrize("program", ALL)
-def test_a_kill_every_ten_seconds(program: str, request: pytest.FixtureRequest, tmp_path: Path) -> None:
+def test_library_survives_a_leader_kill_every_ten_seconds(
+    program: str, request: pytest.FixtureRequest, tmp_path: Path
+) -> None:
     use(program, request, tmp_path, 30, [5, 10, 10])

@@ -13,7 +13,7 @@ from random import Random
 from kvnode.raft import LogIndex, Options, Output, Raft, Role, SaveHardState, TruncateSuffix
 from kvnode.raft import messages as m
 from tests.raft.invariants import Invariants
-from tests.raft.spelling import Record, format_message, format_records
+from tests.raft.notation import Record, format_message, format_records
 
 HIDDEN_EVENTS = {"following", "leadership won", "leadership lost"}
 """Server log events that the trace omits, because it already shows role changes."""

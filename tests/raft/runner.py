@@ -17,7 +17,7 @@ Setup:
 
 Network:
 
-    A -> B  Kind field …           inject a message at B (see spelling.py); by default, a Heartbeat has B's checksum and
+    A -> B  Kind field …           inject a message at B (see notation.py); by default, a Heartbeat has B's checksum and
                                    a LogPosition has the checksum of the record that it names
     settle                         deliver messages until none are left
     deliver [A -> B] [Kind] [2]    deliver only the messages now in flight (or the first two); `*` matches any member
@@ -73,7 +73,7 @@ from pathlib import Path
 from kvnode.raft import Options
 from kvnode.raft.messages import Heartbeat
 from tests.raft.cluster import Cluster, Envelope
-from tests.raft.spelling import Record, parse_message
+from tests.raft.notation import Record, parse_message
 
 
 def run_script(text: str) -> str:

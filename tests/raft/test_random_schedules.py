@@ -234,7 +234,7 @@ BUGS = {
 
 
 @pytest.mark.parametrize("bug", BUGS)
-def test_a_core_that_lies_is_caught(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_injected_bug_violates_an_invariant(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """This shows that the schedules and the invariants can detect a bug."""
     monkeypatch.setattr(*BUGS[bug])
     with pytest.raises(InvariantViolation):

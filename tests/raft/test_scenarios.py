@@ -24,16 +24,16 @@ def test_scenario(path: Path) -> None:
     assert is_rewriting or actual.splitlines() == expected.splitlines()
 
 
-def test_each_script_says_what_it_is_about() -> None:
+def test_each_scenario_starts_with_a_comment() -> None:
     assert [path.name for path in SCRIPTS if not path.read_text().startswith("# ")] == []
 
 
-def test_each_script_stands_in_the_readme() -> None:
+def test_readme_lists_every_scenario() -> None:
     named = {HERE / name for name, _ in NAMED}
     assert [str(path.relative_to(HERE)) for path in SCRIPTS if path not in named] == []
 
 
-def test_what_the_readme_names_is_there() -> None:
+def test_files_and_tests_in_the_readme_exist() -> None:
     assert len(NAMED) > len(SCRIPTS)
     for name, test in NAMED:
         path = HERE / name if (HERE / name).exists() else ROOT / name

@@ -18,12 +18,12 @@ from random import Random
 from kvnode import versions
 from kvnode.log.identity import decode_identity
 from kvnode.log.record import BadRecord
-from tests.crash.memory_disk import MODELS, MemoryDisk
-from tests.simulation import rot
+from tests.simulation import corruption
 from tests.simulation.host import DIRECTORY, Host
 from tests.simulation.network import Network
 from tests.simulation.options import NEVER, Options
 from tests.simulation.world import World
+from tests.support.log.memory_disk import MODELS, MemoryDisk
 
 
 @dataclass(frozen=True, slots=True)
@@ -201,21 +201,21 @@ class Faults:
         """Temporarily fill one member's disk or all disks, leaving at most a few bytes free."""
         victims = self.hosts if random.random() < 0.3 else [self._pick(random)]
         for host in victims:
-            host.disk.room = host.disk.bytes_used + random.choice((0, 0, 100, 5000))
-            host.disk.size_in_all = random.choice((0, 16 * 2000))  # Space counts as low below 2,000 bytes, or never.
+            host.disk.capacity = host.disk.bytes_used + random.choice((0, 0, 100, 5000))
+            host.disk.reported_size = random.choice((0, 16 * 2000))  # Space counts as low below 2,000 bytes, or never.
             self.world.log(f"{host.id}: the disk is full")
             self.world.after(random.choice((50, 500, 2000)), self._free_space, host)
             may_corrupt = self.world.options.rot_every_ms != NEVER and host in self._lossy
             if (
                 may_corrupt
                 and self._can_be_spared(host)
-                and rot.corrupt_newest_checkpoint(host.disk, DIRECTORY, random)
+                and corruption.corrupt_newest_checkpoint(host.disk, DIRECTORY, random)
             ):
                 self._mark_corrupted(host)
                 self.world.log(f"{host.id}: the newest checkpoint is corrupt")
 
     def _free_space(self, host: Host) -> None:
-        host.disk.room = None
+        host.disk.capacity = None
 
     def _set_back(self, random: Random) -> None:
         """Copy some or all disks, and later stop the nodes and roll those disks back, as a volume snapshot restore
@@ -255,7 +255,7 @@ class Faults:
         if host is None or not self._can_be_spared(host):
             return
         for _ in range(random.choice((1, 1, 1, 2, 4))):
-            choices = rot.choices(host.disk, DIRECTORY)
+            choices = corruption.choices(host.disk, DIRECTORY)
             if not choices:
                 return
             name, size = random.choice(choices)
@@ -263,11 +263,11 @@ class Faults:
             at = random.randrange(size)
             end = min(size, at + random.choice((1, 1, 16, 600)))
             self._mark_corrupted(host)
-            if name not in rot.METADATA_FILES and random.random() < 0.2:
+            if name not in corruption.METADATA_FILES and random.random() < 0.2:
                 file.unreadable.update(range(at, end))
                 self.world.log(f"{host.id}: {name} can not be read at offset {at}")
             else:
-                rot.corrupt_bytes(file, at, end, random)
+                corruption.corrupt_bytes(file, at, end, random)
                 self.world.log(f"{host.id}: {name} rots from offset {at} to {end}")
         if random.random() < 0.7 and host.is_up:
             host.crash(loses_power=random.random() < 0.5)
@@ -282,12 +282,14 @@ class Faults:
         host = self._lossy[0] if len(self._lossy) == 1 else None
         if host is None or not self._can_be_spared(host) or not (host.node and host.node.raft.may_vote):
             return
-        mark = rot.mark_of(host.disk, DIRECTORY)
-        if mark is None or not all(rot.holds(other.disk, DIRECTORY, mark) for other in self.hosts):
+        mark = corruption.mark_of(host.disk, DIRECTORY)
+        if mark is None or not all(corruption.holds(other.disk, DIRECTORY, mark) for other in self.hosts):
             return
         host.crash(loses_power=False)
-        is_unchanged = rot.mark_of(host.disk, DIRECTORY) == mark  # A newer marker may cover records that peers lack.
-        forged = rot.forge(host.disk, DIRECTORY, random) if is_unchanged else {}
+        is_unchanged = (
+            corruption.mark_of(host.disk, DIRECTORY) == mark
+        )  # A newer marker may cover records that peers lack.
+        forged = corruption.forge(host.disk, DIRECTORY, random) if is_unchanged else {}
         if forged:
             host.forged |= forged.keys()
             host.replaced |= set(forged.values())

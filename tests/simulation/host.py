@@ -16,10 +16,10 @@ from kvnode.log.errors import DamageError, DiskError, LogError
 from kvnode.log.wal import LogOptions
 from kvnode.node.disk.disk_ops import AppendRecords, Event, Outputs
 from kvnode.node.repair.repair_mode import RepairMode
-from tests.crash.memory_disk import MODELS, MemoryDisk, PowerCut
 from tests.simulation.machine import EPOCH_MS, Machine
 from tests.simulation.network import Connection, Network
 from tests.simulation.world import SLOW_DISK_TRANSFERS, Violation, World
+from tests.support.log.memory_disk import MODELS, MemoryDisk, PowerFailure
 
 DIRECTORY = Path("/data")
 DRAIN_MS = 4500.0
@@ -57,8 +57,8 @@ class Host(Machine):
         self.is_corrupted = False
         """Whether this disk was ever corrupted."""
 
-    def _forget(self) -> None:
-        super()._forget()
+    def _reset_process(self) -> None:
+        super()._reset_process()
         self._is_turn_due = False
         self._timer_ms: float | None = None
         self._ops: list[Any] = []
@@ -81,7 +81,7 @@ class Host(Machine):
         node = self.node
         if node is None or self.is_paused or self.stopping_since_ms is not None or self.is_corrupted:
             return False
-        return node.raft.may_vote and self.disk.room is None and self.stalls_until_ms < self.world.now_ms
+        return node.raft.may_vote and self.disk.capacity is None and self.stalls_until_ms < self.world.now_ms
 
     @property
     def now_ms(self) -> float:
@@ -100,7 +100,7 @@ class Host(Machine):
             return
         world, options = self.world, self.world.options
         self.life += 1
-        self._forget()
+        self._reset_process()
         self.is_paused = False
         self.stopping_since_ms = None
         try:
@@ -114,7 +114,7 @@ class Host(Machine):
                 self.wipe()
                 self.world.after(self.random.choice(RESTART_DELAYS_MS), self.start)
                 return
-            if self.disk.room is None:
+            if self.disk.capacity is None:
                 raise Violation(f"a node refuses to start: {self.id}: {error}") from error
             self.world.count("starts on a full disk")
             self.world.log(f"{self.id} can not start: {error}")
@@ -178,7 +178,7 @@ class Host(Machine):
                 side = connection.side_of(self)
                 quiet = silently and connection.is_between_members
                 self.network.abandon(connection, side, silently=quiet, flushed=flushed)
-        self._forget()
+        self._reset_process()
 
     def crash(self, *, loses_power: bool) -> None:
         """Kill the process, interrupting any disk operation in progress."""
@@ -192,19 +192,19 @@ class Host(Machine):
 
     def _lose_cache(self, model: str) -> None:
         """Replace the disk with its state after a crash. Space limits and unreadable ranges persist."""
-        room, size = self.disk.room, self.disk.size_in_all
+        capacity, size = self.disk.capacity, self.disk.reported_size
         unreadable = {name: file.unreadable for name, file in self.disk.cached.get(str(DIRECTORY), {}).items() if file}
         self.disk = self.disk.after_crash(model, self.random.getrandbits(32))
         for name, file in self.disk.cached.get(str(DIRECTORY), {}).items():
             if file is not None:
                 file.unreadable = set(unreadable.get(name, ()))
-        self.disk.room, self.disk.size_in_all = room, size
+        self.disk.capacity, self.disk.reported_size = capacity, size
 
     def _interrupt_writing(self) -> None:
         if not self._is_writing or not self._ops:
             return
         self.disk.stop_at = len(self.disk.calls) + self.random.randint(0, 8)
-        with suppress(PowerCut, LogError):
+        with suppress(PowerFailure, LogError):
             self.writing.perform(self._ops)
 
     def _fail(self, error: BaseException) -> None:
@@ -287,7 +287,7 @@ class Host(Machine):
         self.before_turn(self, events)
         outputs = self.machine.turn(self.now_ms, self.wall_ms, events)
         self.watch(self)
-        self.carry_out(outputs)
+        self.perform_outputs(outputs)
         if outputs.restart:
             self._restart()
             return
@@ -312,7 +312,7 @@ class Host(Machine):
         self._exit(flushed=True)
         self.start()
 
-    def carry_out(self, outputs: Outputs) -> None:
+    def perform_outputs(self, outputs: Outputs) -> None:
         if outputs.disk:
             for op in outputs.disk:
                 for record in op.records if isinstance(op, AppendRecords) else ():
@@ -327,7 +327,7 @@ class Host(Machine):
         for session_id in outputs.client_reading or ():
             if session_id in self.clients:
                 self.clients[session_id].was_held = True
-        super().carry_out(outputs)
+        super().perform_outputs(outputs)
         for level, text, fields in outputs.log_events:
             if text.startswith("checkpoints differ"):
                 raise Violation(f"S17 the same log produced different checkpoints: {fields}")
@@ -350,7 +350,7 @@ class Host(Machine):
 
     reply = send
 
-    def hang_up(self, connection: Connection) -> None:
+    def disconnect(self, connection: Connection) -> None:
         self.network.close(connection, connection.side_of(self))
 
     # The disk
@@ -423,7 +423,7 @@ class Host(Machine):
             return
         if self.random.random() < 0.1:
             self.disk.stop_at = len(self.disk.calls) + self.random.randint(0, 12)
-            with suppress(PowerCut):
+            with suppress(PowerFailure):
                 job.perform(self.log)
             self.disk.stop_at = None
             self.world.count("checkpoints interrupted")
@@ -467,12 +467,12 @@ class Host(Machine):
         elif self.node is None:
             self.network.close(self.clients.pop(number), 1)  # A node in repair mode would reply -LOADING.
         else:
-            self.hear("on_client_bytes", number, data)
+            self.post_from_client("on_client_bytes", number, data)
 
     def on_finished(self, connection: Connection) -> None:
         """Handle a client's half-close."""
         if connection.lives[1] == self.life and self.node is not None:
-            self.hear("on_client_eof", connection.ids[1])
+            self.post_from_client("on_client_eof", connection.ids[1])
 
     def on_backed_up(self, connection: Connection, is_backed_up: bool) -> None:
         """Handle a client that stops or resumes reading its replies."""

@@ -29,7 +29,7 @@ from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.disk.log_writer import LogReader, LogWriter
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
-from tests.simulation.rot import intact_restore_points
+from tests.simulation.corruption import intact_restore_points
 from tests.simulation.world import Violation
 
 EPOCH_MS = 1_700_000_000_000
@@ -56,9 +56,9 @@ class Machine:
         """The simulated time between two readings of the stopwatch."""
         self._stopwatch_s = 0.0
         self._last_id = 0
-        self._forget()
+        self._reset_process()
 
-    def _forget(self) -> None:
+    def _reset_process(self) -> None:
         """Reset the state that is lost when the process exits."""
         self.events: list[Event] = []
         self.connections: dict[int, Any] = {}
@@ -82,7 +82,7 @@ class Machine:
         return self._last_id
 
     @property
-    def whose(self) -> dict[str, Any]:
+    def owner(self) -> dict[str, Any]:
         return {"cluster_id": self.cluster_id, "node_id": self.id, "members": [each.id for each in self.members]}
 
     # Startup
@@ -101,7 +101,7 @@ class Machine:
         try:
             recovered = open_log(
                 self.directory,
-                **self.whose,
+                **self.owner,
                 options=options,
                 files=self.disk,
                 begin_state=applier.begin_state,
@@ -113,7 +113,7 @@ class Machine:
                 raise
             from kvnode.log.repair.damaged import DamagedLog
 
-            self.log = DamagedLog.open(self.directory, **self.whose, files=self.disk)
+            self.log = DamagedLog.open(self.directory, **self.owner, files=self.disk)
             self.machine = RepairMode(
                 config,
                 self.cluster_id,
@@ -171,7 +171,7 @@ class Machine:
         if excused.isdisjoint(kept) and not intact_restore_points(self.disk, self.directory):
             raise Violation(f"retention at {self.id} has kept only corrupt checkpoints: {kept}")
 
-    def hear(self, handler: str, number: int, *arguments: Any) -> None:
+    def post_from_client(self, handler: str, number: int, *arguments: Any) -> None:
         """Post an event from a client connection, or hold it while the node has paused reading."""
         if number in self._held:
             self._held[number].append((handler, (number, *arguments)))
@@ -188,7 +188,7 @@ class Machine:
         """Send data to a client."""
         raise NotImplementedError
 
-    def hang_up(self, connection: Any) -> None:
+    def disconnect(self, connection: Any) -> None:
         """Close a peer or client connection after flushing its output."""
         raise NotImplementedError
 
@@ -198,7 +198,7 @@ class Machine:
             if link_id in self.connections:
                 self.send(self.connections[link_id], data)
 
-    def carry_out(self, outputs: Outputs) -> None:
+    def perform_outputs(self, outputs: Outputs) -> None:
         """Perform the network operations in a turn's outputs."""
         for link_id, data in outputs.link_writes:
             if link_id in self.connections:
@@ -216,9 +216,9 @@ class Machine:
         ends = [session_id for session_id in outputs.client_idle_closes if session_id not in active]
         for session_id in (*outputs.client_aborts, *outputs.client_closes, *ends):
             if session_id in self.clients:
-                self.hang_up(self.clients.pop(session_id))
+                self.disconnect(self.clients.pop(session_id))
                 self.post("on_client_gone", session_id)
         for link_id in outputs.link_closes:
             if link_id in self.connections:
-                self.hang_up(self.connections.pop(link_id))
+                self.disconnect(self.connections.pop(link_id))
                 self.post("on_link_closed", link_id)

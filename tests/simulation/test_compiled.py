@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.simulation.run import run
-from tests.support.cluster.harness import ROOT, is_installed_as_it_stands
+from tests.support.cluster.harness import ROOT, is_build_current
 
 SEEDS = range(2_000_000, 2_000_006)
 SCRIPT = f"""
@@ -24,8 +24,8 @@ print(json.dumps([[result.violation, result.events, result.trace] for result in 
 """
 
 
-@pytest.mark.skipif(not is_installed_as_it_stands(), reason="kvnode is not compiled here, or was changed since")
-def test_compiled_nodes_play_a_seed_as_their_source_does(tmp_path: Path) -> None:
+@pytest.mark.skipif(not is_build_current(), reason="kvnode is not compiled here, or was changed since")
+def test_compiled_build_produces_the_same_traces_as_the_source(tmp_path: Path) -> None:
     (tmp_path / "tests").symlink_to(ROOT / "tests")  # Link only the tests, so that the installed kvnode is imported.
     done = subprocess.run([sys.executable, "-c", SCRIPT], cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr

@@ -109,7 +109,7 @@ def test_a_seed_runs_the_same_way_each_time() -> None:
     assert one.trace == other.trace
 
 
-def test_the_checks_see_what_they_are_for() -> None:
+def test_checks_detect_a_premature_commit() -> None:
     options = draw(3)
     simulation = Simulation(options, plan(options))
     host = simulation.hosts[0]
@@ -125,7 +125,7 @@ def _commit_everything(simulation: Simulation, host: object) -> None:
         simulation.checks.after_turn(host)  # type: ignore[arg-type]
 
 
-def test_a_run_leaves_the_limits_of_the_node_as_they_were() -> None:
+def test_run_restores_the_patched_node_limits() -> None:
     before = (batches.RECORDS_IN_FLIGHT_MAX, tail.TAIL_BYTES_MAX, applying.ENTRIES_PER_TURN)
     assert run(size(16, 7)).violation is None
     assert before == (batches.RECORDS_IN_FLIGHT_MAX, tail.TAIL_BYTES_MAX, applying.ENTRIES_PER_TURN)

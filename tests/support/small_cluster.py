@@ -46,8 +46,8 @@ from kvnode.node.node import Node
 from kvnode.node.peers import wire
 from kvnode.raft.state import Campaign
 from kvnode.store.types.strings import string_of
-from tests.crash.memory_disk import MemoryDisk
 from tests.simulation.machine import EPOCH_MS, Machine
+from tests.support.log.memory_disk import MemoryDisk
 
 DIRECTORY = Path("/data")
 RECORDS_PER_APPEND = 1000
@@ -59,7 +59,7 @@ STEPS_MAX = 5000
 def _voter_disk(id: str, members: tuple[Member, ...]) -> MemoryDisk:
     """Return the disk of a voter that has an empty log and has not voted yet."""
     machine = Machine(id, members, MemoryDisk(), DIRECTORY)
-    log = open_log(DIRECTORY, **machine.whose, options=LogOptions(reserve_bytes=0), files=machine.disk).log
+    log = open_log(DIRECTORY, **machine.owner, options=LogOptions(reserve_bytes=0), files=machine.disk).log
     log.save_identity(replace(log.identity, may_vote=True))
     log.close()
     return machine.disk  # type: ignore[no-any-return]
@@ -106,8 +106,8 @@ class Host(Machine):
         self.disk_is_full = self.disk_space_changed = False
         self.reserve = 0  # The number of records that still fit on a full disk.
 
-    def _forget(self) -> None:
-        super()._forget()
+    def _reset_process(self) -> None:
+        super()._reset_process()
         self.ops: deque[Any] = deque()
         self.reads: deque[Any] = deque()
         self.outputs = Outputs()
@@ -136,7 +136,7 @@ class Host(Machine):
     def start(self) -> None:
         self.life += 1
         self.cluster.needs_redial = True
-        self._forget()
+        self._reset_process()
         config = Config(self.id, self.directory, self.members, **self.cluster.settings)
         self.open(config, self.cluster.log_options, Random(f"{self.id} {self.life}"), self.now_ms, self.wall_ms)
         if self.node is not None:
@@ -157,7 +157,7 @@ class Host(Machine):
             self.disk = self.disk.after_crash("synced")
         self.machine = None
         self._clear_disk_faults()
-        self._forget()
+        self._reset_process()
 
     def turn(self) -> None:
         """Run one turn of the node with the posted events."""
@@ -166,7 +166,7 @@ class Host(Machine):
         self.ops += outputs.disk
         self.reads += [*outputs.reads, *outputs.checkpoint_jobs]
         self.log_events += outputs.log_events
-        self.carry_out(outputs)
+        self.perform_outputs(outputs)
         if outputs.restart:
             self.crash()
             self.start()
@@ -177,7 +177,7 @@ class Host(Machine):
     def reply(self, connection: Client, data: bytes) -> None:
         connection.receive(data)
 
-    def hang_up(self, connection: Link | Client) -> None:
+    def disconnect(self, connection: Link | Client) -> None:
         connection.close()
 
     def logged(self, event: str) -> list[dict[str, Any]]:
@@ -223,7 +223,7 @@ class Host(Machine):
         if self.machine is not None:
             yield self.log
             return
-        self.log = open_log(self.directory, **self.whose, options=self.cluster.log_options, files=self.disk).log
+        self.log = open_log(self.directory, **self.owner, options=self.cluster.log_options, files=self.disk).log
         try:
             yield self.log
         finally:
@@ -302,7 +302,7 @@ class Client:
         return self
 
     def send_bytes(self, data: bytes) -> None:
-        self.host.hear("on_client_bytes", self.id, data)
+        self.host.post_from_client("on_client_bytes", self.id, data)
 
     def ask(self, request: str | list[bytes]) -> Any:
         """Send a request, settle the cluster, and return the reply."""

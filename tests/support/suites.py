@@ -26,7 +26,10 @@ SUITES = {
             "tests/mutants/",
             "tests/support/",
             "tests/torture/control/",
-            *(f"tests/torture/test_{name}.py" for name in ("clients", "collection_clients", "proxy", "traders")),
+            *(
+                f"tests/torture/test_{name}.py"
+                for name in ("clients", "collection_clients", "proxy", "transaction_clients")
+            ),
         ),
     ),
     "matrix": Suite("is a case of the fault matrix", ("tests/fault_matrix/",)),

@@ -29,7 +29,7 @@ from kvclient import KVClient, Timeouts
 from kvclient.errors import CommandError, NotApplied, Unknown
 from tests.checker.models import words
 from tests.checker.workloads import Request
-from tests.support.cluster.load import CERTAINLY_NOT, code_of
+from tests.support.cluster.load import NOT_APPLIED_CODES, code_of
 from tests.torture.clients import POLL_S, RECONNECT_DELAYS_S, THREAD_STOP_S, Address, Overdue, Shared
 
 
@@ -103,7 +103,7 @@ class RedisPy:
         except redis.ResponseError as error:
             raise Refused(_text_of(error)) from error
         except (redis.ConnectionError, redis.TimeoutError) as error:
-            if code_of(error) in CERTAINLY_NOT:
+            if code_of(error) in NOT_APPLIED_CODES:
                 raise Refused(_text_of(error)) from error
             raise NoAnswer(str(error)) from error
         if isinstance(reply, redis.RedisError):  # redis-py represents -LOADING as a ConnectionError.

@@ -13,7 +13,7 @@ from random import Random
 from kvnode.log.identity import decode_identity
 from kvnode.log.mark import RecordEnd, decode_mark
 from kvnode.log.record import BadRecord
-from tests.faults import damage
+from tests.support.faults import corruption
 
 METADATA_FILES = ("mark", "ballot", "identity")
 Segments = list[tuple[Path, int]]
@@ -41,7 +41,7 @@ def durable(directory: Path) -> Segments:
     ends: dict[Path, int] = {}
     seq = mark_of(directory).seq
     try:
-        for location in damage.record_locations(directory):
+        for location in corruption.record_locations(directory):
             ends[location.path] = location.offset + location.size
             if location.record.last_seq >= seq:
                 return list(ends.items()) if location.record.last_seq == seq else []
@@ -54,13 +54,13 @@ def _flip(segments: Segments, random: Random) -> str:
     path, end = random.choice(segments)
     count = min(random.choice((1, 1, 16, 600)), end)
     offset = random.randrange(end - count + 1)
-    damage.flip(path, offset, count)
+    corruption.flip(path, offset, count)
     return f"{count} bytes of {path.name} at offset {offset} are flipped"
 
 
 def _flip_metadata(segments: Segments, random: Random) -> str:
     path = segments[0][0].with_name(random.choice(METADATA_FILES))
-    damage.flip(path, random.randrange(path.stat().st_size))
+    corruption.flip(path, random.randrange(path.stat().st_size))
     return f"a byte of {path.name} is flipped"
 
 

@@ -47,7 +47,7 @@ def check_all(cluster: ProxiedCluster, fleet: Fleet) -> checks.Entries:
     return entries
 
 
-def test_all_is_written_down_and_holds_on_a_network_without_faults(make_proxied: MakeProxied) -> None:
+def test_history_without_faults_is_complete_and_valid(make_proxied: MakeProxied) -> None:
     cluster = make_proxied(**STABLE_TIMEOUTS)
     started(cluster)
     with fleet_of(cluster) as fleet:
@@ -68,7 +68,7 @@ def test_all_is_written_down_and_holds_on_a_network_without_faults(make_proxied:
     assert len(entries) > 300
 
 
-def test_all_holds_when_a_node_is_killed_and_the_leader_is_cut_off(cluster: ProxiedCluster) -> None:
+def test_history_with_a_partition_and_a_crash_is_valid(cluster: ProxiedCluster) -> None:
     with fleet_of(cluster) as fleet:
         wait_for_replies(fleet, 200)
         cluster.links.add_rule(isolate(cluster.ids, cluster.wait_for_leader()), held=True)
@@ -84,7 +84,7 @@ def test_all_holds_when_a_node_is_killed_and_the_leader_is_cut_off(cluster: Prox
     checks.check_overdue(fleet.shared.overdue, [])
 
 
-def test_a_process_asks_nothing_after_an_unknown_outcome_but_what_had_left_with_it(cluster: ProxiedCluster) -> None:
+def test_client_uses_a_new_process_id_after_an_unknown_outcome(cluster: ProxiedCluster) -> None:
     with fleet_of(cluster) as fleet:
         for _ in range(3):
             wait_for_replies(fleet, 100)
@@ -104,7 +104,7 @@ def test_a_process_asks_nothing_after_an_unknown_outcome_but_what_had_left_with_
     assert unknown
 
 
-def test_calls_at_a_node_that_stands_still_end_in_time_and_are_noted(cluster: ProxiedCluster) -> None:
+def test_calls_to_a_paused_node_time_out_and_are_recorded(cluster: ProxiedCluster) -> None:
     with fleet_of(cluster, answer_s_max=1.0) as fleet:
         wait_for_replies(fleet, 100)
         stopped = cluster.followers()[0]
@@ -122,7 +122,7 @@ def test_calls_at_a_node_that_stands_still_end_in_time_and_are_noted(cluster: Pr
         checks.check_overdue(fleet.shared.overdue, [])
 
 
-def test_a_hung_call_is_excused_by_its_own_node_and_time_alone() -> None:
+def test_overdue_call_is_excused_only_by_an_overlapping_outage_of_its_node() -> None:
     call = Overdue("A", all_workloads("w")[0].next(Random(1)), 10.0, 16.0)
     checks.check_overdue([call], [Outage("A", 1.0, 10.5)])
     checks.check_overdue([call], [Outage("A", 15.5, 20.0)])
@@ -142,7 +142,7 @@ def test_resp3_and_pipelines(cluster: ProxiedCluster) -> None:
     assert not shared.faults
 
 
-def test_the_judge_finds_what_is_lost_or_from_nowhere(cluster: ProxiedCluster) -> None:
+def test_checks_detect_lost_and_unexplained_writes(cluster: ProxiedCluster) -> None:
     with fleet_of(cluster) as fleet:
         wait_for_replies(fleet, 300)
         entries = check_all(cluster, fleet)

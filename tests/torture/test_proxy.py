@@ -133,7 +133,7 @@ def test_bytes_pass_both_ways(endpoints: Endpoints) -> None:
     assert endpoints.links.streams() == {("A", "B"): 1, ("B", "A"): 1}
 
 
-def test_a_closed_connection_is_closed_at_the_other_end_with_the_beginning_of_a_frame(endpoints: Endpoints) -> None:
+def test_close_is_forwarded_after_a_partial_frame(endpoints: Endpoints) -> None:
     near, far = endpoints.connect()
     near.socket.sendall(frame([1]) + frame([2])[:-1])
     near.socket.close()
@@ -142,7 +142,7 @@ def test_a_closed_connection_is_closed_at_the_other_end_with_the_beginning_of_a_
     eventually(lambda: not any(endpoints.links.streams().values()), "no connection is left")
 
 
-def test_a_rule_holds_for_one_direction_on_connections_of_either_side(endpoints: Endpoints) -> None:
+def test_rule_applies_to_one_direction_whichever_side_dialed(endpoints: Endpoints) -> None:
     dialed_by_a, dialed_by_b = endpoints.connect("A", "B"), endpoints.connect("B", "A")
     rule_id = endpoints.links.add_rule(A_TO_B, held=True)
     for from_a, from_b in (dialed_by_a, reversed(dialed_by_b)):
@@ -155,7 +155,7 @@ def test_a_rule_holds_for_one_direction_on_connections_of_either_side(endpoints:
     dialed_by_b[0].expect([1])
 
 
-def test_rules_add_up_and_are_lifted_one_by_one(endpoints: Endpoints) -> None:
+def test_rules_combine_and_are_removed_independently(endpoints: Endpoints) -> None:
     links = endpoints.links
     one = links.add_rule(A_TO_B, delay_ms=5, lost=0.1, bytes_per_second=1000)
     other = links.add_rule(links.all, delay_ms=2, repeated=0.5, bytes_per_second=500, held=True, user_timeout_s=None)
@@ -171,14 +171,14 @@ def test_rules_add_up_and_are_lifted_one_by_one(endpoints: Endpoints) -> None:
     assert links.rule(("A", "B")) == Rule()
 
 
-def test_the_more_impatient_of_two_blocks_gives_up() -> None:
+def test_combined_rule_keeps_the_blocking_rules_timeout() -> None:
     unlimited, limited = Rule(held=True, user_timeout_s=None), Rule(black_hole=True, user_timeout_s=1.0)
     assert combine(limited, Rule(delay_ms=1)).user_timeout_s == 1.0
     assert combine(unlimited, Rule(delay_ms=1)).user_timeout_s is None
     assert combine(Rule(delay_ms=1), Rule()).user_timeout_s == Rule().user_timeout_s
 
 
-def test_a_delay_lets_nothing_arrive_earlier(endpoints: Endpoints) -> None:
+def test_delay_postpones_frames_without_reordering(endpoints: Endpoints) -> None:
     near, far = endpoints.connect()
     endpoints.links.add_rule(A_TO_B, delay_ms=80, jitter_ms=30)
     began = time.monotonic()
@@ -187,7 +187,7 @@ def test_a_delay_lets_nothing_arrive_earlier(endpoints: Endpoints) -> None:
     assert time.monotonic() - began >= 0.05
 
 
-def test_what_was_held_too_long_resets_the_sender_alone(endpoints: Endpoints) -> None:
+def test_user_timeout_resets_only_the_sender(endpoints: Endpoints) -> None:
     near, far = endpoints.connect()
     endpoints.links.add_rule(A_TO_B, held=True, user_timeout_s=0.2)
     far.send([1])
@@ -201,7 +201,7 @@ def test_what_was_held_too_long_resets_the_sender_alone(endpoints: Endpoints) ->
     far.expect_close()
 
 
-def test_a_black_hole_swallows_a_connection_for_ever_and_leaves_it_open(endpoints: Endpoints) -> None:
+def test_black_hole_silences_a_connection_permanently_without_closing_it(endpoints: Endpoints) -> None:
     near, far = endpoints.connect()
     untouched, far_untouched = endpoints.connect()
     hole = endpoints.links.add_rule(A_TO_B, black_hole=True, user_timeout_s=None)
@@ -218,7 +218,7 @@ def test_a_black_hole_swallows_a_connection_for_ever_and_leaves_it_open(endpoint
     far_untouched.expect([4])
 
 
-def test_a_dial_waits_for_a_way(endpoints: Endpoints) -> None:
+def test_dial_waits_until_the_link_is_unblocked(endpoints: Endpoints) -> None:
     for rule in ({"held": True}, {"black_hole": True}):
         rule_id = endpoints.links.add_rule([("B", "A")], **rule)
         near = endpoints.dial()
@@ -228,7 +228,7 @@ def test_a_dial_waits_for_a_way(endpoints: Endpoints) -> None:
         endpoints.accept().expect(HELLO)
 
 
-def test_a_dial_without_a_way_or_to_nobody_is_reset(endpoints: Endpoints) -> None:
+def test_dial_to_a_blocked_or_closed_target_is_reset(endpoints: Endpoints) -> None:
     endpoints.links.add_rule(A_TO_B, held=True)
     endpoints.expect_dial_reset()
     endpoints.links.heal()
@@ -236,7 +236,7 @@ def test_a_dial_without_a_way_or_to_nobody_is_reset(endpoints: Endpoints) -> Non
     endpoints.expect_dial_reset()
 
 
-def test_new_connections_are_refused_and_old_ones_go_on(endpoints: Endpoints) -> None:
+def test_refusing_new_connections_keeps_existing_ones(endpoints: Endpoints) -> None:
     near, far = endpoints.connect()
     endpoints.links.add_rule(A_TO_B, refused=True)
     endpoints.expect_dial_reset()
@@ -245,7 +245,7 @@ def test_new_connections_are_refused_and_old_ones_go_on(endpoints: Endpoints) ->
     endpoints.connect("B", "A")
 
 
-def test_frames_are_lost_but_for_the_handshake_and_forwarded_commands(endpoints: Endpoints) -> None:
+def test_frame_loss_spares_handshakes_and_forwarded_commands(endpoints: Endpoints) -> None:
     endpoints.links.add_rule(endpoints.links.all, lost=1.0)
     near, far = endpoints.connect()
     near.send([1], [FORWARD, 2], [3], [FORWARD, 4])
@@ -256,14 +256,14 @@ def test_frames_are_lost_but_for_the_handshake_and_forwarded_commands(endpoints:
     assert endpoints.links.counts()["lost"] == 3
 
 
-def test_frames_are_repeated_but_for_the_handshake_and_forwarded_commands(endpoints: Endpoints) -> None:
+def test_frame_duplication_spares_handshakes_and_forwarded_commands(endpoints: Endpoints) -> None:
     endpoints.links.add_rule(A_TO_B, repeated=1.0)
     near, far = endpoints.connect()
     near.send([1], [FORWARD, 2], [3])
     far.expect([1], [1], [FORWARD, 2], [3], [3])
 
 
-def test_frames_overtake_each_other_but_no_forwarded_command(endpoints: Endpoints) -> None:
+def test_frame_reordering_spares_forwarded_commands(endpoints: Endpoints) -> None:
     near, far = endpoints.connect()
     endpoints.links.add_rule(A_TO_B, reordered=1.0, delay_ms=50)
     near.send([1], [2], [3], [FORWARD, 4], [5])
@@ -290,7 +290,7 @@ def test_all_connections_of_a_link_are_cut_at_once(endpoints: Endpoints) -> None
     endpoints.connect()
 
 
-def test_a_bandwidth_holds_back_the_sender_and_a_bounded_queue(endpoints: Endpoints) -> None:
+def test_bandwidth_limit_delays_frames_and_applies_backpressure(endpoints: Endpoints) -> None:
     near, far = endpoints.connect()
     slow = endpoints.links.add_rule(A_TO_B, bytes_per_second=100_000)
     began = time.monotonic()
@@ -303,7 +303,7 @@ def test_a_bandwidth_holds_back_the_sender_and_a_bounded_queue(endpoints: Endpoi
     endpoints.links.remove_rule(slow)
 
 
-def test_what_ended_connections_have_brought_comes_once_more_but_no_forwarded_command(endpoints: Endpoints) -> None:
+def test_replay_resends_closed_connections_without_forwarded_commands(endpoints: Endpoints) -> None:
     near, far = endpoints.connect()
     near.send([1], [FORWARD, 2], [3])
     far.expect([1], [FORWARD, 2], [3])
@@ -316,7 +316,7 @@ def test_what_ended_connections_have_brought_comes_once_more_but_no_forwarded_co
     assert again.read_to_end() == frame(HELLO) + frame([1]) + frame([3])
 
 
-def test_other_protocols_pass_and_are_held_too() -> None:
+def test_unframed_traffic_is_forwarded_and_held() -> None:
     with socket.create_server((HOST, 0)) as listening, closing(Links(ports_of(listening), is_framed=False)) as links:
         near = socket.create_connection((HOST, links.ports["A", "B"]), TIMEOUT_S)
         with near, listening.accept()[0] as far:
@@ -333,7 +333,7 @@ def test_other_protocols_pass_and_are_held_too() -> None:
             assert far.recv(100) == b"\xff\xff\xff\xff\xff"
 
 
-def test_who_dials_is_looked_up_where_all_dial_at_the_same_port() -> None:
+def test_dialer_on_a_shared_port_is_identified_by_process_id() -> None:
     dialer = (
         "import socket, sys; input(); s = socket.create_connection(('127.0.0.1', int(sys.argv[1]))); "
         "s.sendall(b'x'); s.settimeout(10); print(s.recv(10), flush=True)"
@@ -372,7 +372,7 @@ def ports_of(listening: socket.socket) -> dict[str, int]:
     return {"A": 1, "B": listening.getsockname()[1]}
 
 
-def test_shapes() -> None:
+def test_partition_shapes() -> None:
     assert format_pairs(isolate("ABC", "A")) == "A>B A>C B>A C>A"
     assert format_pairs(towards("ABC", "A")) == "B>A C>A"
     assert format_pairs(away_from("ABC", "A")) == "A>B A>C"

@@ -22,8 +22,8 @@ from tests.checker import linearizable
 from tests.checker.history import OK
 from tests.checker.models import may_write
 from tests.checker.simulated import plant_stale_read
-from tests.faults import damage
 from tests.support.cluster.harness import ROOT, eventually, node_environment
+from tests.support.faults import corruption
 from tests.torture import checks, random_corruption
 from tests.torture.checks import Violation
 from tests.torture.clients import Clients, Overdue, Shared, Spec, all_workloads
@@ -40,7 +40,7 @@ SEED = int(os.environ.get("KVNODE_TEST_SEED", "1"))
 BATCH_SIZE = 4
 
 
-def test_a_tortured_cluster_keeps_its_promises(tmp_path: Path, library: Path, is_timed: bool) -> None:
+def test_short_torture_run_has_no_violations(tmp_path: Path, library: Path, is_timed: bool) -> None:
     totals = Run(tmp_path, library, SEED, rounds=ROUNDS, log=print).run()
     print(totals)
     assert totals.violations == []
@@ -56,7 +56,7 @@ def test_a_tortured_cluster_keeps_its_promises(tmp_path: Path, library: Path, is
 
 
 @pytest.mark.long
-def test_every_fault_happens_and_heals(tmp_path: Path, library: Path) -> None:
+def test_cluster_recovers_from_every_kind_of_fault(tmp_path: Path, library: Path) -> None:
     """Inject every entry of FAULTS, in batches."""
     kinds = sorted(FAULTS)
     cluster = ProxiedCluster(tmp_path / "cluster", "ABC", draw(1, 1, sorted(FAULTS)).node, library)
@@ -85,13 +85,13 @@ def test_every_fault_happens_and_heals(tmp_path: Path, library: Path) -> None:
 
 
 @pytest.mark.tools
-def test_rot_hits_what_is_known_durable_and_nothing_above_it(cluster: ProxiedCluster, tmp_path: Path) -> None:
+def test_corruption_affects_only_data_below_the_durable_marker(cluster: ProxiedCluster, tmp_path: Path) -> None:
     client = cluster.client("A")
     for number in range(200):
         client.set(f"key{number}", "x" * 50)
     cluster.wait_until_equal()
     cluster.kill("A")
-    locations = list(damage.record_locations(cluster.data("A")))
+    locations = list(corruption.record_locations(cluster.data("A")))
     middle = next(position for position in locations if position.record.last_seq >= 100)
     mark = RecordEnd(middle.record.last_seq, middle.record.term, middle.record.checksum)
     (cluster.data("A") / "mark").write_bytes(encode_mark(mark))
@@ -117,7 +117,7 @@ def test_rot_hits_what_is_known_durable_and_nothing_above_it(cluster: ProxiedClu
 
 
 @pytest.mark.tools
-def test_a_node_that_ends_without_a_reason_is_found(cluster: ProxiedCluster) -> None:
+def test_unexplained_exit_is_detected(cluster: ProxiedCluster) -> None:
     nemesis = Nemesis(cluster, 1)
     nemesis.kill("A", restart_s=None)
     nemesis.check_exits()
@@ -127,7 +127,7 @@ def test_a_node_that_ends_without_a_reason_is_found(cluster: ProxiedCluster) -> 
 
 
 @pytest.mark.tools
-def test_a_node_that_prints_a_traceback_is_found(cluster: ProxiedCluster) -> None:
+def test_traceback_in_a_server_log_is_detected(cluster: ProxiedCluster) -> None:
     checks.check_processes(cluster)
     with (cluster.directory / "B.out").open("a") as out:
         out.write("Traceback (most recent call last):\n")
@@ -136,7 +136,7 @@ def test_a_node_that_prints_a_traceback_is_found(cluster: ProxiedCluster) -> Non
 
 
 @pytest.mark.tools
-def test_a_node_that_opens_its_log_anew_may_end_connections_and_no_other_one(cluster: ProxiedCluster) -> None:
+def test_reopening_the_log_excuses_disconnects_only_on_that_node(cluster: ProxiedCluster) -> None:
     nemesis = Nemesis(cluster, 1)
     nemesis.read_server_logs()
     with cluster.output("B").open("a") as out:
@@ -156,7 +156,7 @@ def test_two_leaders_of_one_term_are_found_in_the_files(cluster: ProxiedCluster)
     cluster.wait_until_equal()
     checks.check_terms(cluster)
     cluster.kill("B")
-    damage.forge(cluster.data("B"), 1)
+    corruption.forge(cluster.data("B"), 1)
     with pytest.raises(Violation, match="different records of one term"):
         checks.check_terms(cluster)
     with pytest.raises(Violation, match="files of B and A differ"):
@@ -172,7 +172,7 @@ def wire_clients(cluster: ProxiedCluster, shared: Shared, stale_proxy: StaleRead
 
 
 @pytest.mark.tools
-def test_a_node_that_answers_from_a_stale_cache_is_found_with_and_without_the_seqs(cluster: ProxiedCluster) -> None:
+def test_stale_reads_are_detected_with_and_without_seqs(cluster: ProxiedCluster) -> None:
     shared = Shared(all_workloads("test"))
     with StaleReadProxy(cluster.address("A")) as stale_proxy, wire_clients(cluster, shared, stale_proxy):
         eventually(lambda: stale_proxy.stale_replies >= 20, "the proxy has sent stale replies")
@@ -186,7 +186,7 @@ def test_a_node_that_answers_from_a_stale_cache_is_found_with_and_without_the_se
 
 
 @pytest.mark.tools
-def test_stale_reads_and_lost_writes_that_are_planted_into_a_real_history_are_found(cluster: ProxiedCluster) -> None:
+def test_stale_reads_and_lost_writes_planted_in_a_real_history_are_detected(cluster: ProxiedCluster) -> None:
     shared = Shared(all_workloads("test"))
     with wire_clients(cluster, shared):
         eventually(lambda: shared.counts["answered"] >= 1500, "some history")
@@ -225,7 +225,7 @@ def test_stale_reads_and_lost_writes_that_are_planted_into_a_real_history_are_fo
     ids=["wrong reply", "extra reply", "no reply", "disconnect"],
 )
 @pytest.mark.tools
-def test_what_a_fuzzer_should_not_hear_is_found(
+def test_fuzzer_detects_wrong_extra_and_missing_replies(
     cluster: ProxiedCluster, garbled: Callable[[bytes], bytes | None], found: str
 ) -> None:
     shared = Shared([])
@@ -239,7 +239,7 @@ def test_what_a_fuzzer_should_not_hear_is_found(
 
 
 @pytest.mark.tools
-def test_what_was_told_before_a_loss_may_be_lost_and_nothing_that_was_told_later(cluster: ProxiedCluster) -> None:
+def test_rollback_excuses_only_the_loss_of_earlier_writes(cluster: ProxiedCluster) -> None:
     shared = Shared(all_workloads("test"))
     with wire_clients(cluster, shared):
         eventually(lambda: shared.counts["answered"] >= 500, "some history")
@@ -253,7 +253,7 @@ def test_what_was_told_before_a_loss_may_be_lost_and_nothing_that_was_told_later
 
 
 @pytest.mark.tools
-def test_a_failure_is_kept_with_all_that_is_needed_to_look_at_it(
+def test_failed_run_saves_its_files_and_reproduction_command(
     tmp_path: Path, library: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def find(*_: object) -> None:

@@ -109,14 +109,14 @@ MODULES = sorted((ROOT / "kvnode").rglob("*.py"))
 
 
 @pytest.mark.parametrize("path", MODULES, ids=lambda path: str(path.relative_to(ROOT)))
-def test_arrows_point_downward(path: Path) -> None:
+def test_imports_point_to_lower_layers(path: Path) -> None:
     part = path.relative_to(ROOT / "kvnode").parts[0].removesuffix(".py")
     assert part in RANKS, "a new part of kvnode needs a rank"
     assert violations(part, path.read_text(encoding="utf-8")) == []
 
 
 @pytest.mark.parametrize("path", sorted((ROOT / "kvclient").rglob("*.py")), ids=lambda path: path.name)
-def test_kvclient_knows_nothing_of_kvnode(path: Path) -> None:
+def test_kvclient_does_not_import_kvnode(path: Path) -> None:
     assert [name for name in imports(path.read_text(encoding="utf-8")) if name.split(".")[0] == "kvnode"] == []
 
 
@@ -140,7 +140,7 @@ def test_kvclient_knows_nothing_of_kvnode(path: Path) -> None:
         ("admin", "from kvclient.cli.terminal import echo"),
     ],
 )
-def test_a_forbidden_import_is_noticed(part: str, line: str) -> None:
+def test_forbidden_import_is_detected(part: str, line: str) -> None:
     assert len(violations(part, line)) == 1
 
 
@@ -161,7 +161,7 @@ def dotted(path: Path) -> str:
 
 
 @pytest.mark.parametrize("package", ["kvnode", "kvclient"])
-def test_there_are_no_circles(package: str) -> None:
+def test_there_are_no_import_cycles(package: str) -> None:
     paths = (ROOT / package).rglob("*.py")
     TopologicalSorter(graph({dotted(path): path.read_text(encoding="utf-8") for path in paths})).prepare()
 
@@ -173,7 +173,7 @@ def test_no_file_is_long(package: str) -> None:
     assert {path: size for path, size in sizes.items() if size > 700} == {}
 
 
-def test_a_circle_is_noticed() -> None:
+def test_import_cycle_is_detected() -> None:
     sources = {"a.b": "if TYPE_CHECKING:\n    from a.c import C", "a.c": "from a import d", "a.d": "import a.b"}
     with pytest.raises(CycleError):
         TopologicalSorter(graph(sources)).prepare()
@@ -196,7 +196,7 @@ def needs_subcommand(row: CommandSpec) -> bool:
     return bool(row.subcommands) and row.arity < -1
 
 
-def test_the_node_handles_the_session_commands_of_the_table_and_no_others() -> None:
+def test_exactly_the_session_commands_have_node_handlers() -> None:
     handlers = {row.name for row in rows() if row.answer is not None}
     session_rows = {row.name for row in rows() if row.kind is Kind.SESSION and not needs_subcommand(row)}
     elsewhere = {row.name for row in rows() if row.waits_for_replicas or row.controls_transaction} - {"UNWATCH"}
@@ -210,19 +210,19 @@ def test_a_command_that_runs_while_loading_needs_no_node() -> None:
 
 
 @pytest.mark.parametrize("row", [row for row in rows() if is_documentation(row)], ids=lambda row: row.name)
-def test_rows_about_the_table_are_answered_from_it(row: CommandSpec) -> None:
+def test_command_and_help_replies_need_no_node(row: CommandSpec) -> None:
     of_another = [b"GET", b"key"] if row.name.startswith("COMMAND|GETKEYS") else []
     reply = row.answer(None, None, [*(part.encode() for part in row.name.split("|")), *of_another])
     assert reply
     assert not isinstance(reply, CommandError)
 
 
-def test_what_is_no_session_command_is_evaluated_by_the_store() -> None:
+def test_every_data_command_has_a_store_handler() -> None:
     for row in rows():
         assert (row.evaluate is None) == (row.kind is Kind.SESSION), row.name
 
 
-def test_the_client_asks_again_for_what_is_a_read_and_for_nothing_else() -> None:
+def test_client_retries_exactly_the_read_commands() -> None:
     kinds = {row.name.encode(): row.kind for row in COMMANDS}
     assert {name for name, kind in kinds.items() if kind is Kind.READ} <= READS
     assert {name for name in READS if kinds[name] is Kind.WRITE} == {b"EVAL_RO", b"EVALSHA_RO"}
@@ -278,7 +278,7 @@ def test_shell_commands_in_the_manual_exist() -> None:
 @pytest.mark.parametrize(
     "path", [*MANUAL, ROOT / "CHANGELOG.md", *ROOT.glob("examples/*/README.md")], ids=lambda path: path.name
 )
-def test_relative_links_lead_somewhere(path: Path) -> None:
+def test_relative_links_resolve(path: Path) -> None:
     for file, anchor in re.findall(r"\]\(([^):#\s]*)(?:#([^)]+))?\)", path.read_text(encoding="utf-8")):
         target = path.parent / file if file else path
         assert target.exists(), file
@@ -314,7 +314,7 @@ def test_the_tests_that_the_testing_page_names_exist() -> None:
 
 
 @pytest.mark.parametrize("page", ["ARCHITECTURE", *(path.stem for path in ROOT.glob("docs/internals/design/*.md"))])
-def test_what_the_architecture_pages_name_is_there(page: str) -> None:
+def test_files_and_functions_in_the_architecture_pages_exist(page: str) -> None:
     (path,) = (ROOT / "docs").rglob(f"{page}.md")
     text = path.read_text(encoding="utf-8")
     places = re.findall(r"`([a-z_/]+\.py)`(?: `(\w+)`)?", text)
@@ -328,7 +328,7 @@ def test_what_the_architecture_pages_name_is_there(page: str) -> None:
         )
 
 
-def test_what_inherits_from_compiled_classes_is_compiled() -> None:
+def test_subclasses_of_compiled_classes_are_compiled() -> None:
     """An interpreted subclass of a compiled class fails, but only when it is instantiated."""
     compiled = compiled_modules()
     assert "kvnode.node.node" in compiled

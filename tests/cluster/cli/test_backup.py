@@ -22,7 +22,7 @@ from kvnode.cli.progress import REPORTER
 from kvnode.config.members import Address
 from tests.support.cluster.fixtures import MakeCluster, started
 from tests.support.cluster.harness import Cluster, eventually
-from tests.support.cluster.restoring import NAME, done, kvnode, restore
+from tests.support.cluster.restoring import NAME, kvnode, kvnode_output, restore
 
 
 def address(cluster: Cluster, id: str) -> str:
@@ -50,7 +50,7 @@ def writing(cluster: Cluster, id: str) -> Iterator[list[int]]:
         thread.join()
 
 
-def test_everything_is_lost_and_restored(make_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_a_lost_cluster_is_restored_from_a_backup(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster = started(make_cluster("ABC", {"segment_bytes": 4096, "checkpoint_min_bytes": 8192}))
     client = cluster.client("A")
     for number in range(300):
@@ -59,8 +59,8 @@ def test_everything_is_lost_and_restored(make_cluster: MakeCluster, tmp_path: Pa
     client.delete("key 2")
     digest = cluster.wait_until_equal()
     backup = tmp_path / "monday.backup"
-    assert f"digest {digest}\n" in done("backup", address(cluster, "B"), backup)
-    assert digest in done("verify", backup)
+    assert f"digest {digest}\n" in kvnode_output("backup", address(cluster, "B"), backup)
+    assert digest in kvnode_output("verify", backup)
 
     cluster.kill("A", "B", "C")
     for id in "ABC":
@@ -75,7 +75,7 @@ def test_everything_is_lost_and_restored(make_cluster: MakeCluster, tmp_path: Pa
     assert cluster.client("A").get("key 2") == b"again"
 
 
-def test_directories_that_were_copied_while_clients_wrote(make_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_copies_taken_under_load_restore_all_earlier_writes(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster = started(make_cluster("ABC", {"segment_bytes": 4096, "checkpoint_min_bytes": 8192, "retain_bytes": 0}))
     with writing(cluster, "A") as acknowledged:
         eventually(lambda: acknowledged[0] >= 200, "some writes")
@@ -99,7 +99,7 @@ def test_directories_that_were_copied_while_clients_wrote(make_cluster: MakeClus
     assert found == [b"%d" % number for number in range(1, before + 1)]
 
 
-def test_copies_that_are_started_as_they_are_say_what_to_do(make_cluster: MakeCluster) -> None:
+def test_nodes_started_on_inconsistent_copies_suggest_restore(make_cluster: MakeCluster) -> None:
     """Each node's mark file is newer than its log."""
     cluster = started(make_cluster("ABC"))
     client = cluster.client("A")
@@ -119,7 +119,7 @@ def test_copies_that_are_started_as_they_are_say_what_to_do(make_cluster: MakeCl
     cluster.wait_for_log("A", "kvnode restore")
 
 
-def test_a_cluster_of_one_at_any_moment(make_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_a_single_node_is_restored_to_an_earlier_seq(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster = started(make_cluster("A", {"segment_bytes": 4096, "checkpoint_min_bytes": 4096, "retain_bytes": 0}))
     client = cluster.client("A")
     for number in range(120):
@@ -130,7 +130,7 @@ def test_a_cluster_of_one_at_any_moment(make_cluster: MakeCluster, tmp_path: Pat
     peer_port = f"{cluster.host}:{cluster.peer_ports['A']}"
     output = kvnode("backup", peer_port, tmp_path / "full").stderr
     assert output == f"kvnode: {peer_port} is a peer port; use the node's client port\n"
-    done("backup", address(cluster, "A"), tmp_path / "full", "--with-log")
+    kvnode_output("backup", address(cluster, "A"), tmp_path / "full", "--with-log")
     cluster.kill("A")
     cluster.wipe("A")
     assert f"digest {digest}\n" in restore(cluster, "A", tmp_path / "full", "--until-seq", seq)
@@ -139,7 +139,7 @@ def test_a_cluster_of_one_at_any_moment(make_cluster: MakeCluster, tmp_path: Pat
     assert cluster.client("A").get("key") == b"119"
 
 
-def test_the_last_node_that_runs_gives_what_it_has(make_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_a_node_without_a_quorum_is_backed_up_with_a_warning(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster = started(make_cluster())
     cluster.client("A").set("key", "value")
     digest = cluster.wait_until_equal()
@@ -161,7 +161,7 @@ def test_a_stale_member_does_not_supply_the_backup(make_cluster: MakeCluster, tm
     monday, tuesday, nightly = tmp_path / "monday", tmp_path / "tuesday", tmp_path / "nightly"
     for backup in (monday, tuesday):
         cluster.client("A").set("day", backup.name)
-        done("backup", address(cluster, "A"), backup)
+        kvnode_output("backup", address(cluster, "A"), backup)
     cluster.kill(*"ABC")
     for id, backup in zip("ABC", (tuesday, tuesday, monday), strict=True):
         cluster.wipe(id)
@@ -181,7 +181,7 @@ def test_a_stale_member_does_not_supply_the_backup(make_cluster: MakeCluster, tm
     run = kvnode("backup", address(cluster, "C"), nightly)
     assert run.returncode == 1, run.stderr
     assert "Use another file name" in run.stderr
-    assert digest in done("verify", nightly)
+    assert digest in kvnode_output("verify", nightly)
 
 
 def test_backup_fails_if_only_a_deposed_leader_remains(

@@ -4,7 +4,7 @@ import subprocess
 
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import eventually, node_environment, program
-from tests.support.cluster.restoring import done, kvnode
+from tests.support.cluster.restoring import kvnode, kvnode_output
 from tests.support.releases import release_environment
 
 
@@ -23,7 +23,7 @@ def test_the_same_command_before_and_after_an_upgrade(make_cluster, tmp_path):
     def night():
         before = file.read_bytes()
         cluster.client("A").incr("nights")
-        done(*job)
+        kvnode_output(*job)
         assert previous.read_bytes() == before != file.read_bytes()
 
     night()

@@ -126,7 +126,7 @@ def test_a_stopped_node_is_repaired_while_the_others_serve(cluster: Cluster) -> 
     writes.check(cluster.client(stopped))
 
 
-def test_a_node_that_runs_is_refused_and_the_port_for_clients_will_do(cluster: Cluster) -> None:
+def test_repair_refuses_a_running_node_and_accepts_a_client_port(cluster: Cluster) -> None:
     stopped, leader = stop_and_corrupt(cluster)
     running = next(id for id in cluster.running if id != leader)
     done = run("repair", cluster.data(running), "--from", peer(cluster, leader))
@@ -242,7 +242,7 @@ def interrupt(cluster: Cluster, stopped: str, leader: str, bytes_max: int, numbe
         return process.returncode, error
 
 
-def test_interrupted_in_the_middle_and_again(cluster: Cluster) -> None:
+def test_an_interrupted_repair_resumes(cluster: Cluster) -> None:
     stopped, leader = stop_and_corrupt(cluster)
     data = cluster.data(stopped)
     code, error = interrupt(cluster, stopped, leader, 3 * MIB // 2, signal.SIGINT)
@@ -256,7 +256,7 @@ def test_interrupted_in_the_middle_and_again(cluster: Cluster) -> None:
 
 
 @pytest.mark.long
-def test_killed_again_and_again(cluster: Cluster) -> None:
+def test_repeated_kills_during_a_repair_add_no_corruption(cluster: Cluster) -> None:
     stopped, leader = stop_and_corrupt(cluster)
     data = cluster.data(stopped)
     ranges = 3
@@ -274,7 +274,7 @@ def test_killed_again_and_again(cluster: Cluster) -> None:
 
 
 @pytest.mark.long
-def test_killed_at_any_moment(cluster: Cluster) -> None:
+def test_repair_survives_kills_while_it_replaces_files(cluster: Cluster) -> None:
     """Each kill comes after a random number of files have changed."""
     stopped, leader = stop_and_corrupt(cluster)
     data = cluster.data(stopped)
@@ -299,7 +299,7 @@ def names(directory: Path) -> set[tuple[str, int]]:
         return {(entry.name, entry.inode()) for entry in entries}
 
 
-def test_the_member_dies_in_between_and_comes_back(cluster: Cluster) -> None:
+def test_repair_continues_after_its_source_restarts(cluster: Cluster) -> None:
     stopped, leader = stop_and_corrupt(cluster)
     data = cluster.data(stopped)
     with (
@@ -317,7 +317,7 @@ def test_the_member_dies_in_between_and_comes_back(cluster: Cluster) -> None:
 
 
 @pytest.mark.long
-def test_the_member_dies_in_between_and_another_goes_on(cluster: Cluster) -> None:
+def test_repair_switches_to_another_member_if_its_source_dies(cluster: Cluster) -> None:
     stopped, leader = stop_and_corrupt(cluster)
     other = next(id for id in cluster.running if id != leader)
     data = cluster.data(stopped)
@@ -341,7 +341,7 @@ def test_the_member_dies_in_between_and_another_goes_on(cluster: Cluster) -> Non
 
 
 @pytest.mark.long
-def test_directories_in_use_are_in_order(cluster: Cluster) -> None:
+def test_verify_passes_on_running_nodes_under_load(cluster: Cluster) -> None:
     with load(cluster, "key", pipeline=8, value_bytes=500, pause_ms=20) as writers:
         for _ in range(3):
             for id in cluster.ids:

@@ -15,7 +15,7 @@ from tests.support.cluster.deployments import manual_commands
 from tests.support.cluster.fixtures import MakeCluster, started
 from tests.support.cluster.harness import ROOT, Cluster, eventually, node_environment, program
 from tests.support.cluster.load import load
-from tests.support.cluster.names import Names
+from tests.support.cluster.preloaded_resolver import PreloadedResolver
 
 CONFIG_FILE = "/etc/kvnode/kvnode.toml"
 SYSTEMD_UNIT = (ROOT / "deploy/systemd/kvnode.service").read_text()
@@ -84,7 +84,7 @@ def test_a_dead_follower_and_a_dead_leader_are_replaced_under_load(
     machines: Machines, make_cluster: MakeCluster
 ) -> None:
     cluster = started(machines)
-    told = []
+    outcomes = []
     for role in ("follower", "leader"):
         dead = cluster.followers()[0] if role == "follower" else cluster.wait_for_leader()
         survivors = [id for id in cluster.ids if id != dead]
@@ -95,7 +95,7 @@ def test_a_dead_follower_and_a_dead_leader_are_replaced_under_load(
             writers.wait_for(50)
             follow_procedure(cluster, dead)
             writers.wait_for(50)
-            told.append(writers.stop())
+            outcomes.append(writers.stop())
         assert [cluster.pid(id) for id in survivors] == pids
         shown = kvnode("status", "--cluster", old_list, "--timeout", "10")
         assert ("3 of 3 members up" in shown.stdout, f"{dead} answers at" in shown.stderr) == (True, True), shown
@@ -104,7 +104,7 @@ def test_a_dead_follower_and_a_dead_leader_are_replaced_under_load(
     cluster.kill(cluster.wait_for_leader() if cluster.wait_for_leader() != dead else survivors[0])
     client = cluster.client(cluster.wait_for_leader())
     assert client.set("the new member", "is part of the quorum")
-    for each in told:
+    for each in outcomes:
         each.check(client)
 
 
@@ -121,7 +121,7 @@ def test_the_old_machine_and_a_survivor_with_the_old_list_form_no_quorum(
     cluster.kill("B")
     with load(cluster, "key", "A", "C") as writers:  # Only A and the new C have these writes.
         writers.wait_for(200)
-        told = writers.stop()
+        outcomes = writers.stop()
     cluster.kill("A", "C")
     cluster.start("B", cluster=old.spec)
     assert cluster.info("B")["members"] == cluster.spec
@@ -138,7 +138,7 @@ def test_the_old_machine_and_a_survivor_with_the_old_list_form_no_quorum(
 
     cluster.start("C")
     cluster.wait_until_equal()
-    told.check(cluster.client("B"))
+    outcomes.check(cluster.client("B"))
     assert "unexpected file '" not in kvnode("verify", str(cluster.data("B"))).stdout
 
 
@@ -159,10 +159,10 @@ def test_mistakes_change_nothing(machines: Machines, make_cluster: MakeCluster) 
             done = kvnode("replace-member", id, "--cluster", members)
             assert (done.returncode, text in done.stderr) == (code, True), done
         writers.wait_for(100)
-        told = writers.stop()
+        outcomes = writers.stop()
     assert (twin.info("C")["may_vote"], twin.info("C")["last_seq"]) == (0, 0)
     assert all(cluster.info(id)["members"] == cluster.spec for id in cluster.ids)
-    told.check(cluster.client("C"))
+    outcomes.check(cluster.client("C"))
 
 
 @pytest.mark.long
@@ -177,13 +177,13 @@ def test_two_of_five_machines_are_replaced_together(make_cluster: MakeCluster) -
         assert done.returncode == 0, done
         cluster.kill("A", "B")
         writers.wait_for(50)
-        told = writers.stop()
-    told.check(cluster.client("E"))
+        outcomes = writers.stop()
+    outcomes.check(cluster.client("E"))
 
 
 @pytest.mark.long
 def test_a_hostname_moves_to_the_new_machine(make_cluster: MakeCluster, tmp_path: Path) -> None:
-    names = Names(tmp_path)
+    names = PreloadedResolver(tmp_path)
     names.set(0, "127.0.0.1", "a.test", "b.test", "c.test")
     cluster = make_cluster()
     members = ",".join(f"{id}={id.lower()}.test:{cluster.client_ports[id]}/{cluster.peer_ports[id]}" for id in "ABC")
@@ -204,8 +204,8 @@ def test_a_hostname_moves_to_the_new_machine(make_cluster: MakeCluster, tmp_path
         eventually(lambda: DUPLICATE_ID in cluster.log_text("C"), "the old machine is refused")
         cluster.kill("A")
         writers.wait_for(100)
-        told = writers.stop()
-    told.check(new.client("C"))
+        outcomes = writers.stop()
+    outcomes.check(new.client("C"))
 
 
 @pytest.mark.long

@@ -30,7 +30,7 @@ def states(cluster: Cluster, id: str) -> dict[str, Any]:
     return {member["id"]: member.get("state") for member in members}
 
 
-def test_one_node_names_the_others(cluster: Cluster) -> None:
+def test_members_are_discovered_through_one_node(cluster: Cluster) -> None:
     code, text = run("kvnode", "--node", node(cluster, "B"), "--writes")
     assert code == 0
     assert [line.split()[0] for line in text.splitlines() if "127.0.0.1" in line] == ["A", "B", "C"]
@@ -38,7 +38,7 @@ def test_one_node_names_the_others(cluster: Cluster) -> None:
     assert all(node(cluster, id) in run("kvclient", "--node", node(cluster, "B"))[1] for id in "ABC")
 
 
-def test_full_disks_are_told_and_only_writes_makes_them_a_failure(make_cluster: MakeCluster) -> None:
+def test_full_disks_are_reported_and_fail_only_with_writes(make_cluster: MakeCluster) -> None:
     cluster = make_cluster("ABC", {"request_timeout_ms": 4000})
     for id in cluster.ids:
         cluster.prefixes[id] = ["prlimit", "--fsize=1500000"]
@@ -59,7 +59,7 @@ def test_full_disks_are_told_and_only_writes_makes_them_a_failure(make_cluster: 
     assert "Writes are refused: the disk" in text
 
 
-def test_why_nobody_leads(cluster: Cluster) -> None:
+def test_status_explains_why_there_is_no_leader(cluster: Cluster) -> None:
     cluster.kill("B", "C")
     eventually(lambda: states(cluster, "A")["A"] == "cut off", "A reports that it has no quorum")
     where = ("--node", node(cluster, "A"))
@@ -69,7 +69,7 @@ def test_why_nobody_leads(cluster: Cluster) -> None:
     assert "A cannot reach B, C" in run("kvclient", "--node", node(cluster, "A"), "--pretty")[1]
 
 
-def test_a_node_that_reads_its_log(cluster: Cluster) -> None:
+def test_a_loading_node_reports_its_progress_and_the_members(cluster: Cluster) -> None:
     cluster.stop("B")
     cluster.modules["B"] = ["tests.support.cluster.slow_opening", str(cluster.directory / "loaded")]
     cluster.launch("B")
@@ -79,7 +79,7 @@ def test_a_node_that_reads_its_log(cluster: Cluster) -> None:
     assert all(f"{node(cluster, id)}\t" in text for id in "ABC")
 
 
-def test_nodes_that_were_given_different_names_say_so_once(make_cluster: MakeCluster) -> None:
+def test_a_cluster_name_mismatch_is_logged_once(make_cluster: MakeCluster) -> None:
     cluster = make_cluster("AB")
     cluster.start("A", cluster_name="one")
     cluster.start("B", cluster_name="other")

@@ -45,7 +45,7 @@ def stopped(tmp_path_factory: pytest.TempPathFactory) -> Cluster:
 
 
 @pytest.mark.parametrize("row", ROWS, ids=" ".join)
-def test_a_tool(stopped: Cluster, row: tuple[str, ...]) -> None:
+def test_each_tool_succeeds_on_the_log_of_a_stopped_node(stopped: Cluster, row: tuple[str, ...]) -> None:
     words = [word.format(A=stopped.data("A"), B=stopped.data("B")) for word in row]
     done = subprocess.run(
         [*program("kvnode"), *words], capture_output=True, text=True, env=node_environment(), check=False

@@ -27,7 +27,9 @@ def exporter(node: str, shared: Cluster, tmp_path: Path) -> Iterator[Exporter]:
     exporter.close()
 
 
-def test_it_finds_a_healthy_redis(shared: Cluster, node: str, exporter: Exporter) -> None:
+def test_exporter_reports_a_healthy_node_and_all_dashboard_metrics(
+    shared: Cluster, node: str, exporter: Exporter
+) -> None:
     before = eventually(exporter.maybe_series, "the exporter answers")
     client = shared.client(node)
     client.set("a", 1)

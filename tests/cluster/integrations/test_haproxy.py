@@ -52,9 +52,11 @@ def test_a_rolling_restart_and_a_leader_kill(cluster: Cluster, proxy: Proxy) -> 
             cluster.start(id)
             proxy.connection_to(id).close()
         writers.wait_for(100)
-        told = writers.stop()
-    assert not told.refused
-    assert len(told.unknown) == told.cut_off, "only a closed connection leaves the outcome of a write unknown"
+        outcomes = writers.stop()
+    assert not outcomes.refused
+    assert len(outcomes.unknown) == outcomes.disconnected, (
+        "only a closed connection leaves the outcome of a write unknown"
+    )
 
     leader = cluster.wait_for_leader()
     idle = {client: client.client_id() for client in map(proxy.connection_to, cluster.followers())}
@@ -67,7 +69,7 @@ def test_a_rolling_restart_and_a_leader_kill(cluster: Cluster, proxy: Proxy) -> 
     eventually(lambda: not proxy.is_up(leader), "the killed leader leaves the pool")
     assert {client: client.client_id() for client in idle} == idle, "the election closed no other connection"
     assert not later.refused
-    for each in (told, later):
+    for each in (outcomes, later):
         each.check(proxy.client())
 
 

@@ -12,9 +12,9 @@ from kvclient.migration.pieces import NO_EXPIRY, STRING, Batch, MigrationError, 
 from kvclient.migration.server import Server
 from kvclient.migration.server_source import ServerSource
 from kvclient.nodes import Node
-from tests.support.cluster.copying import FAR_MS, kvclient, losing_replies, nodes, raw, redis_server
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import HOST, free_ports
+from tests.support.cluster.migration import FAR_MS, kvclient, losing_replies, nodes, raw, redis_server
 
 
 def disabled(*commands):

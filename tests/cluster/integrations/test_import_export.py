@@ -9,7 +9,9 @@ import time
 import pytest
 
 from tests.support.certificates import Authority
-from tests.support.cluster.copying import (
+from tests.support.cluster.fixtures import started
+from tests.support.cluster.harness import HOST, eventually, free_ports
+from tests.support.cluster.migration import (
     FAR_MS,
     fill,
     finish,
@@ -21,8 +23,6 @@ from tests.support.cluster.copying import (
     snapshot,
     start,
 )
-from tests.support.cluster.fixtures import started
-from tests.support.cluster.harness import HOST, eventually, free_ports
 
 
 @pytest.fixture
@@ -101,7 +101,7 @@ def test_different_keys_are_named_and_left_alone_unless_replaced(cluster, source
     assert snapshot(clients(cluster)) == snapshot(source.client)
 
 
-def test_what_cannot_be_copied_is_named_and_the_rest_is_copied(make_cluster, source):
+def test_unsupported_data_is_reported_and_the_rest_is_copied(make_cluster, source):
     limits = {"key_bytes_max": 300, "value_bytes_max": 2000, "request_bytes_max": 100_000}
     cluster = started(make_cluster("A", limits))
     do = source.client().execute_command

@@ -8,8 +8,8 @@ import subprocess
 
 import pytest
 
-from tests.support.cluster.copying import fill, kvclient, nodes, raw, redis_server, snapshot
 from tests.support.cluster.harness import node_environment, program
+from tests.support.cluster.migration import fill, kvclient, nodes, raw, redis_server, snapshot
 
 
 def piped(cluster, data, *arguments):

@@ -15,9 +15,9 @@ from kvclient.migration.server import Server
 from kvclient.migration.server_source import ServerSource
 from kvclient.nodes import Node
 from kvclient.wire import Timeouts
-from tests.support.cluster.copying import fill, kvclient, losing_replies, nodes, raw, redis_server, snapshot
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import HOST, eventually
+from tests.support.cluster.migration import fill, kvclient, losing_replies, nodes, raw, redis_server, snapshot
 
 MODULE = """
 static void *(*create_type)(void *, const char *, int, void *), *(*open_key)(void *, void *, int);

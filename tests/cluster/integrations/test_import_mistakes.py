@@ -18,9 +18,9 @@ from kvclient.migration.server import Server
 from kvclient.migration.server_source import ServerSource
 from kvclient.nodes import Node
 from kvclient.wire import Timeouts
-from tests.support.cluster.copying import fill, finish, kvclient, nodes, raw, redis_server, start
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import HOST, eventually
+from tests.support.cluster.migration import fill, finish, kvclient, nodes, raw, redis_server, start
 
 
 @pytest.fixture

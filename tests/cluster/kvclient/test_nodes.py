@@ -71,7 +71,7 @@ def test_every_method(cluster: Any) -> None:
         assert client.info("raft")["leader"] in IDS
 
 
-def test_a_pipe_ends_with_the_status_of_its_last_command(cluster: Any) -> None:
+def test_piped_input_exits_with_the_code_of_its_last_command(cluster: Any) -> None:
     cluster.wait_for_leader()
     command = [*program("kvclient"), "shell", "--node", address(cluster, "B")]
 

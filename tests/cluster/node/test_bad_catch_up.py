@@ -18,9 +18,9 @@ from kvnode.node.peers.wire import CONTROL, RECORDS
 from kvnode.node.repair.messages import CompareQuestion, Fetch, Fetched
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
 from kvnode.raft import messages as m
+from tests.support.cluster.fake_peer import Channel, FakePeer
 from tests.support.cluster.fixtures import CLUSTERS
 from tests.support.cluster.harness import Cluster, eventually
-from tests.support.cluster.played_member import Channel, FakePeer
 
 MIB = 1024 * 1024
 FAKE_ID = "C"
@@ -125,7 +125,7 @@ def check_dropped(peer: FakePeer, node: str, channel_name: str, arrays: list[lis
 # Invalid requests
 
 
-def test_positions_that_are_not_there(peer: FakePeer, leader: str) -> None:
+def test_invalid_log_positions_get_a_conflict_hint_and_no_records(peer: FakePeer, leader: str) -> None:
     """Some invalid positions get no reply at all. Only a valid position starts replication."""
     records = fetch_all(peer, leader)
     term = peer.cluster.info(leader)["term"]
@@ -164,7 +164,7 @@ def test_positions_that_are_not_there(peer: FakePeer, leader: str) -> None:
         assert [record.raw for record in append.records] == [record.raw for record in expected][: len(append.records)]
 
 
-def test_positions_that_are_no_numbers(peer: FakePeer, leader: str) -> None:
+def test_malformed_log_position_drops_the_link(peer: FakePeer, leader: str) -> None:
     term = peer.cluster.info(leader)["term"]
     good = [POSITION, term, 0, 0, 0, True]
     bad = [[*good[:field], value, *good[field + 1 :]] for field in range(1, 6) for value in INVALID_NUMBERS]
@@ -172,7 +172,7 @@ def test_positions_that_are_no_numbers(peer: FakePeer, leader: str) -> None:
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_fetches_of_what_is_not_there(peer: FakePeer, leader: str, role: str) -> None:
+def test_fetch_handles_out_of_range_positions_and_sizes(peer: FakePeer, leader: str, role: str) -> None:
     node = leader if role == "leader" else next(id for id in "AB" if id != leader)
     records = fetch_all(peer, node)
     first, end = records[0], records[-1]
@@ -198,7 +198,7 @@ def test_fetches_of_what_is_not_there(peer: FakePeer, leader: str, role: str) ->
             assert expected is None or len(given) == len(expected), name
 
 
-def test_fetches_that_are_no_numbers(peer: FakePeer, leader: str) -> None:
+def test_malformed_fetch_drops_the_link(peer: FakePeer, leader: str) -> None:
     good = [FETCH, 1, 0, 0, MIB]
     bad = [[*good[:field], value, *good[field + 1 :]] for field in range(1, 5) for value in INVALID_NUMBERS]
     check_dropped(peer, leader, RECORDS, [good[:-1], *bad])
@@ -207,7 +207,7 @@ def test_fetches_that_are_no_numbers(peer: FakePeer, leader: str) -> None:
 # Floods of requests
 
 
-def test_a_hundred_positions_are_answered_by_one_stream(peer: FakePeer, leader: str) -> None:
+def test_repeated_log_positions_start_only_one_replication_stream(peer: FakePeer, leader: str) -> None:
     records = fetch_all(peer, leader)
     term = peer.cluster.info(leader)["term"]
     with peer.dial(leader, CONTROL) as channel:
@@ -224,7 +224,7 @@ def test_a_hundred_positions_are_answered_by_one_stream(peer: FakePeer, leader: 
     assert sent == [record.raw for record in records][: len(sent)]
 
 
-def test_a_hundred_fetches_in_one_write(peer: FakePeer, leader: str) -> None:
+def test_burst_of_fetches_gets_correct_replies_in_order(peer: FakePeer, leader: str) -> None:
     """The node may drop some of the requests (see node/peers/links.py), but it must serve later ones."""
     records = fetch_all(peer, leader)
     asked = [Fetch(token, *position_of(records[token])[::2], MIB) for token in range(FLOOD_SIZE)]
@@ -248,7 +248,7 @@ def wait_for_turns(cluster: Cluster, node: str) -> None:
     eventually(lambda: cluster.info(node, "stats")["turns"] >= until, "turns pass")
 
 
-def test_fetches_whose_answers_are_not_read(peer: FakePeer, leader: str) -> None:
+def test_unread_fetch_replies_use_bounded_memory(peer: FakePeer, leader: str) -> None:
     """The requests are paced, so that the node can answer each one before the next arrives."""
     cluster = peer.cluster
     before = cluster.resident_bytes(leader)
@@ -261,7 +261,9 @@ def test_fetches_whose_answers_are_not_read(peer: FakePeer, leader: str) -> None
 
 
 @pytest.mark.parametrize("channel_name", [CONTROL, RECORDS])
-def test_a_hundred_connections_that_ask_at_once(peer: FakePeer, leader: str, channel_name: str) -> None:
+def test_only_the_newest_of_many_connections_from_a_peer_stays_open(
+    peer: FakePeer, leader: str, channel_name: str
+) -> None:
     cluster, node = peer.cluster, leader
     term = cluster.info(node)["term"]
     peer.wait_for(m.Heartbeat)

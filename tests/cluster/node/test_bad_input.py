@@ -97,7 +97,7 @@ def node(request: pytest.FixtureRequest, shared: Cluster, is_timed: bool) -> Ite
     assert shared.resident_bytes(id) - before < MEMORY_MAX
 
 
-def test_broken_framing(shared: Cluster, node: str) -> None:
+def test_protocol_error_closes_only_its_own_connection(shared: Cluster, node: str) -> None:
     """Earlier commands get their replies. The error follows, and then the connection closes."""
     with shared.connect(node) as other:
         for name, (data, text) in BROKEN.items():
@@ -114,13 +114,13 @@ def test_broken_framing(shared: Cluster, node: str) -> None:
             assert other.ask(PING) == PONG, name
 
 
-def test_what_is_passed_over(shared: Cluster, node: str) -> None:
+def test_empty_lines_and_empty_arrays_are_ignored(shared: Cluster, node: str) -> None:
     with shared.connect(node) as connection:
         for data in (b"\r\n", b"\n", b"*0\r\n", b"*-1\r\n", b"*-10\r\n", b"   \r\n", b"\r\n\r\n*0\r\n"):
             assert connection.ask(data + PING) == PONG, data
 
 
-def test_refused_commands(shared: Cluster, node: str) -> None:
+def test_invalid_commands_get_redis_errors_and_keep_the_connection(shared: Cluster, node: str) -> None:
     with shared.connect(node) as connection:
         for data, text in REFUSED:
             answer = connection.ask(data)
@@ -132,7 +132,7 @@ def test_refused_commands(shared: Cluster, node: str) -> None:
         assert connection.ask(PING) == PONG
 
 
-def test_errors_are_one_line(shared: Cluster, node: str) -> None:
+def test_error_reply_is_one_short_printable_line(shared: Cluster, node: str) -> None:
     """Echoed input is escaped and truncated, so it cannot split a reply or control a terminal."""
     with shared.connect(node) as connection:
         for name in (b"a\r\n+OK\r\nb", b"\x1b[2J", b"\x00\x07", b"x" * MIB, b"\xff\xfe"):
@@ -144,7 +144,7 @@ def test_errors_are_one_line(shared: Cluster, node: str) -> None:
             assert connection.ask(PING) == PONG
 
 
-def test_announced_and_never_sent(shared: Cluster, node: str) -> None:
+def test_declared_request_size_allocates_no_memory(shared: Cluster, node: str) -> None:
     before = shared.resident_bytes(node)
     announced = [
         b"*1048576\r\n",
@@ -167,7 +167,7 @@ def test_announced_and_never_sent(shared: Cluster, node: str) -> None:
             connection.close()
 
 
-def test_noise(shared: Cluster, node: str) -> None:
+def test_random_bytes_get_a_reply_or_close_the_connection(shared: Cluster, node: str) -> None:
     rng = random.Random(4)
     alphabet = [
         b"*",
@@ -196,7 +196,7 @@ def test_noise(shared: Cluster, node: str) -> None:
         assert not answer or answer[:1] in b"+-$:*", (data, answer)
 
 
-def test_half_a_command_and_the_end(shared: Cluster, node: str) -> None:
+def test_incomplete_command_is_discarded_at_end_of_input(shared: Cluster, node: str) -> None:
     for _ in range(100):
         with shared.connect(node) as connection:
             connection.send(PING + b"*3\r\n$3\r\nSET\r\n$4\r\nhalf\r\n$100\r\nxxx")
@@ -205,7 +205,7 @@ def test_half_a_command_and_the_end(shared: Cluster, node: str) -> None:
     assert shared.client(node).get("half") is None
 
 
-def test_resets_in_the_middle(shared: Cluster, node: str) -> None:
+def test_node_survives_disconnects_with_commands_in_flight(shared: Cluster, node: str) -> None:
     for number in range(200):
         connection = shared.connect(node)
         connection.send(b"SET reset %d\r\nGET reset\r\n" % number * 20 + b"*3\r\n$3\r\nSET\r\n")
@@ -222,7 +222,7 @@ def set_request(key: bytes, value: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("at", ["leader", "follower"])
-def test_sizes_up_to_the_caps(make_cluster: MakeCluster, at: str) -> None:
+def test_keys_values_and_requests_are_accepted_up_to_their_limits(make_cluster: MakeCluster, at: str) -> None:
     # On a busy machine, a write of 31 MiB can outlast the harness's timeouts.
     timeouts = {"election_timeout_ms": 4000, "election_timeout_max_ms": 5000, "request_timeout_ms": 60_000}
     cluster = started(make_cluster("ABC", timeouts))
@@ -252,7 +252,7 @@ def test_sizes_up_to_the_caps(make_cluster: MakeCluster, at: str) -> None:
     cluster.wait_until_equal()
 
 
-def test_a_request_over_the_cap_is_read_to_its_end(shared: Cluster, node: str) -> None:
+def test_oversized_request_is_skipped_without_being_buffered(shared: Cluster, node: str) -> None:
     """The commands before and after the oversized request get their replies."""
     before = shared.resident_bytes(node)
     with shared.connect(node) as connection:
@@ -266,14 +266,14 @@ def test_a_request_over_the_cap_is_read_to_its_end(shared: Cluster, node: str) -
         assert connection.line() == PONG
 
 
-def test_many_arguments(shared: Cluster, node: str) -> None:
+def test_commands_accept_many_arguments(shared: Cluster, node: str) -> None:
     count = 200_000
     client = shared.client(node)
     assert client.exists(*["well"] * count) == count
     assert client.mget(*["well"] * 1000) == [b"1"] * 1000
 
 
-def test_pattern_bombs(shared: Cluster, node: str, is_timed: bool) -> None:
+def test_pathological_glob_patterns_do_not_stall_the_node(shared: Cluster, node: str, is_timed: bool) -> None:
     client = shared.client(node)
     client.mset({f"{'a' * 200}{number}": "v" for number in range(200)})
     began = time.monotonic()

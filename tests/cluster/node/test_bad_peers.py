@@ -139,14 +139,14 @@ def check_dropped(connection: Wire, data: bytes) -> None:
     DROPPED.append(1)
 
 
-def test_before_the_handshake(pair: Cluster) -> None:
+def test_invalid_handshake_drops_the_link(pair: Cluster) -> None:
     for data in INVALID_HANDSHAKES.values():
         with pair.connect_to_peer_port("A") as connection:
             check_dropped(connection, data)
     DROPPED.append(-1)  # Two cases are cluster mismatches from one host, which are logged once an hour.
 
 
-def test_after_the_handshake(pair: Cluster) -> None:
+def test_invalid_message_after_the_handshake_drops_the_link(pair: Cluster) -> None:
     for name, data in INVALID_MESSAGES.items():
         with pair.connect_to_peer_port("A") as connection:
             connection.send(hello())
@@ -155,7 +155,7 @@ def test_after_the_handshake(pair: Cluster) -> None:
             check_dropped(connection, data)
 
 
-def test_in_pieces_and_at_once(pair: Cluster) -> None:
+def test_handshake_may_be_fragmented_or_pipelined_with_a_message(pair: Cluster) -> None:
     with pair.connect_to_peer_port("A") as connection:
         for byte in hello():
             connection.send(bytes((byte,)))
@@ -165,7 +165,7 @@ def test_in_pieces_and_at_once(pair: Cluster) -> None:
         check_dropped(connection, hello() + frame([99]))
 
 
-def test_announced_and_never_sent(pair: Cluster) -> None:
+def test_declared_frame_size_allocates_no_memory(pair: Cluster) -> None:
     """A member may declare a frame as large as the largest record."""
     before = pair.resident_bytes("A")
     connections = []
@@ -182,7 +182,9 @@ def test_announced_and_never_sent(pair: Cluster) -> None:
             connection.close()
 
 
-def test_another_cluster_in_earnest(pair: Cluster, tmp_path_factory: pytest.TempPathFactory) -> None:
+def test_node_of_another_cluster_is_refused_and_logs_it_once(
+    pair: Cluster, tmp_path_factory: pytest.TempPathFactory
+) -> None:
     """The misconfigured node keeps redialing."""
     other = Cluster(tmp_path_factory.mktemp("other") / "cluster")
     other.peer_ports["B"] = pair.peer_ports["B"]

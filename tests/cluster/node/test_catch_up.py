@@ -46,7 +46,7 @@ class Stopwatch:
 
 
 @pytest.mark.timing
-def test_it_ends_while_clients_write_at_full_rate(make_cluster: MakeCluster) -> None:
+def test_catch_up_completes_while_clients_write_at_full_rate(make_cluster: MakeCluster) -> None:
     """Catch-up must add little write latency. In one measurement, the 99th percentile rose from 9 ms to 15 ms."""
     cluster = started(make_cluster(options=PRODUCT_TIMEOUTS))
     node = cluster.followers()[0]

@@ -29,7 +29,7 @@ def checkpoints(cluster: Cluster) -> dict[str, tuple[int, str]]:
     return {id: (info["checkpoint_seq"], info["checkpoint_digest"]) for id, info in found.items()}
 
 
-def test_logs_get_shorter_and_members_agree(cluster: Cluster) -> None:
+def test_compaction_gives_identical_checkpoints_that_survive_a_restart(cluster: Cluster) -> None:
     with load(cluster, "key", value_bytes=100, **PACED) as writers:
         eventually(lambda: oldest(cluster) > 1, "the logs are compacted")
         outcomes = writers.stop()
@@ -51,7 +51,7 @@ def test_logs_get_shorter_and_members_agree(cluster: Cluster) -> None:
     assert "corrupt" not in logs
 
 
-def test_all_are_asked_for_one_and_compared(cluster: Cluster) -> None:
+def test_checkpoint_command_compares_the_digests_of_all_members(cluster: Cluster) -> None:
     cluster.client("A").mset({f"key{number}": "value" for number in range(100)})
     command = [*program("kvnode"), "checkpoint", "--node", "{}:{}".format(*cluster.address("B"))]
     done = subprocess.run(command, capture_output=True, text=True, env=node_environment(), check=False)
@@ -88,7 +88,7 @@ def test_a_node_killed_while_it_fetches_a_checkpoint_catches_up(cluster: Cluster
     cluster.wait_for_info(away, may_vote=1)
 
 
-def test_an_empty_disk_and_a_bad_checkpoint(cluster: Cluster) -> None:
+def test_nodes_recover_from_a_wiped_disk_and_from_corrupt_checkpoints(cluster: Cluster) -> None:
     with load(cluster, "key", value_bytes=100, **PACED) as writers:
         eventually(lambda: oldest(cluster) > 1, "the logs are compacted")
         outcomes = writers.stop()

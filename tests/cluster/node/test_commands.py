@@ -33,12 +33,16 @@ def _reused_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Reused
 
 
 @pytest.mark.parametrize(("protocol", "role"), [(2, "leader"), (3, "follower")])
-def test_sync(shared: Cluster, request: pytest.FixtureRequest, protocol: int, role: str) -> None:
+def test_sync_client_gets_the_expected_replies(
+    shared: Cluster, request: pytest.FixtureRequest, protocol: int, role: str
+) -> None:
     converse(shared.client(request.getfixturevalue(role), protocol=protocol, single_connection_client=True), STEPS)
 
 
 @pytest.mark.parametrize(("protocol", "role"), [(2, "follower"), (3, "leader")])
-def test_asyncio(shared: Cluster, request: pytest.FixtureRequest, protocol: int, role: str) -> None:
+def test_asyncio_client_gets_the_expected_replies(
+    shared: Cluster, request: pytest.FixtureRequest, protocol: int, role: str
+) -> None:
     host, port = shared.address(request.getfixturevalue(role))
 
     async def run() -> None:

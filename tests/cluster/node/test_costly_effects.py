@@ -28,7 +28,7 @@ end
 
 @pytest.mark.parametrize("form", ["transaction", "script", "pipeline"])
 @pytest.mark.parametrize("case", CASES)
-def test_the_leader_stays(make_cluster, case, form):
+def test_expensive_writes_cause_no_election(make_cluster, case, form):
     cluster = started(make_cluster("ABC", PRODUCT_TIMEOUTS | {"request_timeout_ms": 60_000}))
     leader = cluster.wait_for_leader()
     client, (fill, commands) = cluster.client(leader), CASES[case]

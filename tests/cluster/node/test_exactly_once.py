@@ -125,7 +125,7 @@ def test_clients_of_surviving_nodes_get_no_error_and_an_exact_counter(make_clust
 
 @pytest.mark.long
 @pytest.mark.parametrize("old", ["A", "AB"])
-def test_beside_release_0_2_0_no_write_is_applied_twice(make_cluster, old):
+def test_no_write_is_applied_twice_in_a_cluster_with_release_0_2_0(make_cluster, old):
     cluster = make_cluster()
     cluster.environments = {member: release_environment("0.2.0") for member in old}
     with counting(started(cluster), 12) as clients:

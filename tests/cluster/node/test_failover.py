@@ -21,7 +21,7 @@ import redis
 from kvclient import KVClient
 from tests.support.cluster.fixtures import MakeCluster, started
 from tests.support.cluster.harness import HANG_S, PRODUCT_TIMEOUTS, Cluster, eventually
-from tests.support.cluster.load import CERTAINLY_NOT, code_of, load
+from tests.support.cluster.load import NOT_APPLIED_CODES, code_of, load
 
 FAILOVER_S = 3.0
 SIGTERM_S = 5.0
@@ -31,7 +31,7 @@ CLOSED_LOOPS = 8
 # The leader fails
 
 
-def test_the_leader_is_killed(cluster: Cluster) -> None:
+def test_clients_of_followers_see_no_error_when_the_leader_is_killed(cluster: Cluster) -> None:
     """Clients of the followers see only a slow reply."""
     leader = cluster.wait_for_leader()
     followers = cluster.followers()
@@ -113,7 +113,7 @@ class Contest:
                     self.winners[key] = name
 
     def _note(self, error: redis.ResponseError) -> None:
-        if code_of(error) not in ("UNKNOWN", *CERTAINLY_NOT):
+        if code_of(error) not in ("UNKNOWN", *NOT_APPLIED_CODES):
             self.faults.append(str(error))
 
     def check(self, client: redis.Redis, keys: list[str]) -> None:
@@ -165,7 +165,7 @@ def contest(cluster: Cluster, ids: list[str], disturb: Callable[[], None]) -> Co
 
 
 @pytest.mark.long
-def test_increments_and_creations_survive_takeovers(cluster: Cluster) -> None:
+def test_incr_and_set_nx_are_neither_lost_nor_repeated_in_failovers(cluster: Cluster) -> None:
 
     def kill_leaders() -> None:
         for _ in range(3):
@@ -179,7 +179,7 @@ def test_increments_and_creations_survive_takeovers(cluster: Cluster) -> None:
     cluster.wait_until_equal()
 
 
-def test_a_frozen_leader_wakes_up_deposed(cluster: Cluster) -> None:
+def test_deposed_leader_serves_no_stale_read_after_a_pause(cluster: Cluster) -> None:
     """The writes that were pending during the pause must not be applied twice either."""
     frozen = cluster.wait_for_leader()
     others = [id for id in cluster.ids if id != frozen]
@@ -214,7 +214,7 @@ def test_a_frozen_leader_wakes_up_deposed(cluster: Cluster) -> None:
 # Quorum is lost
 
 
-def test_two_of_three_killed_the_leader_survives(cluster: Cluster) -> None:
+def test_leader_steps_down_and_refuses_requests_when_both_followers_are_killed(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     followers = cluster.followers()
     client = cluster.client(leader, socket_timeout=HANG_S)
@@ -239,7 +239,7 @@ def test_two_of_three_killed_the_leader_survives(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("who", ["leader", "follower"])
-def test_sigterm_under_load(cluster: Cluster, who: str) -> None:
+def test_sigterm_under_load_loses_no_write(cluster: Cluster, who: str) -> None:
     stopped = cluster.wait_for_leader() if who == "leader" else cluster.followers()[0]
     others = [id for id in cluster.ids if id != stopped]
     with load(cluster, "key", *others, clients=4) as writers, load(cluster, "gone", stopped, clients=4) as disconnected:
@@ -297,7 +297,7 @@ def test_sigterm_fails_no_request(cluster: Cluster, who: str) -> None:
 
 
 @pytest.mark.parametrize("who", ["leader", "follower"])
-def test_sigterm_answers_what_it_has_read(cluster: Cluster, who: str) -> None:
+def test_sigterm_answers_requests_that_were_already_received(cluster: Cluster, who: str) -> None:
     stopped = cluster.wait_for_leader() if who == "leader" else cluster.followers()[0]
     count = 500
     with cluster.connect(stopped) as connection:
@@ -327,7 +327,7 @@ def stop_leader_without_quorum(cluster: Cluster) -> float:
     return took_s
 
 
-def test_sigterm_without_a_majority(make_cluster: MakeCluster) -> None:
+def test_leader_without_a_quorum_exits_cleanly_on_sigterm(make_cluster: MakeCluster) -> None:
     stop_leader_without_quorum(started(make_cluster(options={"request_timeout_ms": 1500})))
 
 
@@ -337,14 +337,14 @@ def test_a_leader_without_a_quorum_exits_within_5_s_of_sigterm(make_cluster: Mak
     assert stop_leader_without_quorum(cluster) < SIGTERM_S
 
 
-def test_ctrl_c_is_sigterm(make_cluster: MakeCluster) -> None:
+def test_sigint_shuts_the_node_down_cleanly(make_cluster: MakeCluster) -> None:
     cluster = make_cluster("A")
     cluster.start()
     cluster.wait_for_leader()
     assert cluster.stop("A", signal.SIGINT) == 0
 
 
-def test_rolling_restart_under_load(cluster: Cluster) -> None:
+def test_rolling_restart_under_load_fails_no_write(cluster: Cluster) -> None:
     """Each node in turn is stopped and started while clients write at the other two."""
     for stopped in cluster.ids:
         cluster.wait_for_leader()

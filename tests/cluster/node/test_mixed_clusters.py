@@ -8,7 +8,7 @@ from click.testing import CliRunner
 from kvclient.cli.commands import main as kvclient
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import eventually
-from tests.support.cluster.restoring import NAME, done, kvnode, restore
+from tests.support.cluster.restoring import NAME, kvnode, kvnode_output, restore
 
 
 @pytest.mark.parametrize("has_formed", [True, False])
@@ -56,5 +56,5 @@ def test_replace_member_changes_only_a_client_port(make_cluster):
     cluster.wipe("C")
     cluster.client_ports["C"] = make_cluster("C").client_ports["C"]
     started(cluster)
-    assert "has caught up and votes" in done("replace-member", "C", "--cluster", cluster.spec)
+    assert "has caught up and votes" in kvnode_output("replace-member", "C", "--cluster", cluster.spec)
     assert cluster.info("A")["members"] == cluster.spec

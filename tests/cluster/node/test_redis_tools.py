@@ -40,7 +40,7 @@ def run(cluster: Cluster, node: str, *arguments: str, stdin: str | None = None, 
     return done.stdout
 
 
-def test_one_shot(shared: Cluster, node: str) -> None:
+def test_redis_cli_runs_a_command_from_its_arguments(shared: Cluster, node: str) -> None:
     assert run(shared, node, "SET", "testKey", "testValue") == "OK\n"
     assert run(shared, node, "GET", "testKey") == "testValue\n"
     assert run(shared, node, "--no-raw", "UPD", "testKey", "newValue") == "OK\n"
@@ -51,7 +51,7 @@ def test_one_shot(shared: Cluster, node: str) -> None:
 
 
 @pytest.mark.parametrize("protocol", ["-2", "-3"])
-def test_from_a_pipe(shared: Cluster, node: str, protocol: str) -> None:
+def test_redis_cli_runs_commands_from_standard_input(shared: Cluster, node: str, protocol: str) -> None:
     text = "SET a 1\nINCR a\nMSET b 2 c 3\nMGET a b c none\nKEYS *\nPING\n"
     flags = ["--no-raw"] if protocol == "-2" else ["--no-raw", "-3"]
     assert run(shared, node, *flags, stdin=text).splitlines() == [
@@ -69,7 +69,7 @@ def test_from_a_pipe(shared: Cluster, node: str, protocol: str) -> None:
     ]
 
 
-def test_json_and_info(shared: Cluster, node: str) -> None:
+def test_redis_cli_prints_json_and_info(shared: Cluster, node: str) -> None:
     run(shared, node, "SET", "a", "1")
     assert run(shared, node, "--json", "MGET", "a", "none") == '["1",null]\n'
     assert "role:" in run(shared, node, "INFO", "raft")
@@ -78,7 +78,7 @@ def test_json_and_info(shared: Cluster, node: str) -> None:
     assert '"proto": 3'.replace(" ", "") in run(shared, node, "--json", "HELLO", "3").replace(" ", "")
 
 
-def test_modes(shared: Cluster, node: str) -> None:
+def test_redis_cli_pipe_scan_and_key_size_modes_work(shared: Cluster, node: str) -> None:
     lines = "".join(f"SET mass{number} {number}\r\n" for number in range(1000))
     assert "errors: 0, replies: 1000" in run(shared, node, "--pipe", stdin=lines)
     assert run(shared, node, "DBSIZE") == "1000\n"
@@ -88,7 +88,7 @@ def test_modes(shared: Cluster, node: str) -> None:
     assert "Biggest string found" in run(shared, node, "--memkeys")
 
 
-def test_interactive(shared: Cluster, node: str) -> None:
+def test_interactive_redis_cli_shows_replies_hints_and_help(shared: Cluster, node: str) -> None:
     """On a terminal, redis-cli first sends COMMAND DOCS, and builds its hints and help from the reply."""
     host, port = shared.address(node)
     pid, terminal = pty.fork()
@@ -151,7 +151,7 @@ def poll_exit(pid: int, terminal: int) -> tuple[int, int] | None:
 
 
 @pytest.mark.parametrize("options", [("-c", "50"), ("-c", "20", "-P", "16"), ("-c", "10", "-3")], ids=" ".join)
-def test_benchmark(shared: Cluster, node: str, options: tuple[str, ...]) -> None:
+def test_redis_benchmark_runs_without_errors(shared: Cluster, node: str, options: tuple[str, ...]) -> None:
     """redis-benchmark exits on any error reply."""
     arguments = ("-t", "ping,set,get,incr,mset", "-n", "500", "-r", "1000", "-d", "64", "--csv", *options)
     host, port = shared.address(node)

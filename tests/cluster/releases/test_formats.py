@@ -22,7 +22,7 @@ def expected(directory: Path) -> Any:
 
 
 @pytest.mark.parametrize("directory", DIRECTORIES, ids=lambda path: path.name)
-def test_its_log_is_read_as_it_was(directory: Path, tmp_path: Path) -> None:
+def test_a_released_log_is_read_unchanged(directory: Path, tmp_path: Path) -> None:
     data = shutil.copytree(directory / "A", tmp_path / "A")
     shown = CliRunner().invoke(main, ["inspect-log", str(data), "--json"])
     assert shown.exit_code == 0
@@ -31,7 +31,7 @@ def test_its_log_is_read_as_it_was(directory: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("directory", DIRECTORIES, ids=lambda path: path.name)
-def test_a_node_goes_on_with_it(directory: Path, make_cluster: MakeCluster) -> None:
+def test_a_node_runs_on_a_released_data_directory(directory: Path, make_cluster: MakeCluster) -> None:
     cluster = make_cluster("A")
     shutil.copytree(directory / "A", cluster.data("A"))
     client = started(cluster).client("A")

@@ -7,10 +7,10 @@ import pytest
 import redis
 
 from kvnode.access.users import hash_password
-from tests.faults import damage
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import eventually
 from tests.support.every_command import USERS, as_array, as_inline, denials
+from tests.support.faults import corruption
 
 ADMIN = {"username": "admin", "password": "admin-pw"}
 
@@ -202,6 +202,6 @@ def test_every_command_is_denied_during_repair(make_cluster, tmp_path):
     cluster.wait_until_equal()
     for id in cluster.ids:
         cluster.stop(id)
-    damage.flip_records(cluster.data("A"), [5])
+    corruption.flip_records(cluster.data("A"), [5])
     cluster.launch("A")
     check_every_command_is_denied(cluster, b"repairing its log")

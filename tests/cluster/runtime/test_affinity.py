@@ -30,7 +30,7 @@ def pinned_cpus(cluster: Cluster, id: str) -> list[int]:
 
 
 @pytest.mark.timing
-def test_loop_and_writer_stay_on_one_cpu_while_records_are_written(make_cluster: MakeCluster) -> None:
+def test_event_loop_and_log_writer_are_pinned_to_one_cpu_during_writes(make_cluster: MakeCluster) -> None:
     cluster = started(make_cluster())
     leader = cluster.wait_for_leader()
 
@@ -48,7 +48,7 @@ def test_loop_and_writer_stay_on_one_cpu_while_records_are_written(make_cluster:
         eventually(partial(is_unpinned, id), f"the threads of the idle node {id} are unpinned")
 
 
-def test_never_if_so_configured(make_cluster: MakeCluster) -> None:
+def test_cpu_pinning_can_be_disabled(make_cluster: MakeCluster) -> None:
     cluster = started(make_cluster("A", {"cpu_stay_ms": 0}))
     with load(cluster, "key", "A", clients=1) as writing:
         before = writing.count
@@ -56,7 +56,7 @@ def test_never_if_so_configured(make_cluster: MakeCluster) -> None:
             assert not pinned_cpus(cluster, "A")
 
 
-def test_a_new_life_begins_free(make_cluster: MakeCluster) -> None:
+def test_threads_do_not_inherit_pinning_after_a_repair(make_cluster: MakeCluster) -> None:
     """After repairing its log, a node starts a new writer thread."""
     cluster = started(make_cluster(options={"segment_bytes": "4KiB", "cpu_stay_ms": 1_000}))
     client = cluster.client(cluster.wait_for_leader())

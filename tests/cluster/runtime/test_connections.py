@@ -46,7 +46,7 @@ def slowest_s(cluster: Cluster, node: str, count: int = 50) -> float:
     return slowest
 
 
-def test_a_thousand_idle_connections(shared: Cluster, follower: str, is_timed: bool) -> None:
+def test_idle_connections_do_not_slow_down_other_clients(shared: Cluster, follower: str, is_timed: bool) -> None:
     before = shared.resident_bytes(follower)
     began = time.monotonic()
     idle = [shared.connect(follower) for _ in range(1000)]
@@ -66,7 +66,7 @@ def test_a_thousand_idle_connections(shared: Cluster, follower: str, is_timed: b
     eventually(lambda: shared.info(follower, "clients")["connected_clients"] < 100, "the connections are released")
 
 
-def test_more_clients_than_allowed(make_cluster: Callable[..., Cluster]) -> None:
+def test_connections_beyond_clients_max_are_refused(make_cluster: Callable[..., Cluster]) -> None:
     cluster = started(make_cluster("A", {"clients_max": 20}))
     crowd = [cluster.connect("A") for _ in range(30)]
     try:
@@ -88,7 +88,7 @@ def test_more_clients_than_allowed(make_cluster: Callable[..., Cluster]) -> None
     eventually(is_accepted, "a new client is accepted")
 
 
-def test_clients_leave_descriptors_to_the_log(make_cluster: Callable[..., Cluster]) -> None:
+def test_clients_cannot_exhaust_the_file_descriptors_of_the_log(make_cluster: Callable[..., Cluster]) -> None:
     """The log must create new segments even when more clients connect than the open file limit allows."""
     cluster = make_cluster("A", {"segment_bytes": 4096})
     cluster.prefixes["A"] = ["prlimit", "--nofile=150:150"]
@@ -108,7 +108,9 @@ def test_clients_leave_descriptors_to_the_log(make_cluster: Callable[..., Cluste
             connection.close()
 
 
-def test_strangers_at_the_members_port_leave_descriptors_to_the_log(make_cluster: Callable[..., Cluster]) -> None:
+def test_pending_peer_handshakes_cannot_exhaust_the_file_descriptors_of_the_log(
+    make_cluster: Callable[..., Cluster],
+) -> None:
     """The idle connections outnumber the open file limit."""
     cluster = make_cluster("ABC", {"segment_bytes": 4096})
     cluster.prefixes = {id: ["prlimit", "--nofile=150:150"] for id in cluster.ids}
@@ -132,7 +134,7 @@ def test_strangers_at_the_members_port_leave_descriptors_to_the_log(make_cluster
 
 
 @pytest.mark.skipif(not Path("/proc/net/tcp").exists(), reason="needs Linux")
-def test_a_silent_client_is_asked_whether_it_is_there(shared: Cluster, node: str) -> None:
+def test_client_connections_use_tcp_keepalive(shared: Cluster, node: str) -> None:
     """The kernel must show a keepalive timer of five minutes."""
     with shared.connect(node) as connection:
         assert connection.ask(PING) == PONG
@@ -146,7 +148,7 @@ def test_a_silent_client_is_asked_whether_it_is_there(shared: Cluster, node: str
         eventually(timer, "the connection has a keepalive timer of 300 s")
 
 
-def test_a_value_over_a_lowered_limit_is_read(make_cluster: Callable[..., Cluster]) -> None:
+def test_existing_value_stays_readable_after_its_size_limit_is_lowered(make_cluster: Callable[..., Cluster]) -> None:
     cluster = started(make_cluster("A"))
     value = random.Random(9).randbytes(8 * MIB)
     cluster.client("A").set("large", value)
@@ -157,7 +159,7 @@ def test_a_value_over_a_lowered_limit_is_read(make_cluster: Callable[..., Cluste
     assert "cut off" not in cluster.log_text("A")
 
 
-def test_what_all_clients_leave_unread_has_a_limit(make_cluster: Callable[..., Cluster]) -> None:
+def test_unread_output_of_all_clients_is_bounded(make_cluster: Callable[..., Cluster]) -> None:
     """Each client stays below its own limit, but together they would use 400 MiB. A client that reads is served."""
     limits = dict.fromkeys(("output_bytes_max", "script_memory_bytes_max"), 32 * MIB)
     cluster = started(make_cluster("A", {"client_memory_bytes_max": 64 * MIB, **limits}))
@@ -189,7 +191,7 @@ def slow_wire(cluster: Cluster, node: str) -> Wire:
     return connection
 
 
-def test_a_client_that_does_not_read_large_values(shared: Cluster, follower: str, is_timed: bool) -> None:
+def test_unread_large_replies_use_bounded_memory(shared: Cluster, follower: str, is_timed: bool) -> None:
     """A client requests a 1 MiB value 1,000 times without reading. The follower may buffer only a few replies."""
     value = random.Random(6).randbytes(MIB)
     shared.client(follower).set("large", value)
@@ -215,7 +217,7 @@ def test_a_client_that_does_not_read_large_values(shared: Cluster, follower: str
     shared.client(follower).delete("large")
 
 
-def test_a_client_that_does_not_read_can_be_ended(shared: Cluster, node: str, is_timed: bool) -> None:
+def test_client_kill_does_not_wait_for_unread_output(shared: Cluster, node: str, is_timed: bool) -> None:
     other = shared.client(node)
     other.set("large", "x" * 10 * MIB)
     with slow_wire(shared, node) as connection:
@@ -231,7 +233,7 @@ def test_a_client_that_does_not_read_can_be_ended(shared: Cluster, node: str, is
     other.delete("large")
 
 
-def test_large_replies_in_a_pipeline(shared: Cluster, node: str) -> None:
+def test_pipeline_of_large_replies_is_delivered_completely(shared: Cluster, node: str) -> None:
     """The replies total far more than the node may buffer, but the client keeps reading them."""
     value = random.Random(8).randbytes(MIB)
     shared.client(node).set("large", value)
@@ -246,7 +248,7 @@ def test_large_replies_in_a_pipeline(shared: Cluster, node: str) -> None:
     shared.client(node).delete("large")
 
 
-def test_reads_that_can_not_be_confirmed_take_no_room(make_cluster: Callable[..., Cluster]) -> None:
+def test_unconfirmed_reads_use_bounded_memory(make_cluster: Callable[..., Cluster]) -> None:
     """A client requests 3 GiB from a leader without a quorum, which must not build those replies."""
     cluster = started(make_cluster())
     leader, others = cluster.wait_for_leader(), cluster.followers()
@@ -268,7 +270,9 @@ def test_reads_that_can_not_be_confirmed_take_no_room(make_cluster: Callable[...
     cluster.wait_until_equal()
 
 
-def test_a_client_that_does_not_read_small_replies(shared: Cluster, follower: str, is_timed: bool) -> None:
+def test_client_that_never_reads_is_disconnected_at_the_memory_budget(
+    shared: Cluster, follower: str, is_timed: bool
+) -> None:
     """The client keeps sending PING, and the node buffers the requests until the budget is reached."""
     before, chunk = shared.resident_bytes(follower), PING * (MIB // len(PING))
     with slow_wire(shared, follower) as connection:
@@ -302,7 +306,7 @@ def test_a_client_that_reads_slowly_gets_everything(shared: Cluster, node: str) 
         assert not thread.is_alive()
 
 
-def test_a_log_that_nobody_reads(make_cluster: Callable[..., Cluster]) -> None:
+def test_blocked_standard_error_does_not_stall_the_node(make_cluster: Callable[..., Cluster]) -> None:
     cluster = make_cluster("A")
     process = subprocess.Popen(
         cluster.command("A"), stderr=subprocess.PIPE, cwd=cluster.directory, env=node_environment()
@@ -323,7 +327,9 @@ def test_a_log_that_nobody_reads(make_cluster: Callable[..., Cluster]) -> None:
             process.stderr.close()
 
 
-def test_writes_that_nobody_waits_for(shared: Cluster, follower: str, is_timed: bool) -> None:
+def test_abandoned_write_pipeline_does_not_slow_down_other_clients(
+    shared: Cluster, follower: str, is_timed: bool
+) -> None:
     """A client sends 20 MiB of writes and disconnects without reading."""
     value = b"x" * 10_000
     with shared.connect(follower) as connection:
@@ -336,7 +342,7 @@ def test_writes_that_nobody_waits_for(shared: Cluster, follower: str, is_timed: 
 
 
 @pytest.mark.timing
-def test_long_reads_hold_up_nobody(shared: Cluster, follower: str) -> None:
+def test_long_reads_do_not_block_other_clients(shared: Cluster, follower: str) -> None:
     """Keyspace reads run in slices of under 50 ms. The test allows four times that for a busy machine."""
     loader = shared.client(shared.wait_for_leader())
     count = 200_000

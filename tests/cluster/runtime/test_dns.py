@@ -1,4 +1,4 @@
-"""Tests slow and failing DNS resolution in nodes and clients, using the fake resolver in names.c."""
+"""Tests slow and failing DNS resolution in nodes and clients, using the fake resolver in preloaded_resolver.c."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.cluster.fixtures import MakeCluster
 from tests.support.cluster.harness import HANG_S, Cluster, node_environment, program
-from tests.support.cluster.names import Names
+from tests.support.cluster.preloaded_resolver import PreloadedResolver
 
 SLOW_MS = 2200
 """Longer than a node waits for a DNS lookup before it dials the cached addresses."""
@@ -18,12 +18,12 @@ SILENT_MS = 600_000
 
 
 @pytest.fixture
-def names(tmp_path: Path) -> Names:
-    return Names(tmp_path)
+def names(tmp_path: Path) -> PreloadedResolver:
+    return PreloadedResolver(tmp_path)
 
 
 @pytest.fixture
-def named(make_cluster: MakeCluster, names: Names) -> Cluster:
+def named(make_cluster: MakeCluster, names: PreloadedResolver) -> Cluster:
     """Three stopped nodes whose peer addresses are hostnames."""
     cluster = make_cluster()
     members = [f"{id}=127.0.0.1:{cluster.client_ports[id]}/{id.lower()}.test:{cluster.peer_ports[id]}" for id in "ABC"]
@@ -32,7 +32,7 @@ def named(make_cluster: MakeCluster, names: Names) -> Cluster:
     return cluster
 
 
-def test_members_with_names_that_are_found_late_or_never(named: Cluster, names: Names) -> None:
+def test_cluster_tolerates_slow_and_failing_dns(named: Cluster, names: PreloadedResolver) -> None:
     names.set(SLOW_MS, "127.0.0.1", "a.test", "b.test", "c.test")
     named.start()
     named.wait_until_all_vote()
@@ -61,8 +61,8 @@ def test_members_with_names_that_are_found_late_or_never(named: Cluster, names: 
         ("kvclient --timeout 5 --node silent.test:1 --node {node} status", "leader"),
     ],
 )
-def test_a_silent_name_does_not_keep_a_healthy_node_from_being_asked(
-    make_cluster: MakeCluster, names: Names, command: str, answer: str
+def test_hanging_dns_lookup_does_not_block_tools_from_reaching_another_node(
+    make_cluster: MakeCluster, names: PreloadedResolver, command: str, answer: str
 ) -> None:
     names.set(SILENT_MS, "silent", "silent.test")
     cluster = make_cluster("A")

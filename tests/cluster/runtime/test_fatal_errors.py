@@ -14,9 +14,9 @@ from tests.support.cluster.harness import Cluster
 MakeCluster = Callable[..., Cluster]
 
 
-def test_a_turn_that_never_ends_ends_the_node(make_cluster: MakeCluster) -> None:
+def test_watchdog_terminates_a_node_with_a_stuck_turn(make_cluster: MakeCluster) -> None:
     cluster = make_cluster("A")
-    cluster.modules["A"] = ["tests.support.cluster.planted", "endless_turn"]
+    cluster.modules["A"] = ["tests.support.cluster.injected_faults", "endless_turn"]
     started(cluster)
     cluster.send_signal("A", signal.SIGUSR1)
     assert cluster.wait_for_exit("A") == 1
@@ -25,9 +25,9 @@ def test_a_turn_that_never_ends_ends_the_node(make_cluster: MakeCluster) -> None
     assert "in defective" in log
 
 
-def test_it_ends_when_it_says_so(make_cluster: MakeCluster, is_timed: bool) -> None:
+def test_shutdown_does_not_wait_for_background_threads(make_cluster: MakeCluster, is_timed: bool) -> None:
     cluster = make_cluster("A")
-    cluster.modules["A"] = ["tests.support.cluster.planted", "lingering_thread"]
+    cluster.modules["A"] = ["tests.support.cluster.injected_faults", "lingering_thread"]
     started(cluster)
     began_s = time.monotonic()
     assert cluster.stop("A") == 0
@@ -36,9 +36,9 @@ def test_it_ends_when_it_says_so(make_cluster: MakeCluster, is_timed: bool) -> N
     assert cluster.log_text("A").rstrip().endswith("event=stopped")
 
 
-def test_checksums_in_python_are_told_of_in_one_line(make_cluster: MakeCluster) -> None:
+def test_missing_checksum_extension_logs_one_warning(make_cluster: MakeCluster) -> None:
     cluster = make_cluster("A")
-    cluster.modules["A"] = ["tests.support.cluster.planted", "checksums_in_python"]
+    cluster.modules["A"] = ["tests.support.cluster.injected_faults", "checksums_in_python"]
     started(cluster)
     assert cluster.client("A").set("key", "value")
     warnings = [line for line in cluster.wait_for_log("A", "crc32c").splitlines() if "crc32c" in line]
@@ -47,7 +47,7 @@ def test_checksums_in_python_are_told_of_in_one_line(make_cluster: MakeCluster) 
     assert "pip install" in warnings[0]
 
 
-def test_without_standard_error_its_number_is_no_file_of_the_log(make_cluster: MakeCluster) -> None:
+def test_closed_standard_error_is_reopened_on_dev_null(make_cluster: MakeCluster) -> None:
     """Otherwise a log file could get descriptor 2, and library warnings would corrupt it."""
     cluster = make_cluster("A")
     cluster.prefixes["A"] = ["sh", "-c", 'exec "$@" 2>&-', "sh"]

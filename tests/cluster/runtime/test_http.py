@@ -206,7 +206,7 @@ def test_a_client_that_reads_late_gets_every_response(node):
 @pytest.mark.long
 def test_slow_clients_are_closed(make_cluster):
     cluster = make_cluster("A").with_http()
-    cluster.modules["A"] = ["tests.support.cluster.planted", "short_http_deadlines"]
+    cluster.modules["A"] = ["tests.support.cluster.injected_faults", "short_http_deadlines"]
     started(cluster)
     before = cluster.descriptors("A")
     with raw(cluster) as silent, raw(cluster) as slow, raw(cluster) as idle, raw(cluster) as deaf:
@@ -219,7 +219,7 @@ def test_slow_clients_are_closed(make_cluster):
 
 def test_an_error_while_rendering_gives_500_and_is_logged_once(make_cluster):
     cluster = make_cluster("A").with_http()
-    cluster.modules["A"] = ["tests.support.cluster.planted", "failing_status"]
+    cluster.modules["A"] = ["tests.support.cluster.injected_faults", "failing_status"]
     started(cluster)
     assert [fetch(cluster, "A", "/status").status for _ in range(3)] == [500] * 3
     assert cluster.client("A").set("key", "value")

@@ -195,7 +195,7 @@ def test_the_port_follows_the_tls_settings_as_they_are_reloaded(make_cluster, tm
 def test_https_handshakes_run_only_within_the_time_share_of_the_http_port(make_cluster, tmp_path):
     authority = Authority(tmp_path / "ca")
     cluster = make_cluster("A", options=authority.node_options("A")).with_http()
-    cluster.modules["A"] = ["tests.support.cluster.planted", "http_without_a_time_share"]
+    cluster.modules["A"] = ["tests.support.cluster.injected_faults", "http_without_a_time_share"]
     cluster.credentials = {"ssl": True, "ssl_ca_certs": authority.ca_file}
     cluster.start()
     context = ssl.create_default_context(cafile=authority.ca_file)

@@ -22,7 +22,7 @@ def fill(cluster: Cluster, prefix: str) -> int:
 
 
 @pytest.mark.timing
-def test_memory_is_in_huge_pages_as_it_grows(make_cluster: MakeCluster) -> None:
+def test_heap_moves_to_huge_pages_as_it_grows(make_cluster: MakeCluster) -> None:
     cluster = make_cluster()
     cluster.start("A", "B")
     cluster.start("C", huge_pages=0)

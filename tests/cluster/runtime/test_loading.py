@@ -42,7 +42,7 @@ def info(connection: Wire) -> dict[bytes, bytes]:
     return dict(line.split(b":", 1) for line in bulk(connection, b"INFO\r\n").splitlines() if b":" in line)
 
 
-def test_info_tells_that_it_loads_and_when_it_has_loaded(loading: Cluster) -> None:
+def test_info_reports_loading_until_recovery_completes(loading: Cluster) -> None:
     with loading.connect("A") as connection:
         fields = info(connection)
         assert (fields[b"loading"], fields[b"role"], fields[b"serving"]) == (b"1", b"slave", b"0")
@@ -54,7 +54,7 @@ def test_info_tells_that_it_loads_and_when_it_has_loaded(loading: Cluster) -> No
         assert bulk(connection, b"GET key\r\n") == b"value"
 
 
-def test_what_a_connection_has_set_holds_when_the_node_has_loaded(loading: Cluster) -> None:
+def test_connection_state_set_during_loading_is_preserved(loading: Cluster) -> None:
     with loading.connect("A") as connection, loading.connect("A") as silent:
         assert connection.ask(b"HELLO 3 SETNAME me\r\n") == b"%7\r\n"
         connection.send(b"READONLY\r\nCLIENT SETINFO LIB-NAME tests\r\nECHO end\r\nGET k")
@@ -72,7 +72,7 @@ def test_what_a_connection_has_set_holds_when_the_node_has_loaded(loading: Clust
         assert silent.rest() == b"+OK\r\n+OK\r\n"
 
 
-def test_a_log_that_takes_long_is_told_of_while_it_is_read(loading: Cluster) -> None:
+def test_slow_recovery_logs_its_progress(loading: Cluster) -> None:
     eventually(lambda: loading.log_text("A").count("reading the log: ") == 1, "the progress is logged")
     loaded_flag(loading).touch()
     loading.wait_for_leader()

@@ -32,14 +32,14 @@ def has_ipv6() -> bool:
 
 @pytest.mark.skipif(not has_ipv6(), reason="this machine has no IPv6")
 @pytest.mark.parametrize("name", ["localhost", "::"])
-def test_it_listens_at_each_address_of_a_name(name: str, one: Cluster) -> None:
+def test_node_listens_on_every_address_of_a_hostname(name: str, one: Cluster) -> None:
     one.start("A", listen=name)
     for address in {info[4][0] for info in socket.getaddrinfo("localhost", 1)} | {"127.0.0.1"}:
         for port in (one.client_ports["A"], one.peer_ports["A"]):
             socket.create_connection((address, port), timeout=HANG_S).close()
 
 
-def test_a_loopback_address_among_others_is_told(one: Cluster) -> None:
+def test_loopback_address_with_remote_members_logs_a_warning(one: Cluster) -> None:
     port, peer_port = one.client_ports["A"], one.peer_ports["A"]
     one.start("A", cluster=f"A=127.0.0.1:{port}/{peer_port},B=node-b.invalid:{port}")
     one.wait_for_log("A", "listens on a loopback address")
@@ -49,7 +49,7 @@ def test_a_loopback_address_among_others_is_told(one: Cluster) -> None:
     assert "listens on a loopback" not in one.log_text("A")
 
 
-def test_leaving_the_terminal_ends_it_unless_that_was_to_be_ignored(one: Cluster) -> None:
+def test_sighup_stops_the_node_unless_it_is_ignored(one: Cluster) -> None:
     one.prefixes["A"] = ["env", "--default-signal=HUP"]  # The test runner itself may ignore SIGHUP.
     one.start()
     lock = one.data("A") / "lock"
@@ -65,7 +65,7 @@ def test_leaving_the_terminal_ends_it_unless_that_was_to_be_ignored(one: Cluster
 
 @pytest.mark.root
 @pytest.mark.skipif(not shutil.which("unshare"), reason="unshare is not installed")
-def test_process_1_ends_before_it_has_begun(one: Cluster) -> None:
+def test_node_running_as_pid_1_exits_on_sigterm_during_startup(one: Cluster) -> None:
     """As in a container, PID 1 ignores any signal for which it has no handler."""
     with closing(open(one.output("A"), "wb")) as out:  # noqa: PTH123
         outer = subprocess.Popen(

@@ -72,7 +72,7 @@ def check_refused(
     return lines[0]
 
 
-def test_a_second_process_on_a_directory(cluster: Cluster) -> None:
+def test_locked_data_directory_is_refused(cluster: Cluster) -> None:
     node = cluster.followers()[0]
     client_port, peer_port = free_ports(2)
     others = ",".join(part for part in cluster.spec.split(",") if not part.startswith(f"{node}="))
@@ -85,7 +85,7 @@ def test_a_second_process_on_a_directory(cluster: Cluster) -> None:
     cluster.wait_until_equal()
 
 
-def test_the_same_command_twice(cluster: Cluster) -> None:
+def test_starting_a_node_twice_reports_the_port_conflict(cluster: Cluster) -> None:
     """The node binds its ports before it opens the data directory."""
     node = cluster.followers()[0]
     code, text = cluster.refused_start(node)
@@ -95,21 +95,21 @@ def test_the_same_command_twice(cluster: Cluster) -> None:
     cluster.wait_until_equal()
 
 
-def test_the_id_of_another_member(stopped: Cluster) -> None:
+def test_data_directory_of_another_member_is_refused(stopped: Cluster) -> None:
     check_refused(stopped, "B", "A", "B", data=stopped.data("A"))
 
 
-def test_another_set_of_members(stopped: Cluster) -> None:
+def test_start_is_refused_with_a_changed_member_set(stopped: Cluster) -> None:
     spec = stopped.spec.replace("C=", "D=")
     check_refused(stopped, "A", "member", cluster=spec)
     check_refused(stopped, "A", "member", cluster=stopped.spec.rpartition(",")[0])
 
 
-def test_another_cluster(stopped: Cluster) -> None:
+def test_start_is_refused_with_a_changed_cluster_name(stopped: Cluster) -> None:
     check_refused(stopped, "A", "cluster", cluster_name="another")
 
 
-def test_other_addresses_of_the_same_members(stopped: Cluster) -> None:
+def test_changed_member_addresses_are_accepted(stopped: Cluster) -> None:
     ports = free_ports(6)
     stopped.client_ports = dict(zip("ABC", ports[:3], strict=True))
     stopped.peer_ports = dict(zip("ABC", ports[3:], strict=True))
@@ -119,13 +119,13 @@ def test_other_addresses_of_the_same_members(stopped: Cluster) -> None:
 
 
 @pytest.mark.parametrize("port", ["client", "peer"])
-def test_a_port_in_use(stopped: Cluster, port: str) -> None:
+def test_port_in_use_is_reported(stopped: Cluster, port: str) -> None:
     number = stopped.client_ports["A"] if port == "client" else stopped.peer_ports["A"]
     with socket.create_server((HOST, number)):
         check_refused(stopped, "A", str(number), "in use")
 
 
-def test_an_id_that_is_no_member(stopped: Cluster) -> None:
+def test_id_outside_the_member_list_is_refused(stopped: Cluster) -> None:
     check_refused(stopped, "Z", "Z", data=stopped.directory / "Z")
     assert not (stopped.directory / "Z").exists()
 
@@ -142,40 +142,40 @@ def test_an_id_that_is_no_member(stopped: Cluster) -> None:
         ({"value_bytes_max": "1TiB"}, ["value-bytes-max"]),
     ],
 )
-def test_bad_configuration(stopped: Cluster, options: dict[str, object], words: list[str]) -> None:
+def test_invalid_configuration_is_refused(stopped: Cluster, options: dict[str, object], words: list[str]) -> None:
     check_refused(stopped, "A", "configuration", *words, **options)
 
 
-def test_a_host_that_is_not_here(stopped: Cluster) -> None:
+def test_non_local_listen_address_is_reported(stopped: Cluster) -> None:
     """The address may appear once the network is up, so the exit code is not that of a configuration error."""
     check_refused(stopped, "A", "192.0.2.1", expected=5, cluster=stopped.spec.replace(f"A={HOST}", "A=192.0.2.1"))
 
 
-def test_a_name_that_does_not_resolve(stopped: Cluster) -> None:
+def test_unresolvable_hostname_is_reported(stopped: Cluster) -> None:
     spec = stopped.spec.replace(f"A={HOST}", "A=node-a.invalid")
     check_refused(stopped, "A", "cannot listen on node-a.invalid", expected=5, cluster=spec)
 
 
-def test_a_name_that_can_not_be_one(stopped: Cluster) -> None:
+def test_invalid_hostname_is_refused(stopped: Cluster) -> None:
     for id in ("A", "B"):  # A is the node itself, and B is a peer.
         spec = stopped.spec.replace(f"{id}={HOST}", f"{id}=node-b..internal")
         check_refused(stopped, "A", "bad configuration", f"member {id}", "node-b..internal", cluster=spec)
 
 
-def test_data_that_is_a_file(stopped: Cluster) -> None:
+def test_data_path_that_is_a_file_is_refused(stopped: Cluster) -> None:
     path = stopped.directory / "file"
     path.write_text("something")
     check_refused(stopped, "A", str(path), data=path)
     assert path.read_text() == "something"
 
 
-def test_data_below_a_file(stopped: Cluster) -> None:
+def test_data_path_below_a_file_is_refused(stopped: Cluster) -> None:
     path = stopped.directory / "file"
     path.write_text("something")
     check_refused(stopped, "A", str(path), data=path / "A")
 
 
-def test_links_in_the_directory(stopped: Cluster) -> None:
+def test_symlink_in_the_data_directory_is_refused(stopped: Cluster) -> None:
     """The node must not write to the link's target."""
     other = stopped.directory / "elsewhere"
     path = next(stopped.data("A").rglob("*.log"))
@@ -187,7 +187,7 @@ def test_links_in_the_directory(stopped: Cluster) -> None:
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="root may read everything")
-def test_an_unreadable_directory(stopped: Cluster) -> None:
+def test_unreadable_data_directory_is_refused(stopped: Cluster) -> None:
     stopped.data("A").chmod(0)
     try:
         code, text = stopped.refused_start("A")

@@ -156,7 +156,7 @@ def serve_once(listener, files):
         return connection.recv(1000)
 
 
-def test_a_dialing_node_greets_only_the_right_certificate(authority, tmp_path):
+def test_dialing_node_verifies_the_certificate_before_its_handshake(authority, tmp_path):
     with closing(Cluster(tmp_path)) as cluster, socket.create_server(cluster.peer_address("B")) as listener:
         cluster.launch("A", **authority.node_options("A"))
         assert serve_once(listener, authority.member("C")) == b""
@@ -164,7 +164,7 @@ def test_a_dialing_node_greets_only_the_right_certificate(authority, tmp_path):
         assert wire.MAGIC.encode() in serve_once(listener, authority.member("B"))
 
 
-def test_the_records_client_greets_only_a_member(authority, monkeypatch):
+def test_records_client_sends_its_handshake_only_to_a_member(authority, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(certificates, "MEMBER_URI", "urn:another:service:")
         files = authority.member("A")

@@ -31,7 +31,7 @@ from tests.support.cluster.harness import (
     program,
 )
 from tests.support.cluster.manual import blocks
-from tests.support.cluster.names import Names
+from tests.support.cluster.preloaded_resolver import PreloadedResolver
 
 DEPLOY = ROOT / "deploy"
 UNIT = DEPLOY / "systemd/kvnode.service"
@@ -82,7 +82,7 @@ class Deployment(Cluster):
         super().__init__(directory, hosts)
         self.hosts = hosts
         self.http_ports = dict(zip(self.ids, free_ports(len(self.ids)), strict=True))
-        self.names = Names(directory)
+        self.names = PreloadedResolver(directory)
         self.names.set(0, "127.0.0.1", "localhost")
         self.replacements = {DATA: str(directory / "data"), "/tmp/": f"{directory}/"}
         self.working_directory = directory

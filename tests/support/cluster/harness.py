@@ -91,7 +91,7 @@ def free_ports(count: int) -> list[int]:
 def node_environment() -> dict[str, str]:
     """Return this process's environment without the variables that would configure a node."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("KVNODE_", "PYTHONPATH"))}
-    if not is_installed_as_it_stands():
+    if not is_build_current():
         environment["PYTHONPATH"] = str(ROOT)
     environment["PYTHONUNBUFFERED"] = "1"
     return environment
@@ -99,7 +99,7 @@ def node_environment() -> dict[str, str]:
 
 def program(name: str) -> list[str]:
     """Return the command for kvnode or kvclient. It runs the compiled build if that is current, or else the source."""
-    return [sys.executable, *(["-P"] if is_installed_as_it_stands() else []), "-m", name]
+    return [sys.executable, *(["-P"] if is_build_current() else []), "-m", name]
 
 
 def huge_bytes(pid: int) -> int:
@@ -109,7 +109,7 @@ def huge_bytes(pid: int) -> int:
 
 
 @cache
-def is_installed_as_it_stands() -> bool:
+def is_build_current() -> bool:
     """Return whether a compiled build is installed and matches the source. If not, the tests run the source."""
     installed = Path(sysconfig.get_path("platlib"))
     for package in ("kvnode", "kvclient"):

@@ -18,7 +18,7 @@ import redis
 
 from tests.support.cluster.harness import HANG_S, POLL_S, Cluster, eventually
 
-CERTAINLY_NOT = ("CLUSTERDOWN", "LOADING", "MISCONF")
+NOT_APPLIED_CODES = ("CLUSTERDOWN", "LOADING", "MISCONF")
 
 
 def code_of(error: BaseException) -> str:
@@ -31,14 +31,14 @@ def code_of(error: BaseException) -> str:
 
 
 @dataclass(slots=True)
-class Told:
+class WriteOutcomes:
     """The outcome of each write as its client saw it. `times` has the monotonic time of each acknowledgment."""
 
     acknowledged: dict[str, Any] = field(default_factory=dict)
     unknown: dict[str, Any] = field(default_factory=dict)
     refused: dict[str, Any] = field(default_factory=dict)
     times: list[float] = field(default_factory=list)
-    cut_off: int = 0
+    disconnected: int = 0
     """The number of writes that were in flight when their connection failed."""
     longest_s: float = 0.0
     """The highest latency of any write."""
@@ -48,13 +48,13 @@ class Told:
         if error is None:
             self.acknowledged[key] = value
             self.times.append(time.monotonic())
-        elif code_of(error) in CERTAINLY_NOT:
+        elif code_of(error) in NOT_APPLIED_CODES:
             self.refused[key] = value
         elif code_of(error) == "UNKNOWN":
             self.unknown[key] = value
         elif isinstance(error, redis.ConnectionError | redis.TimeoutError):
             self.unknown[key] = value
-            self.cut_off += 1
+            self.disconnected += 1
         else:
             self.faults.append(error)
 
@@ -76,7 +76,14 @@ class Writer:
     """A thread that sets new keys, singly or in pipelines, until `stop` is called."""
 
     def __init__(
-        self, cluster: Cluster, id: str, prefix: str, outcomes: Told, pipeline: int, value_bytes: int, pause_ms: int
+        self,
+        cluster: Cluster,
+        id: str,
+        prefix: str,
+        outcomes: WriteOutcomes,
+        pipeline: int,
+        value_bytes: int,
+        pause_ms: int,
     ) -> None:
         self.outcomes = outcomes
         self._cluster, self._id = cluster, id
@@ -137,7 +144,7 @@ class Load:
 
     def __init__(self, cluster: Cluster, prefix: str, ids: tuple[str, ...], clients: int, **options: int) -> None:
         settings = {"pipeline": 1, "value_bytes": 0, "pause_ms": 0, **options}
-        self._outcomes = [Told() for _ in range(clients * len(ids))]
+        self._outcomes = [WriteOutcomes() for _ in range(clients * len(ids))]
         self._writers = [
             Writer(cluster, id, f"{prefix}{number}", outcomes, **settings)
             for number, (id, outcomes) in enumerate(zip(ids * clients, self._outcomes, strict=True))
@@ -172,22 +179,23 @@ class Load:
         sums = {
             name: sum(len(getattr(outcomes, name)) for outcomes in self._outcomes) for name in ("unknown", "refused")
         }
-        return f"Load acknowledged={self.count} {sums} cut_off={sum(outcomes.cut_off for outcomes in self._outcomes)}"
+        disconnected = sum(outcomes.disconnected for outcomes in self._outcomes)
+        return f"Load acknowledged={self.count} {sums} disconnected={disconnected}"
 
-    def stop(self) -> Told:
+    def stop(self) -> WriteOutcomes:
         """Stop each writer after its current write, and return the combined outcomes."""
         for writer in self._writers:
             writer.stop()
         for writer in self._writers:
             writer.join()
-        total = Told()
+        total = WriteOutcomes()
         for outcomes in self._outcomes:
             total.acknowledged |= outcomes.acknowledged
             total.unknown |= outcomes.unknown
             total.refused |= outcomes.refused
             total.times += outcomes.times
             total.faults += outcomes.faults
-            total.cut_off += outcomes.cut_off
+            total.disconnected += outcomes.disconnected
             total.longest_s = max(total.longest_s, outcomes.longest_s)
         total.times.sort()
         return total

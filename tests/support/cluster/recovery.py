@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from tests.support.cluster.harness import Cluster
-from tests.support.cluster.load import Told
+from tests.support.cluster.load import WriteOutcomes
 
 
-def check_everywhere(cluster: Cluster, outcomes: Told) -> None:
+def check_everywhere(cluster: Cluster, outcomes: WriteOutcomes) -> None:
     """Check that all nodes converge, and that a local read on each one finds every acknowledged write."""
     cluster.wait_until_equal()
     for id in cluster.running:

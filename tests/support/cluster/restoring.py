@@ -14,7 +14,7 @@ def kvnode(*words: object) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, env=node_environment(), timeout=HANG_S, check=False)
 
 
-def done(*words: object) -> str:
+def kvnode_output(*words: object) -> str:
     """Run a command that must succeed, and return its output."""
     run = kvnode(*words)
     assert run.returncode == 0, f"{words}: {run.stderr}{run.stdout}"
@@ -24,4 +24,4 @@ def done(*words: object) -> str:
 
 def restore(cluster: Cluster, id: str, *sources: object) -> str:
     about = ("--cluster", cluster.spec, "--cluster-name", NAME, "--id", id, "--data", cluster.data(id))
-    return done("restore", *sources, *about)
+    return kvnode_output("restore", *sources, *about)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from kvnode.log.record import Record, split
 from kvnode.log.wal import WriteAheadLog
-from tests.crash.log_maker import chain, open_memory, raws
-from tests.crash.memory_disk import MemoryDisk
+from tests.support.log.memory_disk import MemoryDisk
+from tests.support.log.memory_logs import chain, open_memory, raws
 
 
 def empty_log(

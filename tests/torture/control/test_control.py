@@ -35,7 +35,7 @@ needs_etcd = pytest.mark.skipif(
 
 
 @needs_redis
-def test_the_writes_that_redis_loses_are_found(tmp_path: Path) -> None:
+def test_harness_detects_writes_lost_in_a_redis_failover(tmp_path: Path) -> None:
     findings = control_redis(tmp_path / "redis", rounds=1)
     print(findings)
     assert findings.injected == ["partition", "kill"]
@@ -45,7 +45,7 @@ def test_the_writes_that_redis_loses_are_found(tmp_path: Path) -> None:
 
 
 @needs_redis
-def test_nothing_is_found_in_redis_as_long_as_its_master_stays(tmp_path: Path) -> None:
+def test_redis_without_failover_has_no_violations(tmp_path: Path) -> None:
     findings = control_redis(tmp_path / "redis", rounds=0)
     assert findings.is_clean, str(findings)
     assert findings.acknowledged >= 20
@@ -70,7 +70,7 @@ def test_the_collection_models_accept_redis(tmp_path: Path) -> None:
 
 
 @needs_etcd
-def test_a_leader_of_etcd_that_is_cut_off_by_the_proxies_is_replaced_and_answers_nothing(tmp_path: Path) -> None:
+def test_partitioned_etcd_leader_is_replaced_and_serves_no_reads(tmp_path: Path) -> None:
     cluster = EtcdCluster(tmp_path / "etcd", SEED)
     try:
         cluster.start()
@@ -102,7 +102,7 @@ def ask(cluster: EtcdCluster, id: str, request: Request) -> object:
 
 
 @needs_etcd
-def test_nothing_is_found_in_etcd(tmp_path: Path) -> None:
+def test_etcd_has_no_violations(tmp_path: Path) -> None:
     findings = control_etcd(tmp_path / "etcd", SEED, ROUNDS)
     print(findings)
     assert findings.is_clean, str(findings)

@@ -13,7 +13,7 @@ from kvnode.node.commands import command_docs
 from kvnode.reply import CommandError
 from kvnode.store.command_table import resolve
 from kvnode.store.execution.spec import READ, WRITE, declare
-from tests.checker.commands import ROWS, Speech
+from tests.checker.commands import ROWS, CommandGenerator
 from tests.support.every_command import keys_used
 
 EITHER = 0
@@ -109,8 +109,8 @@ def access_in_redis(flags):
 
 @pytest.mark.system
 def test_keys_and_flags_equal_those_of_redis(live_redis):
-    speech = Speech(Random(1), b"")
-    requests = [speech.right(spec) for spec in ROWS if spec.name not in NOT_COMPARED for _ in range(10)]
+    generator = CommandGenerator(Random(1), b"")
+    requests = [generator.valid(spec) for spec in ROWS if spec.name not in NOT_COMPARED for _ in range(10)]
     requests += [[name, b"script", b"2", b"k", b"l", b"arg"] for name in (b"EVAL", b"EVALSHA", b"EVAL_RO")]
     for args in requests:
         spec, ours = resolve(args), keys_and_flags(args)

@@ -17,7 +17,7 @@ from kvnode.store.command_table import resolve
 from kvnode.store.database import Database
 from kvnode.store.execution.spec import WRITE
 from kvnode.store.expiries import Expiries
-from tests.checker.commands import ROWS, Speech
+from tests.checker.commands import ROWS, CommandGenerator
 from tests.support.every_command import keys_used
 from tests.support.forms import size
 from tests.support.key_space import plain
@@ -92,8 +92,8 @@ def populated(group):
 
 def requests_of(spec, dump):
     random = Random(spec.name)
-    speech = Speech(random, b"")
-    speech.keys = [*KEYS, MISSING_KEY]
+    generator = CommandGenerator(random, b"")
+    generator.keys = [*KEYS, MISSING_KEY]
     examples = [line.encode().split() for line in EXAMPLES if line.split()[0] == spec.name]
     if spec.name == "RESTORE":
         examples = [[b"RESTORE", b"a", b"0", dump, b"REPLACE"]]
@@ -101,7 +101,7 @@ def requests_of(spec, dump):
     start = 1 + spec.name.count("|")
     has_variable_targets = spec.more_keys is not None or spec.name in ("SET", "BITFIELD", "SORT_RO")
     for _ in range(size(60, 300) if has_variable_targets else size(25, 50)):
-        args = list(random.choice(examples)) if examples and random.random() < 0.5 else speech.right(spec)
+        args = list(random.choice(examples)) if examples and random.random() < 0.5 else generator.valid(spec)
         args[0] = random.choice((args[0], args[0].lower()))
         for _ in range(random.choice((0, 0, 1, 1, 2))):
             at = random.randint(start, len(args))

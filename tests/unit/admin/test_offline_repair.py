@@ -75,7 +75,7 @@ repaired 1 of 1 range
 
 
 @pytest.mark.parametrize(("damage", "text"), list(REPAIRED.items()), ids=lambda item: getattr(item, "__name__", ""))
-def test_what_was_lost_is_put_back_byte_for_byte(
+def test_repair_restores_the_segments_byte_for_byte(
     damage: Callable[[Path], None], text: str, good: Path, data: Path
 ) -> None:
     damage(data)
@@ -87,7 +87,7 @@ def test_what_was_lost_is_put_back_byte_for_byte(
     assert peer.hellos == [["kvnode peer", 1, CLUSTER, "A", "", "records"]]
 
 
-def test_a_log_in_order_is_left_alone(good: Path, data: Path) -> None:
+def test_repair_does_not_change_an_intact_log(good: Path, data: Path) -> None:
     with member() as peer:
         result = repair(data, peer.address)
     assert result.stdout == f"{data}: node A, nothing to fetch\n{START}"
@@ -104,7 +104,7 @@ def test_a_log_in_order_is_left_alone(good: Path, data: Path) -> None:
 UNTIL = "as a non-voter until it has caught up with a leader, because it lost"
 
 
-def test_the_end_of_the_log_takes_a_leader(data: Path) -> None:
+def test_a_lost_tail_is_reported_but_not_repaired(data: Path) -> None:
     truncate_by(segment(data, 73), 5)
     before = tree(data)
     with member() as peer:
@@ -129,7 +129,7 @@ FAILURE  tail       durable entries at the end of the log cannot be read
     }
 
 
-def test_holes_are_healed_where_something_else_takes_a_leader(good: Path, data: Path) -> None:
+def test_gaps_are_repaired_even_if_metadata_is_corrupt(good: Path, data: Path) -> None:
     corrupt_two_ranges(data)
     for offset in (20, 4096 + 20):
         flip(data / "ballot", offset)
@@ -147,7 +147,7 @@ def test_holes_are_healed_where_something_else_takes_a_leader(good: Path, data: 
 # Members that lack entries
 
 
-def test_two_members_with_damage_of_their_own_have_all_of_it_together(good: Path, data: Path) -> None:
+def test_repair_combines_records_from_two_corrupt_members(good: Path, data: Path) -> None:
     corrupt_two_ranges(data)
     with member(damaged=[23, 61]) as first, member(damaged=[57, 65]) as second:
         result = repair(data, first.address, second.address)
@@ -157,7 +157,7 @@ def test_two_members_with_damage_of_their_own_have_all_of_it_together(good: Path
     assert logs(data) == logs(good)
 
 
-def test_what_nobody_has_is_named_and_the_rest_stays_healed(good: Path, data: Path) -> None:
+def test_repair_reports_unavailable_ranges_and_keeps_repaired_ones(good: Path, data: Path) -> None:
     corrupt_two_ranges(data)
     with member(damaged=[60]) as first, FakeMember(CLUSTER, records(29)) as second:
         result = repair(data, first.address, second.address)
@@ -185,7 +185,7 @@ def diverged_records(count: int) -> list[Record]:
 
 
 @pytest.mark.parametrize("count", [4, 18, 30])
-def test_a_member_with_another_history_does_not_lead_astray(count: int, good: Path, data: Path) -> None:
+def test_records_from_a_diverged_member_are_rejected(count: int, good: Path, data: Path) -> None:
     segment(data, 55).unlink()
     with FakeMember(CLUSTER, diverged_records(count)) as wrong, member() as right:
         result = repair(data, wrong.address, right.address)
@@ -203,7 +203,7 @@ def test_a_member_with_another_history_does_not_lead_astray(count: int, good: Pa
 # Lost connections
 
 
-def test_a_connection_that_breaks_is_made_again_and_gone_on_with(good: Path, data: Path) -> None:
+def test_repair_reconnects_and_resumes_after_a_lost_connection(good: Path, data: Path) -> None:
     segment(data, 55).unlink()
     with member(hangs_up_after=2) as peer:
         result = repair(data, peer.address)
@@ -213,7 +213,9 @@ def test_a_connection_that_breaks_is_made_again_and_gone_on_with(good: Path, dat
     assert len(peer.hellos) == 5
 
 
-def test_a_member_that_stays_away_and_once_more_later(good: Path, data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_second_run_completes_a_repair_that_lost_its_source(
+    good: Path, data: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(offline_repair, "PATIENCE_S", 0.0)
     corrupt_two_ranges(data)
     with member(hangs_up_after=3) as peer:
@@ -240,7 +242,7 @@ def closed_port() -> int:
         return port
 
 
-def test_the_node_runs(data: Path) -> None:
+def test_repair_refuses_the_directory_of_a_running_node(data: Path) -> None:
     log = open_one(data)
     with member() as peer:
         text = refusal(repair(data, peer.address))
@@ -252,12 +254,12 @@ def test_the_node_runs(data: Path) -> None:
     assert peer.hellos == []
 
 
-def test_nothing_listens(data: Path) -> None:
+def test_a_refused_connection_is_reported(data: Path) -> None:
     port = closed_port()
     assert refusal(repair(data, f"127.0.0.1:{port}")) == f"cannot connect to 127.0.0.1:{port}: connection refused"
 
 
-def test_one_of_two_can_not_be_reached(good: Path, data: Path) -> None:
+def test_an_unreachable_member_is_skipped(good: Path, data: Path) -> None:
     corrupt_a_record(data)
     port = closed_port()
     with member() as peer:
@@ -267,7 +269,7 @@ def test_one_of_two_can_not_be_reached(good: Path, data: Path) -> None:
     assert logs(data) == logs(good)
 
 
-def test_another_cluster(data: Path) -> None:
+def test_repair_reports_a_handshake_refused_by_another_cluster(data: Path) -> None:
     with FakeMember("0" * 32, records()) as peer:
         assert (
             refusal(repair(data, peer.address))
@@ -305,7 +307,7 @@ class ClientPort:
                 link.sendall(self._info)
 
 
-def test_the_port_for_clients_leads_to_the_one_for_members(good: Path, data: Path) -> None:
+def test_repair_finds_the_peer_port_through_the_client_port(good: Path, data: Path) -> None:
     corrupt_a_record(data)
     with member() as peer, ClientPort(peer.address.port) as clients:
         result = repair(data, clients.address)
@@ -315,7 +317,7 @@ def test_the_port_for_clients_leads_to_the_one_for_members(good: Path, data: Pat
     assert logs(data) == logs(good)
 
 
-def test_addresses_and_directories_that_are_none(data: Path, tmp_path: Path) -> None:
+def test_invalid_addresses_and_directories_are_refused(data: Path, tmp_path: Path) -> None:
     assert refusal(repair(data, "3000")).startswith("--node: '3000' is not a valid address: the port has no host")
     assert refusal(repair(tmp_path / "none", "h:1")) == f"cannot read {tmp_path / 'none'}: no such file or directory."
     for path in (data / "identity", *data.glob("*.log")):

@@ -16,7 +16,7 @@ from kvnode.net.frames import Frames, frame, unpack
 from kvnode.node.disk.disk_ops import ENDS
 from kvnode.node.peers import wire
 from kvnode.node.repair.messages import Fetch, Fetched
-from tests.support.fake_names import fake_names
+from tests.support.fake_resolver import fake_resolver
 
 pytestmark = pytest.mark.system
 
@@ -79,7 +79,7 @@ def connect(address: Address, silence_s: float = 10.0) -> RecordsClient:
     return RecordsClient(address, "c" * 32, "B", silence_s)
 
 
-def test_it_says_who_asks_and_gets_records_question_by_question() -> None:
+def test_the_client_sends_its_handshake_and_one_request_at_a_time() -> None:
     seen: list[Any] = []
 
     def behave(other: Member) -> None:
@@ -105,7 +105,7 @@ def test_it_says_who_asks_and_gets_records_question_by_question() -> None:
     ]
 
 
-def test_an_answer_in_many_pieces_and_larger_than_any_buffer() -> None:
+def test_fragmented_and_large_replies_are_reassembled() -> None:
     records = bytes(range(256)) * 8192
 
     def behave(other: Member) -> None:
@@ -118,25 +118,25 @@ def test_an_answer_in_many_pieces_and_larger_than_any_buffer() -> None:
         assert client.fetch(0, 0, 1).records == records
 
 
-def test_nothing_listens() -> None:
+def test_a_refused_connection_is_reported() -> None:
     with closing(socket.create_server(("127.0.0.1", 0))) as listener:
         address = Address("127.0.0.1", listener.getsockname()[1])
     with pytest.raises(Unreachable, match=rf"cannot connect to {address}: connection refused"):
         connect(address)
 
 
-def test_no_such_host() -> None:
-    with fake_names() as names:
-        names.tell("b.test", error=socket.gaierror(socket.EAI_NONAME, "Name or service not known"))
+def test_an_unknown_or_invalid_hostname_is_unreachable() -> None:
+    with fake_resolver() as names:
+        names.answer("b.test", error=socket.gaierror(socket.EAI_NONAME, "Name or service not known"))
         with pytest.raises(Unreachable, match=r"cannot connect to b\.test:1: name or service not known"):
             connect(Address("b.test", 1))
         with pytest.raises(Unreachable, match=r"cannot connect to b\.\.test:1: invalid hostname"):
             connect(Address("b..test", 1))
 
 
-def test_a_silent_name_server(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_dns_lookup_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(records_client, "NAME_S", 0.01)
-    with fake_names(), pytest.raises(Unreachable, match=r"cannot connect to b\.test:1: DNS lookup timed out after"):
+    with fake_resolver(), pytest.raises(Unreachable, match=r"cannot connect to b\.test:1: DNS lookup timed out after"):
         connect(Address("b.test", 1))
 
 
@@ -145,15 +145,15 @@ def test_all_addresses_of_a_name_are_tried() -> None:
         other.hello()
         other.answer(WELCOME)
 
-    with fake_names() as names, member(behave) as address:
-        names.tell("b.test", "127.0.0.2", "127.0.0.1", "127.0.0.3")
+    with fake_resolver() as names, member(behave) as address:
+        names.answer("b.test", "127.0.0.2", "127.0.0.1", "127.0.0.3")
         connect(Address("b.test", address.port)).close()
-        names.tell("c.test", "127.0.0.2", "127.0.0.3")
+        names.answer("c.test", "127.0.0.2", "127.0.0.3")
         with pytest.raises(Unreachable, match="connection refused"):
             connect(Address("c.test", address.port))
 
 
-def test_a_port_for_clients() -> None:
+def test_a_client_port_is_recognized() -> None:
     def behave(other: Member) -> None:
         other.link.recv(4)
         other.answer(b"-ERR Protocol error\r\n")
@@ -173,7 +173,7 @@ def test_a_port_for_clients() -> None:
         (b"\x00\x00\x08\x00", "is not a kvnode peer port"),
     ],
 )
-def test_what_does_not_welcome_us(answer: bytes, text: str) -> None:
+def test_a_refused_or_invalid_handshake_raises_refused(answer: bytes, text: str) -> None:
     def behave(other: Member) -> None:
         other.hello()
         other.answer(answer)
@@ -192,7 +192,7 @@ def test_what_does_not_welcome_us(answer: bytes, text: str) -> None:
         (b"\x00\x00\x00\x01\xc1", "sent an invalid reply"),
     ],
 )
-def test_what_is_no_answer(answer: bytes, text: str) -> None:
+def test_an_unexpected_or_invalid_reply_raises_refused(answer: bytes, text: str) -> None:
     def behave(other: Member) -> None:
         other.hello()
         other.answer(WELCOME)
@@ -203,7 +203,7 @@ def test_what_is_no_answer(answer: bytes, text: str) -> None:
         client.fetch(0, 0, 1000)
 
 
-def test_it_goes_away_in_the_middle_of_an_answer() -> None:
+def test_a_disconnect_during_a_reply_raises_unreachable() -> None:
     def behave(other: Member) -> None:
         other.hello()
         other.answer(WELCOME)
@@ -213,7 +213,7 @@ def test_it_goes_away_in_the_middle_of_an_answer() -> None:
         client.fetch(0, 0, 1000)
 
 
-def test_it_falls_silent() -> None:
+def test_a_request_without_a_reply_times_out() -> None:
     ended = threading.Event()
 
     def behave(other: Member) -> None:
@@ -228,7 +228,7 @@ def test_it_falls_silent() -> None:
         ended.set()
 
 
-def test_all_that_can_go_wrong_is_one_kind_of_error() -> None:
+def test_all_errors_derive_from_records_error() -> None:
     assert issubclass(Unreachable, RecordsError)
     assert issubclass(ClientPort, Refused)
     assert issubclass(Refused, RecordsError)

@@ -72,7 +72,7 @@ def problems_in(result: Result) -> str:
     return "".join(line for line in result.stdout.splitlines(keepends=True) if not line.startswith("OK "))
 
 
-def test_a_log_in_order(data: Path) -> None:
+def test_an_intact_log_passes_every_check(data: Path) -> None:
     before = tree(data)
     result = verify(data)
     assert result.stdout == INTACT
@@ -379,7 +379,7 @@ FAILURE  tail       durable entries at the end of the log cannot be read
 
 
 @pytest.mark.parametrize(("damage", "text"), list(BAD.items()), ids=lambda item: getattr(item, "__name__", ""))
-def test_what_is_wrong_is_named(damage: Callable[[Path], None], text: str, data: Path) -> None:
+def test_each_kind_of_corruption_is_reported(damage: Callable[[Path], None], text: str, data: Path) -> None:
     damage(data)
     before = tree(data)
     result = verify(data)
@@ -388,7 +388,7 @@ def test_what_is_wrong_is_named(damage: Callable[[Path], None], text: str, data:
     assert tree(data) == before
 
 
-def test_the_right_to_vote_was_taken_away(data: Path) -> None:
+def test_a_node_that_truncated_a_diverged_log_is_reported_as_a_non_voter(data: Path) -> None:
     log = open_one(data)
     log.truncate_diverged(78, "The records were not those of the others.")
     log.close()
@@ -405,7 +405,7 @@ def test_the_right_to_vote_was_taken_away(data: Path) -> None:
     assert result.exit_code == 0
 
 
-def test_a_cluster_of_one_has_nobody_to_heal_it(tmp_path: Path) -> None:
+def test_a_single_node_cannot_be_repaired_from_peers(tmp_path: Path) -> None:
     alone = make(tmp_path / "A", ("A",))
     flip(alone / "ballot", 20)
     flip(alone / "ballot", 4096 + 20)
@@ -418,7 +418,7 @@ def test_a_cluster_of_one_has_nobody_to_heal_it(tmp_path: Path) -> None:
     assert verify(alone).stdout.endswith(f"`kvnode start` {last}")
 
 
-def test_a_directory_whose_making_was_interrupted(data: Path) -> None:
+def test_an_interrupted_initialization_is_not_a_failure(data: Path) -> None:
     for path in data.iterdir():
         if path.is_file():
             path.unlink()
@@ -430,7 +430,7 @@ def test_a_directory_whose_making_was_interrupted(data: Path) -> None:
     assert result.exit_code == 0
 
 
-def test_many_places_are_all_listed_and_the_last_sentence_names_some(tmp_path: Path) -> None:
+def test_all_corrupt_ranges_are_listed_and_the_summary_names_ten(tmp_path: Path) -> None:
     log = open_one(tmp_path / "A")
     log.save_hard_state(1, None)
     for record in records(400):
@@ -446,7 +446,7 @@ def test_many_places_are_all_listed_and_the_last_sentence_names_some(tmp_path: P
 
 
 @pytest.mark.system
-def test_a_path_that_is_no_text(data: Path) -> None:
+def test_verify_accepts_a_path_that_is_not_utf8(data: Path) -> None:
     place = data.with_name(os.fsdecode(b"\xff"))
     data.rename(place)
     done = subprocess.run([*program("kvnode"), "verify", place], capture_output=True, check=False)
@@ -458,7 +458,7 @@ def test_a_path_that_is_no_text(data: Path) -> None:
     assert (done.returncode, done.stderr.count(b"\n")) == (2, 1)
 
 
-def test_json_is_one_object_with_all_that_the_lines_say(data: Path) -> None:
+def test_the_json_report_has_all_the_facts_of_the_text(data: Path) -> None:
     corrupt_a_record(data)
     result = verify("--json", data)
     found = json.loads(result.stdout)
@@ -526,13 +526,13 @@ def _outcome_of(opened: Recovered) -> str:
 
 
 @pytest.mark.parametrize("damage", list(BAD), ids=lambda damage: damage.__name__)
-def test_a_start_does_what_was_said(damage: Callable[[Path], None], data: Path) -> None:
+def test_verify_predicts_the_outcome_of_a_start(damage: Callable[[Path], None], data: Path) -> None:
     damage(data)
     predicted = examine(data)["start"]["outcome"]
     assert outcome_of_start(data) == predicted
 
 
-def test_a_start_does_what_was_said_whatever_byte_is_bad(good: Path, tmp_path: Path) -> None:
+def test_verify_predicts_the_start_after_a_corrupt_byte(good: Path, tmp_path: Path) -> None:
     """This test flips a sample of the bytes in every file. The tests in tests/crash flip all of them."""
     data = tmp_path / "A"
     names = [path.name for path in good.iterdir() if path.is_file() and path.name != "lock"]
@@ -549,7 +549,7 @@ def test_a_start_does_what_was_said_whatever_byte_is_bad(good: Path, tmp_path: P
     assert outcomes == {Outcome.STARTS, Outcome.HEALS, Outcome.REJOINS}
 
 
-def test_a_start_does_what_was_said_wherever_the_log_ends(good: Path, tmp_path: Path) -> None:
+def test_verify_predicts_the_start_after_a_truncation(good: Path, tmp_path: Path) -> None:
     data = tmp_path / "A"
     outcomes = set()
     for marked in (72, 78, 80):
@@ -565,7 +565,7 @@ def test_a_start_does_what_was_said_wherever_the_log_ends(good: Path, tmp_path: 
 
 
 @pytest.mark.root
-def test_files_of_another_user(data: Path) -> None:
+def test_files_of_another_user_get_a_warning(data: Path) -> None:
     os.chown(data / "mark", 4711, 4711)
     os.chown(segment(data, 1), 4711, 4711)
     assert problems_in(verify(data)).startswith(
@@ -592,7 +592,7 @@ def churn(log: WriteAheadLog) -> None:
 
 @pytest.mark.system
 @pytest.mark.parametrize("is_visible", [True, False], ids=["lock visible", "lock hidden"])
-def test_a_live_directory_is_never_called_damaged(
+def test_concurrent_writes_are_never_reported_as_corruption(
     is_visible: bool, data: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if not is_visible:
@@ -606,7 +606,7 @@ def test_a_live_directory_is_never_called_damaged(
         writer.result()
 
 
-def test_who_has_it_open_is_told_and_what_is_being_written_is_no_fault(data: Path) -> None:
+def test_the_lock_holder_and_a_write_in_progress_are_reported_as_ok(data: Path) -> None:
     log = open_one(data)
     add(segment(data, 73), records(1, records()[-1])[0].raw[:50])
     result = verify(data)
@@ -618,7 +618,7 @@ def test_who_has_it_open_is_told_and_what_is_being_written_is_no_fault(data: Pat
     assert "a torn write of 50 bytes" in verify(data).stdout
 
 
-def test_damage_in_a_live_directory_is_found_all_the_same(data: Path) -> None:
+def test_corruption_is_found_in_a_directory_in_use(data: Path) -> None:
     log = open_one(data)
     corrupt_a_record(data)
     result = verify(data)
@@ -636,7 +636,7 @@ def refusal(path: Path) -> str:
     return result.stderr.removeprefix("kvnode: ").rstrip("\n")
 
 
-def test_files_that_are_no_directory(data: Path, tmp_path: Path) -> None:
+def test_files_other_than_backups_are_refused(data: Path, tmp_path: Path) -> None:
     file = tmp_path / "file"
     for content in (b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n", b"\x8f\x1c" * 5000, b"\0" * 5000, b""):
         file.write_bytes(content)
@@ -649,7 +649,7 @@ def test_files_that_are_no_directory(data: Path, tmp_path: Path) -> None:
     assert refusal(one).startswith(text)
 
 
-def test_directories_of_something_else(data: Path, tmp_path: Path) -> None:
+def test_directories_without_a_log_are_refused(data: Path, tmp_path: Path) -> None:
     place = tmp_path / "place"
     place.mkdir()
     text = f"{place} is not a kvnode data directory: "
@@ -661,7 +661,7 @@ def test_directories_of_something_else(data: Path, tmp_path: Path) -> None:
     assert refusal(data / "discarded").startswith(text)
 
 
-def test_pipes_and_links_are_not_waited_for(data: Path) -> None:
+def test_fifos_and_symbolic_links_are_refused(data: Path) -> None:
     path = segment(data, 19)
     path.rename(data / "elsewhere")
     path.symlink_to(data / "elsewhere")
@@ -678,7 +678,7 @@ def test_pipes_and_links_are_not_waited_for(data: Path) -> None:
 
 
 @pytest.mark.system
-def test_the_status_has_a_colour_on_a_terminal(data: Path) -> None:
+def test_the_status_is_colored_on_a_terminal(data: Path) -> None:
     corrupt_a_record(data)
     leave_garbage(data)
     code, text = run_on_terminal([*program("kvnode"), "verify", str(data)])

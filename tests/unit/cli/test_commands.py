@@ -40,7 +40,7 @@ def test_every_command_and_option_has_help_and_is_documented(path: str, command:
 USED = [name for name, key in SETTINGS.items() if key.metadata["summary"] != WITHOUT_EFFECT]
 
 
-def test_keys_of_earlier_versions_are_accepted_and_not_shown() -> None:
+def test_obsolete_settings_are_accepted_but_hidden() -> None:
     help_ = CliRunner().invoke(main, ["start", "--help"]).output
     for name in SETTINGS.keys() - set(USED):
         option = f"--{name.replace('_', '-')}"
@@ -75,7 +75,7 @@ def test_a_bad_configuration_is_one_line_and_exit_code_2(command: str, tmp_path:
     assert result.stderr.count("\n") == 1
 
 
-def test_a_data_directory_that_can_not_be_made_is_one_line_and_exit_code_2(tmp_path: Path) -> None:
+def test_an_unusable_data_directory_is_one_line_and_exit_code_2(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     result = CliRunner().invoke(main, ["cluster", "--data", str(tmp_path / "file")])
     assert (result.exit_code, result.stderr.count("\n")) == (2, 1)
@@ -83,14 +83,14 @@ def test_a_data_directory_that_can_not_be_made_is_one_line_and_exit_code_2(tmp_p
 
 
 @pytest.mark.system
-def test_the_way_to_start_imports_no_library_of_the_other_commands() -> None:
+def test_the_command_line_imports_no_heavy_library() -> None:
     code = "import kvnode.cli, sys; print(sorted({'rich', 'redis', 'msgpack', 'uvloop'} & set(sys.modules)))"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert done.stdout == "[]\n"
 
 
 @pytest.mark.system
-def test_a_node_imports_no_library_of_the_other_commands_and_leaves_them_as_they_were() -> None:
+def test_a_node_does_not_import_rich_but_leaves_it_importable() -> None:
     code = (
         "import kvnode.runtime.serve, sys; print(sorted({'rich.console', 'redis'} & set(sys.modules)));"
         "import rich.console; print(rich.console.Console.__name__)"

@@ -36,7 +36,7 @@ def fail_after_a_report(terminal: Terminal) -> None:
         raise ValueError("no more")
 
 
-def test_what_is_quick_shows_nothing(
+def test_a_quick_operation_shows_no_bar(
     terminal: Terminal, clock: SimpleNamespace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys, "stderr", terminal.file)
@@ -47,7 +47,7 @@ def test_what_is_quick_shows_nothing(
     assert terminal.text() == ""
 
 
-def test_after_a_second_it_shows_how_far_the_work_is(
+def test_the_bar_shows_progress_after_a_second(
     terminal: Terminal, clock: SimpleNamespace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys, "stderr", terminal.file)
@@ -70,7 +70,7 @@ def test_after_a_second_it_shows_how_far_the_work_is(
     bar.hide()
 
 
-def test_it_goes_away_when_the_work_fails(terminal: Terminal, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_bar_is_erased_after_an_error(terminal: Terminal, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "stderr", terminal.file)
     monkeypatch.setattr("kvnode.cli.progress.PATIENCE_SECONDS", 0.0)
     with pytest.raises(ValueError, match="no more"):
@@ -78,7 +78,7 @@ def test_it_goes_away_when_the_work_fails(terminal: Terminal, monkeypatch: pytes
     assert "\x1b[K" in terminal.text()
 
 
-def test_nothing_in_a_pipe_or_on_a_terminal_that_can_not_erase(
+def test_no_bar_is_shown_in_a_pipe_or_on_a_dumb_terminal(
     terminal: Terminal, clock: SimpleNamespace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys, "stderr", terminal.file)

@@ -110,11 +110,11 @@ def test_an_ambiguous_zone_is_accepted_only_if_it_is_the_local_zone(monkeypatch)
         ("1795411361145", 1795411361145),
     ],
 )
-def test_times(text: str, time_ms: int) -> None:
+def test_iso_and_unix_times_are_parsed(text: str, time_ms: int) -> None:
     assert parse_moment(text) == time_ms
 
 
 @pytest.mark.parametrize("text", ["", "now", "14:05", "23.11.2026", "179541136", "2026-13-01", "1969-12-31", "1e12"])
-def test_what_is_no_time(text: str) -> None:
+def test_invalid_times_are_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r"is not a time|is before 1970"):
         parse_moment(text)

@@ -69,7 +69,7 @@ def test_a_variable_names_the_file(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", [name for name, key in SETTINGS.items() if isinstance(key.default, int)])
-def test_every_number_has_bounds_that_hold_its_default_and_are_kept(name: str) -> None:
+def test_numeric_bounds_include_the_default_and_are_enforced(name: str) -> None:
     metadata = SETTINGS[name].metadata
     assert metadata["minimum"] <= SETTINGS[name].default <= metadata["maximum"]
     for value in (metadata["minimum"] - 1, metadata["maximum"] + 1, "many", "1.5", 1.5, -1, ""):
@@ -84,7 +84,7 @@ def test_sizes_take_units(text: object, count: int) -> None:
     assert load({"id": "A", "batch_bytes_max": text}, {}).batch_bytes_max == count
 
 
-def test_times_and_switches_are_taken_as_people_write_them() -> None:
+def test_times_accept_units_and_switches_accept_words() -> None:
     config = load({"id": "A", "heartbeat_ms": "50ms", "fsync_warn_ms": "2s", "huge_pages": False}, {})
     assert (config.heartbeat_ms, config.fsync_warn_ms, config.huge_pages) == (50, 2000, 0)
     assert load({"id": "A", "huge_pages": "on", "cpu_stay_ms": "false"}, {}).cpu_stay_ms == 0
@@ -92,7 +92,7 @@ def test_times_and_switches_are_taken_as_people_write_them() -> None:
     assert faults({"id": "A", "clients_max": True}) == ["--clients-max: True is not a number"]
 
 
-def test_all_faults_of_all_sources_come_together(tmp_path: Path) -> None:
+def test_errors_from_all_sources_are_reported_together(tmp_path: Path) -> None:
     file = write(tmp_path / "kvnode.toml", 'hartbeat_ms = 20\n[cluster]\nA = "here"\nB = "127.0.0.1:70000"\n')
     environment = {"KVNODE_LOG_LEVEL": "loud", "KVNODE_CLUSTR": "A=a:1"}
     assert faults({"clients_max": "0"}, environment, file) == [
@@ -106,11 +106,11 @@ def test_all_faults_of_all_sources_come_together(tmp_path: Path) -> None:
     ]
 
 
-def test_an_id_that_is_no_member_is_a_fault() -> None:
+def test_an_id_that_is_not_a_member_is_rejected() -> None:
     assert faults({"id": "D"}) == ["--id: 'D' is not a member of the cluster (A, B, C)"]
 
 
-def test_values_that_contradict_each_other_are_faults() -> None:
+def test_contradictory_values_are_rejected() -> None:
     assert len(faults({"id": "A", "heartbeat_ms": 300})) == 1
     assert len(faults({"id": "A", "election_timeout_ms": 1000})) == 1
     assert len(faults({"id": "A", "request_bytes_max": "8MiB"})) == 1
@@ -150,18 +150,18 @@ def test_the_longest_request_and_batch_fit_into_a_record() -> None:
         (b'listen = "0.0.0.0:3000"', "host"),
     ],
 )
-def test_a_bad_file_is_a_fault(tmp_path: Path, content: bytes, message: str) -> None:
+def test_an_invalid_file_is_rejected(tmp_path: Path, content: bytes, message: str) -> None:
     file = tmp_path / "kvnode.toml"
     file.write_bytes(content)
     assert any(message in fault and str(file) in fault for fault in faults({}, {}, file))
 
 
-def test_an_unreadable_file_is_a_fault(tmp_path: Path) -> None:
+def test_an_unreadable_file_is_reported(tmp_path: Path) -> None:
     assert "No such file" in faults({"id": "A"}, {}, tmp_path / "none.toml")[0]
     assert "Is a directory" in faults({"id": "A"}, {}, tmp_path)[0]
 
 
-def test_variables_that_others_set_are_left_alone() -> None:
+def test_kubernetes_service_variables_are_ignored() -> None:
     kubernetes = {
         "KVNODE_SERVICE_HOST": "10.0.0.1",
         "KVNODE_A_SERVICE_PORT": "3000",
@@ -172,7 +172,7 @@ def test_variables_that_others_set_are_left_alone() -> None:
     assert load({"id": "A"}, kubernetes).id == "A"
 
 
-def test_a_variable_that_looks_like_none_of_ours_is_told_of_and_ignored() -> None:
+def test_an_unrelated_variable_is_ignored_with_a_warning() -> None:
     warnings: list[str] = []
     others = {"KVNODE_VERSION": "1.2", "KVNODE_IMAGE_TAG": "x", "KVNODE_USER": "root", "KVNODE_PURE": "1"}
     load({"id": "A"}, others, warn=warnings.append)
@@ -183,7 +183,7 @@ def test_a_variable_that_looks_like_none_of_ours_is_told_of_and_ignored() -> Non
 
 
 @pytest.mark.parametrize("around", ["{}", '"{}"', "'{}'", " {} ", "{}\r", '"{}"\r', "\ufeff{}", "“{}”", " ' {}' "])
-def test_what_files_leave_around_a_value_does_not_count(around: str) -> None:
+def test_whitespace_and_quotes_around_a_value_are_ignored(around: str) -> None:
     values = {"ID": "B", "DATA": "/vol/B", "LOG_LEVEL": "debug", "CLUSTER_NAME": "prod", "HEARTBEAT_MS": "20"}
     values |= {"CLUSTER": "A=a:1,B=b:2,", "LISTEN": "::", "BATCH_BYTES_MAX": "2MiB"}
     plain = {f"KVNODE_{name}": value for name, value in values.items()}
@@ -222,7 +222,7 @@ def test_key_patterns_are_read_as_people_write_them(tmp_path: Path, line: str) -
 @pytest.mark.parametrize(
     ("text", "cause"), [('["a","b"]', "looks like an array"), (r"*\x6*", "two hexadecimal digits")]
 )
-def test_key_patterns_that_cannot_be_meant_are_refused(text: str, cause: str) -> None:
+def test_malformed_key_patterns_are_rejected(text: str, cause: str) -> None:
     with pytest.raises(ConfigError, match=cause):
         load({"id": "A", "redeliver_keys": text}, {})
 
@@ -249,7 +249,7 @@ def test_a_password_in_the_wrong_place_is_refused_without_being_shown(tmp_path: 
     assert (len(error.value.faults), "hunter2" in str(error.value)) == (2, False)
 
 
-def test_a_file_with_a_byte_order_mark_and_any_line_ends_is_read(tmp_path: Path) -> None:
+def test_byte_order_marks_and_all_newline_styles_are_accepted(tmp_path: Path) -> None:
     text = 'id = "B"\nheartbeat_ms = 20\n[cluster]\nA = "a:1"\nB = "b:2"\n'
     plain = load({}, {}, write(tmp_path / "plain", text))
     for name, data in {
@@ -261,7 +261,7 @@ def test_a_file_with_a_byte_order_mark_and_any_line_ends_is_read(tmp_path: Path)
         assert load({}, {}, tmp_path / name) == plain
 
 
-def test_a_file_that_can_not_be_read_is_the_only_fault(tmp_path: Path) -> None:
+def test_an_undecodable_file_causes_no_follow_on_errors(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes('id = "A"'.encode("utf-16"))
     assert len(faults({}, {}, tmp_path / "file")) == 1
 
@@ -276,7 +276,7 @@ def test_the_home_directory(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("text", ['"{}"', "{} ", "{}\r", "'{}'"])
-def test_a_directory_that_was_made_of_the_same_text_is_opened(
+def test_an_existing_directory_with_an_uncleaned_name_is_opened(
     text: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.chdir(tmp_path)

@@ -29,7 +29,7 @@ def test_each_node_is_tried_once_beginning_with_the_current_one() -> None:
     assert caught.value.code == ""
 
 
-def test_no_further_node_after_the_deadline_but_always_a_first() -> None:
+def test_only_the_first_node_is_tried_after_the_deadline() -> None:
     call = attempts()
     assert call.next_node(11.0, []) == A
     assert call.wait_s(11.0) == pytest.approx(0.05)
@@ -40,7 +40,7 @@ def test_no_further_node_after_the_deadline_but_always_a_first() -> None:
     assert call.time_left(1.0, at_most=5.0) == 5.0
 
 
-def test_a_node_that_is_not_connected_soon_gets_company() -> None:
+def test_a_slow_connection_starts_a_parallel_attempt() -> None:
     call = attempts()
     assert call.next_node(1.0, []) == A
     assert call.wait_s(1.0) == pytest.approx(0.5)

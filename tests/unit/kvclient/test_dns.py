@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from kvclient import KVClient, NotApplied, Timeouts, wire
-from tests.support.fake_names import FakeNames, fake_names
+from tests.support.fake_resolver import FakeResolver, fake_resolver
 from tests.support.kvclient.fake_node import FakeNode, bulk, fake_node
 
 pytestmark = pytest.mark.system
@@ -24,8 +24,8 @@ Run = Callable[..., Any]
 
 
 @pytest.fixture
-def names() -> Iterator[FakeNames]:
-    with fake_names() as names:
+def names() -> Iterator[FakeResolver]:
+    with fake_resolver() as names:
         yield names
 
 
@@ -43,12 +43,12 @@ def ping(client: Any) -> Any:
     return client.ping()
 
 
-def test_a_silent_name_leaves_the_time_for_a_healthy_node(names: FakeNames, node: FakeNode, run: Run) -> None:
+def test_slow_dns_does_not_block_failover(names: FakeResolver, node: FakeNode, run: Run) -> None:
     silent = [f"silent{number}.test:1" for number in range(2)]
     assert run([*silent, node.address], ping, lambda client: client.node, timeouts=CALL) == [True, node.address]
 
 
-def test_a_node_that_does_not_greet_leaves_the_time_for_a_healthy_one(node: FakeNode, run: Run) -> None:
+def test_a_stalled_handshake_does_not_block_failover(node: FakeNode, run: Run) -> None:
     with fake_node(lambda _: b"+PONG\r\n", greeting=None) as frozen:
         assert run([frozen.address, node.address], ping, timeouts=CALL) == [True]
         with pytest.raises(NotApplied, match=r"^no node accepted the command: 127\.0\.0\.1:\d+: timed out$"):
@@ -56,20 +56,20 @@ def test_a_node_that_does_not_greet_leaves_the_time_for_a_healthy_one(node: Fake
         assert frozen.received == []
 
 
-def test_a_silent_name_alone_ends_the_call_in_its_time(names: FakeNames, run: Run) -> None:
+def test_slow_dns_respects_the_call_timeout(names: FakeResolver, run: Run) -> None:
     with pytest.raises(NotApplied) as caught:
         run(["silent.test:1"], ping, timeouts=SHORT)
     assert caught.value.text == "no node accepted the command: silent.test:1: timed out"
 
 
-def test_a_name_that_can_not_be_is_one_that_is_not_known(names: FakeNames, run: Run) -> None:
-    names.tell("b.test", error=UNKNOWN)
+def test_an_invalid_hostname_is_reported_as_unresolvable(names: FakeResolver, run: Run) -> None:
+    names.answer("b.test", error=UNKNOWN)
     with pytest.raises(NotApplied) as caught:
         run(["node-b..internal:1", "b.test:1"], ping, timeouts=CALL)
     assert caught.value.text.count("cannot resolve the hostname") == 2
 
 
-def test_a_look_up_that_takes_longer_than_a_call_serves_a_later_one(names: FakeNames, node: FakeNode, run: Run) -> None:
+def test_a_slow_lookup_is_reused_by_a_later_call(names: FakeResolver, node: FakeNode, run: Run) -> None:
     def fails(client: Any) -> Any:
         if isinstance(client, KVClient):
             with pytest.raises(NotApplied):
@@ -83,22 +83,22 @@ def test_a_look_up_that_takes_longer_than_a_call_serves_a_later_one(names: FakeN
         return fails_too()
 
     def answers(_: Any) -> None:
-        names.tell_once("late.test", "127.0.0.1")
+        names.answer_once("late.test", "127.0.0.1")
 
     results = run([f"late.test:{port_of(node)}"], fails, fails, answers, ping, timeouts=Timeouts(call_s=0.5))
     assert results == [None, None, None, True]
     assert names.asked == ["late.test"]
 
 
-def test_all_addresses_of_a_name_are_tried(names: FakeNames, node: FakeNode, run: Run) -> None:
-    names.tell("b.test", "127.0.0.2", "127.0.0.1", "127.0.0.3")
+def test_all_addresses_of_a_name_are_tried(names: FakeResolver, node: FakeNode, run: Run) -> None:
+    names.answer("b.test", "127.0.0.2", "127.0.0.1", "127.0.0.3")
     assert run([f"b.test:{port_of(node)}"], ping, timeouts=CALL) == [True]
-    names.tell("b.test", "127.0.0.2", "127.0.0.3")
+    names.answer("b.test", "127.0.0.2", "127.0.0.3")
     with pytest.raises(NotApplied, match="connection refused"):
         run([f"b.test:{port_of(node)}"], ping, timeouts=CALL)
 
 
-def test_without_a_thread_to_be_had_a_call_does_all_by_itself(
+def test_a_call_connects_inline_if_no_thread_can_start(
     node: FakeNode, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(**_: object) -> None:

@@ -28,7 +28,7 @@ def two_nodes(first: bytes | None, second: bytes = b"+OK\r\n") -> Iterator[tuple
         yield a, b
 
 
-def test_a_refused_connection_leads_to_the_next_node_which_then_stays(run: Run) -> None:
+def test_a_refused_connection_switches_the_client_to_the_next_node(run: Run) -> None:
     with unused_address() as refusing, fake_node(replying(b"+OK\r\n")) as node:
         addresses = [refusing, node.address]
         results = run(addresses, lambda c: c.set("k", "v"), lambda c: c.node, lambda c: c.upd("k", "w"))
@@ -43,13 +43,13 @@ def test_a_write_that_was_not_applied_goes_to_the_next_node(run: Run, reply: byt
         assert a.received == b.received == [[b"SET", b"k", b"v"]]
 
 
-def test_a_node_that_refuses_the_greeting_is_passed_over(run: Run) -> None:
+def test_a_node_that_rejects_the_handshake_is_skipped(run: Run) -> None:
     with fake_node(replying(b""), greeting=b"-LOADING starting\r\n") as a, fake_node(replying(b"+OK\r\n")) as b:
         assert run([a.address, b.address], lambda c: c.set("k", "v")) == [True]
         assert a.received == []
 
 
-def test_something_else_than_a_node_is_passed_over(run: Run) -> None:
+def test_a_server_that_does_not_speak_resp_is_skipped(run: Run) -> None:
     with (
         fake_node(replying(b""), greeting=b"HTTP/1.1 400 Bad Request\r\n\r\n") as a,
         fake_node(replying(b"+OK\r\n")) as b,
@@ -89,7 +89,7 @@ def test_error_replies_end_the_call_at_the_node_that_gave_them(run: Run) -> None
             assert b.received == []
 
 
-def test_when_no_node_takes_it_the_error_names_each(run: Run) -> None:
+def test_the_error_lists_every_node_that_failed(run: Run) -> None:
     with unused_address() as refusing, fake_node(replying(b"-CLUSTERDOWN no leader\r\n")) as node:
         with pytest.raises(NotApplied) as caught:
             run([refusing, node.address], lambda c: c.set("k", "v"))
@@ -120,7 +120,7 @@ def test_an_error_reply_keeps_the_connection_usable(run: Run) -> None:
         assert len(node._connections) == 1
 
 
-def test_a_scan_goes_on_at_another_node_when_its_own_is_lost() -> None:
+def test_a_scan_resumes_at_another_node() -> None:
     def step(cursor: bytes, *keys: bytes) -> bytes:
         return b"*2\r\n" + bulk(cursor) + b"*%d\r\n" % len(keys) + b"".join(map(bulk, keys))
 
@@ -196,7 +196,7 @@ def test_many_tasks_share_a_client() -> None:
         assert node.connections < 2 * client.LINKS_MAX, "most calls found one that another had left"
 
 
-def test_a_call_that_never_gets_its_turn_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_waiting_for_a_connection_slot_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvclient.client.LINKS_MAX", 1)
 
     async def main(address: str) -> None:
@@ -245,7 +245,7 @@ def test_what_each_method_sends_and_returns(run: Run) -> None:
     assert results == [result for _, _, _, result in METHODS]
 
 
-def test_repr_tells_where_it_is(run: Run) -> None:
+def test_repr_shows_the_current_node(run: Run) -> None:
     with fake_node(replying(b"+OK\r\n")) as node:
         (text,) = run([node.address, "localhost:1"], repr)
     assert text.endswith(f"KVClient {node.address},localhost:1 at={node.address}")

@@ -59,12 +59,12 @@ def test_an_address(text: str, node: Node) -> None:
         "127.0.0.1:4310/14310",
     ],
 )
-def test_what_is_no_address(text: str) -> None:
+def test_an_invalid_address_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="address"):
         parse_node(text)
 
 
-def test_several_addresses_in_their_order_and_once() -> None:
+def test_addresses_keep_their_order_without_duplicates() -> None:
     assert parse_nodes(["b:2,a:1", "b:2 c:3"]) == (Node("b", 2), Node("a", 1), Node("c", 3))
     assert parse_nodes("a:1") == (Node("a", 1),)
     with pytest.raises(ValueError, match="no node address"):
@@ -97,12 +97,12 @@ def test_the_environment_names_the_nodes() -> None:
         "A='a:1',B=redis://b:2",
     ],
 )
-def test_a_list_as_other_programs_and_people_write_it(text: str) -> None:
+def test_common_address_list_formats_are_accepted(text: str) -> None:
     assert parse_nodes(text) == parse_nodes([text]) == (Node("a", 1), Node("b", 2))
 
 
 @pytest.mark.parametrize("text", ["127.0.0.1 4310", "127.0.0.1: 4310", "4310,a:1", "A=4310", "A=a/11"])
-def test_a_port_parted_from_its_host_is_not_another_host(text: str) -> None:
+def test_a_port_separated_from_its_host_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="is not a valid address"):
         parse_nodes(text)
 

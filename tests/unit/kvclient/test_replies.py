@@ -54,6 +54,6 @@ def test_an_error_within_an_array_is_a_value() -> None:
 
 
 @pytest.mark.parametrize("data", [b"?3\r\n", b":x\r\n", b"$x\r\n", b"*\r\n", b"\r\n", b""])
-def test_what_is_no_reply_leaves_the_outcome_unknown(data: bytes) -> None:
+def test_a_malformed_reply_leaves_the_outcome_unknown(data: bytes) -> None:
     with pytest.raises(Unknown, match="may have been applied"):
         reply_to(data)

@@ -11,7 +11,7 @@ from kvclient import AsyncKVClient, KVClient, collection_requests, requests
 from kvclient.requests import encode, parse_info
 
 
-def test_reads_and_writes_are_told_apart() -> None:
+def test_requests_are_classified_as_reads_or_writes() -> None:
     assert requests.get("k").reads
     assert requests.command("get", "k").reads
     assert requests.range().reads
@@ -23,7 +23,7 @@ def test_reads_and_writes_are_told_apart() -> None:
 
 
 @pytest.mark.parametrize("value", [None, True, 1.5, ["a"]])
-def test_arguments_without_one_obvious_form_are_refused(value: Any) -> None:
+def test_unsupported_argument_types_are_rejected(value: Any) -> None:
     with pytest.raises(TypeError, match="expected bytes, str or int"):
         encode(value)
 
@@ -80,7 +80,7 @@ def test_both_clients_have_the_same_methods() -> None:
 
 
 @pytest.mark.parametrize("client", [KVClient, AsyncKVClient])
-def test_methods_say_what_they_take_and_give(client: type) -> None:
+def test_methods_have_signatures_and_docstrings(client: type) -> None:
     assert str(inspect.signature(client.set_get)) == (
         "(self, /, key: 'Argument', value: 'Argument', *, nx: 'bool' = False, xx: 'bool' = False) -> 'bytes | None'"
     )
@@ -90,5 +90,5 @@ def test_methods_say_what_they_take_and_give(client: type) -> None:
     )
 
 
-def test_what_a_program_of_the_first_version_may_give_is_taken() -> None:
+def test_the_parser_argument_of_the_first_release_is_accepted() -> None:
     assert KVClient("127.0.0.1:3000", timeouts=None, parser=object).node == "127.0.0.1:3000"

@@ -58,13 +58,13 @@ def test_a_transaction_that_was_not_applied_goes_to_the_next_node(run: Run) -> N
         assert a.received == b.received
 
 
-def test_the_first_error_is_told(run: Run) -> None:
+def test_an_aborted_transaction_raises_its_first_error(run: Run) -> None:
     node = fake_node(answer(SET=b"-ERR too long\r\n", EXEC=b"-EXECABORT\r\n"))
     with node as a, pytest.raises(CommandError, match="too long"):
         run([a.address], execute)
 
 
-def test_what_needs_a_connection_is_refused(run: Run) -> None:
+def test_commands_that_need_a_dedicated_connection_are_rejected(run: Run) -> None:
     with fake_node(answer()) as node:
         with pytest.raises(CommandError, match="a dedicated connection"):
             run([node.address], lambda client: client.command("multi"))
@@ -118,7 +118,7 @@ def test_a_conversation_keeps_its_connection() -> None:
         ((b"WATCH k", b"LOST k"), Unknown),
     ],
 )
-def test_after_a_lost_connection_nothing_goes_elsewhere(lines: tuple[bytes, ...], error: type[Exception]) -> None:
+def test_a_lost_shell_transaction_does_not_fail_over(lines: tuple[bytes, ...], error: type[Exception]) -> None:
     with fake_node(answer(LOST=b"", EXEC=b"", GET=b"")) as a, fake_node(answer()) as b:
         with pytest.raises(error):
             talk([a.address, b.address], *lines)
@@ -126,7 +126,7 @@ def test_after_a_lost_connection_nothing_goes_elsewhere(lines: tuple[bytes, ...]
 
 
 @pytest.mark.parametrize("begin", [b"MULTI", b"WATCH k"])
-def test_after_a_lost_connection_all_is_refused_up_to_the_end(begin: bytes) -> None:
+def test_a_lost_transaction_rejects_commands_until_it_is_ended(begin: bytes) -> None:
     with fake_node(answer()) as node, KVClient(node.address) as client:
         conversation = Conversation(client)
         for end in (b"EXEC", b"DISCARD"):

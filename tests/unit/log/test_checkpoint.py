@@ -15,8 +15,8 @@ from kvnode.log.checkpoint import Checkpoint, read_checkpoint, write_checkpoint
 from kvnode.log.errors import ForeignLogError
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord, frame
-from tests.crash.log_maker import DIRECTORY
-from tests.crash.memory_disk import MODELS, MemoryDisk, PowerCut
+from tests.support.log.memory_disk import MODELS, MemoryDisk, PowerFailure
+from tests.support.log.memory_logs import DIRECTORY
 
 ENTRIES = [("SET", b"key %02d" % number, b"value") for number in range(30)]
 END = RecordEnd(42, 3, 12345)
@@ -32,7 +32,7 @@ def write(disk: MemoryDisk, entries: Sequence[Any] = ENTRIES) -> Checkpoint:
 
 
 @pytest.mark.parametrize("count", [0, 1, 5, 30])
-def test_what_was_written_is_read(count: int) -> None:
+def test_checkpoint_round_trips(count: int) -> None:
     disk = MemoryDisk()
     written = write(disk, ENTRIES[:count])
     seen: list[Any] = []
@@ -44,7 +44,7 @@ def test_what_was_written_is_read(count: int) -> None:
     assert write(MemoryDisk(), ENTRIES[:count]).digest == written.digest
 
 
-def test_no_changed_byte_and_no_missing_end_passes() -> None:
+def test_every_corrupt_byte_and_truncation_is_detected() -> None:
     disk = MemoryDisk()
     path = write(disk).path
     data = bytes(disk.file(path).data)
@@ -58,7 +58,7 @@ def test_no_changed_byte_and_no_missing_end_passes() -> None:
         read_checkpoint(disk, path)
 
 
-def test_blocks_that_are_exchanged_or_left_out_are_noticed() -> None:
+def test_reordered_and_missing_blocks_are_detected() -> None:
     """Each block still has a valid checksum."""
     disk = MemoryDisk()
     path = write(disk).path
@@ -83,7 +83,7 @@ def test_a_later_format_is_refused() -> None:
 
 
 @pytest.mark.parametrize("model", MODELS)
-def test_after_a_crash_it_is_whole_or_not_there(model: str) -> None:
+def test_checkpoint_is_complete_or_absent_after_a_crash(model: str) -> None:
     calls, found = 0, set()
     is_done = False
     while not is_done:
@@ -92,7 +92,7 @@ def test_after_a_crash_it_is_whole_or_not_there(model: str) -> None:
         disk.fsync_dir(DIRECTORY.parent)
         disk.calls.clear()
         disk.stop_at = calls
-        with suppress(PowerCut):
+        with suppress(PowerFailure):
             write(disk)
             is_done = True
         after = disk.after_crash(model, calls)

@@ -26,7 +26,9 @@ IDENTITY = Identity("c1", "B", ("A", "B", "C"), may_vote=True)
         (encode_mark(RecordEnd()), decode_mark, RecordEnd()),
     ],
 )
-def test_every_change_is_noticed(encoded: bytes, decoder: Callable[[bytes], Any], value: Any) -> None:
+def test_every_bit_flip_and_truncation_of_metadata_is_detected(
+    encoded: bytes, decoder: Callable[[bytes], Any], value: Any
+) -> None:
     assert decoder(encoded) == value
     metadata_bytes = len(encoded.rstrip(b"\0"))
     for bit in range(8 * metadata_bytes):
@@ -40,12 +42,12 @@ def test_every_change_is_noticed(encoded: bytes, decoder: Callable[[bytes], Any]
 
 
 @pytest.mark.parametrize("mark", [RecordEnd(), RecordEnd(1, 1, 1), RecordEnd(2**63 - 1, 2**63 - 1, 2**32 - 1)])
-def test_a_mark_always_has_the_same_size_and_fits_a_sector(mark: RecordEnd) -> None:
+def test_durable_marker_has_a_fixed_size_within_one_sector(mark: RecordEnd) -> None:
     assert len(encode_mark(mark)) == MARK_BYTES <= 512
 
 
 @pytest.mark.parametrize("hard_state", [HardState(), HardState(7, None), HardState(2**62, "B")])
-def test_either_copy_of_a_ballot_is_enough(hard_state: HardState) -> None:
+def test_hard_state_is_recovered_from_either_copy(hard_state: HardState) -> None:
     encoded = encode_hard_state(hard_state)
     assert decode_hard_state(encoded) == (hard_state, True)
     for offset in (*range(len(encoded) - COPY_OFFSET), *range(COPY_OFFSET, len(encoded))):
@@ -58,13 +60,13 @@ def test_either_copy_of_a_ballot_is_enough(hard_state: HardState) -> None:
         decode_hard_state(bytes(changed))
 
 
-def test_two_good_copies_that_differ_are_not_believed() -> None:
+def test_conflicting_hard_state_copies_are_rejected() -> None:
     first, second = encode_hard_state(HardState(1, "A")), encode_hard_state(HardState(1, "B"))
     with pytest.raises(BadRecord, match="differ"):
         decode_hard_state(first[:COPY_OFFSET] + second[COPY_OFFSET:])
 
 
-def test_notes_of_another_kind_or_version() -> None:
+def test_metadata_of_another_kind_or_version_is_rejected() -> None:
     metadata = encode_metadata("kind", [1, "x", None])
     assert decode_metadata(metadata + b"junk", "kind", (int, str, object)) == [1, "x", None]
     for data, types in ((metadata, (int, int)), (metadata, (int, str, object, int)), (metadata, (bool,))):
@@ -79,17 +81,17 @@ def test_notes_of_another_kind_or_version() -> None:
 
 
 @pytest.mark.parametrize("fields", [[-1, None], [1, 2], [1, b"A"]])
-def test_a_ballot_out_of_range(fields: list[Any]) -> None:
+def test_hard_state_with_invalid_fields_is_rejected(fields: list[Any]) -> None:
     with pytest.raises(BadRecord):
         decode_hard_state(encode_metadata("kvnode ballot", fields))
 
 
-def test_cluster_id() -> None:
+def test_cluster_id_depends_on_the_member_set_and_the_name() -> None:
     assert cluster_id(["A", "B"]) == cluster_id(("B", "A")) != cluster_id(["A", "B"], "name")
     assert cluster_id(["AB"]) != cluster_id(["A", "B"])
 
 
-def test_the_same_node_with_or_without_a_vote_is_not_foreign() -> None:
+def test_identity_check_ignores_voter_status() -> None:
     refuse_foreign("data", IDENTITY, Identity("c1", "B", ("A", "B", "C"), may_vote=False))
     with pytest.raises(ForeignLogError, match="another cluster"):
         refuse_foreign("data", IDENTITY, Identity("c2", "B", ("A", "B", "C"), may_vote=False))

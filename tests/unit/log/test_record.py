@@ -25,7 +25,7 @@ from kvnode.log.record import (
     frame,
     split,
 )
-from tests.crash.log_maker import chain
+from tests.support.log.memory_logs import chain
 
 SIZES = st.sampled_from([0, 1, 20, 254, 255, 256, 300])  # A msgpack length prefix grows at 256 bytes.
 BINARY = st.builds(lambda byte, size: bytes([byte]) * size, st.integers(0, 255), SIZES)
@@ -53,7 +53,7 @@ def as_decoded(value: Any) -> Any:
     st.lists(ENTRY, min_size=1, max_size=5),
     OUTCOMES,
 )
-def test_a_record_comes_back(
+def test_record_round_trips(
     prev: int, first_seq: int, term: int, time_ms: int, entries: list[Any], outcomes: bytes | None
 ) -> None:
     made = encode(prev, first_seq, term, time_ms, first_seq - 1, entries, outcomes)
@@ -79,7 +79,7 @@ def test_a_record_of_any_number_of_entries_is_msgpack(count: int) -> None:
     assert encode(1, 2, 3, 4, 1, entries).raw[HEADER_BYTES:] == msgpack.packb([1, 2, 3, 4, 1, entries, None])
 
 
-def test_the_bytes_of_a_record() -> None:
+def test_record_has_the_documented_byte_layout() -> None:
     record = encode(7, 3, 2, 1000, 1, [("SET", b"k", b"v")])
     payload = msgpack.packb([7, 3, 2, 1000, 1, [["SET", b"k", b"v"]], None])
     checksum = google_crc32c.value(payload)
@@ -97,7 +97,7 @@ def test_any_msgpack_reader_streams_a_log() -> None:
     assert [msgpack.unpackb(payload)[1] for _, payload in values[1:]] == [1, 3, 5, 7, 9]
 
 
-def test_every_bit_changed_and_every_length_is_bad() -> None:
+def test_every_bit_flip_and_truncation_of_a_record_is_detected() -> None:
     raw = chain(1)[0].raw
     for bit in range(8 * len(raw)):
         changed = bytearray(raw)
@@ -113,7 +113,7 @@ def test_every_bit_changed_and_every_length_is_bad() -> None:
 
 
 @given(st.binary(max_size=200))
-def test_any_bytes_are_a_record_or_bad(data: bytes) -> None:
+def test_random_bytes_raise_bad_record(data: bytes) -> None:
     with pytest.raises(BadRecord):
         decode(data)
     with pytest.raises(BadRecord):
@@ -143,7 +143,7 @@ GOOD = [0, 5, 1, 1000, 4, [["NOOP"]], None]
         (4, 5), (4, -1), (4, 2**63), (5, []), (5, None), (5, {}), (5, b"xx"), (6, 0), (6, "x"),
     ],
 )  # fmt: skip
-def test_a_field_out_of_range(position: int, value: Any) -> None:
+def test_record_with_an_invalid_field_is_rejected(position: int, value: Any) -> None:
     fields = list(GOOD)
     assert decode(frame(msgpack.packb(fields))[0]).last_seq == 5
     fields[position] = value
@@ -152,7 +152,7 @@ def test_a_field_out_of_range(position: int, value: Any) -> None:
     assert not caught.value.may_be_torn
 
 
-def test_longer_arrays_are_accepted_shorter_ones_not() -> None:
+def test_extra_fields_are_accepted_and_missing_fields_are_rejected() -> None:
     assert decode(frame(msgpack.packb([*GOOD, {"new": 1}]))[0]).entries == (("NOOP",),)
     with pytest.raises(BadRecord, match="missing"):
         decode(frame(msgpack.packb(GOOD[:6]))[0])
@@ -162,26 +162,26 @@ def test_longer_arrays_are_accepted_shorter_ones_not() -> None:
         decode_header(frame(msgpack.packb(header[:6]))[0])
 
 
-def test_deep_nesting_is_bad() -> None:
+def test_deeply_nested_payload_is_rejected() -> None:
     with pytest.raises(BadRecord):
         decode(frame(b"\x91" * 100_000 + b"\xc0")[0])
 
 
 @pytest.mark.parametrize("length", [0, PAYLOAD_BYTES_MAX + 1, 2**32 - 1])
-def test_an_announced_length_is_not_believed(length: int) -> None:
+def test_invalid_record_length_is_rejected(length: int) -> None:
     with pytest.raises(BadRecord, match="invalid record length") as caught:
         decode(b"\x92\xce\0\0\0\0\xc6" + length.to_bytes(4, "big") + b"x")
     assert not caught.value.is_short
 
 
-def test_zeros_are_no_record() -> None:
+def test_zeros_are_not_a_valid_record() -> None:
     for count in (1, 11, 5000):
         with pytest.raises(BadRecord) as caught:
             decode(bytes(count))
         assert not caught.value.is_short
 
 
-def test_split() -> None:
+def test_split_returns_each_concatenated_record() -> None:
     records = chain(4, entries=3)
     data = b"".join(record.raw for record in records)
     for given_data in (data, memoryview(data)):
@@ -198,7 +198,7 @@ def test_split() -> None:
         (lambda first: encode(first.checksum, 3, 4, 0, 0, [["NOOP"]]), "lower than"),
     ],
 )
-def test_split_wants_a_continuous_run(other: Any, reason: str) -> None:
+def test_split_rejects_records_that_do_not_chain(other: Any, reason: str) -> None:
     first: Record = chain(1, term=5)[0]
     with pytest.raises(BadRecord, match=reason) as caught:
         split(first.raw + other(first).raw)
@@ -206,7 +206,7 @@ def test_split_wants_a_continuous_run(other: Any, reason: str) -> None:
     assert not caught.value.may_be_torn
 
 
-def test_what_can_not_be_a_record_is_not_made() -> None:
+def test_encode_rejects_an_empty_or_self_committing_record() -> None:
     with pytest.raises(InvariantError):
         encode(0, 1, 1, 0, 0, [])
     with pytest.raises(InvariantError):

@@ -21,9 +21,9 @@ from kvnode.log.record import Record, SegmentHeader, decode_header, encode, enco
 from kvnode.log.recovery import Recovered, open_log
 from kvnode.log.segment import segment_name
 from kvnode.log.wal import LogOptions
-from tests.crash.damage_maker import hard_state_of, heal, identity_of, mark_of
-from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, make_log, open_memory, raws, segment_paths
-from tests.crash.memory_disk import MemoryDisk
+from tests.support.log.memory_disk import MemoryDisk
+from tests.support.log.memory_logs import DIRECTORY, MEMBERS, chain, make_log, open_memory, raws, segment_paths
+from tests.support.log.repairable_log import hard_state_of, identity_of, mark_of, repair_gaps
 
 MARK = DIRECTORY / "mark"
 HARD_STATE = DIRECTORY / "ballot"
@@ -54,7 +54,7 @@ def stopped(tmp_path: Path) -> Path:
     return directory
 
 
-def test_a_new_directory(tmp_path: Path) -> None:
+def test_new_directory_is_empty_private_and_non_voting(tmp_path: Path) -> None:
     directory = tmp_path / "deep" / "data" / "A"
     recovered = open_real(directory)
     assert recovered.is_new
@@ -74,7 +74,7 @@ def test_a_new_directory(tmp_path: Path) -> None:
         assert stat.S_IMODE(path.stat().st_mode) == (0o700 if path.is_dir() else 0o600), path
 
 
-def test_what_was_read(stopped: Path) -> None:
+def test_recovery_reports_records_positions_and_progress(stopped: Path) -> None:
     seen: list[Any] = []
     progress: list[tuple[int, int]] = []
     recovered = open_real(stopped, on_record=seen.append, progress=lambda *at: progress.append(at))
@@ -95,7 +95,7 @@ def test_what_was_read(stopped: Path) -> None:
     recovered.log.close()
 
 
-def test_the_commit_seq_is_the_highest_that_a_record_speaks_of() -> None:
+def test_recovered_commit_seq_is_the_highest_in_any_record() -> None:
     first = encode(0, 1, 1, 50, 0, [["NOOP"]] * 9)
     second = encode(first.checksum, 10, 1, 40, 7, [["NOOP"]])
     third = encode(second.checksum, 11, 2, 45, 5, [["NOOP"]])
@@ -123,7 +123,7 @@ def test_a_foreign_directory_is_not_touched(
     assert tree(stopped) == before
 
 
-def test_a_second_process_touches_nothing(stopped: Path) -> None:
+def test_second_process_is_locked_out_without_changing_files(stopped: Path) -> None:
     first = open_real(stopped)
     before = tree(stopped)
     with pytest.raises(LockedError, match=f"process id {os.getpid()}"):
@@ -142,7 +142,7 @@ def test_a_refused_start_frees_the_lock(stopped: Path) -> None:
     open_real(stopped).log.close()
 
 
-def test_a_directory_of_other_things_is_not_touched(tmp_path: Path) -> None:
+def test_directory_with_unrelated_files_is_refused_unchanged(tmp_path: Path) -> None:
     (tmp_path / "appendonly.aof").write_bytes(b"*1\r\n")
     before = tree(tmp_path)
     with pytest.raises(ForeignLogError, match=r"appendonly\.aof"):
@@ -150,7 +150,7 @@ def test_a_directory_of_other_things_is_not_touched(tmp_path: Path) -> None:
     assert tree(tmp_path) == before
 
 
-def test_a_file_in_place_of_the_directory(tmp_path: Path) -> None:
+def test_file_in_place_of_the_data_directory_is_refused(tmp_path: Path) -> None:
     (tmp_path / "A").write_bytes(b"")
     with pytest.raises(LogError, match="not a directory"):
         open_real(tmp_path / "A")
@@ -159,7 +159,7 @@ def test_a_file_in_place_of_the_directory(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["identity", "ballot", "mark", "lock", "discarded", "00000000000000000001.log"])
-def test_links_in_the_directory_are_refused(stopped: Path, name: str, tmp_path: Path) -> None:
+def test_symlinks_in_the_directory_are_refused(stopped: Path, name: str, tmp_path: Path) -> None:
     (stopped / name).rename(tmp_path / "elsewhere")
     (stopped / name).symlink_to(tmp_path / "elsewhere")
     with pytest.raises(LogError, match="symbolic link"):
@@ -168,7 +168,7 @@ def test_links_in_the_directory_are_refused(stopped: Path, name: str, tmp_path: 
 
 @pytest.mark.parametrize("name", ["identity", "ballot", "mark", "reserve", "00000000000000000001.log"])
 @pytest.mark.parametrize("kind", ["directory", "pipe"])
-def test_something_else_in_place_of_a_file_is_refused(stopped: Path, name: str, kind: str) -> None:
+def test_directory_or_pipe_in_place_of_a_file_is_refused(stopped: Path, name: str, kind: str) -> None:
     (stopped / name).unlink(missing_ok=True)
     if kind == "directory":
         (stopped / name).mkdir()
@@ -180,7 +180,7 @@ def test_something_else_in_place_of_a_file_is_refused(stopped: Path, name: str, 
     assert tree(stopped) == before
 
 
-def test_a_file_in_place_of_the_discarded_ones_is_refused(stopped: Path) -> None:
+def test_file_in_place_of_the_discarded_directory_is_refused(stopped: Path) -> None:
     (stopped / "discarded").rmdir()
     (stopped / "discarded").write_bytes(b"")
     with pytest.raises(LogError, match="discarded is not a directory"):
@@ -219,7 +219,7 @@ def check_demoted(disk: MemoryDisk, records: list[Record], words: str) -> Recove
 @pytest.mark.parametrize("may_vote", [True, False])
 @pytest.mark.parametrize("name", ["identity", "ballot", "mark"])
 @pytest.mark.parametrize("how", CORRUPTIONS)
-def test_a_bad_note_takes_the_right_to_vote(name: str, how: str, may_vote: bool) -> None:
+def test_corrupt_metadata_makes_the_node_a_non_voter(name: str, how: str, may_vote: bool) -> None:
     """Safety: The node no longer knows its votes and acknowledgments, or whether it still has those entries."""
     records = chain(5, term=3)
     disk = make_log(records)
@@ -235,7 +235,7 @@ def test_a_bad_note_takes_the_right_to_vote(name: str, how: str, may_vote: bool)
 
 
 @pytest.mark.parametrize("name", ["ballot", "mark", "00000000000000000001.log"])
-def test_an_empty_log_with_a_file_missing_is_not_a_new_one(name: str) -> None:
+def test_empty_log_with_a_missing_file_is_not_treated_as_new(name: str) -> None:
     """Safety: `identity` is created last, so a file that is missing beside it was lost."""
     disk = MemoryDisk()
     open_memory(disk).log.close()
@@ -244,7 +244,7 @@ def test_an_empty_log_with_a_file_missing_is_not_a_new_one(name: str) -> None:
 
 
 @pytest.mark.parametrize("kept", ["ballot", "mark", "discarded"])
-def test_without_identity_and_segments_nothing_says_whose_it_is(kept: str) -> None:
+def test_directory_without_identity_or_segments_is_refused(kept: str) -> None:
     disk = make_log(chain(9))
     for name in disk.listdir(DIRECTORY):
         if name not in (kept, "discarded"):
@@ -280,7 +280,7 @@ def test_without_identity_segments_of_two_nodes_are_refused() -> None:
         open_memory(disk)
 
 
-def test_a_late_segment_alone_is_a_hole() -> None:
+def test_missing_leading_segments_are_a_repairable_gap() -> None:
     """The missing metadata is handled after the segments have been fetched from peers."""
     records = chain(9)
     disk = make_log(records)
@@ -292,7 +292,7 @@ def test_a_late_segment_alone_is_a_hole() -> None:
         open_memory(disk)
     assert len(caught.value.holes) == 1
     assert disk.contents() == before
-    heal(disk, records)
+    repair_gaps(disk, records)
     check_demoted(disk, records, "ballot")
 
 
@@ -300,7 +300,7 @@ def test_a_late_segment_alone_is_a_hole() -> None:
     ("name", "note"),
     [("identity", "kvnode identity"), ("ballot", "kvnode ballot"), ("mark", "kvnode mark")],
 )
-def test_a_note_of_a_later_format_is_refused(name: str, note: str) -> None:
+def test_metadata_in_a_newer_format_is_refused(name: str, note: str) -> None:
     disk = make_log(chain(3))
     later = frame(msgpack.packb([note, 2, "something new"]))[0]
     disk.put(DIRECTORY / name, later.ljust(COPY_OFFSET, b"\0") + later)
@@ -310,7 +310,7 @@ def test_a_note_of_a_later_format_is_refused(name: str, note: str) -> None:
     assert disk.contents() == before
 
 
-def test_the_new_ballot_is_not_older_than_what_was_durable() -> None:
+def test_recreated_hard_state_has_at_least_the_durable_term() -> None:
     """The tail is lost, but the durable marker has its term."""
     early = chain(6, term=2)
     late = chain(1, term=7, after=early[-1])
@@ -323,7 +323,7 @@ def test_the_new_ballot_is_not_older_than_what_was_durable() -> None:
     assert recovered.hard_state == HardState(7, None)
 
 
-def test_why_a_node_was_set_aside_first_stays_until_it_may_vote_again() -> None:
+def test_first_reason_for_demotion_is_kept_until_the_node_is_a_voter_again() -> None:
     disk = make_log(chain(3))
     disk.remove(HARD_STATE)
     first = open_memory(disk)
@@ -338,7 +338,7 @@ def test_why_a_node_was_set_aside_first_stays_until_it_may_vote_again() -> None:
 
 
 @pytest.mark.parametrize("how", CORRUPTIONS)
-def test_a_cluster_of_one_mends_its_ballot_alone(how: str) -> None:
+def test_single_node_recreates_its_corrupt_hard_state(how: str) -> None:
     """The node cannot have voted for another member."""
     disk = MemoryDisk()
     records = chain(5, term=3)
@@ -357,7 +357,7 @@ def test_a_cluster_of_one_mends_its_ballot_alone(how: str) -> None:
 
 
 @pytest.mark.parametrize("what", ["identity", "mark", "hole", "tail", "segments"])
-def test_a_cluster_of_one_refuses_all_other_damage(what: str) -> None:
+def test_single_node_refuses_to_start_with_any_other_corruption(what: str) -> None:
     disk = MemoryDisk()
     log = open_single_node(disk).log
     log.save_hard_state(1, "A")
@@ -388,7 +388,7 @@ def open_single_node(disk: MemoryDisk) -> Recovered:
 
 
 @pytest.mark.parametrize("offset", [0, COPY_OFFSET])
-def test_one_bad_copy_of_the_ballot_is_mended(offset: int) -> None:
+def test_corrupt_hard_state_copy_is_repaired_from_the_other(offset: int) -> None:
     disk = make_log(chain(3))
     whole = bytes(disk.file(HARD_STATE).data)
     disk.put(HARD_STATE, whole[:offset] + b"\0\0\0" + whole[offset + 3 :])
@@ -397,7 +397,7 @@ def test_one_bad_copy_of_the_ballot_is_mended(offset: int) -> None:
     assert disk.file(HARD_STATE).synced == whole
 
 
-def test_the_mark_is_raised_to_what_was_verified() -> None:
+def test_recovery_advances_the_durable_marker_to_the_verified_end() -> None:
     records = chain(6)
     disk = make_log(records, synced=2)
     open_memory(disk)
@@ -405,7 +405,7 @@ def test_the_mark_is_raised_to_what_was_verified() -> None:
     assert decode_mark(disk.file(MARK).synced) == RecordEnd(last.last_seq, last.term, last.checksum)
 
 
-def test_left_over_temporary_files_are_removed_and_strange_ones_are_not() -> None:
+def test_recovery_removes_only_its_own_temporary_files() -> None:
     disk = make_log(chain(3))
     for name in ("ballot.tmp", "identity.tmp", "00000000000000000099.log.tmp", "notes.txt", "mine.tmp"):
         disk.put(DIRECTORY / name, b"x")
@@ -427,7 +427,7 @@ def test_a_segment_of_a_later_format_is_refused() -> None:
         open_memory(disk)
 
 
-def test_a_read_error_that_does_not_come_back_is_no_damage() -> None:
+def test_transient_read_error_aborts_recovery_without_changes() -> None:
     """The second read succeeds, but recovery cannot undo the effects of the first one."""
 
     class FlakyDisk(MemoryDisk):
@@ -460,7 +460,7 @@ def test_a_log_with_entries_of_a_later_version_is_refused_untouched(stopped: Pat
     assert open_real(stopped).last_seq == 30
 
 
-def test_an_error_of_the_consumer_is_passed_on_and_the_lock_freed(stopped: Path) -> None:
+def test_callback_error_propagates_and_releases_the_lock(stopped: Path) -> None:
     def fail(record: object) -> None:
         raise RuntimeError("consumer")
 
@@ -469,7 +469,7 @@ def test_an_error_of_the_consumer_is_passed_on_and_the_lock_freed(stopped: Path)
     open_real(stopped).log.close()
 
 
-def test_a_directory_that_another_node_made_meanwhile_is_refused() -> None:
+def test_directory_created_concurrently_by_another_node_is_refused() -> None:
     """Recovery checks the directory before locking it, so that a refusal changes nothing. It must then check again."""
 
     class Contended(MemoryDisk):
@@ -484,7 +484,7 @@ def test_a_directory_that_another_node_made_meanwhile_is_refused() -> None:
         open_memory(Contended())
 
 
-def test_a_torn_tail_is_cut_durably_after_its_copy_is_durable() -> None:
+def test_torn_tail_is_truncated_only_after_its_copy_is_durable() -> None:
     disk = make_log(chain(3))
     path = segment_paths(disk)[-1]
     disk.put(path, bytes(disk.file(path).data) + b"junk")
@@ -496,14 +496,14 @@ def test_a_torn_tail_is_cut_durably_after_its_copy_is_durable() -> None:
     assert disk.file(cut.copy).synced.endswith(b"junk")
 
 
-def test_a_full_disk_with_a_reserve_has_room_to_mend_what_it_left() -> None:
+def test_recovery_on_a_full_disk_uses_the_reserve() -> None:
     records = chain(9)
     disk = make_log(records, synced=8)
     path = segment_paths(disk)[-1]
     data = bytes(disk.file(path).data)
     disk.put(path, data[:-1])
     disk.put(DIRECTORY / "reserve", bytes(5000))
-    disk.room = disk.bytes_used
+    disk.capacity = disk.bytes_used
     recovered = open_memory(disk)
     assert recovered.last_seq == records[7].last_seq
     assert recovered.cut is not None
@@ -517,7 +517,7 @@ def test_a_full_disk_without_a_reserve_is_refused() -> None:
     disk.put(path, bytes(disk.file(path).data)[:-1])
     if "reserve" in disk.listdir(DIRECTORY):
         disk.remove(DIRECTORY / "reserve")
-    disk.room = disk.bytes_used
+    disk.capacity = disk.bytes_used
     before = disk.contents()
     with pytest.raises(LogError, match="No space left"):
         open_memory(disk)

@@ -20,9 +20,9 @@ from kvnode.log.mark import RecordEnd
 from kvnode.log.segment import Segment
 from kvnode.log.timed_files import SLOW_FSYNCS_MAX, Counters, TimedFiles
 from kvnode.log.wal import LogOptions, WriteAheadLog
-from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, end_of, segment_paths
-from tests.crash.memory_disk import MemoryDisk
 from tests.support.cluster.harness import eventually
+from tests.support.log.memory_disk import MemoryDisk
+from tests.support.log.memory_logs import DIRECTORY, MEMBERS, chain, end_of, segment_paths
 from tests.support.log.open_logs import empty_log
 
 
@@ -85,7 +85,7 @@ def test_each_fsync_is_counted_and_timed() -> None:
         assert log.counters.fsyncs == len([name for name, _ in disk.calls if "sync" in name])
 
 
-def test_slow_ones_are_kept_under_the_name_of_the_file() -> None:
+def test_slow_fsyncs_are_recorded_with_the_file_name() -> None:
     disk, log = slow_log(warn_ms=200)
     disk.took_s = 0.2
     log.append(chain(1))
@@ -111,7 +111,7 @@ def test_slow_ones_are_kept_under_the_name_of_the_file() -> None:
     assert second not in names
 
 
-def test_only_the_newest_slow_ones_are_kept() -> None:
+def test_only_the_newest_slow_fsyncs_are_kept() -> None:
     disk, log = slow_log()
     for count in range(SLOW_FSYNCS_MAX):
         disk.took_s = 1.0 + count
@@ -136,7 +136,7 @@ def file_bytes_max() -> Iterator[int]:
         resource.setrlimit(resource.RLIMIT_FSIZE, before)
 
 
-def test_a_write_that_the_kernel_takes_in_part_is_finished_or_fails(tmp_path: Path, file_bytes_max: int) -> None:
+def test_partial_write_either_completes_or_raises(tmp_path: Path, file_bytes_max: int) -> None:
     fd = REAL.create(tmp_path / "file")
     data = bytes(range(256)) * 100
     assert os.pwrite(fd, data, 0) == file_bytes_max, "this is what a short write looks like"
@@ -149,7 +149,7 @@ def test_a_write_that_the_kernel_takes_in_part_is_finished_or_fails(tmp_path: Pa
     REAL.close(fd)
 
 
-def test_short_writes_are_gone_on_with(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_short_writes_are_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     fd = REAL.create(tmp_path / "file")
     real = os.pwrite
     sizes: list[int] = []
@@ -165,7 +165,7 @@ def test_short_writes_are_gone_on_with(tmp_path: Path, monkeypatch: pytest.Monke
     REAL.close(fd)
 
 
-def test_a_limit_on_the_size_of_files_is_want_of_room(tmp_path: Path, file_bytes_max: int) -> None:
+def test_file_size_limit_raises_no_space_error(tmp_path: Path, file_bytes_max: int) -> None:
     files = TimedFiles(REAL, Counters(), warn_ms=1000)
     fd = files.create(tmp_path / "mark.tmp")
     with pytest.raises(NoSpaceError, match=r"Cannot write mark in .*: File too large\. Raise the file size limit"):
@@ -202,7 +202,7 @@ def test_a_file_can_be_dropped_from_the_cache(tmp_path: Path) -> None:
     REAL.close(fd)
 
 
-def test_what_is_synced_after_it_was_opened_to_be_read_has_its_name(tmp_path: Path) -> None:
+def test_slow_fsync_of_a_read_only_file_is_recorded_with_its_name(tmp_path: Path) -> None:
     (tmp_path / "one.checkpoint").write_bytes(b"x")
     counters = Counters()
     files = TimedFiles(REAL, counters, 1, clock=partial(next, iter([0.0, 1.0])))

@@ -15,14 +15,14 @@ from kvnode.log.mark import decode_mark
 from kvnode.log.record import Record, split
 from kvnode.log.recovery import open_log
 from kvnode.log.wal import LogOptions
-from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, open_memory, raws, segment_paths
-from tests.crash.memory_disk import MemoryDisk
+from tests.support.log.memory_disk import MemoryDisk
+from tests.support.log.memory_logs import DIRECTORY, MEMBERS, chain, open_memory, raws, segment_paths
 from tests.support.log.open_logs import empty_log, filled_log, read_all
 
 MARK = DIRECTORY / "mark"
 
 
-def test_an_append_is_one_write_and_one_sync_then_the_mark() -> None:
+def test_append_syncs_once_and_then_updates_the_durable_marker() -> None:
     disk, log = empty_log(segment_bytes=10_000)
     records = chain(10)
     log.append(records)
@@ -39,7 +39,7 @@ def test_an_append_is_one_write_and_one_sync_then_the_mark() -> None:
     assert disk.calls[4:] == [("pwrite", name), ("fdatasync", name), ("pwrite", "mark")]
 
 
-def test_small_records_are_written_where_zeros_have_been_written_before() -> None:
+def test_small_records_use_preallocated_space() -> None:
     disk, log = empty_log(segment_bytes=8000, preallocate_bytes=2000)
     (path,) = segment_paths(disk)
     records = chain(40)
@@ -61,7 +61,7 @@ def test_small_records_are_written_where_zeros_have_been_written_before() -> Non
 
 
 @pytest.mark.parametrize("ending", ["close", "cut", "segment"])
-def test_room_that_is_not_needed_any_more_is_given_back(ending: str) -> None:
+def test_unused_preallocated_space_is_released(ending: str) -> None:
     disk, log = empty_log(segment_bytes=8000, preallocate_bytes=2000)
     (path,) = segment_paths(disk)
     header = len(disk.file(path).data)
@@ -80,17 +80,17 @@ def test_room_that_is_not_needed_any_more_is_given_back(ending: str) -> None:
     assert disk.file(path).synced == bytes(disk.file(path).data)
 
 
-def test_without_room_for_zeros_records_are_written_all_the_same() -> None:
+def test_append_succeeds_without_space_for_preallocation() -> None:
     disk, log = empty_log(segment_bytes=8000, preallocate_bytes=2000)
     records = chain(20)
-    disk.room = disk.bytes_used + sum(record.size for record in records) + 100
+    disk.capacity = disk.bytes_used + sum(record.size for record in records) + 100
     for record in records:
         log.append([record])
     assert read_all(log) == raws(records)
     assert log.counters.appends == len(records)
 
 
-def test_a_full_segment_is_sealed_with_the_mark_before_the_next_one_appears() -> None:
+def test_durable_marker_is_synced_before_a_new_segment_is_created() -> None:
     disk, log = empty_log()
     records = chain(12)
     for record in records:
@@ -118,7 +118,7 @@ def test_a_batch_larger_than_a_segment_is_written_whole() -> None:
     assert len(read_all(log)) == 4
 
 
-def test_idle_syncs_the_mark_once() -> None:
+def test_idle_syncs_the_durable_marker_once() -> None:
     disk, log = empty_log()
     log.append(chain(1))
     disk.calls.clear()
@@ -129,7 +129,7 @@ def test_idle_syncs_the_mark_once() -> None:
 
 
 @pytest.mark.parametrize("bytes_max", [0, 1, 150, 200, 1 << 20])
-def test_read_gives_whole_records(bytes_max: int) -> None:
+def test_read_returns_complete_records(bytes_max: int) -> None:
     _, log, records = filled_log()
     assert read_all(log, 0, bytes_max) == raws(records)
     for count, record in enumerate(records):
@@ -139,14 +139,14 @@ def test_read_gives_whole_records(bytes_max: int) -> None:
         assert read_all(log, record.last_seq, bytes_max) == raws(records[count + 1 :])
 
 
-def test_read_after_what_is_no_end_of_a_record_gives_nothing() -> None:
+def test_read_returns_nothing_unless_a_record_follows_the_seq() -> None:
     _, log, records = filled_log()
     for seq in (1, 3, records[-1].last_seq, records[-1].last_seq + 1, 10**9):
         assert log.read(seq, 1000) == (b"", seq)
 
 
 @pytest.mark.parametrize("count", range(12))
-def test_cut_anywhere_then_append_then_reopen(count: int) -> None:
+def test_log_can_be_truncated_at_any_record_then_appended_and_reopened(count: int) -> None:
     disk, log, records = filled_log()
     end = records[count - 1].last_seq if count else 0
     cut = log.truncate(end)
@@ -171,7 +171,7 @@ COPY = "00000000000000000007.log"
 COPYING = (f"{COPY}.tmp", f"{COPY}.tmp {COPY}", "discarded")
 
 
-def test_the_mark_is_lowered_durably_before_anything_is_cut() -> None:
+def test_durable_marker_is_lowered_and_synced_before_truncation() -> None:
     disk, log, records = filled_log()
     log.truncate(records[2].last_seq)
     first_change = next(i for i, (_, what) in enumerate(disk.calls) if what not in COPYING)
@@ -185,13 +185,13 @@ def test_the_mark_is_lowered_durably_before_anything_is_cut() -> None:
     assert first_change == lowered, "the copy, which needs disk space, comes first"
 
 
-def test_a_cut_of_nothing_does_nothing() -> None:
+def test_truncating_at_the_end_does_nothing() -> None:
     disk, log, records = filled_log()
     assert log.truncate(records[-1].last_seq) is None
     assert disk.calls == []
 
 
-def test_the_same_cut_twice_keeps_both_copies() -> None:
+def test_repeated_truncation_keeps_both_discarded_copies() -> None:
     disk, log, records = filled_log(2)
     log.truncate(records[0].last_seq)
     log.append([records[1]])
@@ -200,14 +200,14 @@ def test_the_same_cut_twice_keeps_both_copies() -> None:
 
 
 @pytest.mark.parametrize("seq", [1, 7, 25, 1000])
-def test_a_cut_within_a_record_or_past_the_end_is_a_bug(seq: int) -> None:
+def test_truncating_inside_a_record_or_past_the_end_raises(seq: int) -> None:
     disk, log, _ = filled_log()
     with pytest.raises(InvariantError):
         log.truncate(seq)
     assert disk.calls == []
 
 
-def test_what_does_not_continue_the_log_is_not_written() -> None:
+def test_append_rejects_records_that_do_not_chain() -> None:
     disk, log, records = filled_log(3)
     for wrong in (records[2], chain(5)[4], chain(4, value=b"w")[3]):
         with pytest.raises(InvariantError, match="append"):
@@ -217,7 +217,7 @@ def test_what_does_not_continue_the_log_is_not_written() -> None:
     assert disk.calls == []
 
 
-def test_a_term_must_be_in_the_ballot_before_its_records_are_in_the_log() -> None:
+def test_append_requires_the_term_to_be_saved_first() -> None:
     disk, log, records = filled_log(1)
     later = chain(1, term=2, after=records[0])
     with pytest.raises(InvariantError, match="higher than the saved term"):
@@ -227,7 +227,7 @@ def test_a_term_must_be_in_the_ballot_before_its_records_are_in_the_log() -> Non
     log.append(later)
 
 
-def test_a_record_above_the_cap_is_not_written() -> None:
+def test_append_rejects_an_oversized_record() -> None:
     disk = MemoryDisk()
     open_memory(disk).log.close()
     log = open_log(
@@ -243,7 +243,7 @@ def test_a_record_above_the_cap_is_not_written() -> None:
         log.append(chain(1, value=bytes(100)))
 
 
-def test_a_ballot_is_synced_renamed_and_its_directory_synced() -> None:
+def test_hard_state_is_replaced_atomically_and_durably() -> None:
     disk, log = empty_log()
     log.save_hard_state(2, "C")
     assert disk.calls == [
@@ -258,7 +258,7 @@ def test_a_ballot_is_synced_renamed_and_its_directory_synced() -> None:
 
 
 @pytest.mark.parametrize(("term", "vote"), [(4, None), (5, "B"), (5, None)])
-def test_a_ballot_never_goes_back(term: int, vote: str | None) -> None:
+def test_hard_state_rejects_a_lower_term_or_a_changed_vote(term: int, vote: str | None) -> None:
     _, log = empty_log()
     log.save_hard_state(5, None)
     log.save_hard_state(5, "A")
@@ -268,7 +268,7 @@ def test_a_ballot_never_goes_back(term: int, vote: str | None) -> None:
     assert log.hard_state.vote == "A"
 
 
-def test_the_right_to_vote_is_stored() -> None:
+def test_voter_status_is_persisted() -> None:
     disk, log = empty_log()
     log.save_identity(replace(log.identity, may_vote=True))
     with pytest.raises(ForeignLogError):
@@ -278,7 +278,7 @@ def test_the_right_to_vote_is_stored() -> None:
 
 
 @pytest.mark.parametrize(("call", "number"), [(0, 5), (1, 5), (1, 28), (2, 5)])
-def test_after_a_failed_write_or_sync_nothing_is_tried_again(call: int, number: int) -> None:
+def test_failed_write_or_sync_is_never_retried(call: int, number: int) -> None:
     disk, log, records = filled_log(2)
     disk.fail_at = {call: OSError(number, "Broken")}
     more = chain(3, after=records[1])
@@ -297,7 +297,7 @@ def test_after_a_failed_write_or_sync_nothing_is_tried_again(call: int, number: 
 
 
 @pytest.mark.parametrize("call", [0, 1, 2])
-def test_a_failed_sync_or_cut_while_closing_is_told_and_nothing_is_lost(call: int) -> None:
+def test_disk_error_during_close_is_raised_and_loses_no_records(call: int) -> None:
     """The failing call syncs the durable marker, or truncates or syncs the preallocated space."""
     disk, log = empty_log(segment_bytes=100_000)
     records = chain(2)
@@ -323,7 +323,7 @@ def test_a_failed_append_is_not_readable() -> None:
     assert log.last_seq == records[1].last_seq
 
 
-def test_closed_is_closed() -> None:
+def test_close_is_idempotent_and_prevents_appends() -> None:
     disk, log, records = filled_log(2)
     log.close()
     log.close()
@@ -333,7 +333,7 @@ def test_closed_is_closed() -> None:
 
 
 @pytest.mark.system
-def test_reading_while_the_log_grows_and_is_cut(tmp_path: Path) -> None:
+def test_concurrent_reads_return_valid_records_during_appends_and_truncations(tmp_path: Path) -> None:
     members = ("A",)
     log = open_log(
         tmp_path / "A",
@@ -397,7 +397,7 @@ class SlowDisk(MemoryDisk):
 
 
 @pytest.mark.system
-def test_a_read_that_a_cut_overtakes_is_done_again() -> None:
+def test_read_is_retried_after_a_concurrent_truncation() -> None:
     disk = SlowDisk()
     log = open_memory(disk, segment_bytes=10_000).log
     log.save_hard_state(1, None)

@@ -14,8 +14,8 @@ from kvnode.log.mark import decode_mark
 from kvnode.log.record import Record
 from kvnode.log.recovery import open_log
 from kvnode.log.wal import LogOptions, WriteAheadLog
-from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, end_of, open_memory, raws, segment_paths
-from tests.crash.memory_disk import MemoryDisk
+from tests.support.log.memory_disk import MemoryDisk
+from tests.support.log.memory_logs import DIRECTORY, MEMBERS, chain, end_of, open_memory, raws, segment_paths
 from tests.support.log.open_logs import empty_log, filled_log, read_all
 
 ALLOCATING_CALLS = ("create", "pwrite", "rename", "mkdir")
@@ -68,7 +68,7 @@ def snapshot(disk: MemoryDisk) -> dict[str, bytes]:
 
 @pytest.mark.parametrize("part", [0.0, 0.5, 0.99])
 @pytest.mark.parametrize(("op", "n"), BEFORE_DURABLE)
-def test_without_room_nothing_has_changed_and_the_same_call_can_be_made_again(op: str, n: int, part: float) -> None:
+def test_operation_on_a_full_disk_rolls_back_and_can_be_retried(op: str, n: int, part: float) -> None:
     disk, log, records = filled_log(RECORDS)
     before, seq = snapshot(disk), log.last_seq
     begun = {f"/data/{path.name}" for path in segment_paths(disk)}
@@ -96,7 +96,7 @@ def test_without_room_nothing_has_changed_and_the_same_call_can_be_made_again(op
 
 
 @pytest.mark.parametrize(("op", "n"), BEFORE_DURABLE)
-def test_without_room_another_call_can_be_made_instead(op: str, n: int) -> None:
+def test_other_operations_work_after_an_out_of_space_error(op: str, n: int) -> None:
     disk, log, records = filled_log(RECORDS)
     disk.fail_at, disk.part_written = {n: OSError(errno.ENOSPC, "No space")}, 0.5
     with pytest.raises(NoSpaceError):
@@ -115,7 +115,7 @@ def test_without_room_another_call_can_be_made_instead(op: str, n: int) -> None:
 @pytest.mark.parametrize(
     ("op", "n"), [place for place in fault_points(ALLOCATING_CALLS) if place not in BEFORE_DURABLE]
 )
-def test_an_append_needs_no_room_for_the_mark(op: str, n: int) -> None:
+def test_append_succeeds_without_space_for_the_durable_marker(op: str, n: int) -> None:
     """The records are already durable. The marker is written later, at the latest before the next segment."""
     disk, log, records = filled_log(RECORDS)
     disk.fail_at = dict.fromkeys((n, n + 1), OSError(errno.ENOSPC, "No space"))
@@ -130,7 +130,7 @@ def test_an_append_needs_no_room_for_the_mark(op: str, n: int) -> None:
     assert decode_mark(disk.file(DIRECTORY / "mark").synced).seq == log.last_seq
 
 
-def test_a_mark_that_had_no_room_is_written_before_the_next_segment_begins() -> None:
+def test_deferred_durable_marker_is_written_before_the_next_segment() -> None:
     disk, log = empty_log()
     disk.fail_at = {2: OSError(errno.ENOSPC, "No space")}
     records = chain(2, value=bytes(200))
@@ -143,7 +143,7 @@ def test_a_mark_that_had_no_room_is_written_before_the_next_segment_begins() -> 
 
 @pytest.mark.parametrize(("op", "n"), fault_points(SYNCS))
 @pytest.mark.parametrize("number", [*NO_SPACE_ERRORS, errno.EIO])
-def test_whatever_an_fsync_says_is_final(op: str, n: int, number: int) -> None:
+def test_every_fsync_error_is_fatal(op: str, n: int, number: int) -> None:
     disk, log, records = filled_log(RECORDS)
     disk.fail_at = {n: OSError(number, "Broken")}
     with pytest.raises(DiskError, match=r"Could not .*: Broken\. .*the node must exit") as first:
@@ -164,7 +164,7 @@ def test_whatever_an_fsync_says_is_final(op: str, n: int, number: int) -> None:
 
 
 @pytest.mark.parametrize(("op", "n"), fault_points((*ALLOCATING_CALLS, "truncate", "unlink")))
-def test_every_other_error_is_final(op: str, n: int) -> None:
+def test_every_io_error_is_fatal(op: str, n: int) -> None:
     disk, log, records = filled_log(RECORDS)
     disk.fail_at = {n: OSError(errno.EIO, "Broken")}
     for _ in range(2):
@@ -175,7 +175,7 @@ def test_every_other_error_is_final(op: str, n: int) -> None:
 
 @pytest.mark.parametrize("undo", [1, 2])
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EIO])
-def test_a_half_record_that_can_not_be_taken_back_is_final(undo: int, number: int) -> None:
+def test_failed_rollback_of_a_partial_append_is_fatal(undo: int, number: int) -> None:
     disk, log, records = filled_log(2)
     disk.fail_at = {0: OSError(errno.ENOSPC, "No space"), undo: OSError(number, "Broken")}
     disk.part_written = 0.5
@@ -187,7 +187,7 @@ def test_a_half_record_that_can_not_be_taken_back_is_final(undo: int, number: in
     assert disk.calls[2:] == [("fsync", segment_paths(disk)[0].name)][: undo - 1]
 
 
-def test_a_cut_that_can_neither_be_finished_nor_taken_back_is_final() -> None:
+def test_failed_rollback_of_a_truncation_is_fatal() -> None:
     disk, log, records = filled_log(RECORDS)
     renames = [
         n
@@ -205,7 +205,7 @@ def test_a_cut_that_can_neither_be_finished_nor_taken_back_is_final() -> None:
     assert 2 <= len(seen) < len(records)
 
 
-def test_a_cut_makes_its_directory_again() -> None:
+def test_truncation_recreates_the_discarded_directory() -> None:
     disk, log, records = filled_log(RECORDS)
     for names in (disk.cached, disk.synced):  # An operator may remove the directory at any time.
         del names[str(DIRECTORY / "discarded")], names[str(DIRECTORY)]["discarded"]
@@ -229,12 +229,12 @@ def open_with_reserve(disk: MemoryDisk, reserve_bytes: int, seen: list[Record] |
     ).log
 
 
-def test_a_full_disk_with_a_reserve() -> None:
+def test_releasing_the_reserve_allows_small_writes_on_a_full_disk() -> None:
     disk = MemoryDisk()
     log = open_with_reserve(disk, 10_000)
     log.save_hard_state(1, "A")
     assert log.refill_reserve()
-    disk.room = disk.bytes_used + 30_000
+    disk.capacity = disk.bytes_used + 30_000
     records: list[Record] = []
     for record in chain(1000, value=bytes(100)):
         try:
@@ -254,7 +254,7 @@ def test_a_full_disk_with_a_reserve() -> None:
     records += small
     assert not log.refill_reserve()
     assert not [name for name in disk.listdir(DIRECTORY) if name.startswith("reserve") or name.endswith(".tmp")]
-    disk.room += 20_000
+    disk.capacity += 20_000
     assert log.refill_reserve()
     log.append(more := chain(20, term=2, after=records[-1]))
     records += more
@@ -265,7 +265,7 @@ def test_a_full_disk_with_a_reserve() -> None:
     assert (again.hard_state.term, again.hard_state.vote) == (2, "B")
 
 
-def test_the_reserve_is_written_and_can_not_be_compressed() -> None:
+def test_reserve_is_incompressible_and_written_once() -> None:
     import zlib
 
     disk = MemoryDisk()
@@ -280,7 +280,7 @@ def test_the_reserve_is_written_and_can_not_be_compressed() -> None:
 
 
 @pytest.mark.parametrize("size", [0, 99, 101])
-def test_a_reserve_of_another_size_is_made_anew(size: int) -> None:
+def test_reserve_of_the_wrong_size_is_recreated(size: int) -> None:
     disk = MemoryDisk()
     open_with_reserve(disk, 100).close()
     disk.put(DIRECTORY / "reserve", bytes(size))
@@ -294,7 +294,7 @@ def test_a_reserve_of_another_size_is_made_anew(size: int) -> None:
     assert {name for name, _ in disk.calls[calls:]} <= {"fsync", "fsync_dir", "drop_cache"}
 
 
-def test_a_log_may_do_without_reserve() -> None:
+def test_reserve_can_be_disabled() -> None:
     disk = MemoryDisk()
     log = open_with_reserve(disk, 0)
     assert log.refill_reserve()
@@ -314,20 +314,20 @@ def test_the_removal_of_the_reserve_is_durable() -> None:
         log.refill_reserve()
 
 
-def test_nothing_is_left_of_an_append_that_began_a_segment() -> None:
+def test_failed_append_to_a_new_segment_leaves_only_its_header() -> None:
     """The retried append uses that segment."""
     disk, log = empty_log()
     records = chain(5)
     for record in records[:4]:
         log.append([record])
-    disk.room = disk.bytes_used + 200
+    disk.capacity = disk.bytes_used + 200
     with pytest.raises(NoSpaceError):
         log.append(more := chain(1, after=records[3], value=bytes(300)))
     assert [disk.file(path).data[-1:] for path in segment_paths(disk)][-1]
     assert len(segment_paths(disk)) == 2
     crashed = open_memory(disk.after_crash("kept"))
     assert (crashed.last_seq, crashed.cut) == (records[3].last_seq, None)
-    disk.room = None
+    disk.capacity = None
     log.append(more)
     assert len(segment_paths(disk)) == 2
     assert read_all(log) == raws(records[:4] + more)

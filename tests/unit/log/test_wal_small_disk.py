@@ -14,7 +14,7 @@ from kvnode.log.identity import cluster_id
 from kvnode.log.record import Record, encode
 from kvnode.log.recovery import Recovered, open_log
 from kvnode.log.wal import LogOptions, WriteAheadLog
-from tests.crash.log_maker import MEMBERS, raws
+from tests.support.log.memory_logs import MEMBERS, raws
 
 pytestmark = pytest.mark.system
 
@@ -92,7 +92,7 @@ class DiskFiller:
 
 
 @pytest.mark.parametrize("value_bytes", [100, 5_000, 70_000])
-def test_a_disk_that_fills_up(small_disk: Path, value_bytes: int) -> None:
+def test_acknowledged_records_survive_a_full_file_system(small_disk: Path, value_bytes: int) -> None:
     log = open_on(small_disk).log
     log.save_hard_state(1, "A")
     assert log.refill_reserve()
@@ -128,7 +128,7 @@ def test_a_disk_that_fills_up(small_disk: Path, value_bytes: int) -> None:
     again.log.close()
 
 
-def test_a_cut_without_room_for_its_copy(small_disk: Path) -> None:
+def test_truncation_without_space_for_its_copy_changes_nothing(small_disk: Path) -> None:
     log = open_on(small_disk).log
     log.save_hard_state(1, "A")
     record = encode(0, 1, 1, 1, 0, [["SET", b"key", os.urandom(1000)]])

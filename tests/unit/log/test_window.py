@@ -8,8 +8,8 @@ import pytest
 
 from kvnode.log.record import SEQ_MAX, BadRecord
 from kvnode.log.window import Window
-from tests.crash.log_maker import chain
-from tests.crash.memory_disk import MemoryDisk
+from tests.support.log.memory_disk import MemoryDisk
+from tests.support.log.memory_logs import chain
 
 RECORDS = chain(6)
 PATH = Path("/file")
@@ -33,7 +33,7 @@ def test_a_record_is_found_at_every_offset(chunk_bytes: int) -> None:
 
 
 @pytest.mark.parametrize("chunk_bytes", [1, 80, 4096])
-def test_only_records_of_the_seqs_that_can_stand_there_are_found(chunk_bytes: int) -> None:
+def test_find_returns_only_records_in_the_seq_range(chunk_bytes: int) -> None:
     window = window_of(b"".join(record.raw for record in RECORDS), chunk_bytes)
     offset = 0
     for record in RECORDS:

@@ -24,7 +24,7 @@ def feed(*chunks: bytes, frame_bytes_max: int = 1 << 20) -> tuple[list[bytes], s
     return bodies, frames.fault
 
 
-def test_frames_whole_and_cut_at_every_byte() -> None:
+def test_frames_parse_when_split_at_any_byte() -> None:
     data = b"".join([frame(message) for message in MESSAGES])
     assert [unpack(body) for body in feed(data)[0]] == MESSAGES
     assert [unpack(body) for body in feed(*[bytes([byte]) for byte in data])[0]] == MESSAGES
@@ -32,7 +32,7 @@ def test_frames_whole_and_cut_at_every_byte() -> None:
         assert feed(data[:cut], data[cut:]) == feed(data), f"cut at {cut}"
 
 
-def test_a_cut_frame_waits_for_the_rest() -> None:
+def test_partial_frame_waits_for_the_rest() -> None:
     data = frame([b"x" * 100])
     for cut in range(1, len(data)):
         frames = Frames(1000)
@@ -49,7 +49,7 @@ def test_a_cut_frame_waits_for_the_rest() -> None:
         (0xFFFFFFFF, "invalid frame length 4294967295 (must be 1 to 1048576 bytes)"),
     ],
 )
-def test_a_bad_length_ends_the_link(length: int, fault: str) -> None:
+def test_invalid_frame_length_is_a_protocol_error(length: int, fault: str) -> None:
     data = frame([1]) + length.to_bytes(4, "big") + b"x" * 100
     expected = ([frame([1])[4:]], fault)
     assert feed(data) == expected
@@ -58,7 +58,7 @@ def test_a_bad_length_ends_the_link(length: int, fault: str) -> None:
 
 
 @pytest.mark.parametrize("data", [b"*1\r\n$4\r\nPING\r\n", b"PING\r\n", b"GET / HTTP/1.1\r\n", b"\x16\x03\x01\x02\x00"])
-def test_another_protocol_is_a_bad_length(data: bytes) -> None:
+def test_other_protocols_are_rejected(data: bytes) -> None:
     bodies, fault = feed(data)
     assert bodies == []
     assert fault is not None
@@ -87,12 +87,12 @@ def peak_bytes(action: Any) -> int:
         tracemalloc.stop()
 
 
-def test_what_is_only_announced_takes_no_memory() -> None:
+def test_declared_frame_length_allocates_no_memory() -> None:
     frames = Frames(1 << 30)
     assert peak_bytes(lambda: frames.feed((1 << 30).to_bytes(4, "big") + b"x" * 100)) < 10_000
 
 
-def test_a_large_frame_is_not_joined_for_every_chunk() -> None:
+def test_large_frame_in_many_chunks_uses_bounded_memory() -> None:
     frames = Frames(1 << 30)
     chunk = b"x" * 65536
     frames.feed((1 << 24).to_bytes(4, "big"))
@@ -107,7 +107,7 @@ def test_a_large_frame_is_not_joined_for_every_chunk() -> None:
 
 
 @given(st.lists(st.binary(min_size=1, max_size=50), max_size=8), st.data())
-def test_frames_cut_anywhere(bodies: list[bytes], data: st.DataObject) -> None:
+def test_frames_parse_from_random_chunks(bodies: list[bytes], data: st.DataObject) -> None:
     wire = b"".join(len(body).to_bytes(4, "big") + body for body in bodies)
     cuts = sorted(data.draw(st.lists(st.integers(0, len(wire)), max_size=10)))
     chunks = [wire[start:end] for start, end in zip([0, *cuts], [*cuts, len(wire)], strict=True)]
@@ -148,12 +148,12 @@ BAD_BODIES = {
 
 
 @pytest.mark.parametrize("name", BAD_BODIES)
-def test_bad_bodies(name: str) -> None:
+def test_malformed_body_raises_frame_error(name: str) -> None:
     with pytest.raises(FrameError):
         unpack(BAD_BODIES[name])
 
 
-def test_types_are_kept_for_the_reader_to_check() -> None:
+def test_unpack_preserves_value_types() -> None:
     for value in (True, 1, 1.0, math.inf, 2**64 - 1, -(2**63), "text", b"bytes", None):
         (read,) = unpack(frame([value])[4:])
         assert (type(read), read) == (type(value), value)
@@ -189,12 +189,12 @@ def test_a_long_body_of_small_values_is_refused_before_it_is_unpacked(value: byt
     assert peak_bytes(receive) < 1 << 20
 
 
-def test_what_follows_a_message_is_not_gone_through() -> None:
+def test_trailing_data_is_rejected_without_being_parsed() -> None:
     with pytest.raises(FrameError, match="ExtraData"):
         unpack(b"\x90" + b"\xc1" * 10_000)
 
 
-def test_a_request_of_a_million_words_is_taken() -> None:
+def test_request_with_a_million_arguments_is_accepted() -> None:
     words = [b"MGET", *[b"k"] * (1 << 20)]
     assert unpack(frame([18, 1, [[1, 2, False, 0, 1, [words]]]])[4:])[2][0][5] == [words]
 

@@ -35,7 +35,7 @@ WORDS = {
 
 
 @pytest.mark.parametrize(("line", "words"), WORDS.items(), ids=repr)
-def test_words(line: bytes, words: list[bytes] | None) -> None:
+def test_line_is_split_into_the_expected_arguments(line: bytes, words: list[bytes] | None) -> None:
     assert split_words(line) == words
 
 
@@ -44,12 +44,12 @@ def quoted(word: bytes) -> bytes:
 
 
 @given(st.lists(st.binary(max_size=20)))
-def test_any_word_can_be_quoted(words: list[bytes]) -> None:
+def test_any_argument_can_be_quoted(words: list[bytes]) -> None:
     assert split_words(b" ".join(map(quoted, words))) == words
 
 
 @given(st.text(alphabet="\"'\\x4a \t", max_size=30))
-def test_any_line_has_words_or_unbalanced_quotes(line: str) -> None:
+def test_any_line_splits_or_has_unbalanced_quotes(line: str) -> None:
     words = split_words(line.encode())
     assert words is None or all(len(word) <= len(line) for word in words)
 

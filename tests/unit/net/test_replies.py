@@ -50,7 +50,7 @@ ENCODED: list[tuple[Reply, bytes, bytes]] = [
 
 
 @pytest.mark.parametrize(("reply", "resp2", "resp3"), ENCODED, ids=lambda value: repr(value)[:30])
-def test_encoding(reply: Reply, resp2: bytes, resp3: bytes) -> None:
+def test_replies_have_the_expected_resp2_and_resp3_encoding(reply: Reply, resp2: bytes, resp3: bytes) -> None:
     assert encode(reply, RESP2) == resp2
     assert encode(reply, RESP3) == resp3
 
@@ -60,7 +60,7 @@ def test_an_error_is_one_line_whatever_it_quotes() -> None:
     assert encode_error("ERR \udcff") == b"-ERR ?\r\n"
 
 
-def test_what_is_no_reply_is_a_bug() -> None:
+def test_unsupported_reply_type_raises() -> None:
     with pytest.raises(InvariantError, match="not a reply"):
         encode(1.5, RESP2)  # type: ignore[arg-type]
 
@@ -87,7 +87,7 @@ def as_client_sees(reply: Any, protocol: int) -> Any:
 
 
 @given(st.lists(replies, max_size=5), st.sampled_from([RESP2, RESP3]))
-def test_a_client_reads_what_was_encoded(sent: list[Any], protocol: int) -> None:
+def test_hiredis_decodes_every_encoded_reply(sent: list[Any], protocol: int) -> None:
     reader = hiredis.Reader()
     reader.feed(b"".join(encode(reply, protocol) for reply in sent))
     for reply in sent:

@@ -30,7 +30,7 @@ def drain(slices: Generator[None, None, bytes]) -> tuple[bytes, int]:
         *[PAIRS, Pairs(PAIRS.flat, is_map=True), NESTED, [Members(LONG)]],
     ],
 )
-def test_the_bytes_are_those_of_encode(reply: Reply, protocol: int) -> None:
+def test_incremental_encoding_matches_encode(reply: Reply, protocol: int) -> None:
     data, _ = drain(encode_in_slices(reply, protocol))
     assert data == encode(reply, protocol)
 

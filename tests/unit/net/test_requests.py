@@ -62,7 +62,7 @@ VALID = {
 
 
 @pytest.mark.parametrize("name", VALID)
-def test_valid_requests(name: str) -> None:
+def test_valid_requests_parse_when_split_at_any_byte(name: str) -> None:
     data, expected = VALID[name]
     assert parse(data) == (expected, None), "whole"
     assert parse(*single_bytes(data)) == (expected, None), "byte by byte"
@@ -81,7 +81,7 @@ def test_trailing_bytes_wait_for_the_rest(tail: bytes) -> None:
     assert requests.buffered_bytes == len(tail)
 
 
-def test_what_is_buffered_is_counted_and_given_back() -> None:
+def test_buffered_bytes_are_counted_and_released() -> None:
     requests = Requests()
     data = array(b"SET", b"key", b"v" * 1000)
     for position in range(len(data) - 1):
@@ -162,14 +162,14 @@ for kind in b"%~>_(=|#,!$+-:":
 
 
 @pytest.mark.parametrize(("data", "fault"), FAULTS.items(), ids=lambda value: repr(value[:24]))
-def test_faults(data: bytes, fault: str) -> None:
+def test_malformed_requests_set_the_expected_protocol_error(data: bytes, fault: str) -> None:
     assert parse(data) == ([], fault), "whole"
     assert parse(PING * 2 + data) == ([[b"PING"]] * 2, fault), "earlier commands are returned"
     assert parse(b"ECHO a\r\n" + data + PING) == ([[b"ECHO", b"a"]], fault), "later commands are dropped"
     assert parse(*ends_in_single_bytes(data[: LINE_BYTES_MAX + 100])) == ([], fault), "byte by byte"
 
 
-def test_after_a_fault_nothing_is_kept() -> None:
+def test_input_after_a_protocol_error_is_discarded() -> None:
     requests = Requests()
     requests.feed(b"*2\r\n$3\r\nGET\r\n$x\r\n")
     assert requests.fault == INVALID_BULK_LENGTH
@@ -179,7 +179,7 @@ def test_after_a_fault_nothing_is_kept() -> None:
     assert requests.fault == INVALID_BULK_LENGTH
 
 
-def test_a_web_page_gets_one_command_at_most() -> None:
+def test_http_request_yields_at_most_one_command() -> None:
     get = b"GET / HTTP/1.1\r\nHost: localhost:3000\r\n\r\n" + array(b"FLUSHALL")
     assert parse(get) == ([[b"GET", b"/", b"HTTP/1.1"]], "ERR Protocol error: this is not an HTTP server")
     post = b"POST /x HTTP/1.1\r\n\r\n" + array(b"FLUSHALL")
@@ -193,7 +193,7 @@ def test_the_longest_line_is_accepted() -> None:
 
 
 @pytest.mark.system
-def test_the_most_arguments_are_accepted() -> None:
+def test_maximum_argument_count_is_accepted() -> None:
     bulks = b"$0\r\n\r\n" * ARGUMENTS_MAX
     commands, fault = parse(b"*%d\r\n" % ARGUMENTS_MAX + bulks)
     assert fault is None
@@ -234,7 +234,7 @@ def test_a_request_over_the_limit_is_refused_and_the_next_is_served(name: str, c
     assert refused.text.startswith("ERR request is too large (the limit is 200 bytes); raise request_bytes_max")
 
 
-def test_a_refused_request_must_be_framed_all_the_same() -> None:
+def test_framing_of_an_oversized_request_is_still_validated() -> None:
     fault = "ERR Protocol error: expected CRLF after a bulk"
     assert parse(b"*1\r\n$300\r\n" + b"x" * 302, request_bytes_max=LIMIT) == ([], fault)
     data = b"*2\r\n$300\r\n" + b"x" * 300 + b"\r\n$x\r\n"
@@ -254,14 +254,14 @@ def peak_bytes(requests: Requests, *chunks: bytes) -> int:
         tracemalloc.stop()
 
 
-def test_what_is_only_announced_takes_no_memory() -> None:
+def test_declared_lengths_allocate_no_memory() -> None:
     for announced in (b"*1048576\r\n", b"*2\r\n$3\r\nSET\r\n$33000000\r\n", b"*1\r\n$536870912\r\n"):
         assert peak_bytes(Requests(), announced, b"$3\r\n") < 10_000, announced
     for announced in (b"*30000000\r\n", b"*1\r\n*30000000\r\n", b"*2\r\n$3\r\nGET\r\n%30000000\r\n"):
         assert peak_bytes(Requests(), PING + announced) < 10_000, announced
 
 
-def test_a_large_value_is_not_joined_for_every_chunk() -> None:
+def test_large_value_in_many_chunks_uses_bounded_memory() -> None:
     chunk = b"v" * 65536
     chunks = [b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$16777216\r\n", *[chunk] * 256, b"\r\n"]
     assert peak_bytes(Requests(), *chunks) < 40 << 20
@@ -295,7 +295,7 @@ def chunks_of(draw: st.DrawFn, data: bytes) -> list[bytes]:
 
 
 @given(commands=pipelines, data=st.data())
-def test_any_pipeline_cut_anywhere_gives_its_commands(commands: list[list[bytes]], data: st.DataObject) -> None:
+def test_any_pipeline_parses_from_any_chunks(commands: list[list[bytes]], data: st.DataObject) -> None:
     wire = b"".join(array(*command) for command in commands)
     expected = (commands, None)
     assert parse(wire) == expected, "the fast path"
@@ -313,7 +313,7 @@ fragments = st.one_of(st.binary(max_size=8), st.sampled_from(FRAGMENTS))
 
 @given(wire=st.lists(fragments, max_size=20).map(b"".join), data=st.data())
 @settings(max_examples=size(50, 300))
-def test_any_bytes_parse_or_set_the_fault_the_same_however_they_are_cut(wire: bytes, data: st.DataObject) -> None:
+def test_parse_result_does_not_depend_on_chunk_boundaries(wire: bytes, data: st.DataObject) -> None:
     commands, fault = parse(wire, request_bytes_max=150)
     assert parse(*single_bytes(wire), request_bytes_max=150) == (commands, fault)
     assert parse(*data.draw(chunks_of(wire)), request_bytes_max=150) == (commands, fault)
@@ -339,7 +339,7 @@ def test_a_complete_request_may_have_exactly_the_maximum_number_of_arguments() -
     assert (fits, type(refused)) == ([b""] * 20, Refused)
 
 
-def test_a_request_of_too_many_words_is_read_to_its_end_and_refused() -> None:
+def test_request_with_too_many_arguments_is_skipped_and_refused() -> None:
     requests = Requests(arguments_max=20)
     many = array(b"DEL", *[b"key"] * 20)
     for length in (1, 7, 100, 10_000):

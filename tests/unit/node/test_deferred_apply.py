@@ -12,7 +12,7 @@ def sets(count: int = MANY) -> list[str]:
     return [f"SET k{number} {number}" for number in range(count)]
 
 
-def test_little_is_applied_at_once() -> None:
+def test_small_batch_is_applied_immediately() -> None:
     cluster = led_by("A")
     client = cluster.client("A").send(*sets(MANY - 1))
     while not client.replies:
@@ -20,7 +20,7 @@ def test_little_is_applied_at_once() -> None:
     assert cluster.local("A", "k3") == b"3"
 
 
-def test_the_disk_of_a_follower_has_the_records_first() -> None:
+def test_follower_briefly_defers_applying_while_it_writes_records() -> None:
     cluster = led_by("A")
     cluster.client("A").send(*sets())
     cluster.settle()
@@ -62,7 +62,7 @@ def test_a_read_at_a_follower_does_not_wait_for_its_disk() -> None:
     assert reader.take() == [b"3"]
 
 
-def test_a_large_batch_waits_for_nobody_and_follows_one_that_is_under_way() -> None:
+def test_large_batch_is_proposed_while_one_record_is_in_flight() -> None:
     cluster = led_by("A")
     cluster.hold("A>B A>C")
     node = cluster["A"]

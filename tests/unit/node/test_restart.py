@@ -6,7 +6,7 @@ from kvnode.raft import messages as m
 from tests.support.small_cluster import led_by
 
 
-def test_it_knows_in_which_term_it_has_voted_and_for_whom() -> None:
+def test_restart_restores_the_term_and_vote() -> None:
     cluster = led_by("A")
     cluster.crash("B")
     cluster.start("B")
@@ -16,7 +16,7 @@ def test_it_knows_in_which_term_it_has_voted_and_for_whom() -> None:
     assert cluster.messages("B>C", m.VoteReply) == [m.VoteReply(1, granted=False)]
 
 
-def test_it_applies_what_its_records_say_is_committed_and_nothing_more() -> None:
+def test_restart_applies_only_entries_known_to_be_committed() -> None:
     """The last record may exist only on this node. A local read must not see a write that may never commit."""
     cluster = led_by("A")
     cluster.client("A").ask("SET k 1")

@@ -11,7 +11,7 @@ from kvnode.invariant import InvariantError
 from kvnode.raft import LogIndex, Options, Raft, Role, SaveHardState
 from kvnode.raft import messages as m
 from kvnode.raft.state import TERMS_AHEAD_MAX, Divergence
-from tests.raft.spelling import Record
+from tests.raft.notation import Record
 
 MEMBERS = ("A", "B", "C")
 
@@ -99,7 +99,7 @@ def test_each_election_has_its_own_timeout_within_the_bounds() -> None:
     assert len(set(waits)) > 150
 
 
-def test_a_sign_of_life_draws_a_new_timeout_too() -> None:
+def test_heartbeat_draws_a_new_election_timeout() -> None:
     raft = make(term=1)
     deadlines = set()
     for now_ms in range(50):
@@ -108,7 +108,7 @@ def test_a_sign_of_life_draws_a_new_timeout_too() -> None:
     assert len(deadlines) > 40
 
 
-def test_tickets_of_two_lives_are_apart() -> None:
+def test_read_tickets_do_not_overlap_across_restarts() -> None:
     """A reply to a request from before a restart must not confirm a new read."""
     tickets = set()
     for seed in range(20):
@@ -125,7 +125,7 @@ def test_tickets_of_two_lives_are_apart() -> None:
 
 @pytest.mark.parametrize("role", list(Role))
 @pytest.mark.parametrize("members", [MEMBERS, ("A",)], ids=["three", "one"])
-def test_a_deadline_that_was_served_is_not_due_any_more(members: tuple[str, ...], role: Role) -> None:
+def test_tick_always_advances_the_deadline(members: tuple[str, ...], role: Role) -> None:
     """Otherwise the node would busy-loop."""
     raft = make(members)
     if role is Role.LEADER:
@@ -141,7 +141,7 @@ def test_a_deadline_that_was_served_is_not_due_any_more(members: tuple[str, ...]
         assert raft.deadline_ms() > now_ms
 
 
-def test_an_idle_leader_is_quiet_but_for_heartbeats() -> None:
+def test_idle_leader_sends_only_heartbeats() -> None:
     raft = elect(make())
     for peer in raft.peers:
         raft.step(peer, m.AppendReply(raft.term, 1, True), raft.now_ms)
@@ -160,7 +160,7 @@ def test_an_idle_leader_is_quiet_but_for_heartbeats() -> None:
     assert turns <= 24
 
 
-def test_a_silent_member_is_asked_ever_more_rarely() -> None:
+def test_probes_of_an_unresponsive_follower_back_off() -> None:
     """The leader must keep probing, but not at the heartbeat rate."""
     raft = elect(make(("A", "B", "C")))
     raft.step("B", m.AppendReply(raft.term, 1, True), raft.now_ms)
@@ -183,7 +183,7 @@ def test_a_silent_member_is_asked_ever_more_rarely() -> None:
 # Costs
 
 
-def test_members_that_are_sent_the_same_are_sent_equal_messages() -> None:
+def test_followers_at_the_same_position_get_equal_appends() -> None:
     """This lets the node encode the message only once."""
     raft = elect(make(("A", "B", "C", "D", "E")))
     raft.propose(next_record(raft))
@@ -192,7 +192,7 @@ def test_members_that_are_sent_the_same_are_sent_equal_messages() -> None:
     assert all(append == appends[0] for append in appends)
 
 
-def test_a_large_append_does_not_delay_a_round() -> None:
+def test_large_append_does_not_delay_read_confirmation() -> None:
     """A small append carries the confirmation itself. A large one gets a separate heartbeat."""
     raft = elect(make())
     raft.step("B", m.AppendReply(raft.term, 1, True), raft.now_ms)
@@ -219,7 +219,7 @@ def test_a_large_append_does_not_delay_a_round() -> None:
         ({"terms": (1, 2), "commit_seq": 3}, "beyond the last seq"),
     ],
 )
-def test_a_past_that_can_not_be_is_refused(arguments: dict[str, object], message: str) -> None:
+def test_inconsistent_initial_state_is_rejected(arguments: dict[str, object], message: str) -> None:
     with pytest.raises(InvariantError, match=message):
         make(**arguments)  # type: ignore[arg-type]
 
@@ -233,7 +233,7 @@ def test_only_a_leader_proposes_and_in_its_own_term() -> None:
         raft.propose(Record(2, 2, raft.term - 1, raft.index.last_checksum))
 
 
-def test_nothing_committed_is_ever_cut() -> None:
+def test_truncating_committed_entries_raises() -> None:
     """Stopping the node is safer than losing committed entries."""
     raft = make(terms=(1, 1, 1), commit_seq=2)
     with pytest.raises(InvariantError, match="2 is committed"):
@@ -248,7 +248,7 @@ def test_a_second_vote_of_one_term_is_refused() -> None:
             raft.set_hard_state(term, vote)
 
 
-def test_a_disk_that_reports_what_was_never_written_stops_the_node() -> None:
+def test_durability_report_for_an_unknown_record_raises() -> None:
     raft = elect(make())
     with pytest.raises(InvariantError, match="no truncation is pending"):
         raft.durable(1, raft.term + 1)
@@ -258,7 +258,7 @@ def test_a_disk_that_reports_what_was_never_written_stops_the_node() -> None:
 
 
 @pytest.mark.parametrize("prev_seq", [0, 1])
-def test_an_append_that_would_cut_what_is_committed_cuts_nothing(prev_seq: int) -> None:
+def test_append_that_conflicts_with_committed_entries_reports_divergence(prev_seq: int) -> None:
     """The node truncates nothing, because only a quorum can decide which log is correct."""
     raft = make(terms=(1, 1, 1), commit_seq=2)
     checksum = raft.index.checksum_at(prev_seq)
@@ -289,7 +289,7 @@ LAST_TERM = 2**63 - 1
     ],
     ids=lambda message: type(message).__name__,
 )
-def test_a_term_that_no_cluster_reaches_is_the_fault_of_who_speaks_of_it(message: m.Message) -> None:
+def test_implausibly_high_term_drops_the_link(message: m.Message) -> None:
     raft = make(term=1)
     raft.step("B", message, 0)
     output = raft.take_output()
@@ -300,7 +300,7 @@ def test_a_term_that_no_cluster_reaches_is_the_fault_of_who_speaks_of_it(message
     assert raft.term_for("B") == 1
 
 
-def test_a_member_that_was_away_for_a_century_is_believed() -> None:
+def test_highest_plausible_term_is_accepted() -> None:
     raft = make(term=1)
     raft.step("B", m.Heartbeat(TERMS_AHEAD_MAX + 1, 0, 1, False, 0), 0)
     assert (raft.term, raft.leader) == (TERMS_AHEAD_MAX + 1, "B")
@@ -309,14 +309,14 @@ def test_a_member_that_was_away_for_a_century_is_believed() -> None:
 # Voter status
 
 
-def test_the_right_is_granted_once() -> None:
+def test_promoting_a_voter_again_raises() -> None:
     raft = make(may_vote=False)
     raft.grant_right_to_vote()
     with pytest.raises(InvariantError, match="already a voter"):
         raft.grant_right_to_vote()
 
 
-def test_a_cluster_of_one_leads_as_soon_as_it_may() -> None:
+def test_single_node_campaigns_as_soon_as_it_is_a_voter() -> None:
     raft = make(("A",), may_vote=False)
     raft.tick(10)
     assert raft.deadline_ms() > 10
@@ -325,7 +325,7 @@ def test_a_cluster_of_one_leads_as_soon_as_it_may() -> None:
     elect(raft)
 
 
-def test_what_was_forsworn_is_voted_for_by_nobody() -> None:
+def test_refuse_votes_through_covers_terms_up_to_the_given_one() -> None:
     raft = make(may_vote=False)
     raft.refuse_votes_through(5)
     assert [op for op in raft.take_output().disk if isinstance(op, SaveHardState)][-1] == SaveHardState(5, "A")
@@ -337,7 +337,7 @@ def test_what_was_forsworn_is_voted_for_by_nobody() -> None:
     assert raft.vote == "B"
 
 
-def test_a_new_cluster_forswears_nothing() -> None:
+def test_new_cluster_may_vote_in_its_first_term() -> None:
     raft = make(may_vote=False)
     raft.refuse_votes_through(0)
     assert raft.take_output().disk == []
@@ -349,7 +349,7 @@ def test_a_new_cluster_forswears_nothing() -> None:
 # Debug output
 
 
-def test_a_raft_prints_as_one_line() -> None:
+def test_repr_summarizes_the_state_in_one_line() -> None:
     raft = make(terms=(1, 1), commit_seq=1)
     assert repr(raft) == "A@1 follower last=2@1 durable=2 commit=1"
 
@@ -357,7 +357,7 @@ def test_a_raft_prints_as_one_line() -> None:
 # Demotion for a resync
 
 
-def test_who_is_set_aside_says_nothing_more() -> None:
+def test_demoted_node_sends_no_more_messages() -> None:
     """Queued messages and those that wait for the hard state are dropped. Pending disk writes are kept."""
     raft = make(terms=(1, 1), commit_seq=1)
     raft.step("B", m.VoteRequest(2, 2, 1, False), 0)
@@ -374,7 +374,7 @@ def test_who_is_set_aside_says_nothing_more() -> None:
     assert output.disk == []
 
 
-def test_a_leader_that_is_set_aside_leads_no_more() -> None:
+def test_demoted_leader_steps_down_and_cancels_its_reads() -> None:
     raft = elect(make(terms=(1, 1), commit_seq=1))
     raft.step("B", m.AppendReply(raft.term, 3, True), raft.now_ms)
     assert raft.read() is not None
@@ -391,7 +391,7 @@ def test_a_leader_that_is_set_aside_leads_no_more() -> None:
     assert not raft.may_vote
 
 
-def test_a_cluster_of_one_that_ends_does_not_ask_for_one_turn_after_the_other() -> None:
+def test_single_node_does_not_busy_loop_during_shutdown() -> None:
     """With a slow disk, the node may become a voter after shutdown has begun. It must not campaign then."""
     raft = make(("A",), may_vote=False)
     raft.is_shutting_down = True

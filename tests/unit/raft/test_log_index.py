@@ -72,7 +72,7 @@ def build(ops: list[tuple[int, int, int] | float]) -> tuple[LogIndex, Model]:
 
 
 @given(OPS)
-def test_answers_are_those_of_a_plain_list(ops: list[tuple[int, int, int] | float]) -> None:
+def test_index_matches_a_list_model(ops: list[tuple[int, int, int] | float]) -> None:
     index, model = build(ops)
     last = model.rows[-1] if model.rows else Row(0, 0, 0, 0, 0, 0)
     assert (index.last_seq, index.last_term, index.last_checksum) == (last.last_seq, last.term, last.checksum)
@@ -115,7 +115,9 @@ def test_columns_of_a_recovered_log_build_the_same_index(ops: list[tuple[int, in
 
 
 @given(OPS, st.integers(0, 30))
-def test_a_log_that_begins_later_is_the_rest_of_a_whole_one(ops: list[tuple[int, int, int] | float], row: int) -> None:
+def test_index_with_a_base_matches_the_suffix_of_a_full_index(
+    ops: list[tuple[int, int, int] | float], row: int
+) -> None:
     whole, model = build(ops)
     ends = model.ends()
     base = ends[row % len(ends)]
@@ -144,14 +146,14 @@ def test_a_log_that_begins_later_is_the_rest_of_a_whole_one(ops: list[tuple[int,
     [Row(3, 3, 1, 9, 5, 1), Row(5, 5, 1, 9, 5, 1), Row(4, 4, 0, 9, 5, 1), Row(4, 4, 1, 9, 6, 1)],
     ids=["seq twice", "gap", "older term", "broken chain"],
 )
-def test_what_does_not_follow_is_refused(row: Row) -> None:
+def test_append_rejects_a_non_contiguous_record(row: Row) -> None:
     index = LogIndex([3], [5], [100], [(1, 1)])
     with pytest.raises(InvariantError):
         index.append(row)
 
 
 @pytest.mark.parametrize("seq", [1, 2, 4, -1, 2**63])
-def test_positions_are_ends_of_records(seq: int) -> None:
+def test_positions_must_be_record_boundaries(seq: int) -> None:
     index = LogIndex([3], [5], [100], [(1, 1)])
     with pytest.raises(InvariantError, match="no record ends"):
         index.truncate_suffix(seq)
@@ -164,7 +166,7 @@ def test_positions_are_ends_of_records(seq: int) -> None:
     assert index.end_at_or_before(seq, 9) == (3 if seq >= 3 else 0)
 
 
-def test_terms_outside_of_the_log_are_not_guessed() -> None:
+def test_term_lookup_outside_the_log_raises() -> None:
     index = LogIndex([3], [5], [100], [(1, 1)])
     for seq in (-1, 4):
         with pytest.raises(InvariantError, match="not in the log"):
@@ -172,7 +174,7 @@ def test_terms_outside_of_the_log_are_not_guessed() -> None:
 
 
 @given(OPS, st.integers(2, 9), st.integers(0, 60))
-def test_ends_back_from_a_place_are_ever_further_apart(
+def test_ends_back_from_returns_increasingly_sparse_boundaries(
     ops: list[tuple[int, int, int] | float], count_max: int, seq: int
 ) -> None:
     index, model = build(ops)

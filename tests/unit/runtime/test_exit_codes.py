@@ -48,7 +48,7 @@ def caused_by(number: int) -> DiskError:
         (RuntimeError("x"), 1, "this node has stopped itself: a defect in kvnode", "RuntimeError('x')"),
     ],
 )
-def test_only_a_defect_is_called_one(
+def test_only_unexpected_errors_are_logged_as_bugs(
     error: BaseException, code: int, event: str, words: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     traces: list[BaseException] = []
@@ -83,12 +83,12 @@ def fatal_error_after(action: Callable[[asyncio.AbstractEventLoop, Runtime], Any
 
 
 @pytest.mark.parametrize("error", [socket.gaierror(socket.EAI_AGAIN, "Temporary failure"), UnicodeError("no name")])
-def test_what_somebody_has_given_up_waiting_for_does_not_end_the_node(error: Exception) -> None:
+def test_failure_of_an_abandoned_future_is_not_fatal(error: Exception) -> None:
     """For example, a DNS lookup may fail after its connection attempt has timed out."""
     assert fatal_error_after(lambda loop, _: loop.create_future().set_exception(error)) is None
 
 
-def test_what_fails_in_a_callback_ends_the_node() -> None:
+def test_exception_in_a_callback_is_fatal() -> None:
     error = OSError("a defect")
 
     def fail() -> None:
@@ -97,7 +97,7 @@ def test_what_fails_in_a_callback_ends_the_node() -> None:
     assert fatal_error_after(lambda loop, _: loop.call_soon(fail)) is error
 
 
-def test_what_concerns_one_connection_closes_that() -> None:
+def test_transport_error_closes_only_its_connection() -> None:
     transport = Transport()
     context = {"message": "Fatal error on transport", "transport": transport, "protocol": None}
     assert fatal_error_after(lambda _, runtime: runtime.on_loop_error({**context, "exception": MemoryError()})) is None

@@ -31,7 +31,7 @@ class Log:
         self.closed_counts.append(closed)
 
 
-def test_of_too_many_the_oldest_are_closed_and_it_is_told_of_now_and_then() -> None:
+def test_oldest_excess_handshakes_are_closed_with_a_rate_limited_warning() -> None:
     now_s = 0.0
     log = Log()
     config = Config("A", Path("data"), (), handshakes_max=3)

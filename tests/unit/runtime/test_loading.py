@@ -67,7 +67,7 @@ def client() -> LoadingClient:
     return Clients().client()
 
 
-def test_what_needs_no_data_is_answered_as_later(client: LoadingClient) -> None:
+def test_commands_that_need_no_data_work_during_loading(client: LoadingClient) -> None:
     assert ask(client, "ECHO x", "SELECT 0", "CLIENT ID", "CLIENT GETNAME") == [b"x", b"OK", 1, None]
     assert ask(client, "ROLE", "CONFIG GET appendonly") == [[b"slave", b"", 0, b"connect", 0], [b"appendonly", b"yes"]]
     assert ask(client, "COMMAND COUNT", "TIME", "CLIENT LIST", "DEBUG HELP", "CLIENT NOSUCH", "NOSUCH", "GET")[4:] == [
@@ -77,13 +77,13 @@ def test_what_needs_no_data_is_answered_as_later(client: LoadingClient) -> None:
     ]
 
 
-def test_what_needs_data_is_refused(client: LoadingClient) -> None:
+def test_commands_that_need_data_get_a_loading_error(client: LoadingClient) -> None:
     """As in Redis, this includes PING, which clients use as a readiness check."""
     requests = ["PING", "GET a", "SET a b", "DBSIZE", "WAIT 0 0", "DEBUG DIGEST", "INFO raft", "INFO server keyspace"]
     assert ask(client, *requests) == [LOADING] * len(requests)
 
 
-def test_every_command_of_sessions_is_answered() -> None:
+def test_every_session_command_gets_a_reply() -> None:
     rows = [row for command in COMMANDS for row in (command, *command.subcommands) if row.kind is Kind.SESSION]
     assert len(rows) > 60
     for row in [row for row in rows if not row.subscribes]:
@@ -108,7 +108,7 @@ def test_the_sentinel_port_closes_connections(client: LoadingClient, first: str)
     assert was_closed(client)
 
 
-def test_a_transaction_is_refused_whole(client: LoadingClient) -> None:
+def test_transaction_during_loading_is_aborted(client: LoadingClient) -> None:
     aborted = "-EXECABORT Transaction discarded because of previous errors."
     assert ask(client, "MULTI", "SET a b", "ECHO x", "EXEC", "ECHO x") == [b"OK", LOADING, LOADING, aborted, b"x"]
     assert ask(client, "MULTI", "NOSUCH", "DISCARD", "MULTI", "EXEC")[2:] == [b"OK", b"OK", LOADING]
@@ -117,14 +117,14 @@ def test_a_transaction_is_refused_whole(client: LoadingClient) -> None:
     assert ask(client, "MULTI", "QUIT") == [b"OK", b"OK"]
 
 
-def test_a_transaction_that_a_node_takes_over_runs_only_if_nothing_was_refused(client: LoadingClient) -> None:
+def test_loading_error_marks_the_open_transaction_as_failed(client: LoadingClient) -> None:
     assert ask(client, "MULTI") == [b"OK"]
     assert not client.session.queue.fault
     assert ask(client, "SET a b") == [LOADING]
     assert client.session.queue.fault
 
 
-def test_info_estimates_how_long_it_takes(client: LoadingClient, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_info_estimates_the_remaining_loading_time(client: LoadingClient, monkeypatch: pytest.MonkeyPatch) -> None:
     def persistence() -> dict[str, str]:
         (text,) = ask(client, "INFO")
         assert b"role:slave" in text
@@ -148,7 +148,7 @@ def test_info_estimates_how_long_it_takes(client: LoadingClient, monkeypatch: py
     assert persistence()["loading_eta_seconds"] == "1"
 
 
-def test_quit_and_faults_end_a_connection(client: LoadingClient) -> None:
+def test_quit_and_protocol_errors_close_the_connection(client: LoadingClient) -> None:
     assert ask(client, "GET a", "QUIT", "ECHO late") == [LOADING, b"OK"]
     assert was_closed(client)
     other = Clients().client()
@@ -158,7 +158,7 @@ def test_quit_and_faults_end_a_connection(client: LoadingClient) -> None:
     assert was_closed(other)
 
 
-def test_connections_can_be_seen_and_ended() -> None:
+def test_client_list_and_kill_work_during_loading() -> None:
     clients = Clients()
     a, b = clients.client(), clients.client()
     (text,) = ask(a, "CLIENT LIST")
@@ -169,7 +169,7 @@ def test_connections_can_be_seen_and_ended() -> None:
     assert was_closed(a)
 
 
-def test_much_at_once_is_refused_from_some_point_on(client: LoadingClient) -> None:
+def test_pipeline_is_refused_beyond_the_reply_size_limit(client: LoadingClient) -> None:
     replies = ask(client, *["COMMAND"] * 1000, b"*1\r\n+x\r\n")
     assert len(replies) == 1001
     assert 0 < sum(isinstance(reply, list) for reply in replies) < ANSWER_BYTES_MAX // 1000
@@ -177,7 +177,7 @@ def test_much_at_once_is_refused_from_some_point_on(client: LoadingClient) -> No
     assert "Protocol error" in replies[-1]
 
 
-def test_a_path_with_bytes_that_are_no_utf_8(client: LoadingClient) -> None:
+def test_non_utf8_data_path_is_reported_unchanged(client: LoadingClient) -> None:
     client = Clients("/caf\udce9").client()
     assert ask(client, "CONFIG GET dir", "CONFIG GET data") == [[b"dir", b"/caf\xe9"], [b"data", b"/caf\xe9"]]
     assert b"data_directory:/caf\xe9\r\n" in ask(client, "INFO server")[0]

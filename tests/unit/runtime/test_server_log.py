@@ -21,7 +21,7 @@ class FlakyFile(io.StringIO):
         return super().write(text)
 
 
-def test_a_line_that_can_not_be_written_is_counted_and_not_the_last() -> None:
+def test_unwritable_lines_are_counted_and_logging_continues() -> None:
     file = FlakyFile()
     lines = _Lines()
     lines.open(file)

@@ -57,7 +57,7 @@ def run(what: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=False)
 
 
-def test_a_turn_that_never_ends_ends_the_process_with_its_stack() -> None:
+def test_stuck_turn_terminates_the_process_with_a_stack_trace() -> None:
     done = run("computes_in_a_turn")
     assert (done.returncode, done.stdout) == (1, "")
     line, *stack = done.stderr.splitlines()
@@ -68,7 +68,7 @@ def test_a_turn_that_never_ends_ends_the_process_with_its_stack() -> None:
 
 
 @pytest.mark.parametrize("what", ["computes_elsewhere", "computes_again_and_again", "computes_long, False"])
-def test_what_is_no_turn_that_never_ends_may_take_longer(what: str) -> None:
+def test_watchdog_ignores_cpu_time_outside_a_single_turn(what: str) -> None:
     """The CPU time is used by another thread, by many short turns, or outside any turn."""
     done = run(what)
     assert (done.returncode, done.stdout, done.stderr) == (0, "lives\n", "")

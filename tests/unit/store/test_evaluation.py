@@ -144,7 +144,7 @@ STEPS = st.lists(st.one_of(READS, WRITES, WRITES, st.sampled_from(["log", "apply
 
 
 @given(STEPS)
-def test_replies_and_replay_are_those_of_a_plain_dict(steps: list) -> None:
+def test_replies_and_replay_match_the_model(steps: list) -> None:
     node = Node()
     model = Model()
     for step in steps:
@@ -173,7 +173,7 @@ def changed_keys(entries: list, every_key: list[bytes]) -> set[bytes]:
 
 
 @given(STEPS, KEY)
-def test_seen_is_the_newest_pending_record_that_has_a_word_on_the_key(steps: list, key: bytes) -> None:
+def test_seen_is_the_newest_uncommitted_record_that_changed_the_key(steps: list, key: bytes) -> None:
     node = Node()
     pending: list[tuple[int, list]] = []
     for step in steps:
@@ -227,7 +227,7 @@ def test_one_entry_for_each_command_with_an_effect() -> None:
     assert repr(node.evaluation) == "Evaluation open=0 of KeySpace keys=0 batches=[7]"
 
 
-def test_lost_leadership_leaves_what_is_applied() -> None:
+def test_a_rollback_after_losing_leadership_keeps_committed_writes() -> None:
     node = Node()
     node.run(b"SET", b"a", b"applied")
     node.log()

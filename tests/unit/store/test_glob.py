@@ -73,12 +73,12 @@ def matching(pattern: bytes, keys: list[bytes]) -> list[bytes]:
         (b"(a|b)+$", [b"(a|b)+$"], [b"a"]),
     ],
 )
-def test_as_redis(pattern: bytes, expected: list[bytes], others: list[bytes]) -> None:
+def test_listed_patterns_match_as_in_redis(pattern: bytes, expected: list[bytes], others: list[bytes]) -> None:
     assert matching(pattern, expected + others) == expected
 
 
 @pytest.mark.system
-def test_thousands_of_random_patterns_as_redis_itself(live_redis) -> None:
+def test_random_patterns_match_as_in_redis(live_redis) -> None:
     random = Random(1)
     keys = [b"", *{bytes(random.choices(LETTERS, k=random.randrange(1, 7))) for _ in range(200)}]
     patterns = [bytes(random.choices(LETTERS, k=random.randrange(12))) for _ in range(2_000)]
@@ -99,7 +99,7 @@ def test_any_bytes_are_a_pattern(pattern: bytes, keys: list[bytes]) -> None:
 
 
 @given(st.binary(min_size=1, max_size=20))
-def test_everything_escaped_matches_itself_alone(key: bytes) -> None:
+def test_a_fully_escaped_pattern_matches_only_its_literal(key: bytes) -> None:
     pattern = b"".join(b"\\" + key[i : i + 1] for i in range(len(key)))
     assert matching(pattern, [key, key + b"x", key[1:]]) == [key]
 
@@ -117,7 +117,7 @@ def test_a_key_that_is_too_long_for_one_slice_is_searched_in_several(pattern: by
     assert 18 <= select(pattern, [key])[1] <= 20
 
 
-def test_runs_that_are_found_soon_are_not_one_long_slice() -> None:
+def test_many_short_searches_in_one_key_still_yield() -> None:
     pattern = b"*" + b"a[bc]*" * 50
     key = (b"x" * (Pattern(pattern).slice_bytes - 100) + b"ab") * 50
     found, pauses = select(pattern, [key])
@@ -133,7 +133,7 @@ def test_very_many_runs_are_searched_for_in_several_slices() -> None:
 
 
 @given(st.text("ab*?", max_size=8), st.text("ab", min_size=1, max_size=30))
-def test_a_long_key_is_matched_as_a_short_one(pattern: str, key: str) -> None:
+def test_matching_in_slices_gives_the_same_result(pattern: str, key: str) -> None:
     in_slices = Pattern(pattern.encode())
     in_slices.slice_bytes = 3
     assert drain(in_slices, [key.encode()])[0] == select(pattern.encode(), [key.encode()])[0]

@@ -154,7 +154,7 @@ def test_an_entry_that_cannot_be_applied_stops_the_node(entry: tuple) -> None:
 
 @pytest.mark.parametrize("entry", [(), None, ("SET", [], b""), ("UPD", {}, b""), ("TX", 1)])
 @pytest.mark.parametrize("has_snapshot", [False, True])
-def test_an_entry_that_is_none_stops_the_node(entry: object, has_snapshot: bool) -> None:
+def test_a_malformed_entry_stops_the_node(entry: object, has_snapshot: bool) -> None:
     keyspace = KeySpace()
     if has_snapshot:
         merged(keyspace).__enter__()
@@ -163,7 +163,7 @@ def test_an_entry_that_is_none_stops_the_node(entry: object, has_snapshot: bool)
 
 
 @given(st.lists(st.tuples(st.sampled_from(["SET", "DEL", "merge"]), st.integers(1, 3)), min_size=10))
-def test_the_index_holds_what_has_not_gone_once(steps: list[tuple[str, int]]) -> None:
+def test_the_index_holds_each_existing_key_once(steps: list[tuple[str, int]]) -> None:
     """Each step sets key n, deletes key n, or merges n keys into the index."""
     keyspace, model = KeySpace(), {b"other%d" % number for number in range(20)}
     keyspace.apply([("SET", key, b"") for key in model])
@@ -191,7 +191,7 @@ def create_and_delete(keyspace: KeySpace, count: int) -> None:
         keyspace.apply([("SET", b"%d" % number, b""), ("DEL", b"%d" % number)])
 
 
-def test_keys_that_come_and_go_do_not_pile_up() -> None:
+def test_short_lived_keys_do_not_accumulate_unmerged() -> None:
     keyspace = KeySpace()
     keyspace.apply([("SET", b"stays", b"")])
     create_and_delete(keyspace, 2 * UNMERGED_SPARE)
@@ -199,14 +199,14 @@ def test_keys_that_come_and_go_do_not_pile_up() -> None:
     assert content(merged(keyspace)) == {b"stays": b""}
 
 
-def test_keys_that_come_wait_for_an_idle_moment_however_many() -> None:
+def test_new_keys_are_not_indexed_until_the_node_is_idle() -> None:
     keyspace = KeySpace()
     for first in range(0, 5 * UNMERGED_SPARE, 1000):
         keyspace.apply([("SET", b"%d" % number, b"") for number in range(first, first + 1000)])
     assert unmerged(keyspace) == 5 * UNMERGED_SPARE
 
 
-def test_merging_and_freeing_go_in_slices() -> None:
+def test_merging_and_freeing_run_in_slices() -> None:
     keyspace = KeySpace()
     keyspace.apply([("SET", b"%d" % number, b"") for number in range(10)])
     assert [keyspace.db.merge_some(4) for _ in range(3)] == [True, True, False]
@@ -221,7 +221,7 @@ def calls(step: Callable[[], bool]) -> int:
     return 1 + sum(1 for _ in iter(step, False))
 
 
-def test_merging_and_freeing_go_by_bytes_too() -> None:
+def test_slices_of_merging_and_freeing_are_bounded_by_bytes() -> None:
     keyspace = KeySpace()
     names = [b"%065536d" % number for number in range(64)]
     value = bytes(FREE_SLICE_BYTES // 4)
@@ -233,7 +233,7 @@ def test_merging_and_freeing_go_by_bytes_too() -> None:
     assert calls(keyspace.merge_some) == 1, "a slice takes at least one key"
 
 
-def test_what_a_snapshot_has_kept_is_freed_bit_by_bit() -> None:
+def test_the_saved_values_of_a_snapshot_are_freed_incrementally() -> None:
     keyspace = KeySpace()
     keyspace.apply([("SET", b"%d" % number, b"1") for number in range(100)])
     with merged(keyspace):
@@ -241,7 +241,7 @@ def test_what_a_snapshot_has_kept_is_freed_bit_by_bit() -> None:
     assert calls(lambda: free_some(keyspace.garbage, 10)) >= 10
 
 
-def test_a_snapshot_that_came_later_does_not_keep_what_was_thrown_away() -> None:
+def test_a_snapshot_does_not_delay_freeing_earlier_garbage() -> None:
     keyspace = KeySpace()
     keyspace.apply([("SET", b"a", b"1"), ("FLUSHALL",)])
     with merged(keyspace):
@@ -249,7 +249,7 @@ def test_a_snapshot_that_came_later_does_not_keep_what_was_thrown_away() -> None
 
 
 @pytest.mark.parametrize("removed", [1, 2, 9, 10])
-def test_few_or_many_keys_leave_the_index(removed: int) -> None:
+def test_deleted_keys_are_removed_from_the_index(removed: int) -> None:
     keyspace = KeySpace()
     keys = [b"%d" % number for number in range(10)]
     keyspace.apply([("SET", key, b"") for key in keys])
@@ -258,7 +258,7 @@ def test_few_or_many_keys_leave_the_index(removed: int) -> None:
     assert list(content(merged(keyspace))) == keys[removed:]
 
 
-def test_what_a_snapshot_reads_is_not_freed() -> None:
+def test_a_flushed_database_is_not_freed_while_a_snapshot_reads_it() -> None:
     keyspace = KeySpace()
     keyspace.apply([("SET", b"a", b"1")])
     with merged(keyspace) as snapshot:

@@ -33,18 +33,18 @@ def scan_all(view: View, *options: bytes) -> list[bytes]:
             return found
 
 
-def test_places_stay() -> None:
+def test_the_places_of_keys_are_stable() -> None:
     """A cursor must stay valid on other nodes and in later releases."""
     assert [place_of(key) for key in (b"", b"a", b"key:1")] == [243927366461433, 73912390445837, 24948525117854]
 
 
 @given(st.sets(st.binary(max_size=2), max_size=30), st.integers(1, 12))
-def test_every_key_once_and_always_in_the_same_order(keys: set[bytes], count: int) -> None:
+def test_a_scan_returns_each_key_once_in_a_fixed_order(keys: set[bytes], count: int) -> None:
     assert scan_all(view_of(*keys), b"COUNT", b"%d" % count) == sorted(keys, key=place_of)
 
 
 @pytest.mark.parametrize("count", [1, 10, 999])
-def test_count_is_kept(count: int) -> None:
+def test_a_page_has_count_keys(count: int) -> None:
     view = view_of(*MANY)
     cursor = b"0"
     for _ in range(5):
@@ -87,7 +87,7 @@ def test_filters() -> None:
         ((b"0", b"MATCH", b"x" * 2_000), "ERR pattern is too long (2000 bytes, the limit is 1024: pattern_bytes_max)"),
     ],
 )
-def test_startup_errors(args: tuple[bytes, ...], text: str) -> None:
+def test_scan_refuses_invalid_arguments(args: tuple[bytes, ...], text: str) -> None:
     assert refusal(View(KeySpace()), b"SCAN", *args) == text
 
 
@@ -122,7 +122,9 @@ STEPS = st.lists(
 @given(steps=STEPS)
 @example(steps=[("SET", 0), ("update order", 40), ("merge", 40), ("SET", 1), ("SET", 3), ("scan", 1)])
 @example(steps=[*(("SET", number) for number in range(40)), ("scan", 3), *(("DEL", number) for number in range(20))])
-def test_what_is_there_throughout_is_returned(place: Callable[[bytes], int], steps: list[tuple[str, int]]) -> None:
+def test_a_scan_returns_every_key_that_exists_throughout(
+    place: Callable[[bytes], int], steps: list[tuple[str, int]]
+) -> None:
     """Keys are created and deleted meanwhile, pages come from different nodes, and many keys may share a place."""
     nodes = [View(KeySpace()), View(KeySpace())]
     existing: set[bytes] = set()
@@ -182,7 +184,7 @@ def test_a_scan_does_not_wait_for_other_long_reads() -> None:
     assert drain(keys) == MANY
 
 
-def test_a_scan_of_one_page_shows_one_moment_and_says_when_that_begins() -> None:
+def test_a_scan_reads_live_keys_while_it_builds_the_order() -> None:
     view = view_of(*MANY)
     long_read = begin(view, b"SCAN", b"0", b"COUNT", b"7000")
     for _ in range(len(MANY) // UPDATE_SLICE - 1):
@@ -191,7 +193,7 @@ def test_a_scan_of_one_page_shows_one_moment_and_says_when_that_begins() -> None
     assert b"new" in drain(long_read)[1]
 
 
-def test_before_its_time_is_up_a_scan_answers_with_nothing_and_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_scan_returns_an_empty_page_at_its_slice_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """With many keys, a node's first scan cannot build the order within one request."""
     monkeypatch.setattr(scanning, "SCAN_SLICES_MAX", 3)
     view = view_of(*MANY)
@@ -200,7 +202,7 @@ def test_before_its_time_is_up_a_scan_answers_with_nothing_and_goes_on(monkeypat
     assert sorted(scan_all(view, b"COUNT", b"1000000")) == MANY
 
 
-def test_a_page_is_no_longer_than_a_reply_may_be() -> None:
+def test_a_page_obeys_the_reply_size_limit() -> None:
     names = [b"%0100d" % number for number in range(50)]
     view = view_of(*names, b"x" * 2_000, limits=Limits(reply_bytes_max=1_000))
     cursor, page_bytes, found = b"0", [], []
@@ -214,7 +216,7 @@ def test_a_page_is_no_longer_than_a_reply_may_be() -> None:
     assert sorted(page_bytes)[-2] <= 1_000, "one key is returned however long it is"
 
 
-def test_who_never_scans_pays_nothing() -> None:
+def test_only_a_scan_builds_the_order() -> None:
     view = view_of(*MANY)
     run(view, b"KEYS", b"*")
     view.keyspace.apply([("DEL", MANY[0])])
@@ -222,7 +224,7 @@ def test_who_never_scans_pays_nothing() -> None:
     assert view.keyspace.db._order is None
 
 
-def test_when_nobody_scans_any_more_the_order_is_given_up() -> None:
+def test_an_unused_order_is_dropped() -> None:
     view = view_of(*MANY)
     scan_all(view, b"COUNT", b"1000")
     assert view.keyspace.db._order is not None
@@ -234,7 +236,7 @@ def test_when_nobody_scans_any_more_the_order_is_given_up() -> None:
     assert sorted(scan_all(view, b"COUNT", b"1000")) == MANY
 
 
-def test_looking_at_long_keys_takes_more_slices() -> None:
+def test_ordering_long_keys_takes_more_slices() -> None:
     keyspace = KeySpace()
     keyspace.apply([("SET", b"%0100000d" % number, b"") for number in range(100)])
     slices = 1

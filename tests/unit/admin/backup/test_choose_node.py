@@ -45,7 +45,7 @@ def bulk(text: str) -> bytes:
 
 
 @pytest.mark.system
-def test_nodes_that_give_no_backup(replies: tuple[str, dict[bytes, bytes]]) -> None:
+def test_an_old_release_a_loading_node_and_redis_are_refused(replies: tuple[str, dict[bytes, bytes]]) -> None:
     address, table = replies
     about = "kvnode_version:0.0.9\r\nnode:A\r\npeer_port:1\r\nmembers:A=127.0.0.1:1/2\r\n"
     table |= {b"DBSIZE": b":1\r\n", b"CONFIG": b"*2\r\n" + bulk("cluster_name") + bulk("")}
@@ -60,6 +60,6 @@ def test_nodes_that_give_no_backup(replies: tuple[str, dict[bytes, bytes]]) -> N
 
 
 @pytest.mark.system
-def test_nobody_listens() -> None:
+def test_backup_reports_a_refused_connection() -> None:
     address = f"127.0.0.1:{free_ports(1)[0]}"
     assert refused("backup", address, "one") == f"{address}: connection refused"

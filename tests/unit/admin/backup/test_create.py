@@ -25,7 +25,7 @@ def digest_in(text: str) -> str:
     return found[1]
 
 
-def test_a_directory_comes_back() -> None:
+def test_backup_and_restore_of_a_directory_keep_the_digest() -> None:
     output = done("backup", "A", "one")
     assert " keys at seq 80 " in output
     shown = done("verify", "one")
@@ -37,19 +37,19 @@ def test_a_directory_comes_back() -> None:
 
 
 @pytest.mark.parametrize("words", [("' A '", '"one" '), ("./A/", "./one"), ("A", "one\n")])
-def test_names_as_people_type_them(words: tuple[str, str]) -> None:
+def test_quotes_and_whitespace_around_paths_are_ignored(words: tuple[str, str]) -> None:
     done("backup", *words)
     assert Path("one").is_file()
 
 
-def test_what_is_no_source_of_a_backup() -> None:
+def test_invalid_backup_sources_are_refused() -> None:
     Path("empty").mkdir()
     assert "'nowhere' is neither a directory nor a node address: it has no port" in refused("backup", "nowhere", "one")
     assert "it is empty" in refused("backup", "empty", "one")
     assert "only supported URL schemes" in refused("backup", "http://127.0.0.1:3000", "one")
 
 
-def test_where_no_backup_belongs() -> None:
+def test_invalid_backup_targets_are_refused() -> None:
     Path("text").write_text("mine")
     assert refused("backup", "A", "A") == "A is a directory; expected a file name for the backup"
     assert refused("backup", "A", "") == ". is a directory; expected a file name for the backup"
@@ -58,7 +58,7 @@ def test_where_no_backup_belongs() -> None:
     assert refused("backup", "A", "text") == "text exists and is not a backup; refusing to overwrite it"
 
 
-def test_an_older_backup_stays_until_the_new_one_is_whole(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_disk_leaves_the_old_backup_unchanged(monkeypatch: pytest.MonkeyPatch) -> None:
     done("backup", "A", "one")
     before = Path("one").read_bytes()
 
@@ -74,7 +74,7 @@ def test_an_older_backup_stays_until_the_new_one_is_whole(monkeypatch: pytest.Mo
     assert Path("one").read_bytes() != before
 
 
-def test_two_backups_to_one_file() -> None:
+def test_a_concurrent_backup_to_the_same_file_is_refused() -> None:
     place = Path("one.unfinished")
     place.mkdir()
     (place / "backup").write_text("what an earlier process has left behind")
@@ -91,7 +91,7 @@ def test_a_terminated_backup_leaves_no_files(monkeypatch):
     assert not list(Path().glob("one*"))
 
 
-def test_a_link_to_a_backup_is_one() -> None:
+def test_a_symbolic_link_to_a_backup_is_followed() -> None:
     digest = digest_in(done("backup", "A", "monday"))
     Path("latest").symlink_to("monday")
     assert digest_in(done("verify", "latest")) == digest_in(done("restore", "latest", *NEW, "--data", "new")) == digest
@@ -99,7 +99,7 @@ def test_a_link_to_a_backup_is_one() -> None:
 
 
 @pytest.mark.parametrize("name", ["-", "new/", "~nobody-of-that-name/x", "x" * 300, "mine"])
-def test_a_name_that_will_not_do_is_refused_and_nothing_is_touched(name: str) -> None:
+def test_an_unusable_file_name_is_refused_without_changes(name: str) -> None:
     Path("mine.unfinished").mkdir()
     Path("mine.unfinished/novel").write_text("Once")
     assert name in refused("backup", "A", name)

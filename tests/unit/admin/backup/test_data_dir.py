@@ -11,8 +11,8 @@ from kvnode.log.errors import LogError
 from kvnode.log.identity import cluster_id
 from kvnode.log.mark import encode_mark
 from kvnode.log.record import Record
-from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, end_of, make_log, raws, segment_paths
-from tests.crash.memory_disk import MemoryDisk
+from tests.support.log.memory_disk import MemoryDisk
+from tests.support.log.memory_logs import DIRECTORY, MEMBERS, chain, end_of, make_log, raws, segment_paths
 
 RECORDS = chain(30)
 
@@ -29,14 +29,14 @@ def with_checkpoint(disk: MemoryDisk, position: int) -> Record:
     return last
 
 
-def test_a_whole_log() -> None:
+def test_an_intact_log_is_read_completely() -> None:
     found = read_copy(make_log(RECORDS), DIRECTORY)
     assert (found.source.end, found.why, found.known_seq) == (end_of(RECORDS[-1]), "", 60)
     assert (found.node_id, found.members) == ("A", MEMBERS)
     assert raws(list(found.source.records())) == raws(RECORDS)
 
 
-def test_a_segment_that_was_copied_before_it_was_full() -> None:
+def test_a_partly_copied_segment_ends_the_usable_log() -> None:
     disk = make_log(RECORDS)
     path = segment_paths(disk)[2]
     disk.put(path, bytes(disk.file(path).data)[:-70])
@@ -48,7 +48,7 @@ def test_a_segment_that_was_copied_before_it_was_full() -> None:
     assert raws(list(found.source.records())) == raws(before(found.source.end.seq + 1))
 
 
-def test_a_mark_that_was_copied_last_takes_nothing_away() -> None:
+def test_a_mark_beyond_the_log_loses_no_records() -> None:
     disk = make_log(RECORDS)
     later = chain(5, after=RECORDS[-1])
     disk.put(DIRECTORY / "mark", encode_mark(end_of(later[-1])))
@@ -58,20 +58,20 @@ def test_a_mark_that_was_copied_last_takes_nothing_away() -> None:
 
 
 @pytest.mark.parametrize("name", ["mark", "ballot", "identity"])
-def test_without_one_of_the_small_files(name: str) -> None:
+def test_a_copy_is_usable_without_one_metadata_file(name: str) -> None:
     disk = make_log(RECORDS)
     disk.remove(DIRECTORY / name)
     assert read_copy(disk, DIRECTORY).source.end == end_of(RECORDS[-1])
 
 
-def test_of_two_copies_the_later_term_counts() -> None:
+def test_the_copy_with_the_later_term_is_chosen() -> None:
     """The extra records in the longer copy were never committed."""
     longer = read_copy(make_log(RECORDS), DIRECTORY).source
     elected = read_copy(make_log([*RECORDS[:20], *chain(1, term=2, after=RECORDS[19])]), DIRECTORY).source
     assert latest([longer, elected]) == latest([elected, longer]) == elected
 
 
-def test_it_begins_with_the_newest_checkpoint_or_the_oldest() -> None:
+def test_a_source_starts_at_the_newest_or_oldest_checkpoint() -> None:
     disk = make_log(RECORDS)
     older, newer = with_checkpoint(disk, 1), with_checkpoint(disk, 3)
     assert read_copy(disk, DIRECTORY).source.begin == end_of(newer)
@@ -83,7 +83,7 @@ def test_it_begins_with_the_newest_checkpoint_or_the_oldest() -> None:
         read_copy(disk, DIRECTORY, 1)
 
 
-def test_a_history_with_a_gap_is_no_beginning() -> None:
+def test_a_retained_log_with_a_gap_is_skipped() -> None:
     disk = make_log(RECORDS)
     with_checkpoint(disk, 3)
     disk.remove(segment_paths(disk)[1])
@@ -91,7 +91,7 @@ def test_a_history_with_a_gap_is_no_beginning() -> None:
     assert (found.source.begin.seq > 0, found.source.end, found.why) == (True, end_of(RECORDS[-1]), "")
 
 
-def test_a_checkpoint_without_a_log_is_whole() -> None:
+def test_a_checkpoint_without_a_log_is_usable() -> None:
     disk = make_log(RECORDS)
     last = with_checkpoint(disk, 3)
     for path in segment_paths(disk)[3:]:
@@ -100,7 +100,7 @@ def test_a_checkpoint_without_a_log_is_whole() -> None:
     assert (found.source.begin, found.source.end) == (end_of(last), end_of(last))
 
 
-def test_a_checkpoint_that_had_just_come_counts() -> None:
+def test_a_received_checkpoint_is_usable_before_it_is_installed() -> None:
     disk = make_log(before(int(segment_paths(make_log(RECORDS))[2].stem)))
     whole = make_log(RECORDS)
     last = with_checkpoint(whole, 4)
@@ -110,7 +110,7 @@ def test_a_checkpoint_that_had_just_come_counts() -> None:
     assert read_copy(disk, DIRECTORY).source.end == end_of(last)
 
 
-def test_a_bad_checkpoint_and_no_log_before_it() -> None:
+def test_a_corrupt_checkpoint_after_compaction_is_refused() -> None:
     disk = make_log(RECORDS)
     last = with_checkpoint(disk, 2)
     disk.remove(segment_paths(disk)[0])

@@ -20,8 +20,8 @@ from kvnode.node.checkpoints.messages import CheckpointPiece
 from kvnode.node.checkpoints.transfer import piece_of
 from kvnode.node.disk.disk_ops import BEHIND, DIFFERS, ENDS
 from kvnode.node.repair.messages import Fetched
-from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, end_of, make_log, raws
-from tests.crash.memory_disk import MemoryDisk
+from tests.support.log.memory_disk import MemoryDisk
+from tests.support.log.memory_logs import DIRECTORY, MEMBERS, chain, end_of, make_log, raws
 
 pytestmark = pytest.mark.system
 
@@ -121,16 +121,16 @@ def fetch(
     return source.begin.seq, list(source.records())
 
 
-def test_it_has_what_was_committed_and_no_more(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_download_ends_at_the_committed_target(monkeypatch: pytest.MonkeyPatch) -> None:
     seq, records = fetch(monkeypatch, Peer([4, 9]))
     assert (seq, raws(records)) == (20, raws(RECORDS[10:17]))
 
 
-def test_without_a_checkpoint_it_is_the_whole_log(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_whole_log_is_fetched_if_there_is_no_checkpoint(monkeypatch: pytest.MonkeyPatch) -> None:
     assert fetch(monkeypatch, Peer([]))[0] == 0
 
 
-def test_with_the_log_it_begins_as_early_as_it_can(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_backup_with_the_log_starts_as_early_as_possible(monkeypatch: pytest.MonkeyPatch) -> None:
     assert fetch(monkeypatch, Peer([4, 9]), from_oldest=True, has_all=True)[0] == 0
     assert fetch(monkeypatch, Peer([4, 9], first=3), from_oldest=True, has_all=True)[0] == 10
     assert fetch(monkeypatch, Peer([4, 9], first=7), from_oldest=True)[0] == 20
@@ -143,7 +143,7 @@ def test_the_oldest_usable_of_three_checkpoints_is_fetched(monkeypatch: pytest.M
 
 
 @pytest.mark.parametrize("answers", range(14))
-def test_the_next_member_goes_on(monkeypatch: pytest.MonkeyPatch, answers: int) -> None:
+def test_the_download_resumes_from_the_next_member(monkeypatch: pytest.MonkeyPatch, answers: int) -> None:
     first, second = Peer([9], answers=answers), Peer([9])
     seq, records = fetch(monkeypatch, first, second)
     assert (seq, raws(records)) == (20, raws(RECORDS[10:17]))
@@ -152,11 +152,11 @@ def test_the_next_member_goes_on(monkeypatch: pytest.MonkeyPatch, answers: int) 
     assert first.asked + second.asked <= whole.asked + 1
 
 
-def test_a_member_without_that_checkpoint_begins_with_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_download_restarts_if_the_next_member_has_another_checkpoint(monkeypatch: pytest.MonkeyPatch) -> None:
     assert fetch(monkeypatch, Peer([9], answers=1), Peer([4]))[0] == 10
 
 
-def test_a_checkpoint_that_goes_while_it_is_fetched(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_download_restarts_if_its_checkpoint_is_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
     peer = Peer([4])
     plain = peer.fetch_checkpoint
 
@@ -170,7 +170,7 @@ def test_a_checkpoint_that_goes_while_it_is_fetched(monkeypatch: pytest.MonkeyPa
     assert fetch(monkeypatch, peer)[0] == 20
 
 
-def test_nobody_has_all(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_download_fails_if_no_member_can_complete_it(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(RecordsError, match="its log ends too early"):
         fetch(monkeypatch, Peer([9]), to_seq=41)
     with pytest.raises(RecordsError, match="gone; gone"):
@@ -190,7 +190,7 @@ def test_uncommitted_records_are_never_saved(monkeypatch: pytest.MonkeyPatch, en
         assert raws(records) == raws(RECORDS[10:17])
 
 
-def test_who_refuses_is_not_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_refusal_is_not_retried(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(download, "PATIENCE_S", 1000)
 
     def dial(address: Address, cluster: str, node_id: str, tls: None) -> Peer:
@@ -201,7 +201,7 @@ def test_who_refuses_is_not_asked_again(monkeypatch: pytest.MonkeyPatch) -> None
         Members([Address("member", 1)], CLUSTER).ask(lambda client: client.fetch(0, 0, 1))
 
 
-def test_a_damaged_checkpoint_is_taken_from_the_next_member_or_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_corrupt_checkpoint_is_fetched_elsewhere_or_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     corrupt = Peer([9])
     corrupt.disk.file(checkpoint_path(DIRECTORY, 20)).data[-60] ^= 1
     assert fetch(monkeypatch, corrupt, Peer([9]))[0] == 20

@@ -13,8 +13,8 @@ from kvnode.log.backup_format import HEAD, is_backup
 from kvnode.log.errors import ForeignLogError, LogError
 from kvnode.log.record import BadRecord, frame
 from kvnode.packing import Packing
-from tests.crash.log_maker import DIRECTORY, chain, end_of, make_log, raws
-from tests.crash.memory_disk import MemoryDisk
+from tests.support.log.memory_disk import MemoryDisk
+from tests.support.log.memory_logs import DIRECTORY, chain, end_of, make_log, raws
 
 RECORDS = chain(12, entries=3)
 FILE = DIRECTORY / "backup"
@@ -30,20 +30,20 @@ def summary(disk: MemoryDisk) -> Summary:
     return summarize(disk, FILE, FILE)
 
 
-def test_with_and_without_log_it_is_the_same_state() -> None:
+def test_backups_with_and_without_the_log_have_the_same_state() -> None:
     plain, full = summary(made(with_log=False)), summary(made(with_log=True))
     assert (plain.digest, plain.keys, plain.end) == (full.digest, 36, end_of(RECORDS[-1]))
     assert (plain.log, full.log) == (None, (1, 36))
     assert plain.time_ms == full.time_ms == RECORDS[-1].time_ms
 
 
-def test_a_log_can_be_followed_from_a_backup() -> None:
+def test_a_backup_returns_the_records_of_its_log() -> None:
     source = read_backup(made(with_log=True), FILE)
     assert raws(list(source.records())) == raws(RECORDS)
 
 
 @pytest.mark.parametrize("with_log", [False, True])
-def test_every_cut_and_every_bad_byte_is_noticed(with_log: bool) -> None:
+def test_every_truncation_and_corrupt_byte_is_detected(with_log: bool) -> None:
     disk = made(with_log=with_log)
     whole = bytes(disk.file(FILE).data)
     for size in range(len(whole)):
@@ -59,7 +59,7 @@ def test_every_cut_and_every_bad_byte_is_noticed(with_log: bool) -> None:
         summary(disk)
 
 
-def test_a_later_format_is_told_from_damage() -> None:
+def test_a_newer_format_is_not_reported_as_corruption() -> None:
     disk = made(with_log=True)
     later = frame(Packing().pack(["kvnode backup", 2]))[0]
     disk.put(FILE, later + bytes(disk.file(FILE).data)[len(HEAD) :])
@@ -69,13 +69,13 @@ def test_a_later_format_is_told_from_damage() -> None:
 
 
 @pytest.mark.parametrize("seq", [1, 2, 3, 20, 35, 36])
-def test_any_moment_of_a_log_can_be_had(seq: int) -> None:
+def test_a_backup_can_be_replayed_to_any_seq(seq: int) -> None:
     disk = made(with_log=True)
     state = State(disk, read_backup(disk, FILE), FILE, seq)
     assert len(list(state.entries())) == state.end.seq == seq
 
 
-def test_what_a_backup_does_not_reach_is_refused() -> None:
+def test_a_seq_outside_the_backup_is_refused() -> None:
     disk = made(with_log=False)
     with pytest.raises(LogError, match="--with-log"):
         State(disk, read_backup(disk, FILE), FILE, 5)
@@ -84,7 +84,7 @@ def test_what_a_backup_does_not_reach_is_refused() -> None:
         State(disk, read_backup(disk, FILE), FILE, 37)
 
 
-def test_other_files_are_none() -> None:
+def test_other_files_are_not_recognized_as_backups() -> None:
     disk = made(with_log=False)
     for data in (b"", b"text", bytes(disk.file(DIRECTORY / "identity").data)):
         disk.put(FILE, data)

@@ -38,7 +38,7 @@ def back_up(*options, source="A"):
     return FILE.read_bytes()
 
 
-def test_a_backup_with_the_log_is_kept_however_often_the_slip_is_repeated():
+def test_repeated_backups_without_the_log_keep_the_one_with_it():
     write(SET)
     first = back_up("--with-log")
     write(SET)

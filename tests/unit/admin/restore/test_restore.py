@@ -21,7 +21,7 @@ from tests.support.cli.running import NEW, done, refused, run
 pytestmark = pytest.mark.usefixtures("beside_data")
 
 
-def test_any_moment_of_a_log() -> None:
+def test_restore_stops_at_a_seq_or_time_within_the_log() -> None:
     done("backup", "A", "full", "--with-log")
     for source in ("full", "A"):
         assert "at seq 17, " in done("restore", source, *NEW, "--data", f"{source}-17", "--until-seq", "17")
@@ -34,12 +34,12 @@ def test_any_moment_of_a_log() -> None:
     assert "it starts with seq 1 at " in refused("restore", "full", *NEW, *there, "--until-time", "1970-01-01")
 
 
-def test_a_backup_without_log_is_one_moment() -> None:
+def test_point_in_time_recovery_needs_a_backup_with_the_log() -> None:
     done("backup", "A", "one")
     assert "--with-log" in refused("restore", "one", *NEW, "--data", "new", "--until-seq", "17")
 
 
-def test_two_restores_into_one_directory(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_concurrent_restore_into_the_same_directory_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """The restore that fails to get the lock must not remove the other one's files."""
     done("backup", "A", "one")
     place = Path("new")
@@ -57,7 +57,7 @@ def test_two_restores_into_one_directory(monkeypatch: pytest.MonkeyPatch) -> Non
     REAL.unlock(held[0])
 
 
-def test_a_backup_that_rots() -> None:
+def test_a_corrupt_backup_fails_verification_and_is_not_restored() -> None:
     done("backup", "A", "one")
     whole = Path("one").read_bytes()
     for bad in (whole[:-5], whole[:200] + b"rot" + whole[203:]):
@@ -70,7 +70,7 @@ def test_a_backup_that_rots() -> None:
         assert "one is corrupt: " in refused("restore", "one", *NEW, "--data", "new")
 
 
-def test_what_can_not_be_restored() -> None:
+def test_invalid_restore_sources_and_options_are_refused() -> None:
     done("backup", "A", "one")
     Path("text").write_text("mine")
     Path("old.tar.gz").write_bytes(b"\x1f\x8b\x08 and so on")
@@ -104,7 +104,7 @@ def test_an_interrupted_restore_leaves_no_files(monkeypatch, number):
     assert signal.getsignal(signal.SIGTERM) is handler
 
 
-def test_copies_say_how_far_they_go() -> None:
+def test_restore_reports_gaps_and_possible_losses_of_copies() -> None:
     segments = sorted(Path("A").glob("*.log"))
     shutil.copytree("A", "B")
     segments[2].unlink()
@@ -116,7 +116,7 @@ def test_copies_say_how_far_they_go() -> None:
     assert "no copy of B, C was given" in output
 
 
-def test_a_copy_without_a_state_does_not_count() -> None:
+def test_a_copy_without_a_usable_state_is_ignored() -> None:
     shutil.copytree("A", "B")
     min(Path("B").glob("*.log")).unlink()
     result = run("restore", "B", "A", *NEW, "--data", "new")

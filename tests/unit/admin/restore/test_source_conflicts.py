@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.crash.log_maker import chain
 from tests.support.cli.damaged_logs import open_one, records
 from tests.support.cli.running import NEW, done, refused
+from tests.support.log.memory_logs import chain
 
 pytestmark = pytest.mark.usefixtures("beside_data")
 
@@ -43,7 +43,7 @@ def test_sources_from_unrelated_clusters_with_the_same_name_are_refused(count, a
     assert "have diverged" in refused("restore", *sources, *NEW, "--data", "new")
 
 
-def test_an_uncommitted_suffix_is_not_a_different_history():
+def test_an_uncommitted_suffix_is_not_divergence():
     log = open_one(Path("B"), node="B")
     log.save_hard_state(3, None)
     common = records(39)

@@ -107,7 +107,7 @@ def test_a_member_is_ok_only_if_it_follows_the_leader(fields, heard, state):
         ("", "", "A=moved:1,B=b:3000,C=c:3000", []),
     ],
 )
-def test_a_stranger_is_recognized_even_as_a_leader(ours, theirs, members, expected):
+def test_a_node_of_another_cluster_is_recognized_even_as_a_leader(ours, theirs, members, expected):
     nodes = {f"{id.lower()}:3000": info(id, cluster_identity=ours, member_C="alive=0") for id in "AB"}
     nodes["c:3000"] = info("C", cluster_identity=theirs, members=members, role="leader", term=9)
     assert list(strangers(nodes)) == expected

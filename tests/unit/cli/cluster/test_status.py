@@ -14,7 +14,7 @@ from click.testing import CliRunner
 
 from kvnode.cli import main
 from kvnode.cli.cluster.status import Status, add_lag, find_leader, summary, table
-from tests.support.fake_names import fake_names
+from tests.support.fake_resolver import fake_resolver
 
 
 @contextmanager
@@ -54,27 +54,27 @@ def shown(statuses: list[Status]) -> str:
     return click.unstyle(table(statuses, leader))
 
 
-def test_the_leader_is_who_says_so() -> None:
+def test_the_member_with_the_leader_role_is_the_leader() -> None:
     assert find_leader([member("A", "follower"), member("B", "leader"), member("C", "follower")]) == "B"
 
 
-def test_of_two_leaders_the_one_with_the_higher_term_leads() -> None:
+def test_the_leader_with_the_higher_term_wins() -> None:
     assert (
         find_leader([member("A", "leader", 2, "A"), member("B", "leader", 3), member("C", "follower", 2, "A")]) == "B"
     )
     assert find_leader([member("A", "follower", 3), member("B", "leader", 3)]) == "B"
 
 
-def test_a_leader_that_does_not_answer_or_denies_it_does_not_lead() -> None:
+def test_an_unreachable_or_demoted_leader_is_not_reported() -> None:
     assert find_leader([member("A", "follower"), silent("B"), member("C", "follower")]) is None
     assert find_leader([member("A", "follower"), member("B", "follower", 2)]) is None
 
 
-def test_a_leader_that_was_not_asked_is_believed() -> None:
+def test_a_leader_that_was_not_queried_is_taken_from_its_follower() -> None:
     assert find_leader([member("A", "follower")]) == "B"
 
 
-def test_there_is_no_leader_where_nobody_knows_one() -> None:
+def test_there_is_no_leader_if_no_member_knows_one() -> None:
     assert find_leader([silent("A")]) is None
     assert find_leader([member("A", "candidate", leader="")]) is None
 
@@ -99,7 +99,7 @@ def test_the_table_shows_every_member_and_fits_a_terminal() -> None:
 
 
 @pytest.mark.system
-def test_json_has_numbers_where_there_are_numbers() -> None:
+def test_json_fields_keep_their_types() -> None:
     text = b"node:1\r\nrole:leader\r\nterm:3\r\nlog_checksum:00000012\r\nlast_seq:40\r\n"
     text += b"durable_seq:39\r\ncommit_seq:38\r\napplied_seq:37\r\n"
     with server(text) as port:
@@ -131,15 +131,15 @@ def test_without_a_leader_the_exit_code_is_1() -> None:
 
 
 @pytest.mark.system
-def test_a_slow_name_is_told_and_holds_up_no_other_member() -> None:
-    with fake_names():
+def test_slow_dns_times_out_without_blocking_other_members() -> None:
+    with fake_resolver():
         asked = ["--cluster", "A=a.test:1,B=127.0.0.1:1", "--timeout", "0.1", "--json"]
         result = CliRunner().invoke(main, ["status", *asked])
     members = {member["id"]: member["problem"] for member in json.loads(result.stdout)["members"]}
     assert members == {"A": "timed out", "B": "connection refused"}
 
 
-def test_a_target_that_is_none_is_refused() -> None:
+def test_an_invalid_target_is_rejected() -> None:
     for arguments in (
         ["--node", "3000"],
         ["--node", "a..b"],

@@ -46,7 +46,7 @@ def checkpoint_lines(result: Result) -> list[str]:
 STARTS = "`kvnode start` would start this node."
 
 
-def test_verify_in_order(data: Path) -> None:
+def test_verify_reports_intact_checkpoints_and_the_retained_log(data: Path) -> None:
     result = run("verify", data)
     assert result.exit_code == 0
     assert checkpoint_lines(result) == [
@@ -58,7 +58,7 @@ def test_verify_in_order(data: Path) -> None:
     assert [(place["first_seq"], place["last_seq"]) for place in ranges["ranges"]] == [(55, 80)]
 
 
-def test_verify_damage_that_costs_history_alone(data: Path) -> None:
+def test_corruption_before_the_newest_checkpoint_is_only_a_warning(data: Path) -> None:
     flip(segment(data, 37), 300)
     flip(checkpoint_path(data, 36), 300)
     result = run("verify", data)
@@ -69,7 +69,7 @@ def test_verify_damage_that_costs_history_alone(data: Path) -> None:
     assert start == STARTS
 
 
-def test_verify_without_a_checkpoint_that_can_be_read(data: Path) -> None:
+def test_verify_fails_without_a_readable_checkpoint(data: Path) -> None:
     for seq in (36, 54):
         flip(checkpoint_path(data, seq), 300)
     result = run("verify", data)
@@ -89,7 +89,7 @@ def test_the_state_at_a_seq(data: Path) -> None:
 
 
 @pytest.mark.parametrize(("seq", "reason"), [(35, "the log begins with seq 19"), (81, "the log ends at seq 80")])
-def test_a_state_that_can_not_be_had(data: Path, seq: int, reason: str) -> None:
+def test_a_state_outside_the_retained_log_is_refused(data: Path, seq: int, reason: str) -> None:
     result = run("inspect-log", data, "--state-at", seq)
     assert (result.exit_code, result.stdout) == (2, "")
     assert f"Cannot rebuild the state at seq {seq} from" in result.stderr
@@ -107,6 +107,6 @@ def test_the_history_of_a_key_begins_with_the_checkpoint(data: Path) -> None:
     assert json.loads(line) == {"checkpoint_seq": 36, "key": "key 0005", "value": "v" * 40}
 
 
-def test_logs_that_begin_elsewhere_are_compared(data: Path, tmp_path: Path) -> None:
+def test_logs_with_different_first_seqs_are_compared(data: Path, tmp_path: Path) -> None:
     other = make(tmp_path / "B", node="B")
     assert "equal up to seq 80" in run("inspect-log", "--diff", data, other).stdout

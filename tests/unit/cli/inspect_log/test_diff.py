@@ -24,7 +24,7 @@ def titles(directory: Path) -> list[str]:
     ]
 
 
-def test_two_logs_that_part(tmp_path: Path) -> None:
+def test_diff_shows_where_two_logs_diverge(tmp_path: Path) -> None:
     make(tmp_path / "A")
     make(tmp_path / "B", "B")
     log = open_or_make(tmp_path / "A")
@@ -56,7 +56,7 @@ def test_two_logs_that_part(tmp_path: Path) -> None:
     assert inspect(tmp_path / "A", "--diff", tmp_path / "B").stdout == result.stdout
 
 
-def test_the_same_as_json(tmp_path: Path) -> None:
+def test_diff_reports_a_prefix_and_divergence_as_json(tmp_path: Path) -> None:
     make(tmp_path / "A")
     make(tmp_path / "B", "B")
     log = open_or_make(tmp_path / "A")
@@ -88,7 +88,7 @@ def test_the_same_as_json(tmp_path: Path) -> None:
         ("B", "equal up to seq 5 (checksum {}); B ends there and is a prefix of A, which continues with:"),
     ],
 )
-def test_one_is_the_beginning_of_the_other(tmp_path: Path, first: str, text: str) -> None:
+def test_diff_reports_that_one_log_is_a_prefix(tmp_path: Path, first: str, text: str) -> None:
     make(tmp_path / "A")
     make(tmp_path / "B", "B")
     longer = "B" if first == "A" else "A"
@@ -124,7 +124,7 @@ def test_the_sides_have_the_names_of_their_nodes_or_else_their_paths(tmp_path: P
     assert [line.split()[0] for line in lines[:2]] == [str(tmp_path / "one")] * 2
 
 
-def test_records_of_the_same_entries(tmp_path: Path) -> None:
+def test_records_with_equal_entries_and_different_terms_diverge(tmp_path: Path) -> None:
     for name, term in [("A", 1), ("B", 2)]:
         log = open_or_make(tmp_path / name, node_id=name)
         append(log, ["NOOP"], term=term)
@@ -138,7 +138,7 @@ def test_records_of_the_same_entries(tmp_path: Path) -> None:
     ]
 
 
-def test_a_record_that_is_the_beginning_of_the_other(tmp_path: Path) -> None:
+def test_diff_shows_where_the_shorter_record_ends(tmp_path: Path) -> None:
     for name, count in [("A", 1), ("B", 2)]:
         log = open_or_make(tmp_path / name, node_id=name)
         append(log, *[["NOOP"]] * count)
@@ -149,7 +149,7 @@ def test_a_record_that_is_the_beginning_of_the_other(tmp_path: Path) -> None:
     assert (shown["a"]["entry"], shown["b"]["entry"]["seq"]) == (None, 2)
 
 
-def test_damage_before_they_part_is_exit_code_2(tmp_path: Path) -> None:
+def test_corruption_in_the_common_prefix_exits_with_2(tmp_path: Path) -> None:
     make(tmp_path / "A")
     make(tmp_path / "B", "B")
     flip(tmp_path / "B" / FIRST, 120)

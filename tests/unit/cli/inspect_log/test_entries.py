@@ -58,11 +58,11 @@ def line(entry: Any, width: int | None = None, effects: list[Any] | None = None)
         (5, "?        5"),
     ],
 )
-def test_a_line(entry: list[Any], rest: str) -> None:
+def test_an_entry_is_formatted_as_one_line(entry: list[Any], rest: str) -> None:
     assert line(entry) == f"      42    3  {SHOWN}  {rest}"
 
 
-def test_the_heading_stands_above_its_columns() -> None:
+def test_the_heading_is_aligned_with_its_columns() -> None:
     text = line(["SET", b"k", b"v"])
     assert HEADING.index("verb") == text.index("SET")
     assert HEADING.index("key") == text.index("k v")
@@ -119,7 +119,7 @@ def test_different_values_look_different(one: bytes, other: bytes) -> None:
 
 
 @given(st.binary(max_size=40))
-def test_what_was_escaped_can_be_typed(value: bytes) -> None:
+def test_escaping_round_trips(value: bytes) -> None:
     assert unescape(quoted(value)) == value
 
 
@@ -129,13 +129,13 @@ def test_a_typed_escape_is_understood_or_refused(text: str) -> None:
         assert isinstance(unescape(text), bytes)
 
 
-def test_only_the_chosen_effects_of_a_transaction_and_how_many_they_are() -> None:
+def test_a_filtered_transaction_shows_the_matching_effects_and_their_count() -> None:
     effects = [["SET", b"a", b"1"], ["DEL", b"b"]]
     assert line(["TX", effects], effects=effects[1:]).endswith("TX 1/2   DEL b")
     assert line(["TX", effects], effects=effects).endswith("TX       SET a 1; DEL b")
 
 
-def test_what_is_cut_says_so() -> None:
+def test_truncated_text_ends_with_an_ellipsis() -> None:
     assert cut("abcdef", 6) == "abcdef"
     assert cut("abcdef", 5) == "abcd…"
     assert cut("漢字漢字", 7) == "漢字漢…"
@@ -143,7 +143,7 @@ def test_what_is_cut_says_so() -> None:
     assert line(["SET", b"k", "é".encode() * 1000], 200).endswith("é…")
 
 
-def test_of_very_many_fields_and_effects_no_more_is_looked_at_than_is_seen() -> None:
+def test_formatting_a_large_entry_stops_at_the_line_width() -> None:
     class Effects(list[Any]):
         def __iter__(self) -> Iterator[Any]:
             for number in range(1000):
@@ -153,7 +153,7 @@ def test_of_very_many_fields_and_effects_no_more_is_looked_at_than_is_seen() -> 
     assert line(["TX", Effects([1, 2])], 80).endswith("…")
 
 
-def test_a_time_beyond_the_calendar_stays_a_number() -> None:
+def test_a_time_out_of_range_is_shown_as_a_number() -> None:
     assert time_text(TIME) == SHOWN
     assert time_text(0) == "1970-01-01T00:00:00.000Z"
     assert time_text(2**60) == f"{2**60:<24}"

@@ -28,11 +28,11 @@ def matches(choice: Choice, entries: list[Any] | None = None) -> list[Any]:
     return [choice.pick(entry) for entry in entries or ENTRIES]
 
 
-def test_without_a_condition_everything_matches_as_it_is() -> None:
+def test_every_entry_matches_without_a_filter() -> None:
     assert matches(Choice()) == [(entry,) for entry in ENTRIES[:6]] + [TX[1], (ENTRIES[7],)]
 
 
-def test_a_key_is_matched_by_what_touches_it() -> None:
+def test_a_key_filter_matches_the_effects_on_that_key() -> None:
     assert matches(Choice(key=b"a")) == [
         [ENTRIES[0]],
         [ENTRIES[1]],
@@ -56,7 +56,7 @@ def test_verb_and_key_must_hold_for_the_same_effect() -> None:
 
 
 @pytest.mark.parametrize("entry", [[], 5, None, [[]], [{}], ["TX"], ["TX", 5], ["TX", [5, [], [[]]]], "SET"])
-def test_what_is_no_entry_matches_only_where_nothing_is_asked(entry: Any) -> None:
+def test_a_malformed_entry_matches_only_without_a_filter(entry: Any) -> None:
     assert Choice().pick(entry) is not None
     assert Choice(key=b"a").pick(entry) is None
     assert Choice(verbs=frozenset({"SET"})).pick(entry) is None
@@ -75,7 +75,7 @@ def test_ranges_of_seqs_and_terms() -> None:
 
 
 @given(st.lists(st.sampled_from(ENTRIES), min_size=1, max_size=4), st.sampled_from([b"a", b"b", b"c", b""]))
-def test_the_quick_look_at_a_record_overlooks_nothing(entries: list[Any], key: bytes) -> None:
+def test_the_record_prefilter_misses_no_match(entries: list[Any], key: bytes) -> None:
     record = encode(0, 1, 1, 0, 0, entries)
     choice = Choice(key=key)
     assert len(list(choice.matches(record))) == sum(choice.pick(entry) is not None for entry in entries)

@@ -52,7 +52,7 @@ def seqs(shown: Sequence[str]) -> list[str]:
     return [line.split()[0] for line in shown]
 
 
-def test_what_is_appended_is_shown_across_new_segments_and_a_cut(tmp_path: Path) -> None:
+def test_follow_continues_across_new_segments_and_truncations(tmp_path: Path) -> None:
     log = open_or_make(tmp_path / "A")
     append(log, ["NOOP"])
     with following(tmp_path / "A") as process:
@@ -78,7 +78,7 @@ def test_what_is_appended_is_shown_across_new_segments_and_a_cut(tmp_path: Path)
     log.close()
 
 
-def test_only_what_was_asked_for_as_json(tmp_path: Path) -> None:
+def test_follow_applies_filters_to_json_output(tmp_path: Path) -> None:
     log = open_or_make(tmp_path / "A")
     append(log, ["SET", b"a", b"1"], ["SET", b"b", b"1"])
     with following(tmp_path / "A", "--json", "--key", "a", "--verb", "set", "--term", "1-2") as process:
@@ -93,7 +93,7 @@ def test_only_what_was_asked_for_as_json(tmp_path: Path) -> None:
     log.close()
 
 
-def test_what_is_written_and_not_durable_is_not_shown(tmp_path: Path) -> None:
+def test_follow_shows_only_durable_entries(tmp_path: Path) -> None:
     log = open_or_make(tmp_path / "A")
     append(log, ["SET", b"a", b"1"])
     path = tmp_path / "A" / FIRST
@@ -119,7 +119,7 @@ def test_records_can_be_followed_too(tmp_path: Path) -> None:
     log.close()
 
 
-def test_it_ends_by_itself_where_it_was_told_to(tmp_path: Path) -> None:
+def test_follow_exits_at_the_last_requested_seq(tmp_path: Path) -> None:
     log = open_or_make(tmp_path / "A")
     append(log, ["NOOP"])
     with following(tmp_path / "A", "--to", 3) as process:
@@ -131,7 +131,7 @@ def test_it_ends_by_itself_where_it_was_told_to(tmp_path: Path) -> None:
     log.close()
 
 
-def test_it_ends_without_a_word_when_nobody_reads_any_more(tmp_path: Path) -> None:
+def test_follow_exits_silently_on_a_closed_pipe(tmp_path: Path) -> None:
     log = open_or_make(tmp_path / "A")
     append(log, ["NOOP"])
     with following(tmp_path / "A") as process:
@@ -145,7 +145,7 @@ def test_it_ends_without_a_word_when_nobody_reads_any_more(tmp_path: Path) -> No
     log.close()
 
 
-def test_damage_is_told_and_followed_past(tmp_path: Path) -> None:
+def test_follow_reports_corruption_and_continues(tmp_path: Path) -> None:
     make_long(tmp_path / "A")
     data = bytearray((tmp_path / "A" / FIRST).read_bytes())
     data[2000] ^= 1
@@ -159,7 +159,7 @@ def test_damage_is_told_and_followed_past(tmp_path: Path) -> None:
         assert "has 1 corrupt range" in stderr
 
 
-def test_on_a_terminal_the_prompt_comes_on_a_line_of_its_own(tmp_path: Path) -> None:
+def test_ctrl_c_prints_a_newline_on_a_terminal(tmp_path: Path) -> None:
     make(tmp_path / "A")
     terminal = Terminal()
     process = subprocess.Popen([*COMMAND, str(tmp_path / "A")], stdout=terminal.file, stderr=terminal.file)
@@ -172,7 +172,7 @@ def test_on_a_terminal_the_prompt_comes_on_a_line_of_its_own(tmp_path: Path) -> 
     terminal.close()
 
 
-def test_what_can_not_be_followed_is_refused(tmp_path: Path) -> None:
+def test_follow_needs_a_mark_file(tmp_path: Path) -> None:
     make(tmp_path / "A")
     (tmp_path / "A" / "mark").unlink()
     for path in (tmp_path / "A" / FIRST, tmp_path / "A"):

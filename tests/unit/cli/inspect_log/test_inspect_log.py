@@ -50,7 +50,7 @@ def test_one_line_per_entry_between_a_header_and_a_count(tmp_path: Path) -> None
     assert tree(tmp_path / "A") == before
 
 
-def test_a_range_is_cut_within_records(tmp_path: Path) -> None:
+def test_a_range_can_start_and_end_inside_a_record(tmp_path: Path) -> None:
     make(tmp_path / "A")
     assert first_words(inspect(tmp_path / "A", "--from", 3, "--to", 4)) == ["3", "4"]
     assert first_words(inspect(tmp_path / "A", "--from", 4)) == ["4", "5"]
@@ -61,7 +61,7 @@ def test_a_range_is_cut_within_records(tmp_path: Path) -> None:
     assert entries(inspect(tmp_path / "A", "--from", 99)) == []
 
 
-def test_the_history_of_a_key_holds_what_touched_it_also_in_a_transaction(tmp_path: Path) -> None:
+def test_the_history_of_a_key_includes_transactions(tmp_path: Path) -> None:
     log = open_or_make(tmp_path / "A")
     append(log, ["SET", b"k", b"1"], ["SET", b"kk", b"k"], ["APPEND", b"k", b"2"], ["SET", b"v", b"k"])
     append(log, ["TX", [["SET", b"x", b"1"], ["UPD", b"k", b"3"], ["DEL", b"y"]]], ["TX", [["SET", b"x", b"k"]]])
@@ -87,7 +87,7 @@ def test_the_history_of_a_key_holds_what_touched_it_also_in_a_transaction(tmp_pa
 
 
 @pytest.mark.system
-def test_a_key_is_written_as_it_is_shown(tmp_path: Path) -> None:
+def test_the_key_option_accepts_the_displayed_escapes(tmp_path: Path) -> None:
     key = "grün ".encode() + b"\\ \n\x00\xff"
     log = open_or_make(tmp_path / "A")
     append(log, ["SET", key, b""], ["SET", b"other", b""])
@@ -123,7 +123,7 @@ def test_json_is_one_object_per_entry_and_nothing_else(tmp_path: Path) -> None:
     )
 
 
-def test_a_log_that_is_open_can_be_looked_at_and_goes_on(tmp_path: Path) -> None:
+def test_an_open_log_can_be_inspected_between_appends(tmp_path: Path) -> None:
     log = open_or_make(tmp_path / "A")
     append(log, ["SET", b"a", b"1"])
     assert len(entries(inspect(tmp_path / "A"))) == 1
@@ -140,7 +140,7 @@ def test_an_empty_log_and_one_of_several_segments(tmp_path: Path) -> None:
     assert first_words(result) == [str(seq) for seq in range(1, 13)]
 
 
-def test_what_was_cut_off_can_be_looked_at(tmp_path: Path) -> None:
+def test_discarded_records_can_be_inspected(tmp_path: Path) -> None:
     make_long(tmp_path / "A")
     log = open_or_make(tmp_path / "A")
     cut = log.truncate(2)
@@ -150,7 +150,7 @@ def test_what_was_cut_off_can_be_looked_at(tmp_path: Path) -> None:
     assert [seq for seqs in shown for seq in seqs] == [str(seq) for seq in range(3, 13)]
 
 
-def test_a_record_that_is_just_being_written_is_no_damage(tmp_path: Path) -> None:
+def test_a_write_in_progress_is_not_corruption(tmp_path: Path) -> None:
     log = open_or_make(tmp_path / "A")
     append(log, ["SET", b"a", b"1"])
     path = tmp_path / "A" / FIRST
@@ -170,7 +170,7 @@ def test_a_record_that_is_just_being_written_is_no_damage(tmp_path: Path) -> Non
     log.close()
 
 
-def test_damage_is_told_in_its_place_and_what_comes_after_it_is_shown(tmp_path: Path) -> None:
+def test_corruption_is_reported_inline_and_later_entries_are_shown(tmp_path: Path) -> None:
     path = make_long(tmp_path / "A") / FIRST
     flip(path, 2000)
     result = inspect(tmp_path / "A")
@@ -186,7 +186,7 @@ def test_damage_is_told_in_its_place_and_what_comes_after_it_is_shown(tmp_path: 
     assert inspect(tmp_path / "A", "--from", 3).exit_code == 0, "the corrupt record is outside the range"
 
 
-def test_a_log_that_is_shorter_than_its_mark_says_is_damaged(tmp_path: Path) -> None:
+def test_a_log_that_ends_before_its_mark_is_corrupt(tmp_path: Path) -> None:
     path = make(tmp_path / "A") / FIRST
     os.truncate(path, path.stat().st_size - 3)
     result = inspect(tmp_path / "A")
@@ -206,7 +206,7 @@ def test_a_log_that_is_shorter_than_its_mark_says_is_damaged(tmp_path: Path) -> 
         (("B",), "expected one DATA argument, or two with --diff"),
     ],
 )
-def test_what_makes_no_sense_is_refused_in_one_line(
+def test_conflicting_options_are_refused_in_one_line(
     tmp_path: Path, arguments: tuple[object, ...], message: str
 ) -> None:
     result = inspect(make(tmp_path / "A"), *arguments)
@@ -225,13 +225,13 @@ def test_what_makes_no_sense_is_refused_in_one_line(
         ("--key", "\\U00110000", "\\U00110000 is not a valid character"),
     ],
 )
-def test_a_value_that_makes_no_sense_is_refused(tmp_path: Path, option: str, value: str, message: str) -> None:
+def test_an_invalid_option_value_is_refused(tmp_path: Path, option: str, value: str, message: str) -> None:
     result = inspect(make(tmp_path / "A"), option, value)
     assert (result.exit_code, result.stdout) == (2, "")
     assert f"Invalid value for '{option}': {message}" in result.stderr
 
 
-def test_what_is_no_log_is_refused_in_one_line(tmp_path: Path) -> None:
+def test_a_path_that_is_not_a_log_is_refused_in_one_line(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("hello")
     (tmp_path / "aof").write_bytes(b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n")
     (tmp_path / "noise").write_bytes(Random(1).randbytes(50_000))
@@ -246,7 +246,7 @@ def test_what_is_no_log_is_refused_in_one_line(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="root may read everything")
-def test_what_may_not_be_read_is_refused_in_one_line(tmp_path: Path) -> None:
+def test_an_unreadable_directory_is_refused_in_one_line(tmp_path: Path) -> None:
     make(tmp_path / "A").chmod(0)
     result = inspect(tmp_path / "A")
     (tmp_path / "A").chmod(0o700)
@@ -255,7 +255,7 @@ def test_what_may_not_be_read_is_refused_in_one_line(tmp_path: Path) -> None:
 
 
 @pytest.mark.system
-def test_lines_are_whole_in_a_pipe_and_cut_on_a_terminal(tmp_path: Path) -> None:
+def test_lines_are_truncated_only_on_a_terminal(tmp_path: Path) -> None:
     log = open_or_make(tmp_path / "A")
     append(log, ["SET", b"key", b"v" * 200])
     log.close()
@@ -272,7 +272,7 @@ def test_lines_are_whole_in_a_pipe_and_cut_on_a_terminal(tmp_path: Path) -> None
 
 
 @pytest.mark.system
-def test_a_reader_that_has_seen_enough_ends_it_without_a_word(tmp_path: Path) -> None:
+def test_inspect_log_exits_silently_on_a_closed_pipe(tmp_path: Path) -> None:
     log = open_or_make(tmp_path / "A", 10**7)
     append(log, *[["SET", b"key %d" % number, b"v" * 100] for number in range(5000)])
     log.close()
@@ -286,7 +286,7 @@ def test_a_reader_that_has_seen_enough_ends_it_without_a_word(tmp_path: Path) ->
 
 
 @pytest.mark.system
-def test_a_full_disk_under_the_output_is_told(tmp_path: Path) -> None:
+def test_a_write_error_on_standard_output_is_reported(tmp_path: Path) -> None:
     with Path("/dev/full").open("w") as full:
         done = subprocess.run(
             [*COMMAND, str(make(tmp_path / "A"))], stdout=full, stderr=subprocess.PIPE, text=True, check=False
@@ -298,7 +298,7 @@ def test_a_full_disk_under_the_output_is_told(tmp_path: Path) -> None:
 
 
 @pytest.mark.system
-def test_memory_is_bounded_by_a_piece_of_the_log(tmp_path: Path) -> None:
+def test_memory_use_stays_below_the_size_of_the_log(tmp_path: Path) -> None:
     log = open_or_make(tmp_path / "A", 64 * 1024 * 1024)
     for _ in range(100):
         append(log, *[["SET", b"key", bytes(64 * 1024)] for _ in range(16)])

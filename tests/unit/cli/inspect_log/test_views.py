@@ -82,7 +82,7 @@ def test_records_as_json(tmp_path: Path) -> None:
     }
 
 
-def test_the_records_that_hold_what_was_asked_for(tmp_path: Path) -> None:
+def test_filters_select_the_records_with_matching_entries(tmp_path: Path) -> None:
     make(tmp_path / "A")
     result = inspect(tmp_path / "A", "--records", "--key", "b")
     assert [row["first_seq"] for row in rows(result.stdout)] == ["2", "5"]
@@ -90,7 +90,7 @@ def test_the_records_that_hold_what_was_asked_for(tmp_path: Path) -> None:
     assert [row["first_seq"] for row in rows(inspect(tmp_path / "A", "--records", "--term", 2).stdout)] == ["5"]
 
 
-def test_the_list_of_records_goes_on_after_damage(tmp_path: Path) -> None:
+def test_the_record_listing_continues_after_corruption(tmp_path: Path) -> None:
     log = open_or_make(tmp_path / "A")
     for number in range(6):
         append(log, ["SET", b"k", b"%d" % number])
@@ -123,7 +123,7 @@ def test_the_list_of_records_goes_on_after_damage(tmp_path: Path) -> None:
     }
 
 
-def test_what_is_missing_has_a_line_of_its_own(tmp_path: Path) -> None:
+def test_a_missing_segment_is_reported_on_its_own_line(tmp_path: Path) -> None:
     make_long(tmp_path / "A")
     second = list_log(tmp_path / "A").segments[1]
     third = list_log(tmp_path / "A").segments[2]
@@ -141,7 +141,7 @@ def test_what_is_missing_has_a_line_of_its_own(tmp_path: Path) -> None:
     assert segments.stdout.splitlines()[-1].endswith("entries 10 to 12 cannot be read")
 
 
-def test_an_unfinished_record_is_a_line_and_no_damage(tmp_path: Path) -> None:
+def test_an_unfinished_record_is_listed_but_is_not_corruption(tmp_path: Path) -> None:
     log = open_or_make(tmp_path / "A")
     append(log, ["SET", b"a", b"1"])
     path = tmp_path / "A" / FIRST
@@ -218,7 +218,7 @@ def test_segments_as_json_and_an_empty_one(tmp_path: Path) -> None:
     }
 
 
-def test_a_damaged_segment_says_so_and_how_below_the_table(tmp_path: Path) -> None:
+def test_corrupt_segments_are_marked_and_explained_below_the_table(tmp_path: Path) -> None:
     make_long(tmp_path / "A")
     first, second, *_, last = [segment.path for segment in list_log(tmp_path / "A").segments]
     flip(second, 20)

@@ -120,7 +120,7 @@ def test_bytes_pass_through_standard_input_and_output(node: FakeNode) -> None:
     assert run(node, "keys").stdout_bytes == b"one\n\xff\n"
 
 
-def test_an_error_is_status_1_and_on_standard_error(node: FakeNode) -> None:
+def test_an_error_goes_to_stderr_and_exits_with_1(node: FakeNode) -> None:
     result = run(node, "upd", "k", "v")
     assert (result.exit_code, result.stdout, result.stderr) == (1, "", "(error) ERR no such key\n")
     with unused_address() as refusing:
@@ -147,14 +147,14 @@ def test_an_error_is_status_1_and_on_standard_error(node: FakeNode) -> None:
         ["--timeout", "s", "get", "k"],
     ],
 )
-def test_wrong_usage_is_status_2(node: FakeNode, args: list[str]) -> None:
+def test_a_usage_error_exits_with_2(node: FakeNode, args: list[str]) -> None:
     result = run(node, *args)
     assert (result.exit_code, result.stdout) == (2, "")
     assert "Error: " in result.stderr
     assert node.received == []
 
 
-def test_a_bad_environment_is_named() -> None:
+def test_an_invalid_variable_is_named_in_the_error() -> None:
     result = run("a:b", "get", "k")
     assert result.exit_code == 2
     assert "KVCLIENT_NODES: 'a:b' is not a valid address" in result.stderr
@@ -196,7 +196,7 @@ def test_status_uses_standard_terms_only_in_the_table(state: str, label: str) ->
         assert json.loads(run(node, "status", "--json").stdout)[0]["state"] == state
 
 
-def test_a_pipe_gets_a_reply_per_command_and_the_status_of_the_last(node: FakeNode) -> None:
+def test_piped_input_prints_each_reply_and_exits_with_the_last_code(node: FakeNode) -> None:
     result = run(node, "shell", stdin='SET k "a b"\n\nUPD k v\nGET k\r\n')
     assert result.stdout == "OK\n(error) ERR no such key\nvalue of k\n"
     assert (result.exit_code, result.stderr) == (0, "")
@@ -207,7 +207,7 @@ def test_a_pipe_gets_a_reply_per_command_and_the_status_of_the_last(node: FakeNo
     ("stdin", "status"),
     [("", 0), ("GET k", 0), ("GET k\nUPD k v\n", 1), ("UPD k v\nexit\nGET k\n", 1), ('GET "k\n', 1)],
 )
-def test_the_status_of_a_pipe(node: FakeNode, stdin: str, status: int) -> None:
+def test_exit_code_of_piped_input(node: FakeNode, stdin: str, status: int) -> None:
     assert run(node, "shell", stdin=stdin).exit_code == status
 
 
@@ -233,18 +233,18 @@ def test_a_pipe_may_hold_any_bytes(node: FakeNode) -> None:
         b"127.0.0.1:3000> DEL a\n# don't\n127.0.0.1:3000> GET b\n127.0.0.1:3000> \n",
     ],
 )
-def test_a_script_is_read_whatever_it_was_saved_as(node: FakeNode, script: bytes) -> None:
+def test_piped_input_accepts_common_encodings_and_newlines(node: FakeNode, script: bytes) -> None:
     assert run(node, "shell", stdin=script).stdout == "5\nvalue of b\n"
     assert node.received == [[b"DEL", b"a"], [b"GET", b"b"]]
 
 
-def test_a_script_that_can_not_be_read_is_refused(node: FakeNode) -> None:
+def test_piped_input_with_an_invalid_encoding_is_rejected(node: FakeNode) -> None:
     result = run(node, "shell", stdin="DEL \ud800".encode("utf-16-le", "surrogatepass"))
     assert result.stdout.endswith("as UTF-8\n")
     assert (result.exit_code, node.received) == (1, [])
 
 
-def test_a_quote_of_a_script_does_not_reach_into_the_next_line(node: FakeNode) -> None:
+def test_quotes_in_piped_input_do_not_span_lines(node: FakeNode) -> None:
     for end in ("\n", "\r"):
         run(node, "shell", stdin=f"SET film Ocean's{end}SET note dogs'{end}GET k{end}")
         assert node.received.pop() == [b"GET", b"k"]
@@ -252,7 +252,7 @@ def test_a_quote_of_a_script_does_not_reach_into_the_next_line(node: FakeNode) -
 
 
 @pytest.mark.parametrize("script", ["UPD k v\nGET k\n", 'GET "k\nGET k\n'])
-def test_an_error_can_end_a_script(node: FakeNode, script: str) -> None:
+def test_the_fail_option_stops_at_the_first_error(node: FakeNode, script: str) -> None:
     result = run(node, "shell", "--fail", stdin=script)
     assert (result.exit_code, len(result.stdout.splitlines())) == (1, 1)
     assert result.stderr.startswith("stopped at the first failed command: ")
@@ -271,7 +271,7 @@ def test_an_error_can_end_a_script(node: FakeNode, script: str) -> None:
         (["shell"], 3, 0),
     ],
 )
-def test_what_was_not_there_can_be_told_by_the_exit_status(
+def test_the_exit_status_option_reports_a_missing_key(
     node: FakeNode, args: list[str], status: int, status_without: int
 ) -> None:
     script = "GET k\nGET missing\n"
@@ -280,11 +280,11 @@ def test_what_was_not_there_can_be_told_by_the_exit_status(
 
 
 @pytest.mark.parametrize("name", ["GET", "Get"])
-def test_the_letter_case_of_a_command_does_not_matter(node: FakeNode, name: str) -> None:
+def test_command_names_are_case_insensitive(node: FakeNode, name: str) -> None:
     assert run(node, name, "k").stdout == "value of k\n"
 
 
-def test_an_unknown_command_is_answered_with_the_one_that_was_meant(node: FakeNode) -> None:
+def test_an_unknown_command_gets_a_suggestion(node: FakeNode) -> None:
     assert "No such command 'GTE'; did you mean get?" in run(node, "GTE", "k").stderr
     assert "Use `kvclient raw` to send any command" in run(node, "BITCOUNT", "k").stderr
 
@@ -298,7 +298,7 @@ def test_an_unknown_command_is_answered_with_the_one_that_was_meant(node: FakeNo
         ("get k >/dev/full", 74, [[b"GET", b"k"]]),
     ],
 )
-def test_standard_files_that_can_not_be_used(
+def test_closed_or_full_standard_streams_are_handled(
     node: FakeNode, command: str, status: int, received: list[list[bytes]]
 ) -> None:
     environment = {"KVCLIENT_NODES": node.address, "PYTHONPATH": str(Path(__file__).parents[4])}

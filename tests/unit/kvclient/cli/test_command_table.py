@@ -83,7 +83,7 @@ def test_the_hint_after_finished_words(line: str, rest: str) -> None:
     assert hint(TABLE, line.split()) == rest
 
 
-def test_the_hint_stands_off_a_word_that_is_being_typed() -> None:
+def test_a_space_separates_the_hint_from_the_current_word() -> None:
     assert hint_after(TABLE, "") == ""
     assert hint_after(TABLE, "get") == " key"
     assert hint_after(TABLE, "get ") == "key"
@@ -136,5 +136,5 @@ def test_help_texts() -> None:
 
 
 @pytest.mark.parametrize("reply", [None, b"x", [], [b"a"], [b"a", None], {b"a": {b"arguments": [None]}}])
-def test_a_strange_table_does_no_harm(reply: object) -> None:
+def test_malformed_command_docs_are_tolerated(reply: object) -> None:
     assert parse(reply) == {}

@@ -56,5 +56,5 @@ def test_nothing_stored_reaches_the_terminal_unescaped(reply: Any) -> None:
     json.loads(as_json(reply))
 
 
-def test_text_of_a_node_stays_on_its_line() -> None:
+def test_server_text_is_printed_on_one_line() -> None:
     assert printable("a\r\nb\u202e") == "a\\r\\nb\\xe2\\x80\\xae"

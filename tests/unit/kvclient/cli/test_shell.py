@@ -41,7 +41,7 @@ class TestShell:
             '\x1b[31munclosed quote: "a\x1b[0m',
         ]
 
-    def test_the_prompt_tells_of_a_transaction(self) -> None:
+    def test_the_prompt_shows_an_open_transaction(self) -> None:
         def transaction(command: list[bytes]) -> bytes:
             return {b"MULTI": b"+OK\r\n", b"EXEC": b"*0\r\n"}.get(command[0], b"+QUEUED\r\n")
 
@@ -54,7 +54,7 @@ class TestShell:
             assert prompts == [f"{node.address}{mark}> " for mark in ("", "(TX)", "(TX)", "")]
 
     @pytest.mark.parametrize("leave", [f"exit{ENTER}", f"QUIT{ENTER}", CTRL_D])
-    def test_leaving(self, leave: str, capsys: pytest.CaptureFixture[str]) -> None:
+    def test_exit_quit_and_ctrl_d_end_the_shell(self, leave: str, capsys: pytest.CaptureFixture[str]) -> None:
         with fake_node(answer) as node:
             assert len(type_into(node.address, leave, capsys)) == 1
 
@@ -85,7 +85,7 @@ class TestShell:
         assert printed[2] == """\x1b[31munclosed quote: 's; write "Ocean's"\x1b[0m"""
         assert printed[-1] == '"value of a"'
 
-    def test_what_leaving_keeps_from_being_carried_out_is_told(self, capsys: pytest.CaptureFixture[str]) -> None:
+    def test_pasted_lines_after_exit_are_reported_as_skipped(self, capsys: pytest.CaptureFixture[str]) -> None:
         with fake_node(answer) as node:
             printed = type_into(node.address, f"\x1b[200~get a\nexit\nget b\nget c\x1b[201~{ENTER}", capsys)
         assert printed[-1] == "\x1b[31mskipped the last 2 of the pasted lines\x1b[0m"
@@ -99,7 +99,7 @@ class TestShell:
             ("get a", False, "nothing was deleted"),
         ],
     )
-    def test_deleting_everything_is_asked_about(
+    def test_flushall_asks_for_confirmation(
         self, typed: str, is_executed: bool, message: str, capsys: pytest.CaptureFixture[str]
     ) -> None:
         with fake_node(answer) as node:
@@ -109,7 +109,7 @@ class TestShell:
         assert message in printed[-1]
         assert any("not executed: get a" in line for line in printed) == (typed == "get a")
 
-    def test_remarks_on_what_was_typed(self, capsys: pytest.CaptureFixture[str]) -> None:
+    def test_typos_and_look_alike_characters_get_hints(self, capsys: pytest.CaptureFixture[str]) -> None:
         with fake_node(answer) as node:
             printed = type_into(
                 node.address, f"GTE a{ENTER}get “a”{ENTER}get a\u00a0{ENTER}get\u00a0a{ENTER}{CTRL_D}", capsys
@@ -141,7 +141,7 @@ class TestShell:
             f"\x1b[31m(error) no node accepted the command: {address}: connection refused\x1b[0m",
         ]
 
-    def test_a_change_of_node_is_told(self, capsys: pytest.CaptureFixture[str]) -> None:
+    def test_a_failover_is_reported(self, capsys: pytest.CaptureFixture[str]) -> None:
         with fake_node(lambda command: b"" if command[0] == b"get" else answer(command)) as a, fake_node(answer) as b:
             printed = type_into(f"{a.address},{b.address}", f"get a{ENTER}{CTRL_D}", capsys)
         assert printed[-2] == '"value of a"'
@@ -171,7 +171,7 @@ def a_pipe(history: Path) -> None:
 
 
 @pytest.mark.parametrize("make", [parent_is_a_file, a_directory, a_pipe])
-def test_a_history_that_can_not_be_kept(
+def test_the_shell_works_with_an_unusable_history_path(
     history: Path, make: Callable[[Path], None], capsys: pytest.CaptureFixture[str]
 ) -> None:
     make(history)
@@ -179,7 +179,7 @@ def test_a_history_that_can_not_be_kept(
         assert type_into(node.address, f"get a{ENTER}{CTRL_D}", capsys)[1:] == ['"value of a"']
 
 
-def test_a_history_that_is_lost_while_the_shell_runs(history: Path) -> None:
+def test_history_io_errors_are_ignored(history: Path) -> None:
     kept = BestEffortHistory(str(history))
     kept.store_string("there is no directory")
     history.mkdir(parents=True)
@@ -187,7 +187,7 @@ def test_a_history_that_is_lost_while_the_shell_runs(history: Path) -> None:
 
 
 @pytest.mark.parametrize("home", ["~", "/dev/null", "relative"])
-def test_whatever_the_home_is(
+def test_the_shell_works_with_an_invalid_home(
     home: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -197,7 +197,7 @@ def test_whatever_the_home_is(
         assert type_into(node.address, f"get a{ENTER}{CTRL_D}", capsys)[1:] == ['"value of a"']
 
 
-def test_the_history_is_below_the_home(
+def test_the_history_defaults_to_the_home_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", "relative")

@@ -25,7 +25,7 @@ from kvnode.node.commands.table import COMMANDS as TABLE
         ("get ü\udcff", [b"get", b"\xc3\xbc\xff"]),
     ],
 )
-def test_the_words_of_a_command(text: str, words: list[bytes]) -> None:
+def test_a_line_is_split_into_arguments(text: str, words: list[bytes]) -> None:
     assert split(text) == words
 
 
@@ -35,7 +35,7 @@ def test_broken_quotes(text: str) -> None:
         split(text)
 
 
-def test_an_apostrophe_is_answered_with_the_way_to_write_it() -> None:
+def test_the_error_for_an_apostrophe_shows_how_to_quote_it() -> None:
     with pytest.raises(SplitError, match=r"""unclosed quote: 's now; write "Ocean's"$"""):
         split("set film Ocean's now")
 
@@ -59,12 +59,12 @@ def test_several_commands_and_line_feeds_within_quotes() -> None:
         "set a 'tis\nset b rock'n'roll",
     ],
 )
-def test_a_quote_within_a_word_or_without_an_end_is_an_affair_of_its_line(text: str) -> None:
+def test_an_unclosed_or_mid_word_quote_does_not_span_lines(text: str) -> None:
     assert lines(text) == text.split("\n")
     assert command_start_lines(text) >= set(range(len(text.split("\n"))))
 
 
-def test_a_command_within_a_quote_is_neither_stored_nor_carried_out() -> None:
+def test_a_quoted_line_that_looks_like_a_command_is_rejected() -> None:
     text = "set a 'tis\nDEL b\nset c dogs'"
     assert lines(f"{text}\nget b") == [text, "get b"]
     assert command_start_lines(f"get a\n{text}\nget b") >= {0, 1, 4}
@@ -73,7 +73,7 @@ def test_a_command_within_a_quote_is_neither_stored_nor_carried_out() -> None:
         split(text)
 
 
-def test_the_commands_by_which_that_is_known_are_those_of_the_nodes() -> None:
+def test_the_shell_knows_every_server_command() -> None:
     assert {command.name for command in TABLE} <= COMMANDS
 
 
@@ -92,12 +92,12 @@ def test_the_commands_by_which_that_is_known_are_those_of_the_nodes() -> None:
         "> localhost:3000> ",
     ],
 )
-def test_what_copying_puts_before_a_command_does_not_count(before: str) -> None:
+def test_a_pasted_prompt_or_byte_order_mark_is_ignored(before: str) -> None:
     assert split(f"{before}SET a b") == [b"SET", b"a", b"b"]
     assert lines(f"GET b\n{before}SET a b\n{before}") == ["GET b", "SET a b"]
 
 
-def test_remarks() -> None:
+def test_comments_must_be_on_their_own_line() -> None:
     assert (split("# what don't"), split("  #GET a"), split("\ufeff#")) == ([], [], [])
     assert split("SET color #fff") == [b"SET", b"color", b"#fff"]
     assert split("SET a #") == split('SET a "#"') == [b"SET", b"a", b"#"]
@@ -106,7 +106,7 @@ def test_remarks() -> None:
         split("DEL a # the old one")
 
 
-def test_what_looks_like_a_blank_or_a_quote_is_text_and_told() -> None:
+def test_look_alike_spaces_and_quotes_are_data_and_cause_a_warning() -> None:
     assert split("SET a b\u00a0") == [b"SET", b"a", b"b\xc2\xa0"]
     assert look_alikes("SET a b\u00a0") == ["U+00A0 (no-break space) is treated as data"]
     assert split("SET g “hello”") == [b"SET", b"g", "“hello”".encode()]
@@ -117,7 +117,7 @@ def test_what_looks_like_a_blank_or_a_quote_is_text_and_told() -> None:
 
 @given(st.lists(st.binary(), min_size=1))
 @example([b"\\", b'"', b"\x1b[31m", "\u202e".encode(), b"\xff\xc3"])
-def test_what_is_shown_in_quotes_can_be_typed_again(words: list[bytes]) -> None:
+def test_quoted_output_round_trips_as_input(words: list[bytes]) -> None:
     text = " ".join(map(quoted, words))
     assert text.isprintable()
     assert split(text) == words
@@ -133,7 +133,7 @@ def test_any_text_is_split_or_refused(text: str) -> None:
         assert lines(line) == [line]
 
 
-def test_what_is_being_typed() -> None:
+def test_typed_separates_completed_words_from_the_current_one() -> None:
     assert typed("") == ([], "")
     assert typed("set  k va") == (["set", "k"], "va")
     assert typed("get a\nset ") == (["set"], "")

@@ -19,23 +19,23 @@ from kvnode.log.repair import damaged as damaged_module
 from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.segment import segment_name
 from kvnode.log.wal import LogOptions
-from tests.crash.damage_maker import (
+from tests.support.log.memory_disk import MODELS, MemoryDisk
+from tests.support.log.memory_logs import DIRECTORY, MEMBERS, chain, make_log, open_memory, raws
+from tests.support.log.repairable_log import (
     LOG,
+    OWNER,
     RECORDS,
     SEGMENTS,
-    WHOSE,
-    Giver,
-    damaged_log,
+    RepairSource,
+    copy_of_log,
     fill,
-    heal,
     identity_of,
-    look,
     missing,
     open_damaged,
+    repair_gaps,
     segments_of,
+    survey_log,
 )
-from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, make_log, open_memory, raws
-from tests.crash.memory_disk import MODELS, MemoryDisk
 
 FIRST, SECOND, LAST = SEGMENTS
 
@@ -50,7 +50,7 @@ def flip(disk: MemoryDisk, number: int) -> None:
 
 
 def disk_with_gaps(*numbers: int) -> MemoryDisk:
-    disk = damaged_log()
+    disk = copy_of_log()
     for number in numbers:
         flip(disk, number)
     return disk
@@ -60,7 +60,7 @@ def without_temporary(disk: MemoryDisk) -> dict[str, bytes]:
     return {path: data for path, data in disk.contents().items() if not path.endswith(".tmp")}
 
 
-def test_what_it_says_of_itself() -> None:
+def test_damaged_log_reports_its_gaps_until_they_are_repaired() -> None:
     disk = disk_with_gaps(2, 8)
     log = open_damaged(disk)
     assert log.identity == identity_of(disk)
@@ -76,12 +76,12 @@ def test_what_it_says_of_itself() -> None:
     assert segments_of(disk) == segments_of(LOG)
 
 
-def test_a_log_without_holes() -> None:
-    log = open_damaged(damaged_log())
+def test_intact_log_has_no_gaps() -> None:
+    log = open_damaged(copy_of_log())
     assert (log.holes, log.last_seq) == ([], 24)
 
 
-def test_opening_is_refused_as_it_is_for_a_good_log(tmp_path: Path) -> None:
+def test_damaged_log_refuses_missing_locked_and_foreign_directories(tmp_path: Path) -> None:
     whose = {"cluster_id": cluster_id(MEMBERS), "members": MEMBERS}
     with pytest.raises(LogError, match="not a directory"):
         DamagedLog.open(tmp_path / "A", node_id="A", **whose)  # type: ignore[arg-type]
@@ -100,7 +100,7 @@ def test_opening_is_refused_as_it_is_for_a_good_log(tmp_path: Path) -> None:
     open_log(tmp_path / "A", node_id="A", **whose).log.close()  # type: ignore[arg-type]
 
 
-def test_everything_is_synced_and_read_afresh_before_it_is_believed() -> None:
+def test_opening_syncs_files_and_evicts_them_from_the_page_cache() -> None:
     disk = disk_with_gaps(2)
     open_damaged(disk)
     synced = {what for name, what in disk.calls if name == "fsync"}
@@ -109,7 +109,7 @@ def test_everything_is_synced_and_read_afresh_before_it_is_believed() -> None:
     assert {path.name for path in SEGMENTS} < synced
 
 
-def test_left_over_temporary_files_go() -> None:
+def test_opening_removes_leftover_temporary_files() -> None:
     disk = disk_with_gaps(2)
     disk.put(DIRECTORY / (FIRST.name + ".tmp"), b"half")
     open_damaged(disk)
@@ -117,10 +117,10 @@ def test_left_over_temporary_files_go() -> None:
 
 
 @pytest.mark.parametrize("missing_name", ["identity", "mark", "ballot"])
-def test_other_damage_is_left_for_the_next_start(missing_name: str) -> None:
+def test_missing_metadata_is_left_to_the_next_recovery(missing_name: str) -> None:
     disk = disk_with_gaps(2)
     disk.remove(DIRECTORY / missing_name)
-    heal(disk)
+    repair_gaps(disk)
     assert missing_name not in disk.listdir(DIRECTORY)
     with pytest.raises(DamageError):  # An unrepaired log is refused, whereas the repaired one opens.
         open_memory(disk_with_gaps(2))
@@ -157,39 +157,39 @@ MISMATCHED_CHUNKS = mismatched_chunks()
 
 
 @pytest.mark.parametrize("name", MISMATCHED_CHUNKS)
-def test_what_does_not_fit_changes_nothing(name: str) -> None:
+def test_mismatched_records_are_rejected_without_changes(name: str) -> None:
     """Safety: Only records that chain to both sides of the gap can be the lost ones."""
     pieces, side = MISMATCHED_CHUNKS[name]
     disk = disk_with_gaps(2, 3)
     log = open_damaged(disk)
     (hole,) = log.holes
     before = disk.contents()
-    feeder = Giver(log)
+    feeder = RepairSource(log)
     for piece in pieces[:-1]:
-        assert not feeder.give(piece)
+        assert not feeder.supply(piece)
     with pytest.raises(DoesNotFit) as caught:
-        feeder.give(pieces[-1])
+        feeder.supply(pieces[-1])
     assert caught.value.side == side
     assert log.holes == [hole]
     assert without_temporary(disk) == before
-    assert Giver(log).give(b"".join(raws(RECORDS[2:4])))
+    assert RepairSource(log).supply(b"".join(raws(RECORDS[2:4])))
     assert segments_of(disk) == segments_of(LOG)
 
 
-def test_the_last_record_must_be_what_the_log_goes_on_from() -> None:
+def test_last_repaired_record_must_chain_to_its_successor() -> None:
     """Matching seqs, size and predecessor do not prove that a record is the missing one."""
     disk = disk_with_gaps(11 - 1)
     log = open_damaged(disk)
     other = chain(1, after=RECORDS[9], value=b"w")[0]
     assert other.size == RECORDS[10].size
     with pytest.raises(DoesNotFit) as caught:
-        Giver(log).give(other.raw)
+        RepairSource(log).supply(other.raw)
     assert caught.value.side == "after"
 
 
-def test_a_record_may_not_reach_over_the_beginning_of_a_segment() -> None:
+def test_repaired_record_must_not_cross_a_segment_boundary() -> None:
     """Even the correct record is rejected, because it would not match the segment's file name."""
-    disk = damaged_log()
+    disk = copy_of_log()
     disk.put(DIRECTORY / segment_name(14), b"\0" + bytes(disk.file(SECOND).data)[1:])
     disk.remove(SECOND)
     log = open_damaged(disk)
@@ -202,16 +202,16 @@ def test_a_record_may_not_reach_over_the_beginning_of_a_segment() -> None:
     assert disk.contents() == before
 
 
-def test_what_comes_after_the_hole_is_not_looked_at() -> None:
+def test_records_beyond_the_gap_are_ignored() -> None:
     disk = disk_with_gaps(2)
     log = open_damaged(disk)
-    assert Giver(log).give(b"".join(raws(RECORDS[2:])))
+    assert RepairSource(log).supply(b"".join(raws(RECORDS[2:])))
     assert segments_of(disk) == segments_of(LOG)
 
 
-def test_records_come_in_pieces_of_any_size() -> None:
+def test_repair_accepts_records_in_chunks_of_any_size() -> None:
     for cuts in range(1 << 4):
-        disk = damaged_log()
+        disk = copy_of_log()
         disk.remove(SECOND)
         log = open_damaged(disk)
         pieces: list[list[Record]] = [[]]
@@ -219,41 +219,41 @@ def test_records_come_in_pieces_of_any_size() -> None:
             pieces[-1].append(record)
             if cuts >> number & 1:
                 pieces.append([])
-        feeder = Giver(log)
-        done = [feeder.give(b"".join(raws(piece))) for piece in pieces if piece]
+        feeder = RepairSource(log)
+        done = [feeder.supply(b"".join(raws(piece))) for piece in pieces if piece]
         assert done == [False] * (len(done) - 1) + [True]
         assert segments_of(disk) == segments_of(LOG)
         assert not log.holes
 
 
-def test_a_hole_is_begun_again_by_its_first_record() -> None:
+def test_first_record_of_a_gap_restarts_its_repair() -> None:
     """Earlier chunks may have come from a diverged member, even though they chained to the start of the gap."""
-    disk = damaged_log()
+    disk = copy_of_log()
     disk.remove(FIRST)
     log = open_damaged(disk)
     diverged = chain(3, value=b"another history")
     for records in (RECORDS[:3], diverged[:2], diverged, RECORDS[:1], RECORDS[:5]):
-        feeder = Giver(log)
+        feeder = RepairSource(log)
         for record in records:
-            assert not feeder.give(record.raw)
-    assert feeder.give(RECORDS[5].raw)
+            assert not feeder.supply(record.raw)
+    assert feeder.supply(RECORDS[5].raw)
     assert segments_of(disk) == segments_of(LOG)
 
 
-def test_a_hole_is_begun_again_after_a_new_start() -> None:
-    disk = damaged_log()
+def test_partial_repair_starts_over_after_a_restart() -> None:
+    disk = copy_of_log()
     disk.remove(FIRST)
     log = open_damaged(disk)
-    assert not Giver(log).give(RECORDS[0].raw)
+    assert not RepairSource(log).supply(RECORDS[0].raw)
     log.close()
     assert without_temporary(disk) == disk.contents()
-    heal(disk)
+    repair_gaps(disk)
     assert segments_of(disk) == segments_of(LOG)
 
 
 @pytest.mark.parametrize("segment_bytes", [1, 150, 400, 1 << 20])
-def test_a_large_hole_becomes_segments_of_the_usual_size(segment_bytes: int) -> None:
-    disk = damaged_log()
+def test_large_gap_is_split_into_segments_of_the_configured_size(segment_bytes: int) -> None:
+    disk = copy_of_log()
     disk.remove(FIRST)
     disk.remove(SECOND)
     log = open_damaged(disk, segment_bytes)
@@ -267,14 +267,14 @@ def test_a_large_hole_becomes_segments_of_the_usual_size(segment_bytes: int) -> 
     assert raws(seen) == raws(RECORDS)
 
 
-def test_two_nodes_with_damage_in_different_places_heal_from_each_other() -> None:
+def test_logs_with_different_gaps_repair_each_other() -> None:
     a, b = open_damaged(disk_with_gaps(1, 8)), open_damaged(disk_with_gaps(2, 3, 7))
     for log, other in ((a, b), (b, a), (a, b), (b, a), (a, b), (b, a)):
         while log.holes:
-            feeder = Giver(log)
+            feeder = RepairSource(log)
             while True:
                 data, _ = other.read(feeder.at.seq, feeder.at.checksum, 1)
-                if not data or feeder.give(data):
+                if not data or feeder.supply(data):
                     break
             if not data:
                 break
@@ -283,7 +283,7 @@ def test_two_nodes_with_damage_in_different_places_heal_from_each_other() -> Non
 
 @pytest.mark.parametrize("name", ["a record", "two segments"])
 @pytest.mark.parametrize("model", MODELS)
-def test_what_was_closed_is_durable(name: str, model: str) -> None:
+def test_repaired_gap_is_durable(name: str, model: str) -> None:
     """Safety: The node votes again after the repair."""
     disk = disk_with_gaps(2)
     if name == "two segments":
@@ -298,7 +298,7 @@ def test_what_was_closed_is_durable(name: str, model: str) -> None:
     assert raws(seen) == raws(RECORDS)
 
 
-def test_what_was_written_is_read_back_from_the_disk_before_it_takes_the_name() -> None:
+def test_repaired_segment_is_verified_on_disk_before_the_rename() -> None:
     disk = disk_with_gaps(2)
     log = open_damaged(disk)
     begun = len(disk.calls)
@@ -317,7 +317,7 @@ def test_what_was_written_is_read_back_from_the_disk_before_it_takes_the_name() 
 # Serving records to peers
 
 
-def test_reading_good_records() -> None:
+def test_damaged_log_serves_only_intact_records() -> None:
     log = open_damaged(disk_with_gaps(2, 6))
     expected = {0: RECORDS[:2], 1: RECORDS[1:2], 3: RECORDS[3:6], 5: RECORDS[5:6], 7: RECORDS[7:11], 11: RECORDS[11:]}
     for number, wanted in expected.items():
@@ -333,13 +333,13 @@ def test_reading_good_records() -> None:
     assert log.read(99, 0, 100) == (b"", 99)
 
 
-def test_a_record_behind_a_hole_follows_the_lost_one_that_others_have() -> None:
+def test_reading_after_a_gap_requires_the_checksum_of_the_lost_record() -> None:
     log = open_damaged(disk_with_gaps(2))
     assert log.read(RECORDS[2].last_seq, RECORDS[2].checksum, 1)[0] == RECORDS[3].raw
     assert log.read(RECORDS[2].last_seq, RECORDS[2].checksum ^ 1, 1)[0] == b""
 
 
-def test_checksums_of_good_records() -> None:
+def test_checksums_are_known_only_for_intact_records() -> None:
     log = open_damaged(disk_with_gaps(2, 6))
     assert log.checksum_at(0) == 0
     for number, record in enumerate(RECORDS):
@@ -348,14 +348,14 @@ def test_checksums_of_good_records() -> None:
     assert log.checksum_at(99) is None
 
 
-def test_what_has_been_healed_is_given_too() -> None:
+def test_repaired_records_are_served() -> None:
     log = open_damaged(disk_with_gaps(2))
     fill(log)
     assert log.read(0, 0, 1 << 20)[0] == b"".join(raws(RECORDS[:6]))
     assert log.checksum_at(RECORDS[2].last_seq) == RECORDS[2].checksum
 
 
-def test_what_went_bad_meanwhile_is_not_given() -> None:
+def test_records_that_became_unreadable_are_not_served() -> None:
     disk = disk_with_gaps(2)
     log = open_damaged(disk)
     disk.file(FIRST).unreadable = {70}
@@ -364,9 +364,9 @@ def test_what_went_bad_meanwhile_is_not_given() -> None:
     assert log.read(RECORDS[7].last_seq, RECORDS[7].checksum, 1) == (b"", RECORDS[7].last_seq)
 
 
-def test_what_is_read_while_a_file_is_swapped_is_looked_up_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_read_is_retried_when_repair_replaces_its_segment(monkeypatch: pytest.MonkeyPatch) -> None:
     """The offsets from the first attempt refer to the old file."""
-    disk = damaged_log()
+    disk = copy_of_log()
     data = bytes(disk.file(FIRST).data)
     at = data.index(RECORDS[1].raw)
     disk.put(FIRST, data[:at] + b"junk" + data[at + RECORDS[1].size :])
@@ -383,11 +383,11 @@ def test_what_is_read_while_a_file_is_swapped_is_looked_up_again(monkeypatch: py
 
 
 @pytest.mark.system
-def test_reading_while_it_is_healed(tmp_path: Path) -> None:
+def test_concurrent_reads_during_repair_return_only_intact_records(tmp_path: Path) -> None:
     """This test uses real files and reader threads."""
     directory = tmp_path / "A"
     options = LogOptions(segment_bytes=20_000)
-    log = open_log(directory, options=options, **WHOSE).log  # type: ignore[arg-type]
+    log = open_log(directory, options=options, **OWNER).log  # type: ignore[arg-type]
     log.save_hard_state(1, None)
     records = chain(300, value=b"v" * 200)
     for record in records:
@@ -398,7 +398,7 @@ def test_reading_while_it_is_healed(tmp_path: Path) -> None:
         for at in range(500, len(data), 3000):
             data[at] ^= 1
         path.write_bytes(data)
-    damaged = DamagedLog.open(directory, options=options, **WHOSE)  # type: ignore[arg-type]
+    damaged = DamagedLog.open(directory, options=options, **OWNER)  # type: ignore[arg-type]
     assert len(damaged.holes) > 20
     by_start = {record.first_seq: record for record in records}
     wrong: list[str] = []
@@ -428,34 +428,34 @@ def test_reading_while_it_is_healed(tmp_path: Path) -> None:
     damaged.close()
     assert wrong == []
     seen: list[Record] = []
-    open_log(directory, options=options, on_record=seen.append, **WHOSE).log.close()  # type: ignore[arg-type]
+    open_log(directory, options=options, on_record=seen.append, **OWNER).log.close()  # type: ignore[arg-type]
     assert raws(seen) == raws(records)
 
 
 # Disk errors
 
 
-def test_without_room_nothing_changes_and_it_can_be_tried_again() -> None:
+def test_repair_on_a_full_disk_changes_nothing_and_can_be_retried() -> None:
     for room in range(0, 900, 7):
-        disk = damaged_log()
+        disk = copy_of_log()
         disk.remove(FIRST)
         disk.remove(SECOND)
         log = open_damaged(disk)
         before = disk.contents()
-        disk.room = disk.bytes_used + room
+        disk.capacity = disk.bytes_used + room
         try:
             fill(log)
         except NoSpaceError:
             assert disk.contents() == before, f"room for {room} bytes"
-            disk.room = None
+            disk.capacity = None
             fill(log)
         assert segments_of(disk) == segments_of(LOG), f"room for {room} bytes"
         assert log.holes == []
 
 
-def test_without_room_in_the_middle_of_the_swap() -> None:
+def test_repair_can_be_retried_when_a_rename_runs_out_of_space() -> None:
     def prepare() -> tuple[MemoryDisk, DamagedLog]:
-        disk = damaged_log()
+        disk = copy_of_log()
         for path in (FIRST, SECOND):
             disk.put(path, b"garbage")
         return disk, open_damaged(disk)
@@ -477,7 +477,7 @@ def test_without_room_in_the_middle_of_the_swap() -> None:
 
 
 @pytest.mark.parametrize("error", [errno.EIO, errno.EROFS])
-def test_every_other_failure_is_final(error: int) -> None:
+def test_other_disk_errors_during_repair_are_fatal(error: int) -> None:
     disk = disk_with_gaps(2)
     log = open_damaged(disk)
     begun = len(disk.calls)
@@ -495,12 +495,12 @@ def test_every_other_failure_is_final(error: int) -> None:
             log.truncate_at_gap("never committed")
         log.close()
         disk.fail_at = {}
-        if look(disk).holes:
-            heal(disk)
+        if survey_log(disk).holes:
+            repair_gaps(disk)
         assert segments_of(disk) == segments_of(LOG)
 
 
-def test_what_can_not_be_read_back_is_not_swapped_in() -> None:
+def test_repaired_segment_that_fails_verification_is_not_installed() -> None:
     class ZeroingDisk(MemoryDisk):
         def pread(self, fd: int, count: int, offset: int) -> bytes:
             data = super().pread(fd, count, offset)
@@ -516,7 +516,7 @@ def test_what_can_not_be_read_back_is_not_swapped_in() -> None:
     assert segments_of(disk) == before
 
 
-def test_what_can_not_be_read_of_the_rest_stays_bad() -> None:
+def test_other_unreadable_ranges_of_a_repaired_segment_remain_gaps() -> None:
     """Rewriting a segment must not make its other corrupt records look valid."""
     records = chain(40, value=b"v" * 2000)
     disk = make_log(records, segment_bytes=1 << 20)
@@ -531,7 +531,7 @@ def test_what_can_not_be_read_of_the_rest_stays_bad() -> None:
     assert [(hole.first_seq, hole.last_seq) for hole in log.holes] == holes[1:]
     log.close()
     assert not disk.file(path).unreadable
-    heal(disk, records)
+    repair_gaps(disk, records)
     seen: list[Record] = []
     open_memory(disk, seen=seen)
     assert raws(seen) == raws(records)
@@ -540,7 +540,7 @@ def test_what_can_not_be_read_of_the_rest_stays_bad() -> None:
 # Truncating at a gap
 
 
-def test_giving_up() -> None:
+def test_truncating_at_a_gap_makes_the_node_a_non_voter() -> None:
     disk = disk_with_gaps(2, 8)
     log = open_damaged(disk)
     assert not log.repair([], is_first=True)
@@ -555,7 +555,7 @@ def test_giving_up() -> None:
     assert (recovered.last_seq, recovered.findings) == (4, [])
 
 
-def test_giving_up_without_an_identity_stores_one() -> None:
+def test_truncating_at_a_gap_recreates_a_missing_identity_file() -> None:
     disk = disk_with_gaps(2)
     disk.remove(DIRECTORY / "identity")
     log = open_damaged(disk)
@@ -568,7 +568,7 @@ def test_memory_is_bounded_while_a_large_segment_is_filled(tmp_path: Path) -> No
     """A segment of 24 MiB arrives in pieces of 1 MiB."""
     directory = tmp_path / "A"
     options = LogOptions(segment_bytes=24 << 20)
-    log = open_log(directory, options=options, **WHOSE).log  # type: ignore[arg-type]
+    log = open_log(directory, options=options, **OWNER).log  # type: ignore[arg-type]
     log.save_hard_state(1, None)
     records = chain(60, value=random.Random(5).randbytes(250_000))
     log.append(records[:30])
@@ -578,12 +578,12 @@ def test_memory_is_bounded_while_a_large_segment_is_filled(tmp_path: Path) -> No
     assert first.stat().st_size > 12 << 20
     kept = first.read_bytes()
     first.unlink()
-    damaged = DamagedLog.open(directory, options=options, **WHOSE)  # type: ignore[arg-type]
+    damaged = DamagedLog.open(directory, options=options, **OWNER)  # type: ignore[arg-type]
     (hole,) = damaged.holes
     tracemalloc.start()
-    feeder = Giver(damaged)
+    feeder = RepairSource(damaged)
     for record in missing(hole, records):
-        feeder.give(record.raw)
+        feeder.supply(record.raw)
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
     assert damaged.holes == []

@@ -19,8 +19,8 @@ from kvnode.log.record import HEADER_BYTES, Record, SegmentHeader, encode_header
 from kvnode.log.recovery import open_log
 from kvnode.log.repair.scrub import BadRange
 from kvnode.log.wal import LogOptions, WriteAheadLog
-from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, open_memory, raws, segment_paths
-from tests.crash.memory_disk import MODELS, MemoryDisk, PowerCut
+from tests.support.log.memory_disk import MODELS, MemoryDisk, PowerFailure
+from tests.support.log.memory_logs import DIRECTORY, MEMBERS, chain, open_memory, raws, segment_paths
 from tests.support.log.open_logs import filled_log, read_all
 
 COUNT = 20
@@ -74,7 +74,7 @@ def repair(log: WriteAheadLog, records: list[Record], after_seq: int, to_seq: in
 # Scrubbing
 
 
-def test_a_good_log_is_good_from_anywhere_to_anywhere() -> None:
+def test_scrub_finds_no_corruption_in_any_range_of_an_intact_log() -> None:
     disk, log, records = filled_log(COUNT)
     for first in range(COUNT):
         for last in range(first, COUNT + 1):
@@ -84,7 +84,7 @@ def test_a_good_log_is_good_from_anywhere_to_anywhere() -> None:
     assert not [call for call in disk.calls if call[0] != "drop_cache"], "a scrub writes nothing"
 
 
-def test_the_disk_is_asked_not_the_cache() -> None:
+def test_scrub_bypasses_the_page_cache() -> None:
     disk, log, records = filled_log(COUNT)
     scrub(log, 0, records[:8])
     assert disk.calls == [("drop_cache", path.name) for path in segment_paths(disk)[:2]]
@@ -92,7 +92,7 @@ def test_the_disk_is_asked_not_the_cache() -> None:
 
 @pytest.mark.parametrize("position", range(COUNT))
 @pytest.mark.parametrize("at", [0, 3, 7, 12, -1])
-def test_a_flipped_byte_is_found(position: int, at: int) -> None:
+def test_scrub_detects_a_flipped_byte(position: int, at: int) -> None:
     disk, log, records = filled_log(COUNT)
     flip(disk, records[position], at)
     [(after_seq, last_seq, reason)], _ = scrub(log, 0, records)
@@ -100,7 +100,7 @@ def test_a_flipped_byte_is_found(position: int, at: int) -> None:
     assert reason
 
 
-def test_bad_records_that_follow_each_other_are_one_range_within_a_segment() -> None:
+def test_adjacent_corrupt_records_form_one_range_per_segment() -> None:
     disk, log, records = filled_log(COUNT)
     for position in (1, 2, 3, 5, 6, 9):
         flip(disk, records[position])
@@ -114,7 +114,7 @@ def test_bad_records_that_follow_each_other_are_one_range_within_a_segment() -> 
     ]
 
 
-def test_a_record_that_verifies_but_is_another_one_is_found() -> None:
+def test_scrub_detects_a_valid_record_with_an_unexpected_checksum() -> None:
     disk, log, records = filled_log(COUNT)
     path, offset = locate(disk, records[7])
     other = chain(1, after=records[6], value=b"w")[0]
@@ -130,7 +130,7 @@ def test_a_record_that_verifies_but_is_another_one_is_found() -> None:
 
 @pytest.mark.parametrize("start", STARTS)
 @pytest.mark.parametrize("at", [0, 5, 30, 60])
-def test_a_bad_header_is_found_where_a_segment_begins(start: int, at: int) -> None:
+def test_scrub_detects_a_corrupt_segment_header(start: int, at: int) -> None:
     disk, log, records = filled_log(COUNT)
     path, _ = locate(disk, records[start])
     disk.file(path).data[at] ^= 0xFF
@@ -151,7 +151,7 @@ def test_a_bad_header_is_found_where_a_segment_begins(start: int, at: int) -> No
         (SegmentHeader(cluster_id(MEMBERS), "A", 13, 0xFFFFFFFF, 1), "does not chain to the previous segment"),
     ],
 )
-def test_a_header_of_another_segment_is_found(header: SegmentHeader, reason: str) -> None:
+def test_scrub_detects_the_header_of_another_segment(header: SegmentHeader, reason: str) -> None:
     disk, log, records = filled_log(COUNT)
     path, start = locate(disk, records[6])
     encoded = encode_header(header)
@@ -164,7 +164,7 @@ def test_a_header_of_another_segment_is_found(header: SegmentHeader, reason: str
     assert reason in bad[0][2]
 
 
-def test_what_can_not_be_read_is_bad() -> None:
+def test_scrub_reports_read_errors_as_corruption() -> None:
     """A read error affects a whole page, and this segment fits in one page."""
     disk, log, records = filled_log(COUNT)
     path, offset = locate(disk, records[8])
@@ -173,7 +173,7 @@ def test_what_can_not_be_read_is_bad() -> None:
     assert scrub(log, 0, records)[0] == [(12, 12, reason), (12, 22, reason)]
 
 
-def test_a_missing_or_short_file_is_bad() -> None:
+def test_scrub_reports_missing_and_truncated_segments() -> None:
     disk, log, records = filled_log(COUNT)
     second, third = segment_paths(disk)[1:3]
     disk.remove(second)
@@ -185,7 +185,7 @@ def test_a_missing_or_short_file_is_bad() -> None:
     assert "truncated record" in bad[2][2]
 
 
-def test_a_lack_of_descriptors_is_no_damage() -> None:
+def test_file_descriptor_exhaustion_is_not_reported_as_corruption() -> None:
     disk, log, records = filled_log(COUNT)
 
     def open_read(path: Path) -> int:
@@ -196,7 +196,7 @@ def test_a_lack_of_descriptors_is_no_damage() -> None:
         scrub(log, 0, records)
 
 
-def test_what_was_cut_is_not_bad() -> None:
+def test_scrub_ignores_records_removed_by_truncation() -> None:
     disk, log, records = filled_log(COUNT)
     log.truncate(records[8].last_seq)
     assert scrub(log, 0, records)[0] == []
@@ -207,7 +207,7 @@ def test_what_was_cut_is_not_bad() -> None:
     assert [each[:2] for each in scrub(log, 0, records)[0]] == [(8, 10)]
 
 
-def test_what_is_not_expected_yet_is_not_looked_at() -> None:
+def test_scrub_ignores_ranges_outside_the_log() -> None:
     _, log, records = filled_log(COUNT)
     more = chain(3, after=records[-1])
     assert scrub(log, 0, records + more)[0] == []
@@ -216,7 +216,7 @@ def test_what_is_not_expected_yet_is_not_looked_at() -> None:
     assert scrub(log, 0, []) == ([], 0)
 
 
-def test_large_records_are_read_piece_by_piece(tmp_path: Path) -> None:
+def test_scrub_and_repair_handle_records_larger_than_a_chunk(tmp_path: Path) -> None:
     log = open_log(tmp_path / "A", cluster_id=cluster_id(("A",)), node_id="A", members=("A",)).log
     log.save_hard_state(1, None)
     records = chain(7, entries=1, value=bytes(CHUNK_BYTES // 3))
@@ -243,7 +243,7 @@ def test_large_records_are_read_piece_by_piece(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("first", range(COUNT))
-def test_any_run_of_records_can_be_healed(first: int) -> None:
+def test_any_range_of_records_can_be_repaired(first: int) -> None:
     for last in range(first, COUNT):
         disk, log, records = filled_log(COUNT)
         before = segments_of(disk)
@@ -263,7 +263,7 @@ def test_any_run_of_records_can_be_healed(first: int) -> None:
 
 
 @pytest.mark.parametrize("start", STARTS)
-def test_a_header_can_be_healed(start: int) -> None:
+def test_segment_header_can_be_repaired(start: int) -> None:
     disk, log, records = filled_log(COUNT)
     before = segments_of(disk)
     path, end = locate(disk, records[start])
@@ -274,7 +274,7 @@ def test_a_header_can_be_healed(start: int) -> None:
     assert read_all(log) == raws(records)
 
 
-def test_a_missing_segment_is_made_again() -> None:
+def test_repair_recreates_a_missing_segment() -> None:
     disk, log, records = filled_log(COUNT)
     before = segments_of(disk)
     for path in segment_paths(disk):
@@ -286,7 +286,7 @@ def test_a_missing_segment_is_made_again() -> None:
 
 
 @pytest.mark.parametrize("missing", [1, 100, 250])
-def test_a_file_that_became_shorter_has_its_size_again(missing: int) -> None:
+def test_repair_restores_the_size_of_a_truncated_segment(missing: int) -> None:
     disk, log, records = filled_log(COUNT)
     before = segments_of(disk)
     third = segment_paths(disk)[2]
@@ -299,7 +299,7 @@ def test_a_file_that_became_shorter_has_its_size_again(missing: int) -> None:
     assert segments_of(disk) == before
 
 
-def test_a_header_that_had_another_size_is_left_alone() -> None:
+def test_header_of_a_different_size_is_not_rewritten() -> None:
     """A later release may write a longer header. Replacing it would shift every record."""
     disk, log, records = filled_log(COUNT)
     log.close()
@@ -313,7 +313,7 @@ def test_a_header_that_had_another_size_is_left_alone() -> None:
     assert read_all(log) == raws(records)
 
 
-def test_what_else_is_bad_in_the_segment_stays_for_later() -> None:
+def test_other_corruption_in_a_repaired_segment_can_be_repaired_later() -> None:
     """An unreadable page affects only the records that overlap it."""
     disk = MemoryDisk()
     log = open_memory(disk, segment_bytes=200_000).log
@@ -338,7 +338,7 @@ def test_what_else_is_bad_in_the_segment_stays_for_later() -> None:
     assert segments_of(disk) == before
 
 
-def test_a_fresh_copy_is_verified_before_it_takes_the_name() -> None:
+def test_rewritten_segment_is_verified_before_the_rename() -> None:
     disk, log, records = filled_log(COUNT)
     repair(log, records, 12, 14, records[6].raw)
     name = segment_paths(disk)[1].name
@@ -352,7 +352,7 @@ def test_a_fresh_copy_is_verified_before_it_takes_the_name() -> None:
     ]
 
 
-def test_a_fresh_copy_that_reads_back_otherwise_does_not_take_the_name() -> None:
+def test_rewritten_segment_that_fails_verification_is_not_installed() -> None:
     disk, log, records = filled_log(COUNT)
     before = segments_of(disk)
     original = disk.drop_cache
@@ -382,7 +382,7 @@ def mismatched_repairs(records: list[Record]) -> dict[str, tuple[int, int, bytes
 
 
 @pytest.mark.parametrize("what", mismatched_repairs(chain(COUNT)))
-def test_what_does_not_fit_is_not_written(what: str) -> None:
+def test_mismatched_repair_data_is_not_written(what: str) -> None:
     disk, log, records = filled_log(COUNT)
     after_seq, to_seq, data = mismatched_repairs(records)[what]
     flip(disk, records[7])
@@ -394,7 +394,7 @@ def test_what_does_not_fit_is_not_written(what: str) -> None:
     assert read_all(log) == raws(records), "the error is not fatal"
 
 
-def test_two_neighbours_that_are_bad_can_be_healed_one_by_one() -> None:
+def test_adjacent_corrupt_records_can_be_repaired_in_any_order() -> None:
     for order in ((7, 8, 9), (9, 8, 7), (8, 9, 7)):
         disk, log, records = filled_log(COUNT)
         for position in order:
@@ -405,7 +405,7 @@ def test_two_neighbours_that_are_bad_can_be_healed_one_by_one() -> None:
 
 
 @pytest.mark.parametrize("model", MODELS)
-def test_a_crash_while_healing_leaves_the_old_or_the_new_file(model: str) -> None:
+def test_crash_during_repair_leaves_the_old_or_the_new_segment(model: str) -> None:
     calls = 0
     found: set[bool] = set()
     while True:
@@ -419,7 +419,7 @@ def test_a_crash_while_healing_leaves_the_old_or_the_new_file(model: str) -> Non
         disk.calls.clear()
         disk.stop_at = calls
         stopped = True
-        with suppress(PowerCut):
+        with suppress(PowerFailure):
             repair(log, records, 24, 26, records[12].raw)
             stopped = False
         after = disk.after_crash(model, calls)
@@ -458,7 +458,7 @@ class PausedDisk(MemoryDisk):
 
 @pytest.mark.system
 @pytest.mark.parametrize("op", ["cut", "heal", "cut and append"])
-def test_a_scrub_that_the_writer_overtakes_is_done_again(op: str) -> None:
+def test_scrub_is_retried_after_a_concurrent_truncation_or_repair(op: str) -> None:
     disk = PausedDisk()
     log = open_memory(disk, segment_bytes=10_000).log
     log.save_hard_state(1, None)
@@ -481,7 +481,7 @@ def test_a_scrub_that_the_writer_overtakes_is_done_again(op: str) -> None:
 
 
 @pytest.mark.system
-def test_scrubbing_and_reading_while_the_log_grows_and_is_cut_and_healed(tmp_path: Path) -> None:
+def test_concurrent_log_changes_cause_no_false_corruption_reports(tmp_path: Path) -> None:
     members = ("A",)
     options = LogOptions(segment_bytes=3000)
     log = open_log(tmp_path / "A", cluster_id=cluster_id(members), node_id="A", members=members, options=options).log
@@ -531,7 +531,7 @@ def test_scrubbing_and_reading_while_the_log_grows_and_is_cut_and_healed(tmp_pat
 # Diverged logs
 
 
-def test_a_log_that_is_set_aside_gives_up_its_vote_before_anything_is_cut() -> None:
+def test_diverged_node_becomes_a_non_voter_before_truncation() -> None:
     disk, log, records = filled_log(COUNT)
     log.save_identity(log.identity)
     disk.calls.clear()
@@ -549,7 +549,7 @@ def test_a_log_that_is_set_aside_gives_up_its_vote_before_anything_is_cut() -> N
     assert raws(seen) == raws(records[:8])
 
 
-def test_a_log_without_anything_to_cut_is_set_aside_too() -> None:
+def test_divergence_is_recorded_even_if_nothing_is_truncated() -> None:
     _, log, records = filled_log(COUNT)
     assert log.truncate_diverged(records[-1].last_seq, "why") is None
     assert log.identity.set_aside == "why"

@@ -19,9 +19,19 @@ from kvnode.log.repair.survey import Survey, survey
 from kvnode.log.segment import segment_name
 from kvnode.log.wal import LogOptions
 from kvnode.log.window import WASTE_BYTES_MIN, WASTE_FACTOR
-from tests.crash.damage_maker import LOG, RECORDS, SEGMENTS, WHOSE, damaged_log, end_of, heal, look, segments_of
-from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, make_log, open_memory, raws, segment_paths
-from tests.crash.memory_disk import MemoryDisk
+from tests.support.log.memory_disk import MemoryDisk
+from tests.support.log.memory_logs import DIRECTORY, MEMBERS, chain, make_log, open_memory, raws, segment_paths
+from tests.support.log.repairable_log import (
+    LOG,
+    OWNER,
+    RECORDS,
+    SEGMENTS,
+    copy_of_log,
+    end_of,
+    repair_gaps,
+    segments_of,
+    survey_log,
+)
 
 FIRST, SECOND, LAST = SEGMENTS
 HEADER = encode_header(SegmentHeader(cluster_id(MEMBERS), "A", 1, 0, 0))
@@ -45,7 +55,7 @@ def gap_ranges(found: Survey) -> list[tuple[int, int]]:
 
 
 def check_repairable(disk: MemoryDisk, records: list[Record] = RECORDS) -> None:
-    heal(disk, records)
+    repair_gaps(disk, records)
     seen: list[Record] = []
     assert open_memory(disk, seen=seen).findings == []
     assert raws(seen) == raws(records)
@@ -76,16 +86,18 @@ BAD = b"\x92\xce" + bytes(5)
         ([*R[:3], R[4], R[3], *R[5:]], [*range(3), 4, *range(5, 12)], [(7, 8), (11, 10)]),
     ],
 )
-def test_records_in_wrong_places(parts: list[bytes | Record], found: list[int], holes: list[tuple[int, int]]) -> None:
+def test_misplaced_records_are_reported_as_gaps(
+    parts: list[bytes | Record], found: list[int], holes: list[tuple[int, int]]
+) -> None:
     disk = one_segment(*parts)
-    seen = look(disk)
+    seen = survey_log(disk)
     assert kept_indexes(seen) == found
     assert gap_ranges(seen) == holes
     if seen.tail_damage is None:
         check_repairable(disk)
 
 
-def test_a_record_inside_of_a_value_is_not_taken_for_one() -> None:
+def test_record_embedded_in_a_value_is_ignored() -> None:
     """A stored value may contain log records, even from this log."""
     inner = b"".join(raws(chain(6, after=R[3], value=b"inner")))
     outer = chain(1, after=R[3], value=inner)
@@ -94,24 +106,24 @@ def test_a_record_inside_of_a_value_is_not_taken_for_one() -> None:
     at = data.index(inner)
     data[at - 3] ^= 1  # Corrupt the outer record before the embedded ones.
     disk = one_segment(bytes(data), records=records, synced=8)
-    (hole,) = look(disk).holes
+    (hole,) = survey_log(disk).holes
     assert (hole.before, hole.next_seq) == (end_of(records[:4]), records[5].first_seq)
     check_repairable(disk, records)
 
 
-def test_a_length_that_leads_too_far_hides_nothing() -> None:
+def test_corrupt_length_does_not_hide_the_next_record() -> None:
     """The corrupt length points to a valid record, but skips the real successor."""
-    disk = damaged_log()
+    disk = copy_of_log()
     second = bytearray(disk.file(SECOND).data)
     at = second.index(R[7].raw)
     assert R[7].size == R[8].size
     second[at + 7 : at + 11] = (R[7].size + R[8].size - 11).to_bytes(4)
     disk.put(SECOND, bytes(second))
-    assert gap_ranges(look(disk)) == [(15, 16)]
+    assert gap_ranges(survey_log(disk)) == [(15, 16)]
     check_repairable(disk)
 
 
-def test_old_records_that_a_lost_write_left_behind() -> None:
+def test_stale_records_from_a_lost_write_are_refetched() -> None:
     """Stale records chain to their predecessors, but the records after the lost write do not chain to them.
 
     The survey cannot tell where they begin, so the earlier records of their segment are refetched too.
@@ -123,46 +135,46 @@ def test_old_records_that_a_lost_write_left_behind() -> None:
     stale = chain(1, term=1, after=R[3])[0]
     assert stale.size == new[4].size
     disk.put(path, data.replace(new[4].raw, stale.raw))
-    (hole,) = look(disk).holes
+    (hole,) = survey_log(disk).holes
     assert (hole.before.seq, hole.next_seq) == (0, new[5].first_seq)
     check_repairable(disk, new)
 
 
-def test_old_records_at_the_end_need_a_leader() -> None:
+def test_stale_records_at_the_end_count_as_tail_corruption() -> None:
     """No later records exist against which a repair could be verified."""
     new = [*R[:4], *chain(2, term=2, after=R[3])]
     disk = one_segment(*R[:5], new[5], records=new, synced=6)
-    found = look(disk)
+    found = survey_log(disk)
     assert (found.holes, found.last_seq) == ([], R[4].last_seq)
     assert found.tail_damage is not None
 
 
-def test_a_record_of_a_lower_term_is_in_the_wrong_place() -> None:
+def test_record_with_a_decreasing_term_is_a_gap() -> None:
     late = chain(4, term=3, after=R[3])
     records = [*R[:4], *late]
     lower = encode(late[0].checksum, late[1].first_seq, 2, 0, 0, [["NOOP"]] * 2)
     disk = one_segment(*R[:4], late[0], lower, *late[2:], records=records, synced=8)
-    assert gap_ranges(look(disk)) == [(late[1].first_seq, late[1].last_seq)]
+    assert gap_ranges(survey_log(disk)) == [(late[1].first_seq, late[1].last_seq)]
     check_repairable(disk, records)
 
 
 @pytest.mark.parametrize("start", [100, 200, 350])
 @pytest.mark.parametrize("size", [1, 60, 300])
-def test_a_zeroed_region(start: int, size: int) -> None:
+def test_zeroed_region_loses_only_the_records_that_it_overlaps(start: int, size: int) -> None:
     disk = make_log(RECORDS, segment_bytes=1 << 20)
     data = bytes(disk.file(FIRST).data)
     disk.put(FIRST, data[:start] + bytes(size) + data[start + size :])
     places = {number: data.index(record.raw) for number, record in enumerate(RECORDS)}
     expected = [n for n in range(12) if places[n] + RECORDS[n].size <= start or places[n] >= start + size]
-    assert kept_indexes(look(disk)) == expected
+    assert kept_indexes(survey_log(disk)) == expected
     check_repairable(disk)
 
 
-def test_a_stray_segment_file_with_entries_that_are_there_already() -> None:
-    disk = damaged_log()
+def test_overlapping_segment_is_discarded() -> None:
+    disk = copy_of_log()
     stray = SegmentHeader(cluster_id(MEMBERS), "A", 5, R[1].checksum, 1)
     disk.put(DIRECTORY / segment_name(5), encode_header(stray) + R[2].raw)
-    found = look(disk)
+    found = survey_log(disk)
     assert kept_indexes(found) == [*range(12)]
     assert gap_ranges(found) == [(13, 12)]
     assert "overlaps the previous segment" in found.holes[0].reason
@@ -171,64 +183,64 @@ def test_a_stray_segment_file_with_entries_that_are_there_already() -> None:
     assert bytes(disk.file(DIRECTORY / "discarded" / segment_name(5)).data).endswith(R[2].raw)
 
 
-def test_a_stray_segment_file_within_a_hole() -> None:
-    disk = damaged_log()
+def test_stray_segment_inside_a_gap_is_removed_by_repair() -> None:
+    disk = copy_of_log()
     disk.remove(SECOND)
     disk.put(DIRECTORY / segment_name(18), b"something")
-    assert gap_ranges(look(disk)) == [(13, 22)]
+    assert gap_ranges(survey_log(disk)) == [(13, 22)]
     check_repairable(disk)
     assert segments_of(disk) == segments_of(LOG)
 
 
-def test_the_header_of_the_last_segment_says_what_is_missing_before_it() -> None:
+def test_header_of_the_last_segment_bounds_the_preceding_gap() -> None:
     """The header was fsynced after the missing records. It proves that they were durable, and can verify a repair."""
-    disk = damaged_log()
+    disk = copy_of_log()
     last = bytes(disk.file(LAST).data)
     disk.put(LAST, last[: last.index(R[11].raw)])
     disk.put(SECOND, bytes(disk.file(SECOND).data)[:-1])
-    found = look(disk)
+    found = survey_log(disk)
     (hole,) = found.holes
     assert (hole.before, hole.next_seq, hole.next_prev_checksum) == (end_of(R[:10]), 23, R[10].checksum)
     assert found.last_seq == 22
-    assert heal(disk) == 1
+    assert repair_gaps(disk) == 1
     assert open_memory(disk).last_seq == 22
 
 
-def test_the_header_of_a_segment_without_good_records_does_not_split_a_hole() -> None:
+def test_segment_without_valid_records_does_not_split_a_gap() -> None:
     """The next valid record bounds the gap, so it is fetched and repaired as a whole."""
-    disk = damaged_log()
+    disk = copy_of_log()
     second = bytes(disk.file(SECOND).data)
     disk.put(SECOND, second[: second.index(R[6].raw)] + bytes(300))
     disk.put(FIRST, bytes(disk.file(FIRST).data)[:-1])
-    assert gap_ranges(look(disk)) == [(11, 22)]
+    assert gap_ranges(survey_log(disk)) == [(11, 22)]
     check_repairable(disk)
 
 
-def test_a_record_of_another_segment_is_in_the_wrong_place() -> None:
+def test_record_from_another_segment_is_a_gap() -> None:
     """This holds even if the record has later seqs and directly follows a valid one."""
-    disk = damaged_log()
+    disk = copy_of_log()
     first, second = bytes(disk.file(FIRST).data), bytes(disk.file(SECOND).data)
     disk.put(FIRST, first.replace(R[4].raw, R[8].raw))
     at = second.index(R[7].raw)
     disk.put(SECOND, bytes(at) + second[at:])
-    assert gap_ranges(look(disk)) == [(9, 10), (13, 14)]
+    assert gap_ranges(survey_log(disk)) == [(9, 10), (13, 14)]
     check_repairable(disk)
     assert segments_of(disk) == segments_of(LOG)
 
 
 @pytest.mark.parametrize(("checksum", "term"), [(R[5].checksum, 0), (R[5].checksum, 2), (77, 1)])
-def test_a_header_that_says_something_wrong_of_the_record_before_it(checksum: int, term: int) -> None:
-    disk = damaged_log()
+def test_header_that_does_not_chain_to_the_previous_record_is_repaired(checksum: int, term: int) -> None:
+    disk = copy_of_log()
     second = bytes(disk.file(SECOND).data)
     wrong = SegmentHeader(cluster_id(MEMBERS), "A", 13, checksum, term)
     disk.put(SECOND, encode_header(wrong) + second[second.index(R[6].raw) :])
-    (hole,) = look(disk).holes
+    (hole,) = survey_log(disk).holes
     assert (hole.first_seq, hole.last_seq, hole.path, hole.offset) == (13, 12, SECOND, 0)
     check_repairable(disk)
     assert segments_of(disk) == segments_of(LOG)
 
 
-def test_places_that_the_disk_does_not_give() -> None:
+def test_unreadable_pages_lose_only_the_records_that_they_overlap() -> None:
     records = chain(40, value=b"v" * 2000)
     disk = make_log(records, segment_bytes=1 << 20)
     data = bytes(disk.file(FIRST).data)
@@ -240,18 +252,18 @@ def test_places_that_the_disk_does_not_give() -> None:
         if not {data.index(record.raw) // 4096, (data.index(record.raw) + record.size - 1) // 4096} & bad_pages
         and not any(data.index(record.raw) < page * 4096 < data.index(record.raw) + record.size for page in bad_pages)
     }
-    found = look(disk)
+    found = survey_log(disk)
     assert {seq for run in found.layout.kept for seq in run.last_seqs} == expected
     assert all("read error (Input/output error)" in hole.reason for hole in found.holes)
     check_repairable(disk, records)
 
 
-def test_a_record_of_zeros_is_not_believed_where_the_disk_gives_nothing() -> None:
+def test_unreadable_bytes_are_not_mistaken_for_zeros() -> None:
     """The unreadable range did contain zeros, so filling it with zeros would pass the checksum."""
     records = chain(3, value=bytes(9000))
     disk = make_log(records, segment_bytes=1 << 20)
     disk.file(FIRST).unreadable = {14000}
-    found = look(disk)
+    found = survey_log(disk)
     assert kept_seqs(found) == [records[1].last_seq, records[2].last_seq]
 
 
@@ -259,8 +271,8 @@ def kept_seqs(found: Survey) -> list[int]:
     return [seq for run in found.layout.kept for seq in run.last_seqs]
 
 
-def test_a_directory_is_believed_when_nobody_says_whose_it_is() -> None:
-    disk = damaged_log()
+def test_survey_checks_ownership_only_if_an_owner_is_given() -> None:
+    disk = copy_of_log()
     found = survey(DIRECTORY, files=disk)
     assert (found.identity, found.hard_state, found.mark) != (None, None, None)
     assert (found.holes, found.findings) == ([], [])
@@ -271,16 +283,16 @@ def test_a_directory_is_believed_when_nobody_says_whose_it_is() -> None:
     assert (kept_indexes(found), found.holes) == ([*range(12)], [])
     assert [finding.check for finding in found.findings] == ["mark", "identity", "ballot"]
     with pytest.raises(ForeignLogError):
-        survey(DIRECTORY, files=LOG.copy(), **{**WHOSE, "node_id": "B"})  # type: ignore[arg-type]
+        survey(DIRECTORY, files=LOG.copy(), **{**OWNER, "node_id": "B"})  # type: ignore[arg-type]
 
 
-def test_findings_name_checks_and_entries() -> None:
-    disk = damaged_log(11)
+def test_findings_report_the_check_severity_and_seq_range() -> None:
+    disk = copy_of_log(11)
     disk.remove(FIRST)
     disk.put(LAST, bytes(disk.file(LAST).data) + b"junk")
     hard_state = bytes(disk.file(DIRECTORY / "ballot").data)
     disk.put(DIRECTORY / "ballot", b"x" + hard_state[1:])
-    found = [(f.check, f.severity, f.first_seq, f.last_seq) for f in look(disk).findings]
+    found = [(f.check, f.severity, f.first_seq, f.last_seq) for f in survey_log(disk).findings]
     assert found == [
         ("ballot", "WARNING", None, None),
         ("segments", "FAILURE", 1, 12),
@@ -288,7 +300,7 @@ def test_findings_name_checks_and_entries() -> None:
     ]
 
 
-def test_what_is_no_directory_of_ours(tmp_path: Path) -> None:
+def test_survey_reports_missing_and_empty_directories(tmp_path: Path) -> None:
     with pytest.raises(LogError, match="not a directory"):
         survey(tmp_path / "nothing")
     found = survey(tmp_path)
@@ -297,16 +309,16 @@ def test_what_is_no_directory_of_ours(tmp_path: Path) -> None:
 
 
 def test_a_header_of_a_later_format_is_refused() -> None:
-    disk = damaged_log()
+    disk = copy_of_log()
     later = frame(msgpack.packb(["kvnode log", 2, cluster_id(MEMBERS), "A", 13, 0, 0]))[0]
     disk.put(SECOND, later)
     with pytest.raises(ForeignLogError, match="format version 2"):
-        look(disk)
+        survey_log(disk)
 
 
-def test_progress() -> None:
+def test_survey_progress_increases_up_to_the_total_size() -> None:
     progress: list[tuple[int, int]] = []
-    disk = damaged_log()
+    disk = copy_of_log()
     disk.put(SECOND, b"x" * 300)
     survey(DIRECTORY, files=disk, progress=lambda *at: progress.append(at))
     total = sum(len(disk.file(path).data) for path in SEGMENTS)
@@ -349,7 +361,7 @@ class CountingDisk(MemoryDisk):
 
 
 @pytest.mark.parametrize("content", GARBAGE)
-def test_garbage_is_not_read_and_checked_again_and_again(content: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_scanning_garbage_takes_bounded_work(content: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Any offset may look like the start of a record that spans the rest of the file."""
     checked = 0
     checksum = record_module._crc32c
@@ -361,7 +373,7 @@ def test_garbage_is_not_read_and_checked_again_and_again(content: str, monkeypat
 
     monkeypatch.setattr(record_module, "_crc32c", counting)
     disk = CountingDisk()
-    made = damaged_log()
+    made = copy_of_log()
     disk.cached, disk.synced = made.cached, made.synced
     disk.put(SECOND, bytes(disk.file(SECOND).data)[:150] + GARBAGE[content]())
     disk.bytes_read = 0
@@ -369,15 +381,15 @@ def test_garbage_is_not_read_and_checked_again_and_again(content: str, monkeypat
     assert disk.bytes_read + checked < 2 * max(WASTE_FACTOR * SIZE, WASTE_BYTES_MIN)
 
 
-def test_a_record_is_found_behind_a_lot_of_garbage() -> None:
-    disk = damaged_log()
+def test_record_after_a_long_run_of_garbage_is_found() -> None:
+    disk = copy_of_log()
     data = bytes(disk.file(SECOND).data)
     at = data.index(R[8].raw)
     disk.put(SECOND, data[: at - 5] + random.Random(2).randbytes(SIZE) + data[at:])
-    assert kept_indexes(look(disk)) == [n for n in range(12) if n != 7]
+    assert kept_indexes(survey_log(disk)) == [n for n in range(12) if n != 7]
 
 
-def test_a_large_record_is_not_copied_more_often_than_needed(tmp_path: Path) -> None:
+def test_survey_finds_intact_records_larger_than_the_read_window(tmp_path: Path) -> None:
     """This test uses real files, and corrupts one of four large records."""
     log = open_log(
         tmp_path / "A",
@@ -400,7 +412,7 @@ def test_a_large_record_is_not_copied_more_often_than_needed(tmp_path: Path) -> 
     assert gap_ranges(found) == [(2, 2)]
 
 
-def test_a_file_that_becomes_shorter_while_it_is_read(tmp_path: Path) -> None:
+def test_survey_tolerates_a_file_that_shrinks_during_the_read(tmp_path: Path) -> None:
     path = tmp_path / segment_name(1)
     path.write_bytes(HEADER + b"".join(raws(RECORDS)))
 

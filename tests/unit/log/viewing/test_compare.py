@@ -18,7 +18,7 @@ from kvnode.log.viewing.compare import Comparison, compare
 from kvnode.log.viewing.listing import list_log
 from kvnode.log.viewing.reader import Found, Reader
 from kvnode.log.wal import LogOptions
-from tests.crash.log_maker import MEMBERS, chain
+from tests.support.log.memory_logs import MEMBERS, chain
 
 RECORDS = chain(40)
 
@@ -44,7 +44,7 @@ def diverged_at(comparison: Comparison) -> list[int | None]:
 
 @pytest.mark.parametrize("other_bytes", [400, 550, 100_000])
 @pytest.mark.parametrize("common", [0, 1, 7, 20, 33, 39])
-def test_the_first_record_that_differs(tmp_path: Path, common: int, other_bytes: int) -> None:
+def test_compare_finds_the_first_differing_record(tmp_path: Path, common: int, other_bytes: int) -> None:
     after = RECORDS[common - 1] if common else None
     fill(tmp_path / "A", RECORDS)
     fill(tmp_path / "B", RECORDS[:common] + chain(40 - common, term=2, after=after), other_bytes, "B")
@@ -63,7 +63,7 @@ def test_the_first_record_that_differs(tmp_path: Path, common: int, other_bytes:
 
 @pytest.mark.parametrize("other_bytes", [400, 550, 100_000])
 @pytest.mark.parametrize("common", [0, 1, 20, 39, 40])
-def test_one_is_the_beginning_of_the_other(tmp_path: Path, common: int, other_bytes: int) -> None:
+def test_prefix_of_a_log_is_not_a_divergence(tmp_path: Path, common: int, other_bytes: int) -> None:
     fill(tmp_path / "A", RECORDS[:common])
     fill(tmp_path / "B", RECORDS, other_bytes)
     next_seq = 2 * common + 1 if common < 40 else None
@@ -77,7 +77,7 @@ def test_one_is_the_beginning_of_the_other(tmp_path: Path, common: int, other_by
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_any_two_logs(tmp_path: Path, seed: int) -> None:
+def test_compare_finds_the_common_prefix_of_random_logs(tmp_path: Path, seed: int) -> None:
     random = Random(seed)
     common = random.randrange(41)
     after = RECORDS[common - 1] if common else None
@@ -103,7 +103,7 @@ def test_few_segments_are_read(tmp_path: Path) -> None:
     assert sum(read) < 14_000_000
 
 
-def test_a_part_that_was_cut_off_is_compared_with_what_came_instead(tmp_path: Path) -> None:
+def test_discarded_suffix_can_be_compared_with_its_replacement(tmp_path: Path) -> None:
     log = open_log(fill(tmp_path / "A", RECORDS, 100_000), cluster_id=cluster_id(MEMBERS), node_id="A", members=MEMBERS)
     cut = log.log.truncate(RECORDS[29].last_seq)
     log.log.append(chain(5, term=2, after=RECORDS[29]))
@@ -114,7 +114,7 @@ def test_a_part_that_was_cut_off_is_compared_with_what_came_instead(tmp_path: Pa
     assert comparison.equal_checksum == RECORDS[29].checksum
 
 
-def test_logs_with_nothing_in_common(tmp_path: Path) -> None:
+def test_compare_handles_logs_without_common_entries(tmp_path: Path) -> None:
     fill(tmp_path / "A", RECORDS)
     fill(tmp_path / "B", RECORDS[:5])
     last = list_log(tmp_path / "A").segments[-1].path
@@ -126,7 +126,7 @@ def test_logs_with_nothing_in_common(tmp_path: Path) -> None:
     assert comparison.result == "parted"
 
 
-def test_damage_before_they_part_is_told_and_elsewhere_is_nobodys_concern(tmp_path: Path) -> None:
+def test_only_corruption_near_the_divergence_point_is_reported(tmp_path: Path) -> None:
     fill(tmp_path / "A", RECORDS)
     fill(tmp_path / "B", RECORDS[:30] + chain(10, term=2, after=RECORDS[29]), 550)
     items = [item for item in Reader(list_log(tmp_path / "B")) if isinstance(item, Found)]
@@ -143,7 +143,7 @@ def test_damage_before_they_part_is_told_and_elsewhere_is_nobodys_concern(tmp_pa
         compare(list_log(tmp_path / "A"), list_log(tmp_path / "B"))
 
 
-def test_a_damaged_header_costs_reading_and_nothing_else(tmp_path: Path) -> None:
+def test_corrupt_headers_do_not_change_the_comparison(tmp_path: Path) -> None:
     fill(tmp_path / "A", RECORDS)
     fill(tmp_path / "B", RECORDS)
     for segment in list_log(tmp_path / "B").segments[2:-1]:
@@ -154,7 +154,7 @@ def test_a_damaged_header_costs_reading_and_nothing_else(tmp_path: Path) -> None
     assert (comparison.equal_seq, comparison.parted) == (80, (None, None))
 
 
-def test_an_unfinished_end_is_the_end(tmp_path: Path) -> None:
+def test_torn_tail_ends_the_comparison(tmp_path: Path) -> None:
     fill(tmp_path / "A", RECORDS)
     fill(tmp_path / "B", RECORDS)
     (tmp_path / "B" / "mark").write_bytes(encode_mark(RecordEnd(70, 1, 0)))
@@ -163,7 +163,7 @@ def test_an_unfinished_end_is_the_end(tmp_path: Path) -> None:
     assert diverged_at(compare(list_log(tmp_path / "A"), list_log(tmp_path / "B"))) == [79, None]
 
 
-def test_a_torn_record_is_the_end_though_others_follow_it(tmp_path: Path) -> None:
+def test_records_after_a_torn_record_are_not_compared(tmp_path: Path) -> None:
     fill(tmp_path / "A", RECORDS, 100_000)
     fill(tmp_path / "B", RECORDS, 100_000)
     found = [item for item in Reader(list_log(tmp_path / "B")) if isinstance(item, Found)]
@@ -179,9 +179,7 @@ def test_a_torn_record_is_the_end_though_others_follow_it(tmp_path: Path) -> Non
     )
 
 
-def test_a_log_that_is_cut_while_it_is_compared_is_never_called_different(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_concurrent_truncation_gives_the_old_or_the_new_result(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     fill(tmp_path / "A", RECORDS)
     log = open_log(fill(tmp_path / "B", RECORDS, 550), cluster_id=cluster_id(MEMBERS), node_id="A", members=MEMBERS).log
     pread = RealFiles.pread

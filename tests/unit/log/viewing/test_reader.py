@@ -21,9 +21,9 @@ from kvnode.log.repair.survey import survey
 from kvnode.log.viewing.listing import SegmentFile, list_log, read_mark
 from kvnode.log.viewing.reader import Fault, Found, Item, Reader, Replaced, find_last_seq
 from kvnode.log.wal import LogOptions, WriteAheadLog
-from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, make_log, raws, segment_paths
-from tests.crash.memory_disk import MemoryDisk
 from tests.support.forms import size
+from tests.support.log.memory_disk import MemoryDisk
+from tests.support.log.memory_logs import DIRECTORY, MEMBERS, chain, make_log, raws, segment_paths
 
 RECORDS = chain(12)
 
@@ -78,7 +78,7 @@ def locations(given: list[Item]) -> dict[int, tuple[Path, int]]:
 # Intact logs
 
 
-def test_a_live_log_is_read_without_a_touch(tmp_path: Path) -> None:
+def test_reading_a_live_log_modifies_no_file(tmp_path: Path) -> None:
     log = fill(tmp_path / "A", RECORDS)
     before = {path: path.stat().st_mtime_ns for path in (tmp_path / "A").rglob("*")}
     given = items(tmp_path / "A")
@@ -90,7 +90,7 @@ def test_a_live_log_is_read_without_a_touch(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("from_seq", [None, 0, 1, 2, 9, 10, 24, 25])
 @pytest.mark.parametrize("to_seq", [None, 1, 8, 9, 24, 99])
-def test_a_range_of_entries(directory: Path, from_seq: int | None, to_seq: int | None) -> None:
+def test_reader_returns_the_requested_seq_range(directory: Path, from_seq: int | None, to_seq: int | None) -> None:
     wanted = [
         record
         for record in RECORDS
@@ -101,7 +101,7 @@ def test_a_range_of_entries(directory: Path, from_seq: int | None, to_seq: int |
     assert faults(given) == []
 
 
-def test_a_record_stands_where_the_reader_says(directory: Path) -> None:
+def test_reader_reports_the_path_and_offset_of_each_record(directory: Path) -> None:
     given = items(directory)
     for item in given:
         assert isinstance(item, Found)
@@ -109,7 +109,7 @@ def test_a_record_stands_where_the_reader_says(directory: Path) -> None:
     assert len({item.path for item in given if isinstance(item, Found)}) == len(segments(directory)) >= 3
 
 
-def test_a_single_segment_and_what_was_cut_off_can_be_read(tmp_path: Path) -> None:
+def test_single_segments_and_discarded_files_are_readable(tmp_path: Path) -> None:
     log = fill(tmp_path / "A", RECORDS)
     second = segments(tmp_path / "A")[1]
     assert found(items(second.path))[0] == RECORDS[second.first_seq // 2].raw
@@ -119,7 +119,7 @@ def test_a_single_segment_and_what_was_cut_off_can_be_read(tmp_path: Path) -> No
     assert [raw for path in cut.copies for raw in found(items(path))] == raws(RECORDS[6:])
 
 
-def test_a_log_that_grows_is_read_at_least_as_far_as_it_went_at_the_beginning(tmp_path: Path) -> None:
+def test_growing_log_is_read_at_least_to_its_initial_end(tmp_path: Path) -> None:
     log = fill(tmp_path / "A", RECORDS[:7])
     reader = Reader(list_log(tmp_path / "A"))
     for record in RECORDS[7:]:
@@ -130,13 +130,13 @@ def test_a_log_that_grows_is_read_at_least_as_far_as_it_went_at_the_beginning(tm
     log.close()
 
 
-def test_a_record_larger_than_a_chunk(tmp_path: Path) -> None:
+def test_record_larger_than_a_chunk_is_readable(tmp_path: Path) -> None:
     records = chain(3, entries=1, value=bytes(9_000_000))
     fill(tmp_path / "A", records).close()
     assert found(items(tmp_path / "A")) == raws(records)
 
 
-def test_bytes_to_read_and_bytes_read(directory: Path) -> None:
+def test_reported_progress_adds_up_to_the_estimated_size(directory: Path) -> None:
     read: list[int] = []
     reader = Reader(list_log(directory), 20)
     last = [segment for segment in segments(directory) if segment.first_seq <= 20][-1]
@@ -146,7 +146,7 @@ def test_bytes_to_read_and_bytes_read(directory: Path) -> None:
     assert sum(read) == ahead
 
 
-def test_the_last_seq_is_the_marks_or_that_of_the_last_segment(directory: Path) -> None:
+def test_last_seq_comes_from_the_durable_marker_or_the_last_segment(directory: Path) -> None:
     assert find_last_seq(list_log(directory)) == 24
     (directory / "mark").unlink()
     assert find_last_seq(list_log(directory)) == 24
@@ -156,7 +156,7 @@ def test_the_last_seq_is_the_marks_or_that_of_the_last_segment(directory: Path) 
 # Corruption is reported and skipped
 
 
-def test_a_flipped_byte_costs_one_record(directory: Path) -> None:
+def test_flipped_byte_loses_only_one_record(directory: Path) -> None:
     path, offset = locations(items(directory))[5]
     flip(path, offset + 30)
     given = items(directory)
@@ -165,7 +165,7 @@ def test_a_flipped_byte_costs_one_record(directory: Path) -> None:
     assert str(given[2]) == (f"{path} at offset {offset}: checksum mismatch; entries 5 to 6 cannot be read")
 
 
-def test_where_the_length_itself_is_bad_the_next_record_is_searched_for(directory: Path) -> None:
+def test_reader_finds_the_next_record_after_a_corrupt_length(directory: Path) -> None:
     path, offset = locations(items(directory))[5]
     flip(path, offset + 8)
     given = items(directory)
@@ -174,7 +174,7 @@ def test_where_the_length_itself_is_bad_the_next_record_is_searched_for(director
     assert (fault.offset, fault.size, fault.first_seq, fault.last_seq) == (offset, RECORDS[2].size, 5, 6)
 
 
-def test_the_bytes_of_a_record_in_a_value_are_no_record_of_the_log(tmp_path: Path) -> None:
+def test_reader_ignores_a_record_embedded_in_a_value(tmp_path: Path) -> None:
     copy = chain(1, after=RECORDS[1], value=b"not this one")[0]
     records = [*RECORDS[:2], *chain(1, after=RECORDS[1], value=b"v" * 50 + copy.raw + b"v" * 50)]
     records += chain(3, after=records[-1])
@@ -184,7 +184,7 @@ def test_the_bytes_of_a_record_in_a_value_are_no_record_of_the_log(tmp_path: Pat
     assert found(items(tmp_path / "A")) == raws(records[:2] + records[3:])
 
 
-def test_damage_outside_of_the_range_is_nobodys_concern(directory: Path) -> None:
+def test_corruption_outside_the_range_is_not_reported(directory: Path) -> None:
     path, offset = locations(items(directory))[5]
     flip(path, offset + 30)
     for from_seq, to_seq in [(7, None), (7, 9), (None, 4)]:
@@ -193,7 +193,7 @@ def test_damage_outside_of_the_range_is_nobodys_concern(directory: Path) -> None
         assert len(faults(items(directory, from_seq, to_seq))) == 1
 
 
-def test_a_missing_segment(directory: Path) -> None:
+def test_missing_segment_is_reported_with_its_seq_range(directory: Path) -> None:
     first, second, third, *_ = segments(directory)
     second.path.unlink()
     given = items(directory)
@@ -206,7 +206,7 @@ def test_a_missing_segment(directory: Path) -> None:
     assert [(fault.first_seq, fault.last_seq) for fault in faults(items(directory))] == [(1, third.first_seq - 1)]
 
 
-def test_the_mark_tells_that_the_end_is_missing(directory: Path) -> None:
+def test_durable_marker_reveals_a_missing_tail(directory: Path) -> None:
     *_, before, last = segments(directory)
     last.path.unlink()
     (fault,) = faults(items(directory))
@@ -215,7 +215,7 @@ def test_the_mark_tells_that_the_end_is_missing(directory: Path) -> None:
     assert (fault.first_seq, fault.last_seq, fault.is_torn) == (last.first_seq, 24, False)
 
 
-def test_a_segment_that_ends_early(directory: Path) -> None:
+def test_truncated_segment_is_reported(directory: Path) -> None:
     first, second, *_ = segments(directory)
     os.truncate(first.path, first.size - 1)
     (fault,) = faults(items(directory))
@@ -236,7 +236,7 @@ def test_a_bad_header_hides_no_record(directory: Path) -> None:
 
 
 @pytest.mark.parametrize("position", [0, 1, -1])
-def test_a_segment_of_zeros(directory: Path, position: int) -> None:
+def test_zeroed_segment_is_reported_with_its_seq_range(directory: Path, position: int) -> None:
     segment = segments(directory)[position]
     missing = {item.record.first_seq for item in items(segment.path) if isinstance(item, Found)}
     segment.path.write_bytes(bytes(segment.size))
@@ -247,7 +247,7 @@ def test_a_segment_of_zeros(directory: Path, position: int) -> None:
     assert (fault.first_seq, fault.last_seq) == (min(missing), max(missing) + 1)
 
 
-def test_a_segment_of_another_node_and_one_under_a_wrong_name(directory: Path, tmp_path: Path) -> None:
+def test_foreign_and_misnamed_segments_are_reported(directory: Path, tmp_path: Path) -> None:
     _, second, third, *_ = segments(directory)
     data = second.path.read_bytes()
     header = encode_header(SegmentHeader(cluster_id(MEMBERS), "B", second.first_seq, 0, 0))
@@ -263,7 +263,7 @@ def test_a_segment_of_another_node_and_one_under_a_wrong_name(directory: Path, t
     )
 
 
-def test_a_header_that_continues_another_history(directory: Path) -> None:
+def test_header_that_does_not_chain_is_reported(directory: Path) -> None:
     _, second, *_ = segments(directory)
     data = second.path.read_bytes()
     old, size = decode_header(data)
@@ -283,7 +283,7 @@ def test_a_single_file_with_a_bad_header_shows_its_records(directory: Path) -> N
     assert [(fault.offset, fault.first_seq) for fault in faults(given)] == [(0, None)]
 
 
-def test_files_that_go_away_while_their_sizes_are_looked_up_are_no_error(tmp_path: Path) -> None:
+def test_listing_tolerates_concurrently_deleted_segments(tmp_path: Path) -> None:
     log = fill(tmp_path / "A", RECORDS)
 
     class TruncatingFiles(RealFiles):
@@ -302,7 +302,7 @@ def test_files_that_go_away_while_their_sizes_are_looked_up_are_no_error(tmp_pat
     log.close()
 
 
-def test_a_later_record_in_an_earlier_segment_costs_nothing(directory: Path) -> None:
+def test_later_record_in_an_earlier_segment_hides_no_records(directory: Path) -> None:
     first, *_ = segments(directory)
     first.path.write_bytes(first.path.read_bytes() + RECORDS[9].raw)
     given = items(directory)
@@ -310,7 +310,7 @@ def test_a_later_record_in_an_earlier_segment_costs_nothing(directory: Path) -> 
     assert [(fault.offset, fault.size) for fault in faults(given)] == [(first.size, RECORDS[9].size)]
 
 
-def test_where_it_is_not_known_how_much_is_missing_it_concerns_every_entry_after_it(directory: Path) -> None:
+def test_corruption_of_unknown_extent_covers_all_later_seqs(directory: Path) -> None:
     (directory / "mark").unlink()
     path = segments(directory)[-1].path
     path.write_bytes(path.read_bytes() + frame(b"\x90")[0])
@@ -320,7 +320,7 @@ def test_where_it_is_not_known_how_much_is_missing_it_concerns_every_entry_after
     assert faults(items(directory, to_seq=24)) == []
 
 
-def test_a_good_record_in_the_wrong_place(directory: Path) -> None:
+def test_misplaced_valid_record_is_reported(directory: Path) -> None:
     path = segments(directory)[-1].path
     size = path.stat().st_size
     path.write_bytes(path.read_bytes() + RECORDS[0].raw)
@@ -329,7 +329,7 @@ def test_a_good_record_in_the_wrong_place(directory: Path) -> None:
     assert faults(given) == [Fault(path, size, RECORDS[0].size, "the record starts at seq 1, expected 25")]
 
 
-def test_records_that_stand_there_twice_hide_none_of_those_after_them(tmp_path: Path) -> None:
+def test_duplicate_records_do_not_hide_later_ones(tmp_path: Path) -> None:
     fill(tmp_path / "A", RECORDS, 4000).close()
     path, offset = locations(items(tmp_path / "A"))[9]
     data = path.read_bytes()
@@ -340,7 +340,7 @@ def test_records_that_stand_there_twice_hide_none_of_those_after_them(tmp_path: 
     assert faults(given) == [Fault(path, offset, len(twice), "the record starts at seq 5, expected 9")]
 
 
-def test_a_record_of_another_history_is_framed_by_faults(tmp_path: Path) -> None:
+def test_record_from_a_diverged_log_is_reported_as_a_chain_mismatch(tmp_path: Path) -> None:
     other = chain(1, after=RECORDS[1], term=2, value=b"w")[0]
     assert other.size == RECORDS[2].size
     fill(tmp_path / "A", RECORDS, 4000).close()
@@ -379,7 +379,7 @@ def corrupt_randomly(disk: MemoryDisk, random: Random) -> None:
 
 
 @pytest.mark.parametrize("seeds", range(size(8, 40)))
-def test_whatever_is_damaged_no_wrong_record_is_given_and_what_is_not_given_is_told(seeds: int) -> None:
+def test_random_corruption_yields_only_valid_records_and_reports_every_loss(seeds: int) -> None:
     base = make_log(RECORDS)
     for seed in range(25 * seeds, 25 * seeds + 25):
         disk = base.copy()
@@ -406,7 +406,7 @@ def test_whatever_is_damaged_no_wrong_record_is_given_and_what_is_not_given_is_t
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_where_nothing_contradicts_it_agrees_with_what_a_start_would_find(seed: int) -> None:
+def test_reader_and_recovery_agree_on_a_single_corrupt_range(seed: int) -> None:
     """The survey chooses records after reading everything, whereas the reader chooses them while it streams."""
     disk = make_log(RECORDS)
     random = Random(seed)
@@ -424,7 +424,7 @@ def test_where_nothing_contradicts_it_agrees_with_what_a_start_would_find(seed: 
     assert holes + ([(tail.path, tail.offset)] if tail else []) == [(fault.path, fault.offset) for fault in damaged]
 
 
-def test_a_page_that_the_disk_does_not_give(tmp_path: Path) -> None:
+def test_unreadable_page_loses_only_its_records(tmp_path: Path) -> None:
     records = chain(12, entries=1, value=bytes(2000))
     fill(tmp_path / "A", records, 100_000).close()
     path, offset = locations(items(tmp_path / "A"))[6]
@@ -450,7 +450,7 @@ def test_a_page_that_the_disk_does_not_give(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("junk", [b"\x92", RECORDS[0].raw[:-1], bytes(100) + b"\1", b"\xffjunk"])
-def test_an_unfinished_end_is_told_and_is_no_damage(directory: Path, junk: bytes) -> None:
+def test_torn_tail_is_not_reported_as_corruption(directory: Path, junk: bytes) -> None:
     path = segments(directory)[-1].path
     size = path.stat().st_size
     path.write_bytes(path.read_bytes() + junk)
@@ -462,9 +462,7 @@ def test_an_unfinished_end_is_told_and_is_no_damage(directory: Path, junk: bytes
 
 
 @pytest.mark.parametrize("mark", [None, RecordEnd(18, 1, 0)])
-def test_below_the_mark_it_is_damage_and_without_a_mark_only_the_end_may_be_torn(
-    directory: Path, mark: RecordEnd | None
-) -> None:
+def test_only_the_last_record_can_count_as_torn(directory: Path, mark: RecordEnd | None) -> None:
     path, offset = locations(items(directory))[21]
     last = locations(items(directory))[23]
     (directory / "mark").write_bytes(b"" if mark is None else encode_mark(mark))
@@ -496,7 +494,9 @@ class InterruptedFiles(RealFiles):
 @pytest.mark.parametrize("reads", range(1, 16))
 @pytest.mark.parametrize("kept", [0, 1, 4, 9])
 @pytest.mark.parametrize("is_rewritten", [True, False])
-def test_a_cut_at_any_moment_is_no_damage(tmp_path: Path, reads: int, kept: int, is_rewritten: bool) -> None:
+def test_concurrent_truncation_is_not_reported_as_corruption(
+    tmp_path: Path, reads: int, kept: int, is_rewritten: bool
+) -> None:
     log = fill(tmp_path / "A", RECORDS)
     after = RECORDS[kept - 1] if kept else None
     replacement = chain(12 - kept, term=2, after=after, value=b"longer than before")
@@ -519,7 +519,7 @@ def test_a_cut_at_any_moment_is_no_damage(tmp_path: Path, reads: int, kept: int,
     assert log_now == new or log_now == old[: len(log_now)], "the result must not mix the old and the new log"
 
 
-def test_a_segment_that_is_mended_while_it_is_read_is_no_damage(directory: Path) -> None:
+def test_concurrent_repair_is_not_reported_as_corruption(directory: Path) -> None:
     path, offset = locations(items(directory))[5]
     good = path.read_bytes()
     flip(path, offset + 30)
@@ -535,7 +535,7 @@ def test_a_segment_that_is_mended_while_it_is_read_is_no_damage(directory: Path)
         flip(path, offset + 30)
 
 
-def test_what_is_damaged_is_looked_at_twice_and_no_more(directory: Path) -> None:
+def test_corrupt_ranges_cause_a_bounded_number_of_reads(directory: Path) -> None:
     for first_seq in (3, 9, 15, 21):
         path, offset = locations(items(directory))[first_seq]
         flip(path, offset + 30)
@@ -548,7 +548,7 @@ def test_what_is_damaged_is_looked_at_twice_and_no_more(directory: Path) -> None
 # Following a growing log
 
 
-def test_reading_on_gives_what_came_up_to_the_mark(tmp_path: Path) -> None:
+def test_following_returns_new_records_up_to_the_durable_marker(tmp_path: Path) -> None:
     log = fill(tmp_path / "A", RECORDS[:3])
     reader = Reader(list_log(tmp_path / "A"))
     assert found(list(reader)) == raws(RECORDS[:3])
@@ -561,7 +561,7 @@ def test_reading_on_gives_what_came_up_to_the_mark(tmp_path: Path) -> None:
     log.close()
 
 
-def test_reading_on_looks_at_no_earlier_segment(tmp_path: Path) -> None:
+def test_following_opens_no_earlier_segment(tmp_path: Path) -> None:
     log = fill(tmp_path / "A", RECORDS[:9])
     opened: list[Path] = []
 
@@ -580,7 +580,7 @@ def test_reading_on_looks_at_no_earlier_segment(tmp_path: Path) -> None:
     log.close()
 
 
-def test_reading_on_notices_a_cut_before_and_after_it_was_written_over(tmp_path: Path) -> None:
+def test_following_detects_a_truncation_even_after_new_appends(tmp_path: Path) -> None:
     log = fill(tmp_path / "A", RECORDS)
     reader = Reader(list_log(tmp_path / "A"))
     list(reader)
@@ -605,7 +605,7 @@ def test_reading_on_notices_a_cut_before_and_after_it_was_written_over(tmp_path:
     log.close()
 
 
-def test_after_a_cut_further_back_than_the_reader_remembers_all_is_given_anew(
+def test_following_restarts_after_a_truncation_beyond_its_tracked_positions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kvnode.log.viewing.reader.PLACES_MAX", 4)
@@ -634,14 +634,14 @@ def test_a_large_record_is_found_in_a_file_whose_header_is_damaged(tmp_path: Pat
 
 
 @pytest.mark.parametrize("data", [b"", b"*3\r\n$3\r\nSET\r\n", bytes(5000), b"\x92\xce" * 50, encode_mark(RecordEnd())])
-def test_what_is_not_a_log_is_named(tmp_path: Path, data: bytes) -> None:
+def test_file_that_is_not_a_log_is_rejected(tmp_path: Path, data: bytes) -> None:
     path = tmp_path / "file"
     path.write_bytes(data)
     with pytest.raises(LogError, match=f"{path} is not a kvnode log: "):
         list_log(path)
 
 
-def test_directories_that_hold_no_log_are_named(directory: Path, tmp_path: Path) -> None:
+def test_directory_without_a_log_is_rejected_with_the_reason(directory: Path, tmp_path: Path) -> None:
     def reason(path: Path) -> str:
         with pytest.raises(LogError) as error:
             Reader(list_log(path))
@@ -663,7 +663,7 @@ def test_directories_that_hold_no_log_are_named(directory: Path, tmp_path: Path)
     assert reason(tmp_path / "zeros").endswith("the identity file and all segment headers are corrupt or missing.")
 
 
-def test_what_can_not_be_read_at_all(tmp_path: Path, directory: Path) -> None:
+def test_missing_paths_and_special_files_are_rejected(tmp_path: Path, directory: Path) -> None:
     os.mkfifo(tmp_path / "fifo")
     with pytest.raises(LogError, match="it is neither a file nor a directory"):
         list_log(tmp_path / "fifo")
@@ -681,7 +681,7 @@ def test_what_can_not_be_read_at_all(tmp_path: Path, directory: Path) -> None:
 
 
 @pytest.mark.system
-def test_the_ten_lines_of_the_documentation_read_a_log(directory: Path) -> None:
+def test_documented_example_program_reads_a_log(directory: Path) -> None:
     text = (Path(__file__).parents[4] / "docs/reference/LOG_FORMAT.md").read_text()
     program = text.split("```python\n")[1].split("```")[0]
     command = [sys.executable, "-c", program, *map(str, sorted(directory.glob("*.log")))]

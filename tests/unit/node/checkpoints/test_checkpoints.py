@@ -38,7 +38,7 @@ def base(host: Host) -> int:
     return host.up.raft.index.base_seq
 
 
-def test_members_make_the_same_and_the_log_gets_shorter() -> None:
+def test_members_create_identical_checkpoints_and_compact_their_logs() -> None:
     cluster = compacting_cluster()
     write(cluster, 60)
     found = {tuple(seqs(host)) for host in cluster.hosts.values()}
@@ -53,7 +53,7 @@ def test_members_make_the_same_and_the_log_gets_shorter() -> None:
         assert host.log.base.seq == base(host)
 
 
-def test_it_is_not_logged_before_all_members_know_what_it_is() -> None:
+def test_checkpoints_require_cluster_version_1() -> None:
     cluster = led_by("A", checkpoint_min_bytes=2000, cluster_version_max=0)
     assert "older release" in str(cluster.client("B").ask("BGSAVE"))
     assert "cluster_version_max" in str(cluster.client("A").ask("BGSAVE"))
@@ -67,7 +67,7 @@ def test_it_is_not_logged_before_all_members_know_what_it_is() -> None:
     assert seqs(cluster.hosts["A"])
 
 
-def test_who_asks_gets_one_wherever_it_asks() -> None:
+def test_bgsave_on_a_follower_creates_a_checkpoint_on_every_member() -> None:
     cluster = compacting_cluster()
     write(cluster, 2)
     assert cluster.client("B").ask("BGSAVE") == b"Background saving started"
@@ -79,7 +79,7 @@ def test_who_asks_gets_one_wherever_it_asks() -> None:
     assert {seqs(host)[-1] for host in cluster.hosts.values()} == newest, "nothing has happened since"
 
 
-def test_none_is_made_before_the_next_segment_is_begun() -> None:
+def test_checkpoint_requires_a_sealed_segment() -> None:
     """A crash can prevent the seal. Later records would then be in a segment that recovery skips."""
     cluster = compacting_cluster()
     host = cluster.hosts["B"]
@@ -98,7 +98,7 @@ def test_none_is_made_before_the_next_segment_is_begun() -> None:
     assert host.log.last_seq == cluster.hosts["A"].log.last_seq
 
 
-def test_who_was_away_takes_a_checkpoint_and_keeps_its_vote() -> None:
+def test_lagging_member_installs_a_checkpoint_and_stays_a_voter() -> None:
     cluster = compacting_cluster()
     write(cluster, 3)
     cluster.hosts["C"].crash()
@@ -114,7 +114,7 @@ def test_who_was_away_takes_a_checkpoint_and_keeps_its_vote() -> None:
     assert "installed" not in str([event for event in host.log_events if event[0] == "error"]).lower()
 
 
-def test_a_damaged_piece_is_noticed_and_all_is_fetched_again() -> None:
+def test_corrupt_chunk_restarts_the_checkpoint_transfer() -> None:
     cluster = compacting_cluster()
     cluster.hosts["C"].crash()
     write(cluster, 60)
@@ -136,7 +136,7 @@ def test_a_damaged_piece_is_noticed_and_all_is_fetched_again() -> None:
     assert host.log.last_seq == cluster.hosts["A"].log.last_seq
 
 
-def test_what_is_committed_here_is_not_given_up_for_a_checkpoint() -> None:
+def test_transfer_starts_only_for_a_newer_checkpoint_from_the_current_leader() -> None:
     cluster = compacting_cluster()
     write(cluster, 3)
     node = cluster["B"]
@@ -149,7 +149,7 @@ def test_what_is_committed_here_is_not_given_up_for_a_checkpoint() -> None:
     assert node.repair.checkpoint_receiver.is_active
 
 
-def test_who_has_forgotten_something_does_not_say_that_its_log_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fetch_of_compacted_records_is_answered_with_behind(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = compacting_cluster()
     write(cluster, 60)
     replies: list[wire.Fetched] = []
@@ -160,7 +160,7 @@ def test_who_has_forgotten_something_does_not_say_that_its_log_ends(monkeypatch:
     assert [answer.why for answer in replies] == ["behind"]
 
 
-def test_a_slow_member_is_no_reason_to_end() -> None:
+def test_late_acknowledgment_of_compacted_records_is_tolerated() -> None:
     cluster = compacting_cluster()
     write(cluster, 60)
     raft = cluster["A"].raft
@@ -173,7 +173,7 @@ def test_a_slow_member_is_no_reason_to_end() -> None:
 
 
 @pytest.mark.parametrize("kept", [0, 1 << 20])
-def test_after_a_restart_members_that_were_away_have_what_is_still_there(kept: int, tmp_path: Path) -> None:
+def test_retained_history_serves_lagging_members_after_a_restart(kept: int, tmp_path: Path) -> None:
     """Recovery loads the log from the newest checkpoint. Earlier segments are loaded while the node serves."""
     cluster = led_by("A", checkpoint_min_bytes=1000, retain_bytes=kept)
     write(cluster, 3)
@@ -194,7 +194,7 @@ def test_after_a_restart_members_that_were_away_have_what_is_still_there(kept: i
 
 
 @pytest.mark.parametrize("how_many", [1, 2])
-def test_the_newest_is_read_again_and_made_anew_or_fetched(how_many: int) -> None:
+def test_scrub_rebuilds_or_fetches_a_corrupt_newest_checkpoint(how_many: int) -> None:
     cluster = led_by("A", **SMALL, scrub_pause_ms=0)
     write(cluster, 60)
     host = cluster.hosts["B"]
@@ -209,7 +209,7 @@ def test_the_newest_is_read_again_and_made_anew_or_fetched(how_many: int) -> Non
     assert host.life == how_many
 
 
-def test_one_that_differs_from_a_majority_is_fetched() -> None:
+def test_checkpoint_that_differs_from_the_quorum_is_replaced() -> None:
     cluster = compacting_cluster()
     write(cluster, 60)
     host = cluster.hosts["C"]
@@ -223,7 +223,7 @@ def test_one_that_differs_from_a_majority_is_fetched() -> None:
     assert host.up.checkpoints.newest == newest
 
 
-def test_what_is_dispensable_goes_though_the_next_one_is_due_already() -> None:
+def test_compaction_runs_before_the_next_due_checkpoint() -> None:
     cluster = compacting_cluster()
     write(cluster, 60)
     checkpoints, newest = cluster["B"].checkpoints, cluster["B"].checkpoints.newest
@@ -241,7 +241,7 @@ def test_what_is_dispensable_goes_though_the_next_one_is_due_already() -> None:
     assert [fold.seq for fold in outputs.checkpoint_jobs] == [newest.end.seq]
 
 
-def test_a_leader_forgets_that_it_has_logged_one_which_was_cut() -> None:
+def test_reelected_leader_ignores_its_truncated_checkpoint_entry() -> None:
     """After the truncation, the entry's seq is no longer a record boundary."""
     cluster = led_by("A", **SMALL)
     cluster.hold("A>B A>C")
@@ -262,7 +262,7 @@ def test_a_leader_forgets_that_it_has_logged_one_which_was_cut() -> None:
     assert cluster.leaders == ["A"]
 
 
-def test_one_that_has_rotted_at_its_sender_is_fetched_from_another() -> None:
+def test_checkpoint_that_is_corrupt_at_the_sender_is_fetched_from_another_member() -> None:
     cluster = compacting_cluster(down="C")
     write(cluster, 60)
     corrupt(cluster.hosts["A"], seqs(cluster.hosts["A"])[-1])
@@ -273,7 +273,7 @@ def test_one_that_has_rotted_at_its_sender_is_fetched_from_another() -> None:
     assert host.log.last_seq == cluster.hosts["A"].log.last_seq
 
 
-def test_who_cannot_make_the_next_from_its_own_fetches_one() -> None:
+def test_member_with_only_corrupt_checkpoints_fetches_the_next_one() -> None:
     cluster = compacting_cluster()
     write(cluster, 60)
     host = cluster.hosts["B"]
@@ -284,7 +284,7 @@ def test_who_cannot_make_the_next_from_its_own_fetches_one() -> None:
     assert host.up.checkpoints.newest == cluster["A"].checkpoints.newest
 
 
-def test_one_that_a_start_has_passed_over_is_made_again() -> None:
+def test_checkpoint_skipped_by_recovery_is_rebuilt() -> None:
     cluster = compacting_cluster()
     write(cluster, 60)
     host = cluster.hosts["B"]
@@ -317,7 +317,7 @@ def write_and_checkpoint(cluster: Cluster, key: bytes) -> None:
 
 
 @pytest.mark.parametrize("who", ["A", "C"], ids=["sender", "receiver"])
-def test_a_transfer_goes_on_where_it_was_when_either_side_dies(who: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_checkpoint_transfer_resumes_after_either_side_crashes(who: str, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = partial_transfer(monkeypatch)
     offsets: list[int] = []
     monkeypatch.setattr(transfer, "SavePiece", lambda *fields: offsets.append(fields[1]) or SavePiece(*fields))
@@ -332,7 +332,9 @@ def test_a_transfer_goes_on_where_it_was_when_either_side_dies(who: str, monkeyp
 
 
 @pytest.mark.parametrize("why", ["silence", "no room"])
-def test_a_sender_keeps_what_is_fetched_but_not_for_ever(why: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sender_pins_a_checkpoint_until_the_transfer_is_idle_or_the_disk_is_full(
+    why: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     cluster = partial_transfer(monkeypatch)
     sender, seq = cluster.hosts["A"], cluster["C"].repair.checkpoint_receiver.seq
     cluster.crash("C")
@@ -348,10 +350,10 @@ def test_a_sender_keeps_what_is_fetched_but_not_for_ever(why: str, monkeypatch: 
     assert base(sender) == seqs(sender)[0] > seq
 
 
-def test_keys_that_have_filled_a_disk_are_deleted_one_by_one_and_there_is_room_again() -> None:
+def test_deleting_keys_on_a_full_disk_lets_writes_resume() -> None:
     cluster = led_by("A", "A", checkpoint_min_bytes=20_000)
     disk, client = cluster.hosts["A"].disk, cluster.client("A")
-    disk.room = disk.size_in_all = disk.bytes_used + 500_000
+    disk.capacity = disk.reported_size = disk.bytes_used + 500_000
     count = refused = 0
     while refused < 20:
         is_accepted = client.ask([b"SET", b"%d" % count, bytes(3000)]) == b"OK"

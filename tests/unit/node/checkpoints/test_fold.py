@@ -16,9 +16,9 @@ from kvnode.log.record import Record, encode
 from kvnode.node.checkpoints import fold, runs
 from kvnode.node.checkpoints.fold import FoldError, make_checkpoint
 from kvnode.store.keyspace import KeySpace
-from tests.crash.log_maker import DIRECTORY, make_log, open_memory, segment_paths
-from tests.crash.memory_disk import MODELS, MemoryDisk, PowerCut
 from tests.support.key_space import plain
+from tests.support.log.memory_disk import MODELS, MemoryDisk, PowerFailure
+from tests.support.log.memory_logs import DIRECTORY, make_log, open_memory, segment_paths
 
 
 def history(seed: int, count: int = 60, *, flushes: bool = True) -> list[Record]:
@@ -76,7 +76,9 @@ def contents(disk: MemoryDisk, seq: int) -> dict[bytes, bytes]:
 
 @pytest.mark.parametrize("run_bytes", [1 << 20, 150])
 @pytest.mark.parametrize("seed", range(20))
-def test_any_steps_give_the_same_bytes(seed: int, run_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_incremental_and_single_step_checkpoints_are_identical(
+    seed: int, run_bytes: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(fold, "RUN_BYTES", run_bytes)
     monkeypatch.setattr(runs, "FILE_STEP_BYTES", run_bytes)
     records = history(seed)
@@ -97,7 +99,7 @@ def test_any_steps_give_the_same_bytes(seed: int, run_bytes: int, monkeypatch: p
     assert len(found) == len(replayed)
 
 
-def test_a_bad_checkpoint_before_is_passed_over_as_long_as_the_log_is_there() -> None:
+def test_corrupt_base_checkpoint_is_skipped_if_the_log_is_retained() -> None:
     records = history(1, flushes=False)
     seqs = checkpoint_entry_seqs(records)
     disk = make_log(records)
@@ -114,7 +116,7 @@ def test_a_bad_checkpoint_before_is_passed_over_as_long_as_the_log_is_there() ->
 
 
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EIO])
-def test_a_call_that_fails_leaves_the_one_before(number: int) -> None:
+def test_disk_error_preserves_the_previous_checkpoint(number: int) -> None:
     records = history(2)
     first, second = checkpoint_entry_seqs(records)[:2]
     for failing in itertools.count():
@@ -132,7 +134,7 @@ def test_a_call_that_fails_leaves_the_one_before(number: int) -> None:
 
 
 @pytest.mark.parametrize("model", MODELS)
-def test_a_crash_leaves_the_one_before_or_both(model: str) -> None:
+def test_crash_leaves_the_previous_or_the_new_checkpoint_usable(model: str) -> None:
     records = history(2)
     first, second = checkpoint_entry_seqs(records)[:2]
     calls, found = 0, set()
@@ -142,7 +144,7 @@ def test_a_crash_leaves_the_one_before_or_both(model: str) -> None:
         make_checkpoint(disk, DIRECTORY, first)
         disk.calls.clear()
         disk.stop_at = calls
-        with suppress(PowerCut):
+        with suppress(PowerFailure):
             make_checkpoint(disk, DIRECTORY, second)
             is_done = True
         after = disk.after_crash(model, calls)

@@ -17,8 +17,8 @@ from kvnode.net.frames import FrameError
 from kvnode.node.peers.record_validation import find_damage
 from kvnode.store.effects import wrap
 from kvnode.store.keyspace import KeySpace
-from tests.crash.memory_disk import MemoryDisk
 from tests.support.forms import size
+from tests.support.log.memory_disk import MemoryDisk
 from tests.support.node.folds import KIB, MIB, NAMES, folded, random_effect, set_limits, state_of, stored
 
 NUMBERS = [0, 1, 7, 15]

@@ -18,9 +18,9 @@ from kvnode.log.files import REAL
 from kvnode.node.checkpoints.fold import FoldError, make_checkpoint
 from kvnode.store.effects import Entry
 from kvnode.store.keyspace import KeySpace
-from tests.crash.memory_disk import MemoryDisk
 from tests.support.cli.small_logs import FIRST, append, flip, open_or_make
 from tests.support.forms import size
+from tests.support.log.memory_disk import MemoryDisk
 from tests.support.node.folds import KIB, MIB, NAMES, folded, random_effect, set_limits, state_of, stored
 
 

@@ -13,7 +13,7 @@ from kvnode.log.segment import segment_name
 from kvnode.log.space import UNLIMITED
 from kvnode.node.checkpoints.job import NO_SPACE, PACKAGE_REPLACED
 from kvnode.node.checkpoints.messages import FetchCheckpoint
-from tests.simulation.rot import intact_restore_points
+from tests.simulation.corruption import intact_restore_points
 from tests.support.forms import size
 from tests.support.node.checkpoint_files import corrupt, seqs
 from tests.support.small_cluster import DIRECTORY, led_by
@@ -38,8 +38,8 @@ def events(host):
 
 
 def limit_disk(host, free, total=None):
-    host.disk.room = host.disk.bytes_used + free
-    host.disk.size_in_all = total or host.disk.room
+    host.disk.capacity = host.disk.bytes_used + free
+    host.disk.reported_size = total or host.disk.capacity
     host.disk_space_changed = True
 
 

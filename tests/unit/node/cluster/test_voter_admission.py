@@ -20,7 +20,7 @@ def may_vote(cluster: Cluster, member: str) -> bool:
     return granted
 
 
-def test_a_new_cluster_votes_when_all_members_have_said_that_they_are_empty() -> None:
+def test_new_cluster_forms_only_when_all_members_report_empty_logs() -> None:
     cluster = Cluster("ABC", may_vote=False, down="C")
     cluster.run(3000)
     assert not may_vote(cluster, "A")
@@ -41,7 +41,7 @@ def wipe_and_demote(cluster: Cluster, member: str) -> None:
         log.save_identity(replace(log.identity, set_aside="the ballot can not be read"))
 
 
-def test_a_member_that_was_set_aside_is_never_empty() -> None:
+def test_demoted_member_never_counts_as_empty() -> None:
     """Safety: Otherwise members that have all lost their data would form a new cluster, as if none had existed."""
     cluster = Cluster("ABC", may_vote=False, down="ABC")
     wipe_and_demote(cluster, "B")
@@ -52,7 +52,7 @@ def test_a_member_that_was_set_aside_is_never_empty() -> None:
     assert not any(may_vote(cluster, member) for member in "ABC")
 
 
-def test_a_member_that_was_set_aside_joins_when_a_leader_has_brought_it_up_to_date() -> None:
+def test_demoted_member_becomes_a_voter_after_catching_up() -> None:
     cluster = led_by("A")
     cluster.crash("C")
     wipe_and_demote(cluster, "C")
@@ -66,7 +66,7 @@ def test_a_member_that_was_set_aside_joins_when_a_leader_has_brought_it_up_to_da
 
 
 @pytest.mark.parametrize("may_vote_at_first", [False, True])
-def test_a_cluster_of_one_needs_nobody(may_vote_at_first: bool) -> None:
+def test_single_node_becomes_leader_without_peers(may_vote_at_first: bool) -> None:
     cluster = Cluster("A", may_vote=may_vote_at_first)
     cluster.run(100)
     assert cluster.leaders == ["A"]
@@ -77,7 +77,7 @@ def crash_and_wipe(cluster: Cluster, member: str) -> None:
     cluster.wipe(member)
 
 
-def test_a_wiped_member_joins_when_a_leader_has_brought_it_up_to_date() -> None:
+def test_wiped_member_becomes_a_voter_after_catching_up() -> None:
     cluster = led_by("A")
     cluster.client("A").ask("SET k 1")
     crash_and_wipe(cluster, "C")
@@ -90,7 +90,7 @@ def test_a_wiped_member_joins_when_a_leader_has_brought_it_up_to_date() -> None:
     assert cluster.log("C") == cluster.log("A")
 
 
-def test_a_wiped_member_does_not_join_before_it_holds_durably_what_was_committed() -> None:
+def test_admission_waits_until_committed_entries_are_durable() -> None:
     cluster = led_by("A")
     cluster.client("A").ask("SET k 1")
     crash_and_wipe(cluster, "C")
@@ -108,7 +108,7 @@ def test_a_wiped_member_does_not_join_before_it_holds_durably_what_was_committed
     assert may_vote(cluster, "C")
 
 
-def test_what_a_member_acknowledged_before_it_asked_to_join_commits_nothing_any_more() -> None:
+def test_admission_request_invalidates_earlier_acknowledgments() -> None:
     """Safety: Otherwise the admission target could miss a commit, and the member could elect a node that lacks it."""
     cluster = led_by("A")
     cluster.hold_link(cluster.links["A", "B", "data"])
@@ -131,7 +131,7 @@ def test_what_a_member_acknowledged_before_it_asked_to_join_commits_nothing_any_
     assert client.take() == [b"OK"]
 
 
-def test_a_wiped_member_does_not_count_for_commits_or_rounds_before_it_may_vote() -> None:
+def test_non_voter_does_not_count_toward_commits_or_read_confirmation() -> None:
     cluster = Cluster("ABC")
     cluster.elect("A")
     cluster.client("A").ask("SET k 1")
@@ -146,7 +146,7 @@ def test_a_wiped_member_does_not_count_for_commits_or_rounds_before_it_may_vote(
     assert (writer.replies, reader.replies) == ([], [])
 
 
-def test_a_wiped_member_does_not_believe_a_leader_that_was_deposed() -> None:
+def test_deposed_leader_cannot_admit_a_wiped_member() -> None:
     """C loses its vote for B in term 2. It reaches only A, which still acts as the leader of term 1."""
     cluster = led_by("A")
     cluster.hold("A")
@@ -167,7 +167,7 @@ def test_a_wiped_member_does_not_believe_a_leader_that_was_deposed() -> None:
     assert cluster.local("C", "k") == b"acknowledged"
 
 
-def test_even_with_every_member_heard_it_takes_the_true_leader_to_join() -> None:
+def test_admission_requires_the_current_leader_even_if_all_members_replied() -> None:
     """B's replies reach C, but C gets its records from the deposed leader A."""
     cluster = led_by("A")
     cluster.hold("A")
@@ -191,7 +191,7 @@ def test_even_with_every_member_heard_it_takes_the_true_leader_to_join() -> None
     assert not may_vote(cluster, "C")
 
 
-def test_every_member_must_have_told_its_term() -> None:
+def test_admission_requires_the_term_of_every_member() -> None:
     """C has reached the target of a leader with a quorum, but E has not replied."""
     cluster = led_by("A", "ABCDE")
     cluster.client("A").ask("SET k 1")
@@ -213,7 +213,7 @@ def test_every_member_must_have_told_its_term() -> None:
     assert (hard_state.term, hard_state.vote) >= (9, "C")
 
 
-def test_terms_that_it_may_have_voted_in_are_forsworn_before_it_votes() -> None:
+def test_admitted_member_refuses_votes_in_terms_that_it_may_have_voted_in() -> None:
     cluster = led_by("A")
     crash_and_wipe(cluster, "C")
     cluster.start("C")
@@ -231,7 +231,7 @@ def test_terms_that_it_may_have_voted_in_are_forsworn_before_it_votes() -> None:
     assert m.VoteReply(2, True) in cluster.messages("C>B")
 
 
-def test_the_ballot_is_on_disk_before_the_right_is() -> None:
+def test_hard_state_is_durable_before_voter_status() -> None:
     """In the opposite order, a crash between the two writes would allow a second vote in the same term."""
     cluster = led_by("A")
     crash_and_wipe(cluster, "C")
@@ -252,7 +252,7 @@ def test_the_ballot_is_on_disk_before_the_right_is() -> None:
     assert host.log.hard_state == HardState(1, "C")
 
 
-def test_it_asks_for_no_votes_and_gives_none_while_it_may_not() -> None:
+def test_non_voter_neither_requests_nor_grants_votes() -> None:
     cluster = led_by("A")
     crash_and_wipe(cluster, "C")
     cluster.crash("A", "B")
@@ -288,7 +288,7 @@ def votes_for(cluster: Cluster, member: str, candidate: str, term: int) -> bool:
     return granted
 
 
-def test_who_is_wiped_while_the_cluster_is_founded_does_not_vote_twice() -> None:
+def test_member_wiped_during_bootstrap_does_not_vote_twice() -> None:
     """The other members still have no state, but one of them has granted a pre-vote."""
     cluster = Cluster(may_vote=False)
     cluster.run(250)
@@ -307,7 +307,7 @@ def test_who_is_wiped_while_the_cluster_is_founded_does_not_vote_twice() -> None
     assert len(cluster.leaders) == 1
 
 
-def test_who_is_wiped_while_it_takes_over_does_not_vote_twice() -> None:
+def test_member_wiped_during_a_leader_transfer_does_not_vote_twice() -> None:
     cluster = led_by("A")
     cluster.stop_disk("B")
     assert cluster["A"].raft.transfer() == "B"
@@ -324,7 +324,7 @@ def test_who_is_wiped_while_it_takes_over_does_not_vote_twice() -> None:
     assert len(cluster.leaders) == 1
 
 
-def test_a_term_that_no_cluster_reaches_is_not_taken_over() -> None:
+def test_admission_ignores_an_implausibly_high_term() -> None:
     cluster = led_by("A")
     crash_and_wipe(cluster, "C")
     cluster.start("C")
@@ -336,7 +336,7 @@ def test_a_term_that_no_cluster_reaches_is_not_taken_over() -> None:
     assert cluster.leaders == ["A"]
 
 
-def test_answers_to_an_earlier_life_do_not_count() -> None:
+def test_admission_ignores_replies_from_before_a_restart() -> None:
     cluster = Cluster("ABC", may_vote=False, down="BC")
     node = cluster["A"]
     nonce = node.cluster.admission._nonce
@@ -351,7 +351,7 @@ def test_answers_to_an_earlier_life_do_not_count() -> None:
     assert cluster["A"].cluster.admission._nonce != nonce
 
 
-def test_who_has_a_ballot_but_no_record_is_not_empty() -> None:
+def test_member_with_a_saved_term_does_not_count_as_empty() -> None:
     cluster = Cluster("ABC", may_vote=False, down="AB")
     with cluster.hosts["B"].open_log() as log:
         log.save_hard_state(1, None)
@@ -361,7 +361,7 @@ def test_who_has_a_ballot_but_no_record_is_not_empty() -> None:
     assert not may_vote(cluster, "C")
 
 
-def test_a_leader_that_has_not_committed_in_its_term_names_no_target() -> None:
+def test_leader_sends_no_admission_target_before_it_commits_in_its_term() -> None:
     cluster = led_by("A")
     cluster.client("A").ask("SET k 1")
     crash_and_wipe(cluster, "C")

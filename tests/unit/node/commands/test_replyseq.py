@@ -19,7 +19,7 @@ def replyseq_client(cluster: Cluster, at: str) -> Client:
     return client
 
 
-def test_a_write_tells_its_own_seq_and_a_failed_one_that_of_a_read() -> None:
+def test_write_reports_its_own_seq_and_failed_write_the_seq_that_it_read() -> None:
     cluster = led_by("A")
     for at in "AB":
         client = replyseq_client(cluster, at)
@@ -31,13 +31,13 @@ def test_a_write_tells_its_own_seq_and_a_failed_one_that_of_a_read() -> None:
         assert client.ask("PING")[1] == b"PONG"
 
 
-def test_it_can_be_switched_off() -> None:
+def test_replyseq_can_be_turned_off() -> None:
     client = replyseq_client(led_by("A"), "A")
     assert client.ask("CLIENT REPLYSEQ OFF") == b"OK"
     assert client.ask("PING") == b"PONG"
 
 
-def test_a_read_behind_a_pipelined_write_tells_no_earlier_seq() -> None:
+def test_read_after_a_pipelined_write_reports_no_earlier_seq() -> None:
     cluster = led_by("A")
     client = replyseq_client(cluster, "A")
     cluster.stop_disk("B", "C")
@@ -50,7 +50,7 @@ def test_a_read_behind_a_pipelined_write_tells_no_earlier_seq() -> None:
     assert client.take() == [[2, b"OK"], [2, None]]
 
 
-def test_a_read_behind_a_read_of_an_uncommitted_record_tells_no_earlier_seq() -> None:
+def test_read_after_an_uncommitted_read_reports_no_earlier_seq() -> None:
     cluster = led_by("A")
     client = replyseq_client(cluster, "A")
     cluster.stop_disk("B", "C")
@@ -65,7 +65,7 @@ def test_a_read_behind_a_read_of_an_uncommitted_record_tells_no_earlier_seq() ->
     assert client.take() == [[2, b"1"], [2, None]]
 
 
-def test_a_read_that_saw_nothing_of_the_open_batch_does_not_tell_its_seq() -> None:
+def test_read_unaffected_by_the_open_batch_reports_the_committed_seq() -> None:
     """The open batch may never be logged, and another entry would then get its seq."""
     cluster = led_by("A")
     client = replyseq_client(cluster, "A")
@@ -79,7 +79,7 @@ def test_a_read_that_saw_nothing_of_the_open_batch_does_not_tell_its_seq() -> No
     assert client.take() == [[1, None]]
 
 
-def test_a_read_of_the_open_batch_tells_its_seq_when_that_is_committed() -> None:
+def test_read_of_the_open_batch_reports_its_seq_after_the_commit() -> None:
     cluster = led_by("A")
     client = replyseq_client(cluster, "A")
     cluster.stop_disk("B", "C")
@@ -97,7 +97,7 @@ def test_a_read_of_the_open_batch_tells_its_seq_when_that_is_committed() -> None
     assert seqs == sorted(seqs)
 
 
-def test_a_transaction_of_many_keys_is_one_seq() -> None:
+def test_multi_key_command_uses_one_seq() -> None:
     cluster = led_by("A")
     client = replyseq_client(cluster, "A")
     assert client.ask("MSET a 1 b 2 c 3") == [2, b"OK"]
@@ -105,7 +105,7 @@ def test_a_transaction_of_many_keys_is_one_seq() -> None:
 
 
 @pytest.mark.parametrize("at", size(["B"], ["A", "B"]))
-def test_a_long_read_tells_the_seq_of_what_it_saw(at: str) -> None:
+def test_long_read_reports_the_seq_of_its_snapshot(at: str) -> None:
     """New entries are applied during the read."""
     cluster = led_by("A")
     writer = cluster.client("A")
@@ -130,7 +130,7 @@ REQUESTS = st.sampled_from(["INCR a", "GET a", "INCR b", "GET b", "UPD c 1", "DB
 @given(
     steps=st.lists(st.tuples(st.integers(0, 2), st.lists(REQUESTS, min_size=1, max_size=3), st.booleans()), max_size=8)
 )
-def test_told_seqs_never_go_back_and_values_are_those_of_their_seq(steps: list[Any]) -> None:
+def test_reported_seqs_never_decrease_and_match_the_values(steps: list[Any]) -> None:
     """Two clients use the leader and one uses a follower. The disks of B and C stall at random."""
     cluster = led_by("A")
     clients = [replyseq_client(cluster, "A"), replyseq_client(cluster, "A"), replyseq_client(cluster, "B")]
@@ -169,7 +169,7 @@ def _history(cluster: Cluster) -> list[dict[bytes, bytes]]:
     return states
 
 
-def test_a_read_after_a_write_in_doubt_tells_only_what_is_committed() -> None:
+def test_read_after_an_unknown_outcome_reports_a_committed_seq() -> None:
     cluster = led_by("A")
     client = replyseq_client(cluster, "A")
     cluster.stop_disk("B", "C")
@@ -182,7 +182,7 @@ def test_a_read_after_a_write_in_doubt_tells_only_what_is_committed() -> None:
     assert cluster["A"].raft.commit_seq == 1
 
 
-def test_a_read_behind_a_write_waits_with_it() -> None:
+def test_pipelined_read_waits_for_the_preceding_write() -> None:
     """The read reports the seq of the write, so the write must commit first."""
     cluster = led_by("A")
     client = replyseq_client(cluster, "A")
@@ -197,7 +197,7 @@ def test_a_read_behind_a_write_waits_with_it() -> None:
     assert client.take() == [[2, b"OK"], [2, None], [2, None]]
 
 
-def test_an_error_behind_a_write_in_doubt_does_not_tell_its_seq() -> None:
+def test_error_after_an_unknown_outcome_reports_a_committed_seq() -> None:
     """An unknown command reads no data, but the seq in its reply must still be committed."""
     cluster = led_by("A")
     client = replyseq_client(cluster, "A")

@@ -30,7 +30,7 @@ def roles(cluster: Cluster, at: str) -> tuple[str, str, str, str]:
     return info["role"], role[0].decode(), hello[hello.index(b"role") + 1].decode(), info["serving"]
 
 
-def test_the_leader_is_master_and_the_others_are_its_slaves() -> None:
+def test_leader_reports_role_master_and_followers_report_slave() -> None:
     cluster = led_by("A")
     assert [roles(cluster, at) for at in "ABC"] == [MASTER, SLAVE, SLAVE]
     master, slave = info_fields(cluster.client("A"), "replication"), info_fields(cluster.client("B"), "replication")
@@ -41,7 +41,7 @@ def test_the_leader_is_master_and_the_others_are_its_slaves() -> None:
     assert cluster.client("B").ask("ROLE") == [b"slave", b"host", 3000, b"connected", 1]
 
 
-def test_who_is_cut_off_is_no_master_and_serves_nobody() -> None:
+def test_partitioned_leader_reports_neither_master_nor_serving() -> None:
     cluster = led_by("A")
     cluster.hold("A")
     cluster.run(3000)
@@ -52,7 +52,7 @@ def test_who_is_cut_off_is_no_master_and_serves_nobody() -> None:
     assert sorted(roles(cluster, at) for at in "BC") == [MASTER, SLAVE]
 
 
-def test_a_follower_that_hears_its_leader_and_does_not_reach_it_serves_nobody() -> None:
+def test_follower_that_cannot_send_to_the_leader_reports_not_serving() -> None:
     cluster = led_by("A")
     cluster.partition("B>A")
     cluster.settle()
@@ -60,7 +60,7 @@ def test_a_follower_that_hears_its_leader_and_does_not_reach_it_serves_nobody() 
     assert roles(cluster, "B") == NOT_SERVING
 
 
-def test_a_new_leader_is_no_master_before_it_has_committed() -> None:
+def test_new_leader_reports_master_only_after_its_first_commit() -> None:
     cluster = led_by("A")
     cluster.fill_disk("A", "C")  # They can still save their votes.
     cluster.elect("B")
@@ -70,7 +70,7 @@ def test_a_new_leader_is_no_master_before_it_has_committed() -> None:
     assert roles(cluster, cluster.leaders[0]) == MASTER
 
 
-def test_a_leader_whose_disk_is_full_is_master_still() -> None:
+def test_leader_with_a_full_disk_still_reports_master() -> None:
     """The leader still serves reads, and refuses writes with the reason."""
     cluster = led_by("A")
     cluster.fill_disk("A", "B", "C")
@@ -81,7 +81,7 @@ def test_a_leader_whose_disk_is_full_is_master_still() -> None:
     assert roles(cluster, "A") == MASTER
 
 
-def test_load_balancers_leave_a_node_that_shuts_down() -> None:
+def test_node_reports_not_serving_during_shutdown() -> None:
     cluster = led_by("A")
     client = cluster.client("B")
     cluster.settle()
@@ -108,7 +108,7 @@ def three_clients(cluster: Cluster) -> list[Client]:
     return clients
 
 
-def test_client_info_has_what_old_clients_read() -> None:
+def test_client_info_has_the_fields_that_older_clients_require() -> None:
     client = led_by("A").client("A")
     client.ask("CLIENT SETINFO LIB-NAME redis-py")
     info = line(client.ask("CLIENT INFO"))
@@ -117,7 +117,7 @@ def test_client_info_has_what_old_clients_read() -> None:
     assert info_fields(client, "clients")["blocked_clients"] == "0"
 
 
-def test_client_list_shows_those_that_are_asked_for() -> None:
+def test_client_list_filters_by_type_and_id() -> None:
     a, b, c = three_clients(led_by("A"))
     assert names(a, "CLIENT LIST") == names(a, "CLIENT LIST TYPE normal") == ["a", "b", "c"]
     assert names(a, f"CLIENT LIST ID {c.id} {b.id} 999") == ["b", "c"]
@@ -143,7 +143,7 @@ def test_client_list_shows_those_that_are_asked_for() -> None:
         ("ADDR client:{c} ID {c}", "c"),
     ],
 )
-def test_client_kill_ends_those_whom_all_options_fit_and_not_its_caller(options: str, killed: str) -> None:
+def test_client_kill_closes_connections_that_match_all_filters(options: str, killed: str) -> None:
     """The caller is closed only with SKIPME no, and only after its reply."""
     clients = dict(zip("abc", three_clients(led_by("A")), strict=True))
     request = "CLIENT KILL " + options.format(**{name: client.id for name, client in clients.items()})
@@ -151,7 +151,7 @@ def test_client_kill_ends_those_whom_all_options_fit_and_not_its_caller(options:
     assert [name for name, client in clients.items() if client.is_closed] == list(killed)
 
 
-def test_the_old_client_kill_ends_one_address_its_own_too() -> None:
+def test_legacy_client_kill_closes_one_address_including_the_caller() -> None:
     a, b, _ = three_clients(led_by("A"))
     assert a.ask("CLIENT KILL client:999") == "-ERR No such client"
     assert a.ask(f"CLIENT KILL client:{b.id}") == b"OK"
@@ -179,13 +179,13 @@ def test_the_old_client_kill_ends_one_address_its_own_too() -> None:
         ("CLIENT KILL ID 9 SKIPME", "syntax error"),
     ],
 )
-def test_refusals_in_the_words_of_redis(request_: str, refusal: str) -> None:
+def test_invalid_client_filters_get_redis_error_texts(request_: str, refusal: str) -> None:
     client = led_by("A").client("A")
     assert client.ask(request_) == f"-ERR {refusal}"
     assert not client.is_closed
 
 
-def test_very_many_connections_are_listed_and_ended_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_list_and_kill_process_many_connections_incrementally(monkeypatch: pytest.MonkeyPatch) -> None:
     """Other clients are served before the command completes."""
     monkeypatch.setattr(clients, "SESSIONS_PER_SLICE", 5)
     cluster = led_by("A")
@@ -210,7 +210,7 @@ def test_very_many_connections_are_listed_and_ended_in_slices(monkeypatch: pytes
     assert not client.is_closed
 
 
-def test_a_connection_is_idle_since_something_came_last() -> None:
+def test_idle_time_counts_from_the_last_input() -> None:
     cluster = led_by("A")
     a, b = cluster.client("A"), cluster.client("A")
     b.ask("PING")
@@ -219,7 +219,7 @@ def test_a_connection_is_idle_since_something_came_last() -> None:
     assert [(each["age"], each["idle"]) for each in shown] == [("5", "0"), ("5", "5")]
 
 
-def test_one_that_does_not_read_is_ended_at_once() -> None:
+def test_client_kill_aborts_a_connection_with_unsent_output() -> None:
     """A graceful close would wait forever for the output to drain."""
     cluster = led_by("A")
     a, b = cluster.client("A"), cluster.client("A")
@@ -230,7 +230,7 @@ def test_one_that_does_not_read_is_ended_at_once() -> None:
     assert host.outputs.client_aborts == (b.id,)
 
 
-def test_a_long_list_of_connections_waits_for_no_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_client_list_does_not_wait_for_keyspace_maintenance(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(clients, "SESSIONS_PER_SLICE", 5)
     cluster = led_by("A")
     client = cluster.client("A")
@@ -247,7 +247,7 @@ def test_a_long_list_of_connections_waits_for_no_keys(monkeypatch: pytest.Monkey
 
 
 @pytest.mark.parametrize("request_", [b"CLIENT LIST ID", b"CONFIG GET", b"COMMAND INFO", b"COMMAND DOCS", b"INFO"])
-def test_more_words_than_make_sense_are_refused(request_: bytes) -> None:
+def test_session_commands_limit_their_argument_count(request_: bytes) -> None:
     client = led_by("A").client("A")
     words = request_.split()
     refusal = client.ask([*words, *[b"1"] * WORDS_MAX])
@@ -256,14 +256,14 @@ def test_more_words_than_make_sense_are_refused(request_: bytes) -> None:
     assert not str(client.ask([*words, *[b"1"] * (WORDS_MAX - len(words))])).startswith("-")
 
 
-def test_the_patterns_of_one_command_are_bounded_together() -> None:
+def test_config_get_limits_the_total_pattern_length() -> None:
     client = led_by("A", pattern_bytes_max=19).client("A")
     assert client.ask("CONFIG GET save* appendonly port") == [b"save", b"", b"appendonly", b"yes", b"port", b"3000"]
     refusal = "-ERR the patterns are too long (20 bytes in total, the limit is 19: pattern_bytes_max)"
     assert client.ask("CONFIG GET save* appendonly port*") == refusal
 
 
-def test_a_command_that_is_asked_for_again_and_again() -> None:
+def test_command_info_limits_repeated_command_names() -> None:
     client = led_by("A").client("A")
     again: Any = client.ask([b"COMMAND", b"INFO", *[b"get"] * 200])
     assert len(again) == 200
@@ -273,7 +273,7 @@ def test_a_command_that_is_asked_for_again_and_again() -> None:
 # Encoding
 
 
-def test_bytes_of_the_environment_that_are_no_utf_8_go_out_as_they_came_in() -> None:
+def test_config_get_preserves_non_utf8_bytes() -> None:
     client = led_by("A", cluster_name="caf\udce9").client("A")
     assert client.ask("CONFIG GET cluster_name") == [b"cluster_name", b"caf\xe9"]
 

@@ -40,7 +40,7 @@ def all_full(**settings: Any) -> tuple[Cluster, Client]:
 # Another member can lead
 
 
-def test_a_leader_without_room_hands_over_and_nobody_notices() -> None:
+def test_leader_with_a_full_disk_transfers_leadership_without_client_errors() -> None:
     cluster = led_by("A")
     clients = [cluster.client(member_id) for member_id in "AABC"]
     cluster.fill_disk("A")
@@ -58,7 +58,7 @@ def test_a_leader_without_room_hands_over_and_nobody_notices() -> None:
     ]
 
 
-def test_what_is_evaluated_but_in_no_record_is_the_successors() -> None:
+def test_unlogged_writes_are_retried_on_the_successor() -> None:
     """The first write is in the record that does not fit. The others were executed on top of it."""
     cluster = led_by("A")
     cluster.hold("A>B A>C")
@@ -79,7 +79,7 @@ def test_what_is_evaluated_but_in_no_record_is_the_successors() -> None:
     assert [entry[2] for entry in cluster.log("B") if entry[0] == "SET"] == [b"1", b"2", b"3", b"4"]
 
 
-def test_a_member_is_chosen_that_has_room() -> None:
+def test_successor_is_a_member_with_free_space() -> None:
     cluster = led_by("A", "ABCDE")
     cluster.fill_disk("B")
     cluster.client("A").ask("SET k 1")
@@ -89,7 +89,7 @@ def test_a_member_is_chosen_that_has_room() -> None:
     assert cluster.leaders == ["C"]
 
 
-def test_a_successor_that_fills_up_as_well_is_not_waited_for() -> None:
+def test_transfer_skips_a_successor_whose_disk_fills_up() -> None:
     """B is chosen because it had space, but it cannot store the record that it needs to catch up."""
     cluster = led_by("A", "ABCDE")
     cluster.fill_disk("A", "B")
@@ -100,7 +100,7 @@ def test_a_successor_that_fills_up_as_well_is_not_waited_for() -> None:
     assert [client.take() for client in clients] == [[b"OK"]] * 2
 
 
-def test_while_it_hands_over_writes_wait() -> None:
+def test_writes_wait_during_the_transfer() -> None:
     """B and C have space, but the transfer has not reached them yet."""
     cluster = led_by("A")
     cluster.client("A").ask("SET k 1")
@@ -116,7 +116,7 @@ def test_while_it_hands_over_writes_wait() -> None:
     assert write.take() == [b"OK"]
 
 
-def test_after_a_failure_it_is_tried_again_but_not_at_once() -> None:
+def test_failed_transfer_is_retried_after_a_delay() -> None:
     cluster = led_by("A")
     drop_timeout_now(cluster)
     cluster.fill_disk("A")
@@ -135,7 +135,7 @@ def test_after_a_failure_it_is_tried_again_but_not_at_once() -> None:
     assert len(cluster.hosts["A"].logged("writes are refused")) == 1
 
 
-def test_while_it_is_tried_again_writes_wait_again() -> None:
+def test_writes_wait_during_a_retried_transfer() -> None:
     cluster = led_by("A")
     drop_timeout_now(cluster)
     cluster.fill_disk("A")
@@ -148,7 +148,7 @@ def test_while_it_is_tried_again_writes_wait_again() -> None:
     assert write.take() == [NODE_A_FULL]
 
 
-def test_in_another_term_it_is_tried_at_once() -> None:
+def test_new_term_resets_the_transfer_retry_delay() -> None:
     cluster = led_by("A")
     drop_timeout_now(cluster)
     cluster.fill_disk("A", reserve=0)
@@ -163,7 +163,7 @@ def test_in_another_term_it_is_tried_at_once() -> None:
     assert cluster["B"].raft.term == 4
 
 
-def test_a_leader_that_fills_up_again_hands_over_again() -> None:
+def test_leader_transfers_leadership_each_time_its_disk_fills_up() -> None:
     cluster = led_by("A")
     for _ in range(2):
         cluster.fill_disk("A")
@@ -176,7 +176,7 @@ def test_a_leader_that_fills_up_again_hands_over_again() -> None:
     assert cluster.hosts["A"].logged("writes are refused") == []
 
 
-def test_what_was_refused_in_an_earlier_term_is_taken_in_another() -> None:
+def test_write_refusal_does_not_carry_over_to_a_new_term() -> None:
     cluster, _ = all_full()
     assert cluster.client("A").ask("SET k 2") == ALL_FULL
     cluster.elect("B")
@@ -193,7 +193,7 @@ def test_what_was_refused_in_an_earlier_term_is_taken_in_another() -> None:
     assert write.take() == [b"OK"]
 
 
-def test_a_leader_that_lacks_room_logs_nothing_before_it_knows_what_to_do() -> None:
+def test_leader_with_a_full_disk_appends_nothing_before_the_transfer() -> None:
     cluster = led_by("A")
     cluster["A"].raft.set_disk_space(has_disk_space=False)
     write = cluster.client("A").send("SET k 1")
@@ -209,7 +209,7 @@ def test_a_leader_that_lacks_room_logs_nothing_before_it_knows_what_to_do() -> N
 
 @pytest.mark.parametrize("at", ["A", "B"])
 @pytest.mark.parametrize("request_", ["SET k 2", "GETDEL k", "INCR n", "UPD missing 1", "MSET a 1 b 2"])
-def test_without_room_anywhere_every_write_is_refused_at_once(at: str, request_: str) -> None:
+def test_writes_are_refused_immediately_when_all_disks_are_full(at: str, request_: str) -> None:
     cluster, _ = all_full()
     assert cluster.client(at).ask(request_) == ALL_FULL
     assert cluster.leaders == ["A"]
@@ -228,14 +228,14 @@ def test_without_room_anywhere_every_write_is_refused_at_once(at: str, request_:
         ("WAIT 1 0", 2),
     ],
 )
-def test_without_room_anywhere_all_else_is_answered(at: str, request_: str, reply: object) -> None:
+def test_reads_are_served_when_all_disks_are_full(at: str, request_: str, reply: object) -> None:
     """A key that the stuck record changes keeps its committed value until that record commits."""
     cluster, stuck = all_full()
     assert cluster.client(at).ask(request_) == reply
     assert stuck.replies == []
 
 
-def test_reads_without_room_are_linearizable() -> None:
+def test_reads_on_full_disks_are_linearizable() -> None:
     """A partitioned leader must not answer reads, even when the disks are full."""
     cluster, _ = all_full()
     cluster.hold("A>B A>C")
@@ -247,7 +247,7 @@ def test_reads_without_room_are_linearizable() -> None:
     assert client.take() == [b"1", 2]
 
 
-def test_a_pipeline_is_answered_in_order() -> None:
+def test_pipeline_on_full_disks_is_answered_in_order() -> None:
     cluster, _ = all_full()
     requests = ["GET k", "SET k 2", "GET k", "PING", "INCR k", "NOSUCH", "CLIENT REPLY SKIP", "SET k 3", "GET k"]
     for at in "AB":
@@ -259,7 +259,7 @@ def test_a_pipeline_is_answered_in_order() -> None:
         assert replies[6:] == [b"1"]
 
 
-def test_what_is_in_a_record_is_in_doubt_at_its_deadline() -> None:
+def test_proposed_write_times_out_with_an_unknown_outcome() -> None:
     cluster, stuck = all_full()
     cluster.run(3700)
     assert stuck.replies == []
@@ -271,7 +271,7 @@ def test_what_is_in_a_record_is_in_doubt_at_its_deadline() -> None:
     assert stuck.replies == []
 
 
-def test_what_is_in_a_record_is_answered_when_there_is_room_in_time() -> None:
+def test_proposed_write_succeeds_if_space_is_freed_in_time() -> None:
     cluster, stuck = all_full()
     cluster.run(2000)
     cluster.free_disk("B", "C")
@@ -279,7 +279,7 @@ def test_what_is_in_a_record_is_answered_when_there_is_room_in_time() -> None:
     assert stuck.take() == [b"OK"]
 
 
-def test_what_is_in_no_record_is_refused_and_certainly_not_applied() -> None:
+def test_writes_in_the_open_batch_are_refused_and_rolled_back() -> None:
     """The rollback covers the writes after the stuck record, the reads that saw them, and the commands behind them."""
     cluster = led_by("A", request_timeout_ms=2000)
     cluster.client("A").ask("SET n 10")
@@ -304,7 +304,7 @@ def test_what_is_in_no_record_is_refused_and_certainly_not_applied() -> None:
     assert cluster.client("A").ask("GET n") == b"11"
 
 
-def test_what_waited_for_too_much_uncommitted_is_refused_too() -> None:
+def test_write_delayed_by_backpressure_is_refused_when_disks_fill_up() -> None:
     cluster = led_by("A", uncommitted_bytes_max=1)
     cluster.stop_disk("A", "B", "C")
     cluster.client("A").send("SET a 1")
@@ -317,14 +317,14 @@ def test_what_waited_for_too_much_uncommitted_is_refused_too() -> None:
     assert waiting.take() == [ALL_FULL]
 
 
-def test_what_makes_room_is_refused_as_well_where_too_much_is_uncommitted() -> None:
+def test_delete_is_refused_above_the_uncommitted_limit() -> None:
     """The turn must not loop forever."""
     cluster, _ = all_full(uncommitted_bytes_max=1)
     assert cluster.client("A").ask("DEL k") == ALL_FULL
     assert cluster.client("A").ask("GET k") == b"1"
 
 
-def test_told_seqs_are_committed_and_never_go_back() -> None:
+def test_reported_seqs_on_full_disks_are_committed_and_never_decrease() -> None:
     cluster, stuck = all_full()
     client = cluster.client("A").send("CLIENT REPLYSEQ ON", "SET k 2", "GET stuck")
     cluster.settle()
@@ -334,7 +334,7 @@ def test_told_seqs_are_committed_and_never_go_back() -> None:
     assert (stuck.take(), client.ask("SET k 3"), client.ask("GET k")) == ([b"OK"], [4, b"OK"], [4, b"3"])
 
 
-def test_seqs_of_what_was_taken_back_are_not_told_when_others_have_them() -> None:
+def test_seq_of_a_rolled_back_write_is_not_reported_after_reuse() -> None:
     cluster = led_by("A")
     cluster.client("A").ask("SET k 1")
     client = cluster.client("A").send("CLIENT REPLYSEQ ON")
@@ -356,7 +356,7 @@ def test_seqs_of_what_was_taken_back_are_not_told_when_others_have_them() -> Non
     assert client.ask("GET k") == [cluster["A"].raft.commit_seq, b"1"]
 
 
-def test_a_wait_that_was_taken_back_waits_once() -> None:
+def test_rolled_back_wait_is_registered_only_once() -> None:
     cluster = led_by("A")
     cluster.stop_disk("A", "B", "C")
     cluster.client("A").send("SET stuck 1")
@@ -370,7 +370,7 @@ def test_a_wait_that_was_taken_back_waits_once() -> None:
     assert cluster["A"].services.waits.pending == []
 
 
-def test_an_expired_write_behind_one_in_doubt_says_why() -> None:
+def test_timed_out_write_behind_an_unknown_outcome_reports_the_full_disks() -> None:
     """Replies are ordered, so the second write has timed out by the time it can be refused."""
     cluster = led_by("A")
     cluster.fill_disk("A", "B", "C")
@@ -385,7 +385,7 @@ def test_an_expired_write_behind_one_in_doubt_says_why() -> None:
 # Space is freed
 
 
-def test_writes_go_on_by_themselves() -> None:
+def test_writes_resume_automatically_when_space_is_freed() -> None:
     cluster, _ = all_full()
     cluster.free_disk("A", "B", "C")
     cluster.run(FREE_SPACE_STABLE_MS - 50)
@@ -400,7 +400,7 @@ def test_writes_go_on_by_themselves() -> None:
     assert cluster.hosts["A"].logged("writes are taken again") == [{}]
 
 
-def test_leadership_goes_to_members_that_have_room_again() -> None:
+def test_leadership_moves_once_a_quorum_has_free_space() -> None:
     """One member with space is not a quorum, so it could not even commit its no-op."""
     cluster, _ = all_full()
     cluster.free_disk("B")
@@ -414,7 +414,7 @@ def test_leadership_goes_to_members_that_have_room_again() -> None:
     assert cluster.client("A").ask("SET k 2") == b"OK"
 
 
-def test_room_that_does_not_last_moves_nothing() -> None:
+def test_briefly_freed_space_causes_no_transfer() -> None:
     cluster, _ = all_full()
     for _ in range(10):
         cluster.free_disk("A", "B", "C")
@@ -430,7 +430,7 @@ def test_room_that_does_not_last_moves_nothing() -> None:
     assert cluster.hosts["B"].logged(log_events.DISK_HAS_SPACE) == []
 
 
-def test_in_a_cluster_of_one() -> None:
+def test_single_node_is_read_only_while_its_disk_is_full() -> None:
     cluster = Cluster("A")
     cluster.run(100)
     cluster.client("A").ask("SET k 1")
@@ -449,7 +449,7 @@ def test_in_a_cluster_of_one() -> None:
 # Followers
 
 
-def test_a_follower_without_room_votes_and_confirms_but_holds_nothing() -> None:
+def test_follower_with_a_full_disk_votes_and_confirms_reads_but_acknowledges_no_writes() -> None:
     cluster = led_by("A")
     cluster.fill_disk("B")
     assert cluster.client("B").ask("SET k 1") == b"OK"  # A and C store the write.
@@ -470,7 +470,7 @@ def test_a_follower_without_room_votes_and_confirms_but_holds_nothing() -> None:
     assert cluster.client("B").ask("GET k") == b"2"
 
 
-def test_a_majority_without_room_refuses_writes_at_a_leader_with_room() -> None:
+def test_leader_refuses_writes_when_a_majority_of_disks_is_full() -> None:
     cluster = led_by("A")
     cluster.client("A").ask("SET k 1")
     cluster.stop_disk("B", "C")
@@ -496,7 +496,7 @@ def test_a_majority_without_room_refuses_writes_at_a_leader_with_room() -> None:
     assert cluster.leaders == ["A"]
 
 
-def test_who_is_silent_does_not_hold_anything_either() -> None:
+def test_unreachable_member_does_not_count_toward_a_writable_quorum() -> None:
     """A brief link failure must not cause writes to be refused."""
     cluster = led_by("A")
     cluster.fill_disk("B")
@@ -517,7 +517,7 @@ def test_who_is_silent_does_not_hold_anything_either() -> None:
     assert cluster.client("A").ask("SET k 3") == b"OK"
 
 
-def test_who_has_no_right_to_vote_does_not_hold_anything_either() -> None:
+def test_non_voter_does_not_count_toward_a_writable_quorum() -> None:
     """D is wiped, and cannot become a voter while E is down."""
     cluster = led_by("A", "ABCDE")
     cluster.crash("D", "E")
@@ -531,7 +531,7 @@ def test_who_has_no_right_to_vote_does_not_hold_anything_either() -> None:
     assert "the disk of node B is full" in cluster.client("A").ask("SET k 2")
 
 
-def test_silence_alone_is_no_want_of_room() -> None:
+def test_unreachable_members_are_not_reported_as_full_disks() -> None:
     cluster = led_by("A")
     cluster.partition("B C")
     write = cluster.client("A").send("SET k 1")
@@ -542,7 +542,7 @@ def test_silence_alone_is_no_want_of_room() -> None:
 # A new leader
 
 
-def test_a_new_leader_without_room_commits_its_no_op_and_hands_over() -> None:
+def test_new_leader_with_a_full_disk_logs_only_its_no_op_and_transfers_leadership() -> None:
     cluster = led_by("A", "ABCDE")
     cluster.fill_disk("B", reserve=1)
     cluster.hosts["B"].post("on_disk_full", "No space left on device")
@@ -561,7 +561,7 @@ def test_a_new_leader_without_room_commits_its_no_op_and_hands_over() -> None:
     assert [tuple(entry) for record in of_b for entry in record.entries] == [("NOOP",)]
 
 
-def test_a_new_leader_without_room_hears_the_members_out_but_not_for_ever() -> None:
+def test_new_leader_with_a_full_disk_waits_a_bounded_time_for_its_peers() -> None:
     cluster = led_by("A", "ABCDE")
     cluster.fill_disk("B", reserve=1)
     cluster.hosts["B"].post("on_disk_full", "No space left on device")
@@ -583,7 +583,7 @@ def test_a_new_leader_without_room_hears_the_members_out_but_not_for_ever() -> N
     assert cluster.leaders == ["C"]
 
 
-def test_a_new_leader_without_room_where_nobody_has_any_reads() -> None:
+def test_new_leader_serves_reads_when_all_disks_are_full() -> None:
     cluster, _ = all_full()
     cluster.fill_disk("B", "C", reserve=3)
     cluster.crash("A")
@@ -595,7 +595,7 @@ def test_a_new_leader_without_room_where_nobody_has_any_reads() -> None:
 # Reporting
 
 
-def test_info_tells_of_room() -> None:
+def test_info_reports_full_disks() -> None:
     cluster = led_by("A")
     cluster.fill_disk("B")
     cluster.client("A").ask("SET k 1")

@@ -127,7 +127,7 @@ class Scenario:
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
-def test_nothing_is_lost_and_nothing_untrue_is_said(seed: int) -> None:
+def test_random_disk_faults_cause_no_lost_write_or_wrong_reply(seed: int) -> None:
     scenario = Scenario(seed)
     try:
         scenario.run()

@@ -22,7 +22,7 @@ def write_behind_a_stalled_disk(cluster: Cluster, at: str = "A") -> None:
     cluster.settle()
 
 
-def test_a_stalled_leader_makes_way_after_an_election_timeout() -> None:
+def test_leader_with_a_stalled_disk_transfers_leadership_after_an_election_timeout() -> None:
     cluster = led_by("A")
     write_behind_a_stalled_disk(cluster)
     assert cluster.client("A").ask("GET k") == b"1"  # B and C have stored the write.
@@ -38,7 +38,7 @@ def test_a_stalled_leader_makes_way_after_an_election_timeout() -> None:
     assert [cluster.client(at).ask("INCR n") for at in "ABC"] == [1, 2, 3]
 
 
-def test_it_is_the_time_without_any_progress_that_counts() -> None:
+def test_slow_disk_that_makes_progress_is_not_stalled() -> None:
     """The disk is always busy and behind, but it keeps completing operations."""
     cluster = led_by("A")
     cluster.slow_disk(400, "A")
@@ -64,7 +64,7 @@ def test_an_idle_disk_is_not_stalled() -> None:
     assert stalled_ms(cluster, "A") == 400
 
 
-def test_followers_are_not_lost_meanwhile() -> None:
+def test_leader_keeps_serving_reads_when_all_disks_stall() -> None:
     """No follower would be a better leader, so there is no transfer."""
     cluster = led_by("A")
     cluster.client("A").ask("SET k 0")
@@ -85,7 +85,7 @@ def test_followers_are_not_lost_meanwhile() -> None:
     assert cluster.leaders == ["B"]
 
 
-def test_commands_that_come_meanwhile_are_done_once_and_in_order() -> None:
+def test_commands_during_a_stall_are_applied_once_and_in_order() -> None:
     cluster = led_by("A")
     cluster.stop_disk("A")
     clients = [cluster.client(at) for at in "ABC"]
@@ -99,7 +99,7 @@ def test_commands_that_come_meanwhile_are_done_once_and_in_order() -> None:
     assert sorted(reply for each in replies for reply in each) == list(range(1, 301))
 
 
-def test_a_disk_that_stalls_again_makes_way_again() -> None:
+def test_every_disk_stall_causes_a_transfer() -> None:
     cluster = led_by("A")
     for _ in range(2):
         write_behind_a_stalled_disk(cluster)
@@ -112,7 +112,7 @@ def test_a_disk_that_stalls_again_makes_way_again() -> None:
     assert cluster.hosts["A"].logged("stepping down") == []
 
 
-def test_if_handing_over_fails_it_steps_down_and_leaves_the_election_to_others() -> None:
+def test_stalled_leader_steps_down_if_the_transfer_fails() -> None:
     cluster = led_by("A")
     drop_timeout_now(cluster)
     write_behind_a_stalled_disk(cluster)
@@ -129,7 +129,7 @@ def test_if_handing_over_fails_it_steps_down_and_leaves_the_election_to_others()
 
 
 @pytest.mark.parametrize("stalled", ["B", ""])
-def test_a_stalled_follower_leaves_an_election_to_others(stalled: str) -> None:
+def test_follower_with_a_stalled_disk_delays_its_campaign(stalled: str) -> None:
     """B is the only running node, so no other election interferes with its timer."""
     cluster = led_by("A")
     if stalled:
@@ -147,7 +147,7 @@ def test_a_stalled_follower_leaves_an_election_to_others(stalled: str) -> None:
 
 @pytest.mark.parametrize("ms", size([700], [300, 700, 1500, 3000]))
 @pytest.mark.parametrize("ids", ["A", "ABC", "ABCDE"])
-def test_where_all_disks_are_slow_somebody_leads_and_goes_on_leading(ms: int, ids: str) -> None:
+def test_leadership_is_stable_when_all_disks_are_slow(ms: int, ids: str) -> None:
     cluster = Cluster(ids, request_timeout_ms=60_000)
     cluster.slow_disk(ms, *ids)
     cluster.run(2000 + 4 * ms)
@@ -166,7 +166,7 @@ def test_where_all_disks_are_slow_somebody_leads_and_goes_on_leading(ms: int, id
 
 
 @pytest.mark.parametrize("slow", ["A", "AB", "BC", "AC"])
-def test_one_fast_disk_or_two_make_nothing_worse(slow: str) -> None:
+def test_mixed_disk_speeds_cause_at_most_one_transfer(slow: str) -> None:
     """No write may take longer than the disks of its quorum do."""
     cluster = led_by("A", request_timeout_ms=60_000)
     cluster.slow_disk(2000, *slow)
@@ -178,7 +178,7 @@ def test_one_fast_disk_or_two_make_nothing_worse(slow: str) -> None:
     assert cluster[cluster.leaders[0]].raft.term == 1 + (slow == "A")
 
 
-def test_a_full_disk_is_not_a_slow_one() -> None:
+def test_full_disk_does_not_count_as_stalled() -> None:
     cluster = led_by("A")
     cluster.fill_disk("A", "B", "C")
     cluster.client("A").send("SET k 1")

@@ -12,7 +12,7 @@ from tests.support.node.stale_directories import rolled_back_cluster
 from tests.support.small_cluster import Cluster, led_by
 
 
-def test_nothing_is_said_where_nothing_is_wrong() -> None:
+def test_healthy_cluster_reports_no_problem() -> None:
     cluster = led_by("A")
     for status in (cluster[at].status for at in "ABC"):
         assert (status.state(), status.why_no_leader(), status.why_no_writes()) == ("", "", "")
@@ -30,7 +30,7 @@ def test_full_disks_refuse_writes_and_keep_the_leader() -> None:
     assert cluster[leader].status.why_no_writes() == why
 
 
-def test_slow_disks_of_a_majority() -> None:
+def test_slow_disks_on_a_majority_are_reported() -> None:
     cluster = led_by("A")
     cluster.stop_disk("B", "C")
     cluster.client("A").send("SET k 1")
@@ -42,7 +42,7 @@ def test_slow_disks_of_a_majority() -> None:
     assert cluster["A"].status.why_no_writes() == ""
 
 
-def test_who_hears_of_no_majority_names_the_members_that_are_missing() -> None:
+def test_node_without_a_quorum_lists_the_unreachable_members() -> None:
     cluster = led_by("A")
     cluster.crash("A", "B")
     cluster.run(3000)
@@ -52,7 +52,7 @@ def test_who_hears_of_no_majority_names_the_members_that_are_missing() -> None:
     assert cluster["C"].status.why_no_writes() == cluster["C"].status.why_no_leader()
 
 
-def test_a_follower_that_is_cut_off_from_the_leader_alone_is_not_healthy() -> None:
+def test_follower_partitioned_only_from_the_leader_is_not_healthy() -> None:
     cluster = led_by("A")
     cluster.hold("A-B")
     cluster.run(4000)
@@ -71,7 +71,7 @@ def test_a_new_cluster_waits_for_all_members() -> None:
     assert cluster["A"].status.why_no_leader() == why
 
 
-def test_a_member_that_holds_what_its_leader_lacks() -> None:
+def test_diverged_member_is_reported() -> None:
     cluster = rolled_back_cluster("AB")
     cluster.start("A", "B")
     cluster.elect("A")
@@ -92,7 +92,7 @@ def logged(cluster: Cluster, member: str, prefix: str) -> list[dict[str, object]
     return [fields for _, event, fields in cluster.hosts[member].log_events if event.startswith(prefix)]
 
 
-def test_a_node_that_waits_for_others_says_so_once_for_each_time() -> None:
+def test_missing_leader_is_logged_once_per_outage() -> None:
     cluster = Cluster(down="BC")
     cluster.run(20_000)
     (line,) = logged(cluster, "A", "waiting: there is no leader")
@@ -104,7 +104,7 @@ def test_a_node_that_waits_for_others_says_so_once_for_each_time() -> None:
     assert len(logged(cluster, "A", "waiting: there is no leader")) == 2
 
 
-def test_a_log_from_the_future_is_told_of_once() -> None:
+def test_future_log_timestamps_are_logged_once() -> None:
     cluster = led_by("A", cluster_version_max=1)
     cluster.client("A").ask("SET k 1")
     assert logged(cluster, "A", log_events.LOG_TIME_AHEAD) == []

@@ -42,7 +42,7 @@ def ask_all(client: Client, requests: list[str]) -> list[Any]:
 # Calls
 
 
-def test_every_call_is_counted_once_whatever_is_sent_together() -> None:
+def test_each_pipelined_call_is_counted_once() -> None:
     cluster = led_by("A")
     client = cluster.client("A")
     ask_all(client, ["SET a 1", "SET b 2", "GET a", "GET a", "GET b", "SET c 3", "PING", "GET c", "KEYS *", "get a"])
@@ -51,7 +51,7 @@ def test_every_call_is_counted_once_whatever_is_sent_together() -> None:
     assert calls(cluster, "A", "set", "get", "ping", "keys", "mget") == [3, 22, 1, 1, 0]
 
 
-def test_a_command_is_counted_where_it_is_evaluated() -> None:
+def test_command_is_counted_on_the_node_that_executes_it() -> None:
     cluster = led_by("A")
     client = cluster.client("B")
     ask_all(client, ["SET a 1", "GET a", "INCR n"])
@@ -60,7 +60,7 @@ def test_a_command_is_counted_where_it_is_evaluated() -> None:
     assert calls(cluster, "B", "set", "incr", "get", "mget") == [0, 0, 2, 1]
 
 
-def test_errors_tell_whether_a_command_was_run() -> None:
+def test_commandstats_distinguishes_rejected_and_failed_calls() -> None:
     cluster = led_by("A")
     for at in "AB":
         ask_all(cluster.client(at), ["GET a", "GET", "GET a b", "SET a x", "INCR a", "nonsense", "SELECT 16", "GET a"])
@@ -73,7 +73,7 @@ def test_errors_tell_whether_a_command_was_run() -> None:
 
 
 @pytest.mark.parametrize("at", ["A", "B"])
-def test_hits_and_misses(at: str) -> None:
+def test_keyspace_hits_and_misses_are_counted(at: str) -> None:
     cluster = led_by("A")
     cluster.client("A").ask("SET a 1")
     client = cluster.client(at)
@@ -85,7 +85,7 @@ def test_hits_and_misses(at: str) -> None:
     assert lookups(cluster, at) == (5 + 3000, 4 + 1000)
 
 
-def test_time_is_sampled() -> None:
+def test_command_time_is_estimated_from_samples() -> None:
     """Calls between samples are extrapolated. With the test's clock, every call takes the same time."""
     cluster = led_by("A")
     client = cluster.client("A")
@@ -96,7 +96,7 @@ def test_time_is_sampled() -> None:
     assert (get["calls"], get["usec"], get["usec_per_call"]) == (RUNS_PER_SAMPLE + 10, get["calls"] * 1000, 1000)
 
 
-def test_sections_of_info() -> None:
+def test_info_returns_the_requested_sections() -> None:
     client = led_by("A").client("A")
     client.ask("GET a")
     titles = {
@@ -117,7 +117,7 @@ def test_sections_of_info() -> None:
     assert set(titles["INFO all"]) == {*titles["INFO"], "Commandstats"}
 
 
-def test_bytes_and_rates() -> None:
+def test_info_reports_network_bytes_and_the_command_rate() -> None:
     cluster = led_by("A")
     client = cluster.client("A")
     before = info_fields(client, "stats")
@@ -138,7 +138,7 @@ def test_bytes_and_rates() -> None:
 
 
 @pytest.mark.system
-def test_slow_commands() -> None:
+def test_slow_commands_appear_in_slowlog_and_latency() -> None:
     """With the test's clock, each slice takes 1 ms."""
     cluster = led_by("A")
     client = cluster.client("A")
@@ -174,7 +174,7 @@ def test_slow_commands() -> None:
 
 
 @pytest.mark.parametrize("at", ["A", "B"])
-def test_memory_of_a_key(at: str) -> None:
+def test_memory_usage_reports_the_size_of_a_key(at: str) -> None:
     cluster = led_by("A")
     client = cluster.client(at)
     ask_all(client, ["SET small x", f"SET large {'x' * 5000}"])
@@ -189,7 +189,7 @@ def test_memory_of_a_key(at: str) -> None:
     assert client.ask("MEMORY STATS")[4:6] == [b"keys.count", 2]
 
 
-def test_statistics_may_be_reset_within_a_run_that_is_timed() -> None:
+def test_statistics_can_be_reset_during_a_timed_sample() -> None:
     stats = CommandStats(iter([0.0, 1.0]).__next__)
     stats.of("GET").calls += 1
 

@@ -70,7 +70,7 @@ def texts(document: dict[str, Any], member: str) -> list[str]:
     return [event["text"] for event in document["events"] if event["member"] == member]
 
 
-def test_nothing_is_sent_unless_someone_asks_and_many_requests_share_a_query(cluster: Cluster) -> None:
+def test_status_queries_are_sent_only_on_demand_and_are_shared(cluster: Cluster) -> None:
     viewer = Viewer(cluster, "B")
     cluster.hold("B>C")
     cluster.run(2000)
@@ -130,7 +130,7 @@ def test_only_the_latest_of_the_queries_that_have_piled_up_is_answered(cluster: 
     assert [report.token for report in cluster.messages("C>B", StatusReport)] == [99]
 
 
-def test_a_loading_node_shows_what_it_knew(cluster: Cluster) -> None:
+def test_loading_node_shows_the_last_known_status(cluster: Cluster) -> None:
     viewer = Viewer(cluster, "B")
     before = viewer.get()
     viewer.hub.node = None
@@ -221,7 +221,7 @@ def test_a_report_is_bounded(cluster: Cluster, changes: dict[str, Any]) -> None:
         decoded(cluster["A"].reporter.report(), **changes)
 
 
-def test_what_a_later_release_adds_to_events_is_ignored(cluster: Cluster) -> None:
+def test_event_fields_from_a_later_release_are_ignored(cluster: Cluster) -> None:
     peer = PeerStatus()
     peer.begin_round(0)
     events = [[*EVENT, "more"], [2, 0, "new kind", "text", 0, 0]]

@@ -167,7 +167,7 @@ def check_healthy(cluster: Cluster) -> None:
 
 @pytest.mark.parametrize("node", size(["B"], ["A", "B"]))
 @pytest.mark.parametrize(("channel", "message"), GOOD, ids=[type(message).__name__ for _, message in GOOD])
-def test_a_field_of_any_other_type_costs_the_link(cluster: Cluster, node: str, channel: str, message: Any) -> None:
+def test_field_of_the_wrong_type_drops_the_link(cluster: Cluster, node: str, channel: str, message: Any) -> None:
     peer = FakePeer(cluster, node)
     count = 0
     for array in invalid_variants(array_of(message)):
@@ -180,7 +180,7 @@ def test_a_field_of_any_other_type_costs_the_link(cluster: Cluster, node: str, c
 
 
 @pytest.mark.parametrize("node", ["A", "B"])
-def test_one_of_each_kind_is_taken(cluster: Cluster, node: str) -> None:
+def test_valid_message_of_each_type_is_accepted(cluster: Cluster, node: str) -> None:
     """This shows that the previous test's messages are rejected because of the changed field."""
     peer = FakePeer(cluster, node)
     for channel, message in GOOD:
@@ -246,7 +246,7 @@ def check_refused(cluster: Cluster, payload: list[Any]) -> None:
     cluster.run(1)
 
 
-def test_a_record_with_an_entry_that_can_not_be_applied_is_refused(cluster: Cluster) -> None:
+def test_record_with_an_invalid_entry_is_refused(cluster: Cluster) -> None:
     for entry in unknown_entries():
         check_refused(cluster, payloads(cluster["B"].raft.index, [["SET", b"k", b"v"], entry]))
     reasons = {str(fields["reason"]) for _, event, fields in cluster.hosts["B"].log_events if event == "link dropped"}
@@ -271,7 +271,7 @@ def test_a_record_with_a_field_of_another_type_is_refused(cluster: Cluster) -> N
     [b"\x90" * 2**20, b"\x91" * 1000 + b"\x90" * 2**20, b"\xdd\x00\x0f\x00\x00" * 1000 + b"\x90" * 2**20],
     ids=["empty arrays", "deep arrays", "long arrays in long arrays"],
 )
-def test_a_record_that_would_take_much_memory_is_not_unpacked(entries: bytes) -> None:
+def test_record_that_would_exhaust_memory_is_not_unpacked(entries: bytes) -> None:
     """The checksum is valid, because any sender can compute one."""
     payload = b"\x97\x00\x01\x01\x01\x00\xdd\x00\x10\x00\x00" + entries + b"\xc0"
     body = wire.encode_append(m.Append(1, 0, 0, 0, 0, 0, 2**20), frame_record(payload)[0])[4:]
@@ -285,14 +285,14 @@ def test_a_record_that_would_take_much_memory_is_not_unpacked(entries: bytes) ->
     assert peak < 3 * len(body)
 
 
-def test_several_records_in_one_message_are_not_many() -> None:
+def test_append_with_too_many_records_is_rejected() -> None:
     records = RECORD.raw * (RUN_BYTES_MAX // len(RECORD.raw) + 1)
     with pytest.raises(FrameError, match="too many records in one message"):
         wire.decode(wire.encode_append(m.Append(1, 0, 0, 0, 0, 0, 2**20), records)[4:])
 
 
 @pytest.mark.parametrize("entry", ENTRIES, ids=[entry[0] for entry in ENTRIES])
-def test_every_entry_of_this_version_is_taken(cluster: Cluster, entry: list[Any]) -> None:
+def test_valid_entries_are_accepted(cluster: Cluster, entry: list[Any]) -> None:
     body = wire.encode_append(
         m.Append(1, 0, 0, 0, 0, 0, 2), frame_record(msgpack.packb([0, 1, 1, 1, 0, [entry] * 2, None]))[0]
     )[4:]

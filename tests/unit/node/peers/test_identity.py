@@ -74,7 +74,7 @@ def test_a_node_of_another_cluster_cannot_stand_in_for_a_stopped_member(staging_
         assert "the cluster identity differs" in str(production.hosts["C"].log_events)
 
 
-def test_a_new_cluster_that_lists_a_stranger_does_not_form_and_says_why():
+def test_new_cluster_that_lists_a_foreign_node_does_not_form_and_logs_why():
     production, staging = led_by("C"), Cluster(down="ABC", may_vote=False)
     staging.hosts["A"].life = staging.hosts["B"].life = 100
     staging.start("A", "B")
@@ -104,7 +104,7 @@ def test_a_wiped_member_does_not_follow_the_leader_of_another_cluster():
     assert identities(production) == before
 
 
-def test_a_wiped_member_drops_a_stranger_before_it_has_the_log():
+def test_wiped_member_drops_a_foreign_node_before_it_has_the_log():
     production, staging = led_by("C"), another_cluster()
     staging.elect("B")
     staging.crash("A", "C")

@@ -62,9 +62,7 @@ REFUSED = ["refused", "another cluster or another set of members", "closed"]
         ("ABC", "other name", "'B' has the members A, B, C and the cluster name 'other name'"),
     ],
 )
-def test_a_stranger_hears_nothing_of_the_cluster_and_the_operator_reads_what_differs(
-    members: Any, name: str, detail: str
-) -> None:
+def test_cluster_mismatch_is_logged_but_not_revealed_to_the_peer(members: Any, name: str, detail: str) -> None:
     host = Cluster("ABC", down="BC", cluster_name="ours").hosts["A"]
     handshake = hello(cluster=cluster_id(members if isinstance(members, str) else "ABC", name))
     if members is not None:
@@ -75,7 +73,7 @@ def test_a_stranger_hears_nothing_of_the_cluster_and_the_operator_reads_what_dif
     assert line["reason"] == f"another cluster or another set of members: {detail}; {ours}"
 
 
-def test_a_difference_is_told_once_an_hour_and_at_once_when_it_has_changed(host: Host) -> None:
+def test_cluster_mismatch_is_logged_once_until_it_changes(host: Host) -> None:
     for _ in range(300):
         assert dial(host, [*hello(cluster=THEIRS), ["A", "B", "C"], "theirs"]) == REFUSED
         host.cluster.run(100)
@@ -84,7 +82,7 @@ def test_a_difference_is_told_once_an_hour_and_at_once_when_it_has_changed(host:
     assert len(dropped(host)) == 2
 
 
-def test_who_dials_names_its_members_where_they_are_few(host: Host) -> None:
+def test_handshake_includes_a_short_member_list(host: Host) -> None:
     host.post("on_dialed", 1000, "B", DATA, "B:1")
     host.turn()
     (written,) = (data for link, data in host.outputs.link_writes if link == 1000)
@@ -102,11 +100,11 @@ def test_who_dials_names_its_members_where_they_are_few(host: Host) -> None:
     ],
     ids=repr,
 )
-def test_a_field_of_another_type_is_refused(host: Host, fields: dict[str, Any]) -> None:
+def test_handshake_field_of_the_wrong_type_is_refused(host: Host, fields: dict[str, Any]) -> None:
     assert dial(host, hello(**fields))[::2] == ["refused", "closed"]
 
 
-def test_tools_are_no_members_and_ask_side_by_side(host: Host) -> None:
+def test_tools_may_connect_concurrently_but_only_to_the_records_channel(host: Host) -> None:
     ends = frame([wire._TYPES.index(wire.Fetch), 1, 0, 0, 100])
     for _ in range(2):
         handshake = hello(sender="", receiver="", channel=RECORDS)
@@ -119,7 +117,7 @@ def test_tools_are_no_members_and_ask_side_by_side(host: Host) -> None:
 # Server log
 
 
-def test_the_same_line_about_the_same_host_comes_once_and_then_with_a_count(host: Host) -> None:
+def test_repeated_warning_is_logged_once_and_then_with_a_count(host: Host) -> None:
     for port in range(100):
         dial(host, hello(receiver="C"), address=f"10.0.0.1:{port}")
     dial(host, hello(receiver="C"), address="10.0.0.2:1")
@@ -132,7 +130,7 @@ def test_the_same_line_about_the_same_host_comes_once_and_then_with_a_count(host
     assert len(dropped(host)) == 4
 
 
-def test_who_always_says_something_else_has_no_more_lines_written(host: Host) -> None:
+def test_distinct_warnings_are_rate_limited(host: Host) -> None:
     for version in range(2, 1000):
         dial(host, hello(version=version))
     assert len(dropped(host)) == links.LINES_MAX + 1
@@ -161,7 +159,9 @@ def is_open_after(host: Host, channel: str, data: bytes, *, is_dialed: bool) -> 
 
 @pytest.mark.parametrize("channel", CHANNELS)
 @pytest.mark.parametrize("is_dialed", [False, True])
-def test_long_messages_come_only_where_records_do(host: Host, channel: str, is_dialed: bool) -> None:
+def test_large_frames_are_accepted_only_on_channels_that_carry_records(
+    host: Host, channel: str, is_dialed: bool
+) -> None:
     takes_records = (channel, is_dialed) in ((DATA, False), (RECORDS, True))
     for size, fits in ((wire.CONTROL_BYTES_MAX, True), (wire.CONTROL_BYTES_MAX + 1, False), (100 * MIB, False)):
         assert is_open_after(host, channel, size.to_bytes(4, "big"), is_dialed=is_dialed) == (fits or takes_records), (
@@ -170,13 +170,13 @@ def test_long_messages_come_only_where_records_do(host: Host, channel: str, is_d
 
 
 @pytest.mark.parametrize("is_dialed", [False, True])
-def test_questions_and_answers_come_from_the_right_side(host: Host, is_dialed: bool) -> None:
+def test_fetch_requests_and_replies_are_accepted_in_one_direction_only(host: Host, is_dialed: bool) -> None:
     question, answer = wire.Fetch(1, 0, 0, 1), wire.Fetched(1, b"", ENDS, False)
     assert is_open_after(host, RECORDS, wire.encode(question), is_dialed=is_dialed) == (not is_dialed)
     assert is_open_after(host, RECORDS, wire.encode(answer), is_dialed=is_dialed) == is_dialed
 
 
-def test_many_large_answers_to_forwards_come_in_several_messages() -> None:
+def test_large_forwarded_replies_are_split_across_messages() -> None:
     """The replies of one turn can add up to more than the frame limit."""
     cluster = led_by("A")
     clients = [cluster.client("B") for _ in range(8)]

@@ -187,7 +187,7 @@ def test_a_member_that_was_declared_gone_is_refused_and_keeps_its_writes():
     assert read_copy(cluster.hosts["A"].disk, DIRECTORY).source.end.seq == MONDAY + 2
 
 
-def test_a_forgotten_gone_members_does_not_admit_a_wiped_member():
+def test_omitting_gone_members_does_not_admit_a_wiped_member():
     cluster = led_by("A", "ABCDE", gone_members="E")
     cluster.crash("D", "E")
     cluster.wipe("D")

@@ -35,7 +35,7 @@ def handshake(hello: list[Any], *, pieces: int = 1) -> tuple[list[Any], bool]:
 
 
 @pytest.mark.parametrize("pieces", [1, 2, 1000])
-def test_a_member_is_welcome(pieces: int) -> None:
+def test_valid_handshake_is_accepted(pieces: int) -> None:
     assert handshake(GOOD, pieces=pieces) == (["welcome", wire.VERSION], False)
 
 
@@ -57,7 +57,7 @@ def test_a_member_is_welcome(pieces: int) -> None:
         (5, None, "is not a known channel"),
     ],
 )
-def test_a_stranger_is_refused_with_the_reason(position: int, value: Any, reason: str) -> None:
+def test_invalid_handshake_is_refused_with_the_reason(position: int, value: Any, reason: str) -> None:
     hello = [*GOOD]
     hello[position] = value
     answer, is_closed = handshake(hello)
@@ -72,7 +72,7 @@ def test_a_short_hello_is_refused(hello: list[Any]) -> None:
     assert (answer[0], is_closed) == ("refused", True)
 
 
-def test_a_later_version_may_say_more() -> None:
+def test_extra_handshake_fields_are_ignored() -> None:
     assert handshake([*GOOD, "more"]) == (["welcome", wire.VERSION], False)
 
 
@@ -87,7 +87,7 @@ def test_a_later_version_may_say_more() -> None:
         frame([0] * 1000),
     ],
 )
-def test_what_is_no_handshake_closes_the_connection(data: bytes) -> None:
+def test_garbage_in_place_of_a_handshake_closes_the_connection(data: bytes) -> None:
     host = Cluster("ABC", down="BC").hosts["A"]
     host.post("on_accepted", 99, "somewhere")
     host.post("on_link_bytes", 99, data * 3)
@@ -95,7 +95,7 @@ def test_what_is_no_handshake_closes_the_connection(data: bytes) -> None:
     assert host.outputs.link_closes == [99]
 
 
-def test_who_does_not_shake_hands_in_time_is_dropped() -> None:
+def test_handshake_timeout_drops_the_connection() -> None:
     cluster = Cluster("ABC", down="BC")
     host = cluster.hosts["A"]
     host.post("on_accepted", 99, "somewhere")
@@ -116,7 +116,7 @@ def test_a_malformed_message_drops_the_link_and_not_the_node(channel: str) -> No
     assert cluster.client("B").ask("SET k 1") == b"OK"
 
 
-def test_a_message_on_the_wrong_lane_drops_the_link() -> None:
+def test_message_on_the_wrong_channel_drops_the_link() -> None:
     cluster = led_by("A")
     link = cluster.links["B", "A", "data"]
     link.in_flight[cluster.hosts["A"]].append(wire.encode(m.HeartbeatReply(1, 1, True, True)))
@@ -124,7 +124,7 @@ def test_a_message_on_the_wrong_lane_drops_the_link() -> None:
     assert "HeartbeatReply on the data channel" in str(cluster.hosts["A"].log_events)
 
 
-def test_a_member_is_up_only_with_both_lanes() -> None:
+def test_peer_is_down_while_its_data_channel_is_closed() -> None:
     cluster = led_by("A")
     cluster.hold_link(cluster.links["A", "B", "data"])
     cluster.links["A", "B", "data"].close()
@@ -134,7 +134,7 @@ def test_a_member_is_up_only_with_both_lanes() -> None:
     assert "B" in cluster["A"].raft.links
 
 
-def test_a_connection_that_replaces_another_carries_on() -> None:
+def test_accepted_connection_survives_the_close_of_the_one_it_replaced() -> None:
     """The close event of the old connection arrives after the new handshake."""
     cluster = led_by("A")
     host = cluster.hosts["A"]
@@ -148,7 +148,7 @@ def test_a_connection_that_replaces_another_carries_on() -> None:
     assert cluster["A"].peers.links.accepted["B", "data"].id == 99
 
 
-def test_a_connection_that_was_dialed_anew_carries_on_when_the_old_one_ends() -> None:
+def test_redialed_connection_survives_the_close_of_the_one_it_replaced() -> None:
     cluster = led_by("A")
     host = cluster.hosts["A"]
     old = cluster.links["A", "B", "data"].ids[host]
@@ -180,7 +180,7 @@ def restarted(*, records: int = 4, missing: str = "C", segment_bytes: int = 0) -
 
 
 @pytest.mark.parametrize("segment_bytes", [1, 250, 4096])
-def test_a_returning_member_is_sent_what_it_lacks_from_the_disk(segment_bytes: int) -> None:
+def test_rejoining_member_gets_missing_records_from_disk(segment_bytes: int) -> None:
     """Each disk read stops at the end of a segment."""
     cluster = restarted(segment_bytes=segment_bytes)
     cluster.hosts["A"].reader_is_stopped = False
@@ -205,7 +205,7 @@ def test_nothing_overtakes_records_that_are_read_from_the_disk() -> None:
     assert cluster.local("C", "later") == b"1"
 
 
-def test_records_that_were_asked_for_in_another_term_are_not_sent() -> None:
+def test_disk_read_from_an_earlier_term_is_discarded() -> None:
     cluster = restarted()
     host = cluster.hosts["A"]
     old = host.reads[0]
@@ -223,7 +223,7 @@ def test_records_that_were_asked_for_in_another_term_are_not_sent() -> None:
     assert cluster.log("C") == cluster.log("A")
 
 
-def test_a_read_that_comes_back_short_is_asked_again() -> None:
+def test_short_disk_read_is_retried() -> None:
     cluster = restarted()
     host = cluster.hosts["A"]
     lost = host.reads.popleft()
@@ -235,7 +235,7 @@ def test_a_read_that_comes_back_short_is_asked_again() -> None:
     assert cluster.log("C") == cluster.log("A")
 
 
-def test_what_a_link_was_sent_is_not_sent_on_the_next_one_by_a_late_read() -> None:
+def test_disk_read_for_a_closed_link_is_not_sent_on_its_replacement() -> None:
     cluster = restarted()
     host = cluster.hosts["A"]
     old = list(host.reads)
@@ -253,14 +253,14 @@ def test_what_a_link_was_sent_is_not_sent_on_the_next_one_by_a_late_read() -> No
     assert cluster.log("C") == cluster.log("A")
 
 
-def test_bulk_from_the_disk_does_not_hold_up_heartbeats() -> None:
+def test_pending_disk_read_does_not_delay_heartbeats() -> None:
     cluster = restarted()
     cluster.hold("A>C")
     cluster.run(250)
     assert len(cluster.messages("A>C", m.Heartbeat)) >= 2
 
 
-def test_what_is_read_for_a_member_does_not_pile_up_while_the_disk_is_slow() -> None:
+def test_each_peer_has_at_most_one_pending_disk_read() -> None:
     cluster = restarted()
     cluster.run(5000)
     assert len(cluster.hosts["A"].reads) == 1
@@ -280,7 +280,7 @@ def fill(tail: Tail, count: int, value: bytes = b"v") -> list[Any]:
     return records
 
 
-def test_the_tail_reads_exactly_what_it_is_asked_for() -> None:
+def test_tail_returns_exactly_the_requested_range() -> None:
     tail = Tail(0)
     records = fill(tail, 5)
     for after in range(6):
@@ -288,7 +288,7 @@ def test_the_tail_reads_exactly_what_it_is_asked_for() -> None:
             assert tail.read(after, last) == b"".join(record.raw for record in records[after:last])
 
 
-def test_the_tail_keeps_what_is_not_durable_however_much_it_is() -> None:
+def test_tail_never_evicts_records_that_are_not_durable() -> None:
     tail = Tail(0)
     records = fill(tail, 5, b"x" * (tails.TAIL_BYTES_MAX // 3))
     assert tail.begins_after() == 0
@@ -299,7 +299,7 @@ def test_the_tail_keeps_what_is_not_durable_however_much_it_is() -> None:
     assert tail.read(3, 5) == records[3].raw + records[4].raw
 
 
-def test_the_tail_forgets_what_is_cut() -> None:
+def test_tail_drops_truncated_records() -> None:
     tail = Tail(5)
     records = fill(tail, 5)
     tail.truncate_suffix(3)

@@ -91,7 +91,7 @@ def array(message: Any) -> list[Any]:
 
 
 @given(st.one_of([message_of(kind) for kind in KINDS]))
-def test_every_message_comes_out_as_it_went_in(message: Any) -> None:
+def test_every_message_round_trips(message: Any) -> None:
     assert wire.decode(body(message)) == message
 
 
@@ -148,7 +148,7 @@ def test_an_unknown_kind_is_refused(code: Any) -> None:
         [wire.Resync, 1, 2, 0, 3, 0, "x" * 501],
     ],
 )
-def test_what_members_say_of_checksums_is_bounded(bad: list[Any]) -> None:
+def test_invalid_divergence_messages_are_rejected(bad: list[Any]) -> None:
     kind, *values = bad
     with pytest.raises(FrameError, match=kind.__name__):
         wire.decode(msgpack.packb([wire._TYPES.index(kind), *values]))
@@ -167,7 +167,7 @@ GOOD_OUTCOME = [1, 1, b"+OK\r\n", 7]
         *((5, value) for value in (None, [], [[]], [b"GET"], [["GET"]], [[b"GET", 1]], [[b"GET", [b"k"]]], [None], {})),
     ],
 )
-def test_a_malformed_request_of_a_forward_is_refused(position: int, value: Any) -> None:
+def test_malformed_forwarded_request_is_rejected(position: int, value: Any) -> None:
     code = wire._TYPES.index(wire.Forward)
     wire.decode(msgpack.packb([code, 1, [GOOD_REQUEST]]))
     bad = [*GOOD_REQUEST]
@@ -177,7 +177,7 @@ def test_a_malformed_request_of_a_forward_is_refused(position: int, value: Any) 
 
 
 @pytest.mark.parametrize("bad", [None, [], GOOD_REQUEST[:5], [*GOOD_REQUEST, 0], 7, b"x", {}])
-def test_a_request_that_is_no_list_of_six_is_refused(bad: Any) -> None:
+def test_forwarded_request_must_have_six_fields(bad: Any) -> None:
     with pytest.raises(FrameError, match="Forward"):
         wire.decode(msgpack.packb([wire._TYPES.index(wire.Forward), 1, [bad]]))
 
@@ -206,7 +206,7 @@ def test_a_malformed_outcome_is_refused(bad: Any) -> None:
 
 
 @given(st.binary(max_size=40))
-def test_any_bytes_either_are_a_message_or_raise_the_one_error(data: bytes) -> None:
+def test_any_bytes_decode_or_raise_frame_error(data: bytes) -> None:
     try:
         message = wire.decode(data)
     except FrameError:
@@ -227,7 +227,7 @@ def test_any_bytes_either_are_a_message_or_raise_the_one_error(data: bytes) -> N
     ),
     st.integers(0, len(wire._TYPES)),
 )
-def test_any_array_either_is_a_message_or_raises_the_one_error(value: Any, code: int) -> None:
+def test_any_array_decodes_or_raises_frame_error(value: Any, code: int) -> None:
     fields_ = value if isinstance(value, list) else [value]
     try:
         message = wire.decode(msgpack.packb([code, *fields_]))
@@ -252,7 +252,7 @@ def test_an_append_carries_its_records_byte_for_byte(count: int) -> None:
 
 
 @given(st.integers(0, 200), st.integers(1, 255))
-def test_records_that_do_not_verify_are_for_consensus_to_judge(at: int, flip: int) -> None:
+def test_append_with_corrupt_records_decodes_as_damaged(at: int, flip: int) -> None:
     raw = bytearray(b"".join(record.raw for record in some_records(3)))
     raw[at % len(raw)] ^= flip
     (only,) = Frames(1 << 30).feed(wire.encode_append(m.Append(3, 0, 0, 0, 0, 0, 3), bytes(raw)))
@@ -273,7 +273,7 @@ def test_a_malformed_append_is_refused(position: int, junk: Any) -> None:
         wire.decode(msgpack.packb(good[:position]))
 
 
-def test_every_message_has_its_lane() -> None:
+def test_every_message_type_uses_the_expected_channel() -> None:
     forwarding = wire.Forward, wire.LoggedForward, wire.ForwardReplies, wire.ForwardScripts, wire.Fence
     channels = dict.fromkeys((m.Append, *forwarding, wire.ReplyPart, wire.SubscriberCounts), "data")
     channels |= dict.fromkeys((wire.Fetch, wire.Fetched, wire.FetchCheckpoint, wire.CheckpointPiece), "records")

@@ -226,7 +226,7 @@ def test_long_names_and_too_many_patterns_are_refused_as_a_whole():
     assert client.ask("PING") == b"PONG"
 
 
-def test_sentinel_clients_hear_of_a_new_leader():
+def test_sentinel_clients_are_notified_of_a_new_leader():
     cluster = led_by("A")
     cluster.run(100)
     commands = "SUBSCRIBE +switch-master", "PSUBSCRIBE +*", "PSUBSCRIBE *"

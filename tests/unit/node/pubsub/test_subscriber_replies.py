@@ -135,7 +135,7 @@ def test_at_the_leader_a_subscription_gets_what_a_later_read_has_missed():
     assert (reader.take(), received(client)) == ([None], ["subscribe result", "message result 1"])
 
 
-def test_a_blocked_subscriber_holds_up_no_message():
+def test_blocked_subscriber_delays_no_message():
     cluster = led_by("A")
     blocked, other = cluster.client("B"), subscribed(cluster, "B")
     blocked.ask("HELLO 3"), blocked.ask("SUBSCRIBE old")

@@ -65,7 +65,7 @@ def cluster_of(count: int, ids: str = "ABC", **settings: Any) -> Cluster:
 # Deciding which member has diverged
 
 
-def test_a_follower_that_differs_sets_itself_aside_and_heals() -> None:
+def test_diverged_follower_resyncs() -> None:
     cluster = led_by("A")
     client = cluster.client("A")
     for number in range(9):
@@ -88,7 +88,7 @@ def test_a_follower_that_differs_sets_itself_aside_and_heals() -> None:
     assert cluster.local("C", "k") == b"last"
 
 
-def test_a_leader_that_differs_sets_itself_aside_and_another_is_elected() -> None:
+def test_diverged_leader_steps_down_and_resyncs() -> None:
     cluster = cluster_of(20)
     forge(cluster, "A", 7)
     cluster.start("A", "B", "C")
@@ -106,7 +106,7 @@ def test_a_leader_that_differs_sets_itself_aside_and_another_is_elected() -> Non
 
 
 @pytest.mark.parametrize("wrong", ["A", "C"])
-def test_while_no_majority_is_known_nothing_is_cut(wrong: str) -> None:
+def test_nothing_is_truncated_until_a_quorum_agrees(wrong: str) -> None:
     cluster = cluster_of(20)
     forge(cluster, wrong, 7)
     before = {member: cluster.hosts[member].raws for member in "AC"}
@@ -135,7 +135,7 @@ def test_while_no_majority_is_known_nothing_is_cut(wrong: str) -> None:
     assert cluster.local("B", "k") == b"20"
 
 
-def test_three_different_logs_have_no_majority() -> None:
+def test_nothing_is_truncated_when_all_three_logs_differ() -> None:
     cluster = cluster_of(20)
     forge(cluster, "A", 7, "one")
     forge(cluster, "B", 7, "other")
@@ -148,7 +148,7 @@ def test_three_different_logs_have_no_majority() -> None:
     assert {cluster.hosts[member].log.last_seq for member in "BC"} == {20}
 
 
-def test_two_of_five_that_differ_both_heal() -> None:
+def test_two_diverged_followers_of_five_both_resync() -> None:
     cluster = cluster_of(20, "ABCDE")
     forge(cluster, "D", 7)
     forge(cluster, "E", 12)
@@ -160,7 +160,7 @@ def test_two_of_five_that_differ_both_heal() -> None:
     assert [has_resynced(cluster, member) for member in "ABCDE"] == [False, False, False, True, True]
 
 
-def test_a_leader_and_a_member_that_differ_from_the_rest_and_each_other() -> None:
+def test_leader_and_follower_with_different_divergences_both_resync() -> None:
     cluster = cluster_of(20, "ABCDE")
     forge(cluster, "A", 7)
     forge(cluster, "E", 12)
@@ -171,7 +171,7 @@ def test_a_leader_and_a_member_that_differ_from_the_rest_and_each_other() -> Non
     assert [has_resynced(cluster, member) for member in "ABCDE"] == [True, False, False, False, True]
 
 
-def test_one_of_two_can_not_be_judged() -> None:
+def test_divergence_between_two_nodes_is_reported_but_not_resolved() -> None:
     cluster = cluster_of(5, "AB")
     forge(cluster, "B", 2)
     cluster.start("A", "B")
@@ -189,7 +189,7 @@ def test_one_of_two_can_not_be_judged() -> None:
 
 @pytest.mark.parametrize("wrong", ["A", "C"])
 @pytest.mark.parametrize("seq", size([2500], [1, 2, 2500, MANY - 1, MANY]))
-def test_the_place_is_found_with_one_question(wrong: str, seq: int) -> None:
+def test_divergence_point_is_found_in_one_round_trip(wrong: str, seq: int) -> None:
     """The result is exact near the end of the log. Further back, more records before the point are truncated."""
     cluster = cluster_of(MANY)
     forge(cluster, wrong, seq)
@@ -211,7 +211,7 @@ def test_the_place_is_found_with_one_question(wrong: str, seq: int) -> None:
     assert agree(cluster, "A", "B", "C")
 
 
-def test_records_are_indivisible() -> None:
+def test_divergence_is_reported_at_record_boundaries() -> None:
     cluster = led_by("A")
     client = cluster.client("A")
     cluster.stop_disk("A", "B", "C")
@@ -231,7 +231,7 @@ def test_records_are_indivisible() -> None:
     assert agree(cluster, "A", "B", "C")
 
 
-def test_other_ends_of_records_are_a_difference_too() -> None:
+def test_different_record_boundaries_count_as_divergence() -> None:
     """Some members have one record where the others have two with the same entries."""
     cluster = cluster_of(10)
     records = cluster.hosts["C"].records
@@ -255,7 +255,7 @@ def test_other_ends_of_records_are_a_difference_too() -> None:
         assert agree(cluster, "A", "B", "C")
 
 
-def test_who_has_the_record_where_logs_part_is_a_witness() -> None:
+def test_lagging_member_with_the_divergent_seq_counts_toward_the_quorum() -> None:
     """The member does not need the later record at which the mismatch was detected."""
     cluster = led_by("A")
     client = cluster.client("A")
@@ -276,7 +276,7 @@ def test_who_has_the_record_where_logs_part_is_a_witness() -> None:
     assert agree(cluster, "A", "B", "C")
 
 
-def test_what_another_term_replaces_is_no_difference() -> None:
+def test_conflicting_uncommitted_suffix_is_not_a_divergence() -> None:
     cluster = led_by("A")
     cluster.partition("A")
     cluster.client("A").send("SET k lost")
@@ -290,7 +290,7 @@ def test_what_another_term_replaces_is_no_difference() -> None:
     assert not any(errors(host) for host in cluster.hosts.values())
 
 
-def test_a_member_that_only_lags_is_no_difference() -> None:
+def test_lagging_member_is_not_diverged() -> None:
     cluster = led_by("A")
     cluster.crash("C")
     for number in range(5):
@@ -304,7 +304,7 @@ def test_a_member_that_only_lags_is_no_difference() -> None:
 # Detecting a divergence
 
 
-def test_a_difference_shows_in_the_heartbeat() -> None:
+def test_heartbeat_checksum_reveals_a_divergence() -> None:
     """The follower is up to date, so the leader does not probe its position."""
     cluster = led_by("A")
     cluster.client("A").ask("SET k 1")
@@ -319,7 +319,7 @@ def test_a_difference_shows_in_the_heartbeat() -> None:
     assert agree(cluster, "A", "B", "C")
 
 
-def test_what_is_not_true_any_more_is_forgotten() -> None:
+def test_false_divergence_report_is_cleared() -> None:
     """After a stale or wrong LogPosition, the leader compares checksums and resumes replication."""
     cluster = led_by("A")
     cluster.client("A").ask("SET k 1")
@@ -332,7 +332,7 @@ def test_what_is_not_true_any_more_is_forgotten() -> None:
     assert agree(cluster, "A", "B", "C")
 
 
-def test_a_member_that_does_not_have_the_record_yet_does_not_differ() -> None:
+def test_member_that_lacks_the_record_is_not_diverged() -> None:
     """The position that the member reported may be from before a restart."""
     cluster = led_by("A")
     cluster.hold_link(cluster.links["A", "C", "data"])
@@ -344,7 +344,7 @@ def test_a_member_that_does_not_have_the_record_yet_does_not_differ() -> None:
     assert not cluster["A"].repair.divergence_detector._differences
 
 
-def test_a_difference_is_forgotten_when_its_member_is_away() -> None:
+def test_divergence_is_cleared_when_its_member_goes_down() -> None:
     cluster = cluster_of(5, "ABCDE")
     forge(cluster, "C", 2)
     forge(cluster, "D", 2, "other")  # No quorum agrees on one log.
@@ -362,7 +362,7 @@ def test_a_difference_is_forgotten_when_its_member_is_away() -> None:
     assert cluster["A"].repair.divergence_detector.told() == "D@2"
 
 
-def test_who_leads_no_more_forgets_differences() -> None:
+def test_divergences_are_cleared_when_the_leader_steps_down() -> None:
     cluster = cluster_of(5)
     forge(cluster, "C", 2)
     cluster.start("A", "C")
@@ -375,7 +375,7 @@ def test_who_leads_no_more_forgets_differences() -> None:
     assert not cluster["A"].repair.divergence_detector._differences
 
 
-def test_a_leader_tells_others_only_when_it_has_committed() -> None:
+def test_leader_requests_a_resync_only_after_committing_in_its_term() -> None:
     """Safety: Until then, the leader's records are not known to be durable on a quorum."""
     cluster = cluster_of(20)
     forge(cluster, "C", 7)
@@ -411,7 +411,7 @@ def comparing_with_c() -> tuple[Cluster, DivergenceDetector]:
     return cluster, detector
 
 
-def test_lost_questions_are_asked_again() -> None:
+def test_lost_compare_requests_are_retried() -> None:
     cluster, _ = comparing_with_c()
     cluster.release("C>A")
     cluster.lose("A-C")
@@ -419,7 +419,7 @@ def test_lost_questions_are_asked_again() -> None:
     assert agree(cluster, "A", "B", "C")
 
 
-def test_an_order_is_given_once_in_a_while() -> None:
+def test_resync_requests_are_rate_limited() -> None:
     cluster, detector = comparing_with_c()
     cluster.hold("B>A")
     cluster.release("C>A")
@@ -431,7 +431,7 @@ def test_an_order_is_given_once_in_a_while() -> None:
     assert len(cluster.messages("A>C", Resync)) == 1
 
 
-def test_an_answer_to_a_question_that_was_asked_again_is_not_heard() -> None:
+def test_reply_to_a_superseded_compare_request_is_ignored() -> None:
     cluster, detector = comparing_with_c()
     difference = detector._differences["C"]
     late = difference.nonce
@@ -464,7 +464,7 @@ def sent_by(cluster: Cluster, member: str) -> int:
     return sum(len(queue) for link in links for host, queue in link.in_flight.items() if host.id != member)
 
 
-def test_a_member_that_stands_aside_takes_part_in_nothing() -> None:
+def test_resyncing_member_answers_neither_peers_nor_clients() -> None:
     cluster = with_pending_resync()
     host = cluster.hosts["C"]
     assert isinstance(host.ops[-1], TruncateDivergedLog)
@@ -501,7 +501,7 @@ def test_a_member_that_stands_aside_takes_part_in_nothing() -> None:
     assert agree(cluster, "A", "B", "C")
 
 
-def test_what_comes_with_the_order_is_not_heard_and_not_answered() -> None:
+def test_messages_in_the_same_turn_as_a_resync_request_get_no_reply() -> None:
     cluster = cluster_of(20)
     cluster.start("A", "B", "C")
     cluster.elect("A")
@@ -543,7 +543,7 @@ def forge_in_memory(cluster: Cluster, member: str) -> None:
     index.last_checksum ^= 1
 
 
-def test_what_the_disk_would_release_is_not_said() -> None:
+def test_resync_drops_votes_and_acknowledgments_that_wait_for_the_disk() -> None:
     cluster = cluster_of(20)
     cluster.start("A", "B", "C")
     cluster.elect("A")
@@ -572,7 +572,7 @@ def test_what_the_disk_would_release_is_not_said() -> None:
     assert agree(cluster, "A", "B", "C")
 
 
-def test_clients_of_a_leader_that_stands_aside_are_answered_truthfully() -> None:
+def test_resyncing_leader_refuses_pending_requests() -> None:
     cluster = cluster_of(20)
     forge(cluster, "A", 7)
     cluster.start("A", "B", "C")
@@ -592,7 +592,7 @@ def test_clients_of_a_leader_that_stands_aside_are_answered_truthfully() -> None
     assert agree(cluster, "A", "B", "C")
 
 
-def test_what_a_leader_has_logged_is_in_doubt_and_the_rest_was_not_applied() -> None:
+def test_resyncing_leader_reports_unknown_only_for_logged_writes() -> None:
     cluster = led_by("A")
     cluster.client("A").ask("SET k 1")
     cluster.run(200)
@@ -616,7 +616,7 @@ def test_what_a_leader_has_logged_is_in_doubt_and_the_rest_was_not_applied() -> 
     assert remote.replies == [b"OK"]  # A refused the write, so B retried it on the next leader.
 
 
-def test_it_may_be_killed_before_its_disk_has_done_it() -> None:
+def test_resync_survives_a_crash_before_any_disk_change() -> None:
     cluster = with_pending_resync()
     cluster.crash("C")
     assert cluster.hosts["C"].log.identity.may_vote
@@ -626,7 +626,7 @@ def test_it_may_be_killed_before_its_disk_has_done_it() -> None:
     assert agree(cluster, "A", "B", "C")
 
 
-def test_it_may_be_killed_between_the_two_steps_of_its_disk() -> None:
+def test_resync_survives_a_crash_between_demotion_and_truncation() -> None:
     """The member is a non-voter with its old log. The leader repeats the request, which cannot affect any quorum."""
     cluster = with_pending_resync()
     op = cluster.hosts["C"].ops[-1]
@@ -649,7 +649,7 @@ def test_it_may_be_killed_between_the_two_steps_of_its_disk() -> None:
     assert agree(cluster, "A", "B", "C")
 
 
-def test_it_may_be_killed_before_it_has_joined_again() -> None:
+def test_resync_survives_crashes_before_readmission() -> None:
     cluster = with_pending_resync()
     cluster.partition("C>A A>C")  # The leader cannot reach C.
     cluster.start_disk("C")
@@ -667,7 +667,7 @@ def test_it_may_be_killed_before_it_has_joined_again() -> None:
     assert agree(cluster, "A", "B", "C")
 
 
-def test_a_member_that_is_set_aside_elects_nobody() -> None:
+def test_resyncing_member_does_not_vote() -> None:
     """Safety: The member has discarded entries that commits may depend on, so an election needs both other members."""
     cluster = with_pending_resync()
     cluster.start_disk("C")
@@ -684,7 +684,7 @@ def test_a_member_that_is_set_aside_elects_nobody() -> None:
     assert cluster.local("B", "k") == b"20"
 
 
-def test_nobody_is_set_aside_while_another_has_no_right() -> None:
+def test_non_voter_does_not_count_toward_the_quorum_for_a_resync() -> None:
     """Safety: Otherwise only one voter of three would remain, and no leader could readmit the others."""
     cluster = led_by("A")
     cluster.client("A").ask("SET k 1")
@@ -730,7 +730,7 @@ def test_nobody_is_set_aside_while_another_has_no_right() -> None:
         ("A", {"checksum": None}),
     ],
 )
-def test_an_order_that_is_not_meant_for_this_log_does_nothing(sender: str, changes: dict[str, Any]) -> None:
+def test_mismatched_resync_request_is_ignored(sender: str, changes: dict[str, Any]) -> None:
     cluster = cluster_of(20)
     cluster.start("A", "B", "C")
     cluster.elect("A")
@@ -756,7 +756,7 @@ def test_an_order_that_is_not_meant_for_this_log_does_nothing(sender: str, chang
     assert has_resynced(cluster, "C")
 
 
-def test_an_order_to_a_leader_does_nothing() -> None:
+def test_leader_ignores_a_resync_request() -> None:
     cluster = cluster_of(20)
     cluster.start("A", "B", "C")
     cluster.elect("A")
@@ -768,7 +768,7 @@ def test_an_order_to_a_leader_does_nothing() -> None:
 
 
 @pytest.mark.parametrize("late", [CompareAnswer(1, [1], True), CompareAnswer(1, [None] * 64, False)])
-def test_answers_to_no_question_are_not_heard(late: CompareAnswer) -> None:
+def test_unsolicited_compare_reply_is_ignored(late: CompareAnswer) -> None:
     cluster = cluster_of(20)
     forge(cluster, "C", 7)
     cluster.start("A", "C")
@@ -781,7 +781,7 @@ def test_answers_to_no_question_are_not_heard(late: CompareAnswer) -> None:
 
 
 @pytest.mark.parametrize("extra", [0, 2])
-def test_answers_that_do_not_fit_the_question_are_not_heard(extra: int) -> None:
+def test_compare_reply_of_the_wrong_length_is_ignored(extra: int) -> None:
     cluster, detector = comparing_with_c()
     difference = detector._differences["C"]
     detector.on_message("C", CompareAnswer(difference.nonce, [1] * (len(difference.seqs) + extra), True))
@@ -791,7 +791,7 @@ def test_answers_that_do_not_fit_the_question_are_not_heard(extra: int) -> None:
     assert agree(cluster, "A", "B", "C")
 
 
-def test_a_question_about_seqs_that_are_not_there_is_answered() -> None:
+def test_compare_reply_has_no_checksum_for_missing_seqs() -> None:
     cluster = cluster_of(3)
     cluster.start("A", "B", "C")
     cluster.elect("A")
@@ -805,7 +805,7 @@ def test_a_question_about_seqs_that_are_not_there_is_answered() -> None:
     assert answer == CompareAnswer(7, [0, index.checksum_at(1), index.checksum_at(3), None, None], True)
 
 
-def test_a_difference_before_the_first_record_is_asked_about_in_few_words() -> None:
+def test_false_divergence_at_seq_0_is_cleared_with_a_small_request() -> None:
     """Logs cannot differ before their first record. The leader compares them as usual, and finds them equal."""
     cluster = cluster_of(500)
     cluster.start("A", "B", "C")
@@ -826,7 +826,7 @@ def test_a_difference_before_the_first_record_is_asked_about_in_few_words() -> N
 
 
 @pytest.mark.parametrize("seed", range(size(4, 25)))
-def test_whoever_is_wrong_wherever_all_agree_in_the_end_and_nothing_is_lost(seed: int) -> None:
+def test_randomly_diverged_minorities_converge_without_data_loss(seed: int) -> None:
     random = Random(seed)
     ids = random.choice(["ABC", "ABC", "ABCDE"])
     cluster = cluster_of(random.randrange(1, 200), ids)
@@ -861,7 +861,7 @@ def test_whoever_is_wrong_wherever_all_agree_in_the_end_and_nothing_is_lost(seed
     [(20, True, ["A", "B"]), (19, True, []), (20, False, [])],
     ids=["forgotten", "lacking", "another log"],
 )
-def test_who_has_forgotten_a_record_holds_it_and_who_lacks_it_does_not(
+def test_compacted_record_counts_toward_the_quorum_but_a_missing_one_does_not(
     end_seq: int, is_same: bool, holders: list[str]
 ) -> None:
     cluster, detector = comparing_with_c()

@@ -29,7 +29,7 @@ def raws(cluster: Cluster, member: str, to_seq: int) -> list[bytes]:
     return [record.raw for record in records(cluster, member) if record.last_seq <= to_seq]
 
 
-def test_a_member_with_a_hole_takes_the_records_from_another_and_then_takes_part(tmp_path: Path) -> None:
+def test_member_repairs_its_gaps_from_a_peer_and_rejoins(tmp_path: Path) -> None:
     cluster = filled_cluster(tmp_path)
     before = raws(cluster, "B", 10**9)
     corrupt_record(cluster, "B", 17)
@@ -44,7 +44,7 @@ def test_a_member_with_a_hole_takes_the_records_from_another_and_then_takes_part
     assert cluster.local("B", "key16") == VALUE.encode()
 
 
-def test_exactly_what_is_bad_is_fetched_and_there_is_no_vote_meanwhile(tmp_path: Path) -> None:
+def test_repair_fetches_only_corrupt_records_and_grants_no_vote(tmp_path: Path) -> None:
     """B and C would be a quorum, but B has one corrupt record, and C's disk is slow to read it."""
     cluster = filled_cluster(tmp_path)
     before = raws(cluster, "B", 10**9)
@@ -68,7 +68,7 @@ def test_exactly_what_is_bad_is_fetched_and_there_is_no_vote_meanwhile(tmp_path:
     assert cluster.leaders
 
 
-def test_no_leader_is_needed(tmp_path: Path) -> None:
+def test_repair_needs_no_leader(tmp_path: Path) -> None:
     """Both running members are in repair mode, so there is no quorum until they have repaired each other."""
     cluster = filled_cluster(tmp_path)
     before = raws(cluster, "A", 10**9)
@@ -83,7 +83,7 @@ def test_no_leader_is_needed(tmp_path: Path) -> None:
     assert cluster.leaders
 
 
-def test_three_members_with_damage_in_three_places_heal_each_other(tmp_path: Path) -> None:
+def test_three_members_with_different_gaps_repair_each_other(tmp_path: Path) -> None:
     cluster = filled_cluster(tmp_path)
     for member, seq in zip("ABC", (17, 30, 45), strict=True):
         corrupt_record(cluster, member, seq)
@@ -93,7 +93,7 @@ def test_three_members_with_damage_in_three_places_heal_each_other(tmp_path: Pat
     assert raws(cluster, "A", WRITES) == raws(cluster, "B", WRITES) == raws(cluster, "C", WRITES)
 
 
-def test_while_set_aside_a_member_neither_votes_nor_acknowledges(tmp_path: Path) -> None:
+def test_members_with_the_same_gap_stay_in_repair_mode_until_a_third_starts(tmp_path: Path) -> None:
     cluster = filled_cluster(tmp_path)
     corrupt_record(cluster, "A", 17)
     corrupt_record(cluster, "B", 17)
@@ -107,7 +107,7 @@ def test_while_set_aside_a_member_neither_votes_nor_acknowledges(tmp_path: Path)
     assert not is_in_repair_mode(cluster, "B")
 
 
-def test_an_entry_that_no_member_has_stops_the_nodes_with_its_number(tmp_path: Path) -> None:
+def test_entry_lost_on_all_members_is_a_fatal_error_that_names_its_seq(tmp_path: Path) -> None:
     cluster = filled_cluster(tmp_path)
     for member in "ABC":
         corrupt_record(cluster, member, 17)
@@ -117,7 +117,7 @@ def test_an_entry_that_no_member_has_stops_the_nodes_with_its_number(tmp_path: P
     assert len(records(cluster, "A")) >= 15, "nothing was truncated"
 
 
-def test_the_wait_for_a_member_that_is_down_has_no_end(tmp_path: Path) -> None:
+def test_repair_waits_indefinitely_for_a_member_that_is_down(tmp_path: Path) -> None:
     cluster = filled_cluster(tmp_path)
     for member in "AB":
         corrupt_record(cluster, member, 17)
@@ -131,7 +131,7 @@ def test_the_wait_for_a_member_that_is_down_has_no_end(tmp_path: Path) -> None:
     assert len(warnings) <= 3, "the warning is rate-limited"
 
 
-def test_records_of_another_history_do_not_close_a_hole(tmp_path: Path) -> None:
+def test_records_from_a_diverged_log_do_not_fill_a_gap(tmp_path: Path) -> None:
     """Safety: Fetched records must chain to the records on both sides of the gap."""
     cluster = filled_cluster(tmp_path)
     record, path, offset = locate_record(cluster, "C", 17)
@@ -152,7 +152,7 @@ def test_records_of_another_history_do_not_close_a_hole(tmp_path: Path) -> None:
     assert cluster.local("B", "key15") == VALUE.encode()
 
 
-def test_a_missing_segment_comes_back(tmp_path: Path) -> None:
+def test_missing_segments_are_restored_from_peers(tmp_path: Path) -> None:
     cluster = filled_cluster(tmp_path)
     names = sorted(path.name for path in (tmp_path / "B").glob("*.log"))
     assert len(names) >= 4
@@ -164,7 +164,7 @@ def test_a_missing_segment_comes_back(tmp_path: Path) -> None:
     assert raws(cluster, "B", WRITES) == raws(cluster, "A", WRITES)
 
 
-def test_a_bad_segment_header_is_written_anew(tmp_path: Path) -> None:
+def test_corrupt_segment_header_is_repaired_locally(tmp_path: Path) -> None:
     cluster = filled_cluster(tmp_path)
     names = sorted((tmp_path / "B").glob("*.log"))
     data = bytearray(names[1].read_bytes())
@@ -175,7 +175,7 @@ def test_a_bad_segment_header_is_written_anew(tmp_path: Path) -> None:
     assert not is_in_repair_mode(cluster, "B"), "the repair needs no peer"
 
 
-def test_what_a_leader_does_not_have_was_never_committed(tmp_path: Path) -> None:
+def test_log_is_truncated_at_a_gap_that_the_leader_lacks(tmp_path: Path) -> None:
     """The partitioned leader A logs uncommitted records. One becomes corrupt after the others elect a new leader."""
     cluster = Cluster(data=tmp_path)
     cluster.run(3000)
@@ -203,7 +203,7 @@ def test_what_a_leader_does_not_have_was_never_committed(tmp_path: Path) -> None
     assert cluster["A"].raft.index.last_seq == cluster["B"].raft.index.last_seq
 
 
-def test_all_of_them_stop_however_late_they_start(tmp_path: Path) -> None:
+def test_lost_entry_stops_all_members_even_if_they_start_at_different_times(tmp_path: Path) -> None:
     """A member's reply stays valid after it exits, because it cannot have obtained the entry from any peer."""
     cluster = filled_cluster(tmp_path)
     for member in "ABC":
@@ -223,7 +223,7 @@ def test_all_of_them_stop_however_late_they_start(tmp_path: Path) -> None:
     assert sorted(stopped) == ["A", "B", "C"]
 
 
-def test_a_member_with_another_history_does_not_lead_astray(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_uncommitted_records_of_a_peer_do_not_mislead_repair(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """C has uncommitted records from its time as leader, which also chain to the record before B's gap."""
     monkeypatch.setattr(record_fetcher, "FETCH_BYTES_MAX", 1000)  # The gap needs several fetches.
     cluster = Cluster(data=tmp_path, scrub_bytes_per_second=0)

@@ -20,7 +20,7 @@ from tests.support.node.scrubbing import (
 from tests.support.small_cluster import Cluster, led_by
 
 
-def test_a_pass_reads_the_whole_log_again_and_says_so() -> None:
+def test_scrub_pass_reads_the_whole_log() -> None:
     cluster = scrubbing_cluster()
     fill(cluster)
     cluster.run(3 * PAUSE_MS)
@@ -30,7 +30,7 @@ def test_a_pass_reads_the_whole_log_again_and_says_so() -> None:
     assert (scrubbing.found, scrubbing.damaged_entries) == (0, 0)
 
 
-def test_a_rate_of_zero_reads_nothing() -> None:
+def test_zero_rate_disables_scrubbing() -> None:
     cluster = scrubbing_cluster(scrub_bytes_per_second=0)
     fill(cluster)
     corrupt(cluster, "B", 5)
@@ -38,7 +38,7 @@ def test_a_rate_of_zero_reads_nothing() -> None:
     assert cluster["B"].repair.scrubber.bytes_read == 0
 
 
-def test_the_rate_is_kept() -> None:
+def test_scrub_respects_its_rate_limit() -> None:
     cluster = scrubbing_cluster(scrub_bytes_per_second=4096)
     fill(cluster)
     size = sum(record.size for record in cluster.hosts["B"].records)
@@ -48,7 +48,7 @@ def test_the_rate_is_kept() -> None:
     assert cluster["B"].repair.scrubber.passes == 1
 
 
-def test_newest_records_are_healed_from_memory() -> None:
+def test_recent_records_are_repaired_from_memory() -> None:
     cluster = scrubbing_cluster()
     fill(cluster)
     corrupt(cluster, "B", 7)
@@ -58,7 +58,7 @@ def test_newest_records_are_healed_from_memory() -> None:
     assert cluster["B"].repair.scrubber.healed == 1
 
 
-def test_older_records_come_from_another_member() -> None:
+def test_older_records_are_repaired_from_a_peer() -> None:
     cluster = scrubbing_cluster()
     fill(cluster)
     for seq in (3, 5, 20):
@@ -71,7 +71,7 @@ def test_older_records_come_from_another_member() -> None:
     assert events(cluster, "B").count("healed: the records can be read again") == 3
 
 
-def test_a_leader_with_damage_hands_over_and_heals_without_a_lost_reply() -> None:
+def test_leader_with_corruption_transfers_leadership_and_repairs_its_log() -> None:
     cluster = scrubbing_cluster()
     fill(cluster)
     corrupt(cluster, "A", 9)
@@ -83,7 +83,7 @@ def test_a_leader_with_damage_hands_over_and_heals_without_a_lost_reply() -> Non
     assert cluster.client("A").ask("GET key9") == VALUE.encode()
 
 
-def test_what_a_member_gives_is_compared_with_what_this_node_remembers() -> None:
+def test_fetched_records_must_match_the_local_checksums() -> None:
     """Safety: A peer's record may have a valid checksum and still differ from the lost one."""
     cluster = scrubbing_cluster()
     fill(cluster)
@@ -105,7 +105,7 @@ def test_what_a_member_gives_is_compared_with_what_this_node_remembers() -> None
     assert not cluster.hosts["B"].corrupt_seqs
 
 
-def test_damaged_records_are_given_to_nobody_and_looked_at() -> None:
+def test_corrupt_records_are_not_served_to_peers() -> None:
     cluster = scrubbing_cluster()
     fill(cluster)
     for member in "BC":
@@ -132,7 +132,7 @@ def corrupt_leader_with_lagging_follower() -> Cluster:
     return cluster
 
 
-def test_a_leader_looks_at_what_a_follower_finds_damaged() -> None:
+def test_leader_repairs_corruption_that_a_follower_reports() -> None:
     """During catch-up, the leader sends records from its disk without verifying them."""
     cluster = corrupt_leader_with_lagging_follower()
     cluster.start("C")
@@ -141,7 +141,7 @@ def test_a_leader_looks_at_what_a_follower_finds_damaged() -> None:
     assert cluster["C"].raft.index.last_seq == cluster["A"].raft.index.last_seq
 
 
-def test_what_was_sent_damaged_is_sent_as_it_was_healed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_repaired_record_is_resent_to_the_follower(monkeypatch: pytest.MonkeyPatch) -> None:
     """There are no new writes, so the same leader sends the same Append again."""
     cluster = corrupt_leader_with_lagging_follower()
     monkeypatch.setattr(cluster["A"].raft, "transfer", lambda **_: None)  # Keep A as the leader.
@@ -152,7 +152,7 @@ def test_what_was_sent_damaged_is_sent_as_it_was_healed(monkeypatch: pytest.Monk
     assert cluster.log("C") == cluster.log("A")
 
 
-def test_a_cluster_of_one_says_that_nobody_can_heal_it() -> None:
+def test_single_node_reports_unrepairable_corruption() -> None:
     cluster = led_by("A", ids="A", scrub_pause_ms=PAUSE_MS)
     fill(cluster)
     corrupt(cluster, "A", 5)
@@ -164,7 +164,7 @@ def test_a_cluster_of_one_says_that_nobody_can_heal_it() -> None:
     assert cluster.client("A").ask("GET key4") == VALUE.encode()
 
 
-def test_damage_in_what_was_cut_meanwhile_is_forgotten() -> None:
+def test_corruption_report_is_cleared_by_a_truncation() -> None:
     cluster = scrubbing_cluster()
     fill(cluster, 5)
     cluster.partition("A")
@@ -181,7 +181,7 @@ def test_damage_in_what_was_cut_meanwhile_is_forgotten() -> None:
 
 
 @pytest.mark.parametrize("token", [0, 1, 2**62])
-def test_an_answer_that_nobody_asked_for_has_no_effect(token: int) -> None:
+def test_unsolicited_fetch_reply_is_ignored(token: int) -> None:
     cluster = scrubbing_cluster()
     fill(cluster, 3)
     link = cluster.links["B", "A", "records"]
@@ -194,7 +194,7 @@ def test_an_answer_that_nobody_asked_for_has_no_effect(token: int) -> None:
     assert link is not None
 
 
-def test_a_pass_ends_while_clients_write() -> None:
+def test_scrub_pass_completes_while_clients_write() -> None:
     """A pass stops at the seq that was the end of the log when it started."""
     cluster = scrubbing_cluster(scrub_bytes_per_second=20_000)
     fill(cluster)
@@ -208,7 +208,7 @@ def test_a_pass_ends_while_clients_write() -> None:
     assert cluster["B"].repair.scrubber.healed == 1
 
 
-def test_a_member_has_one_question_answered_at_a_time() -> None:
+def test_each_peer_has_at_most_one_fetch_in_progress() -> None:
     """Replies are large, so a peer must not be able to queue many."""
     cluster = scrubbing_cluster()
     fill(cluster)
@@ -219,7 +219,7 @@ def test_a_member_has_one_question_answered_at_a_time() -> None:
     assert len(cluster.hosts["A"].reads) == 1
 
 
-def test_what_could_not_be_healed_is_tried_again() -> None:
+def test_failed_repair_is_retried() -> None:
     cluster = scrubbing_cluster()
     fill(cluster)
     corrupt(cluster, "B", 7)
@@ -252,7 +252,7 @@ def with_corrupt_only_copy() -> Cluster:
     return cluster
 
 
-def test_who_alone_has_what_it_can_not_read_makes_way() -> None:
+def test_leader_steps_down_if_the_only_copy_of_a_record_is_corrupt() -> None:
     cluster = with_corrupt_only_copy()
     cluster.elect("A")
     cluster["A"].repair.scrubber.suspect(cluster["A"].raft.index.end_at_or_before(6, cluster["A"].raft.term))
@@ -267,7 +267,7 @@ def test_who_alone_has_what_it_can_not_read_makes_way() -> None:
     assert cluster.log("A") == cluster.log(leader)
 
 
-def test_it_does_not_campaign_meanwhile_and_may_lead_again_later() -> None:
+def test_node_does_not_campaign_while_it_has_an_unrepairable_record() -> None:
     cluster = with_corrupt_only_copy()
     cluster["A"].repair.scrubber.suspect(cluster["A"].raft.index.end_at_or_before(6, cluster["A"].raft.term))
     cluster.run(200)

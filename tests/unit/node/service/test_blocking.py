@@ -354,7 +354,7 @@ def fill_disks(cluster):
     cluster.run(300)
 
 
-def test_a_refused_waiter_does_not_hold_up_the_next():
+def test_refused_waiter_does_not_block_the_next():
     cluster = led_by("A")
     mover, popper = blocked(cluster, "B", "BLMOVE k done LEFT LEFT 0"), blocked(cluster, "B", "BLPOP k 0")
     cluster.hold_link(cluster.links["B", "A", "data"])

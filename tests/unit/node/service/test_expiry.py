@@ -19,19 +19,19 @@ def with_a_key(left_ms: int = 5000) -> Cluster:
 
 
 @pytest.mark.parametrize("command", ["OBJECT ENCODING k", "MEMORY USAGE k", "TTL k", "GET k", "KEYS *"])
-def test_a_follower_is_asked_about_a_key_that_is_to_go_soon(command: str) -> None:
+def test_follower_and_leader_agree_on_a_key_that_expires_soon(command: str) -> None:
     cluster = with_a_key(100)
     assert cluster.client("B").ask(command) == cluster.client("A").ask(command)
 
 
-def test_a_key_goes_by_an_entry_before_anybody_sees_that() -> None:
+def test_expiry_is_logged_before_a_client_sees_it() -> None:
     cluster = with_a_key(20)
     cluster.now_ms += 15
     assert cluster.client("A").ask("GET k") is None
     assert ("DEL", b"k") in [entry for record in cluster.hosts["A"].records for entry in record.entries]
 
 
-def test_a_follower_forwards_a_read_of_a_key_that_is_to_go() -> None:
+def test_follower_forwards_a_read_of_a_key_that_expires_soon() -> None:
     cluster = with_a_key(100)
     cluster.hold("B>A")
     cluster.client("B").send("GET k")
@@ -39,14 +39,14 @@ def test_a_follower_forwards_a_read_of_a_key_that_is_to_go() -> None:
     assert cluster.messages("B>A", wire.Forward)
 
 
-def test_no_key_goes_because_the_leaders_clock_is_ahead() -> None:
+def test_fast_leader_clock_does_not_expire_keys_early() -> None:
     cluster = with_a_key(60_000)
     cluster.hosts["A"].wall_offset_ms = 3_600_000
     cluster.run(500)
     assert cluster.client("A").ask("GET k") == b"v"
 
 
-def test_a_read_of_all_keys_shows_what_the_log_has() -> None:
+def test_fast_follower_clock_does_not_hide_keys_from_a_listing() -> None:
     """B's time is ahead of the leader's until its next reading, so the key looks expired there."""
     cluster = with_a_key(5000)
     cluster["B"].cluster.time.on_record(int(cluster.hosts["A"].wall_ms) + 60_000)
@@ -116,7 +116,7 @@ def with_c_at_version_0():
     return cluster
 
 
-def test_what_an_earlier_version_does_not_know_is_refused() -> None:
+def test_command_that_an_older_member_does_not_support_is_refused() -> None:
     cluster = with_c_at_version_0()
     client = cluster.client("A").send("HSET h f v")
     cluster.run(5_000)
@@ -124,7 +124,7 @@ def test_what_an_earlier_version_does_not_know_is_refused() -> None:
 
 
 @pytest.mark.parametrize("at", ["A", "B"])
-def test_a_key_goes_by_an_entry_of_the_leader(at: str) -> None:
+def test_leader_replicates_expiry_as_a_delete(at: str) -> None:
     cluster = led_by("A")
     client = cluster.client(at)
     assert client.ask("SET k v PX 1000") == b"OK"
@@ -135,14 +135,14 @@ def test_a_key_goes_by_an_entry_of_the_leader(at: str) -> None:
     assert cluster.log("C")[-1] == ("DEL", b"k")
 
 
-def test_nobody_need_ask_for_it() -> None:
+def test_keys_expire_without_being_accessed() -> None:
     cluster = led_by("A")
     cluster.client("A").ask("SET k v PX 1000")
     cluster.run(1_200)
     assert [cluster.local(member, "k") for member in "ABC"] == [None] * 3
 
 
-def test_info_counts_them() -> None:
+def test_info_counts_expiring_and_expired_keys() -> None:
     cluster = led_by("A")
     client = cluster.client("A")
     client.ask("MSET a 1 b 2")
@@ -152,7 +152,7 @@ def test_info_counts_them() -> None:
     assert b"expired_keys:1\r\n" in client.ask("INFO stats")
 
 
-def test_a_read_that_was_forwarded_is_asked_again_when_the_leader_is_lost() -> None:
+def test_forwarded_read_is_retried_when_the_leader_fails() -> None:
     """The key is about to expire, so only the leader can decide whether it exists."""
     cluster = led_by("A")
     client = cluster.client("B")
@@ -167,7 +167,7 @@ def test_a_read_that_was_forwarded_is_asked_again_when_the_leader_is_lost() -> N
     assert client.take() == [None]
 
 
-def test_local_reads_do_not_show_what_is_past() -> None:
+def test_local_reads_hide_expired_keys() -> None:
     cluster = led_by("A")
     client = cluster.client("B")
     client.ask("SET k v PX 1000")
@@ -178,7 +178,7 @@ def test_local_reads_do_not_show_what_is_past() -> None:
     assert client.ask("GET k") is None
 
 
-def test_a_member_that_has_not_greeted_yet_is_waited_for() -> None:
+def test_write_with_a_ttl_waits_until_all_members_support_it() -> None:
     """A member may run an earlier release that does not support expiry."""
     cluster = with_c_at_version_0()
     client = cluster.client("A").send("SET k v EX 10")
@@ -190,7 +190,7 @@ def test_a_member_that_has_not_greeted_yet_is_waited_for() -> None:
 
 
 @pytest.mark.parametrize("at", ["A", "B"])
-def test_a_transaction_or_a_script_waits_whole_for_a_member_that_has_not_greeted_yet(at: str) -> None:
+def test_transaction_or_script_waits_atomically_for_the_cluster_version(at: str) -> None:
     """No part of the transaction or script is logged during the wait."""
     cluster = with_c_at_version_0()
     transaction = cluster.client(at)
@@ -205,7 +205,7 @@ def test_a_transaction_or_a_script_waits_whole_for_a_member_that_has_not_greeted
     assert (transaction.take()[-1], other.take()) == ([b"OK", b"OK"], [1])
 
 
-def test_nothing_new_is_logged_while_a_member_may_not_know_it() -> None:
+def test_unsupported_entries_are_not_logged_while_a_member_may_be_older() -> None:
     cluster = with_c_at_version_0()
     client = cluster.client("B").send("SET k v EX 10", "SET k v", "HSET h f v")
     cluster.run(9_000)
@@ -220,7 +220,7 @@ MANY = [b"%d" % number for number in range(2 * ARGUMENTS_PER_SLICE)]
 
 
 @pytest.mark.parametrize("old", ["SET k v", "HSET k old 1"])
-def test_a_write_of_very_many_fields_finds_that_its_key_has_gone(old: str) -> None:
+def test_large_hset_treats_an_expired_key_as_missing(old: str) -> None:
     """Many other keys expire first, so the leader has not deleted this one yet."""
     cluster = led_by("A")
     client = cluster.client("A")
@@ -233,7 +233,7 @@ def test_a_write_of_very_many_fields_finds_that_its_key_has_gone(old: str) -> No
     assert [cluster.client("B").ask(request) for request in ("HLEN k", "TTL k")] == [ARGUMENTS_PER_SLICE, -1]
 
 
-def test_time_stands_still_within_a_transaction_of_many_turns() -> None:
+def test_keys_do_not_expire_during_a_long_transaction() -> None:
     cluster = with_a_key(30)
     cluster.hosts["A"].work_ms = 1
     client = cluster.client("A").send("MULTI", *["GET k"] * 200, "EXEC")
@@ -246,7 +246,7 @@ def test_time_stands_still_within_a_transaction_of_many_turns() -> None:
 
 
 @pytest.mark.parametrize("at", ["A", "B"])
-def test_a_read_of_very_many_keys_finds_none_whose_time_is_up(at: str) -> None:
+def test_large_multi_key_read_hides_expired_keys(at: str) -> None:
     cluster = led_by("A")
     cluster.client("A").send(*[[b"SET", key, b"v", b"PX", b"20"] for key in MANY])
     cluster.run(10)
@@ -255,7 +255,7 @@ def test_a_read_of_very_many_keys_finds_none_whose_time_is_up(at: str) -> None:
 
 
 @pytest.mark.parametrize("at", ["A", "B"])
-def test_keys_go_where_little_room_is_left(at: str) -> None:
+def test_keys_expire_on_a_nearly_full_disk(at: str) -> None:
     cluster = with_a_key(3000)
     for host in cluster.hosts.values():
         host.post("on_disk_full", "Only 9 KiB are left.")
@@ -267,7 +267,7 @@ def test_keys_go_where_little_room_is_left(at: str) -> None:
 
 
 @pytest.mark.parametrize("at", ["A", "B"])
-def test_a_key_that_cannot_go_for_want_of_room_is_not_shown(at: str) -> None:
+def test_read_fails_if_a_full_disk_prevents_logging_the_expiry(at: str) -> None:
     cluster = with_a_key(3000)
     cluster.client("A").ask("SET other v")
     cluster.fill_disk("A", "B", "C")

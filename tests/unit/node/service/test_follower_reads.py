@@ -11,7 +11,7 @@ from tests.support.forms import size
 from tests.support.small_cluster import led_by
 
 
-def test_a_follower_reads_what_was_acknowledged_anywhere() -> None:
+def test_follower_read_sees_writes_acknowledged_by_any_node() -> None:
     cluster = led_by("A")
     cluster.hold("A>B")
     assert cluster.client("C").ask("SET k 1") == b"OK"
@@ -24,7 +24,7 @@ def test_a_follower_reads_what_was_acknowledged_anywhere() -> None:
     assert reader.take() == [b"1", [b"1", None], 1]
 
 
-def test_an_answer_is_waited_for_until_it_is_applied() -> None:
+def test_follower_read_waits_for_the_records_up_to_its_read_index() -> None:
     """The ReadIndex reply uses the control channel, and overtakes the records on the data channel."""
     cluster = led_by("A")
     data = cluster.links["A", "B", "data"]
@@ -40,7 +40,7 @@ def test_an_answer_is_waited_for_until_it_is_applied() -> None:
     assert reader.take() == [b"1"]
 
 
-def test_it_is_not_enough_that_it_is_committed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_follower_read_waits_until_committed_entries_are_applied(monkeypatch: pytest.MonkeyPatch) -> None:
     """B receives four records together, three of them committed, and applies one per turn."""
     monkeypatch.setattr(applying, "ENTRIES_PER_TURN", 1)
     cluster = led_by("A")
@@ -64,7 +64,7 @@ def test_it_is_not_enough_that_it_is_committed(monkeypatch: pytest.MonkeyPatch) 
     assert reader.take() == [b"3"]
 
 
-def test_the_question_leaves_after_the_replies_to_earlier_writes() -> None:
+def test_read_index_is_requested_after_earlier_writes_complete() -> None:
     cluster = led_by("A")
     cluster.hold("A>B")
     client = cluster.client("B").send("SET k 1", "KEYS *")
@@ -81,7 +81,7 @@ def test_the_question_leaves_after_the_replies_to_earlier_writes() -> None:
     assert client.take() == [[b"k"]]
 
 
-def test_a_later_write_leaves_after_the_read_was_evaluated() -> None:
+def test_later_write_is_forwarded_only_after_the_read_executes() -> None:
     cluster = led_by("A")
     cluster.client("B").ask("SET k 1")
     cluster.hold("A>B B>A")
@@ -93,7 +93,7 @@ def test_a_later_write_leaves_after_the_read_was_evaluated() -> None:
     assert client.take() == [b"1", b"OK"]
 
 
-def test_reads_of_one_turn_share_a_question_and_those_after_it_share_the_next() -> None:
+def test_concurrent_reads_share_a_read_index_request() -> None:
     cluster = led_by("A")
     cluster.hold("B>A")
     for _ in range(3):
@@ -116,7 +116,7 @@ def test_reads_of_one_turn_share_a_question_and_those_after_it_share_the_next() 
     assert [client.take() for client in late] == [[None], [None], [None]]
 
 
-def test_an_answer_to_an_earlier_question_answers_no_later_read() -> None:
+def test_earlier_read_index_reply_does_not_confirm_a_later_read() -> None:
     cluster = led_by("A")
     cluster.hold("A>B")
     early = cluster.client("B").send("GET k")
@@ -134,7 +134,7 @@ def test_an_answer_to_an_earlier_question_answers_no_later_read() -> None:
     assert late.take() == [b"1"]
 
 
-def test_reads_run_again_when_their_leader_is_lost() -> None:
+def test_follower_reads_are_retried_after_a_leader_change() -> None:
     cluster = led_by("A")
     cluster.client("A").ask("SET k 1")
     cluster.hold("B>A")
@@ -145,7 +145,7 @@ def test_reads_run_again_when_their_leader_is_lost() -> None:
     assert reader.take() == [b"1", 1]
 
 
-def test_local_reads_ask_nobody_and_can_be_taken_back() -> None:
+def test_readonly_skips_confirmation_until_readwrite() -> None:
     cluster = led_by("A")
     client = cluster.client("B")
     client.ask("SET k 1")
@@ -160,7 +160,7 @@ def test_local_reads_ask_nobody_and_can_be_taken_back() -> None:
     assert client.replies == []
 
 
-def test_local_reads_at_a_leader_ask_nobody_either() -> None:
+def test_local_reads_on_the_leader_need_no_confirmation() -> None:
     cluster = led_by("A")
     client = cluster.client("A")
     client.ask("SET k 1")
@@ -171,7 +171,7 @@ def test_local_reads_at_a_leader_ask_nobody_either() -> None:
 
 
 @pytest.mark.parametrize("at", ["A", "B"])
-def test_replies_that_a_client_does_not_want_do_not_come(at: str) -> None:
+def test_client_reply_skip_and_off_suppress_replies(at: str) -> None:
     cluster = led_by("A")
     client = cluster.client(at).send("CLIENT REPLY SKIP", "INCR n", "INCR n", "CLIENT REPLY SKIP", "GET n", "GET n")
     client.send("CLIENT REPLY OFF", "INCR n", "GET n", "PING", "CLIENT REPLY ON", "INCR n")
@@ -180,7 +180,7 @@ def test_replies_that_a_client_does_not_want_do_not_come(at: str) -> None:
 
 
 @pytest.mark.parametrize("at", size(["B"], ["A", "B"]))
-def test_a_long_read_does_not_hold_up_what_follows_it(at: str) -> None:
+def test_pipeline_resumes_immediately_after_a_long_read(at: str) -> None:
     """The commands behind an incremental read must not wait for a timer."""
     cluster = led_by("A")
     writer = cluster.client("A")

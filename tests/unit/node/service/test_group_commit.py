@@ -28,7 +28,7 @@ def test_one_client_never_waits() -> None:
         assert client.ask(f"SET k {number}") == b"OK"  # No time passes during `ask`.
 
 
-def test_a_batch_waits_for_those_who_were_answered_together() -> None:
+def test_batch_waits_for_the_clients_of_the_previous_batch() -> None:
     cluster = led_by("A")
     clients = answered_together(cluster, 9)
     last_seq = cluster["A"].raft.index.last_seq
@@ -42,7 +42,7 @@ def test_a_batch_waits_for_those_who_were_answered_together() -> None:
     assert cluster["A"].raft.index.last_seq == last_seq + 9
 
 
-def test_it_waits_no_longer_than_a_moment_and_then_not_again_for_a_while() -> None:
+def test_batch_delay_is_bounded_and_backs_off_after_a_timeout() -> None:
     cluster = led_by("A")
     clients = answered_together(cluster, 9)
     clients[0].send("SET k 1")
@@ -57,7 +57,7 @@ def test_it_waits_no_longer_than_a_moment_and_then_not_again_for_a_while() -> No
     assert clients[0].ask("SET k 3") == b"OK"  # The previous batch had three clients, but this one does not wait.
 
 
-def test_what_waits_for_company_is_run_again_when_leadership_is_lost() -> None:
+def test_delayed_batch_is_retried_after_a_leader_change() -> None:
     cluster = led_by("A")
     clients = answered_together(cluster, 9)
     clients[0].send("INCR n")
@@ -67,7 +67,7 @@ def test_what_waits_for_company_is_run_again_when_leadership_is_lost() -> None:
     assert clients[0].take() == [1]
 
 
-def test_a_batch_that_waits_for_a_commit_asks_for_no_turn_after_the_other() -> None:
+def test_batch_that_waits_for_a_commit_does_not_busy_loop() -> None:
     """Two records are in flight. The first commits, so the open batch expects more writes from its clients."""
     cluster = led_by("A")
     leader = cluster.hosts["A"]

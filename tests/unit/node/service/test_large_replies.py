@@ -33,7 +33,7 @@ def test_a_pipeline_of_large_reads_is_answered_in_order(at: str, mode: list[str]
     assert last == values["key0"]
 
 
-def test_large_reads_behind_a_forwarded_write_come_too() -> None:
+def test_large_reads_after_a_forwarded_write_are_answered() -> None:
     cluster = led_by("A")
     client = cluster.client("B")
     client.send([b"SET", b"k", b"x" * SIZE], *["GET k"] * 5, "INCR n", "GET n")
@@ -41,7 +41,7 @@ def test_large_reads_behind_a_forwarded_write_come_too() -> None:
     assert client.take() == [b"OK", *[b"x" * SIZE] * 5, 1, b"1"]
 
 
-def test_what_a_session_is_given_in_one_turn_is_bounded() -> None:
+def test_reply_bytes_per_session_and_turn_are_bounded() -> None:
     """The node can then pause a client that does not read before its replies fill the memory."""
     cluster = led_by("A")
     cluster.client("A").ask([b"SET", b"k", b"x" * SIZE])
@@ -71,7 +71,7 @@ def test_a_client_that_sends_far_ahead_of_its_replies_is_paused_and_resumed() ->
     assert client.take() == [0, b"OK"]
 
 
-def test_faulty_bytes_end_the_connection_after_the_replies_that_are_due() -> None:
+def test_protocol_error_closes_the_connection_after_pending_replies() -> None:
     cluster = led_by("A")
     cluster.stop_disk("B", "C")
     client = cluster.client("A").send("SET k 1", "GET k")

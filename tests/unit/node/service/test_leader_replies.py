@@ -13,7 +13,7 @@ from kvnode.raft import messages as m
 from tests.support.small_cluster import Cluster, led_by
 
 
-def test_a_write_is_answered_when_a_majority_has_it_on_disk() -> None:
+def test_write_is_acknowledged_once_it_is_durable_on_a_quorum() -> None:
     cluster = led_by("A")
     cluster.stop_disk("B", "C")
     client = cluster.client("A").send("SET k 1")
@@ -33,7 +33,7 @@ def test_the_leaders_own_disk_is_not_needed_for_a_majority() -> None:
 
 
 @pytest.mark.parametrize("is_pipeline", [False, True], ids=["one by one", "in a pipeline"])
-def test_a_command_like_the_last_but_for_the_number_of_its_words_is_refused(is_pipeline: bool) -> None:
+def test_arity_is_checked_for_each_repetition_of_a_command(is_pipeline: bool) -> None:
     commands = ("SET k 1", "SET k", "SET k 2", "GET k", "GET", "GET k k", "GET k")
     cluster = led_by("A")
     client = cluster.client("A")
@@ -44,7 +44,7 @@ def test_a_command_like_the_last_but_for_the_number_of_its_words_is_refused(is_p
     assert client.take() == [b"OK", set_, b"OK", b"2", get, get, b"2"]
 
 
-def test_a_cluster_of_one_answers_a_write_when_its_disk_has_it() -> None:
+def test_single_node_acknowledges_a_write_once_it_is_durable() -> None:
     cluster = led_by("A", "A")
     cluster.stop_disk("A")
     client = cluster.client("A").send("SET k 1")
@@ -70,7 +70,7 @@ def test_increments_that_are_not_committed_build_on_each_other() -> None:
     assert (first.take(), second.take(), third.take()) == ([1, 2], [3], [None, b"3", 1, 1])
 
 
-def test_a_flush_that_is_not_committed_hides_what_is_applied() -> None:
+def test_uncommitted_flush_is_visible_to_later_commands() -> None:
     cluster = led_by("A")
     client = cluster.client("A")
     client.ask("SET n 5")
@@ -83,7 +83,7 @@ def test_a_flush_that_is_not_committed_hides_what_is_applied() -> None:
     assert client.take() == [b"OK", 1, 1]
 
 
-def test_what_was_read_from_an_uncommitted_record_is_not_told_before_it_is_committed() -> None:
+def test_read_of_uncommitted_data_waits_for_the_commit() -> None:
     """Heartbeats confirm the leader, but the record with the value could still be truncated."""
     cluster = led_by("A")
     cluster.stop_disk("B", "C")
@@ -119,7 +119,7 @@ def test_a_failed_update_is_not_logged_and_waits_for_the_deletion_that_it_saw() 
     assert cluster.log("A") == [("IDENTITY", ANY), ("SET", b"k", b"1"), ("DEL", b"k")]
 
 
-def test_a_read_is_answered_by_a_round_that_was_sent_after_it() -> None:
+def test_read_needs_a_quorum_confirmation_that_starts_after_it() -> None:
     cluster = led_by("A")
     cluster.hold("B>A C>A")
     early = cluster.client("A").send("GET k")
@@ -161,7 +161,7 @@ def test_a_deposed_leader_answers_no_read() -> None:
         assert reply.endswith("the command was not applied")
 
 
-def test_what_a_deposed_leader_was_asked_is_answered_by_the_new_one() -> None:
+def test_requests_to_a_deposed_leader_are_retried_on_the_new_one() -> None:
     cluster = deposed()
     client = cluster.client("A").send("GET k", "UPD missing 1", "DBSIZE")
     cluster.settle()
@@ -170,7 +170,7 @@ def test_what_a_deposed_leader_was_asked_is_answered_by_the_new_one() -> None:
     assert client.take() == [b"new", "-ERR no such key", 1]
 
 
-def test_a_deposed_leader_tells_followers_nothing_either() -> None:
+def test_deposed_leader_causes_no_stale_follower_read() -> None:
     cluster = led_by("A")
     cluster.client("A").ask("SET k old")
     cluster.hold("A>B B>A")
@@ -194,7 +194,7 @@ def test_a_deposed_leader_tells_followers_nothing_either() -> None:
     assert reader.take() in ([b"old"], [b"new"])
 
 
-def test_reads_of_the_whole_key_space_wait_for_what_is_logged_before_them() -> None:
+def test_keyspace_reads_wait_for_earlier_writes_to_commit() -> None:
     cluster = led_by("A")
     cluster.stop_disk("B", "C")
     cluster.client("A").send("SET logged 1")
@@ -212,7 +212,7 @@ def test_reads_of_the_whole_key_space_wait_for_what_is_logged_before_them() -> N
     assert pong == b"PONG"
 
 
-def test_replies_of_one_connection_leave_in_the_order_of_its_requests() -> None:
+def test_replies_keep_the_order_of_requests() -> None:
     cluster = led_by("A")
     cluster.stop_disk("B", "C")
     client = cluster.client("A").send("SET a 1", "GET none", "PING", "DBSIZE", "nonsense", "GET", "GET a")
@@ -227,7 +227,7 @@ def test_replies_of_one_connection_leave_in_the_order_of_its_requests() -> None:
     assert last == b"1"
 
 
-def test_a_cluster_of_one_elects_itself_and_answers() -> None:
+def test_single_node_elects_itself_and_serves_requests() -> None:
     cluster = Cluster("A")
     cluster.run(10)
     client = cluster.client("A")
@@ -236,7 +236,7 @@ def test_a_cluster_of_one_elects_itself_and_answers() -> None:
     assert client.ask("DBSIZE") == 1
 
 
-def test_a_cluster_of_one_with_a_slow_disk_stays_in_its_term() -> None:
+def test_single_node_with_a_slow_disk_keeps_its_term() -> None:
     cluster = Cluster("A")
     cluster.stop_disk("A")
     cluster.run(400)
@@ -270,7 +270,7 @@ def no_endless_turn() -> Iterator[None]:
         ("PING", "PONG"),
     ],
 )
-def test_an_unknown_command_like_the_one_before_is_refused_and_nothing_stands_still(known: str, unknown: str) -> None:
+def test_unknown_command_that_resembles_the_previous_one_is_refused(known: str, unknown: str) -> None:
     cluster = led_by("A")
     client = cluster.client("A")
     client.ask(known)
@@ -281,7 +281,7 @@ def test_an_unknown_command_like_the_one_before_is_refused_and_nothing_stands_st
     assert (refusal, set_, value) == (again, b"OK", b"v")
 
 
-def test_an_error_that_tells_of_a_key_waits_until_the_leader_is_confirmed() -> None:
+def test_error_that_depends_on_data_waits_for_quorum_confirmation() -> None:
     cluster = led_by("A")
     client = cluster.client("A")
     client.ask("SET k v")

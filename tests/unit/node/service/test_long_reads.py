@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.support.small_cluster import led_by
 
 
-def test_a_read_of_all_keys_waits_for_a_flush_without_turns() -> None:
+def test_keys_waits_for_an_uncommitted_flush_without_busy_looping() -> None:
     """The set of keys is not known until the flush commits."""
     cluster = led_by("A")
     client, *others = [cluster.client("A") for _ in range(20)]

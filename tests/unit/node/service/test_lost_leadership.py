@@ -14,7 +14,7 @@ from tests.support.forms import size
 from tests.support.small_cluster import Client, Cluster, led_by
 
 
-def test_what_the_new_leader_has_is_answered_when_it_is_committed() -> None:
+def test_write_that_the_new_leader_commits_is_acknowledged_once() -> None:
     cluster = led_by("A")
     cluster.hold("B>A C>A")
     client = cluster.client("A").send("INCR n")
@@ -27,7 +27,7 @@ def test_what_the_new_leader_has_is_answered_when_it_is_committed() -> None:
     assert cluster.log("B").count(("SET", b"n", b"1")) == 1
 
 
-def test_what_was_cut_runs_again_when_a_newer_term_has_committed() -> None:
+def test_truncated_write_is_retried_after_a_newer_term_commits() -> None:
     cluster = led_by("A")
     cluster.hold("A")
     client = cluster.client("A").send("INCR n")
@@ -41,7 +41,7 @@ def test_what_was_cut_runs_again_when_a_newer_term_has_committed() -> None:
     assert ("SET", b"n", b"1") not in cluster.log("A")
 
 
-def test_what_was_cut_stays_pending_until_the_newer_term_has_committed() -> None:
+def test_truncated_write_stays_pending_until_a_newer_term_commits() -> None:
     cluster = led_by("A")
     cluster.hold("A")
     client = cluster.client("A").send("INCR n")
@@ -65,7 +65,7 @@ def test_what_was_cut_stays_pending_until_the_newer_term_has_committed() -> None
     assert client.take() == [1]
 
 
-def test_what_was_cut_may_come_back_until_a_newer_term_has_committed() -> None:
+def test_truncated_write_that_a_later_leader_restores_is_applied_once() -> None:
     """B truncates A's records. C still has them, is elected, commits them and sends them to A in two parts.
 
     After the first part, A knows of a commit, but not of one in a newer term.
@@ -98,7 +98,7 @@ def test_what_was_cut_may_come_back_until_a_newer_term_has_committed() -> None:
     assert cluster.local("C", "n") == b"1"
 
 
-def test_nothing_of_what_was_cut_is_seen_when_the_node_leads_again() -> None:
+def test_truncated_writes_are_invisible_after_reelection() -> None:
     """The new log may be shorter than the truncated one. The old values must not reappear under their old seqs."""
     cluster = led_by("A")
     cluster.hold("A")
@@ -116,7 +116,7 @@ def test_nothing_of_what_was_cut_is_seen_when_the_node_leads_again() -> None:
     assert cluster.client("A").ask("SET n kept NX") == b"OK"
 
 
-def test_what_was_logged_is_unknown_and_what_was_not_is_refused_at_the_deadline() -> None:
+def test_timeout_gives_unknown_for_logged_writes_and_clusterdown_for_the_rest() -> None:
     cluster = led_by("A")
     cluster.hold("A")
     logged = cluster.client("A").send("INCR n", "GET k")
@@ -134,7 +134,7 @@ def test_what_was_logged_is_unknown_and_what_was_not_is_refused_at_the_deadline(
         assert reply == "-CLUSTERDOWN no leader accepted the request before it timed out; the command was not applied"
 
 
-def test_what_was_never_logged_runs_again_at_once() -> None:
+def test_unlogged_write_is_requeued_immediately() -> None:
     """The unlogged write does not wait for the outcome of the logged one."""
     cluster = led_by("A")
     cluster.stop_disk("A", "B", "C")
@@ -152,7 +152,7 @@ def test_what_was_never_logged_runs_again_at_once() -> None:
     assert (logged.take(), only_evaluated.take()) == ([1], [1])
 
 
-def test_a_client_that_has_gone_takes_nothing_with_it_and_is_not_run_again() -> None:
+def test_write_of_a_disconnected_client_is_not_retried() -> None:
     cluster = led_by("A")
     cluster.hold("A")
     client = cluster.client("A").send("INCR n")
@@ -235,7 +235,7 @@ LEADER_CHANGES = [failover_keeping_records, failover_losing_records, reelection]
 @pytest.mark.parametrize(
     "pipeline", PIPELINES, ids=lambda pipeline: "; ".join(", ".join(pending) for pending in pipeline)
 )
-def test_a_pipeline_keeps_its_order_its_number_of_replies_and_its_effects(
+def test_pipeline_runs_once_and_in_order_across_a_leader_change(
     pipeline: list[Sequence[str]], change_leader: Any, acknowledged: str, batch_bytes_max: int
 ) -> None:
     cluster = led_by("A", batch_bytes_max=batch_bytes_max)
@@ -251,7 +251,7 @@ def test_a_pipeline_keeps_its_order_its_number_of_replies_and_its_effects(
 @pytest.mark.parametrize(
     "pipeline", PIPELINES, ids=lambda pipeline: "; ".join(", ".join(pending) for pending in pipeline)
 )
-def test_a_pipeline_that_nobody_takes_over_has_one_reply_for_each_request(pipeline: list[Sequence[str]]) -> None:
+def test_pipeline_without_a_quorum_gets_one_reply_per_request(pipeline: list[Sequence[str]]) -> None:
     """Commands that need no leader get their usual replies, and reads never get -UNKNOWN."""
     cluster = led_by("A")
     cluster.stop_disk("B", "C")
@@ -285,7 +285,7 @@ MODES: list[list[Sequence[str]]] = [
 @pytest.mark.parametrize("acknowledged", ["rounds", "nothing"])
 @pytest.mark.parametrize("change_leader", LEADER_CHANGES)
 @pytest.mark.parametrize("pipeline", MODES, ids=lambda pipeline: "; ".join(", ".join(pending) for pending in pipeline))
-def test_a_change_of_mode_holds_for_what_follows_it_alone(
+def test_mode_change_does_not_affect_earlier_commands_that_are_retried(
     pipeline: list[Sequence[str]], change_leader: Any, acknowledged: str
 ) -> None:
     cluster = led_by("A")
@@ -322,7 +322,7 @@ REQUESTS = st.sampled_from(
     at=st.integers(0, 3),
     batch_bytes_max=st.sampled_from([1, 1 << 20]),
 )
-def test_any_pipeline_keeps_its_order_its_number_of_replies_and_its_effects(
+def test_random_pipeline_runs_once_and_in_order_across_a_leader_change(
     pipeline: list[Sequence[str]], change_leader: Any, delivers: bool, at: int, batch_bytes_max: int
 ) -> None:
     """The disks stop after `at` groups of requests. Tiny batches put many records in flight."""

@@ -39,7 +39,7 @@ def win_without_noop(cluster: Cluster) -> None:
     ("request_", "reply"),
     [("INCR n", 42), ("APPEND n 7", 3), ("SET n 1 NX", None), ("UPD n 5", b"OK"), ("GET n", b"41"), ("DBSIZE", 1)],
 )
-def test_a_command_over_an_inherited_suffix_waits_and_sees_it(request_: str, reply: object) -> None:
+def test_command_waits_for_inherited_entries_and_sees_them(request_: str, reply: object) -> None:
     cluster = inherit("SET n 41")
     assert cluster.local("B", "n") is None
     client = cluster.client("B").send(request_)
@@ -51,7 +51,7 @@ def test_a_command_over_an_inherited_suffix_waits_and_sees_it(request_: str, rep
     assert client.take() == [reply]
 
 
-def test_an_inherited_flush_is_seen_too() -> None:
+def test_command_sees_an_inherited_flush() -> None:
     cluster = inherit("SET n 41", "FLUSHALL")
     client = cluster.client("B").send("INCR n")
     cluster.settle()
@@ -83,7 +83,7 @@ def test_a_write_that_the_old_leader_acknowledged_is_read_from_the_new_one(at: s
     assert reader.take() == [b"acknowledged"]
 
 
-def test_a_commit_that_is_not_applied_yet_is_waited_for() -> None:
+def test_command_waits_until_the_no_op_is_applied() -> None:
     """Applying the inherited entries takes more than two turns."""
     cluster = inherit(*["INCR n"] * 45_000, batch_bytes_max=1000)
     cluster.start_disk("B", "C")
@@ -103,7 +103,7 @@ def test_a_commit_that_is_not_applied_yet_is_waited_for() -> None:
     assert client.take() == [leader.noop_seq - 1]  # Every earlier entry except the first no-op is an INCR.
 
 
-def test_a_forward_to_a_new_leader_waits_for_its_no_op() -> None:
+def test_forwarded_request_waits_for_the_no_op() -> None:
     cluster = inherit("SET n 41")
     client = cluster.client("C").send("INCR n")
     cluster.settle()
@@ -114,7 +114,7 @@ def test_a_forward_to_a_new_leader_waits_for_its_no_op() -> None:
     assert cluster.log("C")[1:] == [("SET", b"n", b"41"), ("NOOP",), ("SET", b"n", b"42")]
 
 
-def test_a_batch_that_waits_for_company_does_not_follow_when_leadership_is_handed_over() -> None:
+def test_delayed_batch_does_not_prevent_a_leader_transfer() -> None:
     cluster = led_by("A")
     clients = [cluster.client("A") for _ in range(4)]
     for number, client in enumerate(clients):
@@ -135,7 +135,7 @@ def test_a_batch_that_waits_for_company_does_not_follow_when_leadership_is_hande
     assert ("SET", b"last", b"1") in cluster.log("B")
 
 
-def test_who_is_about_to_end_does_not_campaign() -> None:
+def test_node_does_not_campaign_during_shutdown() -> None:
     cluster = led_by("A")
     cluster.hosts["B"].post("on_shutdown")
     cluster.crash("A", "C")
@@ -146,7 +146,7 @@ def test_who_is_about_to_end_does_not_campaign() -> None:
     assert roles == {Role.FOLLOWER}
 
 
-def test_a_leader_that_hands_over_evaluates_nothing_more() -> None:
+def test_leader_executes_no_new_commands_during_a_transfer() -> None:
     cluster = led_by("A")
     cluster.hold("A>B A>C")
     cluster["A"].sessions.drain()

@@ -385,7 +385,7 @@ def test_a_forged_receipt_is_not_run_as_a_command():
     assert len(warnings(cluster)) == 1
 
 
-def test_pops_go_on_if_the_hash_is_overwritten():
+def test_pops_continue_if_the_hash_is_overwritten():
     cluster = with_jobs()
     assert pop_and_crash(cluster, "SET kvnode:receipts text", "BLPOP queue:q 0") == [b"queue:q", b"a"]
     cluster.run(RETURN_MS)

@@ -20,7 +20,7 @@ def execute(client: Client, *commands: str) -> object:
 
 
 @pytest.mark.parametrize("at", ["A", "B"])
-def test_it_is_one_entry(at: str) -> None:
+def test_transaction_is_logged_as_one_entry(at: str) -> None:
     cluster = led_by("A")
     assert execute(cluster.client(at), "SET a 1", "SET b 2", "GET a") == [b"OK", b"OK", b"1"]
     entries = cluster.hosts["A"].records[-1].entries
@@ -28,7 +28,7 @@ def test_it_is_one_entry(at: str) -> None:
 
 
 @pytest.mark.parametrize("at", ["A", "B"])
-def test_nothing_is_done_when_a_watched_key_has_changed(at: str) -> None:
+def test_exec_aborts_if_a_watched_key_has_changed(at: str) -> None:
     cluster = led_by("A")
     client = cluster.client(at)
     assert client.ask("WATCH a") == b"OK"
@@ -39,7 +39,7 @@ def test_nothing_is_done_when_a_watched_key_has_changed(at: str) -> None:
     assert cluster.client("A").ask("GET a") == b"other"
 
 
-def test_who_leads_again_does_not_know_what_was_watched() -> None:
+def test_watch_from_an_earlier_term_aborts_exec() -> None:
     """Another leader may have changed the key."""
     cluster = led_by("A")
     client = cluster.client("A")
@@ -51,7 +51,7 @@ def test_who_leads_again_does_not_know_what_was_watched() -> None:
     assert execute(client, "SET a mine") is None
 
 
-def test_a_flush_that_is_lost_is_taken_back() -> None:
+def test_uncommitted_flush_is_rolled_back_after_a_leader_change() -> None:
     cluster = led_by("A")
     cluster.client("A").ask("SET a 1")
     cluster.run(50)
@@ -66,7 +66,7 @@ def test_a_flush_that_is_lost_is_taken_back() -> None:
     assert cluster.local("A", "a") == b"1"
 
 
-def test_nobody_reads_while_a_lost_leader_goes_back(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_local_reads_wait_for_the_rollback_on_a_deposed_leader(monkeypatch: pytest.MonkeyPatch) -> None:
     """The rollback undoes one key per turn, which simulates a large one."""
     monkeypatch.setattr(applying, "ENTRIES_PER_TURN", 1)
     monkeypatch.setattr(evaluation, "UNDO_SLICE", 1)
@@ -86,7 +86,7 @@ def test_nobody_reads_while_a_lost_leader_goes_back(monkeypatch: pytest.MonkeyPa
     assert reader.ask(f"MGET {' '.join(keys)}") == [None] * 20
 
 
-def test_who_watches_a_key_has_read_it() -> None:
+def test_watch_waits_for_uncommitted_writes_to_its_key() -> None:
     """Earlier changes are committed when WATCH returns, so a later read on any follower sees them."""
     cluster = led_by("A")
     cluster.stop_disk("B", "C")
@@ -103,7 +103,7 @@ def test_who_watches_a_key_has_read_it() -> None:
 
 @pytest.mark.parametrize("at", ["A", "B"])
 @pytest.mark.parametrize("read", ["DBSIZE", "KEYS *", "SCAN 0", "RANDOMKEY", "OBJECT ENCODING k", "GET k"])
-def test_what_a_transaction_or_a_script_reads_is_committed_when_it_is_told(read: str, at: str) -> None:
+def test_reads_in_transactions_and_scripts_wait_for_the_commit(read: str, at: str) -> None:
     cluster = led_by("A")
     cluster.stop_disk("B", "C")
     cluster.client("A").send("SET k 1")
@@ -118,7 +118,7 @@ def test_what_a_transaction_or_a_script_reads_is_committed_when_it_is_told(read:
 
 
 @pytest.mark.parametrize("at", ["A", "B"])
-def test_a_script_that_ran_over_its_time_has_done_nothing(at: str) -> None:
+def test_script_that_exceeds_its_time_limit_is_rolled_back(at: str) -> None:
     cluster = led_by("A")
     client = cluster.client(at)
     script = b"redis.call('SET', KEYS[1], 'half') while true do end"
@@ -134,7 +134,7 @@ REPLIES = [b"OK", b"QUEUED", b"QUEUED", b"QUEUED", [b"OK", 2, b"2"]]
 
 
 @pytest.mark.parametrize("at", ["A", "B"])
-def test_all_replies_leave_together(at: str) -> None:
+def test_replies_of_a_pipelined_transaction_are_sent_together(at: str) -> None:
     cluster = led_by("A")
     client = cluster.client(at)
     cluster.hold("A>B A>C B>A C>A")
@@ -146,12 +146,12 @@ def test_all_replies_leave_together(at: str) -> None:
     assert client.take() == [b"OK", *REPLIES, b"2"]
 
 
-def test_who_waits_for_the_first_replies_gets_them() -> None:
+def test_unpipelined_transaction_gets_each_reply_immediately() -> None:
     client = led_by("A").client("A")
     assert [client.ask(request) for request in TRANSACTION] == REPLIES
 
 
-def test_two_transactions_and_one_that_is_refused() -> None:
+def test_aborted_transaction_does_not_affect_others_in_its_pipeline() -> None:
     cluster = led_by("A")
     client = cluster.client("A").send(*TRANSACTION, "MULTI", "SET", "EXEC", "MULTI", "MULTI", "DISCARD", *TRANSACTION)
     cluster.settle()
@@ -163,7 +163,7 @@ def test_two_transactions_and_one_that_is_refused() -> None:
     assert replies[8:11] == [b"OK", "-ERR MULTI calls can not be nested", b"OK"]
 
 
-def test_the_replies_before_one_that_is_run_again_come_once() -> None:
+def test_retried_transaction_sends_each_reply_once() -> None:
     cluster = led_by("A")
     cluster.hold("A")
     client = cluster.client("A").send(*TRANSACTION)
@@ -176,7 +176,7 @@ def test_the_replies_before_one_that_is_run_again_come_once() -> None:
     assert client.take() == REPLIES
 
 
-def test_a_write_before_multi_that_is_run_again_stays_before_it() -> None:
+def test_retried_write_before_multi_stays_outside_the_transaction() -> None:
     cluster = led_by("A")
     cluster.hold("A")
     client = cluster.client("A").send("INCR n", "MULTI", "INCR n")
@@ -190,7 +190,7 @@ def test_a_write_before_multi_that_is_run_again_stays_before_it() -> None:
 
 
 @pytest.mark.parametrize("at", ["A", "B"])
-def test_what_waits_beyond_its_time_is_queued_all_the_same(at: str) -> None:
+def test_command_delayed_past_its_timeout_is_still_queued(at: str) -> None:
     """The client's unread replies cause the delay. If the command were refused, EXEC would run without it."""
     cluster = led_by("A")
     client = cluster.client(at)
@@ -205,7 +205,7 @@ def test_what_waits_beyond_its_time_is_queued_all_the_same(at: str) -> None:
 
 
 @pytest.mark.parametrize("at", ["A", "B"])
-def test_a_watched_key_whose_time_is_up_has_changed(at: str) -> None:
+def test_expiry_of_a_watched_key_aborts_exec(at: str) -> None:
     """Many keys expire at the same time, so the leader has not deleted this one yet."""
     cluster = led_by("A")
     client = cluster.client(at)
@@ -219,7 +219,7 @@ def test_a_watched_key_whose_time_is_up_has_changed(at: str) -> None:
 
 
 @pytest.mark.parametrize("at", ["A", "B"])
-def test_what_only_looks_like_a_transaction_that_a_node_has_packed_is_refused(at: str) -> None:
+def test_forged_packed_transaction_is_refused(at: str) -> None:
     nested = [b"SET", b"k", b"v"]
     for _ in range(600):
         nested = pack(b"", [nested])
@@ -231,7 +231,7 @@ def test_what_only_looks_like_a_transaction_that_a_node_has_packed_is_refused(at
 
 
 @pytest.mark.parametrize("at", ["A", "C"])
-def test_who_watches_reads_nothing_old_though_it_has_asked_for_local_reads(at: str) -> None:
+def test_watch_makes_reads_linearizable_despite_readonly(at: str) -> None:
     cluster = led_by("A")
     client = cluster.client(at)
     client.ask("READONLY")
@@ -246,7 +246,7 @@ def test_who_watches_reads_nothing_old_though_it_has_asked_for_local_reads(at: s
     assert client.ask("GET k") == b"1"
 
 
-def test_watches_that_were_given_up_cost_later_writes_nothing() -> None:
+def test_write_clears_abandoned_watches() -> None:
     cluster = led_by("A")
     client = cluster.client("A").send(*["WATCH k", "UNWATCH"] * 10, "SET k 1")
     cluster.run(50)
@@ -254,7 +254,7 @@ def test_watches_that_were_given_up_cost_later_writes_nothing() -> None:
     assert not cluster["A"].applier.evaluation.watches.of
 
 
-def test_a_script_that_is_ended_after_reading_its_own_write_is_answered_at_once() -> None:
+def test_script_aborted_after_reading_its_own_write_is_answered_immediately() -> None:
     client = led_by("A").client("A")
     client.ask("CONFIG SET script_time_max_ms 70")
     reply = client.ask([b"EVAL", b"while true do redis.call('INCR', 'n') end", b"0"])
@@ -272,11 +272,11 @@ def test_a_script_that_is_ended_after_reading_its_own_write_is_answered_at_once(
         (b"return redis.call('DEL', " + b"'k', " * 40 + b"nil)", "-ERR Lua redis lib command arguments must be"),
     ],
 )
-def test_a_careless_script_is_answered(script: bytes, reply: bytes | str) -> None:
+def test_script_edge_cases_get_the_expected_reply(script: bytes, reply: bytes | str) -> None:
     assert led_by("A").client("B").ask([b"EVAL", script, b"0"]).startswith(reply)
 
 
-def test_keys_count_for_what_a_transaction_changes_and_a_refused_one_for_nothing() -> None:
+def test_key_bytes_count_toward_the_transaction_size_limit() -> None:
     client = led_by("A", "A").client("A")
     key = "k" * 64_000
     client.ask([b"SET", b"large", bytes(client.host.up.config.transaction_bytes_max // 4 - 64_000)])
@@ -295,7 +295,7 @@ def begin_long(client: Client, *commands: str) -> None:
         assert client.host.cluster._step()
 
 
-def test_a_long_transaction_pauses_for_others_and_is_done_once() -> None:
+def test_long_transaction_yields_to_other_clients_and_runs_once() -> None:
     cluster = led_by("A")
     client, other = cluster.client("A"), cluster.client("A")
     client.ask("WATCH n")
@@ -308,14 +308,14 @@ def test_a_long_transaction_pauses_for_others_and_is_done_once() -> None:
     assert (client.take()[-1][0], other.take()) == (1, [b"PONG", b"1", 2])
 
 
-def test_one_that_takes_too_long_has_done_nothing() -> None:
+def test_transaction_that_exceeds_its_time_limit_is_rolled_back() -> None:
     client = led_by("A", transaction_time_max_ms=2_000).client("A")
     client.host.work_ms = 10
     assert str(execute(client, *["INCR n"] * 300)).startswith("-ERR transaction took too long")
     assert client.ask("INCR n") == 1
 
 
-def test_a_long_one_with_a_flush_is_taken_back_though_earlier_writes_were_committed_meanwhile() -> None:
+def test_rollback_of_a_long_transaction_with_a_flush_keeps_earlier_commits() -> None:
     cluster = led_by("A")
     cluster.client("A").send("SET kept 1")
     client = cluster.client("A")
@@ -333,7 +333,7 @@ def test_a_long_one_with_a_flush_is_taken_back_though_earlier_writes_were_commit
     assert (cluster.local("A", "kept"), cluster.local("A", "lost")) == (b"1", None)
 
 
-def test_a_command_of_very_many_words_that_fails_within_one_is_taken_back_alone() -> None:
+def test_failed_large_command_in_a_transaction_rolls_back_only_itself() -> None:
     cluster = led_by("A")
     cluster.hosts["A"].work_ms = 11
     cluster.client("A").send("SET earlier 1")

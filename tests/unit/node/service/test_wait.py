@@ -8,7 +8,7 @@ from tests.support.small_cluster import led_by
 
 
 @pytest.mark.parametrize("at", ["A", "B"])
-def test_it_counts_the_members_that_hold_the_last_write_durably(at: str) -> None:
+def test_wait_counts_followers_on_which_the_last_write_is_durable(at: str) -> None:
     cluster = led_by("A")
     client = cluster.client(at)
     client.ask("SET k 1")
@@ -22,7 +22,7 @@ def test_it_counts_the_members_that_hold_the_last_write_durably(at: str) -> None
     assert client.take() == [1]
 
 
-def test_it_returns_as_soon_as_the_count_is_reached() -> None:
+def test_wait_returns_as_soon_as_the_count_is_reached() -> None:
     cluster = led_by("A")
     cluster.stop_disk("C")
     client = cluster.client("A").send("SET k 1", "WAIT 1 0", "WAIT 2 0", "PING")
@@ -33,7 +33,7 @@ def test_it_returns_as_soon_as_the_count_is_reached() -> None:
     assert client.take() == [2, b"PONG"]
 
 
-def test_it_waits_for_writes_that_are_pipelined_before_it() -> None:
+def test_wait_covers_earlier_writes_in_its_pipeline() -> None:
     cluster = led_by("A")
     cluster.stop_disk("B", "C")
     client = cluster.client("A").send("SET k 1", "WAIT 1 0")
@@ -44,7 +44,7 @@ def test_it_waits_for_writes_that_are_pipelined_before_it() -> None:
     assert client.take() == [b"OK", 1]
 
 
-def test_without_a_write_of_its_own_every_member_counts() -> None:
+def test_wait_without_a_write_counts_every_follower() -> None:
     cluster = led_by("A")
     cluster.stop_disk("B", "C")
     cluster.client("A").send("SET k 1")
@@ -52,7 +52,7 @@ def test_without_a_write_of_its_own_every_member_counts() -> None:
     assert cluster.client("A").ask("WAIT 2 0") == 2
 
 
-def test_the_write_of_another_leader_is_still_known() -> None:
+def test_wait_covers_a_write_from_an_earlier_term() -> None:
     cluster = led_by("A")
     client = cluster.client("B")
     client.ask("SET k 1")
@@ -63,7 +63,7 @@ def test_the_write_of_another_leader_is_still_known() -> None:
 
 
 @pytest.mark.parametrize("at", ["A", "B"])
-def test_without_a_timeout_it_waits_for_as_long_as_it_takes(at: str) -> None:
+def test_wait_with_timeout_0_blocks_indefinitely(at: str) -> None:
     cluster = led_by("A")
     cluster.stop_disk("C")
     client = cluster.client(at)
@@ -76,14 +76,14 @@ def test_without_a_timeout_it_waits_for_as_long_as_it_takes(at: str) -> None:
     assert client.take() == [2, b"PONG"]
 
 
-def test_its_arguments_are_checked() -> None:
+def test_wait_validates_its_arguments() -> None:
     client = led_by("A").client("A")
     assert client.ask("WAIT 1 -1") == "-ERR timeout is negative"
     assert client.ask("WAIT x 1") == "-ERR value is not an integer or out of range"
     assert client.ask("PING") == b"PONG"
 
 
-def test_it_is_refused_when_its_leader_is_lost_for_good() -> None:
+def test_wait_returns_when_the_leader_is_partitioned() -> None:
     cluster = led_by("A")
     client = cluster.client("A")
     client.ask("SET k 1")
@@ -94,7 +94,7 @@ def test_it_is_refused_when_its_leader_is_lost_for_good() -> None:
     assert reply in (0, 1, 2) or reply.startswith("-CLUSTERDOWN")
 
 
-def test_a_client_that_goes_is_forgotten() -> None:
+def test_wait_of_a_disconnected_client_does_not_affect_others() -> None:
     cluster = led_by("A")
     cluster.stop_disk("B", "C")
     client = cluster.client("A").send("WAIT 2 0")

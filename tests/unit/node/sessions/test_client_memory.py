@@ -96,7 +96,7 @@ HOLDINGS = {
 
 @anywhere
 @pytest.mark.parametrize("what", HOLDINGS)
-def test_what_a_client_holds_is_counted_until_it_leaves(cluster, at, what):
+def test_client_memory_is_counted_until_the_client_disconnects(cluster, at, what):
     client = (NonReadingClient if what == "unread replies" else Client)(cluster.hosts[at])
     client.send_bytes(HOLDINGS[what])
     assert MIB < info(cluster, at, "client_memory_bytes") < 3 * MIB
@@ -218,7 +218,7 @@ def test_a_client_may_write_a_whole_pipeline_before_it_reads(cluster, at):
         client.send(*[[b"INCR", b"k" * 500]] * 100)
         cluster.run(200)
         assert client.id not in client.host._held
-    client.host.hear("on_client_eof", client.id)
+    client.host.post_from_client("on_client_eof", client.id)
     while client.unread:
         client.read()
         cluster.run(10)
@@ -237,7 +237,7 @@ def test_a_pipeline_does_not_time_out_while_its_commands_succeed(cluster, at):
 
 
 @pytest.mark.parametrize("commands", [1, 10])
-def test_a_crowd_neither_times_out_nor_holds_up_a_later_client(cluster, monkeypatch, commands):
+def test_many_busy_clients_neither_time_out_nor_block_a_later_client(cluster, monkeypatch, commands):
     assert cluster.client("A").ask("CONFIG SET request_timeout_ms 1000") == b"OK"
     monkeypatch.setattr(turn, "COMMANDS_PER_TURN", commands)
     crowd = [cluster.client("A").send(*["SET k v"] * commands) for _ in range(200)]
@@ -289,7 +289,7 @@ def test_the_long_reads_of_clients_that_have_left_go_last(cluster):
     cluster.client("A").ask([b"SADD", b"set", *names(2000)])
     crowd = [cluster.client("A").send("SMEMBERS set") for _ in range(100)]
     for each in crowd:
-        each.host.hear("on_client_eof", each.id)
+        each.host.post_from_client("on_client_eof", each.id)
     client = cluster.client("A").send("SMEMBERS set")
     list(step_slowly(cluster, 20, lambda: client.replies))
     assert len(client.take()[0]) == 2000

@@ -10,7 +10,7 @@ from tests.support.small_cluster import led_by
 FAULT = b"*x\r\n"
 
 
-def test_the_error_comes_after_the_replies_that_are_due_then_the_end() -> None:
+def test_protocol_error_follows_pending_replies_and_closes_the_connection() -> None:
     cluster = led_by("A")
     for member in "AB":
         client = cluster.client(member)
@@ -21,7 +21,7 @@ def test_the_error_comes_after_the_replies_that_are_due_then_the_end() -> None:
         assert client.is_closed
 
 
-def test_a_fault_behind_a_command_that_runs_again_at_the_next_leader() -> None:
+def test_protocol_error_waits_for_a_command_that_is_retried_on_a_new_leader() -> None:
     cluster = led_by("A")
     client = cluster.client("B")
     cluster.hold("A-B")
@@ -34,7 +34,7 @@ def test_a_fault_behind_a_command_that_runs_again_at_the_next_leader() -> None:
     assert client.is_closed
 
 
-def test_a_leader_logs_on_after_a_commit_a_local_read_and_a_fault_in_one_turn() -> None:
+def test_leader_accepts_writes_after_a_commit_a_local_read_and_a_protocol_error_in_one_turn() -> None:
     cluster = led_by("A")
     writer, reader, faulty = (cluster.client("A") for _ in range(3))
     reader.ask("READONLY")
@@ -56,7 +56,7 @@ def test_a_leader_logs_on_after_a_commit_a_local_read_and_a_fault_in_one_turn() 
 
 
 @pytest.mark.parametrize("at", ["A", "B"])
-def test_who_sends_without_end_holds_nobody_up(at: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_flooding_client_does_not_starve_others(at: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """More of the flood arrives in each turn, ahead of the other client's request."""
     monkeypatch.setattr(turn, "COMMANDS_PER_TURN", 10)
     cluster = led_by("A")

@@ -37,7 +37,7 @@ def test_each_command_is_shown_once_and_only_at_its_clients_node(id):
     assert [lines(other) for other in watching.values()] == [[], []]
 
 
-def test_it_continues_across_a_leader_change_and_shows_a_waiting_command_once():
+def test_monitor_survives_a_leader_change_and_shows_a_waiting_command_once():
     cluster = led_by("A")
     watching = {each: watch(cluster.client(each)) for each in "BC"}
     waiting = cluster.client("C")
@@ -51,7 +51,7 @@ def test_it_continues_across_a_leader_change_and_shows_a_waiting_command_once():
     assert commands(watching["C"]) == ['"BLPOP" "q" "0"']
 
 
-def test_it_needs_no_leader():
+def test_monitor_needs_no_leader():
     cluster = Cluster(down="BC")
     monitor = watch(cluster.client("A"))
     assert pipeline(cluster.client("A"), "SET a 1") == []
@@ -123,7 +123,7 @@ def test_denied_commands_and_those_before_login_are_not_shown():
         ("~* &app:* +@all", "one of the channels"),
     ],
 )
-def test_it_needs_access_to_all_keys_and_channels(rules, reply):
+def test_monitor_needs_access_to_all_keys_and_channels(rules, reply):
     cluster = secured(f"user u on >u-pw {rules}\n".encode())
     assert reply in str(log_in(cluster, "A", "u").ask("MONITOR"))
 
@@ -145,7 +145,7 @@ def test_a_monitor_cannot_become_a_user_without_the_permission():
     assert str(pipeline(monitor, "AUTH confined confined-pw")[0]).startswith("-NOPERM that user may not run MONITOR")
 
 
-def test_it_ends_with_reset_quit_or_the_connection():
+def test_monitor_ends_on_reset_quit_or_disconnect():
     cluster = led_by("A")
     client = cluster.client("A")
     reset, quitting, closed = (watch(cluster.client("A")) for _ in range(3))
@@ -160,7 +160,7 @@ def test_it_ends_with_reset_quit_or_the_connection():
     assert not cluster["A"].sessions.monitors.watching
 
 
-def test_it_is_refused_in_transactions_and_scripts():
+def test_monitor_is_refused_in_transactions_and_scripts():
     client = led_by("A").client("A")
     _, refusal, aborted = pipeline(client, "MULTI", "MONITOR", "EXEC")
     assert (refusal, aborted[:10]) == ("-ERR MONITOR is not allowed inside a transaction", "-EXECABORT")

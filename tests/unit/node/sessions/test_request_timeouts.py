@@ -12,7 +12,7 @@ UNKNOWN = "-UNKNOWN the command may or may not have been applied: the leader was
 
 
 @pytest.mark.parametrize("request_", ["SET k 1", "GET k", "KEYS *", "WAIT 1 0", "DBSIZE"])
-def test_without_a_leader_a_command_is_refused_at_its_deadline(request_: str) -> None:
+def test_command_without_a_leader_is_refused_at_its_timeout(request_: str) -> None:
     cluster = Cluster("ABC", down="BC")
     client = cluster.client("A").send(request_)
     cluster.run(3950)
@@ -25,14 +25,14 @@ def test_without_a_leader_a_command_is_refused_at_its_deadline(request_: str) ->
     ("request_", "reply"),
     [("PING", b"PONG"), ("ECHO x", b"x"), ("GET", None), ("nonsense", None), ("INFO raft", None), ("CLIENT ID", None)],
 )
-def test_without_a_leader_a_node_answers_for_itself(request_: str, reply: object) -> None:
+def test_session_commands_need_no_leader(request_: str, reply: object) -> None:
     cluster = Cluster("ABC", down="BC")
     answer = cluster.client("A").ask(request_)
     assert reply in (None, answer)
     assert not str(answer).startswith("-CLUSTERDOWN")
 
 
-def test_the_time_of_a_request_is_the_configured_one() -> None:
+def test_request_timeout_is_configurable() -> None:
     cluster = Cluster("ABC", down="BC", request_timeout_ms=300)
     client = cluster.client("A").send("SET k 1")
     cluster.run(290)
@@ -41,7 +41,7 @@ def test_the_time_of_a_request_is_the_configured_one() -> None:
     assert client.take() == [REFUSED]
 
 
-def test_all_of_an_expired_pipeline_is_answered_at_once() -> None:
+def test_whole_pipeline_times_out_together() -> None:
     """The pipeline alternates between kinds of command. None of them may start after the timeout."""
     cluster = led_by("A")
     cluster.hold("B>A")
@@ -55,7 +55,7 @@ def test_all_of_an_expired_pipeline_is_answered_at_once() -> None:
     assert sum(len(f.requests) for f in cluster.messages("B>A", Forward)) == 1
 
 
-def test_an_expired_command_is_not_begun_by_a_leader_that_could() -> None:
+def test_leader_does_not_execute_a_timed_out_command() -> None:
     cluster = led_by("A", uncommitted_bytes_max=1)
     cluster.stop_disk("B", "C")
     cluster.client("A").send("SET full 1")
@@ -69,7 +69,7 @@ def test_an_expired_command_is_not_begun_by_a_leader_that_could() -> None:
     assert cluster.client("A").ask("EXISTS k") == 0
 
 
-def test_what_waits_in_the_open_batch_is_answered_too() -> None:
+def test_write_in_the_open_batch_times_out_with_an_unknown_outcome() -> None:
     """The batch may still be logged and committed."""
     cluster = led_by("A")
     cluster.stop_disk("B", "C")
@@ -95,7 +95,7 @@ def test_an_unconfirmed_read_is_refused() -> None:
     assert [read.take() for read in reads] == [[REFUSED]] * 3
 
 
-def test_reads_of_one_round_are_refused_each_at_its_own_deadline() -> None:
+def test_reads_that_share_a_confirmation_time_out_individually() -> None:
     """The oldest read that waits for the next confirmation times out. The later ones still succeed."""
     cluster = led_by("A", election_timeout_ms=8000, election_timeout_max_ms=9000)
     cluster.client("A").ask("SET k 1")
@@ -111,7 +111,7 @@ def test_reads_of_one_round_are_refused_each_at_its_own_deadline() -> None:
     assert [read.take() for read in reads[2:]] == [[b"1"]] * 2
 
 
-def test_reads_that_no_round_confirmed_are_made_again_where_leadership_was_lost() -> None:
+def test_unconfirmed_reads_are_retried_after_a_leader_change() -> None:
     """A confirmation under the new leader may have the same number as one under the old leader."""
     cluster = led_by("A")
     cluster.client("A").ask("SET k 1")
@@ -141,7 +141,7 @@ def test_a_read_before_a_logged_write_keeps_its_own_deadline_when_leadership_is_
     assert client.take() == [UNKNOWN]
 
 
-def test_a_forward_without_an_answer_is_in_doubt_at_its_deadline_and_stays_answered() -> None:
+def test_forwarded_write_times_out_as_unknown_and_its_late_reply_is_dropped() -> None:
     cluster = led_by("A", election_timeout_ms=8000, election_timeout_max_ms=9000)
     cluster.hold("A>B")
     client = cluster.client("B").send("INCR n", "GET n")
@@ -153,7 +153,7 @@ def test_a_forward_without_an_answer_is_in_doubt_at_its_deadline_and_stays_answe
     assert client.ask("INCR n") == 2
 
 
-def test_a_forward_takes_its_deadline_along() -> None:
+def test_leader_honors_the_timeout_of_a_forwarded_request() -> None:
     """The leader must not execute a request that has timed out on the follower."""
     cluster = led_by("A", uncommitted_bytes_max=1, election_timeout_ms=8000, election_timeout_max_ms=9000)
     cluster.stop_disk("B", "C")
@@ -170,7 +170,7 @@ def test_a_forward_takes_its_deadline_along() -> None:
     assert cluster["A"].raft.index.last_seq == 2
 
 
-def test_the_connection_stays_open_and_in_step_after_errors() -> None:
+def test_connection_stays_usable_after_a_timeout() -> None:
     cluster = led_by("A")
     cluster.hold("B")
     client = cluster.client("B").send("INCR n")
@@ -182,7 +182,7 @@ def test_the_connection_stays_open_and_in_step_after_errors() -> None:
     assert client.ask("ECHO here") == b"here"
 
 
-def test_a_node_that_shuts_down_says_so() -> None:
+def test_timeout_error_reports_a_shutdown() -> None:
     cluster = Cluster("ABC", down="BC")
     client = cluster.client("A").send("SET k 1")
     cluster.settle()
@@ -192,7 +192,7 @@ def test_a_node_that_shuts_down_says_so() -> None:
     assert cluster["A"].is_drained
 
 
-def test_shutting_down_hands_over_and_answers_what_is_pending() -> None:
+def test_shutdown_transfers_leadership_and_answers_pending_requests() -> None:
     cluster = led_by("A")
     cluster.stop_disk("B", "C")
     client = cluster.client("A").send("INCR n")
@@ -212,7 +212,7 @@ def test_shutting_down_hands_over_and_answers_what_is_pending() -> None:
 # Backpressure from uncommitted writes
 
 
-def test_while_too_much_is_uncommitted_writes_wait_and_all_else_goes_on() -> None:
+def test_uncommitted_limit_delays_only_writes() -> None:
     cluster = led_by("A", uncommitted_bytes_max=1000)
     cluster.client("A").ask("SET k 1")
     cluster.stop_disk("B", "C")
@@ -234,7 +234,7 @@ def test_while_too_much_is_uncommitted_writes_wait_and_all_else_goes_on() -> Non
     assert (big.take(), write.take(), mixed.take()) == ([b"OK"], [b"OK"], [b"OK", b"PONG"])
 
 
-def test_an_unknown_command_behind_large_replies_does_no_harm_where_there_is_no_room() -> None:
+def test_unknown_command_after_large_replies_is_answered_under_backpressure() -> None:
     """The reads reach the reply limit of a turn, so the next turn starts at the unknown command."""
     cluster = led_by("A", uncommitted_bytes_max=1000)
     cluster.client("A").ask([b"SET", b"large", b"x" * 600_000])
@@ -249,7 +249,7 @@ def test_an_unknown_command_behind_large_replies_does_no_harm_where_there_is_no_
     assert replies[3:] == [b"PONG"]
 
 
-def test_writes_that_found_no_room_in_time_were_not_applied() -> None:
+def test_write_that_times_out_under_backpressure_is_not_applied() -> None:
     cluster = led_by("A", uncommitted_bytes_max=1000)
     cluster.stop_disk("B", "C")
     big = cluster.client("A").send([b"SET", b"big", b"x" * 2000])
@@ -263,7 +263,7 @@ def test_writes_that_found_no_room_in_time_were_not_applied() -> None:
     assert write.ask("EXISTS big k") == 1
 
 
-def test_shutting_down_closes_a_connection_with_its_last_answer() -> None:
+def test_shutdown_closes_a_connection_after_its_last_reply() -> None:
     """A pipelining client stays connected, because more of its requests may be in flight."""
     cluster = led_by("A")
     idle, asks, pipelines = (cluster.client("A") for _ in range(3))
@@ -285,7 +285,7 @@ def test_shutting_down_closes_a_connection_with_its_last_answer() -> None:
     assert cluster["A"].is_drained
 
 
-def test_a_follower_that_shuts_down_waits_for_what_is_on_its_way() -> None:
+def test_follower_shutdown_waits_for_requests_in_flight() -> None:
     cluster = led_by("A")
     client = cluster.client("B")
     cluster.settle()
@@ -297,7 +297,7 @@ def test_a_follower_that_shuts_down_waits_for_what_is_on_its_way() -> None:
     assert cluster["B"].is_drained
 
 
-def test_who_never_stops_asking_does_not_keep_a_node_from_shutting_down() -> None:
+def test_pipelining_client_does_not_prevent_shutdown() -> None:
     cluster = led_by("A")
     host = cluster.hosts["A"]
     client = cluster.client("A")
@@ -315,7 +315,7 @@ def test_who_never_stops_asking_does_not_keep_a_node_from_shutting_down() -> Non
     assert host.up.sessions.clients[client.id].is_paused
 
 
-def test_a_reply_that_is_to_be_skipped_is_skipped_when_the_time_is_up_too() -> None:
+def test_client_reply_skip_also_suppresses_a_timeout_error() -> None:
     cluster = led_by("A")
     cluster.stop_disk("B", "C")
     client = cluster.client("A").send("CLIENT REPLY SKIP", "SET k 1", "PING")

@@ -73,7 +73,7 @@ def test_with_the_setting_a_waiter_may_leave_only_if_a_receipt_protects_its_pop(
 
 
 @pytest.mark.parametrize("end", ["shutdown", "kill"])
-def test_a_pop_with_an_unknown_outcome_holds_up_neither_a_shutdown_nor_client_kill(end):
+def test_pop_with_an_unknown_outcome_blocks_neither_shutdown_nor_client_kill(end):
     cluster = led_by("A")
     cluster.client("A").ask("RPUSH jobs a")
     lose_quorum(cluster, "A")

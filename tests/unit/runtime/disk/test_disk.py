@@ -43,9 +43,9 @@ from kvnode.runtime.disk.log_writer import (
     Performable,
 )
 from kvnode.runtime.loop import Runtime
-from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, raws, segment_paths
-from tests.crash.memory_disk import MemoryDisk
 from tests.support.forms import size
+from tests.support.log.memory_disk import MemoryDisk
+from tests.support.log.memory_logs import DIRECTORY, MEMBERS, chain, raws, segment_paths
 
 RESERVE_BYTES = 200_000
 FULL = ("on_disk_full", None)
@@ -77,10 +77,10 @@ class Rig:
         ).log
 
     def fill(self, left: int = 0) -> None:
-        self.disk.room = self.disk.bytes_used + left
+        self.disk.capacity = self.disk.bytes_used + left
 
     def free_space(self) -> None:
-        self.disk.room = None
+        self.disk.capacity = None
 
     def perform(self, *ops: Performable) -> list[Event]:
         """Perform the operations and return their events, without the reason of a full disk."""
@@ -120,13 +120,13 @@ def appended(record: Record) -> Event:
 LARGE = bytes(RESERVE_APPEND_BYTES_MAX)
 
 
-def test_the_reserve_is_made_at_the_beginning() -> None:
+def test_reserve_is_created_at_startup() -> None:
     rig = Rig()
     assert rig.has_reserve()
     assert rig.events == []
 
 
-def test_a_disk_that_is_full_at_the_beginning() -> None:
+def test_full_disk_at_startup_is_reported() -> None:
     rig = Rig()
     rig.log.release_reserve()
     rig.fill()
@@ -138,7 +138,7 @@ def test_a_disk_that_is_full_at_the_beginning() -> None:
     assert rig.pause() == [SPACE_FREED]
 
 
-def test_what_has_no_room_is_kept_in_order_until_there_is() -> None:
+def test_appends_are_queued_in_order_until_space_is_freed() -> None:
     rig = Rig()
     records = chain(4, value=LARGE)
     assert rig.perform(*appends(records[:1])) == [appended(records[0])]
@@ -157,7 +157,7 @@ def test_what_has_no_room_is_kept_in_order_until_there_is() -> None:
     assert rig.perform(*appends(more)) == [FULL], "the full disk is reported again"
 
 
-def test_the_node_is_told_why() -> None:
+def test_disk_full_event_includes_the_cause() -> None:
     rig = Rig()
     rig.fill()
     rig.writing.perform([AppendRecords(chain(1, value=LARGE))])
@@ -166,11 +166,11 @@ def test_the_node_is_told_why() -> None:
     assert why.startswith("Cannot write 00000000000000000001.log in /data: No space left on device.")
 
 
-def test_what_was_done_before_it_became_full_is_told() -> None:
+def test_operations_completed_before_the_disk_filled_up_are_reported() -> None:
     rig = Rig()
     records = chain(3, term=2)
     hard_state = SaveHardState(2, "B")
-    rig.disk.room = rig.disk.bytes_used + 1000 + len(rig.disk.file(DIRECTORY / "ballot").data)
+    rig.disk.capacity = rig.disk.bytes_used + 1000 + len(rig.disk.file(DIRECTORY / "ballot").data)
     large = chain(1, term=2, after=records[-1], value=LARGE)
     assert rig.perform(hard_state, *appends(records), *appends(large)) == [
         ("on_hard_state_saved", (2, "B")),
@@ -179,7 +179,7 @@ def test_what_was_done_before_it_became_full_is_told() -> None:
     ]
 
 
-def test_a_ballot_overtakes_what_is_kept_and_has_the_reserve() -> None:
+def test_hard_state_bypasses_queued_appends_and_uses_the_reserve() -> None:
     rig = Rig()
     [record] = chain(1, value=LARGE)
     rig.fill(100)
@@ -198,7 +198,7 @@ def test_a_ballot_overtakes_what_is_kept_and_has_the_reserve() -> None:
     assert rig.pause() == [appended(record), SPACE_FREED]
 
 
-def test_small_appends_have_a_part_of_the_reserve() -> None:
+def test_small_appends_may_use_part_of_the_reserve() -> None:
     rig = Rig()
     rig.fill()
     records = chain(20, value=bytes(3000))
@@ -211,8 +211,8 @@ def test_small_appends_have_a_part_of_the_reserve() -> None:
     length = sum(record.size for record in done)
     assert length <= RESERVE_APPEND_BYTES_MAX < length + records[len(done)].size
     assert not rig.has_reserve()
-    assert rig.disk.room is not None
-    assert rig.disk.room - rig.disk.bytes_used > RESERVE_BYTES - RESERVE_APPEND_BYTES_MAX - 1000, "the rest is kept"
+    assert rig.disk.capacity is not None
+    assert rig.disk.capacity - rig.disk.bytes_used > RESERVE_BYTES - RESERVE_APPEND_BYTES_MAX - 1000, "the rest is kept"
     assert rig.perform(SaveHardState(2, "B")) == [("on_hard_state_saved", (2, "B"))]
     assert rig.pause() == []
     assert rig.records() == raws(done)
@@ -220,7 +220,7 @@ def test_small_appends_have_a_part_of_the_reserve() -> None:
     assert rig.pause() == [appended(records[len(done)]), SPACE_FREED]
 
 
-def test_the_allowance_is_given_anew_with_the_reserve() -> None:
+def test_refilling_the_reserve_resets_the_append_allowance() -> None:
     rig = Rig()
     records = chain(6, entries=1, value=bytes(RESERVE_APPEND_BYTES_MAX // 4))
     for first in (0, 3):
@@ -232,7 +232,7 @@ def test_the_allowance_is_given_anew_with_the_reserve() -> None:
     assert rig.records() == raws(records)
 
 
-def test_a_small_append_waits_for_what_is_before_it() -> None:
+def test_small_append_waits_for_earlier_queued_appends() -> None:
     rig = Rig()
     records = chain(1, value=LARGE)
     records += chain(1, after=records[0])
@@ -243,20 +243,20 @@ def test_a_small_append_waits_for_what_is_before_it() -> None:
     assert rig.pause() == [appended(records[1]), SPACE_FREED]
 
 
-def test_large_deeds_do_not_take_the_room_of_the_reserve() -> None:
+def test_large_appends_do_not_use_the_released_reserve() -> None:
     rig = Rig()
     [record] = chain(1, value=LARGE)
     rig.fill()
     rig.perform(*appends([record]), SaveHardState(2, None))
     assert not rig.has_reserve()
-    rig.disk.room = rig.disk.bytes_used + RESERVE_BYTES - 1000
+    rig.disk.capacity = rig.disk.bytes_used + RESERVE_BYTES - 1000
     assert record.size < RESERVE_BYTES - 1000
     for _ in range(3):
         assert rig.pause() == []
     assert rig.records() == []
 
 
-def test_other_deeds_wait_for_the_reserve_too() -> None:
+def test_promotion_and_truncation_wait_until_the_reserve_is_refilled() -> None:
     rig = Rig()
     records = chain(3)
     rig.perform(*appends(records))
@@ -274,7 +274,7 @@ def test_other_deeds_wait_for_the_reserve_too() -> None:
 
 
 @pytest.mark.parametrize("kept", range(7))
-def test_a_cut_takes_what_it_cuts_out_of_what_is_kept(kept: int) -> None:
+def test_truncation_removes_queued_records(kept: int) -> None:
     """Records 0 and 1 are written and the others are queued. The log is then truncated to `kept` records."""
     rig = Rig()
     records = chain(2)
@@ -299,7 +299,7 @@ def test_a_cut_takes_what_it_cuts_out_of_what_is_kept(kept: int) -> None:
     assert rig.records() == raws(records[:kept] + later)
 
 
-def test_a_log_that_is_set_aside_while_the_disk_is_full() -> None:
+def test_diverged_log_is_truncated_once_space_is_freed() -> None:
     rig = Rig()
     records = chain(2)
     records += chain(4, after=records[-1], value=LARGE)
@@ -329,7 +329,7 @@ def test_a_checkpoint_that_is_finished_as_a_resync_begins_is_deleted() -> None:
     assert checkpoint_seqs(rig.disk, DIRECTORY) == []
 
 
-def test_ballots_stay_in_order_and_before_the_records_of_their_term() -> None:
+def test_hard_states_are_saved_in_order_and_before_the_records_of_their_term() -> None:
     rig = Rig(reserve_bytes=0)
     rig.fill()
     records = chain(1, term=3)
@@ -344,7 +344,7 @@ def test_ballots_stay_in_order_and_before_the_records_of_their_term() -> None:
     ]
 
 
-def test_it_is_tried_again_every_now_and_then() -> None:
+def test_queued_operations_are_retried_at_a_fixed_interval() -> None:
     rig = Rig()
     assert rig.writing.pause_s is None
     records = chain(3, value=LARGE)
@@ -360,7 +360,7 @@ def test_it_is_tried_again_every_now_and_then() -> None:
     assert rig.writing.pause_s == IDLE_S
 
 
-def test_a_deed_that_fails_while_the_disk_is_full_is_final() -> None:
+def test_io_error_during_a_retry_is_fatal() -> None:
     rig = Rig()
     rig.fill(10)
     rig.perform(*appends(chain(1, value=LARGE)))
@@ -370,7 +370,7 @@ def test_a_deed_that_fails_while_the_disk_is_full_is_final() -> None:
         rig.pause()
 
 
-def test_an_idle_log_has_its_mark_synced_once() -> None:
+def test_idle_writer_syncs_the_durable_marker_once() -> None:
     rig = Rig()
     records = chain(1)
     rig.perform(*appends(records))
@@ -380,7 +380,7 @@ def test_an_idle_log_has_its_mark_synced_once() -> None:
     assert rig.writing.pause_s is None
 
 
-def test_the_mark_of_a_full_log_is_synced_too() -> None:
+def test_durable_marker_is_synced_on_a_full_disk() -> None:
     rig = Rig()
     records = chain(1)
     large = chain(1, after=records[0], value=LARGE)
@@ -390,7 +390,7 @@ def test_the_mark_of_a_full_log_is_synced_too() -> None:
     assert decode_mark(rig.disk.file(DIRECTORY / "mark").synced).seq == records[0].last_seq
 
 
-def test_a_mark_without_room_is_tried_again() -> None:
+def test_durable_marker_write_is_retried_after_running_out_of_space() -> None:
     rig = Rig()
     records = chain(2)
     rig.perform(*appends(records[:1]))  # This also preallocates space for the next record.
@@ -405,7 +405,7 @@ def test_a_mark_without_room_is_tried_again() -> None:
 
 
 @pytest.mark.parametrize("seed", range(size(5, 40)))
-def test_whatever_comes_while_room_comes_and_goes(seed: int) -> None:
+def test_random_operations_match_a_model_while_free_space_varies(seed: int) -> None:
     """The final log must equal that on a disk that was never full, and no operation may be reported early."""
     random = Random(seed)
     rig = Rig(reserve_bytes=random.choice((0, 30_000, RESERVE_BYTES)))
@@ -513,7 +513,7 @@ class EventSink:
 
 
 @pytest.mark.system
-def test_appends_that_waited_for_the_disk_are_written_at_once() -> None:
+def test_queued_appends_share_one_fsync() -> None:
     rig, posted = Rig(), EventSink()
     worker = Worker("writer", LogWriter(rig.log, posted.post_all), posted.fail)
     block = BlockingOp(threading.Event(), threading.Event())
@@ -536,7 +536,7 @@ def test_appends_that_waited_for_the_disk_are_written_at_once() -> None:
 
 
 @pytest.mark.system
-def test_only_so_much_is_written_at_once() -> None:
+def test_group_commit_size_is_bounded() -> None:
     rig, posted = Rig(), EventSink()
     worker = Worker("writer", LogWriter(rig.log, posted.post_all), posted.fail)
     block = BlockingOp(threading.Event(), threading.Event())
@@ -551,7 +551,7 @@ def test_only_so_much_is_written_at_once() -> None:
     assert posted.failures == []
 
 
-def test_the_writer_rests_after_what_nobody_waits_for() -> None:
+def test_writer_throttles_only_catch_up_appends() -> None:
     rig = Rig()
     took_s = 0.002
     clock = iter(number * took_s for number in range(100))
@@ -569,7 +569,7 @@ def test_the_writer_rests_after_what_nobody_waits_for() -> None:
     assert writing.rest_s == 0
 
 
-def test_a_slow_disk_has_no_long_rests() -> None:
+def test_throttle_delay_is_capped() -> None:
     rig = Rig()
     clock = iter((0.0, 60.0))
     writing = LogWriter(rig.log, rig.events.extend, lambda: next(clock))
@@ -578,7 +578,7 @@ def test_a_slow_disk_has_no_long_rests() -> None:
 
 
 @pytest.mark.system
-def test_the_thread_rests_as_long_as_it_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_worker_sleeps_for_the_throttle_delay(monkeypatch: pytest.MonkeyPatch) -> None:
     rig, posted = Rig(), EventSink()
     rests: list[float] = []
     monkeypatch.setattr(disk.time, "sleep", rests.append)
@@ -594,7 +594,7 @@ def test_the_thread_rests_as_long_as_it_is_told(monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.system
-def test_stopping_while_the_disk_is_full_drops_what_has_no_room() -> None:
+def test_stopping_on_a_full_disk_drops_queued_appends() -> None:
     rig, posted = Rig(), EventSink()
     worker = Worker("writer", LogWriter(rig.log, posted.post_all), posted.fail)
     written = chain(2)
@@ -614,7 +614,7 @@ def test_stopping_while_the_disk_is_full_drops_what_has_no_room() -> None:
 
 
 @pytest.mark.system
-def test_the_thread_tries_again_by_itself() -> None:
+def test_worker_retries_automatically_when_space_is_freed() -> None:
     rig, posted = Rig(), EventSink()
     worker = Worker("writer", LogWriter(rig.log, posted.post_all), posted.fail)
     large = chain(1, value=LARGE)
@@ -628,7 +628,7 @@ def test_the_thread_tries_again_by_itself() -> None:
 
 
 @pytest.mark.system
-def test_a_failure_ends_the_thread_and_nothing_more_is_told() -> None:
+def test_disk_error_stops_the_worker_without_further_events() -> None:
     rig, posted = Rig(), EventSink()
     rig.disk.fail_at = {len(rig.disk.calls) + 1: OSError(5, "Broken")}
     worker = Worker("writer", LogWriter(rig.log, posted.post_all), posted.fail)
@@ -641,7 +641,7 @@ def test_a_failure_ends_the_thread_and_nothing_more_is_told() -> None:
 
 
 @pytest.mark.system
-def test_the_reader_leaves_the_mark_to_the_writer() -> None:
+def test_reader_does_not_sync_the_durable_marker() -> None:
     rig, posted = Rig(), EventSink()
     records = chain(3)
     rig.log.append(records)
@@ -668,9 +668,7 @@ def test_the_reader_leaves_the_mark_to_the_writer() -> None:
         ),
     ],
 )
-def test_of_slow_fsyncs_the_slowest_is_told_and_the_others_are_counted(
-    slow: list[tuple[str, int]], expected: str
-) -> None:
+def test_slowest_fsync_is_logged_with_a_count_of_the_others(slow: list[tuple[str, int]], expected: str) -> None:
     logger = structlog.testing.CapturingLogger()
     noted: list[tuple[str, int]] = []
     slow_log = SimpleNamespace(event=lambda *event: noted.append(event))

@@ -5,13 +5,13 @@ from __future__ import annotations
 from kvnode.log.mark import decode_mark
 from kvnode.node.disk.disk_ops import AppendRecords, Event
 from kvnode.runtime.disk.log_writer import IDLE_S, MARK_S, LogWriter
-from tests.crash.log_maker import DIRECTORY, chain, open_memory
-from tests.crash.memory_disk import MemoryDisk
+from tests.support.log.memory_disk import MemoryDisk
+from tests.support.log.memory_logs import DIRECTORY, chain, open_memory
 
 MARK = DIRECTORY / "mark"
 
 
-def test_under_load_it_is_durable_once_a_second_and_nobody_waits_for_that() -> None:
+def test_marker_is_synced_once_a_second_without_delaying_acknowledgments() -> None:
     disk = MemoryDisk()
     log = open_memory(disk, segment_bytes=1 << 30).log
     log.save_hard_state(1, None)
@@ -36,7 +36,7 @@ def test_under_load_it_is_durable_once_a_second_and_nobody_waits_for_that() -> N
     assert marked_at_acknowledgment == [0, *marks[:-1]]
 
 
-def test_a_member_that_is_set_aside_has_no_mark_to_sync() -> None:
+def test_writer_syncs_no_marker_in_repair_mode() -> None:
     class Op:
         def perform(self, log: object) -> Event:
             return "on_done", ()

@@ -23,14 +23,14 @@ def priority() -> int:
 
 @pytest.mark.system
 @pytest.mark.skipif(sys.platform != "linux", reason="a thread has no priority of its own elsewhere")
-def test_long_work_has_a_low_priority_and_nothing_else() -> None:
+def test_only_the_recovery_thread_has_a_low_priority() -> None:
     before = priority()
     assert asyncio.run(run_at_low_priority(priority)) == min(before + NICENESS, 19)
     assert priority() == before
 
 
 @pytest.mark.system
-def test_a_priority_that_may_not_be_lowered_stays(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failure_to_lower_the_priority_is_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
     """A service's system call filter may forbid the call."""
 
     def refuse(_: int) -> int:
@@ -41,7 +41,7 @@ def test_a_priority_that_may_not_be_lowered_stays(monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.system
-def test_what_goes_wrong_is_told() -> None:
+def test_error_in_the_recovery_thread_propagates() -> None:
     def fail() -> None:
         raise ValueError("why")
 
@@ -50,7 +50,7 @@ def test_what_goes_wrong_is_told() -> None:
 
 
 @pytest.mark.parametrize("made_as", ['"prod"', "prod", "other"])
-def test_a_log_is_opened_by_the_name_that_it_was_made_with(made_as: str, tmp_path: Path) -> None:
+def test_quoted_cluster_name_from_an_earlier_release_is_preserved(made_as: str, tmp_path: Path) -> None:
     """An earlier release treated the quotes in an environment variable as part of the cluster name."""
     ids = ("A", "B", "C")
     open_log(tmp_path, cluster_id=cluster_id(ids, made_as), node_id="A", members=ids).log.close()

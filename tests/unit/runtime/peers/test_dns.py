@@ -19,14 +19,14 @@ from kvnode.config.config import Member
 from kvnode.runtime.peers import dialing as names_module
 from kvnode.runtime.peers.dialing import Name, keep_dialing, look_up
 from kvnode.runtime.tls.guard import TlsGuard
-from tests.support.fake_names import FakeNames, fake_names
+from tests.support.fake_resolver import FakeResolver, fake_resolver
 
 UNKNOWN = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
 
 @pytest.fixture
-def names() -> Iterator[FakeNames]:
-    with fake_names() as names:
+def names() -> Iterator[FakeResolver]:
+    with fake_resolver() as names:
         yield names
 
 
@@ -51,27 +51,27 @@ def run(main: Callable[[], Coroutine[Any, Any, None]]) -> None:
 @pytest.mark.parametrize(
     ("host", "address"), [("127.0.0.1", "127.0.0.1"), ("127.1", "127.0.0.1"), ("0:0::1", "::1"), ("fe80::1%lo",) * 2]
 )
-def test_a_numeric_host_is_known_at_once(names: FakeNames, host: str, address: str) -> None:
+def test_numeric_host_resolves_immediately(names: FakeResolver, host: str, address: str) -> None:
     answer = look_up(host)
     assert answer.done()
     assert answer.result() == (address,)
 
 
 @pytest.mark.system
-def test_all_addresses_of_a_name_in_their_order(names: FakeNames) -> None:
-    names.tell("b.test", "::1", "127.0.0.2", "127.0.0.1", "127.0.0.2")
+def test_lookup_returns_distinct_addresses_in_order(names: FakeResolver) -> None:
+    names.answer("b.test", "::1", "127.0.0.2", "127.0.0.1", "127.0.0.2")
     assert look_up("b.test").result(10) == ("::1", "127.0.0.2", "127.0.0.1")
 
 
 @pytest.mark.system
 @pytest.mark.parametrize("host", ["node-b..internal", "x" * 64 + ".test"])
-def test_a_name_that_can_not_be_is_an_ordinary_failure(names: FakeNames, host: str) -> None:
+def test_invalid_hostname_raises_gaierror(names: FakeResolver, host: str) -> None:
     with pytest.raises(socket.gaierror, match="invalid hostname"):
         look_up(host).result(10)
     assert names.asked == []
 
 
-def test_without_a_thread_to_be_had_a_look_up_fails(names: FakeNames, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lookup_fails_if_no_thread_can_be_started(names: FakeResolver, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(**_: object) -> None:
         raise RuntimeError("can't start new thread")
 
@@ -81,8 +81,8 @@ def test_without_a_thread_to_be_had_a_look_up_fails(names: FakeNames, monkeypatc
 
 
 @pytest.mark.system
-def test_many_slow_names_do_not_hold_up_another(names: FakeNames) -> None:
-    names.tell("quick.test", "127.0.0.1")
+def test_slow_lookups_do_not_block_another(names: FakeResolver) -> None:
+    names.answer("quick.test", "127.0.0.1")
     for number in range(20):
         look_up(f"slow{number}.test")
     assert look_up("quick.test").result(10) == ("127.0.0.1",)
@@ -90,13 +90,13 @@ def test_many_slow_names_do_not_hold_up_another(names: FakeNames) -> None:
 
 @pytest.mark.system
 @pytest.mark.usefixtures("short_timeout")
-def test_what_fails_late_is_the_fault_of_nobody(names: FakeNames) -> None:
+def test_late_lookup_failure_does_not_reach_the_event_loop(names: FakeResolver) -> None:
     async def main() -> None:
         name = Name("b.test")
         assert await name.addresses() == ()
         failing = name._answer
         assert failing is not None
-        names.tell("b.test", error=UNKNOWN)
+        names.answer("b.test", error=UNKNOWN)
         assert await asyncio.to_thread(failing.exception, 10)
 
     run(main)
@@ -104,15 +104,15 @@ def test_what_fails_late_is_the_fault_of_nobody(names: FakeNames) -> None:
 
 @pytest.mark.system
 @pytest.mark.usefixtures("short_timeout")
-def test_a_late_answer_is_for_the_next_who_asks(names: FakeNames) -> None:
+def test_late_lookup_result_is_used_by_the_next_caller(names: FakeResolver) -> None:
     async def main() -> None:
         name = Name("b.test")
         assert [await name.addresses() for _ in range(3)] == [()] * 3
         late = name._answer
         assert late is not None
-        names.tell("b.test", "127.0.0.1")
+        names.answer("b.test", "127.0.0.1")
         await asyncio.to_thread(late.result, 10)
-        names.fall_silent("b.test")
+        names.stop_answering("b.test")
         assert await name.addresses() == ("127.0.0.1",)
         assert names.asked == ["b.test"]
 
@@ -121,17 +121,17 @@ def test_a_late_answer_is_for_the_next_who_asks(names: FakeNames) -> None:
 
 @pytest.mark.system
 @pytest.mark.usefixtures("short_timeout")
-def test_what_was_known_holds_while_the_name_server_does_not_answer(names: FakeNames) -> None:
+def test_cached_addresses_are_used_while_dns_fails(names: FakeResolver) -> None:
     async def main() -> None:
         name = Name("b.test")
-        names.tell("b.test", "127.0.0.1")
+        names.answer("b.test", "127.0.0.1")
         while not await name.addresses():
             pass
-        names.fall_silent("b.test")
+        names.stop_answering("b.test")
         assert await name.addresses() == ("127.0.0.1",)
-        names.tell("b.test", error=UNKNOWN)
+        names.answer("b.test", error=UNKNOWN)
         assert await name.addresses() == ("127.0.0.1",)
-        names.tell("b.test", "127.0.0.2")
+        names.answer("b.test", "127.0.0.2")
         while await name.addresses() != ("127.0.0.2",):
             pass
 
@@ -139,7 +139,7 @@ def test_what_was_known_holds_while_the_name_server_does_not_answer(names: FakeN
 
 
 @pytest.mark.system
-def test_a_process_ends_without_its_look_ups() -> None:
+def test_process_exit_does_not_wait_for_lookups() -> None:
     program = """
 import socket, threading, uvloop
 from kvnode.runtime.peers import dialing
@@ -193,9 +193,9 @@ async def dialing(host: str, port: int) -> AsyncIterator[FakeHub]:
 
 
 @pytest.mark.system
-def test_all_addresses_of_a_member_are_dialed(names: FakeNames) -> None:
+def test_all_addresses_of_a_member_are_dialed(names: FakeResolver) -> None:
     """The first address refuses the connection, and an unrelated server at the second one closes it."""
-    names.tell("b.test", "127.0.0.2", "127.0.0.3", "127.0.0.1")
+    names.answer("b.test", "127.0.0.2", "127.0.0.3", "127.0.0.1")
 
     async def main() -> None:
         with socket.create_server(("127.0.0.1", 0)) as member:
@@ -210,15 +210,15 @@ def test_all_addresses_of_a_member_are_dialed(names: FakeNames) -> None:
 
 @pytest.mark.system
 @pytest.mark.usefixtures("short_timeout")
-def test_a_member_whose_name_can_not_be_found_is_dialed_again_and_again(names: FakeNames) -> None:
+def test_unresolvable_member_is_redialed_until_it_resolves(names: FakeResolver) -> None:
     async def main() -> None:
         with socket.create_server(("127.0.0.1", 0)) as member:
             port = member.getsockname()[1]
             async with dialing("b.test", port) as runtime, dialing("node-b..internal", port):
                 await asyncio.to_thread(names.wait_until_asked, "b.test")
-                names.tell("b.test", error=UNKNOWN)
+                names.answer("b.test", error=UNKNOWN)
                 await asyncio.to_thread(names.wait_until_asked, "b.test", 3)
-                names.tell("b.test", "127.0.0.1")
+                names.answer("b.test", "127.0.0.1")
                 assert await runtime.dialed.get() == f"127.0.0.1:{port}"
 
     run(main)

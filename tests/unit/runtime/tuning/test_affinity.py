@@ -62,7 +62,7 @@ def affinity(writer: Writer, reader: Writer) -> Affinity:
     return Affinity(threading.get_native_id(), writer.id, reader.id, 50.0)
 
 
-def test_both_stay_on_one_cpu_for_a_while(affinity: Affinity, writer: Writer) -> None:
+def test_both_threads_are_pinned_to_one_cpu_for_a_fixed_period(affinity: Affinity, writer: Writer) -> None:
     assert affinity.leave_ms == inf
     affinity.stay(1000.0)
     (cpu,) = os.sched_getaffinity(0)
@@ -79,7 +79,7 @@ def test_both_stay_on_one_cpu_for_a_while(affinity: Affinity, writer: Writer) ->
     assert len(os.sched_getaffinity(0)) == 1
 
 
-def test_they_stay_where_the_loop_is(affinity: Affinity, writer: Writer) -> None:
+def test_threads_are_pinned_to_the_current_cpu_of_the_event_loop(affinity: Affinity, writer: Writer) -> None:
     def pinned_cpus() -> set[int]:
         os.sched_setaffinity(0, {cpu})  # This moves the thread before it returns.
         os.sched_setaffinity(0, CPUS)  # The thread could now move again, but rarely does.
@@ -93,7 +93,7 @@ def test_they_stay_where_the_loop_is(affinity: Affinity, writer: Writer) -> None
         assert any(pinned_cpus() == {cpu} for _ in range(100))
 
 
-def test_where_the_loop_has_to_wait_they_are_free_for_a_while(affinity: Affinity, writer: Writer) -> None:
+def test_cpu_contention_suspends_pinning(affinity: Affinity, writer: Writer) -> None:
     affinity.stay(0.0)
     (cpu,) = os.sched_getaffinity(0)
     waited_ms = waits_ms()
@@ -117,7 +117,7 @@ def waits_ms() -> float:
     return int(times.split()[1]) / 1e6
 
 
-def test_where_there_is_one_cpu_only_they_are_left_alone(affinity: Affinity, writer: Writer, reader: Writer) -> None:
+def test_pinning_is_skipped_with_only_one_cpu(affinity: Affinity, writer: Writer, reader: Writer) -> None:
     cpu = min(CPUS)
     for thread in (0, writer.id, reader.id):
         os.sched_setaffinity(thread, {cpu})
@@ -129,14 +129,14 @@ def test_where_there_is_one_cpu_only_they_are_left_alone(affinity: Affinity, wri
     assert affinity.leave_ms < inf, "more CPUs are available now"
 
 
-def test_who_has_bound_the_loop_by_itself_is_obeyed(affinity: Affinity, writer: Writer) -> None:
+def test_existing_affinity_of_the_event_loop_is_respected(affinity: Affinity, writer: Writer) -> None:
     os.sched_setaffinity(0, {min(CPUS)})
     affinity.stay(1000.0)
     assert affinity.leave_ms == inf
     assert os.sched_getaffinity(writer.id) == CPUS
 
 
-def test_what_the_process_may_use_is_asked_anew(affinity: Affinity, writer: Writer, reader: Writer) -> None:
+def test_allowed_cpus_are_reread_after_a_cpuset_change(affinity: Affinity, writer: Writer, reader: Writer) -> None:
     """After a cpuset shrinks and grows again, the two threads must get all of its CPUs back."""
     affinity.stay(1000.0)
     bound = os.sched_getaffinity(0)
@@ -149,14 +149,14 @@ def test_what_the_process_may_use_is_asked_anew(affinity: Affinity, writer: Writ
     assert os.sched_getaffinity(0) == os.sched_getaffinity(writer.id) == CPUS
 
 
-def test_a_cpu_that_can_not_be_is_not_stayed_on(affinity: Affinity, writer: Writer) -> None:
+def test_invalid_cpu_number_prevents_pinning(affinity: Affinity, writer: Writer) -> None:
     affinity._read_cpu = lambda: -1
     affinity.stay(1000.0)
     assert affinity.leave_ms == inf
     assert os.sched_getaffinity(0) == os.sched_getaffinity(writer.id) == CPUS
 
 
-def test_what_somebody_else_says_stands(affinity: Affinity, writer: Writer) -> None:
+def test_external_affinity_change_is_preserved(affinity: Affinity, writer: Writer) -> None:
     affinity.stay(1000.0)
     (cpu,) = os.sched_getaffinity(0)
     other = min(CPUS - {cpu})
@@ -166,21 +166,21 @@ def test_what_somebody_else_says_stands(affinity: Affinity, writer: Writer) -> N
     assert os.sched_getaffinity(0) == CPUS
 
 
-def test_where_the_kernel_refuses_they_are_free(affinity: Affinity, writer: Writer) -> None:
+def test_threads_stay_unpinned_if_the_kernel_refuses(affinity: Affinity, writer: Writer) -> None:
     writer.end()
     affinity.stay(1000.0)
     assert affinity.leave_ms == inf
     assert os.sched_getaffinity(0) == CPUS
 
 
-def test_a_writer_that_ends_during_a_stay(affinity: Affinity, writer: Writer) -> None:
+def test_event_loop_is_unpinned_after_the_writer_exits(affinity: Affinity, writer: Writer) -> None:
     affinity.stay(1000.0)
     writer.end()
     affinity.leave(2000.0)
     assert os.sched_getaffinity(0) == CPUS
 
 
-def test_no_descriptor_is_left(affinity: Affinity, writer: Writer) -> None:
+def test_file_descriptor_exhaustion_suspends_pinning(affinity: Affinity, writer: Writer) -> None:
     affinity.stay(0.0)
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (0, hard))
@@ -193,7 +193,7 @@ def test_no_descriptor_is_left(affinity: Affinity, writer: Writer) -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"1 (kvnode) S", b"0 0 0"])
-def test_where_the_kernel_does_not_tell_they_are_free(
+def test_pinning_is_skipped_without_scheduler_statistics(
     affinity: Affinity, writer: Writer, monkeypatch: pytest.MonkeyPatch, content: bytes
 ) -> None:
     """The contents are those of kernels that are built without the statistics, or are emulated."""
@@ -204,7 +204,7 @@ def test_where_the_kernel_does_not_tell_they_are_free(
 
 
 @pytest.mark.parametrize("whose", ["loop", "writer"])
-def test_a_quarter_of_the_time_is_too_much_to_wait(
+def test_waiting_a_quarter_of_the_period_suspends_pinning(
     affinity: Affinity, writer: Writer, monkeypatch: pytest.MonkeyPatch, whose: str
 ) -> None:
     """The wait time of each thread is faked, because real load cannot produce it to the millisecond."""

@@ -37,7 +37,7 @@ def memory() -> Iterator[Memory]:
 
 
 @needs_kernel
-def test_memory_in_use_is_moved_and_holds_what_it_held(memory: Memory) -> None:
+def test_collapse_moves_used_memory_to_huge_pages_and_keeps_its_contents(memory: Memory) -> None:
     memory.use_all()
     HugePages().collapse_all()
     assert memory.is_all_huge()
@@ -45,7 +45,7 @@ def test_memory_in_use_is_moved_and_holds_what_it_held(memory: Memory) -> None:
 
 
 @needs_kernel
-def test_memory_of_a_file_is_passed_by(memory: Memory, tmp_path: Path) -> None:
+def test_file_backed_memory_is_skipped(memory: Memory, tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.write_bytes(bytes(SIZE))
     with path.open("r+b") as file:
@@ -90,7 +90,7 @@ def test_a_region_that_stays_busy_is_skipped(memory: Memory) -> None:
 
 @needs_kernel
 @needs_small_pages
-def test_memory_that_is_mostly_unused_stays_so(memory: Memory) -> None:
+def test_sparsely_used_memory_is_not_collapsed(memory: Memory) -> None:
     memory.use(1, RESIDENT_MIN)
     memory.use(2, RESIDENT_MIN - 1)
     HugePages().collapse_all()
@@ -101,7 +101,7 @@ def test_memory_that_is_mostly_unused_stays_so(memory: Memory) -> None:
 
 
 @needs_kernel
-def test_a_thread_does_it_as_memory_grows(memory: Memory, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_background_thread_collapses_new_memory(memory: Memory, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(huge_pages, "LOOK_S", 0.01)
     moving = HugePages()
     moving.start()
@@ -115,7 +115,7 @@ def test_a_thread_does_it_as_memory_grows(memory: Memory, monkeypatch: pytest.Mo
 
 
 @needs_kernel
-def test_what_comes_during_a_pass_is_gone_through_as_well(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_growth_during_a_pass_triggers_another_pass(monkeypatch: pytest.MonkeyPatch) -> None:
     class Growing(HugePages):
         passes = 0
         came = b""
@@ -136,7 +136,7 @@ def test_what_comes_during_a_pass_is_gone_through_as_well(monkeypatch: pytest.Mo
 
 
 @needs_kernel
-def test_a_stop_ends_the_rest_and_what_would_follow(memory: Memory, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stop_interrupts_the_throttle_delay_and_the_pass(memory: Memory, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(huge_pages, "REST", 1e6)  # The delay is effectively infinite.
     memory.use_all()
     before = huge_bytes(os.getpid())
@@ -147,7 +147,7 @@ def test_a_stop_ends_the_rest_and_what_would_follow(memory: Memory, monkeypatch:
 
 
 @needs_kernel
-def test_memory_that_may_not_be_there_does_not_hold_up_the_rest(memory: Memory) -> None:
+def test_region_that_forbids_huge_pages_does_not_block_others(memory: Memory) -> None:
     refused = Memory()
     refused.forbid()
     refused.use_all()
@@ -160,7 +160,7 @@ def test_memory_that_may_not_be_there_does_not_hold_up_the_rest(memory: Memory) 
 
 
 @needs_kernel
-def test_what_the_kernel_refuses_stays_as_it_was() -> None:
+def test_memory_is_unchanged_if_the_kernel_refuses_to_collapse_it() -> None:
     program = """
 import ctypes
 from kvnode.runtime.tuning.huge_pages import HugePages, can_use_huge_pages
@@ -181,7 +181,7 @@ assert memory.holds_all()
 
 @needs_kernel
 @pytest.mark.parametrize("mode", ["always madvise [never]\n", None])
-def test_never_where_it_is_forbidden_or_unknown(
+def test_thread_exits_if_huge_pages_are_disabled_or_unsupported(
     mode: str | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = tmp_path / "enabled"

@@ -44,7 +44,7 @@ def store_of(value: bytes, *, is_edited: bool) -> Evaluation:
 
 
 @given(VALUE, st.booleans(), INDEX, INDEX, st.booleans())
-def test_counting_and_finding(value: bytes, is_edited: bool, start: int, end: int, by_bit: bool) -> None:
+def test_bitcount_and_bitpos_match_the_model(value: bytes, is_edited: bool, start: int, end: int, by_bit: bool) -> None:
     evaluation, bits = store_of(value, is_edited=is_edited), bits_of(value)
     unit, width = (b"BIT", 1) if by_bit else (b"BYTE", 8)
     size = len(bits) // width
@@ -60,7 +60,7 @@ def test_counting_and_finding(value: bytes, is_edited: bool, start: int, end: in
 
 
 @given(VALUE, st.booleans(), st.lists(st.tuples(PLACE, st.integers(0, 1)), min_size=1, max_size=4))
-def test_setting_bits(value: bytes, is_edited: bool, steps: list[tuple[int, int]]) -> None:
+def test_setbit_matches_the_model(value: bytes, is_edited: bool, steps: list[tuple[int, int]]) -> None:
     evaluation, bits = store_of(value, is_edited=is_edited), bits_of(value)
     for place, bit in steps:
         bits = bits.ljust(place // 8 * 8 + 8, "0")
@@ -77,7 +77,7 @@ def test_setting_bits(value: bytes, is_edited: bool, steps: list[tuple[int, int]
 
 
 @given(st.lists(VALUE, min_size=1, max_size=3), st.sampled_from([b"AND", b"OR", b"XOR", b"NOT"]))
-def test_combining(values: list[bytes], operation: bytes) -> None:
+def test_bitop_matches_the_model(values: list[bytes], operation: bytes) -> None:
     evaluation = Evaluation(KeySpace())
     keys = [b"%d" % number for number in range(len(values))]
     for key, value in zip(keys, values, strict=True):
@@ -129,7 +129,7 @@ def test_limits() -> None:
     )
 
 
-def test_the_last_bit_that_a_value_may_have() -> None:
+def test_the_highest_allowed_bit_offset() -> None:
     evaluation = Evaluation(KeySpace())
     size = DEFAULT_LIMITS.value_bytes_max
     assert ask(evaluation, b"SETBIT", b"k", 8 * size - 1, 1) == 0
@@ -205,12 +205,12 @@ BAD = ["u0", "u64", "i65", "U8", "8", "''", "u08", "i-1"]
     ],
     ids=lambda requests: requests[0],
 )
-def test_as_redis_itself(redis, requests: list[str]) -> None:
+def test_listed_requests_match_redis(redis, requests: list[str]) -> None:
     compare_short_commands(redis, START + requests)
 
 
 @pytest.mark.system
-def test_thousands_of_bit_fields_as_redis_itself(live_redis) -> None:
+def test_random_bitfield_requests_match_redis(live_redis) -> None:
     random = Random(1)
 
     def field() -> str:

@@ -27,7 +27,7 @@ HOLDS = {
 
 
 @given(st.lists(STEPS, max_size=30))
-def test_one_key_and_its_deadline(steps: list[tuple[Any, ...]]) -> None:
+def test_expiry_commands_match_the_model(steps: list[tuple[Any, ...]]) -> None:
     """The model is the expiry time: None if the key is missing, and 0 if it has no TTL."""
     leader = Leader()
     leader.keyspace.now_ms = NOW_MS
@@ -87,7 +87,7 @@ def test_one_key_and_its_deadline(steps: list[tuple[Any, ...]]) -> None:
         ("EXPIRE none 1", []),
     ],
 )
-def test_only_what_changes_is_logged(request_: str, entries: list[Any]) -> None:
+def test_only_changes_of_expiry_are_logged(request_: str, entries: list[Any]) -> None:
     leader = Leader()
     leader.keyspace.now_ms = NOW_MS
     leader.ask("MSET", "k", "", "goes", "")

@@ -169,7 +169,7 @@ STEPS = st.lists(st.one_of(REQUEST, REQUEST, REQUEST, st.sampled_from(["log", "a
 
 @settings(max_examples=forms.size(10, 100))
 @given(STEPS)
-def test_replies_and_what_is_committed_are_those_of_plain_dicts(steps: list) -> None:
+def test_replies_and_committed_state_match_the_model(steps: list) -> None:
     node, model = Node(), Model()
     committed = View(node.follower)
     logged: list[Hashes] = [{}]  # the state after each record, from the last committed one on
@@ -204,7 +204,7 @@ def test_replies_and_what_is_committed_are_those_of_plain_dicts(steps: list) -> 
     assert {key: value for key, (value, _) in content(node.evaluation.keyspace).items()} == model.hashes
 
 
-def test_an_effect_is_made_only_of_what_changes() -> None:
+def test_effects_hold_only_written_and_deleted_fields() -> None:
     evaluation = Evaluation(KeySpace(LIMITS))
     for request_ in (
         "HSET h a 1 b 1 a 2",
@@ -230,7 +230,7 @@ def test_an_effect_is_made_only_of_what_changes() -> None:
 
 
 @pytest.mark.parametrize("name", ["HSET h a 1", "HSETNX h a 1", "HINCRBY h a 1", "HINCRBYFLOAT h a 1"])
-def test_nothing_is_written_that_a_member_may_not_know(name: str) -> None:
+def test_hash_writes_are_refused_until_all_members_support_them(name: str) -> None:
     evaluation = Evaluation(KeySpace())
     evaluation.why_not_version = lambda version: "node B is of version 0.1.0"
     text = "CLUSTERDOWN node B is of version 0.1.0; the command was not applied"
@@ -244,7 +244,7 @@ def store_of(fields: dict[bytes, bytes], limits: Limits | None = None) -> View:
     return View(keyspace)
 
 
-def test_the_order_in_which_fields_came_does_not_matter() -> None:
+def test_replies_and_digests_do_not_depend_on_insertion_order() -> None:
     one, other = store_of(MANY), store_of(dict(reversed(MANY.items())))
     assert ask(one, b"HGETALL", b"h") == ask(other, b"HGETALL", b"h") == MANY
     assert scan_all(one, b"h", b"COUNT", b"100") == scan_all(other, b"h", b"COUNT", b"100")
@@ -278,7 +278,7 @@ def test_a_large_hash_is_read_in_slices_as_of_one_moment(name: bytes) -> None:
     assert isinstance(evaluate(view, name, b"h"), Pairs | list), "a small one is read at once"
 
 
-def test_requests_with_very_many_words_go_in_slices() -> None:
+def test_wide_hash_requests_run_in_slices() -> None:
     evaluation = Evaluation(KeySpace())
 
     def run(*args: bytes) -> Reply:
@@ -305,7 +305,7 @@ def test_replies_have_a_size_limit(name: bytes, fields: dict[bytes, bytes]) -> N
 
 @settings(max_examples=forms.size(2, 20))
 @given(st.sets(st.sampled_from(list(MANY)), max_size=20), st.integers(300, 3_000), st.booleans())
-def test_a_scan_returns_every_field_that_is_there_throughout(gone: set[bytes], count: int, moves: bool) -> None:
+def test_a_scan_returns_every_field_that_exists_throughout(gone: set[bytes], count: int, moves: bool) -> None:
     """Uncommitted writes add and delete thousands of other fields meanwhile, and the scan moves to another node."""
     node = Node(Evaluation(KeySpace()), KeySpace())
     node.run(b"HSET", b"h", *words(MANY))
@@ -344,7 +344,7 @@ def test_a_scan_reports_the_uncommitted_changes_that_it_saw() -> None:
     assert committed_content(node.evaluation)[b"h"][0] == MANY
 
 
-def test_a_hash_that_shrinks_or_goes_ends_its_scan() -> None:
+def test_a_scan_ends_when_its_hash_shrinks_or_is_deleted() -> None:
     view = store_of(MANY)
     cursor, _ = ask(view, b"HSCAN", b"h", b"0")
     view.keyspace.apply([("HDEL", b"h", *list(MANY)[2:])])
@@ -354,7 +354,7 @@ def test_a_hash_that_shrinks_or_goes_ends_its_scan() -> None:
     assert ask(view, b"HSCAN", b"h", cursor) == [b"0", []]
 
 
-def test_a_page_has_fewer_fields_where_values_are_long() -> None:
+def test_a_page_has_fewer_fields_if_values_are_long() -> None:
     fields = {b"%d" % number: bytes(1024 * 1024) for number in range(40)}
     view = store_of(fields, Limits(reply_bytes_max=32 * 1024 * 1024))
     cursor, part = ask(view, b"HSCAN", b"h", b"0", b"COUNT", b"1000")
@@ -363,7 +363,7 @@ def test_a_page_has_fewer_fields_where_values_are_long() -> None:
     assert sorted(scan_all(view, b"h", b"COUNT", b"1000")) == sorted(fields)
 
 
-def test_a_page_is_read_at_once_when_the_order_is_there() -> None:
+def test_a_page_is_read_at_once_if_the_scan_order_is_current() -> None:
     view = store_of(MANY)
     assert isinstance(evaluate(view, b"HSCAN", b"h", b"0"), Generator)
     cursor, part = ask(view, b"HSCAN", b"h", b"0", b"MATCH", b"*7", b"COUNT", b"1000")

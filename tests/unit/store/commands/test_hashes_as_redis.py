@@ -191,5 +191,5 @@ HLEN h
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_the_bytes_are_those_of_redis(redis, protocol):
+def test_hash_replies_match_redis(redis, protocol):
     compare_short_commands(redis, REQUESTS, protocol, UNORDERED)

@@ -108,7 +108,7 @@ def test_replies_without_a_time_equal_those_of_redis(redis) -> None:
 
 
 @pytest.mark.system
-def test_hundreds_of_requests_as_redis_itself(live_redis: Connection) -> None:
+def test_replies_and_resulting_keys_match_redis(live_redis: Connection) -> None:
     """Compare the replies and the resulting keys."""
     assert len(REQUESTS) > 250
     for request in REQUESTS:
@@ -155,7 +155,7 @@ def database_differs(redis: Connection, ours: dict[bytes, Any]) -> list[Any]:
 
 @pytest.mark.parametrize("count", [1, 512, 513])
 @pytest.mark.parametrize("field_bytes", [64, 65])
-def test_encoding_of_hashes_as_redis(redis, count: int, field_bytes: int) -> None:
+def test_hash_encodings_match_redis(redis, count: int, field_bytes: int) -> None:
     fields = [field for n in range(count) for field in (b"%d" % n, b"v" * field_bytes)]
     leader = Leader()
     leader.evaluation.apply(("HSET", b"h", *fields))
@@ -163,7 +163,7 @@ def test_encoding_of_hashes_as_redis(redis, count: int, field_bytes: int) -> Non
     assert leader.ask("OBJECT", "ENCODING", "h") == redis.ask("OBJECT", "ENCODING", "h")
 
 
-def test_redis_and_we_refuse_each_others_dumps(redis) -> None:
+def test_redis_and_kvnode_refuse_each_others_dumps(redis) -> None:
     leader = Leader()
     for asked, other in ((redis, leader), (leader, redis)):
         asked.ask("SET", "dumped", "text")
@@ -185,7 +185,7 @@ STEPS = st.one_of(
 
 
 @given(st.lists(STEPS, max_size=30))
-def test_whole_values_as_a_plain_dict(steps: list[tuple[Any, ...]]) -> None:
+def test_commands_on_whole_values_match_the_model(steps: list[tuple[Any, ...]]) -> None:
     leader = Leader()
     now: dict[bytes, tuple[Any, int]] = {}
     committed = dict(now)
@@ -256,7 +256,7 @@ def with_hash(count: int, field_bytes: int = 8, limits: Limits = DEFAULT_LIMITS)
     return leader
 
 
-def test_a_hash_is_written_in_order_and_in_parts() -> None:
+def test_a_renamed_hash_is_logged_sorted_and_in_bounded_effects() -> None:
     leader = with_hash(SPREAD_MIN * 2, field_bytes=200)
     leader.ask("PEXPIREAT", "h", "5000")
     leader.commit()
@@ -274,7 +274,7 @@ def test_a_hash_is_written_in_order_and_in_parts() -> None:
 
 
 @given(st.dictionaries(st.binary(max_size=9), st.binary(max_size=70_000), min_size=1, max_size=4), st.integers(0, 9))
-def test_the_effects_of_a_value_make_it(fields: dict[bytes, bytes], expiry: int) -> None:
+def test_the_effects_of_a_value_recreate_it(fields: dict[bytes, bytes], expiry: int) -> None:
     made = KeySpace()
     loaded = [*HASH.load(b"h", [word for pair in sorted(fields.items()) for word in pair])]
     first = KeySpace()
@@ -284,7 +284,7 @@ def test_the_effects_of_a_value_make_it(fields: dict[bytes, bytes], expiry: int)
     assert [*effects_of(b"h", made.lookup(b"h"))] == loaded
 
 
-def test_a_string_that_has_grown_is_written_as_one() -> None:
+def test_a_copy_of_an_appended_string_is_logged_as_one_set() -> None:
     leader = Leader()
     leader.ask("SET", "s", "x" * IN_PLACE_BYTES)
     leader.ask("APPEND", "s", "y")
@@ -301,7 +301,7 @@ def test_a_string_that_has_grown_is_written_as_one() -> None:
     "request_",
     ["RENAME s s", "RENAMENX s t", "COPY s t", "EXISTS s", "TOUCH s", "DEL none", "RESTORE x 1 $s ABSTTL", "MOVE s 0"],
 )
-def test_what_changes_nothing_is_not_logged(request_: str) -> None:
+def test_a_command_without_changes_is_not_logged(request_: str) -> None:
     leader = Leader()
     leader.keyspace.now_ms = 1_000
     leader.ask("MSET", "s", "1", "t", "2")
@@ -312,7 +312,7 @@ def test_what_changes_nothing_is_not_logged(request_: str) -> None:
 
 @pytest.mark.parametrize("request_", ["RENAME h s", "COPY h x", "RENAME goes x", "COPY goes s REPLACE", "EXPIRE s 9",
                                       "RESTORE x 0 $h", "RESTORE x 9 $s", "PERSIST goes"])  # fmt: skip
-def test_members_that_may_not_know_an_effect_get_none(request_: str) -> None:
+def test_key_commands_are_refused_until_all_members_support_their_effects(request_: str) -> None:
     leader = with_hash(1)
     leader.ask("MSET", "s", "1", "goes", "2")
     leader.ask("PEXPIREAT", "goes", "100")
@@ -328,7 +328,7 @@ def test_members_that_may_not_know_an_effect_get_none(request_: str) -> None:
 
 
 @pytest.mark.system
-def test_what_is_too_much_for_one_command() -> None:
+def test_a_value_with_too_many_elements_is_not_copied_or_dumped() -> None:
     leader = with_hash(ELEMENTS_MAX + 1)
     text = f"-ERR value has too many elements ({ELEMENTS_MAX + 1}, the limit for this command is {ELEMENTS_MAX})"
     assert {leader.ask(*words) for words in (("RENAME", "h", "x"), ("COPY", "h", "x"), ("DUMP", "h"))} == {text}
@@ -337,7 +337,7 @@ def test_what_is_too_much_for_one_command() -> None:
     assert leader.content()[b"h"] == leader.content()[b"x"]
 
 
-def test_limits_of_bytes() -> None:
+def test_key_commands_enforce_key_and_value_size_limits() -> None:
     large = with_hash(10).ask("DUMP", "h")
     leader = with_hash(10, limits=Limits(key_bytes_max=5, value_bytes_max=89))
     leader.ask("SET", "s", "1")
@@ -357,7 +357,7 @@ def with_crc(value: Any, more: bytes = b"") -> bytes:
     return data + google_crc32c.value(data).to_bytes(4, "big")
 
 
-def test_a_damaged_dump_is_refused() -> None:
+def test_a_corrupt_dump_is_refused() -> None:
     leader = with_hash(3)
     data = leader.ask("DUMP", "h")
     damaged = [data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :] for at in range(len(data))]
@@ -368,11 +368,11 @@ def test_a_damaged_dump_is_refused() -> None:
 @pytest.mark.parametrize("value", [None, {}, [], ["string"], ["hash"], ["hash", b"f"], ["string", b"a", b"b"],
                                    ["bloom", b"a"], ["string", "text"], ["string", 1], ["string", [b"a"]],
                                    ["hash", b"f", {}], ["hash", b"f", None], [b"string", b"a"]])  # fmt: skip
-def test_a_checksum_is_no_proof(value: Any) -> None:
+def test_a_malformed_dump_with_a_valid_checksum_is_refused(value: Any) -> None:
     assert Leader().ask("RESTORE", "x", "0", with_crc(value)) == NOT_OURS
 
 
-def test_a_dump_by_somebody_else() -> None:
+def test_restore_accepts_unsorted_fields_but_no_trailing_bytes() -> None:
     leader = Leader()
     assert leader.ask("RESTORE", "x", "0", with_crc(["hash", b"b", b"1", b"a", b"2", b"b", b"3"])) == b"OK"
     leader.commit()

@@ -27,7 +27,7 @@ def has_snapshot(view: View) -> bool:
 MANY = [b"%06d" % number for number in range(7_000)]  # several slices
 
 
-def test_keys_come_in_order() -> None:
+def test_keys_are_listed_in_sorted_order() -> None:
     assert run(view_of(b"b", b"a", b"c1", b"c"), b"KEYS", b"?") == [b"a", b"b", b"c"]
 
 
@@ -64,12 +64,12 @@ def test_range(args: tuple[bytes, ...], keys: list[bytes]) -> None:
         ((b"COUNT", b"0", b"COUNT", b"x"), "ERR syntax error"),
     ],
 )
-def test_of_the_options_of_a_scan_the_first_wrong_one_is_told(options: tuple[bytes, ...], error: str) -> None:
+def test_scan_reports_its_first_invalid_option(options: tuple[bytes, ...], error: str) -> None:
     assert refusal(View(KeySpace()), b"SCAN", b"0", *options) == error
 
 
 @pytest.mark.parametrize("args", [(b"LIMIT",), (b"LIMIT", b"1", b"2"), (b"COUNT", b"1")])
-def test_range_options_that_are_wrong(args: tuple[bytes, ...]) -> None:
+def test_range_refuses_invalid_options(args: tuple[bytes, ...]) -> None:
     assert refusal(View(KeySpace()), b"RANGE", b"-", b"+", *args) == "ERR syntax error"
 
 
@@ -97,7 +97,7 @@ def test_a_long_read_shows_one_moment(args: tuple[bytes, ...]) -> None:
     assert run(view, b"KEYS", b"*") == [b"000"]
 
 
-def test_a_read_that_is_given_up_lets_go_of_the_key_space() -> None:
+def test_an_abandoned_read_releases_its_snapshot() -> None:
     view = view_of(*MANY)
     long_read = begin(view, b"KEYS", b"*")
     while not has_snapshot(view):
@@ -119,7 +119,7 @@ def digest_of(keyspace: KeySpace) -> Reply:
     return drain(digest(View(keyspace)))
 
 
-def test_the_digest_knows_content_not_history() -> None:
+def test_the_digest_depends_only_on_the_content() -> None:
     one = view_of(b"a", b"b", b"c").keyspace
     other = view_of(b"c", b"x", b"b").keyspace
     assert digest_of(one) != digest_of(other)
@@ -128,7 +128,7 @@ def test_the_digest_knows_content_not_history() -> None:
 
 
 @given(st.dictionaries(st.binary(max_size=3), st.binary(max_size=3)), st.dictionaries(st.binary(), st.binary()))
-def test_digests_differ_where_content_differs(one: dict[bytes, bytes], other: dict[bytes, bytes]) -> None:
+def test_digests_differ_if_content_differs(one: dict[bytes, bytes], other: dict[bytes, bytes]) -> None:
     digests = []
     for pairs in (one, other):
         keyspace = KeySpace()
@@ -137,7 +137,7 @@ def test_digests_differ_where_content_differs(one: dict[bytes, bytes], other: di
     assert (digests[0] == digests[1]) == (one == other)
 
 
-def test_the_digest_format_stays() -> None:
+def test_the_digest_format_is_stable() -> None:
     """Nodes of different versions compare digests."""
     assert digest_of(KeySpace()) == "cae66941d9efbd404e4d88758ea67670"
     assert digest_of(view_of(b"a", b"b").keyspace) == "5bf104cc77de8cdeb082ada58043af66"
@@ -183,14 +183,14 @@ def test_a_digest_pauses_between_small_collections(effect: str, size: int) -> No
 
 
 @pytest.mark.parametrize("size", [DIGEST_SLICE_BYTES - 1, DIGEST_SLICE_BYTES, 3 * DIGEST_SLICE_BYTES + 1])
-def test_the_digest_of_a_long_value_is_as_of_any(size: int) -> None:
+def test_a_long_value_has_the_same_digest_format(size: int) -> None:
     keyspace = KeySpace()
     keyspace.apply([("SET", b"a", bytes(size)), ("SET", b"b", b"1")])
     content = b"\0\0\0\1a" + size.to_bytes(4, "big") + bytes(size) + b"\0\0\0\1b\0\0\0\x011"
     assert digest_of(keyspace) == blake2b(content, digest_size=16).hexdigest()
 
 
-def test_the_more_a_pattern_costs_the_fewer_keys_are_matched_in_a_slice() -> None:
+def test_an_expensive_pattern_matches_fewer_keys_per_slice() -> None:
     view = view_of(*(b"%01000d" % number for number in range(200)))
     pauses = {pattern: sum(1 for _ in begin(view, b"KEYS", pattern)) for pattern in (b"*1", b"*" + b"?0" * 500 + b"*")}
     assert pauses[b"*1"] < 5

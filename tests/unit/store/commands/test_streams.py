@@ -277,7 +277,7 @@ def test_restore_refuses_an_invalid_stream(at, item):
     assert ask(Leader(), "RESTORE s 0", data + dumps._crc(data)) == BAD_PAYLOAD
 
 
-def test_a_damaged_dump_is_refused_or_loads_as_it_is():
+def test_a_corrupt_dump_is_refused_or_loads_unchanged():
     random, original, loaded = Random(0), dump_items(), 0
     for _ in range(2_000):
         items, at = list(original), random.randrange(len(original))

@@ -133,7 +133,9 @@ def test_flush_modes() -> None:
         ("DELEX new IFNE y", 0, b"x", 5_000),
     ],
 )
-def test_values_and_their_deadlines(request_: str, reply: Reply, value: bytes | None, expiry: int) -> None:
+def test_string_commands_set_values_and_expiry_times(
+    request_: str, reply: Reply, value: bytes | None, expiry: int
+) -> None:
     """The key `old` has the value x and expires at 5000. The current time is 1000."""
     evaluation = Evaluation(KeySpace())
     evaluation.keyspace.now_ms = 1_000
@@ -147,7 +149,7 @@ def test_values_and_their_deadlines(request_: str, reply: Reply, value: bytes | 
         assert not evaluation.effects
 
 
-def test_what_changes_nothing_is_not_logged() -> None:
+def test_a_command_without_changes_is_not_logged() -> None:
     evaluation = Evaluation(KeySpace())
     run(evaluation, "SET k 10")
     run(evaluation, "SET short-lived x PXAT 10")
@@ -165,7 +167,7 @@ def test_what_changes_nothing_is_not_logged() -> None:
     assert evaluation.effects == []
 
 
-def test_effects_of_a_new_kind_wait_for_all_members() -> None:
+def test_new_effects_are_refused_until_all_members_support_them() -> None:
     evaluation = Evaluation(KeySpace())
     run(evaluation, "SET k v")
     evaluation.mark_logged(1)
@@ -183,7 +185,7 @@ def test_effects_of_a_new_kind_wait_for_all_members() -> None:
     assert evaluation.effects == []
 
 
-def test_many_keys_are_created_or_none() -> None:
+def test_a_wide_msetnx_creates_all_keys_or_none() -> None:
     words = [word for number in range(3_000) for word in (b"%d" % number, b"v")]
     command = resolve([b"MSETNX", *words])
     evaluation = Evaluation(KeySpace())
@@ -219,7 +221,9 @@ PARTS = st.lists(
 
 
 @given(LONG, PARTS, SIZE, SIZE)
-def test_long_values_change_as_short_ones_do(start: bytes, parts: list[tuple], first: int, last: int) -> None:
+def test_append_and_setrange_match_the_model_at_every_size(
+    start: bytes, parts: list[tuple], first: int, last: int
+) -> None:
     evaluation, follower = Evaluation(KeySpace()), KeySpace()
     evaluation.set(b"k", start)
     follower.apply(evaluation.mark_logged(1))
@@ -243,7 +247,7 @@ def test_long_values_change_as_short_ones_do(start: bytes, parts: list[tuple], f
     assert content(evaluation.keyspace) == {b"k": (start, 0)}
 
 
-def test_a_part_does_not_cost_the_whole_value() -> None:
+def test_accessing_part_of_a_string_does_not_copy_it() -> None:
     evaluation = Evaluation(KeySpace())
     evaluation.set(b"k", bytes(LONG_BYTES))
     run(evaluation, "APPEND k x")
@@ -276,7 +280,7 @@ def test_a_part_does_not_cost_the_whole_value() -> None:
 
 
 @given(st.text("abc", max_size=9), st.text("abc", max_size=9))
-def test_lcs_is_as_long_as_can_be_and_in_both(one: str, other: str) -> None:
+def test_lcs_returns_a_longest_common_subsequence(one: str, other: str) -> None:
     evaluation = Evaluation(KeySpace())
     answer(evaluation, b"MSET", b"a", one.encode(), b"b", other.encode())
 
@@ -385,12 +389,12 @@ FLOATS = ["1.5", "-1e2", "0", "5.0e3", "inf", "nan", "x", "''", "' 1'"]
     ],
     ids=lambda requests: requests[0],
 )
-def test_as_redis_itself(redis, requests: list[str]) -> None:
+def test_listed_requests_match_redis(redis, requests: list[str]) -> None:
     compare_short_commands(redis, START + requests)
 
 
 @pytest.mark.system
-def test_lcs_finds_the_one_that_redis_finds(live_redis) -> None:
+def test_lcs_chooses_the_same_subsequence_as_redis(live_redis) -> None:
     random = Random(1)
     requests = []
     for _ in range(200):

@@ -39,7 +39,7 @@ def test_sums(value: bytes, increment: bytes, total: bytes) -> None:
         *(b"1e5000", b"1e-5000", b"1e999999999999999999999", b"1e-999999999999999999999"),
     ],
 )
-def test_what_is_no_number(data: bytes) -> None:
+def test_an_invalid_float_is_refused(data: bytes) -> None:
     for error in (NOT_A_FLOAT, "ERR hash value is not a float"):
         with pytest.raises(CommandError) as refusal:
             parse_float(data, error)
@@ -47,7 +47,7 @@ def test_what_is_no_number(data: bytes) -> None:
 
 
 @pytest.mark.parametrize(("value", "increment"), [(b"1", b"inf"), (b"-Infinity", b"inf"), (b"9e4932", b"9e4932")])
-def test_sums_that_are_no_number(value: bytes, increment: bytes) -> None:
+def test_an_infinite_or_nan_sum_is_refused(value: bytes, increment: bytes) -> None:
     with pytest.raises(CommandError) as refusal:
         add_floats(parse_float(value), parse_float(increment))
     assert refusal.value.text == "ERR increment would produce NaN or Infinity"

@@ -23,7 +23,7 @@ def with_values() -> tuple[Cluster, Client]:
 
 
 @pytest.mark.parametrize("hello", [[], ["HELLO 3"]], ids=["RESP2", "RESP3"])
-def test_values_of_all_lengths_and_none(hello: list[str]) -> None:
+def test_pipelined_gets_return_values_of_any_length_and_nil(hello: list[str]) -> None:
     cluster, client = with_values()
     client.send(*hello, "GET k")
     cluster.settle()
@@ -38,7 +38,7 @@ def test_values_of_all_lengths_and_none(hello: list[str]) -> None:
     [("get k", b"v"), ("GET", WRONG), ("GET k k", WRONG), ("STRLEN k", 1), ("PING", b"PONG"), ("SET k w", b"OK")],
 )
 @pytest.mark.parametrize("place", [0, 1, 3])
-def test_another_command_among_them(other: str, reply: object, place: int) -> None:
+def test_other_commands_may_be_mixed_with_pipelined_gets(other: str, reply: object, place: int) -> None:
     cluster, client = with_values()
     commands, replies = ["GET k"] * 3, [b"v"] * 3
     commands.insert(place, other)
@@ -50,7 +50,7 @@ def test_another_command_among_them(other: str, reply: object, place: int) -> No
     assert client.take() == replies
 
 
-def test_what_is_logged_and_not_committed_is_seen_and_waited_for() -> None:
+def test_gets_of_an_uncommitted_value_wait_for_its_commit() -> None:
     cluster, client = with_values()
     cluster.stop_disk("B", "C")
     writer = cluster.client("B").send("SET k w")
@@ -65,7 +65,7 @@ def test_what_is_logged_and_not_committed_is_seen_and_waited_for() -> None:
     assert (writer.take(), client.take()) == ([b"OK"], [b"w", b"", b"w"])
 
 
-def test_they_wait_for_a_round_and_run_again_where_leadership_is_lost() -> None:
+def test_unconfirmed_gets_are_retried_after_a_leader_change() -> None:
     cluster, client = with_values()
     cluster.hold("A>B A>C")
     client.send("GET k", "GET k")
@@ -78,7 +78,7 @@ def test_they_wait_for_a_round_and_run_again_where_leadership_is_lost() -> None:
     assert client.take() == [b"w", b"w"]
 
 
-def test_local_reads_wait_for_nobody() -> None:
+def test_local_gets_need_no_confirmation() -> None:
     cluster, client = with_values()
     client.ask("READONLY")
     cluster.client("A").ask("GET k")
@@ -88,7 +88,7 @@ def test_local_reads_wait_for_nobody() -> None:
     assert client.take() == [b"v", None]
 
 
-def test_large_ones_are_not_answered_all_in_one_turn() -> None:
+def test_large_get_replies_are_spread_over_turns() -> None:
     cluster, client = with_values()
     host = cluster.hosts["A"]
     client.send(*["GET long"] * 40)

@@ -19,7 +19,7 @@ from tests.torture.fleet import Fleet
 ABORTED = AbortedExec("trader0.1", (b"k",), 10.0, 12.0, 5, 7)
 
 
-def test_transactions_and_deadlines_hold_while_the_leader_is_killed(cluster: ProxiedCluster) -> None:
+def test_transactions_and_expiry_stay_correct_when_the_leader_is_killed(cluster: ProxiedCluster) -> None:
     workloads = [
         Transfers("t.transfer.", width=1),
         Bundles("t.bundle.", width=2),
@@ -61,7 +61,7 @@ def written(began_s: float, ended_s: float, process: str = "client1.1") -> Opera
     ("history", "noop_seq"),
     [([written(1, 10.5)], 1), ([written(11, 13)], 1), ([written(1, inf)], 1), ([], 6), ([], 7)],
 )
-def test_an_exec_that_did_nothing_had_a_reason(history: list[Operation], noop_seq: int) -> None:
+def test_abort_after_a_concurrent_write_or_leader_change_is_accepted(history: list[Operation], noop_seq: int) -> None:
     checks.check_aborts([ABORTED], history, [(noop_seq, ("NOOP",))])
 
 
@@ -69,6 +69,6 @@ def test_an_exec_that_did_nothing_had_a_reason(history: list[Operation], noop_se
     ("history", "noop_seq"),
     [([], 5), ([], 8), ([written(1, 9)], 1), ([written(13, 14)], 1), ([written(11, 13, ABORTED.process)], 1)],
 )
-def test_an_exec_that_did_nothing_without_a_reason_is_found(history: list[Operation], noop_seq: int) -> None:
+def test_unexplained_abort_is_detected(history: list[Operation], noop_seq: int) -> None:
     with pytest.raises(Violation, match="nothing has changed"):
         checks.check_aborts([ABORTED], history, [(noop_seq, ("NOOP",))])

@@ -42,7 +42,7 @@ def have_converged(cluster: Cluster, *members: str) -> bool:
 @pytest.mark.parametrize("entries", size([4], [1, 4]))
 @pytest.mark.parametrize("same_term", [False, True])
 @pytest.mark.parametrize("comes", ["before the election", "after it", "when its log is the shorter one"])
-def test_who_was_not_set_back_tells_nothing_until_it_has_what_the_majority_has(
+def test_member_with_lost_commits_serves_no_reads_until_it_has_resynced(
     comes: str, same_term: bool, entries: int
 ) -> None:
     cluster = rolled_back_cluster("AB", same_term=same_term, entries=entries)
@@ -89,7 +89,7 @@ def test_a_diverged_member_with_only_a_checkpoint_resyncs(records: int, entries:
     assert have_converged(cluster, "A", "B", "C")
 
 
-def test_it_says_so_and_why_and_the_leader_says_who_is_right() -> None:
+def test_diverged_member_and_leader_both_log_the_divergence() -> None:
     cluster = rolled_back_cluster("AB")
     cluster.start("A", "B")
     cluster.elect("A")
@@ -112,7 +112,7 @@ def test_it_says_so_and_why_and_the_leader_says_who_is_right() -> None:
     assert (differ["member"], differ["seq"]) == ("C", 12)
 
 
-def test_it_serves_nothing_and_says_why() -> None:
+def test_diverged_member_refuses_requests_with_the_reason() -> None:
     cluster = rolled_back_cluster("AB")
     cluster.start("A", "B")
     cluster.elect("A")
@@ -134,7 +134,7 @@ def test_it_serves_nothing_and_says_why() -> None:
     assert reader.take() == [refusal]
 
 
-def test_real_directories_that_were_copied_and_set_back(tmp_path: Path) -> None:
+def test_member_resyncs_after_real_data_directories_are_rolled_back(tmp_path: Path) -> None:
     cluster = Cluster(data=tmp_path)
     cluster.run(3000)
     write(cluster, OLD, 5, 1)
@@ -157,7 +157,7 @@ def test_real_directories_that_were_copied_and_set_back(tmp_path: Path) -> None:
     assert list((tmp_path / "C" / "discarded").iterdir())
 
 
-def test_all_who_were_not_set_back_follow_the_majority() -> None:
+def test_every_minority_member_resyncs_with_a_rolled_back_quorum() -> None:
     cluster = rolled_back_cluster("ABC", of="ABCDE", entries=3)
     cluster.start(*"ABCDE")
     cluster.elect("A")
@@ -165,7 +165,7 @@ def test_all_who_were_not_set_back_follow_the_majority() -> None:
     assert have_converged(cluster, *"ABCDE")
 
 
-def test_a_leader_that_lacks_what_the_majority_has_sets_itself_aside() -> None:
+def test_rolled_back_leader_resyncs_with_the_quorum() -> None:
     """A and B were rolled back and accepted writes. B then got its newer directory back."""
     cluster = rolled_back_cluster("AB")
     lost = cluster.hosts["C"].records
@@ -182,7 +182,7 @@ def test_a_leader_that_lacks_what_the_majority_has_sets_itself_aside() -> None:
     assert cluster.hosts["A"].logged("set aside: this log is not the cluster's")
 
 
-def test_without_a_majority_on_one_side_nothing_is_cut_and_the_line_says_who_is_missing() -> None:
+def test_nothing_is_truncated_without_a_quorum_and_missing_members_are_logged() -> None:
     cluster = rolled_back_cluster("AB")
     before = cluster.hosts["C"].raws
     cluster.start("A", "B")
@@ -202,7 +202,7 @@ def test_without_a_majority_on_one_side_nothing_is_cut_and_the_line_says_who_is_
     assert have_converged(cluster, "A", "B", "C")
 
 
-def test_a_leader_that_has_all_of_it_is_followed_again() -> None:
+def test_divergence_clears_when_the_leader_has_all_committed_entries() -> None:
     """Safety: A divergence persists until a leader shows that it has this node's committed entries."""
     cluster = rolled_back_cluster("A")
     cluster.start("B", "C")
@@ -217,7 +217,7 @@ def test_a_leader_that_has_all_of_it_is_followed_again() -> None:
     assert cluster.client("C").ask("GET k") == LOST
 
 
-def test_a_member_that_doubted_its_leader_reads_as_soon_as_it_hears_it_again() -> None:
+def test_follower_serves_reads_after_the_next_heartbeat_from_its_leader() -> None:
     cluster = led_by("A")
     write(cluster, OLD, 3, 1)
     cluster.hold("A>C")
@@ -229,7 +229,7 @@ def test_a_member_that_doubted_its_leader_reads_as_soon_as_it_hears_it_again() -
 
 
 @pytest.mark.parametrize("comes", ["before the election", "after it"])
-def test_released_members_understand_the_order(comes: str) -> None:
+def test_resync_message_is_compatible_with_earlier_releases(comes: str) -> None:
     """An earlier release resyncs only if one of its records ends at the given seq with a different checksum."""
     cluster = rolled_back_cluster("AB")
     has = {record.last_seq: record.checksum for record in cluster.hosts["C"].records}

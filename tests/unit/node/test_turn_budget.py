@@ -30,7 +30,7 @@ def turns_until(client: Client, replies: int) -> Iterable[int]:
 
 
 @pytest.mark.parametrize("at", size(["B"], ["A", "B"]))
-def test_commands_on_very_many_keys_answer_as_on_few(at: str) -> None:
+def test_commands_with_many_keys_return_correct_replies(at: str) -> None:
     cluster = led_by("A")
     client = cluster.client(at)
     assert client.ask(pairs(b"v")) == b"OK"
@@ -44,7 +44,7 @@ def test_commands_on_very_many_keys_answer_as_on_few(at: str) -> None:
     assert len({repr(sorted(content(cluster[member].applier.keyspace))) for member in "ABC"}) == 1
 
 
-def test_a_wrong_one_changes_nothing() -> None:
+def test_invalid_large_write_changes_nothing() -> None:
     cluster = led_by("A", key_bytes_max=20)
     client = cluster.client("A")
     assert client.ask([*pairs(b"v"), b"k" * 21, b"v"]).startswith("-ERR key is too long")
@@ -53,7 +53,7 @@ def test_a_wrong_one_changes_nothing() -> None:
     assert client.ask("SET k v") == b"OK"
 
 
-def test_a_wide_write_takes_several_turns_and_other_commands_wait_for_it() -> None:
+def test_large_write_spans_several_turns_and_later_commands_wait_for_it() -> None:
     cluster = led_by("A")
     slow, reader, writer = (cluster.client("A") for _ in range(3))
     writer.ask("SET k 0")
@@ -81,7 +81,7 @@ def large_write() -> tuple[Cluster, Client]:
     return cluster, client
 
 
-def test_one_that_is_half_evaluated_runs_again_at_the_next_leader() -> None:
+def test_partly_executed_write_is_retried_on_the_new_leader() -> None:
     cluster, client = large_write()
     cluster.elect("B")
     cluster.run(100)
@@ -89,7 +89,7 @@ def test_one_that_is_half_evaluated_runs_again_at_the_next_leader() -> None:
     assert cluster.client("C").ask("DBSIZE") == len(KEYS) + 1
 
 
-def test_one_that_is_half_evaluated_when_no_disk_has_room_is_refused_and_has_no_effect() -> None:
+def test_partly_executed_write_is_rolled_back_when_all_disks_fill_up() -> None:
     cluster, client = large_write()
     cluster.fill_disk("A", "B", "C")
     cluster.hosts["A"].post("on_disk_full", "No space left on device")
@@ -100,7 +100,7 @@ def test_one_that_is_half_evaluated_when_no_disk_has_room_is_refused_and_has_no_
     assert len(cluster["A"].services.leader.evaluation.effects) == 0
 
 
-def test_nobody_sees_a_part_of_a_record(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reads_never_see_a_partly_applied_record(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each member applies 1,000 effects per turn, and gets a read after each turn."""
     monkeypatch.setattr(applying, "ENTRIES_PER_TURN", 1000)
     cluster = led_by("A")
@@ -126,12 +126,12 @@ def test_nobody_sees_a_part_of_a_record(monkeypatch: pytest.MonkeyPatch) -> None
     assert parts >= len(KEYS) // 1000 - 1  # The leader has already applied all effects.
 
 
-def test_an_option_that_is_there_ever_again_is_refused_at_once() -> None:
+def test_excessively_repeated_option_is_a_syntax_error() -> None:
     client = led_by("A").client("A")
     assert client.ask([b"SET", b"k", b"v", *[b"NX"] * 200_000]) == "-ERR syntax error"
 
 
-def test_members_are_heard_before_the_many_bytes_of_clients(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_input_per_turn_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(intake, "WORK_PER_TURN", 1000)
     cluster = led_by("A")
     clients = [cluster.client("A").send([b"MSET", *[b"k%d" % number, b"v"] * 60]) for number in range(10)]
@@ -145,7 +145,7 @@ def test_members_are_heard_before_the_many_bytes_of_clients(monkeypatch: pytest.
 # Incomplete requests
 
 
-def test_a_request_that_does_not_arrive_ends_its_connection() -> None:
+def test_incomplete_request_times_out_and_closes_its_connection() -> None:
     cluster = led_by("A", partial_request_ms=10_000)
     slow, half, busy = (cluster.client("A") for _ in range(3))
     half.send_bytes(b"PING\r\n*2\r\n$3\r\nGET\r\n$1\r\n")
@@ -159,7 +159,7 @@ def test_a_request_that_does_not_arrive_ends_its_connection() -> None:
 
 
 @pytest.mark.parametrize(("at", "request_"), [("A", "EVAL return(1) 0"), ("A", "BITCOUNT k"), ("B", "BITCOUNT k")])
-def test_a_pipeline_of_commands_that_take_long_takes_many_turns(at: str, request_: str) -> None:
+def test_pipeline_of_slow_commands_is_spread_over_turns(at: str, request_: str) -> None:
     cluster = led_by("A")
     cluster.hosts[at].work_ms = 10
     before = cluster[at].current_turn.number
@@ -169,7 +169,7 @@ def test_a_pipeline_of_commands_that_take_long_takes_many_turns(at: str, request
     assert cluster[at].current_turn.number - before >= 30
 
 
-def test_replies_to_what_was_forwarded_come_in_messages_that_a_link_takes() -> None:
+def test_forwarded_replies_stay_within_the_frame_limit() -> None:
     cluster = led_by("A")
     value = bytes(OUTCOMES_BYTES_MAX // 2)
     cluster.client("A").ask([b"SET", b"k", value])

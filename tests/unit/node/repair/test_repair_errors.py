@@ -30,7 +30,7 @@ from tests.support.node.scrubbing import (
 )
 
 
-def test_a_log_that_can_not_be_opened_for_a_moment_does_not_end_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_transient_open_failure_during_a_scrub_is_not_fatal(monkeypatch: pytest.MonkeyPatch) -> None:
     """Running out of file descriptors does not indicate corruption, so the scrub is retried later."""
     cluster = scrubbing_cluster()
     fill(cluster)
@@ -67,7 +67,9 @@ class HangingOpen:
 
 @pytest.mark.system
 @pytest.mark.parametrize("error", [DiskError("fsync failed"), RuntimeError("a defect")])
-def test_what_ends_a_node_between_two_lives_is_no_clean_stop(error: Exception, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fatal_error_while_reopening_the_log_is_not_a_clean_shutdown(
+    error: Exception, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def run_node() -> None:
         opening = HangingOpen()
         monkeypatch.setattr(serve, "open_machine", opening)
@@ -123,7 +125,7 @@ class Transport:
         pass
 
 
-def test_a_connection_of_an_earlier_life_tells_nothing_to_a_later_one() -> None:
+def test_connection_from_before_an_internal_restart_posts_no_events() -> None:
     """A connection with unread replies can outlive its node. Repair mode has no handlers for its events."""
     runtime = FakeRuntime("a node")
     connection = ClientConnection(cast(Any, runtime))
@@ -158,14 +160,14 @@ def repair_mode() -> RepairMode:
     return RepairMode(config, "cluster", (HOLE,), random=Random(1), now_ms=0.0)
 
 
-def test_a_member_that_is_set_aside_knows_all_that_can_be_told_to_it() -> None:
+def test_repair_mode_handles_link_and_disk_space_events() -> None:
     """The runtime posts these events to whichever state machine is running."""
     machine = repair_mode()
     for handler in ("on_dialed", "on_accepted", "on_link_bytes", "on_link_closed", "on_disk_full", "on_disk_room"):
         assert callable(getattr(machine, handler))
 
 
-def test_damage_that_nobody_can_heal_now_does_not_hold_up_what_can_be_healed_or_found() -> None:
+def test_unrepairable_corruption_does_not_block_other_repairs() -> None:
     cluster = scrubbing_cluster()
     fill(cluster)
     cluster.run(100)
@@ -186,7 +188,7 @@ def test_damage_that_nobody_can_heal_now_does_not_hold_up_what_can_be_healed_or_
     assert not cluster.hosts["A"].corrupt_seqs
 
 
-def test_a_full_disk_is_told_of_once_while_a_hole_is_fetched_again_and_again() -> None:
+def test_full_disk_is_logged_once_while_repair_retries() -> None:
     """A full disk discards the partial repair. The next chunk is then rejected, which looks as if space were free."""
     machine = repair_mode()
     logged: list[str] = []
@@ -213,7 +215,7 @@ def test_a_full_disk_is_told_of_once_while_a_hole_is_fetched_again_and_again() -
     assert logged[-2:] == ["the disk has room again", "healed: the log is whole again"]
 
 
-def test_damage_in_records_that_are_cut_is_forgotten() -> None:
+def test_corruption_in_truncated_records_is_not_repaired() -> None:
     """Safety: Another record now has that seq, so the old one must be neither restored nor fetched."""
     cluster = scrubbing_cluster()
     fill(cluster)
@@ -239,7 +241,7 @@ def test_damage_in_records_that_are_cut_is_forgotten() -> None:
     assert "damage in the log that can not be healed now" not in events(cluster, "A")
 
 
-def test_a_member_with_another_history_that_verifies_does_not_heal() -> None:
+def test_valid_records_from_a_diverged_peer_are_not_used_for_repair() -> None:
     """Safety: The peer's checksum chain is valid, so only this node's log index reveals the difference."""
     cluster = scrubbing_cluster()
     fill(cluster)
@@ -256,7 +258,7 @@ def test_a_member_with_another_history_that_verifies_does_not_heal() -> None:
     assert cluster["B"].repair.scrubber.healed == 0
 
 
-def test_what_was_read_of_a_log_that_is_another_one_by_now_says_nothing() -> None:
+def test_scrub_result_for_a_replaced_record_is_ignored() -> None:
     cluster = scrubbing_cluster()
     fill(cluster)
     cluster.run(100)
@@ -268,7 +270,7 @@ def test_what_was_read_of_a_log_that_is_another_one_by_now_says_nothing() -> Non
     assert scrubbing.found == 1
 
 
-def test_who_leads_tells_so_only_when_it_has_committed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fetch_reply_claims_leadership_only_after_a_commit(monkeypatch: pytest.MonkeyPatch) -> None:
     """Until it commits in its term, a leader is not known to have every committed entry."""
     cluster = scrubbing_cluster()
     fill(cluster, 3)

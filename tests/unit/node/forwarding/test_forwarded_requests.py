@@ -18,7 +18,7 @@ def requests(cluster: Cluster, pair: str) -> list[list[bytes]]:
     return [command for f in cluster.messages(pair, Forward) for request in f.requests for command in request[5]]
 
 
-def test_a_follower_takes_any_write() -> None:
+def test_follower_forwards_writes_and_returns_their_replies() -> None:
     cluster = led_by("A")
     client = cluster.client("B")
     assert client.ask("SET k 1") == b"OK"
@@ -28,7 +28,7 @@ def test_a_follower_takes_any_write() -> None:
     assert client.ask("INCR k") == 26
 
 
-def test_a_forward_names_the_leader_and_its_term() -> None:
+def test_forwarded_request_goes_to_the_current_leader_with_its_term() -> None:
     cluster = led_by("A")
     cluster.elect("B")
     cluster.hold("C>B")
@@ -40,7 +40,7 @@ def test_a_forward_names_the_leader_and_its_term() -> None:
 
 
 @pytest.mark.parametrize(("receiver", "term"), [("B", 1), ("B", 0), ("B", 9), ("A", 0), ("A", 2)])
-def test_all_but_the_leader_of_that_very_term_refuse_a_forward(receiver: str, term: int) -> None:
+def test_forwarded_request_is_refused_by_a_non_leader_or_in_another_term(receiver: str, term: int) -> None:
     cluster = led_by("A")
     cluster.hold(f"{receiver}>C")
     cluster.inject("C", receiver, Forward(term, [[77, 2, False, 0, 4000, [[b"INCR", b"n"]]]]))
@@ -49,7 +49,7 @@ def test_all_but_the_leader_of_that_very_term_refuse_a_forward(receiver: str, te
     assert cluster["A"].raft.index.last_seq == 1
 
 
-def test_the_leader_of_that_term_takes_it_and_tells_the_outcome() -> None:
+def test_leader_executes_a_forwarded_request_of_its_term() -> None:
     cluster = led_by("A")
     cluster.hold("A>C")
     cluster.inject("C", "A", Forward(1, [[77, 2, False, 0, 4000, [[b"INCR", b"n"], [b"GET", b"n"]]]]))
@@ -57,7 +57,7 @@ def test_the_leader_of_that_term_takes_it_and_tells_the_outcome() -> None:
     assert cluster.messages("A>C", ForwardReplies) == [ForwardReplies([[77, 2, b":1\r\n$1\r\n1\r\n", 2]])]
 
 
-def test_a_refused_forward_runs_through_the_new_leader_once() -> None:
+def test_refused_request_is_retried_once_on_the_new_leader() -> None:
     cluster = led_by("A", cluster_version_max=1)
     cluster.hold("B>A")
     client = cluster.client("B").send("INCR n")
@@ -75,7 +75,7 @@ def test_a_refused_forward_runs_through_the_new_leader_once() -> None:
     assert cluster.log("C") == [("LEVEL", 1), ("NOOP",), ("SET", b"n", b"1")]
 
 
-def test_a_forward_that_was_taken_is_not_run_again_when_its_leader_is_deposed() -> None:
+def test_accepted_request_is_not_repeated_when_its_leader_is_deposed() -> None:
     cluster = led_by("A", cluster_version_max=1)
     cluster.hold("A>B")
     client = cluster.client("B").send("INCR n")
@@ -90,7 +90,7 @@ def test_a_forward_that_was_taken_is_not_run_again_when_its_leader_is_deposed() 
     assert cluster.log("C").count(("SET", b"n", b"1")) == 1
 
 
-def test_the_part_that_was_not_done_is_run_elsewhere() -> None:
+def test_unexecuted_forwarded_commands_are_retried_or_refused_after_a_failover() -> None:
     """The old leader is responsible only for the commands that it has executed and logged."""
     cluster = led_by("A", uncommitted_bytes_max=1)
     cluster.stop_disk("B", "C")
@@ -112,7 +112,7 @@ def test_the_part_that_was_not_done_is_run_elsewhere() -> None:
 
 @pytest.mark.parametrize("received", [True, False])
 @pytest.mark.parametrize("broken", ["A>B", "B>A"])
-def test_a_broken_link_leaves_a_forward_in_doubt_and_it_never_runs_twice(broken: str, received: bool) -> None:
+def test_broken_link_gives_an_unknown_outcome_and_no_retry(broken: str, received: bool) -> None:
     cluster = led_by("A", cluster_version_max=1)
     cluster.hold("A>B" if received else "B>A")
     client = cluster.client("B").send("INCR n")
@@ -127,7 +127,7 @@ def test_a_broken_link_leaves_a_forward_in_doubt_and_it_never_runs_twice(broken:
     assert client.ask("INCR n") == (2 if received else 1) or not received
 
 
-def test_reads_in_a_forward_that_is_in_doubt_are_refused_not_in_doubt() -> None:
+def test_broken_link_gives_forwarded_reads_clusterdown_instead_of_unknown() -> None:
     cluster = led_by("A", cluster_version_max=1)
     cluster.hold("B>A")
     client = cluster.client("B").send("INCR n", "GET n")
@@ -139,7 +139,7 @@ def test_reads_in_a_forward_that_is_in_doubt_are_refused_not_in_doubt() -> None:
     assert read.startswith("-CLUSTERDOWN")
 
 
-def test_nothing_later_leaves_before_a_forward_is_resolved() -> None:
+def test_later_commands_wait_for_the_pending_forwarded_request() -> None:
     cluster = led_by("A")
     cluster.hold("A>B B>A")
     client = cluster.client("B").send("INCR n", "PING", "INCR n")
@@ -153,7 +153,7 @@ def test_nothing_later_leaves_before_a_forward_is_resolved() -> None:
     assert client.take() == [1, b"PONG", 2, b"2", 3, [b"n"]]
 
 
-def test_a_forward_is_resolved_first_even_where_its_sender_leads_meanwhile() -> None:
+def test_pending_request_is_resolved_first_even_if_its_sender_becomes_leader() -> None:
     cluster = led_by("A", cluster_version_max=1)
     cluster.hold("B>A")
     client = cluster.client("B").send("INCR n")
@@ -167,7 +167,7 @@ def test_a_forward_is_resolved_first_even_where_its_sender_leads_meanwhile() -> 
     assert client.take() == [1, 2, b"2"]
 
 
-def test_outcomes_for_an_earlier_life_are_not_taken() -> None:
+def test_replies_to_requests_from_before_a_restart_are_not_delivered() -> None:
     cluster = led_by("A")
     cluster.stop_disk("A", "C")
     cluster.hold("B>A")
@@ -198,7 +198,7 @@ def test_outcomes_for_an_earlier_life_are_not_taken() -> None:
     assert cluster.client("A").ask("GET n") == b"1"
 
 
-def test_an_outcome_of_another_member_is_not_taken() -> None:
+def test_reply_from_another_member_is_ignored() -> None:
     cluster = led_by("A")
     cluster.hold("B>A")
     client = cluster.client("B").send("INCR n")
@@ -212,7 +212,7 @@ def test_an_outcome_of_another_member_is_not_taken() -> None:
     assert client.take() == [1]
 
 
-def test_what_was_forwarded_and_not_logged_is_dropped_with_its_link() -> None:
+def test_unlogged_forwarded_request_is_dropped_when_its_link_closes() -> None:
     """The follower has already replied -UNKNOWN, so the leader is free to drop the write."""
     cluster = led_by("A", cluster_version_max=1, uncommitted_bytes_max=1)
     cluster.stop_disk("B", "C")
@@ -230,7 +230,7 @@ def test_what_was_forwarded_and_not_logged_is_dropped_with_its_link() -> None:
     assert cluster["A"].raft.index.last_seq == 2
 
 
-def test_a_follower_does_not_forward_while_the_leader_can_not_answer() -> None:
+def test_follower_does_not_forward_while_the_reply_channel_is_down() -> None:
     """Replies use the channel that the leader dials. Waiting for it avoids an unknown outcome."""
     cluster = led_by("A")
     cluster.partition("A>B")
@@ -254,7 +254,7 @@ def test_requests_of_a_turn_in_which_the_leader_changes_go_to_the_new_one() -> N
     assert cluster.log("C").count(("SET", b"n", b"1")) == 1
 
 
-def test_a_forward_is_given_up_with_its_lane_and_not_before() -> None:
+def test_forwarded_request_fails_only_when_its_own_channel_closes() -> None:
     """A killed leader's connections close one at a time.
 
     If the request failed at the first close, the client's next command would be sent on another dead connection.
@@ -271,7 +271,7 @@ def test_a_forward_is_given_up_with_its_lane_and_not_before() -> None:
     assert client.take()[0].startswith("-UNKNOWN")
 
 
-def test_commands_that_arrive_during_a_forward_share_the_next_one():
+def test_commands_behind_a_forwarded_request_are_batched_into_the_next_one():
     cluster = led_by("A")
     client = cluster.client("B")
     cluster.hold("A>B")

@@ -13,7 +13,7 @@ from kvnode.log.checkpoint import checkpoint_path, checkpoint_seqs, read_checkpo
 from kvnode.log.mark import RecordEnd, decode_mark, encode_mark
 from kvnode.log.record import BadRecord, Record, SegmentHeader, decode_header, encode, encode_header, split
 from kvnode.log.segment import first_seq_of, segment_name
-from tests.crash.memory_disk import MemoryDisk, MemoryFile
+from tests.support.log.memory_disk import MemoryDisk, MemoryFile
 
 METADATA_FILES = ("ballot", "mark", "identity")
 Content = tuple[SegmentHeader, int, list[Record]]

@@ -9,7 +9,7 @@ import pytest
 from kvnode.log.files import PAGE_BYTES
 from kvnode.log.record import Record, encode
 from kvnode.log.recovery import open_log
-from tests.crash.memory_disk import MemoryDisk
+from tests.support.log.memory_disk import MemoryDisk
 
 DIRECTORY = Path("/data")
 WHOSE = {"cluster_id": "A,B,C", "node_id": "A", "members": ("A", "B", "C")}
@@ -32,7 +32,7 @@ def filled() -> MemoryDisk:
 
 
 @pytest.mark.parametrize("page", range(1, 6))
-def test_a_tail_that_can_not_be_read_needs_a_leader(page: int) -> None:
+def test_unreadable_tail_makes_the_node_a_non_voter(page: int) -> None:
     """The records before the unreadable page are recovered, although the same read covers them."""
     disk = filled()
     path = next(DIRECTORY / name for name in disk.listdir(DIRECTORY) if name.endswith(".log"))

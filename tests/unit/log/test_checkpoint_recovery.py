@@ -14,8 +14,8 @@ from kvnode.log.mark import BEGINNING
 from kvnode.log.record import BadRecord, Record
 from kvnode.log.recovery import Recovered
 from kvnode.log.repair.runs import Run
-from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, end_of, make_log, open_memory, raws, segment_paths
-from tests.crash.memory_disk import MemoryDisk
+from tests.support.log.memory_disk import MemoryDisk
+from tests.support.log.memory_logs import DIRECTORY, MEMBERS, chain, end_of, make_log, open_memory, raws, segment_paths
 
 
 def add_checkpoint(disk: MemoryDisk, record: Record, entries: Sequence[Any] = ()) -> Checkpoint:
@@ -48,7 +48,7 @@ def open_with(disk: MemoryDisk, state: State) -> Recovered:
 
 
 @pytest.mark.parametrize("removed", [1, 2])
-def test_a_start_takes_the_checkpoint_and_the_log_after_it(removed: int) -> None:
+def test_recovery_loads_the_checkpoint_and_replays_later_records(removed: int) -> None:
     records = chain(15)
     disk = make_log(records)
     paths, last = segment_paths(disk), boundaries(disk, records)[removed - 1]
@@ -76,7 +76,7 @@ def test_a_start_takes_the_checkpoint_and_the_log_after_it(removed: int) -> None
     assert open_memory(disk).last_seq == kept[1].last_seq
 
 
-def test_nothing_before_the_checkpoint_is_read_and_its_damage_costs_history_alone() -> None:
+def test_corruption_before_the_checkpoint_affects_only_retained_history() -> None:
     records = chain(15)
     disk = make_log(records)
     last = boundaries(disk, records)[1]
@@ -94,7 +94,7 @@ def test_nothing_before_the_checkpoint_is_read_and_its_damage_costs_history_alon
         log.read_history()
 
 
-def test_history_that_is_found_during_a_cut_takes_nothing_from_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_loading_history_during_a_truncation_loses_no_records(monkeypatch: pytest.MonkeyPatch) -> None:
     """In a node, another thread loads the history and prepends its segments."""
     records = chain(20)
     disk = make_log(records)
@@ -119,7 +119,7 @@ def test_history_that_is_found_during_a_cut_takes_nothing_from_the_log(monkeypat
 
 
 @pytest.mark.parametrize("older", [True, False])
-def test_a_bad_checkpoint_is_passed_over(older: bool) -> None:
+def test_recovery_skips_a_corrupt_checkpoint(older: bool) -> None:
     records = chain(15)
     disk = make_log(records)
     first, second = boundaries(disk, records)[:2]
@@ -138,7 +138,7 @@ def test_a_bad_checkpoint_is_passed_over(older: bool) -> None:
     assert (recovered.identity.set_aside, recovered.last_seq) == ("", records[-1].last_seq)
 
 
-def test_a_log_that_ends_before_its_checkpoint_has_lost_something() -> None:
+def test_log_that_ends_before_its_checkpoint_counts_as_data_loss() -> None:
     records = chain(15)
     disk = make_log(records)
     after = chain(3, after=records[-1])[-1]
@@ -152,7 +152,7 @@ def test_a_log_that_ends_before_its_checkpoint_has_lost_something() -> None:
     assert open_memory(disk).last_seq == after.last_seq + 2
 
 
-def test_a_header_that_has_gone_meanwhile_is_not_healed() -> None:
+def test_repair_rejects_a_header_that_compaction_has_removed() -> None:
     records = chain(30)
     disk = make_log(records)
     ends = boundaries(disk, records)
@@ -164,7 +164,7 @@ def test_a_header_that_has_gone_meanwhile_is_not_healed() -> None:
     log.repair(end_of(ends[2]), ends[2].last_seq, b"")
 
 
-def test_the_front_goes_with_what_checkpoints_cover() -> None:
+def test_compaction_removes_segments_covered_by_verified_checkpoints() -> None:
     records = chain(30)
     disk = make_log(records)
     ends = boundaries(disk, records)
@@ -188,7 +188,7 @@ def test_the_front_goes_with_what_checkpoints_cover() -> None:
     assert open_memory(disk).findings == []
 
 
-def test_who_sets_itself_aside_forgets_what_checkpoints_hold_of_it() -> None:
+def test_truncating_a_diverged_log_deletes_later_checkpoints() -> None:
     records = chain(30)
     disk = make_log(records)
     ends = boundaries(disk, records)
@@ -210,7 +210,7 @@ def test_who_sets_itself_aside_forgets_what_checkpoints_hold_of_it() -> None:
     recovered.log.append(records)
 
 
-def test_of_two_whole_ones_the_newer_is_loaded_and_a_half_written_one_goes() -> None:
+def test_recovery_loads_the_newest_checkpoint_and_deletes_a_partial_one() -> None:
     records = chain(15)
     disk = make_log(records)
     made = [add_checkpoint(disk, last) for last in boundaries(disk, records)[:2]]
@@ -219,7 +219,7 @@ def test_of_two_whole_ones_the_newer_is_loaded_and_a_half_written_one_goes() -> 
     assert disk.listdir(made[0].path.parent) == [each.path.name for each in made]
 
 
-def test_a_log_that_begins_later_than_its_checkpoint_ends_has_a_hole() -> None:
+def test_missing_segment_after_the_checkpoint_is_a_gap() -> None:
     records = chain(15)
     disk = make_log(records)
     first, second = boundaries(disk, records)[:2]

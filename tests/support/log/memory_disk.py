@@ -26,7 +26,7 @@ PAGE_BYTES = 4096
 MODELS = ("kept", "synced", "torn_512", "torn_4096", "renames_first", "entries_missing", "zero_tail")
 
 
-class PowerCut(BaseException):
+class PowerFailure(BaseException):
     """Simulates a power failure just before a disk operation takes effect."""
 
 
@@ -91,12 +91,12 @@ class MemoryDisk:
 
     `calls` lists those operations as (operation, file name). The faults refer to them by their index in that list:
 
-    - `stop_at`: this call raises PowerCut.
+    - `stop_at`: this call raises PowerFailure.
     - `fail_at`: these calls raise the given errors. A failed write still stores the fraction `part_written` of its
       data.
     - `on_call`: a callback that runs before each call takes effect.
 
-    `room` limits the total size of all files, in bytes. A write that exceeds it stores what fits and raises ENOSPC.
+    `capacity` limits the total size of all files, in bytes. A write that exceeds it stores what fits and raises ENOSPC.
     Creating a file needs at least 1 free byte.
     """
 
@@ -108,8 +108,8 @@ class MemoryDisk:
         self.on_call: Callable[[], object] | None = None
         self.fail_at: dict[int, OSError] = {}
         self.part_written = 0.0
-        self.room: int | None = None
-        self.size_in_all = 0  # The total disk size that `disk_space` reports.
+        self.capacity: int | None = None
+        self.reported_size = 0  # The total disk size that `disk_space` reports.
         self._open: dict[int, tuple[Path, MemoryFile]] = {}
         self._next_fd = 100
         self._locks: dict[int, Path] = {}
@@ -184,7 +184,7 @@ class MemoryDisk:
     def create(self, path: Path) -> int:
         directory, name = _split(path)
         self._call("create", name)
-        if self.room is not None and name not in self.cached[directory] and self.bytes_used >= self.room:
+        if self.capacity is not None and name not in self.cached[directory] and self.bytes_used >= self.capacity:
             raise OSError(errno.ENOSPC, "No space left on device", str(path))
         file = self.cached[directory].setdefault(name, MemoryFile())
         assert file is not None
@@ -225,7 +225,7 @@ class MemoryDisk:
             file.write(data[: int(len(data) * self.part_written)], offset)
             raise
         growth = offset + len(data) - len(file.data)
-        if self.room is not None and growth > 0 and (lacking := self.bytes_used + growth - self.room) > 0:
+        if self.capacity is not None and growth > 0 and (lacking := self.bytes_used + growth - self.capacity) > 0:
             file.write(data[: max(0, len(data) - lacking)], offset)
             raise OSError(errno.ENOSPC, "No space left on device", str(path))
         file.write(data, offset)
@@ -280,7 +280,7 @@ class MemoryDisk:
         return "directory" if names[name] is None else "file"
 
     def disk_space(self, path: Path) -> tuple[int, int]:
-        return 1 << 60 if self.room is None else self.room - self.bytes_used, self.size_in_all
+        return 1 << 60 if self.capacity is None else self.capacity - self.bytes_used, self.reported_size
 
     def _sync(self, name: str, fd: int) -> None:
         path, file = self._open[fd]
@@ -298,7 +298,7 @@ class MemoryDisk:
 
     def _call(self, name: str, what: str) -> None:
         if len(self.calls) == self.stop_at:
-            raise PowerCut
+            raise PowerFailure
         if self.on_call is not None:
             self.on_call()
         self.calls.append((name, what))

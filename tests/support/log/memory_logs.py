@@ -11,7 +11,7 @@ from kvnode.log.record import Record, encode
 from kvnode.log.recovery import Recovered, open_log
 from kvnode.log.repair.origin import BeginState
 from kvnode.log.wal import LogOptions
-from tests.crash.memory_disk import MemoryDisk
+from tests.support.log.memory_disk import MemoryDisk
 
 DIRECTORY = Path("/data")
 MEMBERS = ("A", "B", "C")

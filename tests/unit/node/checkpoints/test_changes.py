@@ -78,7 +78,7 @@ def folded(shortest: list[Entry], entries: list[Entry]) -> list[Entry]:
 
 
 @given(WANTED, st.lists(st.integers(0, 30)))
-def test_any_steps_lead_to_the_same(wanted: list[tuple[str, bytes, bytes]], cuts: list[int]) -> None:
+def test_folding_in_any_grouping_matches_a_full_replay(wanted: list[tuple[str, bytes, bytes]], cuts: list[int]) -> None:
     entries = history(wanted)
     at_once = folded([], entries)
     step_by_step: list[Entry] = []
@@ -96,6 +96,6 @@ def test_any_steps_lead_to_the_same(wanted: list[tuple[str, bytes, bytes]], cuts
     assert digest_of_log(at_once) == (len(loaded), finish(digest(View(replayed))))
 
 
-def test_an_unknown_entry_is_not_passed_over() -> None:
+def test_folding_rejects_an_unknown_entry() -> None:
     with pytest.raises(InvariantError, match="cannot compact entry"):
         folded([], [("GEOADD", b"key", b"value")])

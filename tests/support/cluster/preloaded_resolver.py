@@ -1,4 +1,4 @@
-"""Builds and controls the fake DNS resolver in names.c."""
+"""Builds and controls the fake DNS resolver in preloaded_resolver.c."""
 
 from __future__ import annotations
 
@@ -11,16 +11,18 @@ import pytest
 from tests.support.cluster.harness import eventually
 
 
-class Names:
+class PreloadedResolver:
     """Controls the DNS replies for every process that runs with `environment`."""
 
     def __init__(self, directory: Path) -> None:
         compiler = shutil.which("cc")
         if compiler is None:
-            pytest.skip("there is no C compiler (cc) to build tests/support/cluster/names.c with")
+            pytest.skip("there is no C compiler (cc) to build tests/support/cluster/preloaded_resolver.c with")
         library = directory / "names.so"
         flags = ["-shared", "-fPIC", "-O2", "-Wall", "-Wextra", "-Werror"]
-        subprocess.run([compiler, *flags, "-o", library, Path(__file__).with_name("names.c"), "-ldl"], check=True)
+        subprocess.run(
+            [compiler, *flags, "-o", library, Path(__file__).with_name("preloaded_resolver.c"), "-ldl"], check=True
+        )
         self._file = directory / "names"
         self._rules: dict[str, str] = {}
         self.environment = {"LD_PRELOAD": str(library), "NAMES": str(self._file)}

@@ -1,4 +1,4 @@
-"""Runs `kvnode` with an injected problem: `python -m tests.support.cluster.planted FUNCTION start ...`."""
+"""Runs `kvnode` with an injected problem: `python -m tests.support.cluster.injected_faults FUNCTION start ...`."""
 
 from __future__ import annotations
 

@@ -13,17 +13,17 @@ from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.repair.filler import select_missing_records
 from kvnode.log.repair.survey import Survey, survey
 from kvnode.log.wal import LogOptions
-from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, make_log, segment_paths
-from tests.crash.memory_disk import MemoryDisk
+from tests.support.log.memory_disk import MemoryDisk
+from tests.support.log.memory_logs import DIRECTORY, MEMBERS, chain, make_log, segment_paths
 
 RECORDS = chain(12)
 LOG = make_log(RECORDS)
 SEGMENTS = segment_paths(LOG)
 MARKS = {n: bytes(make_log(RECORDS, synced=n).file(DIRECTORY / "mark").data) for n in range(len(RECORDS) + 1)}
-WHOSE = {"cluster_id": cluster_id(MEMBERS), "node_id": "A", "members": MEMBERS}
+OWNER = {"cluster_id": cluster_id(MEMBERS), "node_id": "A", "members": MEMBERS}
 
 
-def damaged_log(synced: int = len(RECORDS)) -> MemoryDisk:
+def copy_of_log(synced: int = len(RECORDS)) -> MemoryDisk:
     """Return an intact copy of LOG for the caller to corrupt. The durable marker covers the first `synced` records."""
     disk = LOG.copy()
     disk.put(DIRECTORY / "mark", MARKS[synced])
@@ -34,17 +34,17 @@ def end_of(records: Sequence[Record]) -> RecordEnd:
     return RecordEnd(records[-1].last_seq, records[-1].term, records[-1].checksum) if records else RecordEnd()
 
 
-def look(disk: MemoryDisk) -> Survey:
+def survey_log(disk: MemoryDisk) -> Survey:
     """Survey the data directory, and check that the survey does not modify it."""
     before, calls = disk.contents(), len(disk.calls)
-    found = survey(DIRECTORY, files=disk, **WHOSE)  # type: ignore[arg-type]
+    found = survey(DIRECTORY, files=disk, **OWNER)  # type: ignore[arg-type]
     assert (disk.contents(), len(disk.calls)) == (before, calls)
     return found
 
 
 def open_damaged(disk: MemoryDisk, segment_bytes: int = 400) -> DamagedLog:
     options = LogOptions(segment_bytes=segment_bytes)
-    return DamagedLog.open(DIRECTORY, files=disk, options=options, **WHOSE)  # type: ignore[arg-type]
+    return DamagedLog.open(DIRECTORY, files=disk, options=options, **OWNER)  # type: ignore[arg-type]
 
 
 def missing(hole: Hole, records: Sequence[Record] = RECORDS) -> list[Record]:
@@ -52,14 +52,14 @@ def missing(hole: Hole, records: Sequence[Record] = RECORDS) -> list[Record]:
     return [record for record in records if hole.before.seq < record.first_seq < hole.next_seq]
 
 
-class Giver:
+class RepairSource:
     """Supplies the records for a log's first gap as raw bytes, as a peer would."""
 
     def __init__(self, log: DamagedLog) -> None:
         self.log = log
         self.at = log.holes[0].before
 
-    def give(self, data: bytes) -> bool:
+    def supply(self, data: bytes) -> bool:
         hole = self.log.holes[0]
         records, end = select_missing_records(hole, self.at, data)
         is_closed = self.log.repair(records, is_first=self.at == hole.before)
@@ -77,7 +77,7 @@ def fill(log: DamagedLog, records: Sequence[Record] = RECORDS) -> None:
     assert hole not in log.holes
 
 
-def heal(disk: MemoryDisk, records: Sequence[Record] = RECORDS) -> int:
+def repair_gaps(disk: MemoryDisk, records: Sequence[Record] = RECORDS) -> int:
     """Repair all gaps and return how many there were."""
     log = open_damaged(disk)
     count = 0

@@ -12,7 +12,7 @@ from unittest.mock import patch
 real_getaddrinfo = socket.getaddrinfo
 
 
-class FakeNames:
+class FakeResolver:
     """A lookup blocks until the test provides the host's addresses or an error."""
 
     def __init__(self) -> None:
@@ -22,19 +22,19 @@ class FakeNames:
         self._changed = threading.Condition()
         self._is_over = False
 
-    def tell(self, host: str, *addresses: str, error: Exception | None = None) -> None:
+    def answer(self, host: str, *addresses: str, error: Exception | None = None) -> None:
         with self._changed:
             self._answers[host] = error or addresses
             self._changed.notify_all()
 
-    def tell_once(self, host: str, *addresses: str) -> None:
+    def answer_once(self, host: str, *addresses: str) -> None:
         """Answer only the pending lookup. Later lookups block again."""
-        self.tell(host, *addresses)
+        self.answer(host, *addresses)
         with self._changed:
             assert self._changed.wait_for(lambda: host in self._answered, 10), f"{host}: no lookup is pending"
-        self.fall_silent(host)
+        self.stop_answering(host)
 
-    def fall_silent(self, host: str) -> None:
+    def stop_answering(self, host: str) -> None:
         with self._changed:
             del self._answers[host]
 
@@ -67,8 +67,8 @@ class FakeNames:
 
 
 @contextmanager
-def fake_names() -> Iterator[FakeNames]:
-    names = FakeNames()
+def fake_resolver() -> Iterator[FakeResolver]:
+    names = FakeResolver()
     with patch.object(socket, "getaddrinfo", names.getaddrinfo):
         try:
             yield names

@@ -55,7 +55,7 @@ def run(cluster: Cluster, command: str, into: str = "", **variables: str) -> tup
 
 @pytest.mark.long
 @pytest.mark.parametrize("command", COMMANDS)
-def test_the_state_of_standard_files_changes_no_exit_code(cluster: Cluster, command: str) -> None:
+def test_tools_handle_closed_and_full_standard_streams(cluster: Cluster, command: str) -> None:
     assert run(cluster, command, "| true") == (0, "", "")
     code, output, errors = run(cluster, command, "| head -n 1")
     assert (code, output.count("\n"), errors) == (0, 1, "")
@@ -65,7 +65,7 @@ def test_the_state_of_standard_files_changes_no_exit_code(cluster: Cluster, comm
     assert "cannot write to standard output: No space left on device" in errors
 
 
-def test_a_bad_answer_stays_one_when_nobody_reads_it(cluster: Cluster) -> None:
+def test_failure_exit_code_survives_a_closed_pipe(cluster: Cluster) -> None:
     assert run(cluster, "kvnode status --node 127.0.0.1:1", "| true") == (1, "", "")
 
 
@@ -77,7 +77,7 @@ def test_json_is_ascii(cluster: Cluster, encoding: str) -> None:
 
 
 @pytest.mark.parametrize("command", ["status --timeout 10 --node {node}", "verify {data}", "inspect-log {data}"])
-def test_no_colour_means_none(cluster: Cluster, command: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_color_disables_escape_sequences(cluster: Cluster, command: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("NO_COLOR", "1")
     for name, value in node_environment().items():
         monkeypatch.setenv(name, value)
@@ -88,7 +88,7 @@ def test_no_colour_means_none(cluster: Cluster, command: str, monkeypatch: pytes
     assert (code, "\x1b" in text) == (0, False)
 
 
-def test_what_is_odd_about_a_configuration_is_told_once(tmp_path: Path) -> None:
+def test_unknown_variable_is_reported_once(tmp_path: Path) -> None:
     warning = "kvnode: warning: KVNODE_VERSION is not a kvnode setting and is ignored\n"
     odd = Cluster(tmp_path, "A")
     odd.environments["A"] = {"KVNODE_VERSION": "7"}
