@@ -136,6 +136,11 @@ class CommandAborted(CommandError):
     """An error that aborts a command partway. All of the command's effects are rolled back."""
 
 
+def transferring(leader: str) -> str:
+    """Return INFO's `why_no_writes` during a leadership transfer. `kvnode transfer-leader` recognizes this text."""
+    return f"{leader} is transferring leadership"
+
+
 def over_limit(text: str, setting: str) -> str:
     """Return the text of an error for work that exceeds a setting in `settings.WORK_LIMITS`.
 

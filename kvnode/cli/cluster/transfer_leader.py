@@ -18,6 +18,7 @@ from kvnode.cli.cluster.status import Status, ask_members, find_leader, members_
 from kvnode.cli.common import cluster_option, config_option, interruptible
 from kvnode.cli.connecting import Connect, connection_options
 from kvnode.config.config import parse_members
+from kvnode.reply import transferring
 
 INFO_TIMEOUT_S = 1.0
 POLL_S = 0.02
@@ -81,7 +82,7 @@ def _address_options(contact: Status, target: str) -> list[str]:
 
 
 def _is_transferring(member: Status) -> bool:
-    return str(member.get("why_no_writes")).endswith("is transferring leadership")
+    return member.get("why_no_writes") == transferring(member["id"])
 
 
 def _request(connector: Connector, contact: Status, options: Sequence[str], timeout: float) -> None:

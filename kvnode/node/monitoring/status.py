@@ -21,6 +21,7 @@ from kvnode.node.peers.peers import Peers
 from kvnode.node.repair.repair import Repair
 from kvnode.node.sessions.clients import Clients
 from kvnode.node.sessions.sessions import Sessions
+from kvnode.reply import transferring
 from kvnode.store.commands.scripts import source_bytes
 
 ALIVE_WITHIN_HEARTBEATS: Final = 5
@@ -411,7 +412,7 @@ class NodeStatus:
         if disk.refusal is not None:
             return reason_of(disk.refusal)
         if leader.is_transferring:
-            return f"{raft.id} is transferring leadership"
+            return transferring(raft.id)
         if not leader.has_committed:
             return f"the leader {raft.id} has not committed its first entry yet"
         if not self._time.is_confirmed:
