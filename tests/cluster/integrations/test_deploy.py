@@ -149,7 +149,7 @@ def test_the_nightly_backup_prunes_only_after_a_success_and_reports_problems(
     job, _, count = schedule.partition(" root ")[2].rpartition(" ")
 
     def run_job(count: str) -> tuple[int, str]:
-        done = machines.run(f'env -i PYTHONPATH="$PYTHONPATH" {shlex.join(variables)} {job} {count}')
+        done = machines.run(f'env -i PYTHONPATH="${{PYTHONPATH:-}}" {shlex.join(variables)} {job} {count}')
         return done.returncode, done.stdout + done.stderr
 
     assert run_job(count) == (0, "")
@@ -162,6 +162,9 @@ def test_the_nightly_backup_prunes_only_after_a_success_and_reports_problems(
     corrupt, unrelated = folder / "nightly-20000102T030000Z.backup", folder / "incident.backup"
     corrupt.write_bytes(oldest.read_bytes()[:-1])
     unrelated.touch()
+    (left_by_a_kill := folder / "new.backup.unfinished").mkdir()
+    for name in ("lock", "backup"):
+        (left_by_a_kill / name).touch()
     code, output = run_job("2")
     assert (code, f"kvnode verify {corrupt} failed" in output) == (1, True), output
     kept = set(folder.iterdir())
@@ -175,6 +178,8 @@ def test_the_nightly_backup_prunes_only_after_a_success_and_reports_problems(
     machines.kill("A")
     assert run_job("1")[0] == 2
     assert kept < set(folder.iterdir())
+    (leaderless,) = set(folder.iterdir()) - kept
+    assert leaderless.name.startswith("doubtful-")
 
 
 @pytest.mark.skipif(not (shutil.which("strace") and shutil.which("systemd-analyze")), reason="needs strace and systemd")
