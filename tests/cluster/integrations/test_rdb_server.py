@@ -114,7 +114,7 @@ def test_the_server_and_its_files_do_not_outlive_kvclient(number: int, program: 
     (path := scratch.parent / "dump").write_bytes(EMPTY)
     code = (
         "import sys; from kvclient.migration.rdb import *\n"
-        "with temporary_server(sys.argv[1], None, sys.argv[2]) as path: print(path, flush=True); input()"
+        "with temporary_server(sys.argv[1], Report(str), sys.argv[2]) as path: print(path, flush=True); input()"
     )
     with subprocess.Popen(
         [sys.executable, "-c", code, path, program],
