@@ -174,8 +174,9 @@ def overview(table: Table) -> Iterator[str]:
 
 
 def describe_group(table: Table, topic: str) -> list[str]:
-    """Return the help lines for a group such as `@sorted-set` or `sorted set`, or none if there is no such group."""
-    commands = groups(table).get(topic.lower().removeprefix("@").replace("_", "-").replace(" ", "-"), [])
+    """Return the help lines for a group such as `@sorted-set` or `sorted sets`, or none if there is no such group."""
+    name = topic.lower().removeprefix("@").replace("_", "-").replace(" ", "-")
+    commands = next((each for group, each in groups(table).items() if name in (group, f"{group}s", f"{group}es")), [])
     width = max((len(command.name) for command in commands), default=0)
     return [f"  {command.name:<{width}}  {command.summary}".rstrip() for command in commands]
 

@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 TOOL_ADVICE = {
     advice.SEND_PASSWORD: f"pass --password-file or --ask-password, or set {PASSWORD_VARIABLE}",
-    advice.USE_TLS: "pass --tls or --tls-ca-file, or a node's --config",
+    advice.USE_TLS: "pass --tls or --tls-ca-file, or a node's --config, or source operator/env.sh",
     advice.USE_TLS_OPTIONS: "use options such as --tls-ca-file",
     advice.OMIT_TLS: "if it has no certificate yet, pass --no-tls instead of any TLS option or rediss:// URL",
     advice.TRUST_CA: f"pass --tls-ca-file, or set {CA_VARIABLE}",

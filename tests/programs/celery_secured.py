@@ -29,7 +29,9 @@ else:
     # With its default retries, redis-py spends seconds on a dead Sentinel for each new connection.
     sentinel_kwargs = {"socket_timeout": 2, "retry": Retry(NoBackoff(), 0), **LOGIN}
     OPTIONS |= {"master_name": "mymaster", "sentinel_kwargs": sentinel_kwargs}
+    OPTIONS |= {"socket_timeout": 5, "socket_connect_timeout": 5}
     app = Celery("jobs", broker=URL, backend=URL)
+    app.conf.update(redis_socket_timeout=5)
     app.conf.update(broker_use_ssl=TLS, redis_backend_use_ssl=TLS, result_backend_always_retry=True)
 app.conf.update(broker_transport_options=OPTIONS, result_backend_transport_options=OPTIONS)
 

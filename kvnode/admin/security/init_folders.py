@@ -62,7 +62,7 @@ export KVCLIENT_PASSWORD_FILE="$kvnode_folder/admin.password"
 export KVCLIENT_TLS_CA_FILE="$kvnode_folder/ca.crt"
 export KVCLIENT_TLS_CERT_FILE="$kvnode_folder/backup.crt"
 export KVCLIENT_TLS_KEY_FILE="$kvnode_folder/backup.key"
-unset kvnode_folder KVCLIENT_PASSWORD
+unset kvnode_folder KVCLIENT_PASSWORD KVNODE_CLUSTER
 """
 
 

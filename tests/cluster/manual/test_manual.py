@@ -86,11 +86,10 @@ def test_the_readme_example_shows_a_killed_node_catching_up(tmp_path):
 
 def test_the_development_node_serves_alone_and_keeps_its_data(tmp_path):
     (transcript,) = blocks("docs/start/INSTALL.md", "console")
-    export, start, write = re.findall(r"^\$ (.*)", transcript, re.MULTILINE)
-    ready = "until kvnode status --writes > /dev/null; do sleep 0.5; done"
+    start, ready, write = re.findall(r"^\$ (.*)", transcript, re.MULTILINE)
     read = 'test "$(kvclient get greeting)" = hello'
     stop = "kill $!; wait $!"
-    run_script(tmp_path, "\n".join([export, start, ready, write, stop, "test -d data/dev", start, ready, read, stop]))
+    run_script(tmp_path, "\n".join([start, ready, write, stop, "test -d data/dev", start, ready, read, stop]))
 
 
 def test_the_tour_repairs_a_corrupt_log(tmp_path):

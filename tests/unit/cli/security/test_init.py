@@ -191,10 +191,11 @@ def test_the_environment_file_names_the_operator_folder(tmp_path, shell):
     folder = tmp_path / AWKWARD / "operator"
     if shell == "bash":
         folder = folder.rename(tmp_path / "moved here")
-    script = f"set -u; . {shlex.quote(f'./{folder.relative_to(tmp_path)}/env.sh')}; cd /; env"
+    script = f"set -u; export KVNODE_CLUSTER=x; . {shlex.quote(f'./{folder.relative_to(tmp_path)}/env.sh')}; cd /; env"
     lines = subprocess.check_output([shell, "-c", script], cwd=tmp_path, text=True).splitlines()
     assert f"KVCLIENT_PASSWORD_FILE={folder}/admin.password" in lines
     assert "KVCLIENT_NODES=10.0.0.1:3000,[fd00::2]:3000,Kv_3.example.com:3000" in lines
+    assert "KVNODE_CLUSTER=x" not in lines, "the tools would prefer it to KVCLIENT_NODES"
 
 
 def test_the_copy_commands_are_quoted(tmp_path, monkeypatch):

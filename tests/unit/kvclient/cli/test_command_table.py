@@ -133,6 +133,7 @@ def test_help_texts() -> None:
     ]
     assert "    SETNAME  Names it" in describe(TABLE["CLIENT"])
     assert "  GET   Get a value" in describe_group(TABLE, "@string")
+    assert describe_group(TABLE, "Strings") == describe_group(TABLE, "@string")
 
 
 @pytest.mark.parametrize("reply", [None, b"x", [], [b"a"], [b"a", None], {b"a": {b"arguments": [None]}}])
