@@ -75,7 +75,7 @@ class Operator(Cluster):
     def become_admin(self):
         self.credentials = self.as_user("admin", "operator/admin.password")
         for id in self.ids:
-            self._forget_probe(id)
+            self._close_probe(id)
 
 
 class Load:
