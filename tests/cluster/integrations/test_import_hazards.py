@@ -163,8 +163,9 @@ def test_the_documented_permissions_suffice(cluster, tmp_path):
         assert snapshot(old.client) == expected
 
 
-def test_a_run_does_not_continue_in_another_cluster(make_cluster):
-    first, second = started(make_cluster("A")), started(make_cluster("A"))
+@pytest.mark.parametrize("options", [{}, {"cluster_version_max": 2}], ids=["by identity", "by member list"])
+def test_a_run_does_not_continue_in_another_cluster(make_cluster, options):
+    first, second = started(make_cluster("A", options)), started(make_cluster("A", options))
     with server_at(first.address("A")[1], second.address("A")[1], is_remote=False, call_s=1) as server:
         first.kill("A")
         with pytest.raises(MigrationError, match=r"another cluster.*repeat the command"):

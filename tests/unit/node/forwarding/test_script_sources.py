@@ -4,6 +4,7 @@ import pytest
 
 from kvnode.node.forwarding.messages import Forward, ForwardReplies
 from kvnode.node.peers import wire
+from kvnode.scripting.scripts import SOURCES_DIVISOR
 from kvnode.store import script_sources
 from kvnode.store.commands import scripts
 from kvnode.store.script_sources import sha_of
@@ -44,7 +45,9 @@ def transaction(client, *commands):
 
 
 def evict_caches(cluster):
+    """Shrink each node's cache of sources to 2 MB, and fill it with other scripts."""
     for member in "ABC":
+        assert cluster.client(member).ask(f"CONFIG SET script_memory_bytes_max {2_000_000 * SOURCES_DIVISOR}") == b"OK"
         for n in range(11):
             pipeline(cluster.client(member), eval_(b"return %d --%b" % (n, b"x" * 200_000)))
 

@@ -204,6 +204,19 @@ def test_command_delayed_past_its_timeout_is_still_queued(at: str) -> None:
     assert client.take() == [b"QUEUED", b"QUEUED", [b"OK", b"OK"]]
 
 
+def test_command_behind_a_write_that_times_out_is_still_queued() -> None:
+    cluster = led_by("A", request_timeout_ms=50)
+    cluster.hold("B>A C>A")
+    client = cluster.client("A").send("SET earlier 1", "MULTI")
+    cluster.run(10)
+    client.send("SET a 1")
+    cluster.run(150)
+    cluster.heal()
+    cluster.run(20)
+    assert client.take()[1:] == [b"OK", b"QUEUED"]
+    assert client.ask("EXEC") == [b"OK"]
+
+
 @pytest.mark.parametrize("at", ["A", "B"])
 def test_expiry_of_a_watched_key_aborts_exec(at: str) -> None:
     """Many keys expire at the same time, so the leader has not deleted this one yet."""
