@@ -49,6 +49,9 @@ RESTORE_ADVISED: Final = (
 )
 
 # Peers
+MEMBERS_CHANGED: Final = "members changed"
+REMOVED: Final = "this node was removed from the cluster"
+JOIN_MISSING: Final = "set join, because with an empty data directory this node would found a second cluster"
 MEMBER_REACHED: Final = "member reached"
 MEMBER_LOST: Final = "member can not be reached"
 MEMBER_INCOMPATIBLE: Final = "incompatible member"

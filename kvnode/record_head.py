@@ -5,6 +5,8 @@ This is a base class instead of a Protocol, because compiled code looks up a Pro
 
 from __future__ import annotations
 
+from kvnode.membership import Membership
+
 
 class RecordHead:
     """A record's metadata, never modified after construction. `size` is in bytes and includes the framing."""
@@ -18,3 +20,7 @@ class RecordHead:
         self.checksum = checksum
         self.prev_checksum = prev_checksum
         self.size = size
+
+    def membership(self) -> Membership | None:
+        """Return the membership that this record puts into effect, if any."""
+        return None

@@ -352,7 +352,7 @@ def _start(survey: Survey, info: DirectoryInfo) -> tuple[Outcome, str]:
         return Outcome.STARTS, "initialize this directory again, because nothing was ever written to it"
     if (why_foreign := _why_foreign(survey, info)) is not None:
         return Outcome.REFUSES, f"refuse this directory: {why_foreign}"
-    outcome = survey.outcome(len(survey.identity.members) if survey.identity else 0)
+    outcome = survey.outcome(is_alone=survey.identity is not None and survey.identity.is_alone)
     forgotten = [each.check for each in survey.forgotten if each is not survey.tail_damage]
     things = [thing for check, thing in _METADATA_FILES.items() if check in forgotten]
     things += ["the end of its log"] if survey.tail_damage else []

@@ -343,6 +343,13 @@ def _member_ids(value: object) -> str:
     return value
 
 
+def _cluster_id(value: object) -> str:
+    text = clean(str(value)).lower()
+    if not re.fullmatch("([0-9a-f]{32})?", text):
+        raise ValueError("must be a cluster id of 32 hex digits, which `kvnode member list` shows")
+    return text
+
+
 def _listen(value: object) -> str:
     """Parse the host to bind to. No port follows it, so an IPv6 address needs no brackets."""
     if value == "" or (isinstance(value, str) and is_ipv6(value)):
@@ -370,6 +377,7 @@ _TEXTS: dict[str, Callable[[object], str]] = {
     "cluster_name": parsing.parse_cluster_name,
     "gone_members": _member_ids,
     "http": parse_http,
+    "join": _cluster_id,
     "listen": _listen,
     "redeliver_keys": parsing.parse_key_patterns,
     "sentinel_service_name": parsing.parse_service_name,

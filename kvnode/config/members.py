@@ -74,10 +74,26 @@ class Member:
         """The peer address as `host:port`, with an IPv6 host in brackets."""
         return str(Address(self.peer_host, self.peer_port))
 
+    @property
+    def address(self) -> str:
+        """The client and peer addresses, as in a member list."""
+        return f"{self.client_address}/{self.peer_port if self.peer_host == self.host else self.peer_address}"
+
     def __str__(self) -> str:
-        """Format the member for `parse_members`, including its peer address."""
-        peer = str(self.peer_port) if self.peer_host == self.host else self.peer_address
-        return f"{self.id}={self.client_address}/{peer}"
+        """Format the member for `parse_members`."""
+        return f"{self.id}={self.address}"
+
+
+def parse_member(text: str) -> Member:
+    """Parse one `ID=host:port`. Raises ConfigError."""
+    if len(text) > MEMBER_CHARS_MAX:
+        raise ConfigError(["the member's address is too long"])
+    members = parse_members(text)
+    if len(members) > 1:
+        raise ConfigError(["give one member at a time"])
+    if len(str(members[0])) > MEMBER_CHARS_MAX or not str(members[0]).isascii():
+        raise ConfigError([f"the address of {members[0].id} is too long or is not ASCII"])
+    return members[0]
 
 
 def parse_members(text: str) -> tuple[Member, ...]:
@@ -150,7 +166,7 @@ def make_members(pairs: list[tuple[str, str]], faults: list[str]) -> tuple[Membe
             faults.append(f"member {member_id}: {address!r} {error}")
     if not pairs and not faults:
         faults.append("there are no members")
-    faults.extend(_duplicates(members))
+    faults.extend(duplicates(members))
     return tuple(sorted(members, key=lambda member: member.id))
 
 
@@ -173,7 +189,8 @@ def _member(member_id: str, address: str) -> Member:
     return Member(member_id, host, client_port, peer_host, peer_port)
 
 
-def _duplicates(members: list[Member]) -> list[str]:
+def duplicates(members: list[Member]) -> list[str]:
+    """Return an error message for each id or address that is used twice."""
     by_id = {member.id: member for member in reversed(members)}  # Keep the first member with each id.
     faults = [f"member {id} is listed twice" for id, count in Counter(each.id for each in members).items() if count > 1]
     users: dict[str, str] = {}

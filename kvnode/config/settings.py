@@ -55,6 +55,7 @@ class Config:
     cluster_name: str = _setting(
         "", "name that distinguishes clusters with the same member ids; part of the cluster id"
     )
+    join: str = _setting("", "id of the existing cluster that this node belongs to; it then never founds a new one")
     gone_members: str = _setting("", "ids of members that are gone for good, for which a restored member does not wait")
     cluster_version_max: int = _setting(
         versions.SUPPORTED, "hold the cluster version at this number to allow a rollback", 0, versions.SUPPORTED

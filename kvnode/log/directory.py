@@ -171,6 +171,22 @@ def _read_metadata(files: Files, path: Path, decode: Callable[[bytes], T]) -> T:
         ) from None
 
 
+def owner_of(files: Files, directory: Path, node_id: str, members: Iterable[str], name: str, join: str) -> Identity:
+    """Return the owner that a node with these settings expects its directory to have. `identify` checks it."""
+    founders = tuple(sorted(members))
+    try:
+        found = read_identity(files, directory) if files.kind(directory / identities.NAME) == "file" else None
+    except (BadRecord, LogError, OSError):  # Opening the directory reports it.
+        found = None
+    if found is not None and (join or found.has_joined):
+        founders = found.members
+        if not founders or identities.cluster_id(founders, name) == found.cluster_id:
+            join = join or found.cluster_id
+    elif join and join != identities.cluster_id(founders, name):
+        founders = ()
+    return Identity(join or identities.cluster_id(founders, name), node_id, founders, False, has_joined=bool(join))
+
+
 def identify(files: Files, directory: Path, wanted: Identity) -> Identity | None:
     """Return the node metadata of the directory's owner, or None if the directory is new. Writes nothing.
 

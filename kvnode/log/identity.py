@@ -1,6 +1,7 @@
 """The `identity` file, which holds the node metadata: the owner of the data directory and its voting status.
 
-    ["kvnode identity", 1, cluster id, node id, [member ids, sorted], may vote, set aside, origin, cluster identity]
+    ["kvnode identity", 1, cluster id, node id, [founders, sorted], may vote, set aside, origin, cluster identity,
+     has joined]
 
 The file is always replaced atomically. It is the last file created in a new directory, so its presence shows that the
 directory is complete, and no data is written before it exists.
@@ -32,11 +33,13 @@ EMPTY_ORIGIN = "an empty cluster"
 class Identity:
     """The node metadata.
 
-    - `members`: the sorted ids of all members. Addresses are not stored, because they may change.
+    - `members`: the sorted ids of the founders. A node that joined later may not know them.
     - `may_vote`: whether the node is a voter (node/cluster/voter_admission.py).
     - `set_aside`: one sentence that explains why the node was demoted to a non-voter, or "" if it was not.
     - `origin`: the state that the cluster started from (node/peers/compatibility.py), or "" if none is recorded.
     - `cluster_identity`: the cluster's random identity (node/peers/compatibility.py), or "" if it is not known yet.
+    - `has_joined`: the node has run with `join`, or its log has changed the members. The configured member list then
+      only supplies addresses.
     """
 
     cluster_id: str
@@ -46,6 +49,12 @@ class Identity:
     set_aside: str = ""
     origin: str = ""
     cluster_identity: str = ""
+    has_joined: bool = False
+
+    @property
+    def is_alone(self) -> bool:
+        """Whether no other node can have this node's records or its votes."""
+        return len(self.members) == 1 and not self.has_joined
 
 
 def restored_origin(end: RecordEnd, digest: str) -> str:
@@ -65,6 +74,8 @@ def cluster_id(members: Iterable[str], name: str = "") -> str:
 
 def encode_identity(identity: Identity) -> bytes:
     fields = [identity.cluster_id, identity.node_id, list(identity.members), identity.may_vote, identity.set_aside]
+    if identity.has_joined:
+        return encode_metadata(KIND, [*fields, identity.origin, identity.cluster_identity, True])
     if identity.cluster_identity:
         return encode_metadata(KIND, [*fields, identity.origin, identity.cluster_identity])
     return encode_metadata(KIND, [*fields, identity.origin] if identity.origin else fields)
@@ -77,7 +88,7 @@ def decode_identity(data: bytes) -> Identity:
     set_aside, origin, cluster_identity = [*fields, "", "", ""][4:7]
     if not all(type(text) is str for text in (*members, set_aside, origin, cluster_identity)):
         raise BadRecord("a node metadata field is not a string")
-    return Identity(cluster, node, tuple(members), may_vote, set_aside, origin, cluster_identity)
+    return Identity(cluster, node, tuple(members), may_vote, set_aside, origin, cluster_identity, True in fields[7:8])
 
 
 def refuse_foreign(place: object, found: Identity, wanted: Identity) -> None:
@@ -90,8 +101,13 @@ def refuse_foreign(place: object, found: Identity, wanted: Identity) -> None:
     if found.members != wanted.members:
         raise ForeignLogError(
             f"{place} belongs to a cluster with members {', '.join(found.members)}, but the configured members are "
-            f"{', '.join(wanted.members)}. Nothing was changed. Membership changes are not supported, so start the "
-            "node with the original members."
+            f"{', '.join(wanted.members)}. Nothing was changed. Start the node with the original members, and change "
+            f"them with `kvnode member`. If you have done that already, add --join {found.cluster_id}."
+        )
+    if found.cluster_id != wanted.cluster_id and wanted.has_joined:
+        raise ForeignLogError(
+            f"{place} has data of another cluster (id {found.cluster_id}), but this node is to join "
+            f"{wanted.cluster_id}. Nothing was changed. Correct --join, or give the node an empty data directory."
         )
     if found.cluster_id != wanted.cluster_id:
         advice = "Set --cluster-name to the name with which the directory was created or restored"
@@ -99,7 +115,7 @@ def refuse_foreign(place: object, found: Identity, wanted: Identity) -> None:
             advice += ", or move the directory away if that name was a mistake (the node has never been a voter)"
         advice += (
             ". Each `kvnode init` names a new cluster: after a second one, use the files of the first, or give the new "
-            "cluster its own data directories"
+            "cluster its own data directories. If the cluster's members have changed, set --join to its id"
         )
         raise ForeignLogError(
             f"{place} belongs to another cluster (id {found.cluster_id}, expected {wanted.cluster_id}): the "

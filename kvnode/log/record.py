@@ -44,6 +44,7 @@ import google_crc32c
 import msgpack
 
 from kvnode.invariant import InvariantError
+from kvnode.membership import VERB, Membership
 from kvnode.packing import Packing
 from kvnode.record_head import RecordHead
 
@@ -121,6 +122,12 @@ class Record(RecordHead):
 
     def __repr__(self) -> str:
         return f"record {self.first_seq}-{self.last_seq}@{self.term} {self.size}B crc={self.checksum:08x}"
+
+    def membership(self) -> Membership | None:
+        """Raises ValueError if the entry is malformed."""
+        if self.first_seq != self.last_seq or self.entries[0][0] != VERB:
+            return None
+        return Membership.parse(self.entries[0])
 
 
 @dataclass(frozen=True, slots=True)

@@ -134,6 +134,7 @@ def open_log(
     cluster_id: str,
     node_id: str,
     members: Iterable[str],
+    has_joined: bool = False,
     options: LogOptions | None = None,
     files: Files = REAL,
     on_record: Callable[[Record], None] | None = None,
@@ -151,7 +152,7 @@ def open_log(
     Raises LogError. In that case the lock is released, and nothing was changed unless the disk failed.
     """
     directory = Path(directory)
-    wanted = Identity(cluster_id, node_id, tuple(sorted(members)), may_vote=False)
+    wanted = Identity(cluster_id, node_id, tuple(sorted(members)), may_vote=False, has_joined=has_joined)
     with locking(files, directory, wanted, may_be_new=True) as lock_fd:
         opening = _Opening(files, directory, wanted)
         return opening.run(lock_fd, options or LogOptions(), on_record, progress, begin_state)
@@ -267,8 +268,7 @@ class _Opening:
         """Raise LogError if the directory has a problem that cannot be fixed locally."""
         if not found.layout.kept:
             self._refuse_foreign_log()
-        members = len(self.wanted.members)
-        match found.outcome(members):
+        match found.outcome(is_alone=self.wanted.is_alone):
             case Outcome.HEALS:
                 holes = tuple(found.holes)
                 raise DamageError(holes[0], more=len(holes) - 1, holes=holes, advice=REPAIR_ADVICE)
@@ -318,7 +318,7 @@ class _Opening:
     def _demote_if_data_lost(self, found: Survey) -> Identity:
         identity, forgotten = found.identity or self.wanted, found.forgotten
         self.findings += [str(finding) for finding in forgotten]
-        if not forgotten or len(self.wanted.members) == 1:
+        if not forgotten or self.wanted.is_alone:
             return identity
         reason = "; ".join(f"{finding.path.name}: {finding.reason}" for finding in forgotten)
         identity = revoke_vote(self.files, self.directory, identity, reason)

@@ -274,8 +274,9 @@ class WriteAheadLog(StoredLog):
             self.hard_state = hard_state
 
     def save_identity(self, identity: Identity) -> None:
-        """Persist the node metadata. Its cluster id, node id and members never change."""
-        identities.refuse_foreign(self.directory, self.identity, identity)
+        """Persist the node metadata. Its cluster id, node id and founders, once known, never change."""
+        known = replace(self.identity, members=self.identity.members or identity.members)
+        identities.refuse_foreign(self.directory, known, identity)
         with self.operations("save the node metadata"):
             replace_durably(self.files, self.directory / identities.NAME, encode_identity(identity))
             self.identity = identity

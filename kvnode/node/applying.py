@@ -10,6 +10,7 @@ from typing import Final
 from kvnode import versions
 from kvnode.invariant import InvariantError, invariant
 from kvnode.log.record import Record
+from kvnode.membership import Membership
 from kvnode.node.turn import Turn
 from kvnode.raft import Raft
 from kvnode.store.effects import Entry
@@ -111,6 +112,7 @@ class Applier:
         self.keyspace.apply((("FLUSHALL",), ("LEVEL", versions.CHECKPOINTS)))
         self.keyspace.flush_scripts()
         self.keyspace.identity = ""
+        self.keyspace.membership = None
         return self.keyspace.apply
 
     def recover(self, record: Record) -> None:
@@ -127,6 +129,11 @@ class Applier:
             has_more = self.apply(record.commit_seq)
             while self.keyspace.free_some():
                 pass
+
+    def memberships(self) -> list[Membership]:
+        """Return the last applied change of members, if any, and those in the records that are not applied yet."""
+        found = [self.keyspace.membership, *[record.membership() for record in self._records]]
+        return [membership for membership in found if membership is not None]
 
     def truncate_suffix(self, after_seq: int) -> None:
         invariant(after_seq >= self.applied_seq, f"cannot truncate to seq {after_seq}: {self.applied_seq} is applied")
@@ -168,7 +175,7 @@ class Applier:
         self.on_applied(record)
         if is_checkpoint(record):
             self.checkpoint_seq = record.last_seq
-        elif record.entries[0][0] in ("LEVEL", "VERSION", "IDENTITY"):
+        elif record.entries[0][0] in ("LEVEL", "VERSION", "IDENTITY", "MEMBERS"):
             self.keyspace.apply_entry(record.entries[0])  # A leader does not evaluate this entry when it proposes it.
 
     def _apply_some(self, record: Record) -> None:

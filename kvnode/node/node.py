@@ -48,13 +48,13 @@ SWEEP_INTERVAL_MS: Final = 50.0
 """The resolution of timeouts, and the interval at which blocked sessions are retried."""
 
 
-def _recover_raft(config: Config, recovered: Recovered, random: Random, now_ms: float) -> Raft:
+def _recover_raft(config: Config, recovered: Recovered, applier: Applier, random: Random, now_ms: float) -> Raft:
     base = recovered.base.seq, recovered.base.term, recovered.base.checksum
     index = LogIndex(recovered.last_seqs, recovered.checksums, recovered.sizes, recovered.terms, base)
     timing = config.heartbeat_ms, config.election_timeout_ms, config.election_timeout_max_ms
     return Raft(
         config.id,
-        config.member_ids,
+        recovered.identity.members,
         index,
         term=recovered.hard_state.term,
         vote=recovered.hard_state.vote,
@@ -63,6 +63,7 @@ def _recover_raft(config: Config, recovered: Recovered, random: Random, now_ms: 
         options=Options(*timing, window_bytes=config.catch_up_window_bytes),
         random=random,
         now_ms=now_ms,
+        changes=applier.memberships(),
     )
 
 
@@ -71,7 +72,7 @@ class Node:
 
     sessions/     `sessions`, `clients`  client connections and their queued commands
     peers/        `peers`                the connections to the other members
-    cluster/      `cluster`              cluster time, the cluster version and voter admission
+    cluster/      `cluster`              the members, cluster time, the cluster version and voter admission
     disk/         `storage`, `disk`      Raft's disk writes, and a full or stalled disk
     repair/       `repair`               corruption and divergence
     checkpoints/  `checkpoints`          checkpoints and log compaction
@@ -103,7 +104,7 @@ class Node:
         seconds. It is cheaper to read, and decides when long-running work yields."""
         self.config = config
         self.current_turn = turn = Turn(now_ms, wall_ms, stopwatch)
-        self.raft = raft = _recover_raft(config, recovered, random, now_ms)
+        self.raft = raft = _recover_raft(config, recovered, applier, random, now_ms)
         self.applier = applier
         applier.evaluation.stopwatch = stopwatch
         self.deferred_applier = DeferredApplier(turn, raft, applier)
@@ -117,6 +118,7 @@ class Node:
             config, cluster_id, recovered.identity, turn, raft, applier.keyspace, self._on_message, self._on_link_lost
         )
         self.compatibility = peers.links.compatibility
+        self.contacts = peers.contacts
         self.long_turns = LongTurns(sessions, peers, stopwatch, resend)
         applier.evaluation.pulse = peers.links.on_large_frame = self.long_turns.pulse
         self.cluster = cluster = Cluster(sessions, peers, recovered, nonces)
@@ -273,6 +275,9 @@ class Node:
         if self.raft.output.is_empty and not self.cluster.admission.should_persist:
             return False
         output, turn = self.raft.take_output(), self.current_turn
+        if output.members_changed:
+            self.cluster.on_members_changed()
+            self.repair.divergence_detector.void()
         if output.disk:
             self.storage.write(output.disk)
         if self.cluster.admission.should_persist:

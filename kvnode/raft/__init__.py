@@ -1,4 +1,4 @@
-"""Raft without I/O, including pre-vote, check-quorum, ReadIndex and leadership transfer.
+"""Raft without I/O, including pre-vote, check-quorum, ReadIndex, leadership transfer and membership changes.
 
 `Raft` (core.py) owns the state that survives a role change: the hard state, the log positions, the durable seq and the
 commit index. Each role is a separate object (follower.py, candidate.py, leader.py), and read_index.py confirms the
@@ -8,8 +8,8 @@ leader's reads. The caller delivers messages with `step`, time with `tick`, and 
 A seq is a log index. A record is a batch of entries that is written and replicated as a unit, so every log position
 tracked here is the end of a record. A turn is one iteration of the node's event loop.
 
-Section numbers in this package refer to Ongaro's dissertation. Membership changes are not implemented. Neither are
-leader leases, which would make safety depend on clocks.
+Section numbers in this package refer to Ongaro's dissertation. There are no leader leases, which would
+make safety depend on clocks.
 """
 
 from kvnode.raft.core import Raft, Role

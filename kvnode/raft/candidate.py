@@ -27,7 +27,8 @@ class Candidate:
 
     def _ask(self, request: m.PreVoteRequest | m.VoteRequest) -> None:
         for peer in self.raft.peers:
-            self.raft.emit(peer, request)
+            if self.raft.counts(peer):
+                self.raft.emit(peer, request)
 
     def _campaign(self) -> None:
         self.raft.elections_started += 1
@@ -41,7 +42,7 @@ class Candidate:
         self._ask(m.VoteRequest(self.raft.term, index.last_seq, index.last_term, self._transfer))
 
     def _maybe_win(self) -> Lead | None:
-        if len(self._granted) >= self.raft.quorum:
+        if sum(self.raft.counts(member) for member in self._granted) >= self.raft.quorum:
             if self._pre_vote:
                 self._campaign()
             elif self.raft.id in self._granted:

@@ -104,7 +104,10 @@ class Raft(State):
         """Append the leader's next record. The first record of a term must be its no-op."""
         invariant(self.leading, "only a leader can propose")
         invariant(record.term == self.term, "the proposed record is not from the current term")
+        before = self.membership
         self.append(record)
+        if self.membership is not before and self.leading is not None:
+            self.leading.on_members_changed(before)
 
     def durable(self, seq: int, term: int) -> None:
         """Record that the log is durable through the record (seq, term).
@@ -145,7 +148,7 @@ class Raft(State):
 
     def lost_append(self, peer: str) -> None:
         """Record that an Append to `peer` could not be sent, so that the leader probes for its position."""
-        if self.leading:
+        if self.leading and peer in self.peers:
             self.leading.progress[peer].streaming = False
 
     def read(self) -> int | None:
@@ -200,8 +203,8 @@ class Raft(State):
         twice in one term."""
         invariant(not self.may_vote, "this node is already a voter")
         self.may_vote = True
-        if len(self.members) == 1:
-            self.become_follower(self.term)  # the only member campaigns immediately (see `Follower`)
+        if self.membership.voters == (self.id,):
+            self.become_follower(self.term)  # the only voter campaigns immediately (see `Follower`)
 
     def set_aside(self) -> None:
         """Become a non-voting follower because this log is about to be repaired or replaced.
@@ -246,6 +249,9 @@ class Raft(State):
         self._role, self.leading = Follower(self, role), None
 
     # Votes (dissertation 3.4, 3.6.1, 9.6)
+    #
+    # Safety: These ignore the membership. This node may have missed its own promotion or the candidate's, and the
+    # candidate may be unable to win without it (dissertation 4.1).
 
     def _is_up_to_date(self, last_seq: int, last_term: int) -> bool:
         """Whether a candidate's log is at least as up to date as this one.

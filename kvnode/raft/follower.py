@@ -41,8 +41,8 @@ class Follower:
         self._position_sent_ms = -inf
         self._heard_ms = raft.now_ms
         self._deadline_ms = raft.election_deadline_ms()
-        if len(raft.members) == 1 and raft.may_campaign:
-            self._deadline_ms = raft.now_ms  # the only member can campaign immediately
+        if raft.quorum == 1 and raft.may_campaign:
+            self._deadline_ms = raft.now_ms  # the only voter can campaign immediately
         self._question: int | None = None
         self._question_unsent = False
         self._question_wanted = False
@@ -64,8 +64,8 @@ class Follower:
                 self._on_conflict_hint(sender, message)
         elif isinstance(message, m.ReadIndexReply):
             self._on_read_index_reply(message)
-        elif isinstance(message, m.TimeoutNow) and sender == self.leader and self.raft.may_vote:
-            return Campaign(transfer=True, real=True)
+        elif isinstance(message, m.TimeoutNow) and sender == self.leader:
+            return Campaign(transfer=True, real=True) if self.raft.counts(self.raft.id, self.raft.may_vote) else None
         return None
 
     def _note_leader_contact(self, sender: str) -> bool:

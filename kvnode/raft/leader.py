@@ -15,6 +15,7 @@ from typing import Final
 
 from kvnode import log_events
 from kvnode.invariant import invariant
+from kvnode.membership import Membership
 from kvnode.raft import messages as m
 from kvnode.raft.progress import Progress
 from kvnode.raft.read_index import ReadIndex
@@ -35,7 +36,7 @@ class Leader:
         self.noop_seq = raft.index.last_seq + 1
         """The seq of this term's first entry, a no-op. Safety: No read is confirmed until it is committed."""
         self.progress = {peer: Progress(peer, raft) for peer in raft.peers}
-        self._heartbeat_due_ms = raft.now_ms
+        self._elected_ms = self._heartbeat_due_ms = raft.now_ms
         self._quorum_due_ms = raft.now_ms + raft.options.election_timeout_max_ms
         self._commit_notice_due_ms = inf
         self.read_index = ReadIndex(raft, self.progress, self.noop_seq)
@@ -66,6 +67,8 @@ class Leader:
     # Messages
 
     def on_message(self, sender: str, message: m.Message) -> None:
+        if sender not in self.progress:
+            return  # It is not a member.
         progress = self.progress[sender]
         progress.heard_ms = self.raft.now_ms
         if isinstance(message, m.AppendReply):
@@ -85,16 +88,17 @@ class Leader:
 
     def note_non_voter(self, peer: str) -> None:
         """Mark `peer` as a non-voter. It may have lost the records that it acknowledged."""
-        self._note_voting(self.progress[peer], voting=False)
+        self._note_voting(self.progress[peer], may_vote=False)
 
-    def _note_voting(self, progress: Progress, voting: bool) -> None:
-        if progress.voting and not voting:
+    def _note_voting(self, progress: Progress, may_vote: bool) -> None:
+        if progress.may_vote == may_vote:
+            return
+        if not may_vote:
             # The follower may have lost its disk, so its earlier acknowledgments no longer count.
             progress.match_seq = 0
             progress.streaming = False
-        gained = voting and not progress.voting
-        progress.voting = voting
-        if gained:
+        progress.may_vote, progress.voting = may_vote, self.raft.counts(progress.peer, may_vote)
+        if progress.voting:
             self._maybe_commit()
 
     def _on_append_reply(self, progress: Progress, appended: m.AppendReply) -> None:
@@ -122,7 +126,7 @@ class Leader:
     def _maybe_commit(self) -> None:
         """Advance the commit index to the highest seq that is durable on a quorum.
 
-        Safety: The quorum is a majority of all members, and non-voters count as having nothing. Only an entry of the
+        Safety: The quorum is a majority of all voters, and those that do not count have nothing. Only an entry of the
         current term is committed by counting replicas, because a later leader could still overwrite an older entry that
         is on a quorum. Older entries are committed along with it."""
         raft = self.raft
@@ -141,6 +145,8 @@ class Leader:
         raft, index = self.raft, self.raft.index
         self._note_voting(progress, position.voting)
         seq = position.last_seq
+        if not position.voting and seq < progress.match_seq:
+            progress.match_seq = 0  # Safety: It has lost its disk again while it was catching up.
         is_here = seq <= index.last_seq and index.has(seq, position.last_term)
         if is_here and index.checksum_at(seq) != position.last_checksum:
             # Safety: Checksums only detect corruption; (seq, term) decides whether logs match. A mismatch does not show
@@ -198,9 +204,49 @@ class Leader:
             progress.has_disk_space = reply.has_disk_space
             self.raft.output.disk_space_changed = True
         # Ignore a non-voter's reply. If it were recorded, it would count once the node became a voter.
-        if reply.voting and reply.round > progress.round:
+        if progress.voting and reply.round > progress.round:
             progress.round = reply.round
             self.read_index.maybe_confirm()
+
+    # Membership changes (dissertation 4.1)
+
+    @property
+    def may_change_members(self) -> bool:
+        """Safety: The previous change must be committed, so that at most two memberships are in use. So must an entry
+        of this term, or an earlier leader's change that is not in this log could still win (Ongaro, raft-dev, 2015)."""
+        return self.has_committed and not self.raft.is_changing_members
+
+    @property
+    def is_new(self) -> bool:
+        """Whether a healthy follower may not have replied to this leader yet."""
+        return self.raft.now_ms - self._elected_ms < self.raft.options.election_timeout_max_ms
+
+    def unavailable(self, members: tuple[str, ...]) -> dict[str, str]:
+        """Return those of the members that could not help to commit a record now, each with the reason."""
+        reasons = {}
+        for progress in [self.progress[member] for member in members if member != self.raft.id]:
+            if reason := self._why_unavailable(progress):
+                reasons[progress.peer] = reason
+            elif progress.match_seq < self.noop_seq:
+                reasons[progress.peer] = f"{progress.peer} has not caught up with the leader"
+        return reasons
+
+    def on_members_changed(self, before: Membership) -> None:
+        """Put the membership that was just proposed into effect.
+
+        Safety: A removed member gets nothing from the removing entry on. With that entry it could not campaign, but
+        would refuse its vote to the members that lack it."""
+        raft, voters = self.raft, self.raft.membership.voters
+        invariant(self.has_committed and before.seq <= raft.commit_seq, "a change of members was proposed too early")
+        invariant(len(set(voters) ^ set(before.voters)) <= 1, "a change of members affects more than one voter")
+        invariant(raft.id in voters and not self.is_transferring, "a leader that is leaving has changed the members")
+        for peer in [peer for peer in self.progress if peer not in raft.peers]:
+            del self.progress[peer]
+        for peer in raft.peers:
+            progress = self.progress.setdefault(peer, Progress(peer, raft))
+            progress.voting = raft.counts(peer, progress.may_vote)
+        self._maybe_commit()
+        self.read_index.maybe_confirm()
 
     # Leadership transfer (dissertation 3.10)
 
@@ -242,11 +288,14 @@ class Leader:
         return progress.peer in raft.links and raft.now_ms - progress.heard_ms < raft.options.election_timeout_ms
 
     def _why_cannot_lead(self, progress: Progress) -> str:
+        return self._why_unavailable(progress) if self.raft.counts(progress.peer) else f"{progress.peer} is a learner"
+
+    def _why_unavailable(self, progress: Progress) -> str:
         if not self._is_responsive(progress):
             return f"{progress.peer} is down or unreachable"
         if progress.peer in self.raft.peers_shutting_down:
             return f"{progress.peer} is shutting down"
-        if not progress.voting:
+        if not progress.may_vote:
             return f"{progress.peer} is a non-voter"
         if progress.has_disk_space is False:
             return f"{progress.peer} has a full disk"
@@ -405,7 +454,9 @@ class Leader:
         return None
 
     def on_link(self, peer: str, *, up: bool) -> None:
-        progress = self.progress[peer]
+        progress = self.progress.get(peer)
+        if progress is None:
+            return
         progress.streaming = progress.is_positioned = False
         progress.conflict_hints = progress.diverged_seq = 0
         if up:

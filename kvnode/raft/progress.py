@@ -28,8 +28,10 @@ class Progress:
         """Whether the leader must send an Append, even an empty one, to learn from the reply what the follower has."""
         self.is_positioned = False
         """Whether `sent_seq` came from a LogPosition on the current link. If so, further ones are probably stale."""
-        self.voting = True
-        """Whether the follower last reported being a voter. A non-voter's acknowledgments do not count."""
+        self.may_vote = raft.counts(peer)
+        """Whether the follower last reported having the right to vote. A voter is first assumed to have it."""
+        self.voting = self.may_vote
+        """Whether the follower's acknowledgments count (`State.counts`)."""
         self.has_disk_space: bool | None = None
         """Whether the follower last reported free disk space. None until its first report."""
         self.heard_ms = raft.now_ms

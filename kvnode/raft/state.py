@@ -8,11 +8,13 @@ second outbox, `_held` (dissertation 3.8).
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Sequence
 from dataclasses import dataclass
 from random import Random
 from typing import Final
 
 from kvnode.invariant import invariant
+from kvnode.membership import Membership
 from kvnode.raft import messages as m
 from kvnode.raft.index import LogIndex
 from kvnode.record_head import RecordHead
@@ -70,13 +72,15 @@ class Output:
         """Followers that need entries that the leader has already compacted."""
         self.disk_space_changed = False
         """Whether a follower reported its disk space status for the first time, or reported a change."""
+        self.members_changed = False
+        """Whether a change of members was appended, truncated or committed."""
         self.log_events: list[tuple[str, str, dict[str, object]]] = []
         """(level, event, fields): lines for the server log."""
 
     @property
     def is_empty(self) -> bool:
         rare = self.drop_links or self.suspect_after or self.differences or self.log_events or self.disk_space_changed
-        if self.behind:
+        if self.behind or self.members_changed:
             return False
         return not (self.disk or self.messages or self.reads_ready or self.reads_void or rare)
 
@@ -125,12 +129,13 @@ NextRole = Follow | Campaign | Lead
 class State:
     """The Raft state that survives role changes.
 
-    `index` describes the recovered log, all of which must be durable. Times are in monotonic milliseconds."""
+    `index` describes the recovered log, all of which must be durable. `changes` has its last committed change of
+    members and all later ones. Times are in monotonic milliseconds."""
 
     def __init__(
         self,
         node_id: str,
-        members: tuple[str, ...],
+        founders: tuple[str, ...],
         index: LogIndex,
         *,
         term: int,
@@ -140,14 +145,19 @@ class State:
         options: Options,
         random: Random,
         now_ms: float,
+        changes: Sequence[Membership] = (),
     ) -> None:
-        invariant(node_id in members, f"{node_id} is not one of the members {', '.join(members)}")
         invariant(term >= index.last_term, f"saved term {term} is older than the log's last term {index.last_term}")
         invariant(commit_seq <= index.last_seq, f"commit index {commit_seq} is beyond the last seq {index.last_seq}")
         self.id = node_id
-        self.members = members
-        self.peers = tuple(member for member in members if member != node_id)
-        self.quorum = len(members) // 2 + 1
+        self.memberships = [Membership(founders), *changes]
+        """The last committed membership, and those after it."""
+        self.membership = self.memberships[-1]
+        """Safety: A membership is in effect from when it is appended until it is truncated (dissertation 4.1)."""
+        self.members: tuple[str, ...] = ()
+        """The voters and the learner. A node that is still catching up may not be among them."""
+        self.peers: tuple[str, ...] = ()
+        self.quorum = 0
         self.index = index
         self.term = term
         self.vote = vote
@@ -183,6 +193,7 @@ class State:
         # Tickets start at a random number so that a reply meant for an earlier run cannot confirm a read in this one.
         self._last_ticket = random.getrandbits(48)
         self.output = Output()
+        self._update_members()
         self.begin()
 
     def begin(self) -> None:
@@ -190,7 +201,33 @@ class State:
 
     @property
     def may_campaign(self) -> bool:
-        return self.may_vote and not (self.is_shutting_down or self.has_unrepairable_record)
+        return self.counts(self.id, self.may_vote) and not (self.is_shutting_down or self.has_unrepairable_record)
+
+    def counts(self, member: str, may_vote: bool = True) -> bool:
+        """Whether `member` counts toward a quorum. `may_vote` is what it says about its own right to vote.
+
+        Safety: Elections, commits, reads, clocks and comparisons of logs all ask here, so their quorums intersect."""
+        return may_vote and member in self.membership.voters
+
+    @property
+    def is_changing_members(self) -> bool:
+        """Whether the log has a change of members that is not known to be committed."""
+        return len(self.memberships) > 1
+
+    def learn_founders(self, founders: tuple[str, ...]) -> None:
+        """Tell a node that has joined without knowing the founders who they are."""
+        if not self.memberships[0].voters:
+            self.memberships[0] = Membership(founders)
+            self._update_members()
+
+    def _update_members(self) -> None:
+        while self.is_changing_members and self.memberships[1].seq <= self.commit_seq:
+            del self.memberships[0]
+        self.membership = self.memberships[-1]
+        self.members = self.membership.ids
+        self.peers = tuple([member for member in self.members if member != self.id])
+        self.quorum = self.membership.quorum
+        self.output.members_changed = True
 
     def term_for(self, member: str) -> int:
         """Return the current term, or the latest term in which this node allowed `member` to campaign, if higher.
@@ -241,6 +278,10 @@ class State:
     def append(self, record: RecordHead) -> None:
         self.index.append(record)
         self.output.disk.append(record)
+        membership = record.membership()
+        if membership is not None:
+            self.memberships.append(membership)
+            self._update_members()
 
     def truncate(self, after_seq: int) -> None:
         """Truncate the log after `after_seq`.
@@ -254,11 +295,16 @@ class State:
         self.durable_seq = min(self.durable_seq, after_seq)
         self._pending_truncations.append(after_seq)
         self.output.disk.append(TruncateSuffix(after_seq))
+        if self.membership.seq > after_seq:
+            self.memberships = [membership for membership in self.memberships if membership.seq <= after_seq]
+            self._update_members()
 
     def advance_commit(self, seq: int) -> None:
         if seq > self.commit_seq:
             invariant(self.index.ends_at(seq), "the commit index is not the end of a record")
             self.commit_seq = seq
+            if self.membership is not self.memberships[0] and self.memberships[1].seq <= seq:
+                self._update_members()
 
     def is_plausible_term(self, sender: str, term: int) -> bool:
         """Whether `term` is at most `TERMS_AHEAD_MAX` ahead of this node's. If not, drop the link to `sender`."""

@@ -241,6 +241,9 @@ class AccessFiles:
     def _use_config(self, config: Config) -> None:
         if config.id != self._started_with.id:
             raise ValueError(f"the config file is that of member {config.id}, but this is {self._started_with.id}")
+        node = self._hub.node
+        if node is not None and config.join in ("", node.peers.links.cluster_id):
+            object.__setattr__(self._hub.config, "join", config.join)  # A single node can then grow without a restart.
         names = [name for name in ("data", "members", *SETTINGS) if name not in ACCESS_SETTINGS]
         known = self._started_with, self._hub.config  # CONFIG SET may have made the same change already.
         if others := [name for name in names if all(getattr(config, name) != getattr(each, name) for each in known)]:

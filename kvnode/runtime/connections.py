@@ -163,10 +163,11 @@ class Hub:
         for link in list(self.links.values()):
             if link.close_if_forbidden():
                 link.is_redial_urgent = True
-        ids = self.config.member_ids
-        for member in self.config.peers:
-            round_number = (ids.index(self.config.id) + ids.index(member.id)) % len(ids)
-            self._loop.call_later(round_number * REDIAL_ROUND_S, self._close_outdated_links, member.id)
+        peers = () if self.machine is None else self.machine.contacts.peers
+        ids = sorted([self.config.id, *peers])
+        for peer in peers:
+            round_number = (ids.index(self.config.id) + ids.index(peer)) % len(ids)
+            self._loop.call_later(round_number * REDIAL_ROUND_S, self._close_outdated_links, peer)
 
     def _close_outdated_links(self, member_id: str) -> None:
         for link in list(self.links.values()):

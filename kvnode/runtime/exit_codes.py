@@ -8,6 +8,7 @@ from typing import Any, Final
 from kvnode import log_events
 from kvnode.invariant import InvariantError
 from kvnode.log.errors import DiskError, LogError
+from kvnode.node.peers.links import Removed
 from kvnode.node.repair.repair_mode import EntriesLost
 from kvnode.runtime.server_log import log_traceback
 
@@ -16,6 +17,7 @@ EXIT_FAILED: Final = 1
 """A bug, such as a violated invariant, or a resource limit. Codes 2 and 5 are startup errors; see StartError."""
 EXIT_DISK_FAILED: Final = 3
 EXIT_ENTRIES_LOST: Final = 4
+EXIT_REMOVED: Final = 6
 
 _MEMORY: Final = (
     "Out of memory. Raise the memory limit (ulimit -v, MemoryMax= in the systemd unit, or the container's limit) or "
@@ -53,6 +55,9 @@ def resource_limit_advice(error: BaseException | None) -> str:
 
 def log_fatal_error(logger: Any, error: BaseException) -> int:
     """Log the fatal error, and return the exit code for it."""
+    if isinstance(error, Removed):
+        logger.warning(log_events.REMOVED, reason=str(error))
+        return EXIT_REMOVED
     advice = resource_limit_advice(error)
     is_known = isinstance(error, (LogError, InvariantError, EntriesLost))
     if advice or is_known:

@@ -53,6 +53,7 @@ class Progress:
     `errors` counts the error replies until a node takes over."""
 
     def __init__(self) -> None:
+        self.has_joined = False  # as in log/identity.py
         self.errors = ErrorStats()
         self.begin()
 
@@ -232,6 +233,9 @@ class LoadingClient(Host):
 
     def clients(self) -> Mapping[int, Session]:
         return {id: client.session for id, client in self.all.items()}
+
+    def why_addresses_are_fixed(self) -> str:
+        return "this node has not read its cluster's members from its log yet" if PROGRESS.has_joined else ""
 
     def close_when_answered(self, session: Session) -> None:
         session.is_ending = True

@@ -170,7 +170,7 @@ class Runtime:
         else:
             self.fail(error if isinstance(error, BaseException) else RuntimeError(str(context.get("message"))))
 
-    def on_tasks_done(self, tasks: asyncio.Future[list[None]]) -> None:
+    def on_tasks_done(self, tasks: asyncio.Future[Any]) -> None:
         """Treat an exception in a background task, such as dialing, as fatal."""
         if not tasks.cancelled() and (error := tasks.exception()) is not None:
             self.fail(error)

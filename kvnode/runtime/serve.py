@@ -164,8 +164,7 @@ async def _serve(
         http_server = HttpServer(runtime.hub, loop, logger, HTTP_CONNECTIONS_MAX)
         http_servers = await serve_at(http, lambda _: http_server.make_protocol())
         logger.info(log_events.LISTENING_FOR_HTTP, address=config.http)
-    dialing = [address_book.dial(runtime.hub, member) for member in config.peers]
-    tasks = asyncio.gather(access_files.watch(), *dialing)
+    tasks = asyncio.gather(access_files.watch(), address_book.dial_all(runtime.hub))
     tasks.add_done_callback(runtime.on_tasks_done)
     if config.huge_pages:
         HugePages().start()

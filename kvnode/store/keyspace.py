@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from kvnode import versions
 from kvnode.invariant import InvariantError
+from kvnode.membership import Membership
 from kvnode.store.contents import Contents
 from kvnode.store.database import DATABASES
 from kvnode.store.effects import Effect, Entry, existing
@@ -25,6 +26,7 @@ class KeySpace(Contents):
         super().__init__(limits)
         self.version = 0
         self.identity = ""
+        self.membership: Membership | None = None
         self.on_script_flush: Callable[[], None] = lambda: None
 
     def raise_version(self, version: int) -> None:
@@ -135,6 +137,10 @@ def _identity(keyspace: KeySpace, entry: Entry) -> None:
     keyspace.identity = keyspace.identity or str(identity, "ascii", "replace")
 
 
+def _members(keyspace: KeySpace, entry: Entry) -> None:
+    keyspace.membership = Membership.parse(entry)
+
+
 def _script_load(keyspace: KeySpace, entry: Entry) -> None:
     _, source = entry
     keyspace.put_script(sha_of(source), source)
@@ -165,6 +171,7 @@ MARKERS: Final[dict[str, Effect]] = {
     "LEVEL": Effect(_version, "level:int", version=1),
     "VERSION": Effect(_version, "version:int"),
     "IDENTITY": Effect(_identity, "identity", version=versions.IDENTITIES),
+    "MEMBERS": Effect(_members, "members_seq:int voters learner removed", version=versions.MEMBERSHIP),
 }
 """These change no key and are never part of a TX."""
 SCRIPT_EFFECTS: Final[dict[str, Effect]] = {

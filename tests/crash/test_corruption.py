@@ -56,7 +56,9 @@ def test_startup_has_the_expected_outcome(case: Case) -> None:
     assert raws(seen) == raws(RECORDS[: case.good])
     assert identity_of(disk).may_vote == (outcome is not Outcome.REJOINS)
     found = survey_log(disk)
-    assert (found.findings, found.outcome(3)) == ([], Outcome.STARTS), "the next start must find no problems"
+    assert (found.findings, found.outcome(is_alone=False)) == ([], Outcome.STARTS), (
+        "the next start must find no problems"
+    )
 
 
 def test_gap_above_the_marker_is_repaired_even_if_the_tail_is_torn() -> None:

@@ -17,6 +17,7 @@ from typing import Any
 from kvnode.access.state import Access
 from kvnode.config.config import Config, Member
 from kvnode.log.checkpoint import checkpoint_seqs
+from kvnode.log.directory import owner_of
 from kvnode.log.errors import DamageError
 from kvnode.log.files import Files
 from kvnode.log.identity import cluster_id
@@ -52,6 +53,7 @@ class Machine:
         self.machine: Node | RepairMode | None = None
         self.log: Any = None
         self.wall_offset_ms = 0.0
+        self.join = ""
         self.work_ms = 0.0
         """The simulated time between two readings of the stopwatch."""
         self._stopwatch_s = 0.0
@@ -83,7 +85,13 @@ class Machine:
 
     @property
     def owner(self) -> dict[str, Any]:
-        return {"cluster_id": self.cluster_id, "node_id": self.id, "members": [each.id for each in self.members]}
+        owner = owner_of(self.disk, self.directory, self.id, [each.id for each in self.members], "", self.join)
+        return {
+            "cluster_id": owner.cluster_id,
+            "node_id": self.id,
+            "members": owner.members,
+            "has_joined": owner.has_joined,
+        }
 
     # Startup
 
@@ -97,11 +105,14 @@ class Machine:
         on_corruption: Callable[[str], None] = lambda what: None,
     ) -> None:
         """Recover the log and create a Node, or a RepairMode if the log has gaps."""
+        self.join = config.join
+        owner = self.owner
+        self.cluster_id = owner["cluster_id"]
         applier = Applier(KeySpace(Limits(config.key_bytes_max, config.value_bytes_max)))
         try:
             recovered = open_log(
                 self.directory,
-                **self.owner,
+                **owner,
                 options=options,
                 files=self.disk,
                 begin_state=applier.begin_state,
@@ -113,7 +124,7 @@ class Machine:
                 raise
             from kvnode.log.repair.damaged import DamagedLog
 
-            self.log = DamagedLog.open(self.directory, **self.owner, files=self.disk)
+            self.log = DamagedLog.open(self.directory, **owner, files=self.disk)
             self.machine = RepairMode(
                 config,
                 self.cluster_id,
@@ -122,6 +133,7 @@ class Machine:
                 now_ms=now_ms,
                 origin=self.log.identity.origin,
                 cluster_identity=self.log.identity.cluster_identity,
+                has_joined=owner["has_joined"],
             )
         else:
             self.log = recovered.log

@@ -49,6 +49,7 @@ RANKS = {
     "invariant": 0,
     "latencies": 0,
     "log_events": 0,
+    "membership": -1,
     "packing": 0,
     "record_head": 0,
     "reply": 0,

@@ -83,6 +83,7 @@ class DamagedLog:
         cluster_id: str,
         node_id: str,
         members: Iterable[str],
+        has_joined: bool = False,
         files: Files = REAL,
         options: LogOptions | None = None,
         progress: Callable[[int, int], None] | None = None,
@@ -92,7 +93,7 @@ class DamagedLog:
         Raises LogError, in which case the log is unchanged and the lock is released.
         """
         directory = Path(directory)
-        wanted = Identity(cluster_id, node_id, tuple(sorted(members)), may_vote=False)
+        wanted = Identity(cluster_id, node_id, tuple(sorted(members)), may_vote=False, has_joined=has_joined)
         with locking(files, directory, wanted, may_be_new=False) as lock_fd:
             sync_and_evict_directory(files, directory)
             remove_temporary(files, directory)

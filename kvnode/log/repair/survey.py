@@ -107,13 +107,12 @@ class Survey:
         lost = [each for each in self.findings if each.severity == FAILURE and each.check in notes]
         return lost if self.tail_damage is None else [*lost, self.tail_damage]
 
-    def outcome(self, members: int) -> Outcome:
-        """Return the action that startup takes in a cluster of `members` nodes.
+    def outcome(self, *, is_alone: bool) -> Outcome:
+        """Return the action that startup takes.
 
         A single node has no peer to repair from. It can safely lose its hard state, though, because it cannot have
         voted for another node.
         """
-        is_alone = members == 1
         if is_alone and (self.holes or any(each.check != hard_states.NAME for each in self.forgotten)):
             return Outcome.REFUSES
         if self.holes:

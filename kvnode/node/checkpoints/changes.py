@@ -40,11 +40,12 @@ TRIPLE_OVERHEAD_BYTES: Final = 260
 
 
 class Preamble:
-    """The changes to the state that belongs to no key: the cluster version, its identity and the loaded scripts."""
+    """The changes to the state that belongs to no key: the cluster's version, identity, members and scripts."""
 
     def __init__(self) -> None:
         self._version = 0
         self._identity = b""
+        self._members: Entry | None = None
         self._scripts: set[bytes] = set()
         self._flushed_scripts = False
 
@@ -54,6 +55,8 @@ class Preamble:
         elif entry[0] == "IDENTITY":
             self._version = max(self._version, versions.IDENTITIES)
             self._identity = self._identity or entry[1]
+        elif entry[0] == "MEMBERS":
+            self._members = entry
         elif entry[0] == "SCRIPTLOAD":
             self._scripts.add(entry[1])
         else:
@@ -65,12 +68,15 @@ class Preamble:
 
         Safety: below version 2 there is no preamble, because members compare checkpoint digests with release 0.2.0."""
         version, identity, scripts = self._version, self._identity, set(self._scripts)
+        members = self._members
         keys: Iterator[Entry] = iter(())
         for entry in before:
             if entry[0] == "VERSION":
                 version = max(version, entry[1])
             elif entry[0] == "IDENTITY":
                 identity = entry[1]
+            elif entry[0] == "MEMBERS":
+                members = members or entry
             elif entry[0] != "SCRIPTLOAD":
                 keys = chain([entry], before)
                 break
@@ -79,6 +85,8 @@ class Preamble:
         preamble: list[Entry] = [("VERSION", version)] if version else []
         if identity:
             preamble.append(("IDENTITY", identity))
+        if members:
+            preamble.append(members)
         preamble += [("SCRIPTLOAD", source) for source in sorted(scripts)]
         return preamble, keys
 
@@ -112,7 +120,7 @@ class Changes:
             elif verb == "FLUSHALL":
                 for number in range(DATABASES):
                     self._flush(number)
-            elif verb in ("VERSION", "IDENTITY") or verb in SCRIPT_EFFECTS:
+            elif verb in ("VERSION", "IDENTITY", "MEMBERS") or verb in SCRIPT_EFFECTS:
                 self._preamble.add(entry)
             elif verb not in MARKERS and verb not in MESSAGE_EFFECTS:
                 raise InvariantError(f"cannot compact entry into a checkpoint: {entry!r:.200}")

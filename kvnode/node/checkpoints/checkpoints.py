@@ -317,7 +317,8 @@ class Checkpoints:
             fields = {"seq": end.seq, "here": digest.hex(), "member": peer, "there": others[peer].hex()}
             self._turn.incidents.divergences["checkpoint"] += 1
             self._turn.log_event("error", log_events.CHECKPOINTS_DIFFER, fields)
-        if others and max(Counter(others.values()).values()) >= self._raft.quorum:
+        votes = Counter(digest for peer, digest in others.items() if self._raft.counts(peer))
+        if max(votes.values(), default=0) >= self._raft.quorum:
             self._records.checkpoint_receiver.begin(end.seq, "that of this node differs from a majority's")
 
     # Disk space

@@ -28,8 +28,8 @@ class CheckpointReceiver:
 
     `seq` and `size` describe the checkpoint, and `offset` is the number of bytes saved so far."""
 
-    def __init__(self, turn: Turn, links: Links, peers: tuple[str, ...], first_token: int) -> None:
-        self.fetcher = RecordFetcher(self, turn, links, peers, first_token)
+    def __init__(self, turn: Turn, links: Links, first_token: int) -> None:
+        self.fetcher = RecordFetcher(self, turn, links, first_token)
         self.is_active = False
         self.seq = self.size = self.offset = 0
         self._turn = turn

@@ -6,6 +6,7 @@ Every clock is stored as an offset from this node's monotonic clock, so a readin
 from __future__ import annotations
 
 from kvnode.node.turn import Turn
+from kvnode.raft import Raft
 
 
 class Reading:
@@ -38,7 +39,8 @@ class Clocks:
         self.offsets_ms[peer] = wall_ms - self._turn.now_ms
         self.received_ms[peer] = self._turn.now_ms
 
-    def estimate_ms(self, quorum: int) -> float:
-        """Return the offset that a quorum has reached or, if fewer clocks are known, the lowest one."""
-        known = sorted([self._turn.wall_ms - self._turn.now_ms, *self.offsets_ms.values()])
-        return known[-min(quorum, len(known))]
+    def estimate_ms(self, raft: Raft) -> float:
+        """Return the offset that a quorum has reached or, if fewer voters' clocks are known, the lowest one."""
+        offsets_ms = {**self.offsets_ms, raft.id: self._turn.wall_ms - self._turn.now_ms}
+        known = sorted([offset_ms for member, offset_ms in offsets_ms.items() if raft.counts(member)])
+        return known[-min(raft.quorum, len(known))] if known else min(offsets_ms.values())

@@ -1,13 +1,15 @@
-"""Builds the components that track cluster time, the cluster version and this node's admission as a voter."""
+"""Tracks the members, and builds the components for cluster time, the cluster version and voter admission."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
+from kvnode import log_events
 from kvnode.log.recovery import Recovered
 from kvnode.node.cluster.cluster_time import ClusterTime
 from kvnode.node.cluster.cluster_version import ClusterVersion
 from kvnode.node.cluster.voter_admission import VoterAdmission
+from kvnode.node.disk.disk_ops import SaveJoined
 from kvnode.node.nonces import Nonces
 from kvnode.node.peers.peers import Peers
 from kvnode.node.sessions.sessions import Sessions
@@ -19,8 +21,28 @@ class Cluster:
         self.time = ClusterTime(
             turn, peers, peers.clocks, applier.keyspace, recovered.time_ms, nonces.request, sessions.retry_waiting
         )
-        self.admission = VoterAdmission(turn, peers, recovered.identity, nonces.admission, config.gone_ids)
+        self.admission = VoterAdmission(config, turn, peers, recovered.identity, nonces.admission)
         self.version = ClusterVersion(config, turn, peers, applier, nonces.cluster_identity)
+        self._config, self._turn, self._peers = config, turn, peers
+        self._has_joined = recovered.identity.has_joined
+        self._reported_seq = peers.raft.memberships[0].seq
+        if peers.raft.peers and not config.peers and not config.join:
+            turn.log_event("warning", log_events.JOIN_MISSING, {"join": peers.links.cluster_id})
+
+    def on_members_changed(self) -> None:
+        """Follow Raft's memberships. This is also called in the first turn. Raises Removed.
+
+        Safety: the directory is marked before the record is written, so recovery never takes the node to be alone."""
+        raft = self._peers.raft
+        if not self._has_joined and (raft.membership.seq or self._config.join):
+            self._has_joined = True
+            self._turn.outputs.disk.append(SaveJoined())
+        self._peers.links.follow(raft.memberships)
+        committed = raft.memberships[0]
+        if committed.seq > self._reported_seq:
+            self._reported_seq = committed.seq
+            fields = {"seq": committed.seq, "voters": ",".join(committed.voters), "learner": committed.learner}
+            self._turn.log_event("info", log_events.MEMBERS_CHANGED, fields)
 
     def handlers(self) -> dict[str, Callable[..., object]]:
         return {"on_origin_saved": lambda: None, "on_voter_saved": self.admission.on_saved}

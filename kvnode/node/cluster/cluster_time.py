@@ -85,7 +85,7 @@ class ClusterTime:
     def now_ms(self) -> int:
         offset_ms = self._offset_ms
         if not self._is_set:
-            offset_ms = max(offset_ms, self._clocks.estimate_ms(self._raft.quorum))
+            offset_ms = max(offset_ms, self._clocks.estimate_ms(self._raft))
         return int(self._turn.now_ms + offset_ms)
 
     @property
@@ -135,7 +135,7 @@ class ClusterTime:
         started = Round(self._round_number, turn.now_ms)
         started.readings[self._raft.id] = Reading(self._wall_offset_ms, self._wall_offset_ms)
         self._rounds = [*self._fresh_rounds(), started]
-        for peer in self._raft.peers:
+        for peer in self._peers.contacts.peers:
             version = self._peers.links.versions.get(peer, 0)
             if version >= versions.CLOCK_READINGS:
                 self._peers.send(peer, ClockReading(int(turn.wall_ms)))
@@ -207,11 +207,12 @@ class ClusterTime:
         for peer, offset_ms in self._clocks.offsets_ms.items():
             if not self._answers_requests(peer) and self._is_fresh(self._clocks.received_ms[peer]):
                 readings[peer] = Reading(offset_ms, offset_ms)
-        if len(readings) < self._raft.quorum:
+        counted = [reading for member, reading in readings.items() if self._raft.counts(member)]
+        if len(counted) < self._raft.quorum:
             if self._is_expiry_disabled():
                 self._confirm()
             return False
-        bounds = quorum_bounds(list(readings.values()), self._raft.quorum)
+        bounds = quorum_bounds(counted, self._raft.quorum)
         clocks_agree = bounds.high_ms - bounds.low_ms <= JITTER_MS
         highest_ms = bounds.high_ms + self._allowed_lead_ms(self._offset_ms - bounds.high_ms, clocks_agree)
         if self._offset_ms < bounds.low_ms:

@@ -1,4 +1,4 @@
-"""The peer messages for voter admission, cluster time and leadership transfers."""
+"""The peer messages for voter admission, cluster time, leadership transfers and membership changes."""
 
 from __future__ import annotations
 
@@ -79,3 +79,36 @@ class TransferReply:
 @dataclass(frozen=True, slots=True)
 class ShuttingDown:
     """The sender has begun a graceful shutdown, so it should not become the leader."""
+
+
+@dataclass(frozen=True, slots=True)
+class MembersTarget:
+    """An AdmissionTarget that names the leader's voters, and the seq of the committed entry that lists them, or 0.
+
+    This and the next two messages are sent only from cluster version 3 on."""
+
+    nonce: int
+    term: int
+    seq: int
+    members_seq: int
+    voters: list[str]
+
+
+@dataclass(frozen=True, slots=True)
+class MemberRequest:
+    """Asks the leader of `term` to add the member `ID=address`, or to remove the member `ID`."""
+
+    term: int
+    request_id: int
+    member: str
+    is_removal: bool
+
+
+@dataclass(frozen=True, slots=True)
+class MemberReply:
+    """`reason` is the error for a refused change. A request that is neither committed nor refused must be repeated."""
+
+    term: int
+    request_id: int
+    is_committed: bool
+    reason: str

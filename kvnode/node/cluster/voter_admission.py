@@ -29,6 +29,11 @@ member that voted for it earlier has the term and reports it.
 
 A node that became a non-voter because of corruption never counts as empty, so it must meet the second condition.
 
+Safety: "every other member" means the voters that the leader names, which it does only while no change of members is
+open. A membership that this node meets while it catches up may be long out of date.
+
+Safety: a node that joins a cluster never counts as empty or as newly restored, so it never helps to found another one.
+
 The operator may declare members gone for good (`gone_members`). Only a newly restored node stops waiting for them, so
 that a forgotten setting does not weaken the admission of a member that loses its disk later.
 
@@ -41,10 +46,11 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-from kvnode import log_events
+from kvnode import log_events, versions
+from kvnode.config.config import Config
 from kvnode.log.identity import EMPTY_ORIGIN, Identity, is_restored_at
-from kvnode.node.cluster.messages import AdmissionAnswer, AdmissionQuestion, AdmissionTarget
-from kvnode.node.disk.disk_ops import SaveOrigin
+from kvnode.node.cluster.messages import AdmissionAnswer, AdmissionQuestion, AdmissionTarget, MembersTarget
+from kvnode.node.disk.disk_ops import SaveJoined, SaveOrigin
 from kvnode.node.peers.peers import Peers
 from kvnode.node.turn import Turn
 
@@ -56,9 +62,11 @@ class VoterAdmission:
 
     `should_persist` tells the node to persist its voter status, after the hard state that Raft has queued."""
 
-    def __init__(self, turn: Turn, peers: Peers, identity: Identity, nonce: int, gone: set[str]) -> None:
+    def __init__(self, config: Config, turn: Turn, peers: Peers, identity: Identity, nonce: int) -> None:
         self.raft = peers.raft
-        self.is_done = peers.raft.may_vote
+        self.is_done = peers.links.has_vote = peers.raft.may_vote
+        self.is_joining = bool(config.join) or identity.has_joined
+        self._founders = identity.members
         self.should_persist = False
         self._turn = turn
         self._peers = peers
@@ -67,8 +75,8 @@ class VoterAdmission:
         self._nonce = nonce
         # Whether this node lost its voter status because it may be missing data.
         self._was_set_aside = identity.set_aside != ""
-        raft = self.raft
-        is_untouched = not (self.is_done or self._was_set_aside)
+        raft, gone = self.raft, config.gone_ids
+        is_untouched = not (self.is_done or self._was_set_aside or config.join)
         is_restored = is_untouched and is_restored_at(identity.origin, raft.index.last_seq, raft.term)
         self._restored_term = raft.term if is_restored else None
         self._gone = gone if is_restored else set()
@@ -77,17 +85,17 @@ class VoterAdmission:
             turn.log_event("warning", log_events.GONE_MEMBERS_IGNORED, {})
         self._empty: dict[str, bool] = {}
         self._terms: dict[str, int] = {}
-        self._target_seq: int | None = None
-        self._target_term = 0
+        self._target: MembersTarget | None = None
         self._ask_due_ms = turn.now_ms
-        self._asked_by: list[tuple[int, str, int, int]] = []  # (ticket, member, nonce, commit seq)
+        self._asked_by: list[tuple[int, str, MembersTarget]] = []  # (ticket, member, its target)
 
     # The non-voter
 
     def missing(self) -> list[str]:
-        """Return the peers that have not replied yet."""
+        """Return the voters that have not replied yet."""
         gone = self._gone if self._turn.now_ms >= self._gone_from_ms else set()
-        return [peer for peer in self.raft.peers if peer not in self._terms and peer not in gone]
+        voters = list(self.raft.membership.voters) if self._target is None else self._target.voters
+        return [peer for peer in voters if peer != self.raft.id and peer not in self._terms and peer not in gone]
 
     def is_newly_restored(self) -> bool:
         """Whether this is a restored non-voter, and no reply so far shows an election since the restore."""
@@ -100,7 +108,7 @@ class VoterAdmission:
             return
         if self._turn.now_ms >= self._ask_due_ms:
             self._ask_due_ms = self._turn.now_ms + ASK_INTERVAL_MS
-            for peer in self.raft.peers:
+            for peer in self._peers.contacts.peers:
                 if self._peers.is_up(peer):
                     self._peers.send(peer, AdmissionQuestion(self._nonce))
         self._maybe_admit()
@@ -114,8 +122,18 @@ class VoterAdmission:
             self._terms[peer] = max(answer.term, self._terms.get(peer, 0))
 
     def on_target(self, peer: str, target: AdmissionTarget) -> None:
-        if target.nonce == self._nonce and self._target_seq is None:
-            self._target_seq, self._target_term = target.seq, target.term
+        if self._founders:
+            self.on_members_target(peer, MembersTarget(target.nonce, target.term, target.seq, 0, list(self._founders)))
+
+    def on_members_target(self, peer: str, target: MembersTarget) -> None:
+        """Keep the first target, unless the members have changed since. A removed voter would never reply."""
+        if target.nonce != self._nonce or (self._target is not None and target.members_seq <= self._target.members_seq):
+            return
+        self._target = target
+        if not target.members_seq and not self._founders:
+            self._founders = tuple(sorted(target.voters))
+            self._turn.outputs.disk.append(SaveJoined(self._founders))
+            self.raft.learn_founders(self._founders)
 
     def adopt_origin(self, origin: str) -> None:
         """Take the origin of a new cluster or of the first leader, unless this member already has one.
@@ -135,16 +153,16 @@ class VoterAdmission:
 
     def _is_empty(self) -> bool:
         """Whether this node has never taken part in a cluster. An empty log does not prove that after data loss."""
-        return self.raft.index.last_seq == 0 and self.raft.term == 0 and not self._was_set_aside
+        return self.raft.index.last_seq == 0 and self.raft.term == 0 and not (self._was_set_aside or self.is_joining)
 
     def _maybe_admit(self) -> None:
         if self.missing():
             return
         is_new_cluster = self._is_empty() and all(self._empty.values())
-        target = self._target_seq
+        target = self._target
         # Any leader of the target's term or a later one has all entries that were committed at that time.
         is_up_to_date = (
-            target is not None and self.raft.term >= self._target_term and self.raft.acknowledged_seq >= target
+            target is not None and self.raft.term >= target.term and self.raft.acknowledged_seq >= target.seq
         )
         if is_new_cluster:
             self.adopt_origin(EMPTY_ORIGIN)
@@ -159,7 +177,7 @@ class VoterAdmission:
             self._turn.log_event("info", log_events.BECAME_VOTER, {"reason": how, "term": self.raft.term})
 
     def on_saved(self) -> None:
-        self.is_done = True
+        self.is_done = self._peers.links.has_vote = True
         self.raft.grant_right_to_vote()
 
     # The responding peer
@@ -169,6 +187,7 @@ class VoterAdmission:
             AdmissionQuestion: self.on_question,
             AdmissionAnswer: self.on_answer,
             AdmissionTarget: self.on_target,
+            MembersTarget: self.on_members_target,
         }
 
     def on_question(self, peer: str, question: AdmissionQuestion) -> None:
@@ -177,19 +196,26 @@ class VoterAdmission:
         Safety: the leader stops counting the acknowledgments that the peer sent before it lost its data. The target
         covers only the entries committed so far, so a later commit that relied on them could be lost."""
         self._peers.send(peer, AdmissionAnswer(question.nonce, self._is_empty(), self.raft.term_for(peer)))
-        if self.raft.leading:
-            self.raft.leading.note_non_voter(peer)
-        ticket = self.raft.read() if self.raft.leading else None
+        raft, membership = self.raft, self.raft.membership
+        if raft.leading is None or peer not in raft.peers:
+            return
+        raft.leading.note_non_voter(peer)
+        ticket = None if raft.is_changing_members else raft.read()
         if ticket is not None:
-            self._asked_by.append((ticket, peer, question.nonce, self.raft.commit_seq))
+            target = MembersTarget(question.nonce, raft.term, raft.commit_seq, membership.seq, list(membership.voters))
+            self._asked_by.append((ticket, peer, target))
 
     def on_read_ready(self, ticket: int) -> None:
         """Send the targets for which a quorum has now confirmed this leader. Non-voters do not count toward it."""
         if not self._asked_by:
             return
-        for number, peer, nonce, seq in self._asked_by:
-            if number <= ticket:
-                self._peers.send(peer, AdmissionTarget(nonce, self.raft.term, seq))
+        for number, peer, target in self._asked_by:
+            if number > ticket or target.members_seq != self.raft.membership.seq:
+                continue
+            if target.members_seq or self._compatibility.cluster_version() >= versions.MEMBERSHIP:
+                self._peers.send(peer, target)
+            else:
+                self._peers.send(peer, AdmissionTarget(target.nonce, target.term, target.seq))
         self._asked_by = [asked for asked in self._asked_by if asked[0] > ticket]
 
     def void(self) -> None:

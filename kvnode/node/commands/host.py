@@ -10,6 +10,7 @@ from itertools import chain
 from kvnode.access.users import DEFAULT
 from kvnode.config.config import Config
 from kvnode.node.cluster.leader_transfer import LeaderTransfer
+from kvnode.node.cluster.member_requests import MemberRequests
 from kvnode.node.monitoring import info
 from kvnode.node.monitoring.slow_log import SlowLog
 from kvnode.node.monitoring.status import NodeStatus
@@ -55,6 +56,12 @@ class Host(ABC):
     def expects_leader(self) -> bool:
         """Whether an election may soon give this node a leader."""
         return False
+
+    @abstractmethod
+    def why_addresses_are_fixed(self) -> str:
+        """Return why a member may not move to another machine under its id, or "".
+
+        Safety: A member that is added later has no `addresses` file, and could dial the retired machine."""
 
     def reported_role(self, session: Session) -> info.ReplicationInfo:
         """Return the role for ROLE, HELLO and INFO. kvclient gets the real one, because the tools act on it."""
@@ -112,6 +119,7 @@ class NodeHost(Host):
         slow_log: SlowLog,
         status: NodeStatus,
         transfer: LeaderTransfer,
+        member_requests: MemberRequests,
         waiters: Waiters,
         subscriptions: Subscriptions,
     ) -> None:
@@ -121,6 +129,7 @@ class NodeHost(Host):
         self.slow_log = slow_log
         self.status = status
         self.transfer = transfer
+        self.member_requests = member_requests
         self.waiters = waiters
         self.subscriptions = subscriptions
 
@@ -156,6 +165,11 @@ class NodeHost(Host):
 
     def expects_leader(self) -> bool:
         return self.status.expects_leader()
+
+    def why_addresses_are_fixed(self) -> str:
+        if self.sessions.raft.membership.seq:
+            return "this cluster has changed its members, so replace a machine with `kvnode member replace`"
+        return ""
 
     def close_when_answered(self, session: Session) -> None:
         self.sessions.close_when_answered(session)

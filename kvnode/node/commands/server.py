@@ -76,6 +76,8 @@ def config_set(host: Host, session: Session, args: Command) -> Reply:
         members = config.members
         if "cluster" in wanted:
             members = parse_new_addresses(wanted.pop("cluster"), members, config.me)
+            if reason := host.why_addresses_are_fixed():
+                raise ConfigError([reason])
         change(config, wanted)
         object.__setattr__(config, "members", members)  # Update in place, as `change` does.
     except ConfigError as error:

@@ -11,6 +11,7 @@ from kvnode.node.commands import (
     connection,
     diagnostics,
     failover,
+    members,
     pubsub,
     scripts,
     sentinel,
@@ -39,7 +40,7 @@ def _transaction(syntax: str, summary: str, **options: Any) -> CommandSpec:
 
 register(
     *declared_in("connection", connection, clients),
-    *declared_in("server", acl, server, diagnostics, command_docs, failover),
+    *declared_in("server", acl, server, diagnostics, command_docs, failover, members),
     *declared_in("scripting", scripts),
     *declared_in("pubsub", pubsub),
     *declared_in("sentinel", sentinel),
@@ -49,6 +50,7 @@ register(
     _container("CONFIG", "server", "Read or change this node's settings"),
     _container("DEBUG", "server", "Inspect this node for testing and debugging"),
     _container("LATENCY", "server", "Inspect slow commands and slow fsyncs on this node"),
+    _container("MEMBER", "server", "Add or remove a member of the cluster"),
     _container("MEMORY", "server", "Inspect this node's memory usage"),
     _container("OBJECT", "generic", "Inspect a key's metadata, for compatibility with Redis"),
     _container("PUBSUB", "pubsub", "Inspect the channels and subscribers of the whole cluster"),

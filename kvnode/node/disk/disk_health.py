@@ -155,7 +155,7 @@ class DiskHealth:
         if leader is None or leader.is_transferring:
             return
         failed, self._successor = self._successor, None
-        if failed and leader.progress[failed].has_disk_space:
+        if failed in leader.progress and leader.progress[failed].has_disk_space:
             self._pause_until_ms = now_ms + TRANSFER_RETRY_MS
         full = leader.full_members_blocking_quorum()
         if full:

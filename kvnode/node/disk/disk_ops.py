@@ -78,6 +78,17 @@ class SaveOrigin:
 
 
 @dataclass(frozen=True, slots=True)
+class SaveJoined:
+    """Record that the directory has joined a cluster, and the founders if they were unknown."""
+
+    founders: tuple[str, ...] = ()
+
+    def perform(self, log: WriteAheadLog) -> Event:
+        log.save_identity(replace(log.identity, members=log.identity.members or self.founders, has_joined=True))
+        return "on_origin_saved", ()
+
+
+@dataclass(frozen=True, slots=True)
 class SaveVoter:
     def perform(self, log: WriteAheadLog) -> Event:
         log.save_identity(replace(log.identity, may_vote=True, set_aside=""))
@@ -337,6 +348,7 @@ Op = (
     | TruncateLog
     | SaveHardState
     | SaveOrigin
+    | SaveJoined
     | SaveVoter
     | RepairRecords
     | TruncateDivergedLog

@@ -10,10 +10,12 @@ from math import inf
 from typing import Final
 
 from kvnode import __version__, log_events, versions
+from kvnode.config.members import Member
 from kvnode.latencies import Latencies
 from kvnode.log.identity import EMPTY_ORIGIN
 from kvnode.node.checkpoints.checkpoints import Checkpoints
 from kvnode.node.cluster.cluster import Cluster
+from kvnode.node.cluster.member_changes import why_not_promoted
 from kvnode.node.disk.disk_health import reason_of
 from kvnode.node.monitoring import info
 from kvnode.node.monitoring.info import Fields, ReplicationInfo, Topology
@@ -187,7 +189,7 @@ class NodeStatus:
         yield "dataset_bytes", self._applier.keyspace.memory
         yield "maxmemory_bytes", self.config.maxmemory
         yield "redeliver_keys", self.config.redeliver_keys
-        yield "members", info.members(self.config)
+        yield from self._membership_fields()
         yield "catch_up_entries_received", self._catch_up.entries_received
         yield "catch_up_bytes_received", self._catch_up.bytes_received
         yield "leader_changes", self.leader_changes
@@ -196,6 +198,29 @@ class NodeStatus:
         yield "commit_total_us", self.commit_latencies.total_us
         for member in raft.members:
             yield f"member_{member}", ",".join(f"{name}={value}" for name, value in self.member_fields(member))
+
+    def members(self) -> tuple[Member, ...]:
+        """Return the voters and the learner. A node that is not in its own log yet returns all known nodes."""
+        raft, known = self._raft, self._peers.contacts.addresses()
+        return tuple(each for each in known.values() if each.id in raft.members or raft.id not in raft.members)
+
+    def _membership_fields(self) -> Fields:
+        raft, membership = self._raft, self._raft.membership
+        yield "members", ",".join(map(str, self.members()))
+        yield "voters", ",".join(membership.voters)
+        yield "learner", membership.learner
+        yield "removed_members", ",".join(membership.removed)
+        yield "members_seq", membership.seq
+        yield "cluster_id", self._peers.links.cluster_id
+        yield "join", self.config.join
+        yield (
+            "why_not_promoted",
+            why_not_promoted(raft.leading, self._peers) if raft.leading and membership.learner else "",
+        )
+        yield "admission_waits_for", "" if raft.may_vote else ",".join(self._admission.missing())
+        receiver = self._checkpoint_receiver
+        yield "checkpoint_fetched_bytes", receiver.offset if receiver.is_active else 0
+        yield "checkpoint_fetch_total_bytes", receiver.size if receiver.is_active else 0
 
     def member_fields(self, member: str) -> Fields:
         """Yield the fields of one member. Only the leader knows `lag` and `room` for other members.
@@ -232,7 +257,7 @@ class NodeStatus:
         A leader is not a master until it is ready to serve, or during a leadership transfer. It remains one with a full
         disk, because it still serves reads and replies to writes with an error."""
         raft, seq = self._raft, self._applier.applied_seq
-        members = {member.id: member for member in self.config.members}
+        members = self._peers.contacts.addresses()
         leader = raft.leading
         if leader is None:
             master = members.get(raft.leader or "")
@@ -247,7 +272,7 @@ class NodeStatus:
             )
         if not leader.has_committed or seq < leader.noop_seq or leader.is_transferring or not self._time.is_confirmed:
             return ReplicationInfo(is_shutting_down=raft.is_shutting_down, seq=seq)
-        reached = [progress for peer, progress in leader.progress.items() if peer in raft.links]
+        reached = [progress for peer, progress in leader.progress.items() if peer in raft.links and peer in members]
         slaves = tuple((members[each.peer], each.match_seq, self.turn.now_ms - each.heard_ms) for each in reached)
         return ReplicationInfo(is_master=True, slaves=slaves, is_shutting_down=raft.is_shutting_down, seq=seq)
 

@@ -63,7 +63,7 @@ class Compatibility:
         self.conflicts: dict[str, str] = {}
         self._turn = turn
         self._node_id = node_id
-        self._cluster_version = cluster_version
+        self.cluster_version = cluster_version
 
     def fields(self) -> list[Any]:
         """Return this node's part of a handshake."""
@@ -103,7 +103,7 @@ class Compatibility:
                 "Stop the wrong member and move its data directory away. If the others have accepted writes, start it "
                 "empty; otherwise repeat the right restore there."
             )
-        version = self._cluster_version()
+        version = self.cluster_version()
         if info.supported < version:
             return f"The cluster is at version {version}, which the kvnode release on {peer} lacks. Upgrade {peer}."
         return ""

@@ -6,11 +6,12 @@ requests and receives the replies on the same connection.
 
     dialing side    ["kvnode peer", version, cluster id, sender id, receiver id, channel, [member ids], cluster name,
                      highest allowed cluster version, wall clock, highest supported cluster version, origin, run id,
-                     cluster identity]
+                     cluster identity, "ID=address"]
     accepting side  ["welcome", version, highest supported cluster version, origin, run id, cluster identity]
                     or ["refused", reason] and close
 
-Both sides check the last four fields (compatibility.py). A welcome has them only if the dialing side sent a version.
+Both sides check the last four fields of a welcome (compatibility.py). It has them only if the dialing side sent a
+version. The sender's address follows only a cluster identity. It lets the other side dial a visitor (contacts.py).
 
 Safety: a member is the process that answers at its address. Another process with the same id, such as a replaced
 machine that has come back, has another run id. It is refused, so that its messages are not taken for the member's.
@@ -25,9 +26,9 @@ verified the certificate and passes its URIs, or None for a plain connection tha
 On the records channel, the receiver id may be empty, because `kvnode repair` knows only an address. The sender id may
 be empty too, because `kvnode backup` is not a member.
 
-Safety: the cluster id is derived from the member ids and the cluster name, so a node with a different member list is
+Safety: the cluster id is derived from the founders' ids and the cluster name, so a node of a different cluster is
 refused. The refusal reveals nothing about this cluster, because anyone can connect to the peer port. The dialing side
-does send its member ids and cluster name, because it connects only to configured member addresses. All nodes dial each
+does send its member ids and cluster name, because it connects only to its members' addresses. All nodes dial each
 other, so each one can log how the configurations differ, at most once per DIFFERENCE_REPEAT_MS. Older releases and
 `kvnode repair` do not send their member list.
 
@@ -43,12 +44,14 @@ from typing import Any, Final
 
 from kvnode import log_events, versions
 from kvnode.config.config import Config
-from kvnode.config.members import BACKUP_URI, MEMBER_URI
+from kvnode.config.members import BACKUP_URI, MEMBER_URI, ConfigError, parse_member
+from kvnode.membership import Membership
 from kvnode.net.frames import LARGE_FRAME_BYTES, FrameError, Frames, frame, unpack
 from kvnode.node.checkpoints.messages import CheckpointPiece
 from kvnode.node.cluster.clocks import Clocks
 from kvnode.node.peers import wire
 from kvnode.node.peers.compatibility import Compatibility, PeerInfo
+from kvnode.node.peers.contacts import Contacts
 from kvnode.node.peers.messages import IdentityAdopted, OriginAdopted
 from kvnode.node.repair.messages import Fetched
 from kvnode.node.turn import Turn
@@ -60,6 +63,8 @@ REPEAT_MS: Final = 5000.0
 HANDSHAKE_CONFIG_BYTES_MAX: Final = wire.HELLO_BYTES_MAX // 2
 DIFFERENCE_REPEAT_MS: Final = 3_600_000.0
 """How often a configuration mismatch is logged. Mismatched nodes keep reconnecting until an operator fixes it."""
+TOOL: Final = "tool "
+"""The start of `Link.peer` for a tool, which has no id."""
 LINES_MAX: Final = 50
 """Limit on distinct server log lines per REPEAT_MS. Any further lines are combined into one."""
 ANOTHER_CLUSTER: Final = "another cluster or another set of members"
@@ -67,11 +72,24 @@ ANOTHER_CLUSTER: Final = "another cluster or another set of members"
 ANOTHER_IDENTITY: Final = "another cluster with the same name and member ids: the cluster identity differs"
 """Peers compare this text too."""
 UNCONFIRMED: Final = "the sender does not answer at the member's address, so it may belong to another cluster"
+REMOVED: Final = "the sender was removed from the cluster"
+NOT_A_MEMBER: Final = "the sender is not a known peer; a new member must be added with `kvnode member add`"
+"""Peers compare these two texts."""
 DUPLICATE_ID: Final = "another process with this member id answers at the member's address"
 TLS_REQUIRED: Final = "this peer port requires TLS with a member or backup certificate"
 WRONG_CERTIFICATE: Final = "the certificate names"
 """A refusal has no code, so the tools recognize these two by their text."""
 WRONG_PORT: Final = b"-ERR this is a kvnode peer port; use the node's client port\r\n"
+
+
+class Removed(Exception):
+    """This node was removed from the cluster and must stop. The message is written for the operator."""
+
+    def __init__(self, node_id: str) -> None:
+        super().__init__(
+            f"{node_id} was removed from the cluster, so it stops. Its files are kept, and you may delete them. To use "
+            "this machine again, add it with a new id and an empty data directory."
+        )
 
 
 class Link:
@@ -132,6 +150,10 @@ class Links:
         compatibility: Compatibility,
     ) -> None:
         self.compatibility = compatibility
+        self.contacts = Contacts(config)
+        self.has_vote = True  # The node clears it while it is not admitted.
+        self.unlisted = ""
+        """The last node, as ID=address, that was refused because this one cannot tell whether it is of its cluster."""
         self.dialed: dict[tuple[str, str], Link] = {}
         self.accepted: dict[tuple[str, str], Link] = {}
         self.refuses: dict[str, str] = {}
@@ -139,22 +161,22 @@ class Links:
         self._turn = turn
         self._clocks = clocks
         self._on_open, self._on_message, self._on_gone = on_open, on_message, on_gone
-        self._cluster_id = cluster_id
+        self.cluster_id = cluster_id
+        self._address = str(config.me)
         self._cluster_name = config.cluster_name
         self._members = list(config.member_ids)
         name = config.cluster_name.encode("utf-8", "surrogateescape").decode("utf-8", "replace")  # may be invalid UTF-8
-        told = sum(len(text.encode()) + 5 for text in [name, *self._members])
+        told = sum(len(text.encode()) + 5 for text in [name, self._address, *self._members])
         self._told = [self._members, name] if told <= HANDSHAKE_CONFIG_BYTES_MAX else [None, None]
         self.versions: dict[str, int] = {}
         """The highest cluster version that each member allowed in its last handshake."""
         self._version = config.cluster_version_max
         self._differences: dict[tuple[str, str], tuple[str, float]] = {}  # (host, id) -> (logged mismatch, when)
         self._node_id = config.id
-        self._peers = [peer.id for peer in config.peers]
         self._frame_bytes_max = config.record_bytes_max + wire.ENVELOPE_BYTES_MAX
         self._links: dict[int, Link] = {}
         self._lines: dict[tuple[str, str, str], _Line] = {}
-        self._refusals: dict[str, dict[str, str]] = {peer: {} for peer in self._peers}  # member -> channel -> reason
+        self._refusals: dict[str, dict[str, str]] = {}  # member -> channel -> reason
         self._refused_ms: dict[str, float] = {}
 
     def send(self, link: Link, message: Message) -> None:
@@ -179,7 +201,33 @@ class Links:
 
     def differs(self, peer: str) -> bool:
         """Whether the peer has refused this node because their cluster ids differ."""
-        return ANOTHER_CLUSTER in self._refusals[peer].values()
+        return ANOTHER_CLUSTER in self._refusals.get(peer, {}).values()
+
+    def why_refused(self, peer: str) -> str:
+        """Return why the node at the peer's address is incompatible or has just refused this one, or ""."""
+        is_recent = self._turn.now_ms - self._refused_ms.get(peer, -inf) < HANDSHAKE_TIMEOUT_MS
+        reason = self._refusals[peer].get(wire.CONTROL, "") if is_recent else ""
+        printable = "".join(filter(str.isprintable, reason[:200]))
+        return self.compatibility.conflicts.get(peer) or (reason and f"{peer} refuses {self._node_id}: {printable}")
+
+    def follow(self, memberships: list[Membership]) -> None:
+        """Take the committed membership and those after it. Raises Removed."""
+        self.contacts.follow(memberships)
+        if self._node_id in self.contacts.removed:
+            raise Removed(self._node_id)
+        self._close_former_peers()
+
+    def _close_former_peers(self) -> None:
+        peers = self.contacts.peers
+        for link in list(self._links.values()):
+            if link.peer.startswith(TOOL):
+                is_allowed = link.uris is None or self._is_certified(link.uris, "", link.channel)
+            else:
+                is_allowed = not link.peer or link.peer in peers
+            if not is_allowed:
+                self.close(link, "it is no longer a member", "debug")
+        for peer in [peer for peer in self.compatibility.conflicts if peer not in peers]:
+            self.compatibility.report(peer, "")
 
     def is_mistrusted_by(self, peer: str) -> bool:
         """Whether the peer has just refused this node because it does not find it at this member's address."""
@@ -216,14 +264,21 @@ class Links:
         self, link_id: int, peer: str, channel: str, address: str, uris: tuple[str, ...] | None = None
     ) -> None:
         self._links[link_id] = Link(link_id, address, peer, channel, is_dialed=True, now_ms=self._turn.now_ms)
+        if peer not in self.contacts.peers:
+            self.close(self._links[link_id], "it is no longer a member", "debug")
+            return
+        self._refusals.setdefault(peer, {})
         if uris is not None and MEMBER_URI + peer not in uris:
             self.close(self._links[link_id], f"the certificate names {_describe_uris(uris)}, not member {peer}")
             return
-        who = self._cluster_id, self._node_id, peer, channel
+        who = self.cluster_id, self._node_id, peer, channel
         hello = [wire.MAGIC, wire.VERSION, *who, *self._told, self._version, int(self._turn.wall_ms)]
         self._links[link_id].sent_origin = self.compatibility.origin
         self._links[link_id].sent_identity = self.compatibility.identity
-        self._turn.outputs.link_writes.append((link_id, frame([*hello, *self.compatibility.fields()])))
+        hello += self.compatibility.fields()
+        if self.compatibility.identity:
+            hello.append(self._address)
+        self._turn.outputs.link_writes.append((link_id, frame(hello)))
 
     def on_accepted(self, link_id: int, address: str, uris: tuple[str, ...] | None = None) -> None:
         self._links[link_id] = Link(link_id, address, "", "", is_dialed=False, now_ms=self._turn.now_ms)
@@ -268,6 +323,10 @@ class Links:
                 self._refuse(link, UNCONFIRMED)
             elif not link.is_open and now_ms - link.since_ms > HANDSHAKE_TIMEOUT_MS:
                 self.close(link, "handshake timed out")
+        peers = self.contacts.peers
+        self.contacts.expire_visitors({peer for peer, _ in self.accepted}, now_ms)
+        if self.contacts.peers != peers:
+            self._close_former_peers()
         for name, line in list(self._lines.items()):
             if now_ms - line.told_ms < REPEAT_MS:
                 continue
@@ -316,11 +375,11 @@ class Links:
         if len(body) > LARGE_FRAME_BYTES:
             self.on_large_frame()
         message = wire.decode(body)
-        if type(message) is OriginAdopted and link.peer in self._peers:
+        if type(message) is OriginAdopted and link.peer in self.contacts.peers:
             link.info = PeerInfo.parse([link.info.supported, message.origin, link.info.run_id, link.info.identity])
             self._close_if_incompatible(link)
             return
-        if type(message) is IdentityAdopted and link.peer in self._peers:
+        if type(message) is IdentityAdopted and link.peer in self.contacts.peers:
             link.info = PeerInfo.parse([link.info.supported, link.info.origin, link.info.run_id, message.identity])
             self._close_if_incompatible(link)
             return
@@ -347,7 +406,7 @@ class Links:
             else:
                 self.close(link, reason, level)
             return
-        link.peer, link.channel = hello[3] or f"tool {link.id}", hello[5]
+        link.peer, link.channel = hello[3] or f"{TOOL}{link.id}", hello[5]
         if hello[3] != "" and hello[4] != "":
             link.info = PeerInfo.parse(hello[10:])
             if not self._check_member(link, hello):
@@ -421,25 +480,52 @@ class Links:
             return f"{WRONG_CERTIFICATE} {_describe_uris(uris)}, {wanted}"
         if type(version) is not int or version != wire.VERSION:
             return f"unsupported protocol version {version!r:.20}: this node uses {wire.VERSION}"
-        if its_cluster != self._cluster_id:
+        if its_cluster != self.cluster_id:
             return ANOTHER_CLUSTER
         if receiver != self._node_id and (receiver != "" or channel != wire.RECORDS):
             return f"the connection is meant for member {receiver!r:.80}, but reached {self._node_id}"
         if channel == wire.RECORDS and sender == "":
             return self.refuses.get(channel)
-        if sender not in self._peers or channel not in wire.CHANNELS:
-            return f"{sender!r:.80} is not a known peer, or {channel!r:.20} is not a known channel"
+        if channel not in wire.CHANNELS:
+            return f"{channel!r:.20} is not a known channel"
+        if sender not in self.contacts.peers and (reason := self._why_no_visitor(sender, hello)):
+            return reason
         return self.refuses.get(channel)
+
+    def _why_no_visitor(self, sender: object, hello: list[Any]) -> str:
+        """Make an unknown sender a visitor, or return why it is refused."""
+        info = PeerInfo.parse(hello[10:])
+        if self.compatibility.has_other_identity(info):
+            return ANOTHER_IDENTITY  # Safety: this comes first, because the next refusal stops the sender.
+        if sender in self.contacts.removed:
+            return REMOVED
+        try:
+            member = parse_member(hello[14] if len(hello) > 14 and type(hello[14]) is str else "")
+        except ConfigError:
+            return NOT_A_MEMBER
+        if member.id != sender or sender == self._node_id or not info.identity:
+            return NOT_A_MEMBER
+        # Safety: reaching a node at the address that it has declared proves nothing. Without a cluster identity of its
+        # own, this node relies on that of a member which it has reached at a configured address.
+        listed = [link.info.identity for link in self.dialed.values() if not self.contacts.is_visitor(link.peer)]
+        if info.identity not in (self.compatibility.identity, *listed):
+            self.unlisted = str(member)
+            return f"the cluster setting of {self._node_id} lists no running member"
+        self.unlisted = ""
+        self.contacts.add_visitor(member, self._turn.now_ms)
+        return "" if sender in self.contacts.peers else NOT_A_MEMBER
 
     def _is_certified(self, uris: tuple[str, ...], sender: object, channel: object) -> bool:
         if sender != "":
             return isinstance(sender, str) and MEMBER_URI + sender in uris
-        is_member = any(MEMBER_URI + member in uris for member in self._members)
+        is_member = any(MEMBER_URI + member in uris for member in (self._node_id, *self.contacts.peers))
         return channel == wire.RECORDS and (is_member or BACKUP_URI in uris)
 
     def _on_answer(self, link: Link, answer: list[Any]) -> None:
         if answer[:1] != ["welcome"]:
             reason = str(answer[1]) if len(answer) > 1 else "refused"
+            if reason == REMOVED and (link.sent_identity or not self.has_vote):
+                raise Removed(self._node_id)  # A voter without an identity may have reached another cluster.
             if reason == ANOTHER_IDENTITY:
                 self.compatibility.report(link.peer, self.compatibility.describe_stranger(link.peer))
             elif reason not in self._refusals[link.peer].values():  # Dialing is retried, so log each reason once.

@@ -61,6 +61,8 @@ class Peers:
         self.links = Links(
             turn, self.clocks, self._link_opened, on_message, self._link_lost, config, cluster_id, compatibility
         )
+        self.contacts = self.links.contacts
+        self.contacts.follow(raft.memberships)
         self._turn = turn
         self._on_gone = on_gone
         self._queues: dict[str, deque[_QueuedAppend]] = {}
@@ -99,7 +101,8 @@ class Peers:
         self.sent_heartbeats.pop(link.id, None)
         self._queued_heartbeats.pop(link.id, None)
         if link.channel != RECORDS and link.is_dialed and link.peer in self.raft.links:
-            self._turn.log_event("warning", log_events.MEMBER_LOST, {"member": link.peer, "address": link.address})
+            if link.peer in self.contacts.peers:
+                self._turn.log_event("warning", log_events.MEMBER_LOST, {"member": link.peer, "address": link.address})
             self._queues.pop(link.peer, None)
             self.raft.link_down(link.peer, self._turn.now_ms)
         self._on_gone(link)

@@ -10,8 +10,10 @@ from typing import Final
 
 from msgpack import packb
 
-from kvnode.log.record import HEADER_BYTES, BadRecord, unframe
+from kvnode.config.members import ConfigError
+from kvnode.log.record import HEADER_BYTES, BadRecord, split, unframe
 from kvnode.net.frames import FIXED_SIZES, FrameError, read_array_head, skip_binary
+from kvnode.node.peers.contacts import logged_members
 from kvnode.store.database import DATABASES
 from kvnode.store.keyspace import DATABASE_EFFECTS, EFFECTS, MARKERS
 
@@ -22,6 +24,7 @@ ENTRIES_MAX: Final = 4 * 1024 * 1024
 configurable size, have fewer."""
 _TX: Final = b"\xa2TX"
 _IN: Final = b"\xa2IN"
+_MEMBERS: Final = b"\xa7MEMBERS"
 _IN_DATABASE: Final = frozenset(map(packb, DATABASE_EFFECTS))
 _TOP_LEVEL_ONLY: Final = frozenset(map(packb, MARKERS))
 _FORMS: Final[dict[bytes, str]] = {packb(verb): each.form for verb, each in EFFECTS.items() if verb not in ("TX", "IN")}
@@ -49,6 +52,19 @@ def find_damage(run: bytes) -> str | None:
     return None
 
 
+def _check_members(raw: bytes) -> None:
+    """Raise FrameError unless the record consists of one valid MEMBERS entry."""
+    try:
+        (record,) = split(raw)
+        membership = record.membership()
+        if membership is None or membership.seq != record.last_seq:
+            raise ValueError("it must be alone in its record and have that record's seq")
+        if any(member.id != name for name, member in logged_members(membership).items()):
+            raise ValueError("an id is malformed")
+    except (BadRecord, ConfigError, ValueError) as error:
+        raise FrameError(f"invalid MEMBERS entry: {error!s:.200}") from None
+
+
 class _Walk:
     """Scans consecutive encoded records.
 
@@ -59,6 +75,7 @@ class _Walk:
         self._run = run
         self._at = self.record_at = 0
         self._entries = 0
+        self._changes_members = False
 
     def pass_records(self) -> None:
         run = self._run
@@ -68,6 +85,9 @@ class _Walk:
             self._pass_fields()
             if size > RUN_BYTES_MAX and self._at != size:
                 raise FrameError("too many records in one message")
+            if self._changes_members:
+                self._changes_members = False
+                _check_members(run[self.record_at : self._at])
             self.record_at = self._at
 
     def _pass_fields(self) -> None:
@@ -122,6 +142,8 @@ class _Walk:
             verb = run[verb_at : self._at]
             if verb not in _IN_DATABASE:
                 raise FrameError(f"unsupported entry {verb[1:]!r:.20} in a database")
+        if fields == 5 and verb == _MEMBERS:
+            self._changes_members = True
         form = _FORMS.get(verb)
         more = fields - 1 - len(form or "")  # Extra fields are valid only as complete repeated groups.
         if form is None or (is_within and verb in _TOP_LEVEL_ONLY) or more < 0 or more % _REPEATED.get(verb, fields):

@@ -12,6 +12,7 @@ from __future__ import annotations
 from dataclasses import fields
 from typing import Any, Final, get_type_hints
 
+from kvnode.config.members import why_invalid_id
 from kvnode.log.record import BadRecord, Record, split
 from kvnode.net.fields import Rule, is_a, is_number, number, row_of, some
 from kvnode.net.frames import HELLO_BYTES_MAX as HELLO_BYTES_MAX  # re-exported for handshake code
@@ -24,6 +25,9 @@ from kvnode.node.cluster.messages import (
     ClockReading,
     ClockReply,
     ClockRequest,
+    MemberReply,
+    MemberRequest,
+    MembersTarget,
     ShuttingDown,
     TransferReply,
     TransferRequest,
@@ -81,6 +85,9 @@ PeerMessage = (
     | StatusReport
     | Busy
     | ReplyPart
+    | MembersTarget
+    | MemberRequest
+    | MemberReply
 )
 RecordsMessage = Fetch | Fetched | FetchCheckpoint | CheckpointPiece
 RECORDS_MESSAGES: Final = (Fetch, FetchCheckpoint, Fetched, CheckpointPiece)
@@ -135,6 +142,9 @@ _TYPES: Final[tuple[type[Any], ...]] = (
     Busy,
     ReplyPart,
     IdentityAdopted,
+    MembersTarget,
+    MemberRequest,
+    MemberReply,
 )
 _APPEND: Final = 0
 _APPEND_FIELDS: Final = 7
@@ -179,6 +189,7 @@ _BY_NAME: Final[dict[str, Rule]] = {
         most=REQUESTS_MAX,
     ),
     "counts": some(row_of(lambda value: type(value) is int and value in KINDS, is_a(bytes), number(bits=32))),
+    "voters": some(lambda value: type(value) is str and not why_invalid_id(value), 1),
     "sources": some(is_a(bytes)),
     "outcomes": some(row_of(is_number, is_number, is_a(bytes), is_number)),
     "seqs": some(is_number, 1, COMPARED_SEQS_MAX),

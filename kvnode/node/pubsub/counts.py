@@ -33,8 +33,8 @@ class ClusterCounts:
         self._evaluation = evaluation
         self._changes = 0
         self._id = peers.raft.id
-        self._by_member: dict[str, Counts] = {member: {} for member in peers.raft.members}
-        self._unsent: dict[str, dict[tuple[int, bytes], None]] = {peer: {} for peer in peers.raft.peers}
+        self._by_member: dict[str, Counts] = {self._id: {}}
+        self._unsent: dict[str, dict[tuple[int, bytes], None]] = {}
         self._informed: dict[str, int] = {}  # for each peer, the id of the link that has carried all earlier counts
         evaluation.count_subscribers = self._receivers
 
@@ -60,14 +60,14 @@ class ClusterCounts:
 
     def forget(self, peer: str) -> None:
         """Drop the counts of a peer whose connection has closed. It reports them again on its next one."""
-        for kind, name in list(self._by_member[peer]):
+        for kind, name in list(self._by_member.get(peer, ())):
             self._set(peer, kind, name, 0)
 
     def _set(self, member: str, kind: int, name: bytes, count: int) -> None:
         self._changes += 1
         if not self._changes % CHANGES_PER_PULSE:
             self._evaluation.pulse()  # A disconnect can change very many counts at once.
-        counts, totals = self._by_member[member], self.totals[kind]
+        counts, totals = self._by_member.setdefault(member, {}), self.totals[kind]
         before = totals.get(name, 0)
         total = before + count - counts.pop((kind, name), 0)
         if count:
@@ -90,13 +90,13 @@ class ClusterCounts:
 
     def sweep(self) -> None:
         """Send the changed counts to all peers."""
-        for peer, unsent in self._unsent.items():
-            if unsent or self._by_member[self._id]:
+        for peer in dict.fromkeys([*self._peers.contacts.peers, *self._unsent]):
+            if self._unsent.get(peer) or self._by_member[self._id]:
                 self._send(peer)
 
     def _send(self, peer: str) -> None:
         """Send the changed counts, or all counts over a new link."""
-        links, local, unsent = self._peers.links, self._by_member[self._id], self._unsent[peer]
+        links, local, unsent = self._peers.links, self._by_member[self._id], self._unsent.setdefault(peer, {})
         link = links.dialed.get((peer, DATA))
         if link is not None and links.versions.get(peer, 0) >= versions.MESSAGES:
             names = list(unsent if self._informed.get(peer) == link.id else local)
@@ -105,3 +105,5 @@ class ClusterCounts:
                 some = names[start : start + ROWS_PER_MESSAGE]
                 self._peers.send(peer, SubscriberCounts([[*name, local.get(name, 0)] for name in some]))
         unsent.clear()
+        if link is None:
+            del self._unsent[peer]

@@ -28,7 +28,7 @@ messages waiting for a disk write. Messages sent earlier were true when they wer
 so it never votes twice in a term.
 
 Safety: If too many nodes resynced at once, the cluster would lose quorum permanently. So only voters count as evidence,
-while the quorum size is based on all members: with three members, no node resyncs while another is a non-voter. In
+while the quorum size is based on all of them: with three members, no node resyncs while another is a non-voter. In
 addition, a leader orders a resync only after it has committed in its own term and past the divergence, which proves
 that a quorum has stored its records there durably.
 
@@ -151,7 +151,7 @@ class DivergenceDetector:
 
     def on_difference(self, member: str, seq: int) -> None:
         """Handle a new or repeated report that the log of `member` differs from the leader's at `seq`."""
-        if self.raft.leading is None:
+        if self.raft.leading is None or member not in self.raft.peers:
             return
         known = self._differences.get(member)
         if known is None:
@@ -211,7 +211,7 @@ class DivergenceDetector:
         reason = f"the log has diverged from the quorum ({names}) at seq {difference.equal_seq + 1}"[:REASON_CHARS_MAX]
         if right is None:
             if is_late or len(difference.answers) == len(raft.peers):
-                told = [peer for peer, answer in difference.answers.items() if answer.voting]
+                told = [peer for peer, answer in difference.answers.items() if raft.counts(peer, answer.voting)]
                 silent = ", ".join(peer for peer in raft.peers if peer not in told) or "none"
                 self._note(
                     difference,
@@ -238,7 +238,7 @@ class DivergenceDetector:
         for seq in (difference.diverged_seq, difference.seq):
             holders: dict[int, list[str]] = {}
             mine = self._checksum_at(seq)
-            if mine is not None and self.raft.may_vote:
+            if mine is not None and self.raft.counts(self.raft.id, self.raft.may_vote):
                 holders[mine] = [self.raft.id]
             for peer, answer in difference.answers.items():
                 checksum = difference.answer_at(peer, seq)
@@ -246,7 +246,7 @@ class DivergenceDetector:
                     peer, seq, self._checksum_at(difference.end_seq)
                 ):
                     checksum = mine
-                if checksum is not None and answer.voting:
+                if checksum is not None and self.raft.counts(peer, answer.voting):
                     holders.setdefault(checksum, []).append(peer)
             for checksum, members in holders.items():
                 if len(members) >= self.raft.quorum:
@@ -301,5 +301,5 @@ class DivergenceDetector:
                 self._ask(difference)
 
     def void(self) -> None:
-        """Drop all investigations after a change of term or leader. The new leader starts its own."""
+        """Drop all investigations after a change of term, leader or members. A mismatch is reported again."""
         self._differences.clear()

@@ -50,11 +50,11 @@ def records_after(seq: int, checksum: int) -> Question:
 
 
 class RecordFetcher:
-    def __init__(self, asker: Asker, turn: Turn, links: Links, peers: tuple[str, ...], first_token: int) -> None:
+    def __init__(self, asker: Asker, turn: Turn, links: Links, first_token: int) -> None:
         self._asker = asker
         self._turn = turn
         self._links = links
-        self._peers = peers
+        self._skipped: dict[str, int] = {}  # peer -> the round in which it last supplied invalid data
         self._token = first_token
         self._round = 0
         self._question: Question | None = None
@@ -73,7 +73,7 @@ class RecordFetcher:
     def skip_member(self) -> str:
         """Move the peer that supplied the last data, which proved invalid, to the end of the order. Return its id."""
         peer, self._preferred_peer = self._preferred_peer, ""
-        self._peers = tuple(sorted(self._peers, key=lambda each: each == peer))
+        self._skipped[peer] = self._round
         return peer
 
     def stop(self) -> None:
@@ -112,8 +112,8 @@ class RecordFetcher:
         self._round += 1
         self._round_due_ms = inf
         self._answers = {}
-        asked = [peer for peer in self._peers if peer not in without]
-        self._left = sorted(asked, key=lambda peer: peer != self._preferred_peer)
+        asked = [peer for peer in self._links.contacts.peers if peer not in without]
+        self._left = sorted(asked, key=lambda peer: (peer != self._preferred_peer, self._skipped.get(peer, 0)))
         self._ask_next()
 
     def _ask_next(self) -> None:

@@ -22,7 +22,7 @@ class Repair:
     ) -> None:
         """`resync(after_seq, reason)` truncates a diverged log and restarts the node."""
         self.scrubber = Scrubber(config, turn, peers, peers.tail, nonces.record_fetch)
-        self.checkpoint_receiver = CheckpointReceiver(turn, peers.links, peers.raft.peers, nonces.checkpoint_fetch)
+        self.checkpoint_receiver = CheckpointReceiver(turn, peers.links, nonces.checkpoint_fetch)
         self.record_server = RecordServer(turn, peers, self.scrubber, self.checkpoint_receiver)
         self.divergence_detector = DivergenceDetector(turn, peers, resync, nonces.comparison)
 

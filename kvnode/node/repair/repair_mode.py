@@ -17,7 +17,8 @@ records. A peer's refusal counts only if it was asked at the start of the gap or
 
 If a peer has already compacted the missing range, no data is lost, and the node fetches a checkpoint instead
 (node/checkpoints/transfer.py). If all peers keep answering that they lack the records, the entries are lost on every
-member, and the node reports this and exits.
+member, and the node reports this and exits. A node that has joined its cluster keeps waiting instead, because only its
+log could tell it who the members are.
 """
 
 from __future__ import annotations
@@ -101,13 +102,14 @@ class RepairMode:
         now_ms: float,
         origin: str = "",
         cluster_identity: str = "",
+        has_joined: bool = False,
     ) -> None:
         self.current_turn = turn = Turn(now_ms)
         self._holes = holes
         self._at = RecordEnd()
         self._is_writing = self._is_full = False
         self._begin_due_ms = inf
-        self._peers = tuple(peer.id for peer in config.peers)
+        self._has_joined = has_joined
         self._lost_since_ms: float | None = None
         self._lost_ms_max = LOST_AFTER_ELECTION_TIMEOUTS * config.election_timeout_max_ms
         self._told: dict[str, str] | None = None
@@ -122,11 +124,12 @@ class RepairMode:
         self._links = Links(
             turn, clocks, self._link_opened, self._take_message, self._link_lost, config, cluster_id, compatibility
         )
+        self.contacts = self._links.contacts
         self._links.refuses = {CONTROL: REFUSAL, DATA: REFUSAL}
         self.on_dialed, self.on_accepted = self._links.on_dialed, self._links.on_accepted
         self.on_link_bytes, self.on_link_closed = self._links.on_bytes, self._links.on_closed
-        self._fetcher = RecordFetcher(self, turn, self._links, self._peers, random.getrandbits(48))
-        self._checkpoint_receiver = CheckpointReceiver(turn, self._links, self._peers, random.getrandbits(48))
+        self._fetcher = RecordFetcher(self, turn, self._links, random.getrandbits(48))
+        self._checkpoint_receiver = CheckpointReceiver(turn, self._links, random.getrandbits(48))
         self.on_part_found, self.on_piece_saved = (
             self._checkpoint_receiver.on_part_found,
             self._checkpoint_receiver.on_piece_saved,
@@ -247,7 +250,7 @@ class RepairMode:
         is_early = not answers and self.current_turn.now_ms - self._began_ms < FIRST_ANSWERS_MS
         if answers != self._told and not is_early:
             self._told = dict(answers)
-            silent = [peer for peer in self._peers if peer not in answers]
+            silent = [peer for peer in self.contacts.peers if peer not in answers]
             self.current_turn.log_event(
                 "warning",
                 log_events.REPAIR_LACKS_RECORDS,
@@ -258,7 +261,7 @@ class RepairMode:
                     "waiting_for": ",".join(silent) or "nobody",
                 },
             )
-        if len(answers) < len(self._peers):
+        if self._has_joined or any(peer not in answers for peer in self.contacts.peers):
             self._lost_since_ms = None
         elif self._lost_since_ms is None:
             self._lost_since_ms = self.current_turn.now_ms

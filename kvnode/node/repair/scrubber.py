@@ -70,7 +70,7 @@ class Scrubber:
         self._healed_to = 0
         self._heal_due_ms = self._look_due_ms = self._noted_ms = -inf
         self.passes = self.bytes_read = self.found = self.healed = 0
-        self.fetcher = RecordFetcher(self, turn, peers.links, peers.raft.peers, first_token)
+        self.fetcher = RecordFetcher(self, turn, peers.links, first_token)
 
     @property
     def damaged_entries(self) -> int:

@@ -8,6 +8,8 @@ from kvnode.log.record import Record
 from kvnode.node.applying import DeferredApplier
 from kvnode.node.cluster.cluster_time import ClusterTime
 from kvnode.node.cluster.leader_transfer import LeaderTransfer
+from kvnode.node.cluster.member_changes import MemberChanges
+from kvnode.node.cluster.member_requests import MemberRequests
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.forwarding import messages as forwarding
 from kvnode.node.forwarding.receiver import ForwardReceiver
@@ -57,7 +59,11 @@ class Services:
         self.counts = ClusterCounts(peers, sessions.applier.evaluation)
         self.subscriptions = Subscriptions(sessions, self.counts)
         self.transfer = LeaderTransfer(sessions, peers, status, nonce)
-        self.host = host = NodeHost(sessions, slow_log, status, self.transfer, self.waiters, self.subscriptions)
+        changes = MemberChanges(sessions, peers, batches.propose_alone, self._can_propose)
+        self.member_requests = MemberRequests(sessions, peers, status, changes, nonce)
+        self.host = host = NodeHost(
+            sessions, slow_log, status, self.transfer, self.member_requests, self.waiters, self.subscriptions
+        )
         self._commands = NodeCommands(host, self.reads)
         shared = self.reads, self.waits, self.waiters, self._commands, Transactions(sessions, host, nonce)
         self.leader = LeaderService(sessions, batches, time, slow_log, *shared)
@@ -77,7 +83,11 @@ class Services:
             forwarding.ForwardScripts: self.sender.on_scripts,
             SubscriberCounts: self.counts.on_counts,
             **self.transfer.message_handlers(),
+            **self.member_requests.message_handlers(),
         }
+
+    def _can_propose(self) -> bool:
+        return self.leader.can_serve()
 
     def run_commands(self) -> None:
         if self.receiver.unlogged_fences:
@@ -136,6 +146,7 @@ class Services:
         self.sender.sweep()
         self.reads.expire()
         self.transfer.sweep()
+        self.member_requests.sweep()
         if self._gets_records():
             self._sessions.had_leader_ms = self._sessions.turn.now_ms
         self.waiters.sweep()

@@ -10,7 +10,6 @@ import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from random import Random
 from typing import Any, Final, TypeVar
@@ -18,7 +17,9 @@ from typing import Any, Final, TypeVar
 from kvnode import log_events
 from kvnode.access.state import Access
 from kvnode.config.config import Config
+from kvnode.log.directory import owner_of
 from kvnode.log.errors import DamageError, DiskError, LogError
+from kvnode.log.files import REAL
 from kvnode.log.identity import NAME as IDENTITY
 from kvnode.log.identity import cluster_id, decode_identity
 from kvnode.log.record import BadRecord
@@ -59,11 +60,13 @@ async def open_machine(
     The state machine is a RepairMode if the log has corruption that peers can repair, and a Node otherwise.
     """
     config = _with_stored_cluster_name(config, logger)
-    identity = cluster_id(config.member_ids, config.cluster_name)
+    owner = owner_of(REAL, config.data, config.id, config.member_ids, config.cluster_name, config.join)
+    identity, PROGRESS.has_joined = owner.cluster_id, owner.has_joined
     about = {
         "cluster_id": identity,
         "node_id": config.id,
-        "members": config.member_ids,
+        "members": owner.members,
+        "has_joined": owner.has_joined,
         "options": LogOptions(
             segment_bytes=config.segment_bytes,
             record_bytes_max=config.record_bytes_max,
@@ -75,7 +78,7 @@ async def open_machine(
         try:
             return await _open_node(config, access, identity, about, logger, resend)
         except DamageError as damage:
-            if not damage.holes or not config.peers:
+            if not damage.holes or owner.is_alone:
                 raise
         return await _open_in_repair_mode(config, identity, about, logger)
     except DiskError:
@@ -97,10 +100,11 @@ def _with_stored_cluster_name(config: Config, logger: Any) -> Config:
         found = decode_identity((config.data / IDENTITY).read_bytes())
     except (OSError, BadRecord):
         return config
-    if found.cluster_id != cluster_id(config.member_ids, given):
+    if found.cluster_id != cluster_id(found.members, given):
         return config
     logger.warning(log_events.CLUSTER_NAME_UNCLEANED, cluster_name=repr(given))
-    return replace(config, cluster_name=given)
+    object.__setattr__(config, "cluster_name", given)  # The Config is shared.
+    return config
 
 
 async def _open_node(
@@ -218,6 +222,7 @@ async def _open_in_repair_mode(
         now_ms=now_ms,
         origin=origin,
         cluster_identity=log.identity.cluster_identity,
+        has_joined=about["has_joined"],
     )
     machine.current_turn.incidents = INCIDENTS
     return machine, log

@@ -1,4 +1,4 @@
-"""Dials each peer at its current address, and follows the changes that `CONFIG SET cluster` makes."""
+"""Dials each peer at its current address, and follows changes of members and `CONFIG SET cluster`."""
 
 from __future__ import annotations
 
@@ -32,7 +32,6 @@ class AddressBook:
         self._logger = logger
         self._path = config.data / ADDRESSES
         self._moves = self._load()
-        self._save_lock = asyncio.Lock()
         members = [config.me]
         for configured in config.peers:
             members.append(member := addresses.current_member(self._moves, configured))
@@ -56,36 +55,48 @@ class AddressBook:
                 "member, then delete this file."
             ) from error
 
-    async def dial(self, hub: Hub, member: Member) -> None:
-        """Keep all channels to one peer open, wherever it moves. This runs until it is canceled."""
-        while True:
-            dialing = asyncio.gather(*[keep_dialing(hub, member, channel) for channel in CHANNELS])
-            try:
-                while member in self.config.members:
-                    if (await asyncio.wait([dialing], timeout=POLL_S))[0]:
-                        dialing.result()  # Dialing ends only with an exception.
-            finally:
-                dialing.cancel()
-            for link in list(hub.links.values()):
-                if link.member == member:
-                    link.transport.abort()
-            moved = next(each for each in self.config.members if each.id == member.id)
+    async def dial_all(self, hub: Hub) -> None:
+        """Keep all channels to all peers open, wherever they move. This runs until it is canceled."""
+        wanted = {member.id: member for member in self.config.peers}
+        dialing: dict[Member, asyncio.Future[Any]] = {}
+        try:
+            while True:
+                for member in wanted.values():
+                    if member not in dialing and member.id != self.config.id:
+                        dialing[member] = asyncio.gather(*[keep_dialing(hub, member, each) for each in CHANNELS])
+                await asyncio.sleep(POLL_S)
+                if hub.machine is not None:
+                    wanted = hub.machine.contacts.addresses()
+                for member, task in list(dialing.items()):
+                    if task.done():
+                        task.result()  # Dialing ends only with an exception.
+                    if wanted.get(member.id) != member:
+                        dialing.pop(member).cancel()
+                        await self._retire(hub, member, wanted.get(member.id))
+        finally:
+            for task in dialing.values():
+                task.cancel()
+
+    async def _retire(self, hub: Hub, member: Member, moved: Member | None) -> None:
+        """Disconnect from an address. `moved` is the same member at its new address, if it is still a peer."""
+        for link in list(hub.links.values()):
+            if link.member == member:
+                link.transport.abort()
+        if moved is not None and moved.id in self.config.member_ids:
             # Safety: a replacement votes only after every member has answered it on a connection that the member
             # dialed. By saving first, all members have durably retired the old address before it votes.
             await self._save(hub, member, moved)
             self._logger.info(log_events.ADDRESS_CHANGED, member=member.id, address=moved.peer_address)
-            member = moved
 
     async def _save(self, hub: Hub, old: Member, new: Member) -> None:
         """Write the file, and retry until that succeeds."""
-        async with self._save_lock:
-            self._moves = addresses.with_move(self._moves, old, new)
-            data = addresses.encode_moves(self._moves.values())
-            while True:
-                while hub.machine is None:  # noqa: ASYNC110 - the directory may not be locked yet
-                    await asyncio.sleep(POLL_S)
-                try:
-                    return await asyncio.to_thread(replace_durably, REAL, self._path, data)
-                except OSError as error:
-                    self._logger.error(log_events.ADDRESS_NOT_SAVED, member=new.id, reason=str(error))
-                await asyncio.sleep(SAVE_AGAIN_S)
+        self._moves = addresses.with_move(self._moves, old, new)
+        data = addresses.encode_moves(self._moves.values())
+        while True:
+            while hub.machine is None:  # noqa: ASYNC110 - the directory may not be locked yet
+                await asyncio.sleep(POLL_S)
+            try:
+                return await asyncio.to_thread(replace_durably, REAL, self._path, data)
+            except OSError as error:
+                self._logger.error(log_events.ADDRESS_NOT_SAVED, member=new.id, reason=str(error))
+            await asyncio.sleep(SAVE_AGAIN_S)

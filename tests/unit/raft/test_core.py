@@ -214,7 +214,6 @@ def test_large_append_does_not_delay_read_confirmation() -> None:
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        ({"members": ("B", "C")}, "not one of the members"),
         ({"terms": (1, 2), "term": 1}, "older than the log's"),
         ({"terms": (1, 2), "commit_seq": 3}, "beyond the last seq"),
     ],

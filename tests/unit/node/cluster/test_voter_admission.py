@@ -202,7 +202,7 @@ def test_admission_requires_the_term_of_every_member() -> None:
         log.save_hard_state(9, "E")  # E may have won term 9 with the vote that C has lost.
     cluster.start("C")
     cluster.run(2000)
-    assert cluster["C"].cluster.admission._target_seq is not None
+    assert cluster["C"].cluster.admission._target is not None
     assert cluster["C"].raft.acknowledged_seq == cluster["A"].raft.commit_seq
     assert not may_vote(cluster, "C")
     cluster.partition("E-A E-B E-D")
@@ -345,7 +345,7 @@ def test_admission_ignores_replies_from_before_a_restart() -> None:
     node.on_peer_message("B", AdmissionTarget(nonce + 1, 1, 0))
     cluster.run(100)
     assert node.cluster.admission.missing() == ["B", "C"]
-    assert node.cluster.admission._target_seq is None
+    assert node.cluster.admission._target is None
     cluster.crash("A")
     cluster.start("A")
     assert cluster["A"].cluster.admission._nonce != nonce
@@ -376,7 +376,7 @@ def test_leader_sends_no_admission_target_before_it_commits_in_its_term() -> Non
     assert cluster.leaders == ["A"]
     cluster.start("C")
     cluster.run(500)
-    assert cluster["C"].cluster.admission._target_seq is None
+    assert cluster["C"].cluster.admission._target is None
     cluster.start_disk("A", "B")
     cluster.run(500)
     assert may_vote(cluster, "C")

@@ -39,6 +39,7 @@ LISTS = {
     wire.ForwardReplies: st.lists(OUTCOMES, max_size=3),
     wire.ForwardScripts: st.lists(st.binary(max_size=8), max_size=3),
     wire.SubscriberCounts: st.lists(st.tuples(st.integers(0, 2), VALUES[bytes], CHECKSUMS).map(list), max_size=3),
+    wire.MembersTarget: st.lists(st.sampled_from("ABC"), min_size=1, max_size=3),
     wire.CompareQuestion: st.lists(NUMBERS, min_size=1, max_size=64),
     wire.CompareAnswer: st.lists(st.none() | CHECKSUMS, min_size=1, max_size=64),
 }

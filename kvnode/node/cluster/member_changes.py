@@ -1,0 +1,189 @@
+"""Decides on the leader whether a member may be added, promoted or removed, and logs the change.
+
+The leader keeps no state for a request. The requesting node repeats it until the change is committed or refused
+(member_requests.py). docs/internals/design/membership.md explains the rules.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final
+
+from kvnode import log_events, versions
+from kvnode.config.members import ConfigError, Member, duplicates, is_loopback, parse_member
+from kvnode.membership import Membership
+from kvnode.node.peers.peers import Peers
+from kvnode.node.sessions.sessions import Sessions
+from kvnode.raft.leader import Leader
+from kvnode.reply import CommandError
+from kvnode.store.effects import Entry
+
+MEMBERS_MAX: Final = 15
+"""Every write goes to every member, so larger clusters are only slower. The ids must also fit into a control frame."""
+
+
+class MemberChanges:
+    """`propose` logs an entry in a record of its own. It may be called only while `can_propose` returns True."""
+
+    def __init__(
+        self, sessions: Sessions, peers: Peers, propose: Callable[[Entry], None], can_propose: Callable[[], bool]
+    ) -> None:
+        self._config = sessions.config
+        self._turn = sessions.turn
+        self._raft = sessions.raft
+        self._disk = sessions.disk
+        self._evaluation = sessions.applier.evaluation
+        self._peers = peers
+        self._propose = propose
+        self._can_propose = can_propose
+
+    def advance(self, member: str, is_removal: bool) -> bool:
+        """Take the next step toward adding `ID=address` or removing `ID`. Return whether that change is committed.
+
+        Raises CommandError if it is refused. The code is TRYAGAIN if the reason may pass, and otherwise ERR."""
+        leader = self._raft.leading
+        if leader is None or not leader.has_committed:
+            return False
+        try:
+            is_logged = self._remove(leader, member) if is_removal else self._add(leader, parse_member(member))
+        except ConfigError as error:
+            raise CommandError(f"ERR {error}") from None
+        return is_logged and not self._raft.is_changing_members
+
+    def _current(self) -> Membership:
+        """Return the membership with addresses. The first change takes them from the leader's member list."""
+        membership = self._raft.membership
+        if membership.seq:
+            return membership
+        known = self._peers.contacts.addresses()
+        if unknown := ", ".join(voter for voter in membership.voters if voter not in known):
+            raise CommandError(f"ERR the cluster setting of the leader {self._raft.id} has no address for {unknown}")
+        return replace(membership, addresses={voter: known[voter].address for voter in membership.voters})
+
+    # Adding
+
+    def _add(self, leader: Leader, member: Member) -> bool:
+        current, known = self._current(), self._peers.contacts.addresses()
+        if member.id in current.removed:
+            raise CommandError(
+                f"ERR {member.id} was removed from this cluster, and an id is never reused; choose another"
+            )
+        if member.id in current.ids:
+            if member.address in (current.addresses[member.id], known[member.id].address):
+                return True
+            raise CommandError(f"ERR {member.id} is already a member, at {known[member.id].address}; choose another id")
+        self._refuse_while_joining(current)
+        if len(current.ids) >= MEMBERS_MAX:
+            raise CommandError(f"ERR a cluster can grow to at most {MEMBERS_MAX} members")
+        _check_address(member, [known[each] for each in current.ids])
+        if not self._config.peers and not self._config.join:
+            # Safety: with an empty directory, this node would found a second cluster that has the same id.
+            raise CommandError(
+                f"ERR {self._raft.id} would found a second cluster if it lost its disk; first put "
+                f'join = "{self._peers.links.cluster_id}" in its config file, or restart it with that as --join'
+            )
+        if self._is_ready(leader):
+            self._log(current.with_learner(member.id, member.address))
+        return False
+
+    def _refuse_while_joining(self, current: Membership) -> None:
+        if current.learner:
+            raise CommandError(
+                f"TRYAGAIN {current.learner} is still joining, and members change one at a time; wait until it votes, "
+                "or remove it"
+            )
+
+    def maybe_promote(self) -> None:
+        """Make the learner a voter once it is fit. Call this periodically."""
+        raft, leader = self._raft, self._raft.leading
+        if leader is None or not raft.membership.learner or not leader.may_change_members:
+            return
+        if self._can_propose() and not why_not_promoted(leader, self._peers):
+            self._log(raft.membership.promoted())
+
+    # Removing
+
+    def _remove(self, leader: Leader, member: str) -> bool:
+        current = self._current()
+        if member in current.removed:
+            return True
+        if member not in current.ids:
+            raise CommandError(f"ERR {member!r:.80} is not a member of the cluster ({', '.join(current.ids)})")
+        if current.voters == (member,):
+            raise CommandError(f"ERR {member} is the only voter of the cluster")
+        if not self._is_ready(leader):
+            return False
+        if member in current.voters:
+            unavailable = leader.unavailable(current.voters)
+            if unavailable and leader.is_new:
+                return False  # Their first replies may be on the way.
+            if member not in unavailable:
+                self._refuse_while_joining(current)
+                if unavailable:
+                    raise CommandError(
+                        f"TRYAGAIN {member} is needed while {' and '.join(unavailable.values())}; first bring back or "
+                        f"remove {', '.join(unavailable)}"
+                    )
+            if reason := _why_no_quorum(leader, current.without(member)):
+                raise CommandError(f"TRYAGAIN {reason}")
+        if member == self._raft.id:
+            self._hand_over(leader)  # Safety: a leader always counts itself, so only its successor may remove it.
+        else:
+            self._log(current.without(member))
+        return False
+
+    def _hand_over(self, leader: Leader) -> None:
+        if reason := leader.request_transfer(None):
+            raise CommandError(f"TRYAGAIN the leader {self._raft.id} cannot transfer its leadership: {reason}")
+        fields: dict[str, object] = {"to": leader.successor, "because": "it is being removed"}
+        self._turn.log_event("info", log_events.TRANSFERRING_LEADERSHIP, fields)
+
+    # Logging
+
+    def _is_ready(self, leader: Leader) -> bool:
+        """Whether a change can be logged now. Raises CommandError if the request should not wait for that."""
+        if self._disk.refusal is not None:
+            raise CommandError(self._disk.refusal)
+        if not self._can_propose():
+            return False
+        if reason := self._evaluation.why_not_version(versions.MEMBERSHIP):
+            raise CommandError(f"TRYAGAIN {reason}")
+        if not leader.may_change_members:
+            raise CommandError("TRYAGAIN the previous change of members is not committed yet")
+        return True
+
+    def _log(self, membership: Membership) -> None:
+        open_entries = len(self._evaluation.effects)  # They are logged first.
+        self._propose(membership.entry(self._raft.index.last_seq + open_entries + 1))
+
+
+def why_not_promoted(leader: Leader, peers: Peers) -> str:
+    """Return why the learner cannot become a voter yet, or ""."""
+    membership = peers.raft.membership
+    learner = membership.learner
+    if reason := peers.links.why_refused(learner) or leader.unavailable((learner,)).get(learner):
+        return reason
+    if peers.links.versions.get(learner, 0) < versions.MEMBERSHIP:
+        return f"{learner} does not allow cluster version {versions.MEMBERSHIP}; remove its cluster_version_max"
+    return _why_no_quorum(leader, membership.promoted())
+
+
+def _why_no_quorum(leader: Leader, membership: Membership) -> str:
+    """Safety: a change takes effect before it commits, so without a quorum of the new voters it stops the cluster."""
+    unavailable, count = leader.unavailable(membership.voters), len(membership.voters)
+    if count - len(unavailable) >= membership.quorum:
+        return ""
+    return f"a quorum would be {membership.quorum} of {count}, but {' and '.join(unavailable.values())}"
+
+
+def _check_address(member: Member, others: list[Member]) -> None:
+    """Raise ConfigError for an address that cannot work."""
+    if {member.host, member.peer_host} & {"0.0.0.0", "::"}:
+        raise ConfigError([f"no other machine can connect to {member.address}; give the new machine's own address"])
+    if faults := duplicates([*others, member]):
+        raise ConfigError(faults[:1])
+    if all(is_loopback(other.peer_host) != is_loopback(member.peer_host) for other in others):
+        local, remote = (member, others[0]) if is_loopback(member.peer_host) else (others[0], member)
+        text = f"{remote.id} at {remote.peer_host} could not reach {local.id} at the loopback address {local.peer_host}"
+        raise ConfigError([f"{text}; give {local.id} the address of its machine"])
