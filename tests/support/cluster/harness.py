@@ -18,19 +18,24 @@ import subprocess
 import sys
 import sysconfig
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cache
 from itertools import cycle
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import redis
 from redis.backoff import NoBackoff
+from redis.exceptions import ClusterDownError, TryAgainError
 from redis.retry import Retry
 
 from tests.support import processes
 from tests.support.cluster.wire import HANG_S, Wire
+
+if TYPE_CHECKING:
+    from tests.support.certificates import Authority
 
 T = TypeVar("T")
 
@@ -45,7 +50,7 @@ PRODUCT_TIMEOUTS = {"election_timeout_ms": 500, "election_timeout_max_ms": 1000,
 """kvnode's own defaults, for tests about elections and for figures that the docs cite."""
 POLL_S = 0.02
 LOG_CHARACTERS_SHOWN = 8_000
-TEXT_FIELDS = {"node", "role", "leader", "log_checksum"}
+TEXT_FIELDS = {"node", "role", "leader", "log_checksum", "cluster_id", "join", "voters", "learner"}
 
 Info = dict[str, Any]
 
@@ -158,6 +163,8 @@ class Cluster:
         self.client_ports = dict(zip(self.ids, ports[::2], strict=True))
         self.peer_ports = dict(zip(self.ids, ports[1::2], strict=True))
         self.http_ports: dict[str, int] = {}
+        self.own_options: defaultdict[str, dict[str, object]] = defaultdict(dict)
+        """Flags for each node, which override `options` at each of its starts."""
         self.environments: dict[str, dict[str, str]] = {}
         """Additional environment variables for each node."""
         self.modules: dict[str, list[str]] = {}
@@ -166,6 +173,7 @@ class Cluster:
         """A wrapper command that execs the node, such as `prlimit` or `setpriv`."""
         self.credentials: dict[str, Any] = {}
         """The redis-py options (`password`, `ssl`, …) with which the harness itself queries the nodes."""
+        self._authority: Authority | None = None
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self._paused: set[str] = set()
         self._clients: list[redis.Redis] = []
@@ -180,12 +188,24 @@ class Cluster:
         self.http_ports = dict(zip(self.ids, free_ports(len(self.ids)), strict=True))
         return self
 
+    def with_tls(self, authority: Authority) -> Cluster:
+        """Give every node a certificate, including later members. Pass `**credentials` to `client`."""
+        self._authority = authority
+        self.credentials |= {"ssl": True, "ssl_ca_certs": str(authority.ca_file)}
+        for id in self.ids:
+            self.own_options[id] |= authority.node_options(id)
+        return self
+
     # Addresses and paths
 
     @property
     def spec(self) -> str:
         """The value of --cluster."""
-        return ",".join(f"{id}={self.host}:{self.client_ports[id]}/{self.peer_ports[id]}" for id in self.ids)
+        return ",".join(map(self.member_spec, self.ids))
+
+    def member_spec(self, id: str) -> str:
+        """Return the node's part of --cluster, which is also the argument of MEMBER ADD."""
+        return f"{id}={self.host}:{self.client_ports[id]}/{self.peer_ports[id]}"
 
     @property
     def running(self) -> list[str]:
@@ -217,7 +237,7 @@ class Cluster:
 
     def logs(self) -> dict[str, str]:
         """Return the end of each node's server log."""
-        return {id: self.log_text(id)[-LOG_CHARACTERS_SHOWN:] for id in self.ids}
+        return {id: self.log_text(id)[-LOG_CHARACTERS_SHOWN:] for id in (*self.ids, *self._processes)}
 
     @property
     def log_bytes(self) -> int:
@@ -229,7 +249,8 @@ class Cluster:
     def command(self, id: str, **options: object) -> list[str]:
         """Return a node's command line. `options` override those of the cluster, including `data` and `cluster`."""
         http = {"http": f"{self.host}:{self.http_ports[id]}"} if id in self.http_ports else {}
-        merged = {"id": id, "data": self.data(id), "cluster": self.spec, **http, **self.options, **options}
+        merged = {"id": id, "data": self.data(id), "cluster": self.spec, **http, **self.options}
+        merged |= self.own_options[id] | options
         flags = [text for name, value in merged.items() for text in ("--" + name.replace("_", "-"), str(value))]
         run = [*self.prefixes.get(id, []), sys.executable, "-m", *self.modules.get(id, ["kvnode"])]
         return [*run, "start", *flags]
@@ -365,6 +386,88 @@ class Cluster:
         """Close all connections and kill all nodes."""
         self._close_clients()
         self.kill(*self._processes)
+
+    # Changing the members. Use a cluster of your own, not the reused one.
+
+    def add_member(self, id: str, at: str | None = None, **options: object) -> None:
+        """Add a new node through the member `at`, start it, and wait until it votes.
+
+        A sole founder must have `join` first: see `let_grow`.
+        """
+        self.change_members("ADD", self.reserve(id), at)
+        self.start_joiner(id, **options)
+        self.wait_for_voters()
+
+    def remove_member(self, id: str, at: str | None = None) -> None:
+        """Remove a member through the member `at`. If it is running, wait for it to exit with code 6."""
+        is_serving = id in self._serving()
+        self.change_members("REMOVE", id, at)
+        self.forget(id)
+        if is_serving:
+            code = self.wait_for_exit(id)
+            assert code == 6, f"{id} exited with {code} after its removal"
+
+    def let_grow(self) -> None:
+        """Restart a sole founder with `join`."""
+        (id,) = self.ids
+        self.own_options[id]["join"] = self.info(id)["cluster_id"]
+        self.stop(id)
+        self.start(id)
+
+    def reserve(self, id: str) -> str:
+        """Give a future member its ports and its certificate, unless it has them. Return its `member_spec`."""
+        if id not in self.client_ports:
+            self.client_ports[id], self.peer_ports[id] = free_ports(2)
+            if self.http_ports:
+                (self.http_ports[id],) = free_ports(1)
+            if self._authority is not None:
+                self.own_options[id] |= self._authority.node_options(id)
+        return self.member_spec(id)
+
+    def start_joiner(self, id: str, **options: object) -> None:
+        """Start a new node with --join, before or after MEMBER ADD, and append it to `ids`. It keeps `options`."""
+        self.reserve(id)
+        self.own_options[id] |= {"join": self.info(self._serving()[0])["cluster_id"], **options}
+        self._set_ids(dict.fromkeys((*self.ids, id)))
+        self.start(id)
+
+    def forget(self, id: str) -> None:
+        """Take a removed member out of `ids`. Its ports and files stay, and `launch` can still start it."""
+        self._set_ids(other for other in self.ids if other != id)
+
+    def _set_ids(self, ids: Iterable[str]) -> None:
+        """Existing nodes keep their --cluster, like machines whose config files nobody edits."""
+        for id in self.ids:
+            self.own_options[id].setdefault("cluster", self.options.get("cluster", self.spec))
+        self.ids = tuple(ids)
+
+    def _serving(self) -> list[str]:
+        return [id for id in self.ids if id in self.running and id not in self._paused]
+
+    def change_members(self, action: str, member: str, at: str | None = None) -> None:
+        """Send MEMBER ADD or MEMBER REMOVE to `at`, or to the oldest other member. Repeat it on a temporary error."""
+        probe = self._probe(at or next(id for id in self._serving() if id != member))
+        deadline = time.monotonic() + HANG_S
+        while True:
+            try:
+                probe.execute_command("MEMBER", action, member)
+                return
+            except redis.ResponseError as error:
+                may_pass = isinstance(error, TryAgainError | ClusterDownError) or str(error).startswith("UNKNOWN")
+                if not may_pass or time.monotonic() > deadline:
+                    raise
+            time.sleep(POLL_S)
+
+    def wait_for_voters(self, timeout_s: float = HANG_S) -> None:
+        """Wait until each running member has committed that the voters are `ids`."""
+
+        def agrees(id: str) -> bool:
+            info = self.maybe_info(id)
+            if info is None or info["commit_seq"] < info["members_seq"]:
+                return False
+            return sorted(info["voters"].split(",")) == sorted(self.ids)
+
+        eventually(lambda: all(map(agrees, self._serving())), f"the voters are {', '.join(self.ids)}", timeout_s)
 
     # Clients
 
