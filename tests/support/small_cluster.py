@@ -15,13 +15,16 @@ Tests reach intermediate states and inject faults with these methods:
     fill_disk, free_disk      remove and restore the free space for records
     crash, start              lose all data that is not durable, and restart from the disk
 
+`add_member` and `remove_member` make a whole change of members. Its steps are `start_joiner`, `ask_to_add`,
+`ask_to_remove` and `run_until`. A host's `members`, `join` and `settings` configure its next start.
+
 A request is a string of space-separated arguments, or a list of bytes if a string cannot express it.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import cache
@@ -44,6 +47,7 @@ from kvnode.net.frames import Frames, unpack
 from kvnode.node.disk.disk_ops import Outputs
 from kvnode.node.node import Node
 from kvnode.node.peers import wire
+from kvnode.node.peers.links import Removed
 from kvnode.raft.state import Campaign
 from kvnode.store.types.strings import string_of
 from tests.simulation.machine import EPOCH_MS, Machine
@@ -79,6 +83,12 @@ class Link:
     def other(self, host: Host) -> Host:
         return self.receiver if host is self.sender else self.sender
 
+    def flush(self, receiver: Host) -> None:
+        """Deliver what was written before an orderly close, such as a refusal, unless the test holds it."""
+        queue = self.in_flight[receiver]
+        while queue and self.ids[receiver] in receiver.connections and receiver.cluster.can_deliver(self, receiver):
+            receiver.post("on_link_bytes", self.ids[receiver], queue.popleft())
+
     def close(self) -> None:
         for host, link_id in self.ids.items():
             if host.connections.pop(link_id, None) is not None:
@@ -92,6 +102,9 @@ class Host(Machine):
     def __init__(self, cluster: Cluster, id: str, *, may_vote: bool) -> None:
         self.cluster = cluster
         self.monotonic_offset_ms = 0.0
+        self.settings: dict[str, Any] = {}  # These override the cluster's.
+        self.is_removed = False  # whether the last process stopped because it was removed from the cluster
+        self._peers: tuple[str, ...] = ()
         if cluster.data is not None:
             super().__init__(id, cluster.members, REAL, cluster.data / id)
         else:
@@ -137,7 +150,9 @@ class Host(Machine):
         self.life += 1
         self.cluster.needs_redial = True
         self._reset_process()
-        config = Config(self.id, self.directory, self.members, **self.cluster.settings)
+        self.is_removed = False
+        settings = {"join": self.join, **self.cluster.settings, **self.settings}
+        config = Config(self.id, self.directory, self.members, **settings)
         self.open(config, self.cluster.log_options, Random(f"{self.id} {self.life}"), self.now_ms, self.wall_ms)
         if self.node is not None:
             append = self.log.append
@@ -162,7 +177,14 @@ class Host(Machine):
     def turn(self) -> None:
         """Run one turn of the node with the posted events."""
         events, self.events = self.events, []
-        outputs = self.outputs = self.up.turn(self.now_ms, self.wall_ms, events)
+        try:
+            outputs = self.outputs = self.up.turn(self.now_ms, self.wall_ms, events)
+        except Removed:
+            self.is_removed = True
+            self.crash()
+            return
+        if self.up.contacts.peers != self._peers:
+            self._peers, self.cluster.needs_redial = self.up.contacts.peers, True
         self.ops += outputs.disk
         self.reads += [*outputs.reads, *outputs.checkpoint_jobs]
         self.log_events += outputs.log_events
@@ -178,6 +200,8 @@ class Host(Machine):
         connection.receive(data)
 
     def disconnect(self, connection: Link | Client) -> None:
+        if isinstance(connection, Link):
+            connection.flush(connection.other(self))
         connection.close()
 
     def logged(self, event: str) -> list[dict[str, Any]]:
@@ -312,6 +336,13 @@ class Client:
         assert len(self.replies) == 1, f"{request} has {len(self.replies)} replies"
         return self.replies.pop()
 
+    def wait_for(self, request: str | list[bytes]) -> Any:
+        """Send a request, advance the time until it is answered, and return the reply."""
+        assert not self.replies, f"there are replies already: {self.replies}"
+        self.send(request)
+        self.host.cluster.run_until(lambda: self.replies)
+        return self.replies.pop()
+
     def take(self) -> list[Any]:
         """Return the replies received so far, and clear them."""
         replies, self.replies = self.replies, []
@@ -359,7 +390,8 @@ class Cluster:
         self.data = data
         self.settings = settings
         self.now_ms = 1000.0
-        self.members = tuple(Member(id, "host", 3000 + k, "host", 13000 + k) for k, id in enumerate(ids))
+        self._addresses: dict[str, Member] = {}
+        self.members = tuple(map(self.member, ids))  # the founders
         segment_bytes = segment_bytes or (64 * 1024 if data is None else 4096)
         self.log_options = LogOptions(segment_bytes=segment_bytes, reserve_bytes=0, preallocate_bytes=0)
         self.cluster_id = cluster_id(ids)
@@ -427,7 +459,8 @@ class Cluster:
         for sender in self.hosts.values():
             for receiver in self.hosts.values():
                 are_up = sender.machine is not None and receiver.machine is not None
-                if sender is receiver or not are_up or (sender.id, receiver.id) in self._partitioned:
+                is_wanted = are_up and receiver.id in sender.up.contacts.peers
+                if not is_wanted or (sender.id, receiver.id) in self._partitioned:
                     continue
                 for channel in wire.CHANNELS:
                     name = (sender.id, receiver.id, channel)
@@ -519,12 +552,12 @@ class Cluster:
                 moved = True
         for link in list(self.links.values()):
             for receiver, queue in link.in_flight.items():
-                if queue and link.ids[receiver] in receiver.connections and self._can_deliver(link, receiver):
+                if queue and link.ids[receiver] in receiver.connections and self.can_deliver(link, receiver):
                     receiver.post("on_link_bytes", link.ids[receiver], queue.popleft())
                     moved = True
         return moved
 
-    def _can_deliver(self, link: Link, receiver: Host) -> bool:
+    def can_deliver(self, link: Link, receiver: Host) -> bool:
         return (link.other(receiver).id, receiver.id) not in self._held and link not in self._held_links
 
     def run(self, ms: float) -> None:
@@ -544,6 +577,68 @@ class Cluster:
             if at_ms >= end_ms:
                 return
 
+    def run_until(self, condition: Callable[[], object], ms_max: float = 30_000) -> None:
+        """Advance the time in small steps until the condition holds."""
+        end_ms = self.now_ms + ms_max
+        self.settle()
+        while not condition():
+            assert self.now_ms < end_ms, f"the condition does not hold after {ms_max} ms: {self!r}"
+            self.run(10)
+
+    # Members
+
+    def member(self, member_id: str) -> Member:
+        """Return the address of a present or future host."""
+        k = len(self._addresses)
+        return self._addresses.setdefault(member_id, Member(member_id, "host", 3000 + k, "host", 13000 + k))
+
+    def start_joiner(self, member_id: str, knows: str = "", **settings: Any) -> Host:
+        """Start a host with `join` and an empty disk. It lists itself and `knows`, by default the leader's members."""
+        ids = sorted({member_id, *(knows or self[self.leader].raft.members)})
+        host = self.hosts[member_id] = Host(self, member_id, may_vote=False)
+        host.members, host.join, host.settings = tuple(map(self.member, ids)), self.cluster_id, settings
+        self.start(member_id)
+        return host
+
+    def ask_to_add(self, member_id: str, at: str = "") -> Any:
+        """Return the reply to MEMBER ADD, by default from the leader."""
+        return self._ask_member(at or self.leader, f"MEMBER ADD {self.member(member_id)}")
+
+    def ask_to_remove(self, member_id: str, at: str = "") -> Any:
+        """Return the reply to MEMBER REMOVE, by default from the leader or, if that is to go, from a follower."""
+        if not at:
+            ids = self.leader, *self[self.leader].raft.peers
+            at = next((id for id in ids if id != member_id and id in self.hosts and self.hosts[id].node), member_id)
+        return self._ask_member(at, f"MEMBER REMOVE {member_id}")
+
+    def _ask_member(self, at: str, request: str) -> Any:
+        client = self.client(at)
+        reply = client.wait_for(request)
+        client.close()
+        return reply
+
+    def add_member(self, member_id: str) -> None:
+        """Add and start a new host, and wait until its promotion is committed. A sole founder first gets `join`."""
+        self._wait_for_identity()
+        if len(self.hosts) == 1:
+            self.hosts[self.leader].join = self.cluster_id
+            object.__setattr__(self[self.leader].config, "join", self.cluster_id)  # as a reloaded config file does
+        reply = self.ask_to_add(member_id)
+        assert reply == b"OK", reply
+        self.start_joiner(member_id)
+        self.run_until(lambda: member_id in self[member_id].raft.memberships[0].voters)
+
+    def remove_member(self, member_id: str) -> None:
+        """Remove a member. If it is running and reachable, it has stopped when this returns."""
+        self._wait_for_identity()
+        reply = self.ask_to_remove(member_id)
+        assert reply == b"OK", reply
+        self.run(100)
+
+    def _wait_for_identity(self) -> None:
+        """The identity comes with the cluster version that allows changes of members."""
+        self.run_until(lambda: self.leaders and self[self.leader].compatibility.identity)
+
     # Roles
 
     def campaign(self, member_id: str) -> None:
@@ -559,6 +654,12 @@ class Cluster:
     @property
     def leaders(self) -> list[str]:
         return [id for id, host in self.hosts.items() if host.node and host.node.raft.leading]
+
+    @property
+    def leader(self) -> str:
+        """The leader with the highest term."""
+        assert self.leaders, f"there is no leader: {self!r}"
+        return max(self.leaders, key=lambda id: self[id].raft.term)
 
     # Clients
 
