@@ -234,6 +234,10 @@ class LoadingClient(Host):
     def clients(self) -> Mapping[int, Session]:
         return {id: client.session for id, client in self.all.items()}
 
+    def topology(self) -> info.Topology:
+        """The member list stands in for the voters. It may be outdated, but all of them are reported as down."""
+        return info.Topology(voters=self.config.members, quorum=len(self.config.members) // 2 + 1)
+
     def why_addresses_are_fixed(self) -> str:
         return "this node has not read its cluster's members from its log yet" if PROGRESS.has_joined else ""
 

@@ -49,10 +49,10 @@ def _target(host: NodeHost, session: Session, options: Command) -> str:
             raise CommandError("ERR ABORT, FORCE and TIMEOUT are not supported: a transfer ends by itself")
         raise syntax_error()
     address = Address(printable(options[1], 255), parse_int64(options[2]))
-    config = host.sessions.config
-    ids = {str(announced_address(config, session, member)).lower(): member.id for member in config.members}
-    ids |= {member.client_address.lower(): member.id for member in config.members}
+    config, members = host.sessions.config, host.status.members()
+    ids = {str(announced_address(config, session, member)).lower(): member.id for member in members}
+    ids |= {member.client_address.lower(): member.id for member in members}
     if (member_id := ids.get(str(address).lower())) is not None:
         return member_id
-    addresses = ", ".join(member.client_address for member in config.members)
+    addresses = ", ".join(member.client_address for member in members)
     raise CommandError(f"ERR {address} is not a member of the cluster, whose client addresses are {addresses}")

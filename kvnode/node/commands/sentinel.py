@@ -1,8 +1,8 @@
 """Answers the Redis Sentinel protocol, so that clients can find the leader through any node.
 
-Each node acts as a Sentinel that monitors one master, the leader. The followers are its replicas, and the other members
-are the other Sentinels. Replies come from the node's own knowledge. A stale reply is safe, because a former leader
-forwards commands.
+Each node acts as a Sentinel that monitors one master, the leader. The other voters are its replicas, and all voters
+are Sentinels. A learner is left out. Replies come from the node's own knowledge. A stale reply is safe, because a
+former leader forwards commands.
 
 During an election, the commands that name the master wait for the result, because redis-py fails if no Sentinel names
 one. If a node has no quorum or the election takes too long, each command does what makes clients ask the next node.
@@ -101,7 +101,7 @@ def replicas(host: Host, session: Session, args: Command) -> Reply:
     config, topology = host.context().config, host.topology()
     leader = topology.master
     replies: list[Reply] = []
-    for member in _replicas(config, leader):
+    for member in _replicas(config, topology):
         is_up = member.id in topology.serving
         fields = {
             **_instance(config, session, member, "slave", is_up=is_up),
@@ -125,17 +125,20 @@ def slaves(host: Host, session: Session, args: Command) -> Reply:
 @command("SENTINEL|SENTINELS name", SESSION, "Describe the members other than this node", loading=True)
 def sentinels(host: Host, session: Session, args: Command) -> Reply:
     check_service_name(host, args[2])
-    config, reachable = host.context().config, host.topology().reachable
-    return [_as_map(_instance(config, session, peer, "sentinel", is_up=peer.id in reachable)) for peer in config.peers]
+    config, topology = host.context().config, host.topology()
+    peers = _other_sentinels(config, topology)
+    return [
+        _as_map(_instance(config, session, peer, "sentinel", is_up=peer.id in topology.reachable)) for peer in peers
+    ]
 
 
 @command("SENTINEL|CKQUORUM name", SESSION, "Check that this node can reach a quorum of the members", loading=True)
 def ckquorum(host: Host, session: Session, args: Command) -> Reply:
     check_service_name(host, args[2])
-    config, topology = host.context().config, host.topology()
+    topology = host.topology()
     usable = f"{len(topology.reachable)} usable Sentinels."
-    if len(topology.reachable) < _quorum(config):
-        raise CommandError(f"NOQUORUM {usable} A quorum is {_quorum(config)} of {len(config.members)} members")
+    if len(topology.reachable) < topology.quorum:
+        raise CommandError(f"NOQUORUM {usable} A quorum is {topology.quorum} of {len(topology.voters)} members")
     return Status(f"OK {usable} Quorum and failover authorization can be reached")
 
 
@@ -158,12 +161,13 @@ def announce_switch(host: NodeHost, old: Member, new: Member) -> None:
 
 def info_fields(host: Host, session: Session) -> Fields:
     """Yield the Sentinel section of INFO."""
-    config, leader = host.context().config, host.topology().master
+    config, topology = host.context().config, host.topology()
+    leader = topology.master
     yield "sentinel_masters", int(leader is not None)
     yield "sentinel_tilt", 0
     if leader is not None:
         ip, port = announced_address(config, session, leader)
-        counts = f"slaves={len(_replicas(config, leader))},sentinels={len(config.members)}"
+        counts = f"slaves={len(_replicas(config, topology))},sentinels={len(topology.voters)}"
         yield "master0", f"name={config.sentinel_service_name},status=ok,address={ip}:{port},{counts}"
 
 
@@ -179,9 +183,13 @@ def port_sections(host: Host, session: Session) -> dict[str, Fields]:
     }
 
 
-def _replicas(config: Config, leader: Member | None) -> list[Member]:
+def _replicas(config: Config, topology: Topology) -> list[Member]:
     """Clients reject a replica that reports itself as master. If none is listed, most read from the master."""
-    return [] if config.report_as_master else [member for member in config.members if member != leader]
+    return [] if config.report_as_master else [member for member in topology.voters if member != topology.master]
+
+
+def _other_sentinels(config: Config, topology: Topology) -> list[Member]:
+    return [member for member in topology.voters if member.id != config.id]
 
 
 def _describe_master(config: Config, session: Session, topology: Topology, leader: Member) -> Reply:
@@ -190,9 +198,9 @@ def _describe_master(config: Config, session: Session, topology: Topology, leade
         **_instance(config, session, leader, "master", is_up=True),
         "role-reported": "master",
         "config-epoch": topology.term,
-        "num-slaves": len(_replicas(config, leader)),
-        "num-other-sentinels": len(config.peers),
-        "quorum": _quorum(config),
+        "num-slaves": len(_replicas(config, topology)),
+        "num-other-sentinels": len(_other_sentinels(config, topology)),
+        "quorum": topology.quorum,
     }
     return _as_map(fields)
 
@@ -232,7 +240,3 @@ def _is_wildcard(host: str) -> bool:
 def _as_map(fields: dict[str, object]) -> Reply:
     """Sentinel sends numbers as strings too."""
     return {name: str(value) for name, value in fields.items()}
-
-
-def _quorum(config: Config) -> int:
-    return len(config.members) // 2 + 1

@@ -103,11 +103,12 @@ class ReplicationInfo:
     """The node's role as Redis clients and load balancers see it. INFO replication, ROLE and HELLO all report this.
 
     is_master      the node is the leader and is ready to serve requests
-    slaves         on a master: (member, match seq, ms since its last message) for each reachable follower
+    slaves         on a master: (member, match seq, ms since its last message) for each reachable voter
     master         on a slave: the leader, if known
     is_linked      on a slave: commands can be forwarded to the leader, and the logs have not diverged
     is_syncing     on a slave: it is catching up with the leader, so reads would have to wait
     is_shutting_down     the process is shutting down
+    is_joining     its log does not list it as a voter yet
     seq            the applied seq
     poses_as_master      the node reports itself as master even if it is a follower (`report_as_master`)
     """
@@ -118,6 +119,7 @@ class ReplicationInfo:
     is_linked: bool = False
     is_syncing: bool = False
     is_shutting_down: bool = False
+    is_joining: bool = False
     seq: int = 0
     poses_as_master: bool = False
 
@@ -128,7 +130,7 @@ class ReplicationInfo:
     @property
     def is_serving(self) -> bool:
         """Whether clients should be sent to this node."""
-        return (self.is_master or self.is_linked) and not self.is_syncing and not self.is_shutting_down
+        return (self.is_master or self.is_linked) and not (self.is_syncing or self.is_shutting_down or self.is_joining)
 
 
 def replication(here: ReplicationInfo) -> Fields:
@@ -167,9 +169,10 @@ class Topology:
     """The cluster as one node sees it, for SENTINEL. The defaults describe a node that is loading or in repair.
 
     master      the leader, unless this node cannot reach it or a quorum, or the leader is this node and not ready
-    reachable   the ids of the members that this node can reach, including its own
+    reachable   the ids of the voters that this node can reach, which may include its own
     serving     those of them that clients should be sent to; empty without a quorum
     seqs        the replication position of each member for which this node knows it
+    voters      the members that clients are told about; a learner is not among them
     """
 
     master: Member | None = None
@@ -177,6 +180,8 @@ class Topology:
     serving: frozenset[str] = frozenset()
     seqs: Mapping[str, int] = field(default_factory=dict)
     term: int = 0
+    voters: tuple[Member, ...] = ()
+    quorum: int = 1
 
 
 # CONFIG GET

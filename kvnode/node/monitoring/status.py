@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from math import inf
 from typing import Final
 
@@ -204,6 +205,22 @@ class NodeStatus:
         raft, known = self._raft, self._peers.contacts.addresses()
         return tuple(each for each in known.values() if each.id in raft.members or raft.id not in raft.members)
 
+    def has_outdated_members(self) -> bool:
+        """Whether this node has yet to receive a change of members, so that it cannot tell what a quorum is."""
+        raft, contacts = self._raft, self._peers.contacts
+        if raft.id not in raft.members:
+            return True
+        if raft.leader is None or raft.leading is not None:
+            return False
+        return not raft.counts(raft.leader) or any(contacts.is_visitor(peer) for peer in contacts.peers)
+
+    def _other_voters(self) -> list[str]:
+        return [peer for peer in self._raft.peers if self._raft.counts(peer)]
+
+    def _lacks_quorum(self, absent_voters: list[str]) -> bool:
+        present = len(self._raft.membership.voters) - len(absent_voters)
+        return present < self._raft.quorum and not self.has_outdated_members()
+
     def _membership_fields(self) -> Fields:
         raft, membership = self._raft, self._raft.membership
         yield "members", ",".join(map(str, self.members()))
@@ -268,11 +285,12 @@ class NodeStatus:
                 is_linked=is_linked,
                 is_syncing=is_syncing,
                 is_shutting_down=raft.is_shutting_down,
+                is_joining=not raft.counts(raft.id),
                 seq=seq,
             )
         if not leader.has_committed or seq < leader.noop_seq or leader.is_transferring or not self._time.is_confirmed:
             return ReplicationInfo(is_shutting_down=raft.is_shutting_down, seq=seq)
-        reached = [progress for peer, progress in leader.progress.items() if peer in raft.links and peer in members]
+        reached = [leader.progress[peer] for peer in self._other_voters() if peer in raft.links and peer in members]
         slaves = tuple((members[each.peer], each.match_seq, self.turn.now_ms - each.heard_ms) for each in reached)
         return ReplicationInfo(is_master=True, slaves=slaves, is_shutting_down=raft.is_shutting_down, seq=seq)
 
@@ -282,7 +300,7 @@ class NodeStatus:
         A member that should be sending heartbeats or replies counts as down after an election timeout of silence.
         Followers do not exchange heartbeats, so they do not notice that about each other."""
         raft, here = self._raft, self.replication_info()
-        reachable = set(raft.members).difference(self._unreachable_peers())
+        reachable = set(raft.membership.voters).difference(self._unreachable_voters())
         seqs = {raft.id: here.seq}
         oldest_ms, heard_ms = self.turn.now_ms - raft.options.election_timeout_ms, self._peers.links.heard_ms
         if raft.leading is not None:
@@ -292,13 +310,15 @@ class NodeStatus:
                     reachable.discard(peer)
         elif raft.leader is None and self._sessions.lost_leadership_ms >= self._leader_ms:  # It was the last leader.
             reachable.difference_update(peer for peer in raft.peers if heard_ms(peer) < oldest_ms)
-        if len(reachable) < raft.quorum:
-            return Topology(reachable=frozenset(reachable), seqs=seqs, term=raft.term)
+        voters = tuple(member for member in self.members() if raft.counts(member.id))
+        known = Topology(reachable=frozenset(reachable), seqs=seqs, term=raft.term, voters=voters, quorum=raft.quorum)
+        if len(reachable) < raft.quorum and not self.has_outdated_members():
+            return known
         is_following = here.is_linked and heard_ms(raft.leader or "") >= oldest_ms
         master = self.config.me if here.is_master else here.master if is_following else None
         is_serving = not (here.is_syncing or here.is_shutting_down) and raft.divergence is None
         serving = reachable if is_serving else reachable - {raft.id}
-        return Topology(master, frozenset(reachable), frozenset(serving), seqs, raft.term)
+        return replace(known, master=master, serving=frozenset(serving))
 
     def expects_leader(self) -> bool:
         """Whether this node names no master but has a quorum and recently had a leader, so that one may follow soon."""
@@ -368,13 +388,13 @@ class NodeStatus:
         """Return a comma-separated list of this node's problems, or "" if it is healthy."""
         raft = self._raft
         troubles = {
-            "cut off": len(self._unreachable_peers()) > len(raft.members) - raft.quorum,
+            "cut off": self._lacks_quorum(self._unreachable_voters()),
             "incompatible": raft.leader is None and bool(self._conflicts()),
             "disk full": not raft.has_disk_space,
             "slow disk": raft.is_disk_stalled,
             "damage": self._scrubber.damaged_entries > 0,
             "strays": raft.divergence is not None,
-            "no vote": not raft.may_vote,
+            "learner" if raft.id == raft.membership.learner else "no vote": not raft.counts(raft.id, raft.may_vote),
         }
         state = ", ".join(name for name, is_so in troubles.items() if is_so)
         state = state or ("no leader" if self._is_leader_overdue() else "")
@@ -395,9 +415,9 @@ class NodeStatus:
                 f"{raft.id} is refused by {refusing}, which cannot find it at the address listed there for {raft.id}: "
                 "check the network, and that no member list has an outdated address or a node of another cluster"
             )
-        away = self._unreachable_peers()
-        if len(away) > len(raft.members) - raft.quorum:
-            majority = f"a quorum is {raft.quorum} of {len(raft.members)}"
+        away = self._unreachable_voters()
+        if self._lacks_quorum(away):
+            majority = f"a quorum is {raft.quorum} of {len(raft.membership.voters)}"
             text = f"{raft.id} cannot reach {', '.join(away)}, and {majority}: "
             if differing := ", ".join(peer for peer in away if self._peers.links.differs(peer)):
                 others = f"the cluster name or member list is different on {differing}"
@@ -446,9 +466,10 @@ class NodeStatus:
         lacking = [
             each.peer
             for each in leader.progress.values()
-            if not each.voting or each.heard_ms < oldest_ms or each.match_seq < leader.noop_seq
+            if raft.counts(each.peer)
+            and (not each.voting or each.heard_ms < oldest_ms or each.match_seq < leader.noop_seq)
         ]
-        if len(lacking) > len(raft.members) - raft.quorum:
+        if self._lacks_quorum(lacking):
             return f"the leader {raft.id} has no quorum: {', '.join(lacking)} may be unreachable, behind or non-voting"
         if disk.uncommitted_ms > raft.options.election_timeout_ms:
             return f"nothing has been committed for {disk.uncommitted_ms / 1000:.1f} s: check the nodes for slow disks"
@@ -459,8 +480,8 @@ class NodeStatus:
     def _conflicts(self) -> str:
         return " ".join(reason for _, reason in sorted(self._peers.links.compatibility.conflicts.items()))
 
-    def _unreachable_peers(self) -> list[str]:
-        """Return the unreachable peers.
+    def _unreachable_voters(self) -> list[str]:
+        """Return the unreachable voters.
 
         While there is no leader, this includes peers that are connected but silent, because a working peer would have
         sent or answered a vote request."""
@@ -471,4 +492,5 @@ class NodeStatus:
             else self.turn.now_ms - UNREACHABLE_AFTER_TIMEOUTS * raft.options.election_timeout_max_ms
         )
         is_long = self._disk.changed_ms < since_ms
-        return [peer for peer in raft.peers if peer not in raft.links or (is_long and links.heard_ms(peer) < since_ms)]
+        voters = self._other_voters()
+        return [peer for peer in voters if peer not in raft.links or (is_long and links.heard_ms(peer) < since_ms)]
