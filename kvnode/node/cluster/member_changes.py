@@ -13,6 +13,7 @@ from typing import Final
 from kvnode import log_events, versions
 from kvnode.config.members import ConfigError, Member, duplicates, is_loopback, parse_member
 from kvnode.membership import Membership
+from kvnode.node.peers.contacts import logged_members
 from kvnode.node.peers.peers import Peers
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.raft.leader import Leader
@@ -64,7 +65,8 @@ class MemberChanges:
     # Adding
 
     def _add(self, leader: Leader, member: Member) -> bool:
-        current, known = self._current(), self._peers.contacts.addresses()
+        current = self._current()
+        known = logged_members(current) | self._peers.contacts.addresses()  # The contacts lack a change of this turn.
         if member.id in current.removed:
             raise CommandError(
                 f"ERR {member.id} was removed from this cluster, and an id is never reused; choose another"
