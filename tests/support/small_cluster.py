@@ -508,6 +508,13 @@ class Cluster:
                 if (sender, receiver, channel) in self.links:
                     self.links[sender, receiver, channel].close()
 
+    def reconnect(self, pairs: str) -> None:
+        """Heal only these links."""
+        self.release(pairs)
+        self._partitioned.difference_update(self._parse_pairs(pairs))
+        self._dial()
+        self.settle()
+
     def heal(self) -> None:
         self._held.clear()
         self._held_links.clear()

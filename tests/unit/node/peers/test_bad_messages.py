@@ -66,6 +66,9 @@ GOOD: list[tuple[str, Any]] = [
     ("control", wire.AdmissionQuestion(1)),
     ("control", wire.AdmissionAnswer(1, False, 1)),
     ("control", wire.AdmissionTarget(1, 1, 1)),
+    ("control", wire.MembersTarget(1, 1, 1, 1, ["A"])),
+    ("control", wire.MemberRequest(1, 1, "D", True)),
+    ("control", wire.MemberReply(1, 1, False, "ERR no")),
     ("data", wire.Forward(1, [[7, 2, False, 0, 1000, [[b"GET", b"k"]]]])),
     ("data", wire.ForwardReplies([[7, 1, b"+OK\r\n", 1]])),
     ("records", wire.Fetch(1, 0, 0, 1)),
@@ -299,3 +302,53 @@ def test_valid_entries_are_accepted(cluster: Cluster, entry: list[Any]) -> None:
     decoded = wire.decode(body)
     assert isinstance(decoded, m.Append)
     assert (len(decoded.records), decoded.damage) == (1, None)
+
+
+def test_malformed_members_entry_drops_the_link(cluster: Cluster) -> None:
+    raft = cluster["B"].raft
+    end, checksum = raft.index.last_seq, raft.index.last_checksum
+    good = ["MEMBERS", end + 1, b"A=h:1,B=h:2,C=h:3", b"D=h:4", b"E"]
+
+    def is_accepted(*entries: Any) -> bool:
+        record = encode_record(checksum, end + 1, 2, 1, 0, entries)
+        return FakePeer(cluster, "B").send("data", [0, 2, end, 1, 0, 1, 0, record.last_seq, record.raw])
+
+    for field, values in {
+        1: [0, end, end + 2, -1, None, b"3"],
+        2: [b"", b"A", b"A=", b"A=h", b"=h:1", b" A=h:1", b"A=h:1=2", b"A=h:1,", b"A=h:1,A=h:2", b"\xff=h:1", "A=h:1"],
+        3: [b"D", b"A=h:4", b"D=h:4,F=h:5", None],
+        4: [b"A", b"D", b"E,E", b"\xff", 1],
+    }.items():
+        for value in values:
+            assert not is_accepted(changed(good, (field,), value)), value
+    for entries in (
+        [good[:4]],
+        [[*good, b""]],
+        [good, ["NOOP"]],
+        [["NOOP"], good],
+        [["TX", [good]]],
+        [["IN", 1, good]],
+    ):
+        assert not is_accepted(*entries), entries
+    assert raft.index.last_seq == end
+    assert is_accepted(good)
+    assert raft.membership.learner == "D"
+
+
+def test_malformed_member_request_changes_nothing(cluster: Cluster) -> None:
+    for member in ("", "=", "D=", "D=[::1%é]:1", "D=[::1%a=b]:1", "D=h:1,E=h:2", "\r\n", "x" * 1000):
+        for is_removal in (False, True):
+            cluster.inject("B", "A", wire.MemberRequest(1, 1, member, is_removal))
+    check_healthy(cluster)
+    assert cluster["A"].raft.membership.seq == 0
+
+
+@pytest.mark.parametrize("node", ["A", "B"])
+def test_no_message_from_a_member_that_is_being_removed_stops_a_node(cluster: Cluster, node: str) -> None:
+    cluster.stop_disk("B")
+    cluster.client("A").send("MEMBER REMOVE C")
+    cluster.run_until(lambda: "C" not in cluster[node].raft.members)
+    for channel, message in GOOD:
+        FakePeer(cluster, node).send(channel, array_of(message))
+    cluster.start_disk("B")
+    check_healthy(cluster)

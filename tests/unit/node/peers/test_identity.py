@@ -42,18 +42,9 @@ def run_with_wrong_c(staging, production, ms):
             for channel in wire.CHANNELS:
                 link = staging.links.get((member, "C", channel))
                 if host.machine and (link is None or link.ids[host] not in host.connections):
-                    staging.links[member, "C", channel] = LingeringLink(host, production.hosts["C"], channel)
+                    staging.links[member, "C", channel] = Link(host, production.hosts["C"], channel)
         staging.run(100)
         production.run(100)
-
-
-class LingeringLink(Link):
-    """Delivers a refusal before it closes, as TCP does."""
-
-    def close(self):
-        while self.in_flight[self.sender]:
-            self.sender.post("on_link_bytes", self.ids[self.sender], self.in_flight[self.sender].popleft())
-        super().close()
 
 
 @pytest.mark.parametrize("production_version", [2, 3])
