@@ -184,7 +184,8 @@ def test_leader_forgets_what_a_learner_acknowledged_before_it_was_wiped():
     assert cluster.ask_to_add("D") == b"OK"
     cluster.start_joiner("D")
     progress = cluster["A"].raft.leading.progress["D"]
-    assert progress.match_seq and not progress.may_vote
+    assert progress.match_seq
+    assert not progress.may_vote
     cluster.partition("D")
     restart(cluster, "D", wiped=True)
     cluster.hosts["D"].disk_is_full = True

@@ -118,7 +118,8 @@ def test_mistakes_are_refused_with_their_reason(at):
         f"REMOVE {at}": "send this command to another member",
     }.items():
         reply = refusal(cluster, f"MEMBER {request}", at)
-        assert reply.startswith("-ERR ") and reason in reply, (request, reply)
+        assert reply.startswith("-ERR ")
+        assert reason in reply
 
 
 def test_members_do_not_change_in_a_transaction_or_a_script():

@@ -132,7 +132,8 @@ def test_new_leader_finishes_a_removal_whether_or_not_it_has_the_entry(lacking):
     cluster = led_by("A", "ABCDE")
     hold_records(cluster, "A", lacking)
     client = begin(cluster, "C", "MEMBER REMOVE E")
-    assert voters(cluster, "A") == "ABCD" and not client.replies
+    assert voters(cluster, "A") == "ABCD"
+    assert not client.replies
     restart(cluster, "A")
     cluster.elect("B")
     check_converged(cluster)

@@ -37,7 +37,8 @@ def test_node_that_missed_a_change_elects_and_follows_the_new_member():
     cluster.partition("A-C")
     cluster.add_member("D")
     cluster.crash("A")
-    assert voters(cluster, "C") == "ABC" and cluster["C"].contacts.is_visitor("D")
+    assert voters(cluster, "C") == "ABC"
+    assert cluster["C"].contacts.is_visitor("D")
     cluster.elect("D")
     assert cluster.client("C").wait_for("SET k v") == b"OK"
     assert not cluster["C"].contacts.is_visitor("D")
