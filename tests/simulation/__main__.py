@@ -8,6 +8,7 @@ import signal
 import time
 from collections import Counter
 from collections.abc import Iterable
+from functools import partial
 
 import click
 
@@ -22,15 +23,19 @@ PROGRESS_INTERVAL_S = 10.0
 @click.option("--runs", default=1, show_default=True, help="Number of consecutive seeds to run.")
 @click.option("--jobs", default=os.cpu_count() or 1, show_default=True, help="Number of seeds to run in parallel.")
 @click.option("--trace", is_flag=True, help="Print every event (single run only).")
-def main(seed: int, runs: int, jobs: int, trace: bool) -> None:
+@click.option(
+    "--changes/--no-changes", default=None, help="Change the members in all seeds or none, not in every fifth."
+)
+@click.option("--brief", is_flag=True, help="Print one line for a failure, without shrinking its faults.")
+def main(seed: int, runs: int, jobs: int, trace: bool, changes: bool | None, brief: bool) -> None:
     """Run simulated clusters, each reproducible from its seed."""
     totals = Totals(runs)
     click.echo(f"simulation of {revision()}, seeds {seed} to {seed + runs - 1}")
     try:
-        for result in _results(range(seed, seed + runs), jobs if runs > 1 else 1):
+        for result in _results(range(seed, seed + runs), jobs if runs > 1 else 1, changes):
             totals.add(result)
             if result.violation is not None:
-                click.echo(describe(result))
+                click.echo(f"seed {result.options.seed}: {result.violation!r:.300}" if brief else describe(result))
             if runs == 1:
                 click.echo(f"{result.options}\n{len(result.faults)} faults")
                 click.echo("\n".join(result.trace) if trace else "")
@@ -73,12 +78,13 @@ class Totals:
         )
 
 
-def _results(seeds: range, jobs: int) -> Iterable[Result]:
+def _results(seeds: range, jobs: int, changes: bool | None) -> Iterable[Result]:
+    run_seed = partial(run, changes=changes)
     if jobs == 1:
-        yield from map(run, seeds)
+        yield from map(run_seed, seeds)
         return
     with multiprocessing.Pool(jobs, _ignore_interrupts, maxtasksperchild=50) as pool:
-        yield from pool.imap_unordered(run, seeds)
+        yield from pool.imap_unordered(run_seed, seeds)
 
 
 def _ignore_interrupts() -> None:

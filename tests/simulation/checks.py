@@ -1,6 +1,6 @@
 """Invariants that the simulator checks after every turn of every node.
 
-    S1   A term has at most one leader.
+    S1   A term has at most one leader, which a quorum of the voters in its log has elected.
     S2   The committed parts of all logs agree.
     S3   Committed entries never change.
     S4   Entries are applied in order and never beyond the commit index.
@@ -28,6 +28,8 @@ Other modules check the remaining invariants:
     S21  The replies to queue commands and the log explain each other (queue_checks.py).
     S22  No wake-up is lost, no wait ends early, and no state outlives its client (queues.py, workers.py).
     S23  A subscription receives the log's messages in order and without gaps (subscribers.py).
+    S24  The members change one at a time, and each node follows those in its log (member_checks.py).
+    S25  Replies to MEMBER are true, only removed nodes exit, and changes complete (member_operator.py).
 """
 
 from __future__ import annotations
@@ -45,6 +47,7 @@ from kvnode.raft import messages as m
 from kvnode.raft.candidate import Candidate
 from kvnode.store.evaluation import Evaluation
 from tests.simulation.host import Host
+from tests.simulation.member_checks import MemberChecks, Members
 from tests.simulation.network import Network
 from tests.simulation.world import Violation, World
 from tests.support.key_space import committed_content
@@ -77,10 +80,13 @@ class Checks:
         self._digests: dict[int, int] = {}  # applied seq -> key space digest of the first node to reach it
         # host -> the last life in which it had committed records that the leader lacked
         self._diverged: dict[str, int] = {}
-        self._past: dict[str, list[tuple[LogIndex, int]]] = {host.id: [] for host in hosts}
+        self._past: dict[str, list[tuple[LogIndex, int]]] = {}
         self._current: dict[str, Node] = {}
+        self._sees_votes = False
+        self.members = MemberChecks(world, [host.id for host in hosts])
+        self._in_effect: dict[str, Members] = {}  # host -> the membership in its log after its last turn
         for host in hosts:
-            host.watch = self.after_turn
+            host.watch, host.on_record = self.after_turn, self.members.on_record
 
     @property
     def latest_leader_term(self) -> int:
@@ -96,7 +102,7 @@ class Checks:
             return
         before = self._current.get(host.id)
         if before is not None:
-            self._past[host.id].append((before.raft.index, before.raft.durable_seq))
+            self._past.setdefault(host.id, []).append((before.raft.index, before.raft.durable_seq))
         self._current[host.id] = node
         send = node.peers.send
 
@@ -106,6 +112,7 @@ class Checks:
 
         with suppress(AttributeError):  # A compiled node cannot be patched (see test_compiled.py).
             node.peers.send = checked  # type: ignore[method-assign]
+            self._sees_votes = True
 
     def _on_send(self, host: Host, node: Node, peer: str, message: Any) -> None:
         log: WriteAheadLog = host.log
@@ -163,6 +170,8 @@ class Checks:
             self._require(applied_seq >= applied_before, host, f"S4 the applied seq goes back from {applied_before}")
             self._require(raft.term >= term_before, host, f"S5 the term goes back from {term_before}")
         self._require(applied_seq <= raft.commit_seq, host, "S4 applied beyond the commit seq")
+        members_before = self._in_effect.get(host.id, self.members.history[0])
+        self._in_effect[host.id] = self.members.check_node(host)
         self._check_role(host, node)
         if (
             raft.divergence is not None
@@ -172,7 +181,7 @@ class Checks:
             self._diverged[host.id] = host.life
             self.world.rolled_back_at = self.world.tick()  # Its replies so far may come from the lost history.
         if life != host.life or raft.commit_seq != commit_before:
-            self._check_commit(host, raft.index, raft.commit_seq)
+            self._check_commit(host, raft.index, raft.commit_seq, members_before)
         if (life != host.life or applied_seq != applied_before) and not node.applier.is_halfway:
             self._check_key_space(host, node.applier.evaluation, applied_seq)
         self._seen[host.id] = (host.life, raft.commit_seq, applied_seq, raft.term)
@@ -181,13 +190,21 @@ class Checks:
         raft = node.raft
         role = raft._role
         if isinstance(role, Candidate) and not role._pre_vote and raft.id in role._granted:
-            self._require(raft.may_vote, host, "a non-voter campaigns")
+            self._require(raft.may_vote and host.id in self._in_effect[host.id].voters, host, "a non-voter campaigns")
             self._vote(host, raft.term, raft.id)
         if raft.leading is not None:
+            if raft.term not in self._leaders and self._sees_votes and self.world.rolled_back_at is None:
+                self._check_election(host, raft.term)
             leader = host.id if self.world.rolled_back_at is not None else self._leaders.setdefault(raft.term, host.id)
             self._require(leader == host.id, host, f"S1 leads term {raft.term}, and so does {leader}")
             self._check_rivals(host)
             self._check_progress(host, node)
+
+    def _check_election(self, host: Host, term: int) -> None:
+        members = self._in_effect[host.id]
+        votes = [id for id in self.network.hosts if id == host.id or self._votes.get((id, term)) == host.id]
+        is_elected = host.id in members.voters and members.is_quorum(votes)
+        self._require(is_elected, host, f"S1 leads with the votes of {votes} among {members}")
 
     def _check_rivals(self, host: Host) -> None:
         """S13: A deposed leader must step down soon, because it sees the newer term or loses its quorum."""
@@ -220,7 +237,7 @@ class Checks:
             healthy = [
                 each for each in self.hosts if each.is_healthy and (each is host or self.network.connects(host, each))
             ]
-            if host not in healthy or len(healthy) <= len(self.hosts) // 2:
+            if host not in healthy or not self._in_effect[host.id].is_quorum(each.id for each in healthy):
                 self._stalled_since_ms = now_ms
             is_brief = now_ms - self._stalled_since_ms <= self._stall_ms_max
             self._require(is_brief, host, f"S15 commits nothing, and has work and a majority: {node.services.leader!r}")
@@ -230,7 +247,7 @@ class Checks:
         options = self.world.options
         return node.applier.keyspace.version < versions.COLLECTIONS and options.workers + options.fuzzers > 0
 
-    def _check_commit(self, host: Host, index: LogIndex, seq: int) -> None:
+    def _check_commit(self, host: Host, index: LogIndex, seq: int, members_before: Members) -> None:
         if self.world.rolled_back_at is not None:
             return
         known = self.committed_seq
@@ -245,9 +262,12 @@ class Checks:
         for row in range(bisect_right(index._ends, known), bisect_right(index._ends, seq)):
             self.committed[index._ends[row]] = index._checksums[row]
         self.committed_seq = seq
-        holders = [each.id for each in self.hosts if self._holds(each, seq)]
-        is_majority = len(holders) > len(self.hosts) // 2
-        self._require(is_majority, host, f"S6 commits seq {seq}, which is durable at {holders} alone")
+        self.members.on_commit(index, seq)
+        holders = [id for id, each in self.network.hosts.items() if self._holds(each, seq)]
+        members = self._in_effect[host.id]
+        # The turn may have committed first and logged a change afterwards.
+        if not members.is_quorum(holders) and not (seq < members.seq and members_before.is_quorum(holders)):
+            raise Violation(f"S6 commits seq {seq}, which is durable at {holders} alone, of {members} [{host!r}]")
 
     def _check_key_space(self, host: Host, evaluation: Evaluation, seq: int) -> None:
         if self.world.rolled_back_at is not None:
@@ -264,7 +284,7 @@ class Checks:
 
     def _holds(self, host: Host, seq: int) -> bool:
         """Whether the record was ever durable on the host, even if it was later wiped or replaced by a forged one."""
-        lives = list(self._past[host.id])
+        lives = list(self._past.get(host.id, ()))
         current = self._current.get(host.id)
         if current is not None:
             lives.append((current.raft.index, current.raft.durable_seq))

@@ -16,9 +16,8 @@ from dataclasses import dataclass
 from random import Random
 
 from kvnode import versions
-from kvnode.log.identity import decode_identity
-from kvnode.log.record import BadRecord
 from tests.simulation import corruption
+from tests.simulation.fault_model import FaultModel, may_vote
 from tests.simulation.host import DIRECTORY, Host
 from tests.simulation.network import Network
 from tests.simulation.options import NEVER, Options
@@ -176,10 +175,12 @@ class Faults:
             {(one, each) for each in rest},
             {(a, b) for a in ids for b in ids if (a in group) != (b in group)},
         )
-        pairs = random.choice(shapes)
+        self._block(random.choice(shapes), random.choice((100, 700, 2000, 4000)))
+
+    def _block(self, pairs: set[tuple[str, str]], duration_ms: float) -> None:
         self.world.log(f"blocked: {sorted(pairs)}")
         self.network.block(pairs)
-        self.world.after(random.choice((100, 700, 2000, 4000)), self.network.unblock, pairs)
+        self.world.after(duration_ms, self.network.unblock, pairs)
 
     def _break(self, random: Random) -> None:
         intact = [each for each in self.network.connections if all(each.is_open) and not each.is_broken]
@@ -244,10 +245,13 @@ class Faults:
         if not self._lossy:
             return
         host = random.choice(self._lossy)
-        if host.is_up and host.node is not None and host.node.raft.may_vote and self._can_be_spared(host):
+        if self._can_be_wiped(host):
             host.crash(loses_power=False)
             host.wipe()
             self._restart_later(host, random)
+
+    def _can_be_wiped(self, host: Host) -> bool:
+        return host.node is not None and host.node.raft.may_vote and self._can_be_spared(host)
 
     def _rot(self, random: Random) -> None:
         """Corrupt bytes in one or more files, or make part of a segment unreadable. The node may then be restarted."""
@@ -279,7 +283,7 @@ class Faults:
         All other members must have the original records. A member without them would accept the forged ones from a
         leader.
         """
-        host = self._lossy[0] if len(self._lossy) == 1 else None
+        host = self._forgeable(random)
         if host is None or not self._can_be_spared(host) or not (host.node and host.node.raft.may_vote):
             return
         mark = corruption.mark_of(host.disk, DIRECTORY)
@@ -298,21 +302,48 @@ class Faults:
             self.world.count("forged logs")
         self._restart_later(host, random)
 
+    def _forgeable(self, random: Random) -> Host | None:
+        return self._lossy[0] if len(self._lossy) == 1 else None
+
     def _mark_corrupted(self, host: Host) -> None:
         self.corrupted.add(host)
         host.is_corrupted = True
 
     def _can_be_spared(self, host: Host) -> bool:
         """Whether the others can elect a leader without this host. A non-voter needs a leader to rejoin."""
-        voters = [other for other in self.hosts if other is not host and other not in self._lossy and _may_vote(other)]
+        voters = [other for other in self.hosts if other is not host and other not in self._lossy and may_vote(other)]
         return len(voters) > len(self.hosts) // 2
 
 
-def _may_vote(host: Host) -> bool:
-    """Whether the host's durable metadata makes it a voter."""
-    directory = host.disk.synced.get(str(DIRECTORY), {})
-    file = directory.get("identity")
-    try:
-        return file is not None and decode_identity(file.synced).may_vote
-    except BadRecord:
-        return False
+class FaultsWithChanges(Faults):
+    """The faults of a run whose members change. The fault model takes the place of the fixed minorities."""
+
+    def __init__(
+        self, world: World, network: Network, hosts: list[Host], faults: list[Fault], model: FaultModel
+    ) -> None:
+        super().__init__(world, network, hosts, faults)
+        self._model = model
+        self._lossy = hosts
+        model.members.on_logged = self._on_change_logged
+
+    def _on_change_logged(self, leader: Host) -> None:
+        """Aim a fault at the short time in which a change is not committed, which random faults seldom hit."""
+        world, random = self.world, self.world.random("faults in a change")
+        if world.is_faulty and random.random() < world.options.change_fault_chance:
+            others = [host.id for host in self.hosts if host is not leader]
+            pairs = {(leader.id, id) for id in others if random.random() < 0.8}
+            self._block(pairs, random.choice((1.5, 3, 4)) * world.options.election_ms)
+
+    def _can_be_spared(self, host: Host) -> bool:
+        return self._model.may_lose_data(host)
+
+    def _clock(self, random: Random) -> None:
+        self._skewed = [host for host in self.hosts if self._model.may_skew(host)]
+        super()._clock(random)
+
+    def _can_be_wiped(self, host: Host) -> bool:
+        return self._can_be_spared(host)
+
+    def _forgeable(self, random: Random) -> Host | None:
+        host = random.choice(self.hosts)
+        return host if self.corrupted <= {host} else None

@@ -13,8 +13,10 @@ from typing import Any
 
 from kvnode.config.config import Config, Member
 from kvnode.log.errors import DamageError, DiskError, LogError
+from kvnode.log.record import Record
 from kvnode.log.wal import LogOptions
 from kvnode.node.disk.disk_ops import AppendRecords, Event, Outputs
+from kvnode.node.peers.links import Removed
 from kvnode.node.repair.repair_mode import RepairMode
 from tests.simulation.machine import EPOCH_MS, Machine
 from tests.simulation.network import Connection, Network
@@ -29,6 +31,12 @@ KEY_BYTES_MAX, VALUE_BYTES_MAX, REQUEST_BYTES_MAX = 200, 16_384, 4096
 BUSY_TURNS_MAX = 10_000
 """The limit on consecutive turns that each request another turn immediately. No legitimate work needs this many."""
 RESTART_DELAYS_MS = (20.0, 100.0, 500.0)
+CONTACTS_POLL_MS = 200.0
+"""The runtime notices a new peer within this time."""
+
+
+def _never_removed(host: Host) -> None:
+    raise Violation(f"S25 {host.id} exits as removed, but the members never change")
 
 
 class Host(Machine):
@@ -38,6 +46,9 @@ class Host(Machine):
         self.world = world
         self.network = network
         super().__init__(member.id, members, MemoryDisk(), DIRECTORY)
+        self.member = member
+        self.is_in_service = True
+        """Whether the process is restarted after it exits."""
         self.random = world.random(f"host {self.id}")
         clock = world.random(f"clock {self.id}")
         self._clock_rate = 1 + clock.uniform(-1, 1) * world.options.clock_drift
@@ -49,6 +60,9 @@ class Host(Machine):
         self.watch: Callable[[Host], None] = lambda host: None
         """Called after each turn."""
         self.before_turn: Callable[[Host, list[Event]], None] = lambda host, events: None
+        self.on_record: Callable[[Host, Record], None] = lambda host, record: None
+        """Called for a record that no node has written before."""
+        self.on_removed: Callable[[Host], None] = _never_removed
         self.retired: list[MemoryDisk] = []
         """Disks that were wiped."""
         self.forged: set[int] = set()  # the checksums of the records that were forged into this log
@@ -66,6 +80,9 @@ class Host(Machine):
         self._is_writing = self._is_reading = False
         self._busy_turns = 0
         self.stalls_until_ms = 0.0
+        self.dialed_ids: tuple[str, ...] = ()
+        self.dialers: set[tuple[str, str]] = set()
+        """The (peer, channel) pairs that are connected or being dialed."""
 
     @property
     def is_up(self) -> bool:
@@ -96,7 +113,7 @@ class Host(Machine):
     # Process lifecycle
 
     def start(self) -> None:
-        if self.is_up:
+        if self.is_up or not self.is_in_service:
             return
         world, options = self.world, self.world.options
         self.life += 1
@@ -124,15 +141,26 @@ class Host(Machine):
         if node is not None:
             node.raft.options = options.raft_options(node.raft.options)
         world.log(f"{self.id} starts life {self.life}: {self.machine!r}")
-        for peer in self.network_hosts():
-            for channel in ("control", "data", "records"):
-                world.after(self.random.random() * 5, self.network.dial, self, self.life, peer, channel)
+        self._dial_contacts(5)
         self._post_turn()
 
-    def network_hosts(self) -> list[Host]:
-        return [host for host in self.all_hosts if host is not self]
-
-    all_hosts: list[Host]
+    def _dial_contacts(self, within_ms: float) -> None:
+        """Dial the addresses that the node names and no others, as the runtime does."""
+        contacts = self.machine.contacts
+        addresses = contacts.addresses()
+        for id in contacts.peers:
+            peer = self.network.hosts[id]
+            if addresses[id] != peer.member:
+                raise Violation(f"S24 {self.id} dials {addresses[id]} instead of {peer.member}")
+            if id not in self.dialed_ids and contacts.is_visitor(id):
+                self.world.count("visitors")
+            for channel in ("control", "data", "records"):
+                if (id, channel) not in self.dialers:
+                    self.dialers.add((id, channel))
+                    self.world.after(
+                        self.random.random() * within_ms, self.network.dial, self, self.life, peer, channel
+                    )
+        self.dialed_ids = contacts.peers
 
     def _open(self) -> None:
         options = self.world.options
@@ -140,6 +168,7 @@ class Host(Machine):
             self.id,
             DIRECTORY,
             self.members,
+            join=self.join,
             key_bytes_max=KEY_BYTES_MAX,
             value_bytes_max=VALUE_BYTES_MAX,
             request_bytes_max=REQUEST_BYTES_MAX,
@@ -257,6 +286,7 @@ class Host(Machine):
     def wipe(self) -> None:
         """Give a stopped machine an empty disk."""
         self.world.log(f"{self.id} is wiped")
+        self.world.count("disks wiped")
         self.retired.append(self.disk)
         self.disk = MemoryDisk()
 
@@ -285,12 +315,21 @@ class Host(Machine):
         events, self.events = self.events, []
         self.world.events += len(events) + 1
         self.before_turn(self, events)
-        outputs = self.machine.turn(self.now_ms, self.wall_ms, events)
+        try:
+            outputs = self.machine.turn(self.now_ms, self.wall_ms, events)
+        except Removed:
+            self.world.log(f"{self.id} learns that it was removed")
+            self.crash(loses_power=False)
+            self.on_removed(self)
+            return
+        self._note_records(outputs)
         self.watch(self)
         self.perform_outputs(outputs)
         if outputs.restart:
             self._restart()
             return
+        if self.machine.contacts.peers is not self.dialed_ids:
+            self._dial_contacts(CONTACTS_POLL_MS)
         if outputs.wants_turn:
             self._post_turn()
         wait_ms = (outputs.deadline_ms - self.now_ms) / self._clock_rate
@@ -312,11 +351,15 @@ class Host(Machine):
         self._exit(flushed=True)
         self.start()
 
+    def _note_records(self, outputs: Outputs) -> None:
+        for op in outputs.disk:
+            for record in op.records if isinstance(op, AppendRecords) else ():
+                if (record.last_seq, record.checksum) not in self.world.records:
+                    self.world.records[record.last_seq, record.checksum] = record
+                    self.on_record(self, record)
+
     def perform_outputs(self, outputs: Outputs) -> None:
         if outputs.disk:
-            for op in outputs.disk:
-                for record in op.records if isinstance(op, AppendRecords) else ():
-                    self.world.records[record.last_seq, record.checksum] = record
             self._ops += outputs.disk
             self._schedule_write()
         if outputs.reads:
@@ -342,6 +385,10 @@ class Host(Machine):
                 self.world.count("time corrections")
             if text.startswith("fetching a checkpoint"):
                 self.world.count("checkpoints fetched")
+            if text == "checkpoint fetched":
+                self.world.count("checkpoints installed")
+            if text == "handing over leadership" and fields.get("because") == "it is being removed":
+                self.world.count("transfers for a removal")
             if not text.startswith(UNTRACED_EVENTS):
                 self.world.log(f"{self.id} {level} {text} {fields}")
 

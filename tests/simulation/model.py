@@ -24,6 +24,7 @@ WITHOUT_EFFECT = (
     "LEVEL",
     "VERSION",
     "IDENTITY",
+    "MEMBERS",
     "EXPIREAT",
     "PERSIST",
     "SCRIPTLOAD",

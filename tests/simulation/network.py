@@ -87,6 +87,8 @@ class Network:
         self.random = world.random("network")
         self.blocked: set[tuple[str, str]] = set()
         self.connections: list[Connection] = []
+        self.hosts: dict[str, Host] = {}
+        """Every machine of the run, including those that are out of service."""
 
     def connects(self, host: Host, other: Host) -> bool:
         """Whether the two hosts have open, unblocked connections in both directions."""
@@ -105,6 +107,9 @@ class Network:
         """Connect to a peer's channel, retrying until it succeeds, as the runtime does."""
         world = self.world
         if not host.is_up or host.life != life:
+            return
+        if peer.id not in host.dialed_ids:
+            host.dialers.remove((peer.id, channel))
             return
         again_ms = REDIAL_DELAYS_MS[min(attempt, len(REDIAL_DELAYS_MS) - 1)]
         is_blocked = (host.id, peer.id) in self.blocked or (peer.id, host.id) in self.blocked

@@ -115,6 +115,15 @@ class Options:
     databases: tuple[int, ...] = (0,)
     queue_types: tuple[str, ...] = ("list",)
     backlog_bytes_max: int = subscriptions.BACKLOG_BYTES_MAX
+    # changes of members, which only some seeds have
+    change_every_ms: float = NEVER
+    """The mean time between the operator's actions. `members` is the number of founders."""
+    change_fault_chance: float = 0
+    """The chance that a leader is partitioned at the moment when it logs a change."""
+
+    @property
+    def changes_members(self) -> bool:
+        return self.change_every_ms != NEVER
 
     def __str__(self) -> str:
         return " ".join(f"{field.name}={getattr(self, field.name)}" for field in fields(self))
@@ -163,9 +172,11 @@ class Options:
         return replace(options, chunk_bytes=self.chunk_bytes)
 
 
-def draw(seed: int) -> Options:
-    """Return the options for a seed."""
+def draw(seed: int, changes: bool | None = None) -> Options:
+    """Return the options for a seed. Every fifth seed changes the members, unless `changes` decides that."""
     options = _with_queues(_draw(seed))
+    if changes or (changes is None and seed % 5 == 3):
+        return _with_changes(options)
     if options.set_back_every_ms != NEVER:
         return replace(options, wipe_every_ms=NEVER, rot_every_ms=NEVER, forge_every_ms=NEVER)
     return options
@@ -194,6 +205,30 @@ def _with_queues(options: Options) -> Options:
         databases=pick(((0,), (0,), (3,), (0, 1), (0, 1, 15))),
         queue_types=pick((("list",), ("list",), ("list", "zset"), ("stream",), ("list", "zset", "set", "stream"))),
         backlog_bytes_max=pick((500, options.backlog_bytes_max)),
+    )
+
+
+def _with_changes(options: Options) -> Options:
+    """Add the operator. Changes take time, so the run is longer, and its load is lighter to keep it cheap."""
+    pick = Random(f"changes {options.seed}").choice
+    return replace(
+        options,
+        members=pick((1, 3, 3, 3, 5)),
+        change_every_ms=pick((150, 300, 600)),
+        change_fault_chance=pick((0, 0.15, 0.4)),
+        safety_ms=pick((12, 18, 24)) * options.election_ms,
+        first_version=pick((options.first_version, *[versions.SUPPORTED] * 4)),
+        upgrade_every_ms=300,
+        wipe_every_ms=pick((NEVER, 1500, 3000)),
+        set_back_every_ms=NEVER,  # A rollback can revive a former membership, and with it a second quorum.
+        wall_clocks_drift=options.wall_clocks_drift and options.clock_drift > 0,
+        clients=2,
+        bank_clients=min(options.bank_clients, 1),
+        expiry_clients=min(options.expiry_clients, 1),
+        fuzzers=options.fuzzers // 3,
+        workers=min(options.workers, 4),
+        think_ms=pick((80, 200, 400)),
+        requests_max=min(options.requests_max, 50),
     )
 
 

@@ -11,14 +11,14 @@ TRACE_LINES_SHOWN = 40
 
 def describe(result: Result) -> str:
     """Return the report for a failed run. This reruns the seed to shrink its fault list."""
-    seed = result.options.seed
-    shorter = shrink(seed, result.faults)
+    seed, changes = result.options.seed, result.options.changes_members
+    shorter = shrink(result.options, result.faults)
     lines = [
         f"\nseed {seed} of {revision()}: {result.violation}",
         f"  options: {result.options}",
         f"  faults ({len(result.faults)}, shrunk to {len(shorter)}): {', '.join(map(str, shorter))}",
-        *(f"  {line}" for line in run(seed, shorter).trace[-TRACE_LINES_SHOWN:]),
-        f"  to reproduce: python -m tests.simulation --seed {seed} --trace",
+        *(f"  {line}" for line in run(seed, shorter, changes=changes).trace[-TRACE_LINES_SHOWN:]),
+        f"  to reproduce: python -m tests.simulation --seed {seed} --{'' if changes else 'no-'}changes --trace",
     ]
     return "\n".join(lines)
 

@@ -2,6 +2,7 @@
 
 python -m tests.simulation --seed 42        run one seed and print its options and statistics
 python -m tests.simulation --runs 1000      run many seeds, starting at --seed
+python -m tests.simulation --changes        change the members, whatever the seed
 """
 
 from __future__ import annotations
@@ -9,17 +10,19 @@ from __future__ import annotations
 import traceback
 from dataclasses import dataclass
 
-from kvnode.config.config import Member
+from kvnode import versions
 from kvnode.log.record import Record, split
 from kvnode.node.peers.wire import CHANNELS
 from tests.simulation.bank_clients import BankClient
 from tests.simulation.checks import Checks
 from tests.simulation.clients import Client, Request
 from tests.simulation.expiry_clients import ExpiryClient
-from tests.simulation.faults import Fault, Faults, plan
+from tests.simulation.fault_model import FaultModel
+from tests.simulation.faults import Fault, Faults, FaultsWithChanges, plan
 from tests.simulation.fuzzers import Fuzzer
 from tests.simulation.history_checks import check_history
 from tests.simulation.host import Host
+from tests.simulation.member_operator import Operator, member_at
 from tests.simulation.network import Network
 from tests.simulation.options import Options, draw
 from tests.simulation.queues import Queues
@@ -50,16 +53,17 @@ class Simulation:
         self.options = options
         self.world = World(options)
         self.network = Network(self.world)
-        ids = "ABCDE"[: options.members]
-        members = tuple(Member(id, "host", 3000 + k, "host", 13000 + k) for k, id in enumerate(ids))
-        self.hosts = [Host(self.world, self.network, member, members) for member in members]
-        for host in self.hosts:
-            host.all_hosts = self.hosts
-            host.work_ms = options.work_ms
+        self.hosts = [self._make_host() for _ in range(options.members)]
         self.checks = Checks(self.world, self.network, self.hosts)
-        self.faults = Faults(self.world, self.network, self.hosts, faults)
-        self.history: list[Request] = []
         context = (self.world, self.network, self.hosts)
+        self.operator: Operator | None = None
+        if options.changes_members:
+            model = FaultModel(self.network.hosts, self.checks.members)
+            self.faults: Faults = FaultsWithChanges(*context, faults, model)
+            self.operator = Operator(*context, model, self._make_newcomer)
+        else:
+            self.faults = Faults(*context, faults)
+        self.history: list[Request] = []
         kinds = (
             [Client] * options.clients + [BankClient] * options.bank_clients + [ExpiryClient] * options.expiry_clients
         )
@@ -68,6 +72,19 @@ class Simulation:
             *(Fuzzer(*context, number, self.checks) for number in range(options.fuzzers)),
         ]
         self.queues = Queues(*context, self.checks) if options.workers else None
+
+    def _make_host(self) -> Host:
+        founders = tuple(map(member_at, range(self.options.members)))
+        host = Host(self.world, self.network, member_at(len(self.network.hosts)), founders)
+        host.work_ms = self.options.work_ms
+        self.network.hosts[host.id] = host
+        return host
+
+    def _make_newcomer(self) -> Host:
+        host, other = self._make_host(), self.hosts[0]
+        host.watch, host.before_turn, host.on_record = other.watch, other.before_turn, other.on_record
+        host.version_max = versions.SUPPORTED
+        return host
 
     def run(self) -> None:
         """Run the simulation. Raise Violation, or any exception from a node."""
@@ -83,6 +100,8 @@ class Simulation:
             world.after(random.random() * 1500, client.connect)
         if self.queues:
             self.queues.start()
+        if self.operator:
+            self.operator.start()
         world.run_until(1000 + self.options.safety_ms)
         self._clear_faults()
         world.run_until(world.now_ms + FINAL_LOAD_MS, self._is_all_done)
@@ -119,6 +138,8 @@ class Simulation:
             host.disk.capacity = None
             host.resume(host.life)
             world.after(1000, host.start)
+        if self.operator:
+            self.operator.settle()
         for client in self.clients:
             client.set_remaining(FINAL_REQUESTS)
 
@@ -168,9 +189,9 @@ class Simulation:
         return records
 
 
-def run(seed: int, faults: list[Fault] | None = None) -> Result:
+def run(seed: int, faults: list[Fault] | None = None, *, changes: bool | None = None) -> Result:
     """Run a seed with its own fault schedule, or with `faults` if given."""
-    options = draw(seed)
+    options = draw(seed, changes)
     if faults is None:
         faults = plan(options)
     simulation = Simulation(options, faults)
@@ -196,7 +217,7 @@ def run(seed: int, faults: list[Fault] | None = None) -> Result:
     )
 
 
-def shrink(seed: int, faults: list[Fault], rounds_max: int = 60) -> list[Fault]:
+def shrink(options: Options, faults: list[Fault], rounds_max: int = 60) -> list[Fault]:
     """Return a shorter fault list with which the seed still fails, by removing ever smaller chunks."""
     size = max(1, len(faults) // 2)
     while rounds_max > 0:
@@ -204,7 +225,7 @@ def shrink(seed: int, faults: list[Fault], rounds_max: int = 60) -> list[Fault]:
         while start < len(faults) and rounds_max > 0:
             shorter = faults[:start] + faults[start + size :]
             rounds_max -= 1
-            if run(seed, shorter).violation is not None:
+            if run(options.seed, shorter, changes=options.changes_members).violation is not None:
                 faults = shorter
             else:
                 start += size

@@ -1,0 +1,271 @@
+"""A careless operator, who sends MEMBER ADD and MEMBER REMOVE to any node without waiting for earlier changes.
+
+S25: OK means that the change is committed, and a change that was only refused is never committed. A node exits only
+after its committed removal. Once the faults stop, dead members can be removed, a running learner is promoted, and a
+removed node exits if it knows a member.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import replace
+
+import hiredis
+
+from kvnode.config.config import Member
+from tests.simulation.clients import ANSWER_MS_MAX, after_timeout, pick_node
+from tests.simulation.fault_model import FaultModel
+from tests.simulation.host import Host
+from tests.simulation.network import Connection, Network
+from tests.simulation.world import Violation, World
+
+IDS = "ABCDEFGHIJKLMNOPQRSTUVWXYZ"
+SETTLE_MS = 40_000.0
+Change = tuple[str, str]
+"""The arguments of MEMBER."""
+
+
+def member_at(number: int) -> Member:
+    return Member(IDS[number], "host", 3000 + number, "host", 13000 + number)
+
+
+class Operator:
+    """Keeps `hosts`, from which clients and faults pick, to the machines that are in service."""
+
+    id = "operator"
+
+    def __init__(
+        self, world: World, network: Network, hosts: list[Host], model: FaultModel, make_host: Callable[[], Host]
+    ) -> None:
+        self.world = world
+        self.network = network
+        self.hosts = hosts
+        self.random = world.random("operator")
+        self._model = model
+        self._members = model.members
+        self._make_host = make_host
+        self._cluster_id = hosts[0].cluster_id
+        self._wanted_voters = len(hosts)
+        self._newcomers: list[Host] = []
+        self._pending: dict[Connection, Change] = {}
+        self._unrefused: Counter[Change] = Counter()
+        for host in hosts:
+            host.on_removed = self._on_removed
+
+    def start(self) -> None:
+        self.world.after(self.random.uniform(300, 1500), self._act)
+
+    def _act(self) -> None:
+        if not self.world.is_faulty:
+            return
+        actions = {
+            self._resize: 12,
+            self._add: 1,
+            self._remove: 1,
+            self._make_mistake: 1,
+            self._destroy_machine: 0.5,
+            self._bring_back: 2,
+            self._edit_settings: 1,
+        }
+        for action in self.random.choices(list(actions), list(actions.values()), k=self.random.choice((1, 1, 2))):
+            action()
+        self.world.after(self.random.expovariate(1 / self.world.options.change_every_ms), self._act)
+
+    # Actions
+
+    def _resize(self) -> None:
+        members, random = self._members.committed, self.random
+        while self._wanted_voters == len(members.voters):
+            self._wanted_voters = random.choice((1, 2, 3, 3, 4, 4, 5, 5, 6))
+        if (absent := self._absent()) and random.random() < 0.5:
+            self._send(("REMOVE", random.choice(absent)))
+        elif self._wanted_voters > len(members.voters) or not self._remove():
+            self._add()
+
+    def _absent(self) -> list[str]:
+        return sorted(self._members.committed.ids - {host.id for host in self.hosts})
+
+    def _add(self) -> None:
+        """Add one of up to two new machines. It starts before the command, after it or never."""
+        members, random = self._members.committed, self.random
+        if len(members.voters) > 5:
+            return
+        self._newcomers = [host for host in self._newcomers if host.id not in members.ids | members.removed]
+        if len(self._newcomers) < random.choice((1, 1, 1, 2)) and len(self.network.hosts) < len(IDS):
+            host = self._make_host()
+            host.on_removed, host.is_in_service = self._on_removed, False
+            self._configure(host)
+            self._newcomers.append(host)
+            if random.random() < 0.2:
+                self._switch_on(host)
+        if self._newcomers:
+            self._send(("ADD", str(random.choice(self._newcomers).member)))
+
+    def _remove(self) -> bool:
+        leaders = [host.id for host in self.hosts if host.node and host.node.raft.leading]
+        ids = leaders if leaders and self.random.random() < 0.3 else sorted(self._members.committed.ids)
+        return self._send(("REMOVE", self.random.choice(ids)))
+
+    def _make_mistake(self) -> None:
+        """Name an id that is or was a member, at its own address or another, or remove an id that may be none."""
+        members, random = self._members.committed, self.random
+        used = self.network.hosts[random.choice(sorted(members.ids | members.removed))].member
+        moved = replace(member_at(len(IDS) - 1), id=used.id, host="other", peer_host="other")
+        anyone = random.choice(list(self.network.hosts))
+        self._send(random.choice((("ADD", str(used)), ("ADD", str(moved)), ("REMOVE", anyone))))
+
+    def _destroy_machine(self) -> None:
+        host, model = self.random.choice(self.hosts), self._model
+        # The first change needs every founder to have reported its cluster version.
+        if self._members.committed.seq and model.may_lose_data(host) and model.may_skew(host):
+            self.world.count("machines destroyed")
+            self.world.log(f"{host.id} is destroyed")
+            model.dead.add(host.id)
+            self._switch_off(host)
+
+    def _bring_back(self) -> None:
+        """Start a removed node or a late learner."""
+        members = self._members.committed
+        if ids := sorted((members.removed | members.learners) - {host.id for host in self.hosts}):
+            self._switch_on(self.network.hosts[self.random.choice(ids)])
+
+    def _edit_settings(self) -> None:
+        self._configure(self.random.choice(self.hosts))
+
+    # Machines
+
+    def _configure(self, host: Host) -> None:
+        """Give the host `join` and the current members for its next start. Its list then goes out of date."""
+        host.join = self._cluster_id
+        host.members = tuple(self.network.hosts[id].member for id in sorted(self._members.committed.ids | {host.id}))
+
+    def _switch_on(self, host: Host) -> None:
+        if self.world.is_faulty and not host.is_in_service and host.id not in self._model.dead:
+            if host.life:
+                self.world.count("removed nodes restarted")
+            host.is_in_service = True
+            self.hosts.append(host)
+            host.start()
+
+    def _switch_off(self, host: Host) -> None:
+        host.crash(loses_power=True)
+        host.is_in_service = False
+        self.hosts.remove(host)
+
+    def _on_removed(self, host: Host) -> None:
+        if host.id not in self._members.committed.removed:
+            raise Violation(f"S25 {host.id} exits as removed, but the members are {self._members.committed}")
+        self.world.count("exits after a removal")
+        self._switch_off(host)
+
+    # Commands
+
+    def _send(self, change: Change) -> bool:
+        host = pick_node(self.hosts, self.random)
+        if host is None:
+            return False
+        if change[0] == "REMOVE":
+            if self.world.is_faulty and not self._model.may_remove(change[1]):
+                return False
+            self._model.removals.append(change[1])
+        self.world.log(f"{host.id} is sent MEMBER {' '.join(change)}")
+        connection = Connection(self.network, (self, host), (0, host.next_id()), "")
+        self._pending[connection] = change
+        self._unrefused[change] += 1
+        host.on_client(connection)
+        self.network.write(connection, 0, hiredis.pack_command(("MEMBER", *change)))
+        after_timeout(connection, ANSWER_MS_MAX, self._check_answered, connection)
+        return True
+
+    def _check_answered(self, connection: Connection) -> None:
+        if connection in self._pending and connection.ends[1].must_answer(connection):
+            raise Violation(f"a command hangs: MEMBER {self._pending[connection]} [{connection.ends[1]!r}]")
+
+    def on_data(self, connection: Connection, data: bytes) -> None:
+        if not data.endswith(b"\r\n"):
+            return  # A crash has truncated the reply.
+        change, reply = self._pending.pop(connection), data[1:].decode().strip()
+        code = reply.split()[0]
+        self.network.close(connection, 0)
+        self.world.log(f"MEMBER {' '.join(change)}: {reply}")
+        self.world.count(f"MEMBER replies {code}")
+        if code == "OK":
+            self._on_ok(change)
+        elif code != "UNKNOWN":
+            self._on_refusal(change, reply)
+
+    def _on_ok(self, change: Change) -> None:
+        verb, argument = change
+        host = self.network.hosts[argument.partition("=")[0]]
+        is_founder = host.id in self._members.history[0].voters and argument == str(host.member)
+        if not is_founder and change not in self._committed_changes():
+            raise Violation(f"S25 MEMBER {verb} {argument} returns OK, but the members are {self._members.committed}")
+        if verb == "ADD" and not host.life and self.random.random() < 0.85:
+            self.world.after(self.random.choice((0, 0, 100, 600)), self._switch_on, host)
+
+    def _on_refusal(self, change: Change, reply: str) -> None:
+        self._unrefused[change] -= 1
+        if change[0] == "REMOVE":
+            self._model.removals.remove(change[1])
+        if "would found a second cluster" in reply:
+            founder = self.network.hosts[reply.split()[1]]
+            founder.join = self._cluster_id
+            if founder.node is not None:
+                object.__setattr__(founder.node.config, "join", founder.join)  # as a reload of the config file does
+
+    def on_closed(self, connection: Connection) -> None:
+        self._pending.pop(connection, None)
+
+    def _committed_changes(self) -> set[Change]:
+        history = self._members.history
+        added = {("ADD", text) for each in history for text in each.addresses if text[0] in each.learners}
+        return added | {("REMOVE", id) for id in history[-1].removed}
+
+    # After the faults
+
+    def settle(self) -> None:
+        """Remove the absent members, wait for all changes to end, and switch off the machines that are no members."""
+        world = self.world
+        end_ms = world.now_ms + SETTLE_MS
+        while reason := self._why_unsettled():
+            if world.now_ms > end_ms:
+                raise Violation(f"S25 {reason}: {self._members.committed}: {'; '.join(map(repr, self.hosts))}")
+            for id in self._absent():
+                if ("REMOVE", id) not in self._pending.values():
+                    self._send(("REMOVE", id))
+            self._update_useless_lists()
+            world.run_until(world.now_ms + 200)
+        for host in [host for host in self.hosts if host.id not in self._members.committed.ids]:
+            self._switch_off(host)
+        for change in sorted(self._committed_changes()):
+            if not self._unrefused[change]:
+                raise Violation(f"S25 MEMBER {' '.join(change)} is committed, although every attempt was refused")
+
+    def _update_useless_lists(self) -> None:
+        """An empty node cannot recognize its cluster if it lists no running member. Follow the advice that it gives."""
+        members = [host for host in self.hosts if host.id in self._members.committed.ids]
+        informed = {host.id for host in members if not host.node or host.node.compatibility.identity}
+        for host in members:
+            if host.id not in informed and host.node.peers.links.unlisted and informed.isdisjoint(host.dialed_ids):
+                self.world.count("member lists corrected")
+                self._configure(host)
+                host.crash(loses_power=False)
+                host.start()
+
+    def _why_unsettled(self) -> str | None:
+        members = self._members.committed
+        if self._absent():
+            return "an absent member cannot be removed"
+        if members.learners:
+            return "the learner is not promoted"
+        if self._pending or self._members.open:
+            return "a change stays open"
+        for host in self.hosts:
+            node = host.node
+            if host.id in members.ids and not (node and node.raft.may_vote and node.raft.commit_seq >= members.seq):
+                return f"{host.id} does not catch up"
+            can_learn = node and (node.compatibility.identity or not node.raft.may_vote)
+            if host.id in members.removed and can_learn and not members.ids.isdisjoint(host.dialed_ids):
+                return f"the removed node {host.id} keeps running"
+        return None
