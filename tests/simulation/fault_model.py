@@ -10,7 +10,7 @@ from __future__ import annotations
 from kvnode.log.identity import decode_identity
 from kvnode.log.record import BadRecord
 from tests.simulation.host import DIRECTORY, Host
-from tests.simulation.member_checks import MemberChecks
+from tests.simulation.member_checks import MemberChecks, Members
 
 
 class FaultModel:
@@ -20,6 +20,8 @@ class FaultModel:
         self.members = members
         self.removals: list[str] = []
         self.dead: set[str] = set()
+        self.final_members: Members | None = None
+        """Set once disks are copied for a rollback. The operator then makes no further change."""
         self._hosts = hosts
 
     def may_lose_data(self, host: Host) -> bool:

@@ -344,6 +344,21 @@ class FaultsWithChanges(Faults):
     def _can_be_wiped(self, host: Host) -> bool:
         return self._can_be_spared(host)
 
+    def _set_back(self, random: Random) -> None:
+        """Roll back only within one membership. Reviving a former one could create a second quorum."""
+        members = self._model.members.committed
+        hosts = [self.network.hosts[id] for id in members.ids]
+        is_known = all(host.node and host.node.raft.durable_seq >= members.seq and may_vote(host) for host in hosts)
+        if is_known and members.seq and not members.learners and not self._copies:
+            self._model.final_members = members
+            super()._set_back(random)
+
+    def _restore_copies(self, random: Random) -> None:
+        members = self._model.members
+        if self.world.is_faulty and members.committed is self._model.final_members and not members.open:
+            self.world.count("rollbacks after a change")
+            super()._restore_copies(random)
+
     def _forgeable(self, random: Random) -> Host | None:
         host = random.choice(self.hosts)
         return host if self.corrupted <= {host} else None

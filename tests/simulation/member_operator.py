@@ -57,7 +57,7 @@ class Operator:
         self.world.after(self.random.uniform(300, 1500), self._act)
 
     def _act(self) -> None:
-        if not self.world.is_faulty:
+        if not self.world.is_faulty or self._model.final_members is not None:
             return
         actions = {
             self._resize: 12,
@@ -205,7 +205,9 @@ class Operator:
             self.world.after(self.random.choice((0, 0, 100, 600)), self._switch_on, host)
 
     def _on_refusal(self, change: Change, reply: str) -> None:
-        self._unrefused[change] -= 1
+        # An ADD is also refused if it has succeeded and the learner was removed before the reply.
+        if not ("was removed" in reply and change[1][0] in self._members.committed.removed):
+            self._unrefused[change] -= 1
         if change[0] == "REMOVE":
             self._model.removals.remove(change[1])
         if "would found a second cluster" in reply:

@@ -176,7 +176,7 @@ def draw(seed: int, changes: bool | None = None) -> Options:
     """Return the options for a seed. Every fifth seed changes the members, unless `changes` decides that."""
     options = _with_queues(_draw(seed))
     if changes or (changes is None and seed % 5 == 3):
-        return _with_changes(options)
+        options = _with_changes(options)
     if options.set_back_every_ms != NEVER:
         return replace(options, wipe_every_ms=NEVER, rot_every_ms=NEVER, forge_every_ms=NEVER)
     return options
@@ -220,7 +220,6 @@ def _with_changes(options: Options) -> Options:
         first_version=pick((options.first_version, *[versions.SUPPORTED] * 4)),
         upgrade_every_ms=300,
         wipe_every_ms=pick((NEVER, 1500, 3000)),
-        set_back_every_ms=NEVER,  # A rollback can revive a former membership, and with it a second quorum.
         wall_clocks_drift=options.wall_clocks_drift and options.clock_drift > 0,
         clients=2,
         bank_clients=min(options.bank_clients, 1),

@@ -28,8 +28,10 @@ FIRST_SEED = 1_000_000
 REGRESSION_SEEDS = (16, 40, 67, 4231, 12_031, 17_140, 17_664, 211_263, 1_902_197, 4_004_024, 5_000_312)
 
 
-def check_seed(seed: int) -> None:
-    assert run(seed).violation is None, f"to reproduce: python -m tests.simulation --seed {seed} --trace"
+def check_seed(seed: int, changes: bool | None = None) -> None:
+    flag = {None: "", True: " --changes", False: " --no-changes"}[changes]
+    violation = run(seed, changes=changes).violation
+    assert violation is None, f"to reproduce: python -m tests.simulation --seed {seed}{flag} --trace"
 
 
 @pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + SEEDS))
@@ -39,7 +41,7 @@ def test_seed(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", REGRESSION_SEEDS)
 def test_regression_seed(seed: int) -> None:
-    check_seed(seed)
+    check_seed(seed, changes=False)
 
 
 def _quiet_simulation(faults: list[Fault], **options: object) -> Simulation:
@@ -110,7 +112,7 @@ def test_a_seed_runs_the_same_way_each_time() -> None:
 
 
 def test_checks_detect_a_premature_commit() -> None:
-    options = draw(3)
+    options = draw(3, changes=False)
     simulation = Simulation(options, plan(options))
     host = simulation.hosts[0]
     simulation.world.at(2000.0, lambda: setattr(host, "watch", lambda host: _commit_everything(simulation, host)))
