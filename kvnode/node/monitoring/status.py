@@ -20,6 +20,7 @@ from kvnode.node.cluster.member_changes import why_not_promoted
 from kvnode.node.disk.disk_health import reason_of
 from kvnode.node.monitoring import info
 from kvnode.node.monitoring.info import Fields, ReplicationInfo, Topology
+from kvnode.node.monitoring.joining import is_restored_with_join, may_be_new_cluster, why_not_joined
 from kvnode.node.peers.peers import Peers
 from kvnode.node.repair.repair import Repair
 from kvnode.node.sessions.clients import Clients
@@ -166,7 +167,10 @@ class NodeStatus:
         yield "applied_seq", applied_seq
         yield "log_checksum", f"{raft.index.checksum_at(applied_seq):08x}"
         yield "may_vote", int(raft.may_vote)
-        yield "newly_restored", int(self._admission.is_newly_restored())
+        yield (
+            "newly_restored",
+            int(self._admission.is_newly_restored() or is_restored_with_join(self.config, self._peers)),
+        )
         yield "kvnode_version", __version__
         yield "cluster_version", self._applier.keyspace.version
         yield "cluster_version_max", self.config.cluster_version_max
@@ -410,11 +414,15 @@ class NodeStatus:
             return ""
         if conflicts := self._conflicts():
             return conflicts
-        if refusing := ", ".join(peer for peer in raft.peers if self._peers.links.is_mistrusted_by(peer)):
+        if refusing := ", ".join(
+            peer for peer in self._peers.contacts.peers if self._peers.links.is_mistrusted_by(peer)
+        ):
             return (
                 f"{raft.id} is refused by {refusing}, which cannot find it at the address listed there for {raft.id}: "
                 "check the network, and that no member list has an outdated address or a node of another cluster"
             )
+        if self._admission.is_joining and (reason := why_not_joined(self.config, self._peers)):
+            return reason
         away = self._unreachable_voters()
         if self._lacks_quorum(away):
             majority = f"a quorum is {raft.quorum} of {len(raft.membership.voters)}"
@@ -438,6 +446,10 @@ class NodeStatus:
             )
         if missing:
             return f"{raft.id} is a non-voter until it gets a reply from {missing}: start any nodes that are down"
+        if may_be_new_cluster(self._peers):
+            return (
+                f"{raft.id} is waiting to found a new cluster, which it cannot do while a member has the setting join"
+            )
         return (
             f"{raft.id} is a non-voter until it catches up with a leader, and none has been elected; if too few "
             "voters remain (for example, all data directories are copies), create a new cluster with `kvnode restore`"
