@@ -23,7 +23,9 @@ from kvclient.cli.terminal import echo, joined, styled
 from kvclient.errors import code_of
 from kvclient.nodes import NODES_VARIABLE
 from kvnode.admin.connector import SENTINEL_PORT, Connector
+from kvnode.admin.current_members import MembersView, newest_view
 from kvnode.admin.errors import Denied, NoAnswer, Refusal
+from kvnode.cli.cluster.members_status import member_warnings
 from kvnode.cli.cluster.security_status import compare_users, security_warnings, without_own_connection
 from kvnode.cli.common import REFUSED, cluster_option, config_option, warn
 from kvnode.cli.connecting import Connect, connection_options
@@ -41,6 +43,7 @@ Status = dict[str, Any]
 If `INFO raft` is unavailable or comes from another cluster, `alive` is false and `problem` gives the reason. A node
 that is loading adds its `INFO persistence` fields.
 `denied` is present if the reason is the credentials or TLS, in which case the node may well be healthy.
+`is_learner` is present for the learner, which may not know that itself yet.
 """
 
 
@@ -71,7 +74,7 @@ def status(
     """Show each member's role, log position and state, and any problems.
 
     The columns last, durable, commit and applied are log indexes (seqs). Lag is the number of entries by which a member
-    is behind the leader.
+    is behind the leader. The table shows the current members, even if the given member list is out of date.
 
     The lines below the table warn of certificates that expire within 30 days, users that differ between members, failed
     reloads, and ports that still accept plain or anonymous connections.
@@ -92,9 +95,9 @@ def status(
     security = security_warnings(statuses, time.time()) + compare_users(connector, statuses, timeout)
     if as_json:
         about = {"leader": leader, "why_no_writes": why_no_writes, "members": statuses, "security_warnings": security}
-        echo(json.dumps(about, indent=2))
+        echo(json.dumps(about | {"member_warnings": member_warnings(statuses)}, indent=2))
     else:
-        echo(joined([table(statuses, leader), "", summary(statuses, leader, security)]))
+        echo(joined([table(statuses, leader), "", summary(statuses, leader, member_warnings(statuses) + security)]))
     if _is_denied(statuses):
         sys.exit(REFUSED)
     is_mixed = any(member.get("state") == OTHER_CLUSTER for member in statuses)
@@ -104,7 +107,7 @@ def status(
 def ask_members(
     connect: Connect, cluster: str | None, file: Path | None, nodes: Sequence[str], timeout: float
 ) -> tuple[Connector, list[Status], list[str]]:
-    """Return the connector, the status of each member, and the ids of the members that were discovered by --node."""
+    """Return the connector, the status of each member, and the ids of the members that were discovered."""
     refuse_node_and_cluster(nodes, cluster)
     seeds = [] if nodes else nodes_in_environment(cluster, file)
     if nodes:
@@ -122,12 +125,35 @@ def ask_members(
     if not nodes:
         statuses = _follow_moves(connector, statuses, timeout)
     found = _ask_all(connector, _others(statuses[0]), timeout) if len(nodes) == len(targets) == 1 else []
+    given = {member["id"] for member in statuses}
     statuses = sorted(statuses + found, key=lambda member: str(member["id"])) if found else statuses
+    if not nodes or len(targets) == 1:
+        statuses = _follow_changes(connector, statuses, timeout)
     foreign = strangers({member["address"]: member for member in statuses if member["alive"]})
+    view = _view(statuses)
     for member in statuses:
         if problem := foreign.get(member["address"]):
             member.update(alive=False, state=OTHER_CLUSTER, problem=problem)
-    return connector, statuses, [member["id"] for member in found]
+        if view and member["id"] == view.learner:
+            member["is_learner"] = True
+    return connector, statuses, [member["id"] for member in statuses if member["id"] not in given]
+
+
+def _view(statuses: Sequence[Status]) -> MembersView | None:
+    alive = {member["address"]: member for member in statuses if member["alive"]}
+    foreign = strangers(alive)
+    return newest_view([member for address, member in alive.items() if address not in foreign])
+
+
+def _follow_changes(connector: Connector, statuses: list[Status], timeout: float) -> list[Status]:
+    """Ask the members that were added, which may know of later changes, and leave out those that were removed."""
+    while (view := _view(statuses)) and view.seq:
+        asked = {member["id"] for member in statuses}
+        added = [(member.id, member.client_address) for member in view.members if member.id not in asked]
+        if not added:
+            return [member for member in statuses if not (view.is_committed and member["id"] in view.removed)]
+        statuses = sorted(statuses + _ask_all(connector, added, timeout), key=lambda member: str(member["id"]))
+    return statuses
 
 
 def _discover(connector: Connector, addresses: Sequence[str], timeout: float) -> list[Target]:
@@ -142,6 +168,10 @@ def _discover(connector: Connector, addresses: Sequence[str], timeout: float) ->
 def _is_denied(statuses: Sequence[Status]) -> bool:
     """Whether nothing is known about the cluster, because every member that answered denied access."""
     return any("denied" in member for member in statuses) and not any("node" in member for member in statuses)
+
+
+def _is_silent(statuses: Sequence[Status]) -> bool:
+    return not any("node" in member or "denied" in member for member in statuses)
 
 
 def refuse_if_denied(statuses: Sequence[Status]) -> None:
@@ -203,6 +233,8 @@ def add_lag(statuses: Sequence[Status], leader: str | None) -> None:
 
 def _why_no_writes(statuses: Sequence[Status], leader: str | None) -> str:
     """Return why writes are refused, or "" if they are accepted. Use the leader's answer if it is reachable."""
+    if _is_silent(statuses):
+        return "unknown, because no member answered"
     if leader is None:
         return "unknown, because access was denied" if _is_denied(statuses) else "there is no leader"
     alive = [member for member in statuses if member["alive"]]
@@ -221,6 +253,8 @@ def table(statuses: Sequence[Status], leader: str | None) -> str:
             role = "no access" if "denied" in member else "-" if "node" in member else "no answer"
             numbers = [""] * (len(COLUMNS) + 1)
         state = state_label(member.get("state", "-"))
+        if member.get("is_learner"):
+            state = "learner" if state in ("", "-") else state.replace("non-voter", "learner")
         rows.append([member["id"], member["address"], role, *map(str, numbers), state or "ok"])
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = [
@@ -242,8 +276,11 @@ def summary(statuses: Sequence[Status], leader: str | None, warnings: Sequence[s
     denied = sum("denied" in member for member in statuses)
     if reason := _why_unknown(statuses):
         return "\n".join([f"The state of the cluster is unknown, because {reason}.", *_problems(statuses), *warnings])
+    if _is_silent(statuses):
+        advice = "Start the nodes with `kvnode start`, or pass their addresses with --cluster or --node."
+        return "\n".join(["No member answered, so the state of the cluster is unknown.", *_problems(statuses), advice])
     who = f"{leader} is the leader" if leader else "There is no leader"
-    count = f"{len(alive)} of {len(statuses)} {'members' if len(statuses) != 1 else 'member'} up"
+    count = _count_up(statuses)
     lines = [f"{who}; {count}, and no access to {denied} more." if denied else f"{who}; {count}."]
     if omitted := _omitted(statuses):
         lines.append(f"The cluster also has {', '.join(omitted)}. To query all members, pass one address to --node.")
@@ -252,13 +289,23 @@ def summary(statuses: Sequence[Status], leader: str | None, warnings: Sequence[s
         lines.append(f"Writes are refused: {why}")
     lines += _problems(statuses)
     silent = [member["id"] for member in statuses if "node" not in member and "denied" not in member]
-    if len(silent) == len(statuses):
-        lines.append("Start the nodes with `kvnode start`, or pass their addresses with --cluster or --node.")
-    elif not alive:
+    if not alive:
         lines.append(f"Start {', '.join(silent)}." if silent else "The nodes will join after loading their logs.")
     leading = next((member for member in alive if member["id"] == leader), None)
     largest = max(alive, key=lambda member: int(member["last_seq"]), default={})
     return "\n".join([*lines, *warnings, *details(alive, leading or largest)])
+
+
+def _count_up(statuses: Sequence[Status]) -> str:
+    """Only voters are counted, so that the numbers show whether there is a quorum."""
+    view = _view(statuses)
+    voters = [
+        member
+        for member in statuses
+        if not (view and view.voters) or member["id"] in (*view.voters, "?") or member.get("state") == OTHER_CLUSTER
+    ] or statuses
+    noun = "member" if len(voters) == len(statuses) else "voter"
+    return f"{sum(member['alive'] for member in voters)} of {len(voters)} {noun}{'s' if len(voters) != 1 else ''} up"
 
 
 def _why_unknown(statuses: Sequence[Status]) -> str:
@@ -273,6 +320,8 @@ def _why_unknown(statuses: Sequence[Status]) -> str:
 def _omitted(statuses: Sequence[Status]) -> list[str]:
     """Return the ids of the members that the nodes list, but that have no row in the table."""
     shown = {member[field] for member in statuses for field in ("id", "address")}
+    if view := _view(statuses):
+        shown.update(view.removed)
     return sorted({id for member in statuses for id, address in _others(member) if shown.isdisjoint((id, address))})
 
 

@@ -10,6 +10,7 @@ from typing import Any
 
 import redis
 
+from kvnode.log.identity import cluster_id
 from tests.support.cluster.fixtures import MakeCluster, started
 from tests.support.cluster.harness import Cluster, eventually, node_environment, program
 
@@ -91,3 +92,36 @@ def test_a_cluster_name_mismatch_is_logged_once(make_cluster: MakeCluster) -> No
         assert message in cluster.log_text(id)
     eventually(lambda: "is different on B" in run("kvnode", "--node", node(cluster, "A"))[1], "status reports it")
     assert cluster.log_text("A").count("the cluster name 'other'") == 1
+
+
+def test_an_outdated_member_list_shows_the_current_members(cluster: Cluster) -> None:
+    where = ("--cluster", cluster.spec)
+    cluster.add_member("D")
+    cluster.remove_member("B")
+    cluster.remove_member("C")
+    cluster.change_members("ADD", cluster.reserve("E"))
+    code, text = run("kvnode", *where, "--writes")
+    rows = [line.split() for line in text.partition("\n\n")[0].splitlines()[2:]]
+    assert (code, [row[0] for row in rows], rows[-1][-1]) == (0, ["A", "D", "E"], "learner")
+    assert "2 of 2 voters up" in text
+    assert "E is a learner and does not vote yet: " in text
+    assert "The cluster has two voters" in text
+    assert f'set join = "{cluster.info("A")["cluster_id"]}" on A.' in text
+    cluster.kill("A", "D")
+    code, text = run("kvnode", *where)
+    assert (code, "No member answered" in text, "no leader" in text) == (1, True, False)
+
+
+def test_a_restored_node_with_join_is_told_to_start_once_without_it(make_cluster: MakeCluster) -> None:
+    cluster = started(make_cluster("A"))
+    cluster.client("A").set("color", "green")
+    cluster.stop("A")
+    copy = cluster.data("A").rename(cluster.directory / "copy")
+    target = ["--id", "A", "--data", cluster.data("A"), "--cluster", cluster.spec, "--cluster-name", "second"]
+    subprocess.run([*program("kvnode"), "restore", copy, *target], env=node_environment(), check=True)
+    cluster.start("A", cluster_name="second", join=cluster_id("A", "second"))
+    assert "start A once without join" in run("kvnode", "--cluster", cluster.spec)[1]
+    cluster.stop("A")
+    cluster.start("A", cluster_name="second")
+    cluster.wait_for_leader()
+    assert cluster.client("A").exists("color")

@@ -1,0 +1,34 @@
+"""The warnings of `kvnode status` about the set of members."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from kvclient.requests import Fields
+from kvnode.admin.current_members import newest_view
+
+
+def member_warnings(statuses: Sequence[Fields]) -> list[str]:
+    """Return the warnings about a learner, two voters and members without `join`."""
+    alive = [member for member in statuses if member["alive"]]
+    view, lines = newest_view(alive), []
+    if view is None:
+        return []
+    if view.learner:
+        why = next((f": {member['why_not_promoted']}" for member in alive if member.get("why_not_promoted")), "")
+        lines.append(f"{view.learner} is a learner and does not vote yet{why}.")
+        if not any(member["id"] == view.learner and ("node" in member or "denied" in member) for member in statuses):
+            lines.append(
+                f"If {view.learner} is not running, start it with --join {view.cluster_id}, or run "
+                f"`kvnode member remove {view.learner}`."
+            )
+    if len(view.voters) == 2:
+        advice = "" if view.learner else " Add a third with `kvnode member add`."
+        lines.append(f"The cluster has two voters, so it stops if either fails.{advice}")
+    without_join = ", ".join(str(member["id"]) for member in alive if member.get("join") == "")
+    if view.seq and without_join:
+        lines.append(
+            f'The members have changed, so set join = "{view.cluster_id}" on {without_join}. Without it, members that '
+            "lose their disks may fail to rejoin, or found a second cluster."
+        )
+    return lines
