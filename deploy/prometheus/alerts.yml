@@ -11,7 +11,7 @@ groups:
         annotations:
           summary: >-
             Prometheus cannot scrape {{ $labels.instance }}. Start the node. If it is running, check the target's error
-            for a wrong password or certificate.
+            for a wrong password or certificate. If it was removed from the cluster, remove the target.
 
       # This also catches a member that has vanished from service discovery, for which there is no `up`.
       - alert: KvnodePeerUnreachable
@@ -21,7 +21,7 @@ groups:
         annotations:
           summary: >-
             Other members cannot reach member {{ $labels.peer }}. Start it, or check the network and the certificates of
-            its peer port.
+            its peer port. If it is gone for good, remove it with `kvnode member remove`.
 
       - alert: KvnodeNoLeader
         expr: max by (job, namespace, cluster) (kvnode_has_leader) == 0
@@ -37,6 +37,7 @@ groups:
         annotations:
           summary: The leader refuses writes. Run `kvnode status`, which gives the reason.
 
+      # These metrics count only voters, so a learner neither causes nor hides this alert.
       # The second condition keeps clusters of one or two members quiet while all of them are available.
       - alert: KvnodeQuorumAtRisk
         expr: >-
@@ -84,8 +85,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            {{ $labels.instance }} is a non-voter. It votes once it has caught up and all members have answered it, so
-            start any member that is down.
+            {{ $labels.instance }} is a non-voter or a learner. It votes once it has been added, has caught up and has
+            heard from all voters. Run `kvnode status`, which gives the reason.
 
   - name: kvnode-resources
     rules:

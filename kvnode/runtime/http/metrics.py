@@ -20,6 +20,7 @@ from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
 from kvnode import __version__
+from kvnode.config.config import Config
 from kvnode.latencies import BOUNDS_US, Latencies
 from kvnode.node.node import Node
 from kvnode.node.repair.repair_mode import RepairMode
@@ -84,7 +85,7 @@ class Metrics(Collector):
         yield info
         node = hub.running_node()
         if node is None:
-            values = _without_node(hub.machine if isinstance(hub.machine, RepairMode) else None)
+            values = _without_node(hub.config, hub.machine if isinstance(hub.machine, RepairMode) else None)
         else:
             values = chain(_from_info(node), _replication(node), _storage(node), _usage(node))
             yield _histogram("fsync_duration_seconds", node.status.fsync_latencies)
@@ -94,8 +95,6 @@ class Metrics(Collector):
 
     def _of_process(self) -> Values:
         config = self._hub.config
-        yield "members", len(config.members)
-        yield "quorum", len(config.members) // 2 + 1
         yield "clients", len(self._hub.clients)
         yield "clients_max", config.clients_max
         if space := self._disk_space.latest:
@@ -130,7 +129,10 @@ def _states(*current: str) -> dict[str, float]:
     return {label: name in current for name, label in STATES.items()}
 
 
-def _without_node(repair: RepairMode | None) -> Values:
+def _without_node(config: Config, repair: RepairMode | None) -> Values:
+    if not PROGRESS.has_joined:  # Otherwise only the log knows the members.
+        yield "members", len(config.members)
+        yield "quorum", len(config.members) // 2 + 1
     yield "state", _states("loading" if repair is None else "repairing")
     yield "loading_progress_ratio", PROGRESS.percent / 100
     yield "accepts_writes", 0
@@ -159,8 +161,14 @@ def _replication(node: Node) -> Values:
     raft, leader = node.raft, node.raft.leading
     yield "has_leader", raft.leader is not None
     yield "is_leader", leader is not None
+    yield "is_voter", raft.counts(raft.id, raft.may_vote)
     commit_seq = max(raft.commit_seq, node.peers.catch_up.known_commit_seq(raft.term))
     yield "lag_entries", max(0, commit_seq - node.applier.applied_seq)
+    if node.status.has_outdated_members():
+        return
+    yield "members", len(raft.membership.voters)
+    yield "learners", bool(raft.membership.learner)
+    yield "quorum", raft.quorum
     peers: dict[str, dict[str, Any]] = {peer: dict(node.status.member_fields(peer)) for peer in raft.peers}
     yield "peer_reachable", {peer: fields["alive"] for peer, fields in peers.items()}
     if leader is not None:

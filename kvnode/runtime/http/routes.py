@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any, Final
 
 from kvnode import log_events
-from kvnode.node.monitoring.info import replication
 from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.http.login import refusal
@@ -116,6 +115,8 @@ def why_not_ready(hub: Hub) -> str:
         return "shutting down"
     if node.raft.divergence is not None:
         return "diverged"
-    if not dict(replication(here))["serving"]:
-        return "catching up" if here.is_syncing else "no leader"
-    return "" if node.raft.may_vote else "not a voter"
+    if here.is_syncing:
+        return "catching up"
+    if not (here.is_master or here.is_linked):
+        return "no leader"
+    return "" if node.raft.counts(node.raft.id, node.raft.may_vote) else "not a voter"

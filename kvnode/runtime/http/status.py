@@ -14,6 +14,7 @@ from kvnode import __version__
 from kvnode.node.monitoring.reports.messages import StatusQuery, StatusReport
 from kvnode.node.monitoring.reports.timeline import TimelineEvent
 from kvnode.node.peers.wire import CONTROL
+from kvnode.raft import Raft
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.http.status_peer import PeerStatus
 from kvnode.runtime.loading import PROGRESS
@@ -23,6 +24,7 @@ WAIT_MS_MAX: Final = 150.0
 """How long a request waits for reports."""
 CLOCK_STEP_MS: Final = 20.0
 """A smaller change of the wall clock is ignored, so that an event has the same time in every document."""
+FORMER_MEMBERS_MAX: Final = 5
 
 REPORTED_FIELDS: Final = (
     "role",
@@ -51,11 +53,21 @@ class ClusterStatus:
 
     def __init__(self, hub: Hub) -> None:
         self._hub = hub
-        self._ids = sorted(hub.config.member_ids)
-        self._peers = {peer.id: PeerStatus() for peer in hub.config.peers}
+        self._members = hub.config.members
+        self._peers: dict[str, PeerStatus] = {}
+        self._former: dict[str, PeerStatus] = {}  # The events of removed members stay in the timeline.
         self._round_ms = -inf
         self._answered: asyncio.Future[None] | None = None
         self._wall_offset_ms = 0.0
+
+    def _follow_members(self) -> None:
+        """While there is no node, the last known members stay."""
+        if (node := self._hub.running_node()) is not None:
+            self._members = node.status.members()
+        known = self._former | self._peers
+        ids = [member.id for member in self._members if member.id != self._hub.config.id]
+        self._peers = {id: known.pop(id) if id in known else PeerStatus() for id in ids}
+        self._former = dict(list(known.items())[-FORMER_MEMBERS_MAX:])
 
     # Queries
 
@@ -67,6 +79,7 @@ class ClusterStatus:
         if node is None or self._answered is not None or now_ms - self._round_ms < ROUND_MS:
             return self._answered
         self._round_ms = now_ms
+        self._follow_members()
         node.reporter.on_report = self._on_report
         for member, peer in self._peers.items():
             can_answer = (member, CONTROL) in node.peers.links.accepted
@@ -90,7 +103,8 @@ class ClusterStatus:
             self._hub.post("on_status_wanted", member, query)
 
     def _on_report(self, member: str, report: StatusReport) -> None:
-        self._send(member, self._peers[member].on_report(_now_ms(), report))
+        if member in self._peers:
+            self._send(member, self._peers[member].on_report(_now_ms(), report))
         if not self._awaits_answers():
             self._end_wait(self._answered)
 
@@ -105,11 +119,14 @@ class ClusterStatus:
         wall_ms = time.time() * 1000
         if abs(wall_ms - now_ms - self._wall_offset_ms) > CLOCK_STEP_MS:
             self._wall_offset_ms = wall_ms - now_ms
+        self._follow_members()
         own = None if node is None else node.reporter.report()
         followers = self._leaders_view(own, now_ms)
         members = {member: self._peer(member, followers.get(member), now_ms) for member in self._peers}
         members[config.id] = self._self(own, now_ms)
-        addresses = {member.id: member.client_address for member in config.members}
+        is_known = node is not None and not node.status.has_outdated_members()
+        for id, fields in members.items():
+            fields["is_learner"] = id == node.raft.membership.learner if node and is_known else None
         return {
             "node": config.id,
             "cluster_name": config.cluster_name,
@@ -118,7 +135,7 @@ class ClusterStatus:
             "leader": None if node is None else node.raft.leader,
             "term": None if node is None else node.raft.term,
             "why_no_writes": PROGRESS.why if node is None else node.status.why_no_writes(),
-            "members": [{"id": member, "address": addresses[member], **members[member]} for member in self._ids],
+            "members": [{"id": each.id, "address": each.client_address, **members[each.id]} for each in self._members],
             "events": self._events(),
         }
 
@@ -136,9 +153,9 @@ class ClusterStatus:
         if node is not None and node.raft.leader in self._peers:
             leader = self._peers[node.raft.leader]
             report = leader.report if now_ms - leader.reported_ms < node.reporter.silence_ms else None
-        if report is None or not len(report.match_seqs) == len(report.responsive) == len(self._ids):
+        if node is None or report is None or not _has_same_members(node.raft, report):
             return {}
-        return dict(zip(self._ids, zip(report.match_seqs, report.responsive, strict=True), strict=True))
+        return dict(zip(node.raft.members, zip(report.match_seqs, report.responsive, strict=True), strict=True))
 
     def _peer(self, member: str, at_leader: tuple[int, bool] | None, now_ms: float) -> dict[str, object]:
         """Describe a peer by its last report. If that is not recent, add what the leader knows."""
@@ -178,7 +195,8 @@ class ClusterStatus:
         return not node.reporter.can_exchange(member) and node.raft.leader not in (None, member)
 
     def _events(self) -> list[dict[str, object]]:
-        by_member = {self._hub.config.id: self._hub.timeline.events} | {id: p.events for id, p in self._peers.items()}
+        peers = self._former | self._peers
+        by_member = {self._hub.config.id: self._hub.timeline.events} | {id: p.events for id, p in peers.items()}
         events = [(member, event) for member, recent in by_member.items() for event in recent.all()]
         events.sort(key=lambda each: each[1].at_ms)
         return [self._event(member, event) for member, event in events]
@@ -194,6 +212,17 @@ class ClusterStatus:
             "from_seq": event.from_seq or None,
             "to_seq": event.to_seq or None,
         }
+
+
+def _has_same_members(raft: Raft, report: StatusReport) -> bool:
+    """Whether the positions in a leader's report, which has no ids, are those of this node's members.
+
+    A node that has the leader's committed entries lacks at most one change. If that change alters the ids, it
+    alters their count too."""
+    index = raft.index
+    is_current = index.last_term == report.term and index.last_seq >= report.commit_seq
+    has_same_count = len(report.match_seqs) == len(report.responsive) == len(raft.members)
+    return is_current and has_same_count and raft.membership.seq <= report.last_seq
 
 
 def _fields_of(report: StatusReport | None) -> dict[str, object]:

@@ -415,3 +415,25 @@ def test_seven_members_with_long_ids_and_unknown_fields_fit_a_phone(page, proxy)
     assert not {"null", "undefined", "NaN"} & {*page.run("return document.body.innerText").replace(",", " ").split()}
     assert page.run("return document.documentElement.scrollWidth") == 360
     assert page.console() == []
+
+
+def test_an_open_page_follows_the_members(page, make):
+    cluster = started(make())
+    cluster.http_ports["D"], cluster.http_ports["E"] = free_ports(2)
+    page.open(cluster.url("A"))
+    page.wait_for("#headline", "Healthy")
+    cluster.change_members("ADD", cluster.reserve("D"))
+    page.wait_for(member("D", ".role"), "learner")
+    page.wait_for("#summary", "2 of the 3 disks. D is a learner and does not vote yet. It is unreachable")
+    cluster.start_joiner("D")
+    page.wait_for("#summary", "3 of the 4 disks")
+    cluster.wait_for_voters()
+    cluster.remove_member("C")
+    page.wait_for("#events", "The voters are now A, B, D.")
+    page.wait_for("#summary", "2 of the 3 disks")
+    assert page.run("return [...document.querySelectorAll('#members .id')].map(id => id.textContent)") == list("ABD")
+
+    cluster.start_joiner("E")
+    page.open(cluster.url("E"))
+    page.wait_for("#headline", "E is joining the cluster")
+    page.wait_for("#summary", "kvnode member add E=")

@@ -34,6 +34,7 @@ SENTENCES: Final = {
     log_events.MEMBER_LOST: (MEMBER, "{me} lost its connection to {member}."),
     log_events.MEMBER_REACHED: (MEMBER, "{me} is connected to {member} again."),
     log_events.BECAME_VOTER: (MEMBER, "{me} became a voter."),
+    log_events.MEMBERS_CHANGED: (MEMBER, "{me} changed the members. The voters are now {voters}."),
     log_events.MEMBER_INCOMPATIBLE: (MEMBER, "{me} refused {member} as incompatible. Its server log has the reason."),
     log_events.VERSION_RAISED: (MEMBER, "{me} is now at cluster version {version}."),
     log_events.DISK_FULL: (MEMBER, "The disk of {me} is full."),
@@ -79,12 +80,15 @@ def describe(member: str, event: str, fields: Mapping[str, object]) -> tuple[str
     to_seq = _number(fields, "to_seq") or _number(fields, "last_seq") or _number(fields, "seq")
     if event == log_events.LOG_REPLAYED and not to_seq:
         sentence = "{me} has an empty log."
+    elif event == log_events.MEMBERS_CHANGED and fields.get("learner"):
+        sentence = "{me} changed the members. {learner} is a learner, and the voters are {voters}."
     elif "{entries}" in sentence and not entries:
         if kind == CATCH_UP:
             return None
         sentence = "{me} repaired its log, which lacked no entries."
     words: dict[str, object] = defaultdict(lambda: "?", fields)  # A missing field must not stop the node.
     words["me"] = member
+    words["voters"] = str(words["voters"]).replace(",", ", ")
     words["entries"] = "1 entry" if entries == 1 else f"{entries:,} entries"
     words["bytes"] = f"{_number(fields, 'bytes'):,} bytes"
     words["seqs"] = f"seq {to_seq}" if from_seq == to_seq else f"seq {from_seq} to {to_seq}"

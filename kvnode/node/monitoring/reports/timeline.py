@@ -18,6 +18,7 @@ LOSS: Final = "loss"
 SETUP: Final = "setup"
 """Tags the first cluster version of a member that started empty. Only a later version is an upgrade."""
 TAGS: Final = (LOSS, SETUP)
+ROLE_EVENTS: Final = (log_events.LEADERSHIP_WON, log_events.LEADERSHIP_LOST, log_events.FOLLOWING)
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +63,7 @@ class Timeline:
         self.events = RecentEvents()
         self._member = member
         self._count = 0
-        self._is_new = False
+        self._is_new = self._is_leader = False
         self._lost_peers: set[object] = set()
         self._add(now_ms, sentences.START, f"{member} started with kvnode {__version__}.", 0, 0)
 
@@ -72,6 +73,10 @@ class Timeline:
             self._lost_peers.add(fields.get("member"))
         elif event == log_events.MEMBER_REACHED and fields.get("member") not in self._lost_peers:
             return  # The first connection to a peer is part of every start.
+        elif event in ROLE_EVENTS:
+            self._is_leader = event == log_events.LEADERSHIP_WON
+        elif event == log_events.MEMBERS_CHANGED and not self._is_leader:
+            return  # A follower may be catching up with old changes.
         described = sentences.describe(self._member, event, fields)
         if described is not None:
             self._add(now_ms, *described, self._tag(event, fields))

@@ -61,9 +61,10 @@ function pin(element, seq) {
 function describe(row, member, status) {
   const isUnknown = !member.reachable && !isNumber(status.term); // A node that is loading asks no one.
   const state = isUnknown ? "unknown" : member.id === status.node ? ownStateOf(member, status) : stateOf(member);
-  const role = (member.reachable && member.role) || "";
+  const role = member.is_learner ? "learner" : (member.reachable && member.role) || "";
+  const isLost = !member.reachable && !member.is_learner;
   row.dataset.role = role;
-  row.dataset.health = isUnknown ? "unknown" : !member.reachable ? "bad" : state ? "warning" : "good";
+  row.dataset.health = isUnknown ? "unknown" : isLost ? "bad" : state ? "warning" : "good";
   setText(row.querySelector(".id"), member.id);
   setText(row.querySelector(".role"), role);
   setText(row.querySelector(".term"), isNumber(member.term) ? `term ${integer(member.term)}` : "");

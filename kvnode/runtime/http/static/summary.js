@@ -38,28 +38,36 @@ export function ownStateOf(member, status) {
 /** Return the level (good, warning or bad), the headline and its explanation. */
 export function summarize(status) {
   const { members, node, leader } = status;
-  const quorum = Math.floor(members.length / 2) + 1;
-  const up = members.filter(isUp).length;
+  const voters = members.filter((member) => !member.is_learner);
+  const learner = members.find((member) => member.is_learner);
+  const quorum = Math.floor(voters.length / 2) + 1;
+  const up = voters.filter(isUp).length;
   const why = sentence(status.why_no_writes ?? "", members);
   const own = members.find((member) => member.id === node);
   if (own && isOffline(own)) {
     const next = `This page shows the other members once ${node} has rejoined them.`;
     return ["warning", `${node} is ${ownStateOf(own, status)} its log`, next];
   }
+  if (own?.is_learner === null) {
+    return ["warning", `${node} is joining the cluster`, why || `${node} is fetching the log, which lists the members.`];
+  }
   if (!leader) return ["bad", up < quorum ? "No quorum" : "No leader", why || "The members are holding an election."];
   if (why) return ["bad", "Not accepting writes", why];
 
-  const down = members.filter((member) => !member.reachable);
-  const troubled = members.filter((member) => member.reachable && member.state);
+  const unreachable = learner?.reachable ? "" : " It is unreachable: start it or remove it.";
+  const notes = learner ? [`${learner.id} is a learner and does not vote yet.${unreachable}`] : [];
+  const down = voters.filter((member) => !member.reachable);
+  const troubled = voters.filter((member) => member.reachable && member.state);
   if (down.length + troubled.length === 0) {
-    const disks = members.length === 1 ? "its disk" : `${quorum} of the ${members.length} disks`;
-    return ["good", "Healthy", `${leader} is the leader. It acknowledges a write once the write is on ${disks}.`];
+    const disks = voters.length === 1 ? "its disk" : `${quorum} of the ${voters.length} disks`;
+    const leading = `${leader} is the leader. It acknowledges a write once the write is on ${disks}.`;
+    return ["good", "Healthy", [leading, ...notes].join(" ")];
   }
   const problems = troubled.map((member) => `${member.id} reports “${stateOf(member)}”.`);
   if (down.length) problems.unshift(`${ids(down)} ${down.length === 1 ? "is" : "are"} unreachable.`);
-  const count = `${up} of ${members.length} members ${up === 1 ? "is" : "are"} up, and a quorum is ${quorum}.`;
-  if (up < quorum) return ["bad", "No quorum", [...problems, count].join(" ")];
-  return ["warning", "Degraded, but accepting writes", [...problems, count].join(" ")];
+  const count = `${up} of ${voters.length} ${learner ? "voters" : "members"} ${up === 1 ? "is" : "are"} up, and a quorum is ${quorum}.`;
+  if (up < quorum) return ["bad", "No quorum", [...problems, count, ...notes].join(" ")];
+  return ["warning", "Degraded, but accepting writes", [...problems, count, ...notes].join(" ")];
 }
 
 /** Return up to two pairs of a sentence and a command. Only a local cluster without TLS gets commands that stop nodes. */
@@ -68,6 +76,7 @@ export function hint(status, isIdle) {
   if (!leader || status.why_no_writes || !isIdle) return [];
   const write = ["Send a write from any Redis client and watch it reach every member:", "SET color green"];
   if (location.protocol === "https:" || !members.every((member) => LOOPBACK.test(member.address ?? ""))) return write;
+  if (members.some((member) => member.is_learner !== false)) return write;
   const down = members.find((member) => !member.reachable);
   if (down) {
     return [

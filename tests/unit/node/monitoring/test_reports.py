@@ -255,3 +255,28 @@ def test_no_sentence_quotes_a_free_text_field() -> None:
         described = sentences.describe("A", event, {**fields, "entries": 2})
         assert described is not None
         assert "secret" not in described[1]
+
+
+def test_the_document_follows_the_members(cluster: Cluster) -> None:
+    viewer = Viewer(cluster, "B")
+    cluster.add_member("D")
+    assert viewer.get()["D"]["role"] == "follower"
+    late = cluster["C"].reporter.report()
+    cluster.remove_member("C")
+    cluster.ask_to_add("E")
+    document = viewer.get()
+    assert {each["id"]: each["is_learner"] for each in document["members"]} == {id: id == "E" for id in "ABDE"}
+    assert "C" in {event["member"] for event in document["events"]}
+    cluster["B"].reporter.on_report("C", late)
+
+
+def test_the_positions_in_a_report_are_not_given_to_other_members(cluster: Cluster) -> None:
+    cluster.add_member("D")
+    before = cluster["A"].reporter.report()
+    cluster.hold("A>B")
+    cluster.remove_member("C")
+    cluster.ask_to_add("E")
+    after = cluster["A"].reporter.report()
+    assert len(before.match_seqs) == len(after.match_seqs)
+    assert [status._has_same_members(cluster["B"].raft, report) for report in (before, after)] == [True, False]
+    assert [status._has_same_members(cluster["D"].raft, report) for report in (before, after)] == [False, True]
