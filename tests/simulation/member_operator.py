@@ -78,7 +78,7 @@ class Operator:
         members, random = self._members.committed, self.random
         while self._wanted_voters == len(members.voters):
             self._wanted_voters = random.choice((1, 2, 3, 3, 4, 4, 5, 5, 6))
-        if (absent := self._absent()) and random.random() < 0.5:
+        if (absent := self._absent()) and random.random() < 0.3:
             self._send(("REMOVE", random.choice(absent)))
         elif self._wanted_voters > len(members.voters) or not self._remove():
             self._add()

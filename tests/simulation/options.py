@@ -211,15 +211,20 @@ def _with_queues(options: Options) -> Options:
 def _with_changes(options: Options) -> Options:
     """Add the operator. Changes take time, so the run is longer, and its load is lighter to keep it cheap."""
     pick = Random(f"changes {options.seed}").choice
+    rarity = pick((1, 3, 8))  # Frequent outages leave the cluster few chances to accept a change.
+    outages = [f"{kind}_every_ms" for kind in ("crash", "pause", "partition", "break", "stop", "away")]
     return replace(
         options,
+        **{name: min(NEVER, rarity * getattr(options, name)) for name in outages},
         members=pick((1, 3, 3, 3, 5)),
         change_every_ms=pick((150, 300, 600)),
         change_fault_chance=pick((0, 0.15, 0.4)),
-        safety_ms=pick((12, 18, 24)) * options.election_ms,
+        safety_ms=pick((12, 18, 24)) * min(options.election_ms, 700),
         first_version=pick((options.first_version, *[versions.SUPPORTED] * 4)),
         upgrade_every_ms=300,
-        wipe_every_ms=pick((NEVER, 1500, 3000)),
+        wipe_every_ms=pick((NEVER, 1500, 4000)),
+        retain_bytes=pick((0, options.retain_bytes)),
+        segment_bytes=pick((4096, options.segment_bytes)),
         wall_clocks_drift=options.wall_clocks_drift and options.clock_drift > 0,
         clients=2,
         bank_clients=min(options.bank_clients, 1),
