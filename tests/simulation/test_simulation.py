@@ -10,13 +10,15 @@ from dataclasses import replace
 
 import pytest
 
+from kvnode.membership import Membership
 from kvnode.node import applying
+from kvnode.node.cluster.member_changes import MemberChanges
 from kvnode.node.peers import tail
 from kvnode.node.service import batches
 from kvnode.versions import SUPPORTED
-from tests.simulation.faults import Fault, plan
+from tests.simulation.faults import KINDS, Fault, plan
 from tests.simulation.model import Model
-from tests.simulation.options import draw
+from tests.simulation.options import NEVER, draw
 from tests.simulation.queue_checks import check_calls
 from tests.simulation.run import Simulation, run
 from tests.simulation.subscribers import check_subscribers
@@ -103,6 +105,45 @@ def test_the_queue_checks_reject_altered_histories() -> None:
     del max(subscriptions, key=lambda each: len(each.messages)).messages[1]
     with pytest.raises(Violation, match="but the log has"):
         check_subscribers(world, model, queues.subscribers, calls)
+
+
+def _changing_simulation(seed: int, **changed: object) -> Simulation:
+    """Return a run with many changes, wipes and checkpoints, and without the outages that would delay them."""
+    calm = dict.fromkeys(KINDS.values(), NEVER) | {"disk_stall_chance": 0, "frames_lost_chance": 0}
+    fast = {"disk_ms": 1, "network_ms": 0.5, "network_jitter_ms": 1, "election_ms": 250, "heartbeat_ms": 50}
+    small = {"checkpoint_min_bytes": 2000, "retain_bytes": 0, "workers": 0, "fuzzers": 0, "safety_ms": 6000}
+    busy = {"change_every_ms": 100, "change_fault_chance": 0.15, "wipe_every_ms": 1000, "first_version": SUPPORTED}
+    options = replace(draw(seed, changes=True), **calm | fast | small | busy | changed)
+    return Simulation(options, plan(options))
+
+
+def test_changes_of_members_reach_their_checks() -> None:
+    missing = {"promotions", "voters removed", "learners removed", "changes truncated", "visitors", "disks wiped"}
+    missing |= {"checkpoints installed", "removed nodes restarted", "MEMBER replies TRYAGAIN", "MEMBER replies ERR"}
+    missing |= size(set(), {"transfers for a removal", "machines destroyed", "starts in repair mode"})
+    for seed in range(30):
+        simulation = _changing_simulation(seed, rot_every_ms=size(NEVER, 2000))
+        simulation.run()
+        missing -= simulation.world.counts.keys()
+        if not missing:
+            break
+    assert not missing
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "bug", "violation"),
+    [
+        (Membership, "quorum", property(lambda self: (len(self.voters) + 1) // 2 or 1), "S6 commits|S1 leads"),
+        (Membership, "promoted", lambda self: replace(self, learner=""), "S24 the removed ids"),
+        (MemberChanges, "advance", lambda *arguments: True, "S25 MEMBER .* returns OK"),
+        *size([], [(MemberChanges, "maybe_promote", lambda self: None, "S25 the learner is not promoted")]),
+    ],
+)
+def test_checks_detect_a_wrong_change_of_members(monkeypatch, owner, name, bug, violation) -> None:
+    monkeypatch.setattr(owner, name, bug)
+    with pytest.raises(Violation, match=violation):  # noqa: PT012 - any of the seeds may find it
+        for seed in range(10):
+            _changing_simulation(seed, members=1).run()
 
 
 def test_a_seed_runs_the_same_way_each_time() -> None:
