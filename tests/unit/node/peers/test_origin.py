@@ -153,6 +153,15 @@ def restored_again(**settings):
     return cluster
 
 
+def test_a_restored_founder_with_join_does_not_lead_beside_its_cluster():
+    cluster = Cluster("A", down="A", may_vote=False)
+    restore(cluster, "A", MONDAY)
+    cluster.hosts["A"].join = cluster.cluster_id
+    cluster.start("A")
+    cluster.run(1_500)
+    assert not cluster.leaders
+
+
 def test_a_member_that_is_restored_again_loses_no_write():
     cluster = restored_again()
     cluster.start("B", "C")
