@@ -6,6 +6,7 @@ delayed for too long (TCP_USER_TIMEOUT) or if nothing comes back.
 
 Unlike in TCP, frames between members can also be lost, duplicated or reordered, as they could be across reconnects.
 Forwarded requests and subscriber counts are exempt, because they rely on the stream and start over on a new one.
+A request to change the members and its reply are never duplicated, because no node sends them again after a reconnect.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Any, Protocol
 
+from kvnode.node.cluster.messages import MemberReply, MemberRequest
 from kvnode.node.peers import wire
 from kvnode.node.pubsub.messages import SubscriberCounts
 from tests.simulation.world import World
@@ -25,6 +27,7 @@ REDIAL_DELAYS_MS = (50.0, 100.0, 200.0, 400.0)
 CONNECT_TIMEOUT_MS = 2000.0
 _EXEMPT_MODULES = (wire.Forward.__module__, SubscriberCounts.__module__)
 _EXEMPT = {code for code, kind in enumerate(wire._TYPES) if kind.__module__ in _EXEMPT_MODULES}
+_SENT_ONCE = {bytes([wire._TYPES.index(kind)]) for kind in (MemberRequest, MemberReply)}
 
 
 class Endpoint(Protocol):
@@ -153,7 +156,7 @@ class Network:
         if chance < options.frames_lost_chance:
             self.world.count("frames lost")
             return []
-        if random.random() < options.frames_repeated_chance:
+        if random.random() < options.frames_repeated_chance and data[5:6] not in _SENT_ONCE:
             self.world.count("frames repeated")
             return [data, data]
         if random.random() < options.frames_reordered_chance and stream.in_flight:
