@@ -53,6 +53,7 @@ class Attempts:
         """`first` is the index of the first node to try. `deadline` is in seconds on the monotonic clock."""
         self._left = [*nodes[first:], *nodes[:first]]
         self._left.reverse()
+        self._nodes = nodes
         self._is_read = is_read
         self._deadline = deadline
         self._next_at = 0.0
@@ -62,6 +63,10 @@ class Attempts:
         self._started_at = 0.0
         self._is_admitted = False
         """Whether a node has admitted the client and failed for another reason, so that a retry may succeed."""
+
+    @property
+    def has_failed(self) -> bool:
+        return bool(self._failures)
 
     def next_node(self, now: float, connecting: Collection[Node]) -> Node | None:
         """Return the node to connect to now, or None if the caller should wait for up to `wait_s` seconds.
@@ -79,6 +84,17 @@ class Attempts:
             return None
         self._failures += [(node, Problem.of(self.why_late.get(node, "timed out"))) for node in connecting]
         raise self._error()
+
+    def follow(self, nodes: Sequence[Node]) -> None:
+        """Add the members that the client has learned of during the call, and skip those that were removed."""
+        new = [node for node in nodes if node not in self._nodes]
+        self._nodes = [*self._nodes, *new]
+        self._left = [*reversed(new), *(node for node in self._left if node in nodes)]
+
+    def needs_other_nodes(self) -> bool:
+        """Whether no node is left, and the cause is not a missing permission."""
+        is_denied = any(isinstance(why, Refusal) and why.error is PermissionDenied for _, why in self._failures)
+        return not self._left and not is_denied
 
     def _connect_by(self) -> float:
         is_refused = any(isinstance(reason, Refusal) for _, reason in self._failures)

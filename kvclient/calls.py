@@ -19,6 +19,7 @@ from typing import Any, TypeVar
 from kvclient import requests
 from kvclient.attempts import Attempts
 from kvclient.credentials import ANONYMOUS, Credentials, choose_credentials, credentials_in
+from kvclient.discovery import Discovery
 from kvclient.errors import KVError, NotApplied, PermissionDenied, from_ambiguous_reply, from_reply, from_result
 from kvclient.nodes import Node, choose_database, default_nodes, parse_nodes
 from kvclient.redaction import is_secret_command, without_echo
@@ -70,6 +71,7 @@ class Calls:
         username: str | bytes | None = None,
         password: str | bytes | None = None,
         tls: bool | TLS | ssl.SSLContext | None = None,
+        discover: bool = True,
         parser: object = None,
     ) -> None:
         """Create a client without connecting. `parser` is ignored; it is accepted for backward compatibility."""
@@ -80,7 +82,7 @@ class Calls:
         self._tls = choose_tls(tls, self._nodes[0], os.environ)
         self._denied_multi: Credentials | None = None
         """The credentials of a user who turned out to lack permission for MULTI."""
-        self._current = 0
+        self._discovery = Discovery(self._nodes, is_on=discover)
         self._idle: dict[Node, list[Link]] = {node: [] for node in self._nodes}
 
     def __repr__(self) -> str:
@@ -89,12 +91,12 @@ class Calls:
     @property
     def node(self) -> str:
         """The address of the node that the next call tries first, normally the node that replied last."""
-        return str(self._nodes[self._current])
+        return str(self._discovery.order[0])
 
     def _choose_nodes(self, addresses: str | Sequence[str] | None) -> tuple[Node, ...]:
-        """Return the nodes of one call, by default the configured ones. They get the client's credentials and TLS."""
+        """Return the nodes to query, by default the client's own. They get the client's credentials and TLS."""
         if addresses is None:
-            return self._nodes
+            return self._nodes if all(map(self._discovery.is_trusted, self._nodes)) else self._discovery.regular
         nodes = parse_nodes(addresses)
         if nodes[0].tls and self._tls is None:
             raise ValueError("a rediss:// address needs a client that was created with TLS")
@@ -111,10 +113,9 @@ class Calls:
     async def _execute(self, request: Request[T], only: str | None, deadline: float | None = None) -> T:
         """Execute a request with failover. If `only` is given, send it to that address only."""
         deadline = deadline or monotonic() + self.timeouts.call_s
-        nodes = self._choose_nodes(only)
-        first = self._current if nodes is self._nodes else 0
+        nodes = self._discovery.order if only is None else self._choose_nodes(only)
         login = credentials_in(request.args)
-        attempts = Attempts(nodes, first, is_read=request.reads or login is not None, deadline=deadline)
+        attempts = Attempts(nodes, 0, is_read=request.reads or login is not None, deadline=deadline)
         is_bare_script = request.is_script and self._denied_multi == self._credentials
         preamble, commands = ([], [pack(request.args)]) if is_bare_script else _frame(request)
         db, blocks_s = self.db, request.blocks_s
@@ -122,7 +123,7 @@ class Calls:
         connecting: dict[Node, Link] = {}
         try:
             while True:
-                link = await self._connect(attempts, connecting, login=login)
+                link = await self._connect(attempts, connecting, login=login, is_fixed=only is not None)
                 node = link.node
                 # Safety: a new or pooled connection may be in any database.
                 if link.db != db and name not in _IN_ANY_DATABASE and not await self._select(link, db, attempts):
@@ -134,7 +135,7 @@ class Calls:
                     if isinstance(problem, ErrorReply) and (request.is_script or is_denial(problem)):
                         attempts.error_reply(node, problem)
                         continue
-                    self._rotate_past(node)
+                    self._discovery.rotate_past(node)
                     attempts.not_applied(node, problem)
                     continue
                 sent_at = monotonic()
@@ -143,7 +144,7 @@ class Calls:
                     reply = await self._ask(link, b"".join(commands), time_s, len(commands))
                 except FAILURES as failure:
                     link.close()
-                    self._rotate_past(node)
+                    self._discovery.rotate_past(node)
                     attempts.lost(node, _explain_loss(request, node, failure))
                     continue
                 except BaseException:  # Otherwise the next command would read this command's reply.
@@ -159,8 +160,8 @@ class Calls:
                         raise from_ambiguous_reply(reply)
                     attempts.error_reply(node, redacted(request, reply))
                     continue
-                if nodes is self._nodes:
-                    self._current = nodes.index(node)
+                if only is None and node is not self._discovery.order[0]:
+                    self._discovery.prefer(node)
                 return request.decode(_script_result(reply) if preamble and request.is_script else reply)
         finally:
             for link in connecting.values():
@@ -172,7 +173,7 @@ class Calls:
         if isinstance(problem, ErrorReply):
             attempts.error_reply(link.node, problem)
         elif problem:
-            self._rotate_past(link.node)
+            self._discovery.rotate_past(link.node)
             attempts.not_applied(link.node, problem)
         else:
             link.db = db
@@ -189,6 +190,8 @@ class Calls:
             self.db = link.db = int(request.args[1])
         elif name == b"RESET" and not isinstance(reply, ErrorReply):
             link.db, link.credentials = 0, ANONYMOUS
+            if link.follows_members:  # RESET has ended the pushes, so the connection must be replaced.
+                link.credentials = None
             self._forget_login()
         elif login := credentials_in(request.args):
             if not isinstance(reply, ErrorReply) and reply != b"QUEUED":
@@ -215,7 +218,7 @@ class Calls:
 
     async def _open_stream(self, class_: type[S], commands: Sequence[Sequence[bytes]]) -> S:
         """Send commands that turn a new connection into a stream, with failover until a node has confirmed them."""
-        attempts = Attempts(self._nodes, self._current, is_read=True, deadline=monotonic() + self.timeouts.call_s)
+        attempts = Attempts(self._discovery.order, 0, is_read=True, deadline=monotonic() + self.timeouts.call_s)
         connecting: dict[Node, Link] = {}
         try:
             while True:
@@ -227,7 +230,7 @@ class Calls:
                     error = await subscription._confirm(commands, time_s)
                 except FAILURES as failure:
                     link.close()
-                    self._rotate_past(link.node)
+                    self._discovery.rotate_past(link.node)
                     attempts.lost(link.node, reason_of(failure))
                     continue
                 except BaseException:
@@ -242,21 +245,31 @@ class Calls:
                 self._release_link(link, is_open=False)
 
     async def _connect(
-        self, attempts: Attempts, connecting: dict[Node, Link], *, reuse: bool = True, login: Credentials | None = None
+        self,
+        attempts: Attempts,
+        connecting: dict[Node, Link],
+        *,
+        reuse: bool = True,
+        login: Credentials | None = None,
+        is_fixed: bool = False,
     ) -> Link:
         """Return a connection to the first node that is ready. Unfinished attempts remain in `connecting`.
 
         `login` holds the credentials of an AUTH command. A new connection uses them, because the client's own may be
-        missing or outdated.
+        missing or outdated. `is_fixed` says that the caller has chosen the nodes.
         """
         while True:
+            if attempts.has_failed and not is_fixed:
+                if not connecting and attempts.needs_other_nodes():
+                    await self._refresh_members(attempts.time_left(monotonic(), self.timeouts.connect_s))
+                attempts.follow(self._discovery.order)
             next_node = attempts.next_node(monotonic(), connecting)
             if next_node is not None:
                 link = self._take_idle(next_node) if reuse else None
                 if link is not None and link.is_open():
                     return link
                 if link is None or login is not None:
-                    link = Link(next_node, self.timeouts, login or self._credentials, self._tls)
+                    link = self._new_link(next_node, login, is_fixed=is_fixed)
                 connecting[next_node] = link
             await self._wait_for_one([link.open() for link in connecting.values()], attempts.wait_s(monotonic()))
             for node, link in list(connecting.items()):
@@ -267,8 +280,35 @@ class Calls:
                     if not problem:
                         return link
                     link.close()
-                    self._rotate_past(node)
+                    self._discovery.rotate_past(node)
                     attempts.not_applied(node, problem)
+
+    def _new_link(self, node: Node, login: Credentials | None = None, *, is_fixed: bool = False) -> Link:
+        """Create a connection, and close the idle ones to removed members."""
+        discovery, credentials = self._discovery, login or self._credentials
+        if is_fixed and not discovery.is_trusted(node):  # Any server may answer, so the link stays out of the pool.
+            return Link(node, self.timeouts, credentials, self._tls)
+        for removed in self._idle.copy().keys() - {*discovery.order, *discovery.witnesses}:
+            while link := self._take_idle(removed):
+                link.close()
+        self._idle.setdefault(node, [])
+        return Link(node, self.timeouts, credentials, self._tls, discovery)
+
+    async def _refresh_members(self, timeout_s: float) -> None:
+        """Read the member lists that idle connections hold, and ask the witnesses whether the only node was removed."""
+        until = monotonic() + timeout_s
+        for node in self._idle.copy():
+            if link := self._take_idle(node):
+                self._release_link(link, is_open=link.is_open())
+        links = [self._take_idle(node) or self._new_link(node) for node in self._discovery.witnesses]
+        try:
+            openings = [link.open() for link in links]
+            while openings and self._discovery.witnesses and monotonic() < until:
+                await self._wait_for_one(openings, until - monotonic())
+                openings = [opening for opening in openings if not opening.done()]
+        finally:
+            for link in links:
+                self._release_link(link)
 
     def _take_idle(self, node: Node) -> Link | None:
         """Take a connection out of the pool. Safety: one that is authenticated as another user is never reused."""
@@ -308,25 +348,20 @@ class Calls:
                 link.close()
         return problem
 
-    def _rotate_past(self, node: Node) -> None:
-        """Make the next call start at another node, so that an unresponsive node does not delay every call."""
-        if self._nodes[self._current] == node:
-            self._current = (self._current + 1) % len(self._nodes)
-
     def _release_link(self, link: Link, *, is_open: bool = True) -> None:
         """Return a connection to the pool. Open connections are reused before those that are still connecting."""
         idle = self._idle.get(link.node)
-        if idle is not None and len(idle) < LINKS_MAX:
+        if idle is not None and link.discovery is not None and len(idle) < LINKS_MAX:
             idle.insert(len(idle) if is_open else 0, link)
         else:
             link.close()
 
     def _hold_link(self) -> Link:
         """Take the connection that the last command used out of the pool. The caller must return or close it."""
-        return self._idle[self._nodes[self._current]].pop()
+        return self._idle[self._discovery.order[0]].pop()
 
     def _close_idle(self) -> None:
-        for links in self._idle.values():
+        for links in self._idle.copy().values():
             while links:
                 links.pop().close()
 

@@ -51,6 +51,9 @@ class KVClient(Calls):
     `tls` is a bool, a TLS or an ssl.SSLContext. By default, TLS is turned on by a rediss:// URL, or by
     KVCLIENT_TLS and the variables that TLS describes. The node's certificate and hostname are verified.
 
+    The client learns the cluster's current members and fails over to them, unless `discover` is false or it connects
+    through a proxy. Given a single address, it uses only that node until the node is removed from the cluster.
+
     Keys and values can be bytes, str (encoded as UTF-8) or int, and other types raise TypeError. They are returned as
     bytes. A failed command raises CommandError, NotApplied or Unknown (see `kvclient.errors`).
     """
@@ -101,7 +104,10 @@ class KVClient(Calls):
         return finish(self._subscribe(Subscription, channels, patterns, shard_channels))
 
     def status(self, nodes: str | Sequence[str] | None = None) -> list[NodeStatus]:
-        """Query the configured nodes, or else `nodes`, in parallel and return a NodeStatus for each."""
+        """Query the configured nodes, or else `nodes`, in parallel and return a NodeStatus for each.
+
+        Once a configured node has been removed from the cluster, the default is the current voters.
+        """
         asked = self._choose_nodes(nodes)
         answers = [in_background(partial(finish, self._status(node))) for node in asked]
         return [answer.result() for answer in answers]
@@ -220,8 +226,11 @@ class AsyncKVClient(Calls):
         username: str | bytes | None = None,
         password: str | bytes | None = None,
         tls: bool | TLS | ssl.SSLContext | None = None,
+        discover: bool = True,
     ) -> None:
-        super().__init__(nodes, db=db, timeouts=timeouts, username=username, password=password, tls=tls)
+        super().__init__(
+            nodes, db=db, timeouts=timeouts, username=username, password=password, tls=tls, discover=discover
+        )
         self._pid = os.getpid()
         self._slots = asyncio.Semaphore(LINKS_MAX)
 
@@ -292,7 +301,10 @@ class AsyncKVClient(Calls):
         return await self._subscribe(AsyncSubscription, channels, patterns, shard_channels)
 
     async def status(self, nodes: str | Sequence[str] | None = None) -> list[NodeStatus]:
-        """Query the configured nodes, or else `nodes`, in parallel and return a NodeStatus for each."""
+        """Query the configured nodes, or else `nodes`, in parallel and return a NodeStatus for each.
+
+        Once a configured node has been removed from the cluster, the default is the current voters.
+        """
         asked = self._choose_nodes(nodes)
         return list(await asyncio.gather(*map(self._status, asked)))
 

@@ -10,12 +10,14 @@ string "OK". A reply that may contain such a type is parsed a second time in Pyt
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from io import BytesIO
 from typing import Any
 
 import hiredis
 
 _HiredisReader: Any = hiredis.Reader
+_Push: Any = hiredis.PushNotification
 _DROPPED = (b"\n+", b"\n=", b"\n(", b"\n~")
 """Line prefixes of the RESP types that hiredis does not distinguish from bulk strings or arrays."""
 
@@ -40,9 +42,13 @@ class Members(list[Any]):
 
 
 class Reader:
-    """An incremental reply parser. Pass data to `feed`, then call `gets` for the next reply."""
+    """An incremental reply parser. Pass data to `feed`, then call `gets` for the next reply.
 
-    def __init__(self) -> None:
+    A pushed member list is not a reply, and goes to `on_members`.
+    """
+
+    def __init__(self, on_members: Callable[[Any], None] | None = None) -> None:
+        self._on_members = on_members
         self._reader = _HiredisReader(replyError=ErrorReply, notEnoughData=INCOMPLETE)
         self._data = [b"\n"]
 
@@ -52,6 +58,11 @@ class Reader:
 
     def gets(self) -> Any:
         reply = self._reader.gets()
+        while type(reply) is _Push and self._take_members(reply):
+            source = BytesIO(b"".join(self._data[1:]))
+            _typed(source)
+            self._data = [b"\n", source.read()]
+            reply = self._reader.gets()
         if reply is INCOMPLETE:
             return reply
         pieces, self._data = self._data, [b"\n"]
@@ -65,9 +76,31 @@ class Reader:
     def gets_plain(self) -> Any:
         """Return the next reply as hiredis parsed it. Unlike `gets`, this works with pipelined replies."""
         reply = self._reader.gets()
+        while type(reply) is _Push and self._take_members(reply):
+            reply = self._reader.gets()
         if reply is not INCOMPLETE:
             self._data = [b"\n"]
         return reply
+
+    def skip_members(self) -> bool:
+        """Consume the data that no command has asked for. Return False if more is needed to complete it.
+
+        Raises ConnectionError if it is anything but member lists.
+        """
+        while (reply := self._reader.gets()) is not INCOMPLETE:
+            if type(reply) is not _Push or not self._take_members(reply):
+                raise ConnectionError("the server sent a reply without a request")
+            if not self._reader.has_data():
+                self._data = [b"\n"]
+                return True
+        return False
+
+    def _take_members(self, push: Any) -> bool:
+        if len(push) != 2 or push[0] != b"members":
+            return False
+        if self._on_members is not None:
+            self._on_members(push[1])
+        return True
 
     def has_data(self) -> bool:
         return bool(self._reader.has_data())

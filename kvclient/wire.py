@@ -16,6 +16,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from threading import Thread
 from typing import Any, TypeVar
 from weakref import WeakSet
@@ -25,6 +26,7 @@ from hiredis import ProtocolError
 
 from kvclient.advice import OMIT_TLS, USE_TLS, WRONG_PORT_REPLIES, Problem
 from kvclient.credentials import ANONYMOUS, Credentials
+from kvclient.discovery import NOT_A_MEMBER, Discovery, Route
 from kvclient.errors import AuthenticationError, Refusal, TLSError, from_reply
 from kvclient.nodes import Node
 from kvclient.redaction import without_echo
@@ -38,6 +40,7 @@ pack: Any = hiredis.pack_command
 
 INTRODUCTION: bytes = pack((b"CLIENT", b"SETINFO", b"LIB-NAME", b"kvclient"))
 """After this command, a node that cannot serve answers with an error instead of closing the connection."""
+_MEMBERS: bytes = pack((b"CLIENT", b"MEMBERS"))
 RECEIVED_MAX = 65_536
 FAILURES = (OSError, UnicodeError, ProtocolError)
 """The exceptions that a connection can raise. UnicodeError means that a hostname label is empty or too long."""
@@ -130,12 +133,20 @@ class Link:
 
     `db` is the database that the connection has selected, and `credentials` are those that it has authenticated with.
     Each is None if it is not known. `why_late` is the reason to report if a call stops waiting for `open`.
+    `discovery` gets the node's member lists, and `follows_members` says whether the node has agreed to send them.
     """
 
     def __init__(
-        self, node: Node, timeouts: Timeouts, credentials: Credentials = ANONYMOUS, tls: ssl.SSLContext | None = None
+        self,
+        node: Node,
+        timeouts: Timeouts,
+        credentials: Credentials = ANONYMOUS,
+        tls: ssl.SSLContext | None = None,
+        discovery: Discovery | None = None,
     ) -> None:
         self.node = node
+        self.discovery = discovery
+        self.follows_members = False
         self.db: int | None = 0
         self.credentials: Credentials | None = credentials
         self.why_late = "timed out"
@@ -179,9 +190,10 @@ class Link:
             for option, value in _KEEPALIVE.items():
                 if hasattr(socket, option):
                     self._socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
-            self._reader = Reader()
+            route = Route(self.node, Node(*self._socket.getsockname()[:2]), Node(*self._socket.getpeername()[:2]))
+            self._reader = Reader(partial(self.discovery.learn, route) if self.discovery else None)
             self.db = 0
-            return (self._tls and self._start_tls(self._tls)) or self._greet()
+            return (self._tls and self._start_tls(self._tls)) or self._greet(route)
         except ssl.SSLError as error:  # TLS 1.3 reports a rejected client certificate only in place of the first reply.
             return explain(error, self.node.host)
         except FAILURES as failure:
@@ -201,12 +213,21 @@ class Link:
         self.why_late = "timed out"
         return ""
 
-    def _greet(self) -> str:
+    def _greet(self, route: Route) -> str:
         credentials = self.credentials = self.credentials or ANONYMOUS
-        greeting = self.ask(pack(credentials.hello()) + INTRODUCTION, self._timeouts.node_s)
+        discovery = self.discovery if self.discovery and self.discovery.is_on else None
+        # A node does not count a greeting as a pipeline if it ends with the introduction.
+        commands = pack(credentials.hello()) + (_MEMBERS if discovery else b"") + INTRODUCTION
+        greeting = self.ask(commands, self._timeouts.node_s)
         if not isinstance(greeting, ErrorReply):
-            while self.next_reply() is INCOMPLETE:  # Older releases may deny the introduction.
-                self.receive()
+            if discovery:
+                members = self._wait_for_reply()
+                self.follows_members = not isinstance(members, ErrorReply)
+                if not discovery.admit(route, members):
+                    return NOT_A_MEMBER if self.follows_members else f"cannot identify its cluster: {members}"
+            self._wait_for_reply()  # Older releases may deny the introduction.
+            if self.follows_members and self._reader.has_data():
+                self._skip_members(self._timeouts.node_s)
             return ""
         if isinstance(from_reply(greeting), AuthenticationError):
             return credentials.explain(greeting)
@@ -214,6 +235,18 @@ class Link:
         if self._tls is None and "TLS" in reason:
             return Refusal("the node requires TLS", TLSError, USE_TLS)
         return WRONG_PORT_REPLIES.get(reason, reason)
+
+    def _wait_for_reply(self) -> Any:
+        while (reply := self.next_reply()) is INCOMPLETE:
+            self.receive()
+        return reply
+
+    def _skip_members(self, timeout_s: float) -> None:
+        """Consume pushed member lists, because `ask` must not start inside one. Raises one of FAILURES."""
+        while not self._reader.skip_members():
+            if not self.wait(timeout_s):
+                raise TimeoutError
+            self.receive()
 
     def is_open(self) -> bool:
         """Whether the connection is ready for a command.
@@ -230,15 +263,18 @@ class Link:
         return False
 
     def _is_silent(self) -> bool:
-        """Whether the node has sent nothing unread. TLS messages without data, such as session tickets, are skipped."""
+        """Whether the node has sent nothing unread, apart from member lists and TLS messages without data."""
         try:
-            while not self._reader.has_data() and not (self._cipher and self._cipher.has_ended):
+            while True:
+                if self._reader.has_data():
+                    self._skip_members(0)
+                if self._cipher and self._cipher.has_ended:
+                    return False
                 if not self.wait(0):
                     return True
                 self.receive()
         except FAILURES:
-            pass
-        return False
+            return False
 
     def _set_timeout(self, timeout_s: float) -> None:
         self._socket.settimeout(timeout_s if timeout_s < TIMEOUT_S_MAX else None)

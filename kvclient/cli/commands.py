@@ -422,12 +422,12 @@ def status(options: Options, writes: bool) -> None:
     """Show each node's role, log position and problems.
 
     Given a single node, the command discovers the others from it. The exit code is 1 unless one of the given nodes is
-    the leader.
+    the leader. Once the cluster has changed its members, several addresses stand for all current members.
     """
-    from kvclient.cli.status import is_leader, others, show
+    from kvclient.cli.status import current_members, is_leader, others, show
 
     with options.client() as client:
-        statuses = client.status()
+        statuses = current_members(client, client.status())
         is_good = any(is_leader(status, and_writes=writes) for status in statuses)
         if addresses := others(client, statuses):
             statuses += client.status(addresses)

@@ -97,6 +97,36 @@ def _cross_checked(statuses: Sequence[NodeStatus]) -> list[NodeStatus]:
     return [replace(status, fields=nodes.get(status.node)) for status in statuses]
 
 
+def current_members(client: KVClient, statuses: list[NodeStatus]) -> list[NodeStatus]:
+    """Bring the statuses of several addresses up to date, if the cluster has changed its members.
+
+    Members that were not named are added. Once all have answered, an address that gave no answer is left out.
+    """
+    nodes = {status.node: status.fields for status in statuses if status.fields and "node" in status.fields}
+    foreign = strangers(nodes)
+    own = [fields for address, fields in nodes.items() if address not in foreign]
+    newest = _newest(own)
+    if len(statuses) == 1 or not newest.get("members_seq"):
+        return statuses
+    answered, asked = {str(fields["node"]) for fields in own}, {status.node for status in statuses}
+    # The client knows no addresses if it is behind a proxy.
+    missing = {str(node) for id, node in client._discovery.addresses.items() if id.decode() not in answered}
+    added = client.status(sorted(missing - asked)) if missing - asked else []
+    answered |= {str(status.fields.get("node")) for status in added if status.fields}
+    is_complete = answered.issuperset(_client_addresses(newest))
+    return [status for status in statuses if status.fields is not None or not is_complete] + added
+
+
+def _newest(members: Sequence[Fields]) -> Fields:
+    """Return the fields with the newest member list."""
+    return max(members, key=lambda fields: int(fields.get("members_seq", 0)), default={})
+
+
+def _voters(fields: Fields) -> list[str]:
+    """In older releases, every member is a voter."""
+    return str(fields["voters"]).split(",") if fields.get("voters", "") != "" else list(_client_addresses(fields))
+
+
 def others(client: KVClient, statuses: Sequence[NodeStatus]) -> str:
     """If only one node was queried, return the other members as `B=host:port/peerport,…`. Otherwise return ""."""
     if len(statuses) > 1:
@@ -118,6 +148,10 @@ def summary(statuses: Sequence[NodeStatus]) -> list[str]:
     lines = why_no_leader(alive, has_leader=leader is not None)
     if leader and (why := leader.get("why_no_writes")):
         lines.append(f"Writes are refused: {why}")
+    newest = leader or _newest(alive)
+    if (learner := newest.get("learner", "")) != "":
+        reason = f": {newest['why_not_promoted']}" if newest.get("why_not_promoted") else ""
+        lines.append(f"Voters: {', '.join(_voters(newest))}. {learner} is a learner and does not vote yet{reason}.")
     return lines + details(alive, leader or next(iter(alive), {}))
 
 
@@ -128,7 +162,9 @@ def why_no_leader(members: Sequence[Fields], *, has_leader: bool) -> list[str]:
     non_voters = [fields for fields in members if fields.get("state") == "no vote" and not fields.get("leader")]
     non_voters = [fields for fields in non_voters if not fields.get("newly_restored")]  # These need no leader.
     has_data = any(fields.get("last_seq") for fields in members)  # All members of a new cluster start as non-voters.
-    lacks_voters = non_voters and 2 * len(non_voters) >= len(str(non_voters[0]["members"]).split(","))
+    voters = _voters(_newest([*non_voters, *members]))
+    non_voters = [fields for fields in non_voters if str(fields.get("node")) in voters]
+    lacks_voters = non_voters and 2 * len(non_voters) >= len(voters)
     if lacks_voters and has_data and not has_leader:
         return [_lost_quorum(members, non_voters)]
     reasons = [str(why) for fields in members if (why := fields.get("why_no_leader"))]

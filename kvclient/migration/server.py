@@ -8,6 +8,7 @@ import ssl
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any, Self, TypeVar
 
 from kvclient.advice import (
@@ -21,6 +22,7 @@ from kvclient.advice import (
     Problem,
 )
 from kvclient.credentials import ANONYMOUS
+from kvclient.discovery import Discovery
 from kvclient.migration.connection import Connection, Endpoint, ReplyTooLarge
 from kvclient.migration.pieces import MigrationError, Uncopyable
 from kvclient.nodes import Node, parse_nodes
@@ -28,7 +30,7 @@ from kvclient.redaction import without_echo
 from kvclient.replies import ErrorReply
 from kvclient.requests import parse_info
 from kvclient.tls import explain
-from kvclient.wire import FAILURES, INTRODUCTION, pack, reason_of
+from kvclient.wire import FAILURES, INTRODUCTION, Link, pack, reason_of
 
 T = TypeVar("T")
 REMOTE_PASSWORD_VARIABLE = "KVCLIENT_REMOTE_PASSWORD"
@@ -98,6 +100,8 @@ class Server:
         self._unidentified: set[Node | str] = set()
         self._addresses = list(endpoint.addresses)
         self._connection: Connection | None = None
+        self._discovery: Discovery | None = None
+        self._member_link: Link | None = None  # receives the member lists, which RESP2 cannot carry
         self._window = WINDOW_MAX
         self._hides_restarts = False
         try:
@@ -125,6 +129,10 @@ class Server:
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.close()
+        link, self._member_link = self._member_link, None
+        if link is not None:
+            link.is_open()  # This reads the member lists that have arrived.
+            link.close()
 
     @property
     def is_kvnode(self) -> bool:
@@ -197,6 +205,9 @@ class Server:
                 "cannot be ruled out; repeat the command"
             )
         self._addresses.append(address := self._addresses.pop(0))
+        if self._discovery is not None:
+            known = self._discovery.order
+            self._addresses = [each for each in dict.fromkeys([*self._addresses, *known]) if each in known]
         self._window = max(1, self._window // 2)
         is_named = self.endpoint.is_remote and len(self._addresses) == 1
         return Interrupted(reason if is_named else f"{address}: {reason}")
@@ -287,6 +298,7 @@ class Server:
     def _log_in(self, address: Node | str) -> Connection:
         credentials, connection = self.endpoint.credentials, None
         login = (b"PING",) if credentials == ANONYMOUS else (b"AUTH", credentials.username, credentials.password)
+        self._follow_members(address)
         try:
             connection = Connection(address, self.endpoint)
             [reply] = connection.exchange(pack(login), 1)
@@ -311,12 +323,21 @@ class Server:
             self._unidentified.add(address)
         return connection
 
+    def _follow_members(self, address: Node | str) -> None:
+        """Ask a node for its member lists. Raises Interrupted, also if a learned address leads to another cluster."""
+        if self._discovery is not None and isinstance(address, Node):
+            endpoint = self.endpoint
+            timeouts = replace(endpoint.timeouts, connect_s=endpoint.timeouts.node_s)
+            self._member_link = Link(address, timeouts, endpoint.credentials, endpoint.tls, self._discovery)
+            if problem := self._member_link.open().result():
+                raise Interrupted(problem)
+
     def _check_identity(self, info: dict[str, Any]) -> None:
         """Ensure that a new connection reaches the same data as the first one."""
         if _are_other_clusters(self.info, info):
             raise Interrupted("it belongs to another cluster")
         name = "members" if self.is_kvnode else "run_id"
-        if self.info.get(name) in (None, info.get(name)):
+        if self.info.get(name) in (None, info.get(name)) or _have_changed_members(self.info, info):
             return
         if name not in info:
             raise Interrupted("its INFO does not identify it")
@@ -377,7 +398,7 @@ class Server:
             self._addresses.sort(key=lambda address: str(address) != leader[1])
 
     def _discover_members(self) -> None:
-        """Add the other members as fallbacks.
+        """Add the other members as fallbacks, and follow their changes from now on.
 
         Safety: if the user's addresses are not in the member list, they lead through a tunnel, proxy or port mapping.
         The listed addresses may then belong to other servers here, which must not get the password or the keys.
@@ -386,6 +407,11 @@ class Server:
             members = parse_nodes(str(self.info.get("members", "")))
             if set(members).issuperset(self._addresses):
                 self._addresses += [member for member in members if member not in self._addresses]
+        if nodes := tuple(each for each in self._addresses if isinstance(each, Node)):
+            self._discovery = Discovery(nodes, is_copy=True)
+        if self._connection is not None:
+            with suppress(Interrupted):
+                self._follow_members(self._addresses[0])
 
     def _read_clock_offset(self) -> int | None:
         reply = self.ask(0, b"TIME")
@@ -409,7 +435,9 @@ class Server:
         if self.info and other.info:
             if not self.is_kvnode:
                 return bool(self.info.get("run_id", 0) == other.info.get("run_id", 1))
-            if self.info.get("members") != other.info.get("members"):
+            if self.info.get("members") != other.info.get("members") and not _have_changed_members(
+                self.info, other.info
+            ):
                 return False
         # Two clusters can have the same member list. Only the same cluster knows of a subscription to a new channel.
         channel = b"kvclient-" + secrets.token_hex(8).encode()
@@ -430,6 +458,12 @@ _UNWATCH, _MULTI, _EXEC = (pack((name,)) for name in (b"UNWATCH", b"MULTI", b"EX
 def _are_other_clusters(*infos: dict[str, Any]) -> bool:
     """A cluster has no identity below cluster version 3."""
     return len({info.get("cluster_identity", "") for info in infos} - {""}) > 1
+
+
+def _have_changed_members(one: dict[str, Any], other: dict[str, Any]) -> bool:
+    """Whether both describe one cluster, in which a change of members explains different member lists."""
+    is_one_cluster = one.get("cluster_identity") and one["cluster_identity"] == other.get("cluster_identity")
+    return bool(is_one_cluster and (one.get("members_seq") or other.get("members_seq")))
 
 
 def fields(flat: Sequence[Any]) -> dict[bytes, Any]:

@@ -49,6 +49,8 @@ class FakeNode:
                         reply = self._greeting
                     elif command[:2] == [b"CLIENT", b"SETINFO"]:
                         reply = self._greeting and b"+OK\r\n"
+                    elif command == [b"CLIENT", b"MEMBERS"]:
+                        reply = self._greeting and b"-ERR unknown subcommand 'MEMBERS'\r\n"
                     else:
                         self.received.append(command)
                         reply = self._answer(command)
