@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from kvnode.log.checkpoint import DIRECTORY, checkpoint_path, checkpoint_seqs
+from kvnode.log.checkpoint import DIRECTORY, checkpoint_path
 from kvnode.log.directory import segment_paths
 from kvnode.log.files import Files, file_size
 
@@ -92,7 +92,8 @@ def measure_space(files: Files, directory: Path, segments: Iterable[tuple[int, i
     free, total, sizes = _measure_with_checkpoints(files, directory)
     if not total:
         return UNLIMITED
-    seq = max(checkpoint_seqs(files, directory), default=0)
+    numbers = [int(stem) for name in sizes if (stem := name.partition(".")[0]).isdecimal()]
+    seq = max((number for number in numbers if checkpoint_path(directory, number).name in sizes), default=0)
     newest = checkpoint_path(directory, seq)
     checkpoint = log = history = unfinished = 0
     for name, size in sizes.items():

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvnode.log.checkpoint import DIRECTORY
+from kvnode.log.checkpoint import DIRECTORY, RECEIVED, checkpoint_path
 from kvnode.log.files import RealFiles
 from kvnode.log.space import MIB, measure_space
 
@@ -21,3 +21,18 @@ def test_a_partial_checkpoint_that_is_deleted_during_a_measurement_counts_once(t
 
     space = measure_space(Racing(), tmp_path, [])
     assert space.free + space.unfinished == MIB
+
+
+def test_a_checkpoint_that_is_finished_during_a_measurement_has_its_own_size(tmp_path):
+    class Racing(RealFiles):
+        def listdir(self, path):
+            names = super().listdir(path)
+            seq = len(names) + 1
+            checkpoint_path(tmp_path, seq).write_bytes(bytes(seq))
+            return names
+
+    (tmp_path / DIRECTORY).mkdir()
+    checkpoint_path(tmp_path, 99, RECEIVED).touch()
+    (tmp_path / DIRECTORY / "100.checkpoint").touch()
+    space = measure_space(Racing(), tmp_path, [])
+    assert space.checkpoint == space.seq > 0
