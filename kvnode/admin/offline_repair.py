@@ -189,6 +189,7 @@ def open_repair(connector: Connector, data: Path, addresses: Sequence[Address], 
                     cluster_id=whose.cluster_id,
                     node_id=whose.node_id,
                     members=whose.members,
+                    has_joined=whose.has_joined,
                     progress=progress.of,
                 )
         except LogError as error:

@@ -15,9 +15,11 @@ from pathlib import Path
 from typing import Any
 
 from kvnode.admin.backup.build import summarize
+from kvnode.admin.backup.data_dir import read_membership
 from kvnode.admin.directory_info import DirectoryInfo, inspect_directory, require_data_directory
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.formatting import count, named
+from kvnode.admin.logged_members import membership_object, why_no_voter
 from kvnode.admin.reporter import Reporter
 from kvnode.log.backup_format import is_backup
 from kvnode.log.checkpoint import blocks, checkpoint_path, checkpoint_seqs, key_entries, place_of
@@ -30,6 +32,7 @@ from kvnode.log.record import BadRecord
 from kvnode.log.repair.survey import Outcome, Survey
 from kvnode.log.repair.survey import survey as survey_log
 from kvnode.log.segment import first_seq_of
+from kvnode.membership import Membership
 
 OK = "OK"
 STATUSES = (OK, WARNING, FAILURE)
@@ -66,7 +69,19 @@ def verify_backup(path: Path, reporter: Reporter) -> dict[str, Any]:
 
 
 def _backup_report(path: Path, place: Path, report: Callable[[int], None]) -> dict[str, Any]:
-    fields = ("cluster_id", "seq", "term", "time_ms", "keys", "bytes", "digest", "log", "damage")
+    fields = (
+        "cluster_id",
+        "seq",
+        "term",
+        "time_ms",
+        "keys",
+        "bytes",
+        "digest",
+        "log",
+        "damage",
+        "cluster_identity",
+        "membership",
+    )
     try:
         found = summarize(REAL, path, place, report)
     except BadRecord as bad:
@@ -74,7 +89,8 @@ def _backup_report(path: Path, place: Path, report: Callable[[int], None]) -> di
         return {"file": str(path), "status": FAILURE, **dict.fromkeys(fields), "damage": damage}
     log = None if found.log is None else {"first_seq": found.log[0], "last_seq": found.log[1]}
     end = found.end.seq, found.end.term, found.time_ms
-    values = (found.cluster_id, *end, found.keys, found.size, found.digest, log, None)
+    cluster = found.cluster_identity, found.membership and membership_object(found.membership)
+    values = (found.cluster_id, *end, found.keys, found.size, found.digest, log, None, *cluster)
     return {"file": str(path), "status": OK, **dict(zip(fields, values, strict=True))}
 
 
@@ -128,7 +144,11 @@ def _state(directory: Path) -> set[tuple[str, int, int, int]]:
 def build_report(survey: Survey, info: DirectoryInfo) -> dict[str, Any]:
     """Build the JSON report."""
     identity, mark, hard_state = survey.identity, survey.mark, survey.hard_state
-    checks = [_check(survey, info, *result) for result in _check_all(survey, info)]
+    try:
+        membership = read_membership(REAL, survey, survey.layout.kept)
+    except (BadRecord, OSError):  # A running node has changed its files, or a check reports them.
+        membership = Membership(identity.members if identity and not identity.has_joined else ())
+    checks = [_check(survey, info, *result) for result in _check_all(survey, info, membership)]
     outcome, text = _start(survey, info)
     subject = "`kvnode start`" if info.holder is None else "The node is running. The next `kvnode start`"
     return {
@@ -136,7 +156,8 @@ def build_report(survey: Survey, info: DirectoryInfo) -> dict[str, Any]:
         "status": max((check["status"] for check in checks), key=STATUSES.index),
         "node": identity and identity.node_id,
         "cluster_id": identity and identity.cluster_id,
-        "members": identity and list(identity.members),
+        "members": identity and list(membership.ids),
+        "membership": membership_object(membership) if membership.seq else None,
         "may_vote": identity and identity.may_vote,
         "set_aside": identity and identity.set_aside,
         "process_id": info.holder,
@@ -158,8 +179,8 @@ Results = Iterator[tuple[str, str, str]]
 """A sequence of (check, status, summary)."""
 
 
-def _check_all(survey: Survey, info: DirectoryInfo) -> Results:
-    yield from _check_identity(survey, info)
+def _check_all(survey: Survey, info: DirectoryInfo, membership: Membership) -> Results:
+    yield from _check_identity(survey, info, membership)
     yield from _check_metadata(survey)
     yield "lock", OK, "not locked" if info.holder is None else f"locked by process {info.holder}"
     yield "files", WARNING if info.remarks else OK, named(list(info.remarks), "; ") or "no unexpected files"
@@ -186,7 +207,7 @@ def _check(survey: Survey, info: DirectoryInfo, name: str, status: str, summary:
     return {"check": name, "status": status, "summary": summary, "findings": places, "ranges": ranges}
 
 
-def _check_identity(survey: Survey, info: DirectoryInfo) -> Results:
+def _check_identity(survey: Survey, info: DirectoryInfo, membership: Membership) -> Results:
     identity = survey.identity
     if identity is None:
         owners = named(sorted({node_id for _, node_id in info.owners}))
@@ -194,8 +215,11 @@ def _check_identity(survey: Survey, info: DirectoryInfo) -> Results:
         yield "identity", FAILURE, f"cannot be read: {_worst(survey)['identity'].reason}{remark}"
         yield "vote", WARNING, "unknown without the identity file"
         return
-    yield "identity", OK, f"node {identity.node_id} of {', '.join(identity.members)}, cluster {identity.cluster_id}"
-    if identity.set_aside:
+    members = f" of {', '.join(membership.ids)}" if identity.node_id in membership.ids else ""
+    yield "identity", OK, f"node {identity.node_id}{members}, cluster {identity.cluster_id}"
+    if role := why_no_voter(membership, identity.node_id):
+        yield "vote", WARNING, f"this node is {role}; the voters are {', '.join(membership.voters)}"
+    elif identity.set_aside:
         yield "vote", WARNING, f"non-voter until it has caught up with a leader: {identity.set_aside}"
     elif identity.may_vote:
         yield "vote", OK, "this node is a voter"

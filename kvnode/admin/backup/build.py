@@ -10,13 +10,15 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvnode.admin.backup.file import BackupWriter, read_backup
-from kvnode.admin.backup.source import Source
+from kvnode.admin.backup.source import Source, first_identity, split_preamble
+from kvnode.admin.logged_members import last_membership
 from kvnode.log.checkpoint import DIRECTORY as CHECKPOINTS
-from kvnode.log.checkpoint import key_entries, write_checkpoint, write_state
+from kvnode.log.checkpoint import write_checkpoint, write_state
 from kvnode.log.errors import LogError
 from kvnode.log.files import Files, make_directories
 from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.record import SEQ_MAX, BadRecord
+from kvnode.membership import Membership
 from kvnode.node.checkpoints.fold import Folding
 from kvnode.store.digest import digest_of_log
 from kvnode.store.effects import Entry, unwrap
@@ -76,7 +78,7 @@ class Summary:
     """A description of a backup.
 
     `digest` matches the output of DEBUG DIGEST. `log` is the first and last seq of the backup's log, or None if it has
-    no log.
+    no log. `cluster_identity` may be "", and `membership` is None if the members have never changed.
     """
 
     path: Path
@@ -87,6 +89,8 @@ class Summary:
     size: int
     digest: str
     log: tuple[int, int] | None
+    cluster_identity: str
+    membership: Membership | None
 
 
 def summarize(files: Files, path: Path, place: Path, report: Report = _ignore_progress) -> Summary:
@@ -101,9 +105,11 @@ def summarize(files: Files, path: Path, place: Path, report: Report = _ignore_pr
     finally:
         files.close(fd)
     source = read_backup(files, path)
-    keys, digest = digest_of_log(key_entries(State(files, source, place, report=report).entries()))
+    preamble, entries = split_preamble(State(files, source, place, report=report).entries())
+    keys, digest = digest_of_log(entries)
     log = (source.begin.seq + 1, source.end.seq) if source.has_log else None
-    return Summary(path, source.cluster_id, source.end, source.end_ms, keys, size, digest, log)
+    cluster = first_identity(preamble), last_membership(preamble)
+    return Summary(path, source.cluster_id, source.end, source.end_ms, keys, size, digest, log, *cluster)
 
 
 def write_backup(
@@ -139,7 +145,8 @@ def write_initial_checkpoint(
     make_directories(files, place)
     state = State(files, source, place / "restore", until_seq, report)
     # Safety: the new cluster chooses its own identity, so that two clusters from one backup refuse each other.
-    entries = (entry for entry in state.entries() if entry[0] != "IDENTITY")
+    # Safety: it also has its own members. With the old ones, it would wait for their votes.
+    entries = (entry for entry in state.entries() if entry[0] not in ("IDENTITY", "MEMBERS"))
     made = write_checkpoint(files, directory, cluster_id, state.end, state.time_ms, entries)
     for name in files.listdir(place):
         if name.endswith(".tmp"):

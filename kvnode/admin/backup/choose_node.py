@@ -1,13 +1,13 @@
 """Chooses the node to back up, and decides whether the backup will have every acknowledged write.
 
 A node has them all once it has answered a linearizable read. If the cluster has no leader, the backup takes one node's
-log as it is, and the operator is told.
+log as it is, and the operator is told. Only voters supply a backup, but any node can name them.
 """
 
 from __future__ import annotations
 
 import ssl
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -18,7 +18,7 @@ from kvnode.admin.errors import Denied, NoAnswer, Refusal
 from kvnode.admin.records_client import HandshakeRefused, RecordsClient, RecordsError
 from kvnode.admin.reporter import Reporter
 from kvnode.config.config import parse_address, parse_members
-from kvnode.config.members import Address, Member
+from kvnode.config.members import Address
 from kvnode.log.identity import cluster_id
 from kvnode.log.mark import RecordEnd
 
@@ -41,12 +41,15 @@ class Node:
     tls: ssl.SSLContext | None
 
 
-def choose_node(connector: Connector, address: Address, reporter: Reporter) -> Node:
-    """Choose the node to back up: the one at `address`, or another member if only that one is up to date."""
+def choose_node(connector: Connector, address: Address, given: Sequence[Address], reporter: Reporter) -> Node:
+    """Choose the node to back up: the one at `address`, or another member if only that one is an up-to-date voter.
+
+    The `given` addresses help to find the members if that node's list is out of date.
+    """
     name = str(address)
     try:
         fields, warning = _info_after_read(connector, name)
-        cluster_name = _ask_cluster_name(connector, name)
+        cluster = _cluster_id(connector, name, fields)
     except (NoAnswer, KVError) as error:
         _refuse_peer_port(address)
         raise Refusal(f"{name}: {explain(error) if isinstance(error, KVError) else error}") from None
@@ -55,11 +58,21 @@ def choose_node(connector: Connector, address: Address, reporter: Reporter) -> N
     if "checkpoint_seq" not in fields:
         version = fields.get("kvnode_version", "an earlier version")
         raise Refusal(f"{name} runs kvnode {version}, which cannot serve backups; back up its data directory")
-    members = parse_members(str(fields["members"]))
-    if warning and (serving := _find_serving_member(connector, members, fields, cluster_name)):
-        address, fields = serving
-        warning = ""
-        reporter.note(f"{name} cannot confirm that it is up to date, so the backup comes from {address}")
+    is_voter = _is_voter(fields, fields["node"])
+    if warning or not is_voter:
+        for other, seen in _other_nodes(connector, address, given, fields, cluster):
+            # Safety: a member is not sent the entry that removes it, so only the others know.
+            is_voter = is_voter and not _lists(seen.get("removed_members", ""), fields["node"])
+            if serving := _info_if_serving(connector, other, seen, cluster):
+                if is_voter:
+                    reporter.note(f"{name} cannot confirm that it is up to date, so the backup comes from {other}")
+                address, fields, warning, is_voter = other, serving, "", True
+                break
+    if not is_voter:
+        raise Refusal(
+            f"{name} is a learner or a removed member, and no voter confirms that it is up to date; "
+            "use a voter's address or try again later"
+        )
     if warning and fields.get("leader", "") not in ("", fields["node"]):
         raise Refusal(
             f"{name} cannot confirm that it is up to date, and no other member responds; "
@@ -68,7 +81,7 @@ def choose_node(connector: Connector, address: Address, reporter: Reporter) -> N
     if warning:
         reporter.note(warning)
     tls = _peer_tls(connector, address, fields, reporter)
-    return _plan_fetch(address, fields, cluster_name, tls, is_committed=not warning)
+    return _plan_fetch(address, fields, cluster, tls, is_committed=not warning)
 
 
 def _peer_tls(
@@ -81,11 +94,11 @@ def _peer_tls(
 
 
 def _plan_fetch(
-    address: Address, fields: dict[str, str | int], cluster_name: str, tls: ssl.SSLContext | None, *, is_committed: bool
+    address: Address, fields: dict[str, str | int], cluster: str, tls: ssl.SSLContext | None, *, is_committed: bool
 ) -> Node:
     """Use a node's INFO to decide where the backup ends and which members may supply it."""
-    members = parse_members(str(fields["members"]))
-    others = [Address(each.peer_host, each.peer_port) for each in members if each.id != fields["node"]]
+    voters = [each for each in parse_members(str(fields["members"])) if _is_voter(fields, each.id)]
+    others = [Address(each.peer_host, each.peer_port) for each in voters if each.id != fields["node"]]
     if not is_committed:
         # Safety: the end of this node's log may be uncommitted, so no other member can stand in for it.
         target, others = RecordEnd(int(fields["durable_seq"])), []
@@ -93,7 +106,7 @@ def _plan_fetch(
         target = RecordEnd(int(fields["applied_seq"]), int(fields["term"]), int(str(fields["log_checksum"]), 16))
     return Node(
         (Address(address.host, int(fields["peer_port"])), *others),
-        cluster_id([each.id for each in members], cluster_name),
+        cluster,
         target,
         is_committed,
         fields["oldest_seq"] == 1,
@@ -102,19 +115,65 @@ def _plan_fetch(
     )
 
 
-def _find_serving_member(
-    connector: Connector, members: Sequence[Member], asked: dict[str, str | int], cluster_name: str
-) -> tuple[Address, dict[str, str | int]] | None:
-    """Return the address and INFO of another member that answers a linearizable read, if there is one."""
-    for member in members:
-        name = member.client_address
+def _is_voter(fields: dict[str, str | int], member: str | int) -> bool:
+    """Releases up to 0.3.0 do not list the voters, because they have no other members."""
+    return "voters" not in fields or _lists(fields["voters"], member)
+
+
+def _lists(ids: str | int, member: str | int) -> bool:
+    """Whether an INFO field has this id. A field of only digits was parsed as a number, and lost its leading zeros."""
+
+    def parsed(text: str) -> str | int:
+        return int(text) if text.isdecimal() else text
+
+    return parsed(str(member)) in map(parsed, str(ids).split(","))
+
+
+def _other_nodes(
+    connector: Connector, address: Address, given: Sequence[Address], asked: dict[str, str | int], cluster: str
+) -> Iterator[tuple[Address, dict[str, str | int]]]:
+    """Yield the address and INFO of each other node of the cluster that responds, and follow their member lists."""
+
+    def listed(fields: dict[str, str | int]) -> list[Address]:
+        members = parse_members(str(fields["members"]))
+        return [parse_address(each.client_address) for each in members if each.id != fields["node"]]
+
+    queue, tried = [*listed(asked), *given], {address}
+    while queue:
+        if (other := queue.pop(0)) in tried:
+            continue
+        tried.add(other)
         with suppress(NoAnswer, Denied, KVError):
-            if member.id == asked["node"] or not connector.info(name, "server raft", REQUEST_TIMEOUT_S).get("leader"):
-                continue
-            fields, warning = _info_after_read(connector, name)
-            found = fields["node"], fields.get("members"), _ask_cluster_name(connector, name)
-            if not warning and found == (member.id, asked["members"], cluster_name) and "checkpoint_seq" in fields:
-                return parse_address(name), fields
+            fields = connector.info(str(other), "server raft", REQUEST_TIMEOUT_S)
+            if "members" in fields and _is_same_cluster(connector, other, fields, asked, cluster):
+                queue += listed(fields)
+                yield other, fields
+
+
+def _is_same_cluster(
+    connector: Connector, address: Address, fields: dict[str, str | int], asked: dict[str, str | int], cluster: str
+) -> bool:
+    """Unrelated clusters can have the same id. Their identities differ, or their addresses if they have none."""
+    if _cluster_id(connector, str(address), fields) != cluster:
+        return False
+    if fields.get("cluster_identity") and asked.get("cluster_identity"):
+        return fields["cluster_identity"] == asked["cluster_identity"]
+    return bool(asked.get("join") or fields.get("members_seq")) or fields["members"] == asked["members"]
+
+
+def _info_if_serving(
+    connector: Connector, address: Address, seen: dict[str, str | int], cluster: str
+) -> dict[str, str | int] | None:
+    """Return the node's INFO if it is a voter and answers a linearizable read. `seen` is its earlier INFO."""
+    with suppress(NoAnswer, Denied, KVError):
+        if seen.get("leader") and _is_voter(seen, seen["node"]):
+            fields, warning = _info_after_read(connector, str(address))
+            if (
+                not warning
+                and "checkpoint_seq" in fields
+                and _is_same_cluster(connector, address, fields, seen, cluster)
+            ):
+                return fields
     return None
 
 
@@ -148,10 +207,16 @@ def _read_once(connector: Connector, name: str) -> str:
     return ""
 
 
-def _ask_cluster_name(connector: Connector, address: str) -> str:
+def _cluster_id(connector: Connector, address: str, fields: dict[str, str | int]) -> str:
+    """Return the id that the node reports. Releases up to 0.3.0 report none, but their members are the founders."""
+    if "cluster_id" in fields:
+        return str(fields["cluster_id"]).zfill(32)  # An id of only digits was parsed as a number.
+    if "commit_seq" not in fields:  # The node is not ready.
+        return ""
     reply = connector.execute(address, command("CONFIG", "GET", "cluster_name"), REQUEST_TIMEOUT_S)
     name = reply.get(b"cluster_name", b"") if isinstance(reply, dict) else b"".join(reply[1:])
-    return str(name, "utf-8", "surrogateescape")
+    founders = [each.id for each in parse_members(str(fields["members"]))]
+    return cluster_id(founders, str(name, "utf-8", "surrogateescape"))
 
 
 def _refuse_peer_port(address: Address) -> None:

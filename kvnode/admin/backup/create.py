@@ -18,6 +18,7 @@ from kvnode.admin.backup.replacing import publish, refuse_bad_target
 from kvnode.admin.connector import Connector
 from kvnode.admin.directory_info import require_data_directory
 from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.logged_members import why_no_voter
 from kvnode.admin.records_client import RecordsError, TlsRefused
 from kvnode.admin.reporter import Reporter
 from kvnode.config.members import Address
@@ -56,7 +57,7 @@ def back_up_cluster(
     problems = []
     for address in addresses:
         try:
-            node = choose_node(connector, address, reporter)
+            node = choose_node(connector, address, addresses, reporter)
         except Refusal as error:
             problems.append(str(error))
         else:
@@ -129,6 +130,11 @@ def _read(directory: Path, made: Path, reporter: Reporter, *, with_log: bool) ->
         try:
             with reporter.progress("reading") as progress:
                 copy = read_copy(REAL, directory, progress=progress.of, from_oldest=with_log)
+            if role := why_no_voter(copy.membership, copy.node_id):
+                raise Refusal(
+                    f"{directory} belongs to {copy.node_id}, which is {role}; back up a voter. If none is left, pass "
+                    "this directory to `kvnode restore`"
+                )
             with reporter.progress("saving", copy.source.size) as progress:
                 write_backup(REAL, made, copy.source, with_log=with_log, report=progress.add)
         except (BadRecord, FileNotFoundError):

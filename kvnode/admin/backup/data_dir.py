@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from kvnode.admin.backup.source import Source
+from kvnode.admin.backup.source import Source, membership_after
 from kvnode.log.checkpoint import (
     RECEIVED,
     WHOLE,
@@ -35,8 +35,10 @@ from kvnode.log.repair.runs import Link, Run, SegmentRuns
 from kvnode.log.repair.survey import MetadataFiles, Survey, build_survey, read_segments
 from kvnode.log.segment import segment_name
 from kvnode.log.window import Window
+from kvnode.membership import VERB, Membership
 
 Progress = Callable[[int, int], None]
+SEARCH_BYTES = 1024 * 1024
 
 
 class NoStateError(LogError):
@@ -51,8 +53,8 @@ class Copy:
     `known_seq` is the highest seq that any file shows to have existed. Entries up to `commit_seq` are known to be
     committed.
 
-    `node_id` and `members` are filled in as far as the directory records them. `may_vote` is whether the node was a
-    voter, which implies that it had not lost any data.
+    `node_id` and `membership` are filled in as far as the directory records them. `may_vote` is whether the node had
+    the right to vote, which implies that it had not lost any data. A learner or a removed member may have it too.
     """
 
     source: Source
@@ -60,7 +62,7 @@ class Copy:
     known_seq: int
     commit_seq: int
     node_id: str
-    members: tuple[str, ...]
+    membership: Membership
     may_vote: bool
     restored_from: str
     """The origin in the node metadata, or "" if none is recorded."""
@@ -120,10 +122,27 @@ def read_copy(
         max(end.seq, found.last_seq, found.layout.commit_seq, notes.mark.seq if notes.mark else 0),
         min(end.seq, max(origin.base.seq, found.layout.commit_seq)),
         whose[1],
-        notes.identity.members if notes.identity else (),
+        read_membership(files, found, runs),
         notes.identity is not None and notes.identity.may_vote,
         notes.identity.origin if notes.identity else "",
     )
+
+
+def read_membership(files: Files, found: Survey, runs: Sequence[Run]) -> Membership:
+    """Return the members at the end of `runs`. They are the founders, if known, unless an entry has changed them.
+
+    Raises BadRecord or OSError.
+    """
+    checkpoint = found.origin.checkpoint
+    state = None if checkpoint is None else StoredState(files, checkpoint.path)
+    records = _records(files, [run for run in runs if _contains(files, run, VERB.encode())])
+    return membership_after(state, records) or Membership(found.identity.members if found.identity else ())
+
+
+def _contains(files: Files, run: Run, text: bytes) -> bool:
+    """Search the raw bytes, which is much faster than decoding the records."""
+    starts = range(run.start, run.end, SEARCH_BYTES)
+    return any(text in read_piece(files, run.path, at, min(SEARCH_BYTES + len(text), run.end - at)) for at in starts)
 
 
 def _origins(files: Files, directory: Path, cluster_id: str) -> Iterator[Origin]:

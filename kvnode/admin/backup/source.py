@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain, takewhile
 from pathlib import Path
 
+from kvnode.admin.logged_members import last_membership
 from kvnode.log.checkpoint import PREAMBLE, StoredState
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import Record
+from kvnode.membership import Membership
+from kvnode.store.effects import Entry
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +40,29 @@ class Source:
 
 def identity_of(source: Source) -> str:
     """Return the cluster identity in a source, or "" if it has none. Raises BadRecord or OSError."""
-    state = chain.from_iterable(source.state.blocks() if source.state else ())
-    preamble = takewhile(lambda entry: entry[0] in PREAMBLE, state)
-    entries = chain(preamble, chain.from_iterable(record.entries for record in source.records()))
+    return first_identity(_without_stored_keys(source.state, source.records()))
+
+
+def membership_after(state: StoredState | None, records: Iterable[Record]) -> Membership | None:
+    """Return the last logged membership, whether or not it is committed. Raises BadRecord or OSError."""
+    return last_membership(_without_stored_keys(state, records))
+
+
+def _without_stored_keys(state: StoredState | None, records: Iterable[Record]) -> Iterator[Entry]:
+    stored = chain.from_iterable(state.blocks() if state else ())
+    preamble = takewhile(lambda entry: entry[0] in PREAMBLE, stored)
+    return chain(preamble, chain.from_iterable(record.entries for record in records))
+
+
+def split_preamble(entries: Iterator[Entry]) -> tuple[list[Entry], Iterator[Entry]]:
+    """Split the entries of a state into those that precede the first key, and the rest."""
+    preamble: list[Entry] = []
+    for entry in entries:
+        if entry[0] not in PREAMBLE:
+            return preamble, chain([entry], entries)
+        preamble.append(entry)
+    return preamble, entries
+
+
+def first_identity(entries: Iterable[Entry]) -> str:
     return next((str(entry[1], "ascii", "replace") for entry in entries if entry[0] == "IDENTITY"), "")

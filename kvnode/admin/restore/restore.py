@@ -10,10 +10,11 @@ from pathlib import Path
 from kvnode.admin.backup.build import Summary, write_initial_checkpoint
 from kvnode.admin.backup.data_dir import Copy, NoStateError, read_copy
 from kvnode.admin.backup.file import read_backup
-from kvnode.admin.backup.source import Source
+from kvnode.admin.backup.source import Source, membership_after
 from kvnode.admin.directory_info import require_data_directory
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.formatting import moment
+from kvnode.admin.logged_members import why_no_voter
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore.bootstrap import create_member, require_empty_directory
 from kvnode.admin.restore.restore_point import record_after, seq_at
@@ -27,6 +28,7 @@ from kvnode.log.errors import LockedError, LogError
 from kvnode.log.files import REAL, read_piece
 from kvnode.log.identity import Identity, cluster_id
 from kvnode.log.record import SEQ_MAX, BadRecord, Record
+from kvnode.membership import Membership
 
 ARCHIVES = {0: (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh", b"PK\x03\x04"), 257: (b"ustar",)}
 """The magic numbers of tar, zip and compressed files, by offset."""
@@ -45,6 +47,8 @@ class Plan:
     """The record with the entry after `until_seq`, if the source has one."""
     copies: tuple[Copy, ...]
     """The data directories among all usable sources."""
+    membership: Membership
+    """The old cluster's members, by which the copies are judged."""
 
 
 def refuse_import_files(paths: Sequence[Path]) -> None:
@@ -64,6 +68,11 @@ def plan_restore(
     """Choose the source and the restore point. Raises Refusal, or Failure if a source changes while it is read."""
     if not config.cluster_name:
         raise Refusal("--cluster-name is missing: the new cluster needs a different name from the old one")
+    if config.join:
+        raise Refusal(
+            f"the setting `join` names an existing cluster ({config.join}), but a restore creates a new one. Remove "
+            "`join` from the config file, or unset KVNODE_JOIN, and list only the new cluster's members in `cluster`"
+        )
     new_id = cluster_id(config.member_ids, config.cluster_name)
     try:
         require_empty_directory(REAL, config.data)
@@ -71,6 +80,8 @@ def plan_restore(
         best = choose_source([each for each, _ in read], new_id)
         seq = next(seq for each, seq in read if source_of(each) is best)
         left_out = record_after(best, seq)
+        copies = tuple(each for each, _ in read if isinstance(each, Copy))
+        membership = _old_membership(best, copies)
     except BadRecord as bad:
         raise Failure(f"nothing was restored: {bad}") from None
     except LogError as error:
@@ -78,7 +89,21 @@ def plan_restore(
     except OSError as error:
         raise Refusal(f"cannot read {error.filename or paths[0]}: {error.strerror or error}") from None
     identity = Identity(new_id, config.id, config.member_ids, may_vote=False)
-    return Plan(config.data, identity, best, seq, left_out, tuple(each for each, _ in read if isinstance(each, Copy)))
+    return Plan(config.data, identity, best, seq, left_out, copies, membership)
+
+
+def _old_membership(best: Source, copies: Sequence[Copy]) -> Membership:
+    """Return the members at the end of the most up-to-date source.
+
+    Safety: As in an election, its last change counts even if it is not known to be committed. A quorum of the voters
+    before that change could have missed the next change, and every write since.
+    """
+    logged = next((copy.membership for copy in copies if copy.source is best), None)
+    if logged is None and copies:
+        logged = membership_after(best.state, best.records())
+    if logged is not None and logged.voters:
+        return logged
+    return Membership(max((copy.membership.voters for copy in copies if not copy.membership.seq), default=()))
 
 
 def restore_member(plan: Plan, report: Callable[[int], None]) -> Summary:
@@ -105,9 +130,10 @@ def possible_losses(plan: Plan) -> Iterator[str]:
     known_seq = max(copy.known_seq for copy in copies)
     if known_seq > seq:
         yield f"entries after seq {seq}: the log reached at least seq {known_seq}, but no copy has them"
-    members = {member for copy in copies for member in copy.members}
-    voters = {copy.node_id for copy in copies if copy.may_vote}
-    if 2 * len(voters) > len(members) > 0:
+    voters = set(plan.membership.voters)
+    # Safety: a learner or a removed member may have the right to vote, but belongs to no quorum.
+    counted = {copy.node_id for copy in copies if copy.may_vote} & voters
+    if len(counted) >= plan.membership.quorum:
         yield "writes acknowledged after the copying began"
         yield (
             f"all writes after {moment(source.end_ms)}, even those acknowledged before the copying began, if "
@@ -117,8 +143,13 @@ def possible_losses(plan: Plan) -> Iterator[str]:
         return
     agreed_seq = max((copy.commit_seq for copy in copies if copy.source is source), default=seq)
     here = {copy.node_id for copy in copies}
-    reasons = [f"no copy of {', '.join(sorted(members - here)) or 'other members'} was given"] * (here != members)
-    reasons += [f"{node_id} was a non-voter (it was new or had lost data)" for node_id in sorted(here - voters)]
+    absent = ", ".join(sorted(voters - here)) if voters else "other members"
+    reasons = [f"no copy of {absent} was given"] if absent else []
+    for node_id in sorted(here - counted):
+        if role := why_no_voter(plan.membership, node_id):
+            reasons.append(f"{node_id} was {role}")
+        elif not any(copy.may_vote for copy in copies if copy.node_id == node_id):
+            reasons.append(f"{node_id} was a non-voter (it was new or had lost data)")
     yield f"writes committed after seq {agreed_seq}: {'; '.join(reasons)}"
 
 

@@ -101,7 +101,7 @@ def restore(
         if plan.copies:
             echo(f"\nAll entries up to seq {summary.end.seq} were restored. The following may be missing:")
             echo("\n".join(f"- {loss}" for loss in possible_losses(plan)))
-        echo("\n".join(_next_steps(config, again, has_config_file=is_own)))
+        echo("\n".join(_next_steps(config, summary.cluster_id, again, has_config_file=is_own)))
         warn_if_not_owner(config.data)
 
 
@@ -137,7 +137,7 @@ def _print_restore_point(plan: Plan, time_ms: int | None) -> None:
     )
 
 
-def _next_steps(config: Config, again: Sequence[str], *, has_config_file: bool) -> Iterator[str]:
+def _next_steps(config: Config, cluster_id: str, again: Sequence[str], *, has_config_file: bool) -> Iterator[str]:
     """`again` holds the arguments that restore the other members from the same sources."""
     name, members = shlex.quote(config.cluster_name), config.member_ids
     yield ""
@@ -151,3 +151,4 @@ def _next_steps(config: Config, again: Sequence[str], *, has_config_file: bool) 
         yield "Once this cluster has accepted writes, a member that loses its disk must start empty: do not restore it."
     else:
         yield f"Now start the node with --cluster-name {name}."
+        yield f'To add members once it accepts writes, set join = "{cluster_id}" and run `kvnode member add`.'

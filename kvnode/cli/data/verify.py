@@ -97,5 +97,7 @@ def _backup_lines(report: dict[str, Any]) -> Iterator[str]:
         "digest": report["digest"],
         "log": f"from seq {log['first_seq']} to {log['last_seq']}" if log else "not included",
     }
+    if report["membership"]:
+        rows["voters"] = ",".join(f"{id}={address}" for id, address in report["membership"]["voters"].items())
     for name, text in rows.items():
         yield styled("OK      ", f" {name:<10} {text}", fg="green")

@@ -28,7 +28,9 @@ import click
 from rich.cells import cell_len, set_cell_size
 
 from kvnode.admin.formatting import moment
+from kvnode.admin.logged_members import last_membership, membership_object, membership_text
 from kvnode.log.record import Record
+from kvnode.membership import VERB as MEMBERS
 from kvnode.store.keyspace import EFFECTS
 
 SEQ_WIDTH = 8
@@ -172,6 +174,8 @@ def _verb_and_rest(entry: Any, limit: int | None, shown: Sequence[Any] | None = 
     effects = effects_of(entry)
     if effects is None:
         verb, *operands = _checked(entry)
+        if verb == MEMBERS and (membership := last_membership([entry])):
+            return verb, escape(membership_text(membership))
         if verb == "EXPIREAT" and len(operands) == 2 and isinstance(operands[1], int):
             operands[1] = moment(operands[1])
         return escape(verb), joined((quoted(operand, limit) for operand in operands), " ", limit)
@@ -188,6 +192,8 @@ def _as_object(entry: Any) -> dict[str, Any]:
     if effects is not None:
         return {"verb": TRANSACTION, "effects": [_as_object(effect) for effect in effects]}
     verb, *operands = _checked(entry)
+    if verb == MEMBERS and (membership := last_membership([entry])):
+        return {"verb": verb, **membership_object(membership)}
     named = named_operands(verb, operands)
     if named is None:
         return {"verb": plain(verb), "args": plain(operands)}

@@ -89,7 +89,10 @@ def timestamp(text: str) -> int:
 @click.option("--segments", is_flag=True, help="List the log's segment files.")
 @click.option("--diff", is_flag=True, help="Compare two logs and show where they diverge.")
 @click.option(
-    "--state-at", type=click.IntRange(0), metavar="SEQ", help="Show all keys and their values after this entry."
+    "--state-at",
+    type=click.IntRange(0),
+    metavar="SEQ",
+    help="Show all keys and their values after this entry, or with --verb members, the members.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 def inspect_log(
@@ -142,6 +145,9 @@ def inspect_log(
     given |= {"--follow": follow, "--records": records, "--segments": segments, "--diff": diff}
     given |= {"--state-at": state_at, "--from-time": from_time, "--to-time": to_time, "--db": db}
     names = {name for name, value in given.items() if value is not None and value is not False and value != ()}
+    only_members = state_at is not None and verbs == ("MEMBERS",) and key is None and db is None
+    if only_members:
+        names.remove("--verb")
     for option, others in EXCLUDED.items():
         if option in names and (both := names.intersection(others)):
             raise Refusal(f"{option} and {min(both)} are mutually exclusive")
@@ -163,7 +169,7 @@ def inspect_log(
         if diff:
             sys.exit(show_diff(*data, as_json=as_json))
         if state_at is not None:
-            show_state(data[0], state_at, key, db, as_json=as_json)
+            show_state(data[0], state_at, key, db, as_json=as_json, only_members=only_members)
             return
         log = list_log(data[0])
         if follow and log.backup:

@@ -8,29 +8,39 @@ from collections.abc import Iterator
 from itertools import groupby
 from pathlib import Path
 
+from kvnode.admin.backup.source import split_preamble
 from kvnode.admin.formatting import count
+from kvnode.admin.logged_members import last_membership, membership_object, membership_text
+from kvnode.cli.inspect_log.entries import escape
 from kvnode.cli.inspect_log.key_view import key_line, key_object
 from kvnode.cli.inspect_log.views import terminal_width, write
 from kvnode.cli.progress import Bar
 from kvnode.log.backup_format import Backup
-from kvnode.log.checkpoint import StoredState, checkpoint_path, checkpoint_seqs, key_entries, place_of, read_checkpoint
+from kvnode.log.checkpoint import StoredState, checkpoint_path, checkpoint_seqs, place_of, read_checkpoint
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL
 from kvnode.log.record import BadRecord
 from kvnode.log.viewing.listing import Listing, list_log
 from kvnode.log.viewing.reader import Found, Reader
+from kvnode.membership import Membership
 from kvnode.node.checkpoints.fold import Folding
 from kvnode.store.effects import Entry
 
 
-def show_state(data: Path, seq: int, key: bytes | None, db: int | None, *, as_json: bool) -> None:
+def show_state(data: Path, seq: int, key: bytes | None, db: int | None, *, as_json: bool, only_members: bool) -> None:
     """Print one line per key, by database and then in byte order. Raises LogError if the state cannot be rebuilt."""
     log = list_log(data)
     if not (log.is_directory or log.backup):
         raise LogError(f"{data} is a single log file; --state-at needs a data directory or a backup.")
     found, width = 0, terminal_width()
     with tempfile.TemporaryDirectory(prefix="kvnode-state-") as place, Bar("reading", log.size) as bar:
-        time_ms, entries = state_at(log, seq, Path(place) / "log", bar)
+        time_ms, state = state_at(log, seq, Path(place) / "log", bar)
+        preamble, entries = split_preamble(state)
+        membership = last_membership(preamble)
+        if only_members:
+            bar.hide()
+            write([json.dumps(membership and membership_object(membership)) if as_json else _members_line(membership)])
+            return
         for (number, each), made_by in groupby(entries, key=place_of):
             if key in (None, each) and db in (None, number):
                 found += 1
@@ -39,8 +49,16 @@ def show_state(data: Path, seq: int, key: bytes | None, db: int | None, *, as_js
                     write([json.dumps(key_object(number, each, made_by, time_ms))])
                 else:
                     write([key_line(number, each, made_by, time_ms, width)])
-    if not as_json:
+    if not as_json:  # Programs expect a key in every JSON line.
+        if membership and key is None and db is None:
+            write([_members_line(membership)])
         write([f"# {count(found, 'key')} at seq {seq}"])
+
+
+def _members_line(membership: Membership | None) -> str:
+    if membership is None:
+        return "# the members are those with which the cluster was created"
+    return f"# members since seq {membership.seq}: {escape(membership_text(membership))}"
 
 
 def state_at(log: Listing, seq: int, place: Path, bar: Bar) -> tuple[int, Iterator[Entry]]:
@@ -60,7 +78,7 @@ def state_at(log: Listing, seq: int, place: Path, bar: Bar) -> tuple[int, Iterat
                 found = read_checkpoint(REAL, path)  # Verify the checkpoint before printing any of it.
                 time_ms = time_ms or found.time_ms
             before = StoredState(REAL, path) if from_seq else None
-            return time_ms, key_entries(folding.entries(before, lambda _: None))
+            return time_ms, folding.entries(before, lambda _: None)
         except BadRecord as bad:
             reason = reason or bad.reason
     raise LogError(f"Cannot rebuild the state at seq {seq} from {log.path}: {reason}.")
@@ -75,7 +93,7 @@ def _state_in_backup(log: Listing, backup: Backup, seq: int, place: Path, bar: B
     except BadRecord as bad:
         raise LogError(f"{problem}: {bad.reason}.") from None
     before = StoredState(REAL, backup.state.path, backup.start)
-    return time_ms or backup.state.time_ms, key_entries(folding.entries(before, lambda _: None))
+    return time_ms or backup.state.time_ms, folding.entries(before, lambda _: None)
 
 
 def _read_log(log: Listing, from_seq: int, to_seq: int, place: Path, bar: Bar) -> tuple[int, Folding]:

@@ -483,6 +483,7 @@ def test_the_json_report_has_all_the_facts_of_the_text(data: Path) -> None:
         "node": "A",
         "cluster_id": CLUSTER,
         "members": ["A", "B", "C"],
+        "membership": None,
         "may_vote": True,
         "set_aside": "",
         "process_id": None,

@@ -32,7 +32,7 @@ def with_checkpoint(disk: MemoryDisk, position: int) -> Record:
 def test_an_intact_log_is_read_completely() -> None:
     found = read_copy(make_log(RECORDS), DIRECTORY)
     assert (found.source.end, found.why, found.known_seq) == (end_of(RECORDS[-1]), "", 60)
-    assert (found.node_id, found.members) == ("A", MEMBERS)
+    assert (found.node_id, found.membership.voters) == ("A", MEMBERS)
     assert raws(list(found.source.records())) == raws(RECORDS)
 
 
