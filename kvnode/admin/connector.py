@@ -59,6 +59,7 @@ class Connector:
         with KVClient(
             address,
             db=0,
+            discover=False,
             timeouts=Timeouts(timeout, timeout, timeout),
             username=self.credentials.username,
             password=self.credentials.password,
