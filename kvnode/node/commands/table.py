@@ -10,6 +10,7 @@ from kvnode.node.commands import (
     command_docs,
     connection,
     diagnostics,
+    discovery,
     failover,
     members,
     pubsub,
@@ -39,7 +40,7 @@ def _transaction(syntax: str, summary: str, **options: Any) -> CommandSpec:
 
 
 register(
-    *declared_in("connection", connection, clients),
+    *declared_in("connection", connection, clients, discovery),
     *declared_in("server", acl, server, diagnostics, command_docs, failover, members),
     *declared_in("scripting", scripts),
     *declared_in("pubsub", pubsub),

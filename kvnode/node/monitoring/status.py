@@ -204,6 +204,9 @@ class NodeStatus:
         for member in raft.members:
             yield f"member_{member}", ",".join(f"{name}={value}" for name, value in self.member_fields(member))
 
+    def cluster_identity(self) -> str:
+        return self._peers.links.compatibility.identity
+
     def members(self) -> tuple[Member, ...]:
         """Return the voters and the learner. A node that is not in its own log yet returns all known nodes."""
         raft, known = self._raft, self._peers.contacts.addresses()

@@ -10,6 +10,7 @@ from kvnode.node.cluster.cluster_time import ClusterTime
 from kvnode.node.cluster.leader_transfer import LeaderTransfer
 from kvnode.node.cluster.member_changes import MemberChanges
 from kvnode.node.cluster.member_requests import MemberRequests
+from kvnode.node.commands.discovery import announce_members
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.forwarding import messages as forwarding
 from kvnode.node.forwarding.receiver import ForwardReceiver
@@ -154,6 +155,7 @@ class Services:
         self.subscriptions.sweep()
         self.counts.sweep()
         self._commands.announce_leader()
+        announce_members(self._commands.host)
 
     def _gets_records(self) -> bool:
         """Whether this node leads, or reaches the leader and can write its records."""

@@ -86,6 +86,8 @@ class Clients:
         session.errors = sessions.stats.errors
         session.closes_when_unavailable = self.config.close_when_unavailable != 0
         sessions.clients[session_id] = session
+        if session.follows_members:  # It asked while the members were not known yet.
+            sessions.announced_members = None
         if session.unchecked:  # These commands have waited for the log to be loaded.
             self._check_input(session)
             sessions.enqueue(session)

@@ -113,7 +113,8 @@ class Gate:
         denial = denial_of(session, permissions, spec, command)
         if denial is None:
             return command
-        self._record(session, denial, "toplevel" if session.queue is None else "multi", session.username, now_ms)
+        if spec.name != "CLIENT|MEMBERS":  # kvclient sends it unasked, so its denial must not raise an alert.
+            self._record(session, denial, "toplevel" if session.queue is None else "multi", session.username, now_ms)
         if spec.name == "EXEC":
             return Refused(f"EXECABORT Transaction discarded because of: {denial.error()}", ends_transaction=True)
         return Refused(denial.error())

@@ -74,6 +74,7 @@ class Sessions:
         self.stats = stats
         self.monitors = Monitors(turn, applier.evaluation.stopwatch, self.close_when_answered)
         self.clients: dict[int, Session] = {}
+        self.announced_members: object = None  # what was last pushed (commands/discovery.py)
         self.runnable: list[Session] = []
         self.outcomes: dict[str, list[list[Any]]] = {}
         self.script_flushes: list[RemoteSession] = []

@@ -13,6 +13,7 @@ from kvnode.store.execution.spec import SESSION, declare
 SPECS = {spec.name.lower(): spec for command in COMMANDS for spec in (command, *command.subcommands)}
 DISCOVERY = ("ckquorum", "get-master-addr-by-name", "master", "masters", "myid", "replicas", "sentinels", "slaves")
 RELATIVES = {
+    "client|members": "client|setname",
     "client|no-touch": "client|setname",
     "client|replyseq": "client|reply",
     "client|setinfo": "client|setname",
