@@ -114,7 +114,8 @@ class MemberChanges:
             raise CommandError(f"ERR {member!r:.80} is not a member of the cluster ({', '.join(current.ids)})")
         if current.voters == (member,):
             raise CommandError(f"ERR {member} is the only voter of the cluster")
-        if not self._is_ready(leader):
+        frees_quorum = self._raft.has_disk_space and member in leader.full_members_blocking_quorum()
+        if not self._is_ready(leader, frees_quorum=frees_quorum):
             return False
         if member in current.voters:
             unavailable = leader.unavailable(current.voters)
@@ -143,9 +144,9 @@ class MemberChanges:
 
     # Logging
 
-    def _is_ready(self, leader: Leader) -> bool:
+    def _is_ready(self, leader: Leader, *, frees_quorum: bool = False) -> bool:
         """Whether a change can be logged now. Raises CommandError if the request should not wait for that."""
-        if self._disk.refusal is not None:
+        if self._disk.refusal is not None and not frees_quorum:
             raise CommandError(self._disk.refusal)
         if not self._can_propose():
             return False

@@ -88,7 +88,9 @@ class Services:
         }
 
     def _can_propose(self) -> bool:
-        return self.leader.can_serve()
+        if self._sessions.disk.refusal is None:
+            return self.leader.can_serve()
+        return self._sessions.raft.has_disk_space and self.leader.large_write is None  # Only other disks are full.
 
     def run_commands(self) -> None:
         if self.receiver.unlogged_fences:

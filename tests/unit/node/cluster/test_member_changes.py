@@ -207,6 +207,18 @@ def test_change_is_refused_while_the_disks_are_full():
     cluster.add_member("D")
 
 
+@pytest.mark.parametrize(("ids", "full"), [("AB", "B"), ("ABCD", "BC")])
+def test_member_whose_full_disk_blocks_all_writes_can_be_removed(ids, full):
+    cluster = led_by("A", ids)
+    cluster.fill_disk(*full)
+    begin(cluster, "A", "INCR n")
+    assert "full" in cluster.client("A").wait_for("INCR n")
+    cluster.remove_member("B")
+    assert cluster.client("A").wait_for("INCR n") == 2
+    restart(cluster, "A")
+    assert cluster.client("A").wait_for("GET n") == b"2"
+
+
 def test_request_without_a_leader_is_not_applied():
     assert refusal(Cluster(down="BC", request_timeout_ms=200), "MEMBER REMOVE C").startswith("-CLUSTERDOWN")
 
