@@ -10,7 +10,7 @@ from typing import Final
 
 from msgpack import packb
 
-from kvnode.config.members import ConfigError
+from kvnode.config.members import ConfigError, why_invalid_id
 from kvnode.log.record import HEADER_BYTES, BadRecord, split, unframe
 from kvnode.net.frames import FIXED_SIZES, FrameError, read_array_head, skip_binary
 from kvnode.node.peers.contacts import logged_members
@@ -59,7 +59,8 @@ def _check_members(raw: bytes) -> None:
         membership = record.membership()
         if membership is None or membership.seq != record.last_seq:
             raise ValueError("it must be alone in its record and have that record's seq")
-        if any(member.id != name for name, member in logged_members(membership).items()):
+        logged_members(membership)  # This checks the addresses.
+        if any(why_invalid_id(member) for member in (*membership.ids, *membership.removed)):
             raise ValueError("an id is malformed")
     except (BadRecord, ConfigError, ValueError) as error:
         raise FrameError(f"invalid MEMBERS entry: {error!s:.200}") from None

@@ -317,7 +317,7 @@ def test_malformed_members_entry_drops_the_link(cluster: Cluster) -> None:
         1: [0, end, end + 2, -1, None, b"3"],
         2: [b"", b"A", b"A=", b"A=h", b"=h:1", b" A=h:1", b"A=h:1=2", b"A=h:1,", b"A=h:1,A=h:2", b"\xff=h:1", "A=h:1"],
         3: [b"D", b"A=h:4", b"D=h:4,F=h:5", None],
-        4: [b"A", b"D", b"E,E", b"\xff", 1],
+        4: [b"A", b"D", b"E,E", b"\xff", 1, b"E,", b"E\r\nrole:leader"],
     }.items():
         for value in values:
             assert not is_accepted(changed(good, (field,), value)), value
