@@ -66,9 +66,12 @@ class Leader:
 
     # Messages
 
-    def on_message(self, sender: str, message: m.Message) -> None:
+    def on_message(self, sender: str, message: m.Message) -> Follow | None:
         if sender not in self.progress:
-            return  # It is not a member.
+            # Safety: If a stranger leads this term, this node runs on a copy of its directory from before the cluster
+            # grew. As the only voter that it knows of, it would otherwise remain a second leader forever.
+            is_rival = isinstance(message, m.Heartbeat) and sender not in self.raft.membership.removed
+            return Follow(sender) if is_rival else None
         progress = self.progress[sender]
         progress.heard_ms = self.raft.now_ms
         if isinstance(message, m.AppendReply):
@@ -85,6 +88,7 @@ class Leader:
         elif isinstance(message, (m.Append, m.Heartbeat)):
             reason = f"claims to be the leader of term {self.raft.term}, but this node is"
             self.raft.output.drop_links.append((sender, reason))
+        return None
 
     def note_non_voter(self, peer: str) -> None:
         """Mark `peer` as a non-voter. It may have lost the records that it acknowledged."""

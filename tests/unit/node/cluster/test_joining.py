@@ -194,3 +194,26 @@ def test_leader_forgets_what_a_learner_acknowledged_before_it_was_wiped():
     cluster.free_disk("D")
     cluster.start("C")
     cluster.run_until(lambda: voters(cluster, "D") == "ABCD")
+
+
+@pytest.mark.parametrize("own_writes", [0, 20])
+@pytest.mark.parametrize(("own_terms", "their_terms"), [(1, 1), (1, 2), (3, 1)])
+def test_founder_with_an_old_directory_does_not_stay_a_second_leader(own_terms, their_terms, own_writes):
+    cluster = led_by("A", "A")
+    old_copy = cluster.hosts["A"].disk.after_crash("synced")
+    cluster.add_member("B")
+    cluster.add_member("C")
+    cluster.partition("A")
+    cluster.crash("A")
+    for _ in range(their_terms):
+        cluster.elect("B")
+    assert cluster.client("B").wait_for("SET k v") == b"OK"
+    cluster.hosts["A"].disk = old_copy
+    for _ in range(own_terms):
+        restart(cluster, "A")
+    for _ in range(own_writes):
+        cluster.client("A").wait_for("SET k stray")
+    cluster.heal()
+    cluster.run_until(lambda: voters(cluster, "A") == "ABC", 10_000)
+    check_admitted(cluster, "A")
+    assert cluster.client("A").ask("GET k") == b"v"
