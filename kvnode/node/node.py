@@ -415,6 +415,7 @@ class Node:
         self.restart.resync(after_seq, reason)
 
     def _stop_serving(self) -> None:
+        self.services.member_requests.fail_all()
         self._handle_leader_change()
         self._take_raft_output()
         self.services.stop()

@@ -68,6 +68,8 @@ class MemberChanges:
         current = self._current()
         known = logged_members(current) | self._peers.contacts.addresses()  # The contacts lack a change of this turn.
         if member.id in current.removed:
+            if member.id not in self._raft.memberships[0].removed:
+                return False  # The removal may still be truncated.
             raise CommandError(
                 f"ERR {member.id} was removed from this cluster, and an id is never reused; choose another"
             )

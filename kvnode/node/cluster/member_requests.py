@@ -56,13 +56,19 @@ class MemberRequests:
             if request.pending.session.is_gone or not request.pending.conditions:
                 del self._requests[request_id]
             elif request.pending.deadline_ms <= self._sessions.turn.now_ms:
-                self._answer(request_id, self._timeout_error(request))
+                reason = self._status.why_no_writes() or "the leader has not confirmed the change in time"
+                self._answer(request_id, self._error(request, reason))
             elif request.awaited_term != self._raft.term and self._raft.leader is not None:
                 self._send(self._raft.leader, request_id, request)
         received, self._received = self._received, []
         for peer, message in received:
             self._peers.send(peer, self._decide(message))
         self._changes.maybe_promote()
+
+    def fail_all(self) -> None:
+        """Answer before a restart, which would report even a request that the leader has as not applied."""
+        for request_id, request in list(self._requests.items()):
+            self._answer(request_id, self._error(request, "this node is reopening its log"))
 
     def _send(self, leader: str, request_id: int, request: _Request) -> None:
         message = MemberRequest(self._raft.term, request_id, request.member, request.is_removal)
@@ -90,8 +96,7 @@ class MemberRequests:
         if reply.is_committed or reply.reason:
             self._answer(reply.request_id, OK if reply.is_committed else CommandError(reply.reason))
 
-    def _timeout_error(self, request: _Request) -> CommandError:
-        reason = self._status.why_no_writes() or "the leader has not confirmed the change in time"
+    def _error(self, request: _Request, reason: str) -> CommandError:
         if request.was_sent:
             return CommandError(f"UNKNOWN {reason}; the change may still take effect, and is safe to repeat")
         return CommandError(f"CLUSTERDOWN {reason}; the command was not applied")

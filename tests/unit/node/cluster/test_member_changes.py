@@ -231,6 +231,25 @@ def test_uncommitted_change_has_an_unknown_outcome():
     assert cluster.ask_to_add("D") == b"OK"
 
 
+def test_sent_request_has_an_unknown_outcome_if_its_node_reopens_its_log():
+    cluster = led_by("A")
+    cluster.hold("B>A")
+    client = cluster.client("B")
+    client.send("MEMBER REMOVE C")
+    cluster.run(100)
+    cluster.hosts["B"].post("on_received", 1)
+    cluster.run(100)
+    assert codes(client.replies) == ["-UNKNOWN"]
+
+
+def test_id_is_not_reported_as_removed_before_that_is_committed():
+    cluster = led_by("A", request_timeout_ms=300)
+    assert cluster.ask_to_add("D") == b"OK"
+    hold_records(cluster, "A", "BC")
+    begin(cluster, "A", "MEMBER REMOVE D")
+    assert codes([cluster.ask_to_add("D")]) == ["-UNKNOWN"]
+
+
 def test_one_copy_of_a_request_is_in_flight():
     """A second copy could succeed after the client was told that the first was refused."""
     cluster = led_by("A")
