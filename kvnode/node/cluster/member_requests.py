@@ -24,7 +24,6 @@ class _Request:
     pending: PendingReply
     member: str
     is_removal: bool
-    was_sent: bool = False
     awaited_term: int = 0
     """The term whose leader has yet to reply. Safety: a second copy in flight could succeed after a refusal."""
 
@@ -71,14 +70,15 @@ class MemberRequests:
             self._answer(request_id, self._error(request, "this node is reopening its log"))
 
     def _send(self, leader: str, request_id: int, request: _Request) -> None:
+        """`is_logged` keeps a leader that steps down from retrying the command as if it had had no effect."""
         message = MemberRequest(self._raft.term, request_id, request.member, request.is_removal)
         if leader == self._raft.id:
-            request.was_sent, request.awaited_term = True, message.term
+            request.pending.is_logged, request.awaited_term = True, message.term
             self._on_reply(leader, self._decide(message))
         elif reason := self._sessions.applier.evaluation.why_not_version(versions.MEMBERSHIP):
             self._answer(request_id, CommandError(f"TRYAGAIN {reason}"))
         elif self._peers.can_forward_to(leader):
-            request.was_sent, request.awaited_term = True, message.term
+            request.pending.is_logged, request.awaited_term = True, message.term
             self._peers.send(leader, message)
 
     def _decide(self, request: MemberRequest) -> MemberReply:
@@ -97,7 +97,7 @@ class MemberRequests:
             self._answer(reply.request_id, OK if reply.is_committed else CommandError(reply.reason))
 
     def _error(self, request: _Request, reason: str) -> CommandError:
-        if request.was_sent:
+        if request.pending.is_logged:
             return CommandError(f"UNKNOWN {reason}; the change may still take effect, and is safe to repeat")
         return CommandError(f"CLUSTERDOWN {reason}; the command was not applied")
 

@@ -250,6 +250,17 @@ def test_id_is_not_reported_as_removed_before_that_is_committed():
     assert codes([cluster.ask_to_add("D")]) == ["-UNKNOWN"]
 
 
+def test_logged_change_has_an_unknown_outcome_after_its_leader_steps_down():
+    cluster = led_by("A")
+    cluster.partition("A")
+    client = cluster.client("A")
+    client.send("MEMBER ADD D=host:4000")
+    cluster.run_until(lambda: client.replies, 10_000)
+    assert cluster["A"].raft.leading is None
+    assert codes([client.replies.pop()]) == ["-UNKNOWN"]
+    assert client.ask("PING") == b"PONG"
+
+
 def test_one_copy_of_a_request_is_in_flight():
     """A second copy could succeed after the client was told that the first was refused."""
     cluster = led_by("A")
