@@ -159,6 +159,22 @@ def announce_switch(host: NodeHost, old: Member, new: Member) -> None:
         host.subscriptions.announce(channel, partial(message_for, template))
 
 
+def announce_voters(host: NodeHost, old: tuple[Member, ...], new: tuple[Member, ...], leader: Member) -> None:
+    """Send Sentinel's events for added and removed voters, so that subscribers ask for the addresses again."""
+    config = host.sessions.config
+
+    def message_for(member: Member, role: str, session: Session) -> bytes:
+        instance = "{name} {ip} {port}".format_map(_instance(config, session, member, role, is_up=True))
+        master = announced_address(config, session, leader)
+        return f"{role} {instance} @ {config.sentinel_service_name} {master.host} {master.port}".encode()
+
+    changed = {member.id for member in old} ^ {member.id for member in new}
+    for member in [member for member in old + new if member.id in changed]:
+        for role in ("sentinel",) if config.report_as_master else ("slave", "sentinel"):
+            channel = f"+{role}" if member in new else "+sdown"
+            host.subscriptions.announce(channel.encode(), partial(message_for, member, role))
+
+
 def info_fields(host: Host, session: Session) -> Fields:
     """Yield the Sentinel section of INFO."""
     config, topology = host.context().config, host.topology()

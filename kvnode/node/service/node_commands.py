@@ -13,7 +13,7 @@ from kvnode.node.commands.connection import LATER, NOTHING
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.commands.pubsub import check_allowed
 from kvnode.node.commands.scripts import replicated
-from kvnode.node.commands.sentinel import announce_switch, turns_away
+from kvnode.node.commands.sentinel import announce_switch, announce_voters, turns_away
 from kvnode.node.commands.table import answer
 from kvnode.node.service.reads import Reads
 from kvnode.node.sessions.session import RequestBatch, Session
@@ -45,6 +45,8 @@ class NodeCommands:
         self._reads = reads
         self._slow_log = host.slow_log
         self._announced: Member | None = None  # the last leader that this node has named to Sentinel clients
+        self._announced_voters: tuple[Member, ...] = ()
+        self._announced_members_seq = -1
         config, evaluation = sessions.config, sessions.applier.evaluation
         clocks = sessions.stats.clock, evaluation.stopwatch, evaluation.pulse
         evaluation.scripts = Scripts(config.script_time_max_ms, config.script_memory_bytes_max, *clocks)
@@ -52,12 +54,19 @@ class NodeCommands:
         self.host.apply_settings()
 
     def announce_leader(self) -> None:
-        """Tell Sentinel clients if another member has become the leader. The node calls this periodically."""
+        """Tell Sentinel clients if the leader or the voters have changed. The node calls this periodically."""
         old, leader = self._announced, self._sessions.raft.leader
         if leader is not None and (old is None or old.id != leader) and (new := self.host.topology().master):
             self._announced = new
             if old is not None:
                 announce_switch(self.host, old, new)
+        raft = self._sessions.raft
+        if raft.membership.seq != self._announced_members_seq and leader is not None and not raft.is_changing_members:
+            topology = self.host.topology()
+            if topology.master is not None and raft.id in topology.serving:
+                if self._announced_voters:
+                    announce_voters(self.host, self._announced_voters, topology.voters, topology.master)
+                self._announced_voters, self._announced_members_seq = topology.voters, raft.membership.seq
 
     def refuse_for_subscriber(self, session: Session, batch: RequestBatch) -> bool:
         """Refuse the next command if a connection with subscriptions may not send it. Return whether it did."""

@@ -143,3 +143,21 @@ def test_the_sentinel_port_waits_for_an_election_but_closes_without_a_quorum() -
         client = at_sentinel_port(cluster, "B")
         assert pipeline(client, request) == []
         assert client.is_closed
+
+
+def test_subscribers_hear_of_added_and_removed_voters_but_not_of_a_learner() -> None:
+    cluster = led_by("A")
+    listener = cluster.client("B")
+    listener.ask("PSUBSCRIBE +s*")
+    cluster.run(100)
+    cluster.add_member("D")
+    cluster.run(100)
+    cluster.remove_member("C")
+    cluster.ask_to_add("E")
+    cluster.run(200)
+    assert [b" ".join(message[2:]) for message in listener.take()] == [
+        b"+slave slave host:3003 host 3003 @ mymaster host 3000",
+        b"+sentinel sentinel D host 3003 @ mymaster host 3000",
+        b"+sdown slave host:3002 host 3002 @ mymaster host 3000",
+        b"+sdown sentinel C host 3002 @ mymaster host 3000",
+    ]
