@@ -103,7 +103,7 @@ class MemberChanges:
         raft, leader = self._raft, self._raft.leading
         if leader is None or not raft.membership.learner or not leader.may_change_members:
             return
-        if self._can_propose() and not why_not_promoted(leader, self._peers):
+        if self._can_propose() and not leader.is_transferring and not why_not_promoted(leader, self._peers):
             self._log(raft.membership.promoted())
 
     # Removing
@@ -150,7 +150,7 @@ class MemberChanges:
         """Whether a change can be logged now. Raises CommandError if the request should not wait for that."""
         if self._disk.refusal is not None and not frees_quorum:
             raise CommandError(self._disk.refusal)
-        if not self._can_propose():
+        if leader.is_transferring or not self._can_propose():
             return False
         if reason := self._evaluation.why_not_version(versions.MEMBERSHIP):
             raise CommandError(f"TRYAGAIN {reason}")

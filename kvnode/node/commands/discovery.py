@@ -51,7 +51,7 @@ def _describe(host: NodeHost, session: Session) -> Reply:
         "node": config.id,
         "members": {each.id: str(announced_address(config, session, each)) for each in host.status.members()},
         "learner": raft.membership.learner,
-        "removed": list(raft.membership.removed),
+        "removed": list(raft.memberships[0].removed),  # An uncommitted removal may be undone.
         "seq": raft.membership.seq,
         "committed_seq": raft.memberships[0].seq,
         "addr": session.address,

@@ -508,7 +508,7 @@ class Links:
         # Safety: reaching a node at the address that it has declared proves nothing. Without a cluster identity of its
         # own, this node relies on that of a member which it has reached at a configured address.
         listed = [link.info.identity for link in self.dialed.values() if not self.contacts.is_visitor(link.peer)]
-        if info.identity not in (self.compatibility.identity, *listed):
+        if info.identity != self.compatibility.identity and info.identity not in listed:
             self.unlisted = str(member)
             return f"the cluster setting of {self._node_id} lists no running member"
         self.unlisted = ""
@@ -518,7 +518,7 @@ class Links:
     def _is_certified(self, uris: tuple[str, ...], sender: object, channel: object) -> bool:
         if sender != "":
             return isinstance(sender, str) and MEMBER_URI + sender in uris
-        is_member = any(MEMBER_URI + member in uris for member in (self._node_id, *self.contacts.peers))
+        is_member = any(MEMBER_URI + member in uris for member in self.contacts.addresses())
         return channel == wire.RECORDS and (is_member or BACKUP_URI in uris)
 
     def _on_answer(self, link: Link, answer: list[Any]) -> None:

@@ -60,7 +60,7 @@ def _check_members(raw: bytes) -> None:
         if membership is None or membership.seq != record.last_seq:
             raise ValueError("it must be alone in its record and have that record's seq")
         logged_members(membership)  # This checks the addresses.
-        if any(why_invalid_id(member) for member in (*membership.ids, *membership.removed)):
+        if any(why_invalid_id(member) for member in membership.ids + membership.removed):
             raise ValueError("an id is malformed")
     except (BadRecord, ConfigError, ValueError) as error:
         raise FrameError(f"invalid MEMBERS entry: {error!s:.200}") from None

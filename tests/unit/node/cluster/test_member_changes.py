@@ -219,6 +219,19 @@ def test_member_whose_full_disk_blocks_all_writes_can_be_removed(ids, full):
     assert cluster.client("A").wait_for("GET n") == b"2"
 
 
+def test_full_member_is_not_removed_during_a_leadership_transfer():
+    cluster = led_by("A", "AB")
+    cluster.fill_disk("B")
+    begin(cluster, "A", "INCR n")
+    assert "full" in cluster.client("A").wait_for("INCR n")
+    assert cluster["A"].raft.transfer() == "B"
+    begin(cluster, "A", "MEMBER REMOVE B")
+    cluster.run(200)
+    assert cluster["A"].raft.membership.voters == ("A", "B")
+    cluster.run(1500)
+    assert cluster["A"].raft.membership.voters == ("A",)
+
+
 def test_request_without_a_leader_is_not_applied():
     assert refusal(Cluster(down="BC", request_timeout_ms=200), "MEMBER REMOVE C").startswith("-CLUSTERDOWN")
 
