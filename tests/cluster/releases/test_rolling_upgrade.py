@@ -3,6 +3,7 @@
 import subprocess
 
 import pytest
+import redis
 
 from kvnode.versions import SUPPORTED
 from tests.support.cluster.fixtures import started
@@ -13,8 +14,8 @@ from tests.support.releases import release_environment
 SCRIPT = "return redis.call('INCR', 'calls')"
 
 
-def start_release(make_cluster, release):
-    cluster = make_cluster()
+def start_release(make_cluster, release, **options):
+    cluster = make_cluster(options=options)
     cluster.environments = {member: release_environment(release) for member in cluster.ids}
     return started(cluster)
 
@@ -69,6 +70,39 @@ def test_rolling_upgrade_under_load(make_cluster, release, version):
     assert cluster.client("C").ttl("expiring") > 0
     assert f"Cluster version: {SUPPORTED};" in status(cluster)
     cluster.wait_for_log("A", f"previous={version} version={SUPPORTED}")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("retain_bytes", ["256MiB", 0], ids=["from its log", "from its checkpoint"])
+def test_an_upgraded_cluster_grows_once_its_version_has_risen(make_cluster, retain_bytes):
+    cluster = start_release(make_cluster, "0.3.0", retain_bytes=retain_bytes)
+    cluster.client("A").set("old", "v")
+
+    def check_refused(member, reason):
+        with pytest.raises(redis.exceptions.TryAgainError, match=f"needs cluster version 3, {reason}"):
+            cluster.client(member).execute_command("MEMBER", "ADD", cluster.reserve("D"))
+
+    with load(cluster, "k", clients=1, pause_ms=100) as writers:
+        for _ in range(2):
+            check_checkpoints_match(cluster)
+        for member, old in ("A", "B, C"), ("B", "C"):
+            replace(cluster, member, writers)
+            check_refused(member, f"but (A, )?{old} may be down or limited to an older version")
+        replace(cluster, "C", writers)
+        check_refused(cluster.wait_for_leader(), "which takes effect once all members have been connected")
+        eventually(lambda: all(cluster.info(id)["cluster_version"] == SUPPORTED for id in "ABC"), "it rises", 200, 0.5)
+        cluster.add_member("D")
+        assert (cluster.info("D", "persistence")["oldest_seq"] == 1) == bool(retain_bytes)
+        cluster.add_member("E")
+        cluster.remove_member("A")
+        cluster.restart(*cluster.ids)
+        writers.wait_for(10)
+        outcomes = writers.stop()
+    outcomes.check(cluster.client("E"))
+    assert cluster.client("D").get("old") == b"v"
+    check_scripts_work(cluster)
+    cluster.wait_for_voters()
+    cluster.wait_until_equal()
 
 
 @pytest.mark.parametrize(
