@@ -19,7 +19,7 @@ from tests.programs.launching import ENVIRONMENT, HERE, interpreter, kill_group
 from tests.support.cluster.harness import eventually
 
 WORKERS = 2
-WITH_RESULTS = ("celery_jobs.py", "bullmq-jobs.mjs")
+WITH_RESULTS = ("celery_jobs.py", "celery_manual.py", "bullmq-jobs.mjs")
 RECOVERY_S = 150
 """How long a library may take to run a job again whose worker lost its connection. Celery checks every 100 s."""
 SETTLE_S = 12
@@ -39,18 +39,29 @@ class Counts:
 class Application:
     """One producer and its workers. A worker that exits is counted and restarted, as a supervisor would do."""
 
-    def __init__(self, program: str, nodes: list[tuple[str, int]], directory: Path) -> None:
+    def __init__(
+        self,
+        program: str,
+        nodes: list[tuple[str, int]],
+        directory: Path,
+        login: dict | None = None,
+        workers: int = WORKERS,
+    ) -> None:
+        """The program finds `login`, which has redis-py's option names, as JSON in the variable LOGIN."""
+        self._environment = ENVIRONMENT | ({"LOGIN": json.dumps(login)} if login else {})
         self._command = [interpreter(program), HERE / program]
         self._nodes = json.dumps(nodes)
         self._directory = directory
         self._producer = self._start("produce", subprocess.PIPE)
-        self._workers = [self._start("work") for _ in range(WORKERS)]
+        self._workers = [self._start("work") for _ in range(workers)]
         self.worker_exits = self._submitted = 0
 
     def _start(self, role: str, stdin: int = subprocess.DEVNULL) -> subprocess.Popen:
         command = [*self._command, role, self._nodes]
         with (self._directory / f"{role}.out").open("ab") as out, (self._directory / f"{role}.log").open("ab") as log:
-            return subprocess.Popen(command, stdin=stdin, stdout=out, stderr=log, env=ENVIRONMENT, process_group=0)
+            return subprocess.Popen(
+                command, stdin=stdin, stdout=out, stderr=log, env=self._environment, process_group=0
+            )
 
     def lines(self, role: str, word: str) -> list[str]:
         return re.findall(rf"^{word} (.*)\n", (self._directory / f"{role}.out").read_text(), re.MULTILINE)
@@ -81,14 +92,14 @@ class Application:
                 self.worker_exits += 1
         return set(map(int, self.lines("work", "ran")))
 
-    def wait_for_all_jobs(self) -> None:
+    def wait_for_all_jobs(self, settle_s: float = SETTLE_S) -> None:
         """Wait until every job has run, or no further one has for RECOVERY_S."""
         count, deadline = -1, 0.0
         while (current := len(self.jobs_run())) < self._submitted and (current > count or time.monotonic() < deadline):
             if current > count:
                 count, deadline = current, time.monotonic() + RECOVERY_S
             time.sleep(0.2)
-        time.sleep(SETTLE_S)
+        time.sleep(settle_s)
 
     def finish(self) -> Counts:
         ran = self.jobs_run()

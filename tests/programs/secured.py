@@ -32,20 +32,17 @@ USERS = {
 class SecuredCluster(Cluster):
     """The members are named by `host`, which is the only name in their certificates."""
 
-    def __init__(self, directory: Path, host: str, client_certificates: str) -> None:
+    def __init__(self, directory: Path, host: str, client_certificates: str, ids: str = "ABC") -> None:
         acl_file = directory / "users.acl"
         options = {"acl_file": acl_file, "tls_client_certificates": client_certificates}
-        super().__init__(directory, options=PRODUCT_TIMEOUTS | options)
+        super().__init__(directory, ids, PRODUCT_TIMEOUTS | options)
         self.host = host
         authority = Authority(directory / "certificates")
-        self._tls_settings = {id: authority.node_options(id, hosts=[host]) for id in self.ids}
+        self.with_tls(authority)
         self.ca_file = authority.ca_file
         self.client_files = authority.client("app") if client_certificates == "required" else None
         self.passwords = {name: _add_user(acl_file, name, rules) for name, rules in USERS.items()}
         self.credentials = self.login("admin")
-
-    def command(self, id: str, **options: object) -> list[str]:
-        return super().command(id, **self._tls_settings[id] | options)
 
     def client(self, id: str, **options: Any) -> redis.Redis:
         return super().client(id, **self.credentials | options)

@@ -17,6 +17,7 @@ call to `overdue`.
 from __future__ import annotations
 
 import asyncio
+import ssl
 import threading
 import time
 from collections import Counter, deque
@@ -30,7 +31,7 @@ from typing import Any, NamedTuple, Protocol, Self, cast
 import hiredis
 import uvloop
 
-from tests.checker.history import UNKNOWN, Recorder
+from tests.checker.history import OK, UNKNOWN, Recorder, status_of_error
 from tests.checker.models import KINDS, words
 from tests.checker.workloads import Bank, Counters, Lists, Registers, Request, Workload
 
@@ -49,7 +50,7 @@ Address = tuple[str, int]
 class Spec:
     """A client's configuration. It moves to the next of its `nodes` after each disconnect."""
 
-    nodes: tuple[str, ...]
+    nodes: Sequence[str]
     depth: int = 1
     """The maximum number of requests in a pipeline."""
     pause_ms: float = 20.0
@@ -62,6 +63,10 @@ class Spec:
     """
     reports_seq: bool = True
     """Whether to send CLIENT REPLYSEQ ON, which only kvnode supports."""
+    connect_s: float = CONNECT_S
+    tls: ssl.SSLContext | None = None
+    login: tuple[str, ...] = ()
+    """The arguments of AUTH, if the nodes need it."""
 
 
 def specs(ids: Sequence[str], random: Random, count: int = CLIENTS, pause_ms: float = 20.0) -> list[Spec]:
@@ -129,6 +134,8 @@ class Shared:
     recorder: Recorder = field(default_factory=lambda: Recorder(time.monotonic))
     counts: Counter[str] = field(default_factory=Counter)
     overdue: list[Overdue] = field(default_factory=list)
+    refusals: list[Overdue] = field(default_factory=list)
+    """The errors with which a node refused a request or left its outcome unknown, each in place of the request."""
     aborts: list[AbortedExec] = field(default_factory=list)
     faults: list[str] = field(default_factory=list)
     """Descriptions of invalid replies and of crashed clients."""
@@ -195,6 +202,7 @@ class Connection(asyncio.Protocol):
         self.node = node
         self.pending: deque[Call] = deque()
         self.is_open = True
+        self.closed_s = 0.0
         self.has_unknown = False
         """Whether an outcome is unknown, so that later requests need a new process id."""
         self.settled = asyncio.Event()
@@ -248,11 +256,13 @@ class Connection(asyncio.Protocol):
             seq, reply = reply
         if isinstance(reply, hiredis.ReplyError):
             self.has_unknown |= self._shared.error(call, str(reply), seq)
+            if status_of_error(str(reply)) is not OK:
+                self._shared.refusals.append(Overdue(self.node, str(reply), call.sent_s, time.monotonic()))
         else:
             self._shared.answer(call, reply, seq, self.node)
 
     def connection_lost(self, error: Exception | None) -> None:
-        self.is_open = False
+        self.is_open, self.closed_s = False, time.monotonic()
         while self.pending:
             self._shared.lose(self.pending.popleft())
         self.settled.set()
@@ -289,16 +299,21 @@ class Client:
                 self.connection.transport.abort()
             await asyncio.sleep(self._random.choice(RECONNECT_DELAYS_S))
 
+    def _next_node(self) -> str:
+        self._nodes += 1
+        return self._spec.nodes[(self._nodes - 1) % len(self._spec.nodes)]
+
+    def _stays_at(self, node: str) -> bool:
+        return not self._shared.is_done
+
     async def _connect(self) -> Connection | None:
         """Connect to the next node and complete the handshake. Return None on failure."""
-        nodes = self._spec.nodes
-        node = nodes[self._nodes % len(nodes)]
-        self._nodes += 1
+        node, loop = self._next_node(), asyncio.get_running_loop()
         make = lambda: Connection(self._shared, node, reports_seq=self._spec.reports_seq)  # noqa: E731
         connection = None
         try:
-            async with asyncio.timeout(CONNECT_S):
-                _, connection = await asyncio.get_running_loop().create_connection(make, *self._addresses[node])
+            async with asyncio.timeout(self._spec.connect_s):
+                _, connection = await loop.create_connection(make, *self._addresses[node], ssl=self._spec.tls)
                 commands = self._setup_commands()
                 replies = await connection.handshake(commands) if commands else []
         except (OSError, TimeoutError):
@@ -312,14 +327,15 @@ class Client:
 
     def _setup_commands(self) -> list[bytes]:
         hello = [b"HELLO 3\r\n"] if self._spec.protocol == 3 else []
-        return hello + ([b"CLIENT REPLYSEQ ON\r\n"] if self._spec.reports_seq else [])
+        auth = [hiredis.pack_command(("AUTH", *self._spec.login))] if self._spec.login else []
+        return auth + hello + ([b"CLIENT REPLYSEQ ON\r\n"] if self._spec.reports_seq else [])
 
     async def _use(self, connection: Connection) -> None:
         """Send requests until the connection is lost."""
         process = self._new_process()
         while True:
             await asyncio.sleep(self._random.expovariate(1000 / self._spec.pause_ms))
-            if not connection.is_open or self._shared.is_done:
+            if not connection.is_open or not self._stays_at(connection.node):
                 return
             if self._shared.is_paused:
                 continue
@@ -344,6 +360,32 @@ class Client:
     @property
     def is_busy(self) -> bool:
         return self.connection is not None and bool(self.connection.pending)
+
+
+class BalancedClient(Client):
+    """Spreads out over its Spec's `nodes`, a list that may change. It moves only between requests.
+
+    Whenever a node closes the connection, the client adds that to `overdue`.
+    """
+
+    def __init__(
+        self, shared: Shared, addresses: Mapping[str, Address], spec: Spec, number: int, answer_s_max: float
+    ) -> None:
+        super().__init__(shared, addresses, spec, f"balanced{number}", number, answer_s_max)
+        self._number = number
+
+    def _next_node(self) -> str:
+        nodes = list(self._spec.nodes)
+        return nodes[self._number % len(nodes)]
+
+    def _stays_at(self, node: str) -> bool:
+        return super()._stays_at(node) and node == self._next_node()
+
+    async def _use(self, connection: Connection) -> None:
+        await super()._use(connection)
+        if not connection.is_open:
+            closed_s = connection.closed_s
+            self._shared.overdue.append(Overdue(connection.node, "the connection was closed", closed_s, closed_s))
 
 
 class Runnable(Protocol):

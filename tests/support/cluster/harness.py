@@ -189,12 +189,16 @@ class Cluster:
         return self
 
     def with_tls(self, authority: Authority) -> Cluster:
-        """Give every node a certificate, including later members. Pass `**credentials` to `client`."""
+        """Give every node a certificate for `host`, including later members. Pass `**credentials` to `client`."""
         self._authority = authority
         self.credentials |= {"ssl": True, "ssl_ca_certs": str(authority.ca_file)}
         for id in self.ids:
-            self.own_options[id] |= authority.node_options(id)
+            self._issue_certificate(id)
         return self
+
+    def _issue_certificate(self, id: str) -> None:
+        if self._authority is not None:
+            self.own_options[id] |= self._authority.node_options(id, hosts=[self.host])
 
     # Addresses and paths
 
@@ -420,8 +424,7 @@ class Cluster:
             self.client_ports[id], self.peer_ports[id] = free_ports(2)
             if self.http_ports:
                 (self.http_ports[id],) = free_ports(1)
-            if self._authority is not None:
-                self.own_options[id] |= self._authority.node_options(id)
+            self._issue_certificate(id)
         return self.member_spec(id)
 
     def start_joiner(self, id: str, **options: object) -> None:
@@ -467,7 +470,7 @@ class Cluster:
                 return False
             return sorted(info["voters"].split(",")) == sorted(self.ids)
 
-        eventually(lambda: all(map(agrees, self._serving())), f"the voters are {', '.join(self.ids)}", timeout_s)
+        eventually(lambda: all(map(agrees, self._serving())), f"the voters are {self.ids}", timeout_s, 5 * POLL_S)
 
     # Clients
 
