@@ -253,6 +253,20 @@ def background(parts: Parts) -> Iterator[str]:
     yield from table(["Background work", "Progress", "SET throughput", "SET p99"], rows)
 
 
+def joins(parts: Parts) -> Iterator[str]:
+    """Show the longest wait of all rounds, not their median."""
+    part = _part(parts, "join")
+    rows = []
+    for way in ("checkpoint", "log"):
+        if waits := part.values(way, "kvnode", "max_ms"):
+            seconds = cell_text(part.median(way, "kvnode", "seconds"), ".1f")
+            rates = _change(part, [f"before {way}", way], "kvnode", *RATE)
+            after = part.ratio("per_second", (f"after {way}", "kvnode"), (f"before {way}", "kvnode"))
+            rows.append([way.capitalize(), seconds, f"{max(waits):,.0f}", *rates, cell_text(after, ".2f")])
+    head = ["Source", "Votes after (s)", "Longest wait (ms)", "SET before", "During", "Ratio", "Range", "Ratio after"]
+    yield from table(head, rows)
+
+
 def checkpoint_cost(parts: Parts) -> Iterator[str]:
     part = _part(parts, "checkpoints")
     new, overwrites = (part.of(f"bytes, {kind}", "kvnode") for kind in ("new keys", "overwrites"))
@@ -394,6 +408,7 @@ BLOCKS: dict[str, Block] = {
     "memory": by_size("start", "Keys", MEMORY_COLUMNS),
     "missed": by_size("missed", "Writes missed", MISSED_COLUMNS),
     "background": background,
+    "join": joins,
     "checkpoints": checkpoint_cost,
     "growth": by_size("growth", "Keys", GROWTH_COLUMNS, ".1f"),
     "soak": soak,

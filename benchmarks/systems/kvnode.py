@@ -32,6 +32,7 @@ class Kvnode(Servers):
         ports = free_ports(6)
         self.ports = dict(zip(self.names, ports, strict=False))
         self.peer_ports = dict(zip(self.names, ports[3:], strict=True))
+        self._join_options: dict[str, Sequence[str]] = {}
 
     def peer_host(self, dialer: str, target: str) -> str:
         """Return the host at which one node reaches the peer port of another."""
@@ -40,10 +41,11 @@ class Kvnode(Servers):
     def command(self, name: str) -> list[str]:
         cluster = ",".join(
             f"{member}={HOST}:{self.ports[member]}/{self.peer_host(name, member)}:{self.peer_ports[member]}"
-            for member in self.names
+            for member in dict.fromkeys((*self.names, name))
         )
         # The working directory is not the repository, so that this is the installed package, not its source.
         run = [sys.executable, "-m", "kvnode", "start", "--id", name, "--cluster", cluster]
+        run += self._join_options.get(name, ())
         return [*run, "--data", str(self.data(name)), "--log-level", "warning", *self._options]
 
     def data(self, name: str) -> Path:
@@ -54,6 +56,20 @@ class Kvnode(Servers):
         for name in self.names:
             self.launch(name)
         self.settle()
+
+    def add_member(self, name: str) -> None:
+        """Add a fourth node as a learner and start it, without waiting for it."""
+        leader = self.leader()
+        self.ports[name], self.peer_ports[name] = free_ports(2)
+        self._join_options[name] = "--join", self.info(leader)["cluster_id"]
+        ask(self.ports[leader], f"MEMBER ADD {name}={HOST}:{self.ports[name]}/{self.peer_ports[name]}")
+        self.launch(name)
+
+    def remove_member(self, name: str) -> None:
+        """Stop and remove a node that `add_member` has added."""
+        self.end(name)
+        ask(self.ports[self.leader()], f"MEMBER REMOVE {name}")
+        del self.ports[name], self.peer_ports[name]
 
     def settle(self) -> None:
         """Wait until every running node is a voter and has applied the leader's whole log."""

@@ -98,6 +98,15 @@ def test_background_work_is_compared_with_its_own_baseline() -> None:
     assert rows == ["| Checkpoint | 12.0 s total | 0.75 | 1.50 |"]
 
 
+def test_a_join_shows_the_longest_wait_of_all_rounds() -> None:
+    samples = [
+        Sample(work, "kvnode", at, {"per_second": rate, "max_ms": wait, "seconds": 9})
+        for work, rate in {"before log": 100, "log": 75, "after log": 80}.items()
+        for at, wait in enumerate([10, 900, 20])
+    ]
+    assert list(page.joins({"join": Part({}, samples)}))[2:] == ["| Log | 9.0 | 900 | 100 | 75 | 0.75 | 0.75 | 0.80 |"]
+
+
 def test_waiters_are_compared_with_no_waiters_in_the_same_round() -> None:
     rates = {"set/0": [100, 200, 400], "set/5000": [90, 200, 200]}
     samples = [Sample(work, "kvnode", at, {"per_second": rates[work][at]}) for work in rates for at in range(3)]
