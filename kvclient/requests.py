@@ -302,12 +302,17 @@ def info(*sections: Argument) -> Request[Fields]:
     return build(lambda reply: parse_info(bytes(reply)), "INFO", *sections)
 
 
+_TEXT_FIELDS = {"log_checksum", "cluster_id", "join", "voters", "learner", "removed_members", "admission_waits_for"}
+
+
 def parse_info(data: bytes) -> Fields:
     """Parse an INFO reply into a dict, converting integers to int. Lines that are not fields are skipped."""
     fields: Fields = {}
     for line in data.decode("utf-8", "replace").splitlines():
         name, colon, value = line.partition(":")
         if colon and not line.startswith("#"):
-            is_number = value.removeprefix("-").isdecimal() and value.isascii() and name != "log_checksum"
+            is_number = value.removeprefix("-").isdecimal() and value.isascii() and name not in _TEXT_FIELDS
+            if is_number and name in ("node", "leader"):
+                is_number = str(int(value)) == value  # The member 01 is not the member 1.
             fields[name] = int(value) if is_number else value
     return fields

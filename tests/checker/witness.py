@@ -205,7 +205,12 @@ def changes_of(entry: Sequence[Any], read: Read) -> Changes:
             return {key: None}
         case ["APPEND", key, operand]:
             return {key: (read(key) or b"") + operand}
-        case ["NOOP" | "CHECKPOINT"] | ["LEVEL" | "VERSION" | "IDENTITY" | "PERSIST", _] | ["EXPIREAT", _, _]:
+        case (
+            ["NOOP" | "CHECKPOINT"]
+            | ["MEMBERS", _, _, _, _]
+            | ["LEVEL" | "VERSION" | "IDENTITY" | "PERSIST", _]
+            | ["EXPIREAT", _, _]
+        ):
             return {}
         case ["PUBLISH" | "SPUBLISH", _, _] | ["IN", _, _]:  # The string workloads use only database 0.
             return {}

@@ -121,12 +121,7 @@ def _is_voter(fields: dict[str, str | int], member: str | int) -> bool:
 
 
 def _lists(ids: str | int, member: str | int) -> bool:
-    """Whether an INFO field has this id. A field of only digits was parsed as a number, and lost its leading zeros."""
-
-    def parsed(text: str) -> str | int:
-        return int(text) if text.isdecimal() else text
-
-    return parsed(str(member)) in map(parsed, str(ids).split(","))
+    return member in str(ids).split(",")
 
 
 def _other_nodes(
@@ -210,7 +205,7 @@ def _read_once(connector: Connector, name: str) -> str:
 def _cluster_id(connector: Connector, address: str, fields: dict[str, str | int]) -> str:
     """Return the id that the node reports. Releases up to 0.3.0 report none, but their members are the founders."""
     if "cluster_id" in fields:
-        return str(fields["cluster_id"]).zfill(32)  # An id of only digits was parsed as a number.
+        return str(fields["cluster_id"])
     if "commit_seq" not in fields:  # The node is not ready.
         return ""
     reply = connector.execute(address, command("CONFIG", "GET", "cluster_name"), REQUEST_TIMEOUT_S)

@@ -65,3 +65,8 @@ def test_given_addresses_override_reported_ones() -> None:
 
 def test_there_is_no_view_if_no_node_answers() -> None:
     assert find(led_by("A"), "host:1") is None
+
+
+def test_info_keeps_ids_of_only_digits():
+    fields = parse_info(b"node:01\r\nleader:2\r\nvoters:2\r\nlearner:01\r\nterm:7\r\n")
+    assert fields == {"node": "01", "leader": 2, "voters": "2", "learner": "01", "term": 7}
