@@ -17,6 +17,8 @@ from kvnode.config.parsing import clean
 
 DEFAULT_CLUSTER = "A=127.0.0.1:3000,B=127.0.0.1:3001,C=127.0.0.1:3002"
 PEER_PORT_OFFSET = 10_000
+MEMBERS_MAX: Final = 15
+"""Every write goes to every member, so larger clusters are only slower. The ids must also fit into a control frame."""
 MEMBER_CHARS_MAX = 600
 """Enough for an id and two addresses with the longest hostnames."""
 MEMBER_URI: Final = "urn:kvnode:member:"
@@ -200,6 +202,20 @@ def duplicates(members: list[Member]) -> list[str]:
             if users.setdefault(address, use) != use:
                 faults.append(f"{address} is used twice, by {users[address]} and by {use}")
     return faults
+
+
+def check_new_member(member: Member, others: list[Member]) -> None:
+    """Raise ConfigError if the cluster is full, or for an address that cannot work."""
+    if len(others) >= MEMBERS_MAX:
+        raise ConfigError([f"a cluster can grow to at most {MEMBERS_MAX} members"])
+    if {member.host, member.peer_host} & {"0.0.0.0", "::"}:
+        raise ConfigError([f"no other machine can connect to {member.address}; give the new machine's own address"])
+    if faults := duplicates([*others, member]):
+        raise ConfigError(faults[:1])
+    if all(is_loopback(other.peer_host) != is_loopback(member.peer_host) for other in others):
+        local, remote = (member, others[0]) if is_loopback(member.peer_host) else (others[0], member)
+        text = f"{remote.id} at {remote.peer_host} could not reach {local.id} at the loopback address {local.peer_host}"
+        raise ConfigError([f"{text}; give {local.id} the address of its machine"])
 
 
 def parse_host(text: str) -> str:

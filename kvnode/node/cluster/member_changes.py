@@ -8,10 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Final
 
 from kvnode import log_events, versions
-from kvnode.config.members import ConfigError, Member, duplicates, is_loopback, parse_member
+from kvnode.config.members import ConfigError, Member, check_new_member, parse_member
 from kvnode.membership import Membership
 from kvnode.node.peers.contacts import logged_members
 from kvnode.node.peers.peers import Peers
@@ -19,9 +18,6 @@ from kvnode.node.sessions.sessions import Sessions
 from kvnode.raft.leader import Leader
 from kvnode.reply import CommandError
 from kvnode.store.effects import Entry
-
-MEMBERS_MAX: Final = 15
-"""Every write goes to every member, so larger clusters are only slower. The ids must also fit into a control frame."""
 
 
 class MemberChanges:
@@ -78,9 +74,7 @@ class MemberChanges:
                 return True
             raise CommandError(f"ERR {member.id} is already a member, at {known[member.id].address}; choose another id")
         self._refuse_while_joining(current)
-        if len(current.ids) >= MEMBERS_MAX:
-            raise CommandError(f"ERR a cluster can grow to at most {MEMBERS_MAX} members")
-        _check_address(member, [known[each] for each in current.ids])
+        check_new_member(member, [known[each] for each in current.ids])
         if not self._config.peers and not self._config.join:
             # Safety: with an empty directory, this node would found a second cluster that has the same id.
             raise CommandError(
@@ -180,15 +174,3 @@ def _why_no_quorum(leader: Leader, membership: Membership) -> str:
     if count - len(unavailable) >= membership.quorum:
         return ""
     return f"a quorum would be {membership.quorum} of {count}, but {' and '.join(unavailable.values())}"
-
-
-def _check_address(member: Member, others: list[Member]) -> None:
-    """Raise ConfigError for an address that cannot work."""
-    if {member.host, member.peer_host} & {"0.0.0.0", "::"}:
-        raise ConfigError([f"no other machine can connect to {member.address}; give the new machine's own address"])
-    if faults := duplicates([*others, member]):
-        raise ConfigError(faults[:1])
-    if all(is_loopback(other.peer_host) != is_loopback(member.peer_host) for other in others):
-        local, remote = (member, others[0]) if is_loopback(member.peer_host) else (others[0], member)
-        text = f"{remote.id} at {remote.peer_host} could not reach {local.id} at the loopback address {local.peer_host}"
-        raise ConfigError([f"{text}; give {local.id} the address of its machine"])

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.node.cluster import member_changes
 from kvnode.node.cluster.messages import AdmissionTarget, MemberReply, MemberRequest, MembersTarget
 from kvnode.node.peers import wire
 from tests.support.node.clients import check_converged, codes, info, script
@@ -136,7 +135,7 @@ def test_only_voter_cannot_be_removed():
 
 
 def test_cluster_size_is_limited(monkeypatch):
-    monkeypatch.setattr(member_changes, "MEMBERS_MAX", 3)
+    monkeypatch.setattr("kvnode.config.members.MEMBERS_MAX", 3)
     assert "at most 3" in refusal(led_by("A"), "MEMBER ADD D=host:4000")
 
 
