@@ -31,6 +31,7 @@ TOOL_ADVICE = {
     advice.TRY_CERTIFICATE: "if it requires a client certificate, pass --tls-cert-file and --tls-key-file",
 }
 """The client's advice, in terms of the tools' options."""
+NOT_A_KVNODE = "is not a kvnode"
 SENTINEL_PORT = Problem("is a Sentinel port", advice.USE_CLIENT_PORT)
 
 
@@ -86,7 +87,7 @@ class Connector:
         if fields.get("redis_mode") == "sentinel" or ("node" not in fields and self._is_sentinel(address, timeout)):
             raise NoAnswer(SENTINEL_PORT)
         if "node" not in fields:
-            raise NoAnswer("is not a kvnode")
+            raise NoAnswer(NOT_A_KVNODE)
         return fields | {name: str(fields[name]) for name in ("node", "leader") if name in fields}
 
     def _is_sentinel(self, address: str, timeout: float) -> bool:

@@ -33,6 +33,13 @@ def current_members(connector: Connector, given: Sequence[Member | str], timeout
 
     A given address overrides the reported one, because it may be a tunnel or a proxy. Raises Denied if a node denies
     access and no other answers."""
+    return survey(connector, given, timeout)[0]
+
+
+def survey(
+    connector: Connector, given: Sequence[Member | str], timeout: float
+) -> tuple[MembersView | None, dict[str, Fields]]:
+    """Like `current_members`, but also return INFO raft by address. A silent node has only the field `problem`."""
     denials: list[Denied] = []
 
     def ask(address: str) -> Fields:
@@ -40,9 +47,9 @@ def current_members(connector: Connector, given: Sequence[Member | str], timeout
             return connector.info(address, "raft", timeout)
         except Denied as error:
             denials.append(error)
-        except NoAnswer:
-            pass
-        return {}
+            return {"problem": error.reason}
+        except NoAnswer as error:
+            return {"problem": str(error)}
 
     answers: dict[str, Fields] = {}
     view = None
@@ -56,7 +63,7 @@ def current_members(connector: Connector, given: Sequence[Member | str], timeout
         addresses = [member.client_address for member in view.members if member.client_address not in answers]
     if view is None and denials:
         raise denials[0]
-    return view
+    return view, answers
 
 
 def _as_given(member: Member, given: Sequence[Member | str], answers: Mapping[str, Fields]) -> Member:

@@ -19,6 +19,7 @@ from kvnode import __version__
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.cli.cluster.checkpoint import checkpoint
 from kvnode.cli.cluster.cluster import cluster as cluster_command
+from kvnode.cli.cluster.member import member
 from kvnode.cli.cluster.replace_member import replace_member
 from kvnode.cli.cluster.start import start
 from kvnode.cli.cluster.status import status
@@ -66,6 +67,6 @@ def main() -> None:
     """
 
 
-_CLUSTER_COMMANDS = start, cluster_command, status, transfer_leader, replace_member, checkpoint
+_CLUSTER_COMMANDS = start, cluster_command, status, transfer_leader, member, replace_member, checkpoint
 for command in (*_CLUSTER_COMMANDS, init, cert, user, inspect_log_command, verify, repair, backup, restore):
     main.add_command(command)

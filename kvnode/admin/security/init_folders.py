@@ -23,7 +23,7 @@ from kvnode.log.identity import NAME as IDENTITY
 from kvnode.log.identity import cluster_id, decode_identity
 from kvnode.log.record import BadRecord
 
-_OPERATOR: Final = "operator"
+OPERATOR: Final = "operator"
 _METRICS_PASSWORD: Final = "metrics.password"
 
 _CONFIG: Final = """\
@@ -108,17 +108,17 @@ def write_folders(out: Path, configs: Sequence[Config], hosts: Sequence[str], da
     shared = {CA_CERT: ca.cert_pem, "admin.password": password + b"\n", "users.acl": users.encode()}
     backup = issue(ca, backup=True, days=days)
     folders = {
-        out / _OPERATOR: {
+        out / OPERATOR: {
             CA_KEY: ca.key_pem,
             "backup.crt": backup.cert_pem,
             "backup.key": backup.key_pem,
-            "env.sh": _environment(out / _OPERATOR, configs),
+            "env.sh": _environment(out / OPERATOR, configs),
             **for_scraping,
         }
     }
     for config in configs:
         node = issue(ca, member=config.id, hosts=member_hosts([config.me.host, config.me.peer_host, *hosts]), days=days)
-        folders[out / _folder_name(config)] = {
+        folders[out / folder_name(config.id)] = {
             "kvnode.toml": _config_file(config),
             "node.crt": node.cert_pem,
             "node.key": node.key_pem,
@@ -145,22 +145,22 @@ def _refuse_used_directory(config: Config) -> None:
         )
 
 
-def _folder_name(config: Config) -> str:
+def folder_name(id: str) -> str:
     """Safety: The prefix keeps a member named `operator` from getting the folder with the CA's key."""
-    return f"node-{config.id}"
+    return f"node-{id}"
 
 
 def _config_file(config: Config) -> bytes:
     optional = {"cluster_name": config.cluster_name, "listen": config.listen, "http": config.http}
     return _CONFIG.format(
         id=_toml(config.id),
-        cluster=_toml(",".join(map(_member_text, config.members))),
+        cluster=_toml(",".join(map(member_text, config.members))),
         optional="".join(f"{name} = {_toml(value)}\n" for name, value in optional.items() if value),
         data=_toml(str(config.data)),
     ).encode()
 
 
-def _member_text(member: Member) -> str:
+def member_text(member: Member) -> str:
     """Leave out a default peer port, so that it follows the client port when someone edits that."""
     return str(member).removesuffix(f"/{member.client_port + PEER_PORT_OFFSET}")
 
@@ -179,12 +179,11 @@ def next_steps(out: Path, configs: Sequence[Config]) -> bytes:
     """Return the text to print. It is bytes, because a path need not be valid UTF-8."""
     copies, starts = [], []
     for config in configs:
-        name, host = _folder_name(config), config.me.host
+        name, host = folder_name(config.id), config.me.host
         if is_loopback(host):
-            starts.append(f"  kvnode start --config {_shell_path(out / name / 'kvnode.toml')}")
+            starts.append(f"  kvnode start --config {shell_path(out / name / 'kvnode.toml')}")
         else:
-            destination = shlex.quote(f"[{host}]:" if ":" in host else f"{host}:")
-            copies.append(f"  scp -rp {_shell_path(out / name)} {destination}")
+            copies.append(f"  {copy_command(out / name, host)}")
             starts.append(f"  kvnode start --config ~/{name}/kvnode.toml")
     lines = [f"Wrote a folder for each node and one for the operator to {out}.", ""]
     if copies:
@@ -192,14 +191,19 @@ def next_steps(out: Path, configs: Sequence[Config]) -> bytes:
     lines += [f"Start each node {'on its machine' if copies else 'in its own terminal'}:", *starts, ""]
     lines += [
         "Check the cluster and connect as the user admin:",
-        f"  . {_shell_path(out / _OPERATOR / 'env.sh')}",
+        f"  . {shell_path(out / OPERATOR / 'env.sh')}",
         "  kvnode status",
         "  kvclient shell",
         "",
         *_http_steps(out, configs[0]),
-        f"Keep {out / _OPERATOR} private and back it up. You need its {CA_KEY} to renew the certificates.",
+        f"Keep {out / OPERATOR} private and back it up. You need its {CA_KEY} to renew the certificates.",
     ]
     return os.fsencode("\n".join(lines))
+
+
+def copy_command(folder: Path, host: str) -> str:
+    destination = shlex.quote(f"[{host}]:" if ":" in host else f"{host}:")
+    return f"scp -rp {shell_path(folder)} {destination}"
 
 
 def _http_steps(out: Path, config: Config) -> list[str]:
@@ -208,7 +212,7 @@ def _http_steps(out: Path, config: Config) -> list[str]:
     host, port = parse_address(config.http)
     address = Address(config.me.host if host in ("0.0.0.0", "::") else host, port)
     where = f" on the machine of {config.id}" if is_loopback(host) and not is_loopback(config.me.host) else ""
-    ca, password = (_shell_path(out / _OPERATOR / name) for name in (CA_CERT, _METRICS_PASSWORD))
+    ca, password = (shell_path(out / OPERATOR / name) for name in (CA_CERT, _METRICS_PASSWORD))
     url = shlex.quote(f"https://{address}/metrics")
     return [
         f"The user metrics may only read the metrics, the status and the live page. Try it{where}:",
@@ -217,6 +221,6 @@ def _http_steps(out: Path, config: Config) -> list[str]:
     ]
 
 
-def _shell_path(path: Path) -> str:
+def shell_path(path: Path) -> str:
     """Without `./`, scp would take a leading dash for an option, and a colon for the end of a hostname."""
     return shlex.quote(str(path) if path.is_absolute() else f"./{path}")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 import click
@@ -13,6 +14,7 @@ from kvclient import KVError
 from kvclient.cli.terminal import echo
 from kvclient.requests import command
 from kvnode.admin.connector import Connector
+from kvnode.admin.current_members import current_members
 from kvnode.admin.errors import Denied, Failure, NoAnswer, Refusal
 from kvnode.admin.replace_member import Fields, plan_changes
 from kvnode.cli.common import cluster_option, config_option, interruptible, warn
@@ -26,7 +28,7 @@ START_TIMEOUT_S = 10.0
 POLL_S = 0.2
 
 
-@click.command("replace-member", short_help="Replace a dead member's machine with a new one.")
+@click.command("replace-member", short_help="Move a dead member; prefer `member replace`.")
 @click.argument("ids", metavar="ID...", nargs=-1, required=True)
 @cluster_option
 @config_option
@@ -44,9 +46,19 @@ def replace_member(
 ) -> None:
     """Tell the running members the new address of member ID, and wait until it has caught up and votes.
 
-    First start ID on the new machine with an empty data directory and the new member list. Pass the same list to this
+    Prefer `kvnode member replace`. This command is for a cluster below version 3, and works only if the members have
+    never changed.
+
+    Delete the old machine or erase its data directory. Acknowledged writes can be lost if a member connects to it
+    again: through a hostname that leads back to it, or with the old member list after its own disk was replaced.
+
+    Then start ID on the new machine with an empty data directory and the new member list. Pass the same list to this
     command, or name the new machine with --node. All other members must be running, and none of them is restarted. It
-    is safe to repeat the command.
+    is safe to repeat the command. If two machines are dead, start both replacements and name both IDs. Do not send the
+    underlying CONFIG SET cluster yourself, because that skips the checks.
+
+    Put the new list in every member's settings. A member that restarts with the old one warns, and uses the `addresses`
+    file in its data directory. To reuse a former address, run this command again or delete that file.
 
     \b
     Exit codes:
@@ -58,11 +70,13 @@ def replace_member(
     refuse_node_and_cluster(nodes, cluster)
     addresses = parse_addresses("--node", nodes) if nodes else []
     connector = connect(nodes)
-    if addresses:
-        with interruptible("nothing was changed"):
+    with interruptible("nothing was changed"):
+        if addresses:
+            _refuse_after_a_change(connector, [str(addresses[0])], ids[0])
             members = _members_of_replacement(connector, str(addresses[0]), ids, min(timeout, START_TIMEOUT_S))
-    else:
-        members = load_members({"cluster": cluster}, os.environ, file, warn)
+        else:
+            members = load_members({"cluster": cluster}, os.environ, file, warn)
+        _refuse_after_a_change(connector, members, ids[0])
     known = [member.id for member in members]
     if unknown := [id for id in ids if id not in known]:
         raise Refusal(f"{unknown[0]!r} is not a member of the cluster ({', '.join(known)})")
@@ -84,6 +98,15 @@ def replace_member(
             if member.id in ids:
                 _wait_until_voter(connector, member, deadline_s)
                 echo(f"{member.id} at {member.client_address} has caught up and votes.")
+
+
+def _refuse_after_a_change(connector: Connector, given: Sequence[Member | str], id: str) -> None:
+    with suppress(Denied):  # The later checks report it.
+        if (view := current_members(connector, given, REQUEST_TIMEOUT_S)) and view.seq:
+            raise Refusal(
+                "this cluster has changed its members, so a new machine needs a new id: run "
+                f"`kvnode member replace {id} NEW_ID=HOST:PORT`"
+            )
 
 
 def _members_of_replacement(

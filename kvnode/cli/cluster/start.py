@@ -28,7 +28,8 @@ def start(file: Path | None, **options: str | None) -> None:
 
     An option such as --heartbeat-ms can also be set as KVNODE_HEARTBEAT_MS, or as heartbeat_ms in the --config file.
     Options override the environment, which overrides the file. Sizes accept KiB, MiB and GiB. Times accept ms, s, min
-    and h. Use the same --cluster on every node.
+    and h. Use the same --cluster on every node of a new cluster. For a node that joins a running cluster,
+    `kvnode member add` prints the command.
 
     \b
     Exit codes:
@@ -38,6 +39,7 @@ def start(file: Path | None, **options: str | None) -> None:
       3  disk I/O error
       4  log entries are lost on every member
       5  the listen address is not available or does not resolve yet
+      6  this member was removed from the cluster; do not restart it
     """
     for number in (signal.SIGTERM, signal.SIGHUP):  # As PID 1, the process would ignore these by default.
         if signal.getsignal(number) == signal.SIG_DFL:

@@ -1,4 +1,4 @@
-"""Follows "Replace a machine" in docs/operate/MEMBERS.md under load, with the mistakes that the page lists."""
+"""Follows the help of `kvnode replace-member` under load, with the mistakes that an operator can make."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ import pytest
 import redis
 
 from kvnode.node.peers.links import DUPLICATE_ID
-from tests.support.cluster.deployments import manual_commands
 from tests.support.cluster.fixtures import MakeCluster, started
 from tests.support.cluster.harness import ROOT, Cluster, eventually, node_environment, program
 from tests.support.cluster.load import load
@@ -64,17 +63,12 @@ def lose_machine(cluster: Cluster, make_cluster: MakeCluster, id: str) -> Cluste
 
 
 def follow_procedure(cluster: Machines, id: str) -> None:
-    """Start `id` in the role of C and run the documented tools. test_deploy.py also runs the steps for TLS."""
+    """Start `id` on its new machine and tell the others."""
     file = cluster.config_file(id)
     file.write_text(f'id = "{id}"\ncluster = "{cluster.spec}"\ndata = "{cluster.data(id)}"\n')
     cluster.launch(id)  # Like systemd, this does not wait until the node is ready.
-    commands = manual_commands("Replace a machine", "MEMBERS.md")
-    for line in commands[commands.index(". operator/env.sh") + 1 :]:
-        words = [
-            {"C": id, "node-C/kvnode.toml": str(file)}.get(word, word) for word in shlex.split(line, comments=True)
-        ]
-        assert words[0] == "kvnode"
-        done = kvnode(*words[1:])
+    for words in (["replace-member", id], ["status"]):
+        done = kvnode(*words, "--config", str(file))
         assert done.returncode == 0, done
     assert cluster.info(id)["may_vote"] == 1
 

@@ -118,23 +118,35 @@ def test_systemd(tmp_path: Path, clusters: list[Cluster]) -> None:
     assert [machines.stop(id) for id in machines.ids] == [0, 0, 0]
 
 
-def test_a_machine_of_a_secured_cluster_is_replaced(tmp_path: Path, clusters: list[Cluster]) -> None:
+def test_members_of_a_secured_cluster_are_added_removed_and_replaced(tmp_path: Path, clusters: list[Cluster]) -> None:
     clusters.append(machines := Systemd(tmp_path))
     machines.follow()
-    machines.kill("C")
-    shutil.rmtree(tmp_path / "data/C")
-    shutil.rmtree(machines.config("C"))
-    machines.hosts["C"] = machines.local("10.0.0.9")
+    machines.add_machine("D", "10.0.0.4")
+    machines.follow(manual_commands("Add a member", "MEMBERS.md"))
+    machines.follow(manual_commands("Remove a member", "MEMBERS.md"))
+    machines.lose_machine("C")
+    machines.add_machine("E", "10.0.0.9")
     machines.follow(manual_commands("Replace a machine", "MEMBERS.md"))
     assert_is_secured(machines)
-
-    written = (machines.config("C") / "kvnode.toml").read_text().splitlines()
-    for line in manual_commands("Replace a machine", "MEMBERS.md", "toml"):
-        assert machines.local(line) in written or line.startswith("cluster_name = ")
+    for id in machines.ids:
+        config = load({}, {}, machines.config(id) / "kvnode.toml")
+        assert (list(config.member_ids), config.join) == (["A", "B", "E"], machines.info(id)["cluster_id"])
     machines.kill("A")
     machines.wait_for_leader()
     machines.check("kvclient --node 10.0.0.9:3000 --user app --password-file app.password get greeting")
     assert machines.printed.endswith("goodbye\n")
+
+
+def test_a_secured_cluster_recovers_from_a_lost_quorum(tmp_path: Path, clusters: list[Cluster]) -> None:
+    clusters.append(machines := Systemd(tmp_path))
+    machines.follow()
+    machines.lose_machine("A")
+    machines.lose_machine("B")
+    machines.follow(manual_commands("Recover from a lost quorum", "MEMBERS.md"))
+    machines.add_machine("D", "10.0.0.4")
+    machines.follow(manual_commands("Add a member", "MEMBERS.md"))
+    machines.check("kvclient --node 10.0.0.4:3000 get greeting  # prints goodbye")
+    machines.check('test "$KVCLIENT_NODES" = 10.0.0.3:3000,10.0.0.4:3000')
 
 
 def test_the_nightly_backup_prunes_only_after_a_success_and_reports_problems(

@@ -196,6 +196,17 @@ class Systemd(Deployment):
         assert executable == self.local("/opt/kvnode/bin/kvnode")
         return [*self.prefixes.get(id, []), "kvnode", *arguments]
 
+    def add_machine(self, id: str, host: str) -> None:
+        self.ids += (id,)
+        self.hosts[id] = self.local(host)
+        self.client_ports[id], self.peer_ports[id] = self.client_ports["A"], self.peer_ports["A"]
+        (self.http_ports[id],) = free_ports(1)
+
+    def lose_machine(self, id: str) -> None:
+        """From now on, a command that connects to this machine fails the test."""
+        self.kill(id)
+        self.forget(id)
+
     def member_at(self, host: str) -> str:
         (id,) = [id for id in self.ids if self.hosts[id] == self.local(host)]
         return id
@@ -210,7 +221,7 @@ class Systemd(Deployment):
         for line in script.read_text().splitlines():
             if found := re.fullmatch(rf"rsync -ac --chown={user}:{user} (\S+)/ root@(\S+):{CONFIG}", line):
                 self.copy_folder(self.working_directory / found[1], self.member_at(found[2]))
-            else:
+            elif not line.startswith("#"):
                 assert line.startswith("for folder in ")
                 self.check(line)
         users = re.findall(r"^user ", (self.operator / "users.acl").read_text(), re.MULTILINE)
@@ -230,6 +241,13 @@ class Systemd(Deployment):
             self.wait_for_leader()
         elif command == "systemctl start kvnode":
             self.start(id)
+        elif command == "systemctl stop kvnode":
+            self.stop(id)
+        elif command == "systemctl disable --now kvnode":
+            assert str(self.wait_for_exit(id)) in unit_values("RestartPreventExitStatus")[0].split()
+            self.forget(id)
+        elif command.startswith(("mv ", as_service := f"runuser -u {unit_values('User')[0]} -- ")):
+            self.check(command.removeprefix(as_service), id)
         else:
             assert command == "systemctl enable --now kvnode"
             self._enabled.add(id)

@@ -1,0 +1,205 @@
+"""The steps of `kvnode member add`, `replace` and `remove`.
+
+Each step follows from the state of the cluster, so a command that is repeated continues where it was interrupted.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+
+from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.members import checks
+from kvnode.admin.members.folders import Folders
+from kvnode.admin.members.instructions import settings_to_keep, start_steps
+from kvnode.admin.members.live_cluster import PATIENCE_S, LiveCluster, State
+from kvnode.admin.reporter import Progress, Reporter
+from kvnode.config.members import Member
+
+QUIET_S = 2.0
+"""A reason for waiting is reported once it has lasted this long."""
+
+
+class Changes:
+    """`folders` is None unless the cluster was made by `kvnode init`. `say` prints results and instructions."""
+
+    def __init__(
+        self, cluster: LiveCluster, folders: Folders | None, reporter: Reporter, say: Callable[[str], None]
+    ) -> None:
+        self._cluster, self._folders, self._reporter, self._say = cluster, folders, reporter, say
+        self._reason, self._reason_due_s = "", 0.0
+        self._display = ExitStack()
+        self._bar: tuple[str, Progress] | None = None
+
+    def prepare(self, new: Member, old: str = "", *, must_resolve: bool = True) -> None:
+        """Check the change, write the new node's folder and say how to start it. The cluster does not change."""
+        for _ in self._cluster.polls(PATIENCE_S):
+            state = self._cluster.state()
+            if old:
+                checks.check_known(state, old)
+            checks.check_new(state, new, old)
+            if not (reason := checks.why_blocked(state, new, old)):
+                break
+        else:
+            raise Failure(reason)
+        if new.id in state.view.voters:
+            return
+        if not self._folders and (reason := checks.why_join_is_needed(state)):
+            raise Refusal(reason)
+        if must_resolve and new.id not in state.members:
+            checks.check_resolves(new)
+        is_absent = checks.why_absent(self._cluster.connector, state, new)
+        gone = old if old in state.down or checks.takes_address(state, new, old) else ""
+        members = [*(each for each in state.view.members if each.id not in (gone, new.id)), new]
+        if self._folders:
+            self._folders.prepare(state.view, new, members, gone)
+        if not is_absent:
+            self._say(f"{new.id} is running at {new.client_address}.")
+        elif self._folders:
+            self._say(self._folders.start_steps(new))
+        else:
+            self._say(start_steps(self._cluster.connector, state, new, members))
+
+    def add(self, new: Member, old: str = "") -> None:
+        """Wait for the new node, make it a voter, and remove `old` if it is given. Call `prepare` first."""
+        if new.id not in self._cluster.state().members:
+            self._wait_for_node(new)
+            self._make_way(new, old)
+            self.add_learner(new)
+        self._wait_for_promotion(new.id, old)
+        if old in self._cluster.state().members:
+            self._remove(old)
+
+    def add_learner(self, new: Member) -> None:
+        for _ in self._cluster.polls():
+            if not (reason := checks.why_join_is_needed(state := self._cluster.state())):
+                break
+            if self._folders:
+                reason = f"{state.leader['node']} needs its new kvnode.toml, which has `join`; copy it to that machine"
+            self._report(reason)
+        else:
+            raise _timed_out(reason)
+        if new.id in state.members:
+            self._say(f"{new.id} is already a member.")
+        else:
+            self._cluster.change("ADD", str(new))
+            self._say(f"Added {new.id} as a learner. It becomes a voter once it has caught up.")
+
+    def remove(self, id: str) -> None:
+        state = self._cluster.state()
+        if id in state.view.removed:
+            self._say(f"{id} is already removed.")
+        elif id not in state.members and self._folders and self._folders.has(id):
+            self._say(f"{id} is not a member, so only the files change.")
+            self._folders.update(state.view, abandoned=id)
+        elif state.view.voters == (id,):
+            raise Refusal(f"{id} is the only voter of the cluster")
+        else:
+            checks.check_known(state, id)
+            self._remove(id)
+
+    def finish(self) -> None:
+        """Bring the files up to date, and say what is left to do."""
+        view = self._cluster.state().view
+        if self._folders:
+            self._folders.update(view)
+        else:
+            self._say(settings_to_keep(view))
+        self._say(f"Voters: {', '.join(view.voters)}. Update the address lists of clients and monitoring.")
+        if len(view.voters) == 2 and not view.learner:
+            self._reporter.warn("the cluster has two voters, so it stops if either fails; add a third")
+
+    def _remove(self, id: str) -> None:
+        self._cluster.change("REMOVE", id)
+        self._say(f"Removed {id}.")
+
+    def _wait_for_node(self, new: Member) -> None:
+        state = self._cluster.state()
+        for _ in self._cluster.polls():
+            if not (problem := checks.why_absent(self._cluster.connector, state, new)):
+                return
+            reason = f"{new.id} is not added until it answers at {new.client_address} ({problem})"
+            self._report(reason)
+        raise _timed_out(reason)
+
+    def _make_way(self, new: Member, old: str) -> None:
+        """Remove `old` first if it has the new address, is the learner, or keeps an earlier learner from voting."""
+        state = self._cluster.state()
+        if old and (old == state.view.learner or checks.takes_address(state, new, old)):
+            self._remove(old)
+        if old and state.view.learner not in ("", old, new.id):
+            self._wait_for_promotion(state.view.learner, old)
+
+    def _wait_for_promotion(self, id: str, old: str) -> None:
+        """Admission waits for every voter, so a dead `old` is removed as soon as the learner has caught up."""
+        state = self._cluster.state()
+        dead, first_seq = set(state.down), int(state.leader["oldest_seq"]) - 1
+        give_up_s = time.monotonic() + PATIENCE_S
+        with self._display:
+            for _ in self._cluster.polls():
+                commit_seq, state = int(state.leader["commit_seq"]), self._cluster.state()
+                if id in state.view.voters:
+                    self._hide_bar()
+                    self._say(f"{id} has caught up and votes.")
+                    return
+                if id in state.view.removed:
+                    raise Failure(f"{id} was removed before it became a voter")
+                dead &= set(state.down)
+                reason = _why_no_vote(state, id)
+                if state.acknowledged_seq(id) < commit_seq:
+                    self._show_catch_up(state, id, first_seq)
+                elif old in state.down:
+                    self._hide_bar()
+                    if not (refusal := self._cluster.try_change(state, "REMOVE", old)):
+                        self._say(f"Removed {old}.")
+                    reason = refusal or reason
+                elif state.down:
+                    reason = checks.needs_voters(id, state.down)
+                    if dead and time.monotonic() > give_up_s:
+                        raise Failure(reason)
+                self._report(reason)
+        raise _timed_out(reason)
+
+    def _show_catch_up(self, state: State, id: str, first_seq: int) -> None:
+        fields = state.infos.get(id, {})
+        if total := int(fields.get("checkpoint_fetch_total_bytes", 0)):
+            what, done = f"{id} fetches the checkpoint", int(fields["checkpoint_fetched_bytes"])
+        elif (done := state.acknowledged_seq(id) - first_seq) > 0:
+            what, total = f"{id} fetches the log", int(state.leader["last_seq"]) - first_seq
+        else:
+            return
+        if self._bar is None or self._bar[0] != what:
+            self._hide_bar()
+            self._bar = what, self._display.enter_context(self._reporter.progress(what, total))
+        self._bar[1].of(done, total)
+
+    def _hide_bar(self) -> None:
+        self._display.close()
+        self._bar = None
+
+    def _report(self, reason: str) -> None:
+        """Report each lasting reason once. It is the same reason if only its numbers change."""
+        kind = "".join(character for character in reason if not character.isdigit())
+        if kind != self._reason:
+            self._reason, self._reason_due_s = kind, time.monotonic() + QUIET_S
+        elif time.monotonic() >= self._reason_due_s:
+            self._reason_due_s = float("inf")
+            self._hide_bar()
+            self._reporter.note(f"waiting: {reason}")
+
+
+def _why_no_vote(state: State, id: str) -> str:
+    reason = str(state.leader["why_not_promoted"] or f"the leader has not promoted {id} yet")
+    fields = state.infos.get(id, {})
+    if fields.get("why_no_leader"):
+        return (
+            f"{reason}; check that {id} and the members can reach each other's peer ports ({fields['why_no_leader']})"
+        )
+    if fields.get("admission_waits_for") and state.acknowledged_seq(id) >= state.view.seq:
+        return f"{reason}; it needs a reply from {fields['admission_waits_for']} on the peer port"
+    return reason
+
+
+def _timed_out(reason: str) -> Failure:
+    return Failure(f"timed out: {reason}. Run the command again to continue.")

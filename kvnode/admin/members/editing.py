@@ -1,0 +1,114 @@
+"""Edits kvnode.toml, env.sh and push.sh as text, so that the operator's comments and other changes stay.
+
+Each function raises ValueError if the file has a form that it cannot edit safely.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import tomllib
+from collections.abc import Collection, Mapping, Sequence
+
+from kvnode.admin.security.init_folders import folder_name, member_text
+from kvnode.config.members import Member, parse_members
+
+_VALUE = r"""(?s:\"\"\".*?\"\"\"|'''.*?''')|"(?:[^"\\\n]|\\.)*"|'[^'\n]*'|\w+"""
+
+
+def _assignment(name: str) -> str:
+    return rf"""(?m)^([ \t]*["']?{re.escape(name)}["']?[ \t]*=[ \t]*)(?:{_VALUE})(.*\n?)"""
+
+
+def with_settings(text: str, values: Mapping[str, str]) -> str:
+    """Set top-level settings. A new one follows `id`, which is never inside a table."""
+    before = tomllib.loads(text)
+    for name, value in values.items():
+        quoted = json.dumps(value, ensure_ascii=False)
+        found = re.search(_assignment(name if name in before else "id"), text)
+        if found and before.get(name) != value:
+            line = found[1] + quoted + found[2] if name in before else f"{found[0].rstrip()}\n{name} = {quoted}\n"
+            text = text[: found.start()] + line + text[found.end() :]
+    if tomllib.loads(text) != before | dict(values):
+        raise ValueError("its form is not supported")
+    return text
+
+
+def listed_members(text: str) -> dict[str, Member]:
+    """Raises ConfigError too."""
+    value = tomllib.loads(text).get("cluster", "")
+    listed = ",".join(f"{id}={address}" for id, address in value.items()) if isinstance(value, dict) else str(value)
+    return {member.id: member for member in parse_members(listed)}
+
+
+def with_members(text: str, members: Sequence[Member]) -> str:
+    settings, before = tomllib.loads(text), listed_members(text)
+    if set(before.values()) == set(members):
+        return text
+    if not isinstance(settings["cluster"], dict):
+        return with_settings(text, {"cluster": ",".join(map(member_text, members))})
+    for member in set(before.values()) - set(members):
+        text = re.sub(_assignment(member.id), "", text)
+    for member in members:
+        if member not in before.values():  # No other table can follow [cluster].
+            text = f'{text.rstrip()}\n"{member.id}" = "{member_text(member).partition("=")[2]}"\n'
+    if set(listed_members(text).values()) != set(members) or tomllib.loads(text).keys() != settings.keys():
+        raise ValueError("its form is not supported")
+    return text
+
+
+def with_nodes(text: str, current: Sequence[str], former: Collection[str]) -> str:
+    """Update KVCLIENT_NODES. Other addresses stay, and a list without any member, such as a proxy, does not change."""
+    found = re.search(r"""(?m)^(?:export )?KVCLIENT_NODES=((["']?)([\w.:,\[\]-]+)\2)(?=\s|$)""", text)
+    if found is None:
+        raise ValueError("it has no plain list in KVCLIENT_NODES")
+    before = found[3].split(",")
+    after = list(dict.fromkeys([*(each for each in before if each in current or each not in former), *current]))
+    if after == before or not {*before} & {*current, *former}:
+        return text
+    return text[: found.start(1)] + shlex.quote(",".join(after)) + text[found.end(1) :]
+
+
+def _word(text: str) -> str:
+    return rf"(?<![\w.-]){re.escape(text)}(?![\w.-])"
+
+
+def _destination(member: Member) -> str:
+    return f"[{member.host}]" if ":" in member.host else member.host
+
+
+def _copies(line: str, id: str) -> bool:
+    """Whether the line is one whole command that copies only this member's files."""
+    is_simple = re.fullmatch(r"(rsync|scp) [^;&|\\]*", line)
+    return bool(is_simple) and set(re.findall(r"(?<=[\s/'\"])node-[\w.-]+(?=[\s/'\"])", line)) == {folder_name(id)}
+
+
+def is_pushed(text: str, id: str) -> bool:
+    return bool(re.search(rf"(?m)^[^#\n]*{_word(folder_name(id))}", text))
+
+
+def with_push(text: str, new: Member, others: Sequence[Member]) -> str:
+    """Repeat for `new` the lines that copy another member's folder to its host."""
+    if is_pushed(text, new.id):
+        return text
+    lines = (text.removesuffix("\n") + "\n").splitlines(keepends=True)
+    for other in reversed(others):
+        host = _word(_destination(other)) + "(?=:)"
+        own = [line for line in lines if _copies(line, other.id)]
+        # On a machine with two members, the same destination would overwrite the other's files.
+        if own and all(re.search(host, line) for line in own) and all(each.host != new.host for each in others):
+            added = re.sub(
+                _word(folder_name(other.id)), folder_name(new.id), re.sub(host, _destination(new), "".join(own))
+            )
+            lines.insert(lines.index(own[-1]) + 1, added)
+            return "".join(lines)
+    raise ValueError("it has no line that can be adapted")
+
+
+def without_push(text: str, id: str) -> str:
+    """Turn the member's lines into comments."""
+    text = "".join(f"# {line}" if _copies(line, id) else line for line in text.splitlines(keepends=True))
+    if is_pushed(text, id):
+        raise ValueError("its form is not supported")
+    return text

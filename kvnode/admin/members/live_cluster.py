@@ -1,0 +1,145 @@
+"""Follows a running cluster through changes of its leader and its members, and sends it MEMBER commands."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+from kvclient import KVError
+from kvclient.errors import code_of
+from kvclient.requests import Fields, command
+from kvnode.admin.connector import Connector
+from kvnode.admin.current_members import MembersView, newest_view, survey
+from kvnode.admin.errors import Failure, Refusal
+from kvnode.config.members import Member
+
+INFO_TIMEOUT_S = 2.0
+REQUEST_TIMEOUT_S = 10.0
+POLL_S = 0.2
+PATIENCE_S = 10.0
+"""How long an obstacle that may pass, such as an election, is tolerated."""
+
+
+@dataclass(frozen=True, slots=True)
+class State:
+    """The leader's view and INFO raft. `infos` and `addresses` have the members that answered, by id."""
+
+    view: MembersView
+    leader: Fields
+    infos: Mapping[str, Fields]
+    addresses: Mapping[str, str]
+
+    @property
+    def members(self) -> dict[str, Member]:
+        return {member.id: member for member in self.view.members}
+
+    @property
+    def down(self) -> list[str]:
+        """The voters that the leader cannot reach."""
+        return [id for id in self.view.voters if not self._progress(id).get("alive")]
+
+    def acknowledged_seq(self, id: str) -> int:
+        """Return the last seq that the leader knows the member to have, or 0 if the member is down."""
+        progress = self._progress(id)
+        return int(self.leader["last_seq"]) - progress["lag"] if progress.get("alive") else 0
+
+    def _progress(self, id: str) -> dict[str, int]:
+        pairs = (item.partition("=") for item in str(self.leader.get(f"member_{id}", "")).split(","))
+        return {name: int(value) for name, _, value in pairs if value}
+
+
+class LiveCluster:
+    """`timeout` is in seconds, and covers all waiting."""
+
+    def __init__(self, connector: Connector, given: Sequence[Member | str], timeout: float) -> None:
+        self.connector = connector
+        self._addresses = [each if isinstance(each, str) else each.client_address for each in given]
+        self._deadline_s = time.monotonic() + timeout
+        self._identity: str | int = ""
+
+    def look(self) -> tuple[MembersView, dict[str, Fields]]:
+        """Return the newest view, and INFO raft by address for its members that answer. Raises Failure."""
+        view, answers = survey(self.connector, self._addresses, INFO_TIMEOUT_S)
+        if view is None or not view.voters:
+            problems = (f"{address}: {_why_no_view(fields)}" for address, fields in answers.items())
+            raise Failure(f"no member is available: {'; '.join(problems)}")
+        found = {each.client_address: answers[each.client_address] for each in view.members}
+        ids = {member.client_address: member.id for member in view.members}
+        found = {address: fields for address, fields in found.items() if fields.get("node") == ids[address]}
+        if not self._identity:
+            identities = {answers[address].get("cluster_identity", "") for address in self._addresses} - {""}
+            # Safety: A change must not go to whichever cluster has the most addresses in an outdated list.
+            if len(identities) > 1:
+                raise Refusal("the given addresses belong to different clusters; name one member with --node")
+            self._identity = identities.pop() if identities else ""
+        if self._identity:
+            found = {at: each for at, each in found.items() if each.get("cluster_identity") in (self._identity, "")}
+        self._addresses = list(ids) if found else self._addresses  # The given nodes may be about to be removed.
+        return view, found
+
+    def state(self) -> State:
+        """Wait for a leader whose members are committed. Raises Failure."""
+        for _ in self.polls(PATIENCE_S):
+            try:
+                _, answers = self.look()
+            except Failure as error:
+                if not self._identity or isinstance(error, Refusal):
+                    raise
+                reason = str(error)
+                continue
+            infos = {str(fields["node"]): fields for fields in answers.values()}
+            newest = max(infos.values(), key=lambda each: (each["term"], each["role"] == "leader"), default={})
+            if newest.get("role") != "leader":
+                reason = _why_no_leader(newest)
+            elif (view := newest_view([newest])) and view.is_committed:
+                return State(view, newest, infos, {str(fields["node"]): at for at, fields in answers.items()})
+            else:
+                reason = str(newest.get("why_no_writes") or "the previous change of members is not committed yet")
+        raise Failure(reason)
+
+    def polls(self, seconds: float = float("inf")) -> Iterator[None]:
+        """Yield at once, and then periodically for `seconds` or until the timeout."""
+        deadline_s = min(self._deadline_s, time.monotonic() + seconds)
+        yield
+        while time.monotonic() < deadline_s:
+            time.sleep(POLL_S)
+            yield
+
+    def change(self, action: str, member: str) -> None:
+        """Repeat MEMBER ADD or MEMBER REMOVE until it is committed. Raises Failure."""
+        reason = self.try_change(self.state(), action, member)  # A leader that hangs can use up the whole patience.
+        for _ in self.polls(PATIENCE_S):
+            if not (reason := reason and self.try_change(self.state(), action, member)):
+                return
+        raise Failure(reason)
+
+    def try_change(self, state: State, action: str, member: str) -> str:
+        """Return "" once the change is committed, or else a reason that may pass. Raises Refusal."""
+        ids = [str(state.leader["node"]), *state.view.voters]
+        # A node that is removed stops before it can reply.
+        others = sorted((id for id in ids if id != member and id in state.addresses), key=state.down.__contains__)
+        if not others:
+            return f"no voter other than {member} answers"
+        try:
+            self.connector.execute(state.addresses[others[0]], command("MEMBER", action, member), REQUEST_TIMEOUT_S)
+        except KVError as error:
+            if code_of(error.text) == "ERR":
+                raise Refusal(error.text.removeprefix("ERR ")) from None
+            return error.text.removeprefix("TRYAGAIN ")
+        return ""
+
+
+def _why_no_view(fields: Fields) -> str:
+    if "problem" in fields:
+        return str(fields["problem"])
+    return "it has not joined a cluster yet" if "members" in fields else "it runs an earlier release; upgrade it first"
+
+
+def _why_no_leader(fields: Fields) -> str:
+    if fields.get("leader"):
+        return f"this machine cannot query the leader {fields['leader']}; check `kvnode status`"
+    return (
+        f"a change of members needs a leader, and there is none: {fields.get('why_no_leader', 'no member answers')}. "
+        "If a quorum is lost for good, see `kvnode restore --help`"
+    )

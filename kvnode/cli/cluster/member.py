@@ -1,0 +1,204 @@
+"""`kvnode member`: add, remove, replace and list the members of a running cluster."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from kvclient.cli.terminal import echo
+from kvclient.nodes import NODES_VARIABLE
+from kvnode.admin.errors import Refusal
+from kvnode.cli.common import cluster_option, config_option, interruptible, warn
+from kvnode.cli.connecting import Connect, connection_options
+from kvnode.cli.node_addresses import node_option, nodes_in_environment, parse_addresses, refuse_node_and_cluster
+from kvnode.cli.progress import REPORTER
+from kvnode.cli.security.cert_options import days_option, path_type
+from kvnode.config.config import load_members
+from kvnode.config.members import ConfigError, Member, parse_member, why_invalid_id
+from kvnode.config.parsing import clean
+
+if TYPE_CHECKING:
+    from kvnode.admin.members.changes import Changes
+    from kvnode.admin.members.live_cluster import LiveCluster
+
+Command = Callable[..., Any]
+_PREPARED = "The cluster has not changed. To continue, repeat the command without --prepare."
+
+
+def _cluster_options(command: Command) -> Command:
+    nodes = node_option(
+        "Discover the members through this node. Without --cluster or --config, the default is KVCLIENT_NODES."
+    )
+    return cluster_option(config_option(nodes(connection_options(command))))
+
+
+def _change_options(command: Command) -> Command:
+    folders = click.option("--folders", metavar="DIR", type=path_type,
+                           help="Directory that `kvnode init` wrote. [default: the one with the CA file]")  # fmt: skip
+    timeout = click.option("--timeout", type=click.FloatRange(0.01), default=3600.0, show_default=True,
+                           metavar="SECONDS", help="Time to wait for the whole change.")  # fmt: skip
+    return folders(timeout(_cluster_options(command)))
+
+
+def _new_node_options(command: Command) -> Command:
+    prepare = click.option("--prepare", is_flag=True,
+                           help="Only check, write the files and print the start command.")  # fmt: skip
+    hosts = click.option("--host", "hosts", metavar="HOST", multiple=True,
+                         help="Another host for the new node's certificate. May be repeated.")  # fmt: skip
+    return prepare(hosts(days_option(_change_options(command))))
+
+
+@click.group(short_help="Add, remove, replace and list members.")
+def member() -> None:
+    """Change the members of a cluster while it serves, one at a time. Every command can be interrupted and repeated.
+
+    For a cluster made by `kvnode init`, source operator/env.sh first. The commands then write a new node's folder, and
+    keep the other folders, env.sh and push.sh current.
+
+    \b
+    Exit codes:
+      0    success
+      1    the change is not possible now or is not finished; repeat it later
+      2    invalid usage, id or address, or access was denied
+      130  interrupted by Ctrl-C (143: by SIGTERM)
+    """
+
+
+@member.command(short_help="Add a member, and wait until it votes.")
+@click.argument("new", metavar="ID=HOST:PORT")
+@click.option("--no-wait", is_flag=True,
+              help="Add the learner before it answers, and return. A wrong address then uses up the id.")  # fmt: skip
+@_new_node_options
+def add(new: str, no_wait: bool, prepare: bool, **options: Any) -> None:
+    """Print the new node's start command, wait until it answers, add it, and wait until it has caught up and votes.
+
+    The cluster does not change until the right node answers at HOST:PORT. The node is then a learner, which is part of
+    no quorum, until the leader promotes it. Append /PEERPORT unless the peer port is PORT plus 10000.
+    """
+    parsed = _parse_new(new)
+    with _changing(**options) as changes:
+        changes.prepare(parsed, must_resolve=not no_wait)
+        if prepare:
+            echo(_PREPARED)
+            return
+        if no_wait:
+            changes.add_learner(parsed)
+        else:
+            changes.add(parsed)
+        changes.finish()
+
+
+@member.command(short_help="Replace a member's machine, dead or alive.")
+@click.argument("old", metavar="OLD_ID")
+@click.argument("new", metavar="NEW_ID=HOST:PORT")
+@_new_node_options
+def replace(old: str, new: str, prepare: bool, **options: Any) -> None:
+    """Add a member as `kvnode member add` does, and remove OLD_ID.
+
+    A running member is removed once the new one votes, and a dead one once the new one has caught up. The new machine
+    needs a new id. It may have a dead member's address; that member is then removed as soon as the new node answers.
+    """
+    old, parsed = _parse_id(old), _parse_new(new)
+    with _changing(**options) as changes:
+        changes.prepare(parsed, old)
+        if prepare:
+            echo(_PREPARED)
+            return
+        changes.add(parsed, old)
+        changes.finish()
+
+
+@member.command(short_help="Remove a member for good.")
+@click.argument("id", metavar="ID")
+@_change_options
+def remove(id: str, **options: Any) -> None:
+    """Remove a voter or the learner. Its id can never be used again.
+
+    A leader first transfers its leadership. The removed node exits with code 6 and keeps its files. A running voter
+    cannot be removed while another is down.
+    """
+    id = _parse_id(id)
+    with _changing(**options) as changes:
+        changes.remove(id)
+        changes.finish()
+
+
+@member.command("list", short_help="Show the members and the cluster id.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object instead of the table.")
+@_cluster_options
+def list_members(as_json: bool, **options: Any) -> None:
+    """Show the members, the removed ids, and the cluster id that --join takes. This needs no leader."""
+    with interruptible("nothing was changed"):
+        view, answers = _find_cluster(timeout=0, **options).look()
+    rows = [
+        {
+            "id": each.id,
+            "address": each.client_address,
+            "peer_address": each.peer_address,
+            "role": "voter" if each.id in view.voters else "learner",
+            "alive": each.client_address in answers,
+        }
+        for each in view.members
+    ]
+    if not any(fields["leader"] for fields in answers.values()):
+        warn("there is no leader, so this list may be out of date")
+    if as_json:
+        about = {"cluster_id": view.cluster_id, "members_seq": view.seq, "committed": view.is_committed}
+        echo(json.dumps(about | {"members": rows, "removed": view.removed}, indent=2))
+        return
+    table = [["id", "address", "peer address", "role", "answers"]]
+    table += [[*map(str, list(row.values())[:-1]), "yes" if row["alive"] else "no"] for row in rows]
+    widths = [max(map(len, column)) for column in zip(*table, strict=True)]
+    for cells in table:
+        echo("  ".join(map(str.ljust, cells, widths)).rstrip())
+    echo(f"\nCluster id: {view.cluster_id or 'not reported by this release'}")
+    if view.removed:
+        echo(f"Removed ids: {', '.join(view.removed)}")
+    if not view.is_committed:
+        echo("The last change is not committed yet.")
+
+
+def _parse_new(text: str) -> Member:
+    try:
+        return parse_member(text)
+    except ConfigError as error:
+        raise Refusal(str(error)) from None
+
+
+def _parse_id(text: str) -> str:
+    if fault := why_invalid_id(clean(text)):
+        raise Refusal("give only the id of the member to remove, without an address" if ":" in text else fault)
+    return clean(text)
+
+
+def _find_cluster(
+    connect: Connect, cluster: str | None, file: Path | None, nodes: Sequence[str], timeout: float
+) -> LiveCluster:
+    from kvnode.admin.members.live_cluster import LiveCluster
+
+    refuse_node_and_cluster(nodes, cluster)
+    if seeds := nodes or nodes_in_environment(cluster, file):
+        addresses = parse_addresses("--node" if nodes else NODES_VARIABLE, seeds)
+        return LiveCluster(connect(seeds), list(map(str, addresses)), timeout)
+    return LiveCluster(connect(()), load_members({"cluster": cluster}, os.environ, file, warn), timeout)
+
+
+@contextmanager
+def _changing(folders: Path | None, hosts: Sequence[str] = (), days: int = 0, **options: Any) -> Iterator[Changes]:
+    with interruptible("run the command again to continue, or see `kvnode member list`"):
+        from kvnode.admin.members.changes import Changes
+        from kvnode.admin.members.checks import check_version
+        from kvnode.admin.members.folders import Folders, find_root
+
+        cluster = _find_cluster(**options)
+        root = find_root(folders, cluster.connector.tls.ca_file if cluster.connector.tls else None)
+        if hosts and root is None:
+            raise Refusal("--host needs the directory that `kvnode init` wrote; pass it with --folders")
+        check_version(cluster.state())
+        yield Changes(cluster, Folders(root, REPORTER, echo, hosts, days) if root else None, REPORTER, echo)
