@@ -383,6 +383,10 @@ class Leader:
         raft, index = self.raft, self.raft.index
         if not progress.streaming:
             return False
+        if not progress.voting and progress.peer == raft.membership.learner and not self.has_committed:
+            # Safety: A voter may still have an earlier leader's promotion, and need the learner's vote. With a newer
+            # term in its log than any surviving voter, the learner would refuse that vote and be unable to campaign.
+            return False
         carried = False
         while progress.must_append or progress.sent_seq < index.last_seq:
             prev_seq = progress.sent_seq
