@@ -110,6 +110,24 @@ def test_truncated_removal_is_undone(restarts):
     assert voters(cluster, "A") == "ABCD"
 
 
+def test_learner_cannot_block_the_election_of_a_voter_that_has_its_promotion():
+    """A has a longer log than C, and needs D's vote. D would refuse it if it alone had a record from B."""
+    cluster = with_learner()
+    cluster.hosts["D"].settings = {}
+    restart(cluster, "D")
+    cluster.settle()
+    hold_records(cluster, "A", "BCD")
+    cluster.run_until(lambda: voters(cluster, "A") == "ABCD")
+    cluster.partition("A")
+    hold_records(cluster, "B", "C")
+    cluster.elect("B")
+    assert [voters(cluster, id) for id in "BCD"] == ["ABC"] * 3
+    cluster.crash("B")
+    cluster.heal()
+    cluster.run(5000)
+    assert cluster.client("C").wait_for("SET k v") == b"OK"
+
+
 def test_learner_whose_addition_was_truncated_can_be_added_again():
     cluster = led_by("A")
     cluster.hold(between("AD", "BC"))
