@@ -114,7 +114,7 @@ def parse_new_addresses(text: str, members: tuple[Member, ...], me: Member) -> t
     new = parse_members(text)
     ids = [member.id for member in members]
     if [member.id for member in new] != ids:
-        raise ConfigError([f"the member ids cannot change ({', '.join(ids)})"])
+        raise ConfigError([f"the member ids cannot change this way ({', '.join(ids)}); use `kvnode member`"])
     if me not in new:
         raise ConfigError([f"this node's own address cannot change while it runs ({me})"])
     return new
