@@ -91,9 +91,18 @@ class Node:
         """Wait until the remaining output of the exited process has been copied."""
         self._reader.join(timeout=1.0)
 
+    def was_removed(self) -> bool:
+        if self.process.poll() is None:
+            return False
+        from kvnode.runtime.exit_codes import EXIT_REMOVED
+
+        return self.process.returncode == EXIT_REMOVED
+
     def exit_status(self) -> str:
         """Describe how the process exited. It must have exited already."""
         code = self.process.returncode
+        if self.was_removed():
+            return "was removed from the cluster"
         return f"exited with code {code}" if code >= 0 else f"was killed by {signal.Signals(-code).name}"
 
     def last_output(self) -> str:
@@ -128,7 +137,8 @@ def cluster(
     """Run all members of a local cluster in this terminal until Ctrl-C.
 
     A node that exits is not restarted. With --shell, the server logs go to DIR/ID.out, and the exit code is that of the
-    shell (for piped input, that of the last command).
+    shell (for piped input, that of the last command). After `kvnode member`, the next run starts the current members
+    that have a directory in DIR.
 
     KVNODE_PASSWORD, --password-file or --ask-password sets the default user's password, and the shell logs in with it.
     With an ACL file and --user, the last two give that user's password instead. For TLS, use `kvnode init`.
@@ -140,7 +150,17 @@ def cluster(
       2    invalid configuration, or a node did not start
       130  interrupted by Ctrl-C before the cluster was ready
     """
-    members = load_members({"cluster": cluster}, os.environ, file, warn)
+    from kvnode.admin.members.local import find_local_cluster
+
+    local = find_local_cluster(data, load_members({"cluster": cluster}, os.environ, file, warn))
+    members, listed = local.here, ",".join(map(str, local.members))
+    elsewhere = [member.id for member in local.members if member not in members]
+    if not members:
+        raise Refusal(f"the given members were removed, and the cluster is now {listed}")
+    if local.join:
+        cluster = listed
+        others = f"; start {', '.join(elsewhere)} separately" if elsewhere else ""
+        say(f"the members have changed to {', '.join(member.id for member in local.members)}{others}")
     access = choose_access(security, acl_file, file)
     options: dict[str, object] = {"cluster": cluster, "cluster_name": cluster_name, "log_level": log_level}
     first_http = _first_http_address(http, options | {"id": members[0].id}, file)
@@ -148,7 +168,9 @@ def cluster(
     http_addresses = choose_http_addresses(first_http, members, say) if first_http else {}
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, exit_on_signal)
-    arguments = ["--cluster", ",".join(map(str, members)), *access.node_arguments]
+    arguments = ["--cluster", listed, *access.node_arguments]
+    if local.join:
+        arguments += ["--join", local.join]
     if cluster_name is not None:
         arguments += ["--cluster-name", cluster_name]
     if file is not None:
@@ -204,7 +226,7 @@ def stop_all(nodes: Sequence[Node]) -> None:
 
 
 def wait_until_ready(connector: Connector, nodes: Sequence[Node], data: Path) -> str:
-    """Wait until all nodes respond and one is the leader, and return its id.
+    """Wait until all nodes respond and there is a leader, and return its id. It may run elsewhere.
 
     Raises Refusal if a node exits first, or Denied if all are running and one does not accept the credentials.
     """
@@ -215,10 +237,13 @@ def wait_until_ready(connector: Connector, nodes: Sequence[Node], data: Path) ->
         denied = None
         for node in nodes:
             if node.process.poll() is not None:
+                if node.was_removed() and not all(each.was_removed() for each in nodes):
+                    continue
                 raise Refusal(f"{node.id} did not start: {_with_remedy(node.last_output())}")
             try:
-                if _is_leader(connector, node, data):
-                    leader = node.id
+                named = _named_leader(connector, node, data)
+                if named == node.id or (named and all(each.id != named for each in nodes)):
+                    leader = named
             except NoAnswer as error:
                 reason = str(error).removeprefix("LOADING ").removesuffix("; the command was not applied")
                 reasons.append(f"{node.id}: {reason}")
@@ -243,7 +268,7 @@ def _with_remedy(failure: str) -> str:
     )
 
 
-def _is_leader(connector: Connector, node: Node, data: Path) -> bool:
+def _named_leader(connector: Connector, node: Node, data: Path) -> str:
     """Raises NoAnswer until the node is ready, or Denied if it does not accept the credentials."""
     from kvnode.log.directory import LOCK
 
@@ -259,12 +284,12 @@ def _is_leader(connector: Connector, node: Node, data: Path) -> bool:
         if holder != b"%d" % node.process.pid:
             raise NoAnswer(f"it is starting, or another process answers on {address}") from None
         try:  # Every user may send HELLO, even one who may not send INFO.
-            return bool(connector.execute(address, command("HELLO"), PROBE_SECONDS)[b"role"] == b"master")
+            return node.id if connector.execute(address, command("HELLO"), PROBE_SECONDS)[b"role"] == b"master" else ""
         except KVError as error:
             raise NoAnswer(error.text) from None
     if fields.get("process_id") != node.process.pid:
         raise NoAnswer(f"another process answers on {address}")
-    return fields["role"] == "leader"
+    return str(fields["leader"])
 
 
 def _first_http_address(option: str | None, options: dict[str, object], file: Path | None) -> str:

@@ -5,11 +5,12 @@ import re
 import shlex
 import signal
 import subprocess
+from contextlib import contextmanager
 
 import pytest
 
 from tests.support.cluster.fixtures import started
-from tests.support.cluster.harness import HANG_S, Cluster, node_environment, program
+from tests.support.cluster.harness import HANG_S, STABLE_VARIABLES, Cluster, node_environment, program
 from tests.support.cluster.restoring import kvnode, kvnode_output
 
 
@@ -48,10 +49,10 @@ class Operated(Cluster):
         return {each["id"]: each["role"] for each in json.loads(self.member("list", "--json"))["members"]}
 
 
-def read_until(process, text):
+def read_until(stream, text):
     output = ""
     while text not in output:
-        line = process.stdout.readline()
+        line = stream.readline()
         assert line, output
         output += line
     return output
@@ -152,7 +153,7 @@ def test_an_interrupted_add_continues_and_outlasts_its_leader(operated):
     cluster = started(operated("ABC"))
     new = cluster.reserve("D")
     with cluster.in_background("add", new) as adding:
-        read_until(adding, "waiting: D is not added")
+        read_until(adding.stdout, "waiting: D is not added")
         adding.send_signal(signal.SIGTERM)
         assert adding.wait(HANG_S) == 143
     assert "D" not in cluster.roles()
@@ -160,12 +161,12 @@ def test_an_interrupted_add_continues_and_outlasts_its_leader(operated):
     assert cluster.roles()["D"] == "learner"
     assert "D is still joining" in cluster.member("add", cluster.reserve("E"), "--timeout", "1", code=1)
     with cluster.in_background("add", new) as adding:
-        output = read_until(adding, "waiting: ")
+        output = read_until(adding.stdout, "waiting: ")
         cluster.kill(leader := cluster.wait_for_leader())
         cluster.start_as_printed("D", output)
-        read_until(adding, f"the leader cannot reach {leader}")
+        read_until(adding.stdout, f"the leader cannot reach {leader}")
         cluster.start(leader)
-        read_until(adding, "D has caught up and votes")
+        read_until(adding.stdout, "D has caught up and votes")
         assert adding.wait(HANG_S) == 0
     cluster.member("add", cluster.reserve("E"), "--no-wait")
     cluster.member("remove", "E")
@@ -197,3 +198,30 @@ def test_two_dead_machines_of_five_are_replaced(operated):
     assert cluster.roles() == dict.fromkeys("ABCFG", "voter")
     cluster.kill("A", "B")
     assert cluster.client("G").get("key") == b"value"
+
+
+def test_a_local_cluster_outlives_a_removed_child_and_restarts_with_the_current_members(operated):
+    cluster = operated("ABC")
+
+    @contextmanager
+    def local_cluster():
+        command = [*program("kvnode"), "cluster", "--data", cluster.directory, *cluster.where]
+        environment = node_environment() | STABLE_VARIABLES
+        with subprocess.Popen(
+            command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, env=environment
+        ) as process:
+            try:
+                yield process, read_until(process.stderr, "is the leader")
+            finally:
+                process.terminate()
+
+    with local_cluster() as (process, _):
+        cluster.client("A").set("key", "value")
+        cluster.join("replace", "A", "D")
+        read_until(process.stderr, "A was removed from the cluster")
+    with local_cluster() as (_, output):
+        assert "changed to B, C, D; start D separately" in output
+    cluster.stop("D")
+    with local_cluster() as (_, output):
+        assert re.findall(r"(\w) is process", output) == ["B", "C", "D"]
+        assert cluster.client("D").get("key") == b"value"
