@@ -9,11 +9,13 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 
-from kvnode.admin.errors import Failure, Refusal
+from kvclient.errors import code_of
+from kvnode.admin.connector import Connector
+from kvnode.admin.errors import Denied, Failure, NoAnswer, Refusal
 from kvnode.admin.members import checks
 from kvnode.admin.members.folders import Folders
 from kvnode.admin.members.instructions import settings_to_keep, start_steps
-from kvnode.admin.members.live_cluster import PATIENCE_S, LiveCluster, State
+from kvnode.admin.members.live_cluster import INFO_TIMEOUT_S, PATIENCE_S, LiveCluster, State
 from kvnode.admin.reporter import Progress, Reporter
 from kvnode.config.members import Member
 
@@ -143,10 +145,10 @@ class Changes:
                     self._hide_bar()
                     self._say(f"{id} has caught up and votes.")
                     return
-                if id in state.view.removed:
+                if id not in state.members:
                     raise Failure(f"{id} was removed before it became a voter")
                 dead &= set(state.down)
-                reason = _why_no_vote(state, id)
+                reason = _why_no_vote(self._cluster.connector, state, id)
                 if state.acknowledged_seq(id) < commit_seq:
                     self._show_catch_up(state, id, first_seq)
                 elif old in state.down:
@@ -189,14 +191,21 @@ class Changes:
             self._reporter.note(f"waiting: {reason}")
 
 
-def _why_no_vote(state: State, id: str) -> str:
+def _why_no_vote(connector: Connector, state: State, id: str) -> str:
     reason = str(state.leader["why_not_promoted"] or f"the leader has not promoted {id} yet")
-    fields = state.infos.get(id, {})
+    try:
+        fields = state.infos.get(id) or connector.info(state.members[id].client_address, "raft", INFO_TIMEOUT_S)
+    except (NoAnswer, Denied) as error:
+        if code_of(str(error)) == "LOADING":
+            return f"{id} is loading its data"
+        return f"{reason} ({error}); start it, or cancel with `kvnode member remove {id}`"
     if fields.get("why_no_leader"):
         return (
             f"{reason}; check that {id} and the members can reach each other's peer ports ({fields['why_no_leader']})"
         )
-    if fields.get("admission_waits_for") and state.acknowledged_seq(id) >= state.view.seq:
+    if state.acknowledged_seq(id) < state.view.seq:
+        return f"{reason}; it has not fetched all data yet"
+    if fields.get("admission_waits_for"):
         return f"{reason}; it needs a reply from {fields['admission_waits_for']} on the peer port"
     return reason
 

@@ -12,7 +12,7 @@ from kvnode.admin.errors import Denied, NoAnswer, Refusal
 from kvnode.admin.members.live_cluster import INFO_TIMEOUT_S, State
 from kvnode.config.members import ConfigError, Member, check_new_member, duplicates, parse_members
 
-_OTHER_SERVICES = NOT_A_KVNODE, SENTINEL_PORT.reason, PEER_PORT.reason, HTTP_PORT.reason
+_OTHER_SERVICES = NOT_A_KVNODE, SENTINEL_PORT.reason, PEER_PORT.reason, HTTP_PORT.reason, "speak the Redis protocol"
 
 
 def check_version(state: State) -> None:
@@ -100,7 +100,7 @@ def why_absent(connector: Connector, state: State, new: Member) -> str:
         ) from None
     except NoAnswer as error:
         if any(text in str(error) for text in _OTHER_SERVICES):
-            raise Refusal(f"something other than {new.id} answers at {new.client_address}: {error}") from None
+            raise Refusal(f"something other than {new.id} has that address ({new.client_address}: {error})") from None
         return str(error)
     if reason := _why_wrong_node(fields, state, new):
         raise Refusal(f"the node at {new.client_address} {reason}")

@@ -14,7 +14,7 @@ from collections.abc import Collection, Mapping, Sequence
 from kvnode.admin.security.init_folders import folder_name, member_text
 from kvnode.config.members import Member, parse_members
 
-_VALUE = r"""(?s:\"\"\".*?\"\"\"|'''.*?''')|"(?:[^"\\\n]|\\.)*"|'[^'\n]*'|\w+"""
+_VALUE = r"""(?s:\"\"\".*?\"\"\"|'''.*?''')|"(?:[^"\\\n]|\\.)*"|'[^'\n]*'|\{[^}\n]*\}|\w+"""
 
 
 def _assignment(name: str) -> str:
@@ -46,7 +46,7 @@ def with_members(text: str, members: Sequence[Member]) -> str:
     settings, before = tomllib.loads(text), listed_members(text)
     if set(before.values()) == set(members):
         return text
-    if not isinstance(settings["cluster"], dict):
+    if re.search(_assignment("cluster"), text):
         return with_settings(text, {"cluster": ",".join(map(member_text, members))})
     for member in set(before.values()) - set(members):
         text = re.sub(_assignment(member.id), "", text)

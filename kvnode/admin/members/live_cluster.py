@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from kvclient import KVError
+from kvclient import KVError, Unknown
 from kvclient.errors import code_of
 from kvclient.requests import Fields, command
 from kvnode.admin.connector import Connector
@@ -123,6 +123,8 @@ class LiveCluster:
             return f"no voter other than {member} answers"
         try:
             self.connector.execute(state.addresses[others[0]], command("MEMBER", action, member), REQUEST_TIMEOUT_S)
+        except Unknown as error:
+            return f"the change is not confirmed ({error.reason}); check `kvnode status`, and run the command again"
         except KVError as error:
             if code_of(error.text) == "ERR":
                 raise Refusal(error.text.removeprefix("ERR ")) from None

@@ -5,12 +5,15 @@ import re
 import shlex
 import signal
 import subprocess
+import threading
 from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import HANG_S, STABLE_VARIABLES, Cluster, node_environment, program
+from tests.support.cluster.preloaded_resolver import PreloadedResolver
 from tests.support.cluster.restoring import kvnode, kvnode_output
 
 
@@ -225,3 +228,41 @@ def test_a_local_cluster_outlives_a_removed_child_and_restarts_with_the_current_
     with local_cluster() as (_, output):
         assert re.findall(r"(\w) is process", output) == ["B", "C", "D"]
         assert cluster.client("D").get("key") == b"value"
+
+
+def test_a_web_server_at_the_address_is_refused(operated):
+    cluster = started(operated("AB"))
+    new = cluster.reserve("C")
+    with HTTPServer(cluster.address("C"), BaseHTTPRequestHandler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            assert "something other than C" in cluster.member("add", new, code=2)
+        finally:
+            server.shutdown()
+
+
+def test_a_name_that_does_not_resolve_is_refused(operated, tmp_path, monkeypatch):
+    cluster, names = started(operated("AB")), PreloadedResolver(tmp_path)
+    names.set(0, "unknown", "typo.test")
+    for name, value in names.environment.items():
+        monkeypatch.setenv(name, value)
+    cluster.reserve("C")
+    new = f"C=typo.test:{cluster.client_ports['C']}/127.0.0.1:{cluster.peer_ports['C']}"
+    assert "cannot resolve typo.test" in cluster.member("add", new, code=2)
+
+
+def test_the_printed_commands_work_for_a_cluster_that_was_secured_by_hand(operated):
+    cluster = operated("AB")
+    ca, password = cluster.directory / "CA_FOLDER", cluster.directory / "password"
+    password.write_text("secret")
+    kvnode_output("cert", "ca", ca)
+    for id in cluster.ids:
+        out = cluster.directory / f"node-{id}"
+        kvnode_output("cert", "issue", "--ca", ca, "--member", id, "--host", cluster.host, "--out", out)
+        cluster.own_options[id] = {"tls_cert_file": out / "node.crt", "tls_key_file": out / "node.key"}
+    cluster.options |= {"tls_ca_file": ca / "ca.crt", "password_file": password}
+    cluster.credentials = {"password": "secret", "ssl": True, "ssl_ca_certs": ca / "ca.crt"}
+    cluster.where += ["--password-file", password, "--tls-ca-file", ca / "ca.crt"]
+    issue = re.search(r"kvnode (cert .*)", started(cluster).member("add", cluster.reserve("C"), "--prepare"))[1]
+    subprocess.run([*program("kvnode"), *issue.split()], cwd=cluster.directory, env=node_environment(), check=True)
+    assert "Voters: A, B, C." in cluster.join("add", "C")

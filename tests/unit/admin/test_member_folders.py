@@ -1,0 +1,124 @@
+"""The files of `kvnode init` while the members change."""
+
+import os
+import shutil
+from dataclasses import replace
+
+import pytest
+
+from kvnode.admin.current_members import MembersView
+from kvnode.admin.errors import Refusal
+from kvnode.admin.members import editing
+from kvnode.admin.members.folders import Folders
+from kvnode.admin.security.init_folders import configure, write_folders
+from kvnode.admin.security.issuing import read_summaries
+from kvnode.cli.progress import REPORTER
+from kvnode.config.config import load
+from kvnode.config.members import parse_member, parse_members
+from kvnode.log.identity import cluster_id
+
+A, B, D = parse_members("A=a.test:3000,B=b.test:3000,D=d.test:3000")
+BEFORE = MembersView((A, B), ("A", "B"), "", (), 0, True, cluster_id(["A", "B"], "shop"))
+AFTER = replace(BEFORE, members=(A, D), voters=("A", "D"), removed=("B",), seq=9)
+PUSH = "rsync -a node-A/ me@a.test:/etc/kv\nrsync -a node-B/ me@b.test:/etc/kv\necho done\n"
+
+
+@pytest.fixture
+def folders(tmp_path):
+    write_folders(tmp_path, configure(f"{A},{B}", str(tmp_path), "", "shop", "0.0.0.0:8080"), ["lb.test"], 9, 9)
+    (tmp_path / "push.sh").write_text(PUSH)
+    return Folders(tmp_path, REPORTER, print, (), 9)
+
+
+def config(folders, id):
+    return load({}, {}, folders.root / f"node-{id}/kvnode.toml")
+
+
+def contents(folders):
+    return {path: path.read_bytes() for path in folders.root.rglob("*") if path.is_file()}
+
+
+def pushed(folders):
+    return [
+        line.split()[2:] for line in (folders.root / "push.sh").read_text().splitlines() if line.startswith("rsync")
+    ]
+
+
+def test_a_replacement_keeps_the_edits_of_the_operator_and_can_be_repeated(folders, tmp_path):
+    edits = {
+        "node-A/kvnode.toml": "maxmemory = 12345678 # mine\n",
+        "operator/env.sh": "export MINE=1\n",
+        "operator/users.acl": "user app off\n",
+    }
+    for name, line in edits.items():
+        (tmp_path / name).write_text((tmp_path / name).read_text() + line)
+        os.utime(tmp_path / name, (2**32, 2**32))
+    for step in (lambda: folders.prepare(BEFORE, D, [A, B, D], ""), lambda: folders.update(AFTER)):
+        step()
+        written = contents(folders)
+        step()
+        assert contents(folders) == written
+    assert all((tmp_path / name).read_text().endswith(line) for name, line in edits.items())
+    for id in "AD":
+        own = config(folders, id)
+        assert (own.members, own.join, own.maxmemory, own.data.name) == ((A, D), AFTER.cluster_id, 12345678, id)
+    assert "user app off" in (tmp_path / "node-D/users.acl").read_text()
+    assert "NODES=a.test:3000,d.test:3000\n" in (tmp_path / "operator/env.sh").read_text()
+    assert pushed(folders) == [["node-A/", "me@a.test:/etc/kv"], ["node-D/", "me@d.test:/etc/kv"]]
+    assert {path.name for path in tmp_path.glob("node-D/*")} == {path.name for path in tmp_path.glob("node-A/*")}
+    assert not any(path.stat().st_mode & 0o077 for path in (tmp_path / "node-D").iterdir())
+
+
+def test_a_mistyped_host_is_corrected_by_repeating(folders, tmp_path):
+    for new in (parse_member("D=typo.test:3000"), D):
+        folders.prepare(BEFORE, new, [A, B, new], "")
+    assert (config(folders, "D").me, config(folders, "A").members) == (D, (A, B))
+    hosts = read_summaries(tmp_path / "node-D/node.crt")[0].hosts
+    assert {host for host in hosts if host.endswith(".test")} == {"d.test", "lb.test"}
+    assert pushed(folders)[2:] == [["node-D/", "me@d.test:/etc/kv"]]
+
+
+@pytest.mark.parametrize(
+    ("address", "gone", "folder", "http"), [(3000, "B", "node-D/", 8080), (3001, "", "node-B/", 8081)]
+)
+def test_two_folders_are_never_pushed_to_one_place(folders, address, gone, folder, http):
+    new = parse_member(f"D=b.test:{address}")
+    folders.prepare(BEFORE, new, [A, new], gone)
+    assert pushed(folders)[1:] == [[folder, "me@b.test:/etc/kv"]]
+    assert config(folders, "D").http == f"0.0.0.0:{http}"
+
+
+def test_the_folders_of_another_cluster_do_not_change(folders, tmp_path):
+    shutil.copytree(tmp_path / "node-B", tmp_path / "node-D")
+    written = contents(folders)
+    with pytest.raises(Refusal, match="no folder of a member"):
+        folders.prepare(replace(BEFORE, cluster_id="0" * 32), D, [A, B, D], "")
+    with pytest.raises(Refusal, match="move it away"):
+        folders.prepare(BEFORE, D, [A, B, D], "")
+    folders.update(replace(AFTER, cluster_id="0" * 32))
+    assert contents(folders) == written
+
+
+def test_a_script_that_cannot_be_edited_stays_and_is_reported(folders, tmp_path, capsys):
+    (tmp_path / "push.sh").write_text(script := "rsync -a \\\n  node-B/ b.test:/etc/kv\n")
+    folders.prepare(BEFORE, D, [A, D], "B")
+    assert (tmp_path / "push.sh").read_text() == script
+    assert "make it copy node-D to d.test" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "cluster='A=a.test:3000,B=b.test:3000' # mine",
+        'cluster = """\nA=a.test:3000,\nB=b.test:3000\n""" # mine\n',
+        '[cluster]\r\nA = "a.test:3000" # mine\r\n"B" = "b.test:3000"\r\n',
+        'cluster = {A = "a.test:3000", B = "b.test:3000"} # mine\n',
+    ],
+)
+def test_each_form_of_the_member_list_is_edited(text):
+    edited = editing.with_settings(editing.with_members('id = "A"\n' + text, [A, D]), {"join": "1"})
+    assert (editing.listed_members(edited), "# mine" in edited) == ({"A": A, "D": D}, True)
+
+
+def test_a_proxy_in_the_environment_stays():
+    assert editing.with_nodes(text := "export KVCLIENT_NODES=lb:1\n", ["a:1"], ["b:1"]) == text
