@@ -150,7 +150,7 @@ def test_a_node_without_a_quorum_is_backed_up_with_a_warning(make_cluster: MakeC
     assert run.returncode == 0, run.stderr
     assert "may lack some acknowledged writes (CLUSTERDOWN " in run.stderr
     assert f"digest {digest}\n" in run.stdout
-    node = choose_node(Connector(), Address(*cluster.address("C")), REPORTER)
+    node = choose_node(Connector(), Address(*cluster.address("C")), [], REPORTER)
     assert len(node.addresses) == 1, "no other member may supply its log"
 
 

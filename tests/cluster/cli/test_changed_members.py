@@ -20,7 +20,7 @@ def test_a_learner_and_a_removed_member_supply_no_backup(make_cluster, tmp_path)
     cluster.start_joiner("D", request_timeout_ms=500)
     cluster.wait_for_info("D", learner="D")
     cluster.client("A").set("key", "value")
-    assert cluster.digest("A") in kvnode_output("backup", file, node(cluster, "C"), node(cluster, "D"))
+    assert cluster.wait_until_equal("A", "B") in kvnode_output("backup", file, node(cluster, "C"), node(cluster, "D"))
 
     cluster.stop("D")
     cluster.remove_member("C")

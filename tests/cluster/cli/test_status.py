@@ -94,7 +94,8 @@ def test_a_cluster_name_mismatch_is_logged_once(make_cluster: MakeCluster) -> No
     assert cluster.log_text("A").count("the cluster name 'other'") == 1
 
 
-def test_an_outdated_member_list_shows_the_current_members(cluster: Cluster) -> None:
+def test_an_outdated_member_list_shows_the_current_members(make_cluster: MakeCluster) -> None:
+    cluster = started(make_cluster())
     where = ("--cluster", cluster.spec)
     cluster.add_member("D")
     cluster.remove_member("B")

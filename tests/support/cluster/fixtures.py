@@ -60,7 +60,9 @@ class ReusedCluster:
             cluster.recover()
             started(cluster)
             cluster.client(cluster.wait_for_leader()).flushall()
+            ids = tuple(cluster.ids)
             yield cluster
+            assert tuple(cluster.ids) == ids, "a test that changes the members needs `make_cluster`"
             if not request.node.stash.get(HAS_FAILED, False) and cluster.log_bytes < self._log_bytes_max:
                 self._cluster = cluster
         finally:
