@@ -150,7 +150,7 @@ class Changes:
                 dead &= set(state.down)
                 reason = _why_no_vote(self._cluster.connector, state, id)
                 if state.acknowledged_seq(id) < commit_seq:
-                    self._show_catch_up(state, id, first_seq)
+                    self._show_catch_up(*state.catch_up(id, first_seq))
                 elif old in state.down:
                     self._hide_bar()
                     if not (refusal := self._cluster.try_change(state, "REMOVE", old)):
@@ -163,13 +163,8 @@ class Changes:
                 self._report(reason)
         raise _timed_out(reason)
 
-    def _show_catch_up(self, state: State, id: str, first_seq: int) -> None:
-        fields = state.infos.get(id, {})
-        if total := int(fields.get("checkpoint_fetch_total_bytes", 0)):
-            what, done = f"{id} fetches the checkpoint", int(fields["checkpoint_fetched_bytes"])
-        elif (done := state.acknowledged_seq(id) - first_seq) > 0:
-            what, total = f"{id} fetches the log", int(state.leader["last_seq"]) - first_seq
-        else:
+    def _show_catch_up(self, what: str, done: int, total: int) -> None:
+        if done <= 0:
             return
         if self._bar is None or self._bar[0] != what:
             self._hide_bar()

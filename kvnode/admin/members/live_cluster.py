@@ -44,6 +44,13 @@ class State:
         progress = self._progress(id)
         return int(self.leader["last_seq"]) - progress["lag"] if progress.get("alive") else 0
 
+    def catch_up(self, id: str, first_seq: int) -> tuple[str, int, int]:
+        """Return what the member is fetching, how much it has and the total. The log counts from `first_seq`."""
+        fields = self.infos.get(id, {})
+        if total := int(fields.get("checkpoint_fetch_total_bytes", 0)):
+            return f"{id} fetches the checkpoint", int(fields["checkpoint_fetched_bytes"]), total
+        return f"{id} fetches the log", self.acknowledged_seq(id) - first_seq, int(self.leader["last_seq"]) - first_seq
+
     def _progress(self, id: str) -> dict[str, int]:
         pairs = (item.partition("=") for item in str(self.leader.get(f"member_{id}", "")).split(","))
         return {name: int(value) for name, _, value in pairs if value}
