@@ -94,7 +94,7 @@ class Changes:
             self._say(f"{id} is already removed.")
         elif id not in state.members and self._folders and self._folders.has(id):
             self._say(f"{id} is not a member, so only the files change.")
-            self._folders.update(state.view, abandoned=id)
+            self._folders.update(state.view, state.down, abandoned=id)
         elif state.view.voters == (id,):
             raise Refusal(f"{id} is the only voter of the cluster")
         else:
@@ -103,9 +103,10 @@ class Changes:
 
     def finish(self) -> None:
         """Bring the files up to date, and say what is left to do."""
-        view = self._cluster.state().view
+        state = self._cluster.state()
+        view = state.view
         if self._folders:
-            self._folders.update(view)
+            self._folders.update(view, state.down)
         else:
             self._say(settings_to_keep(view))
         self._say(f"Voters: {', '.join(view.voters)}. Update the address lists of clients and monitoring.")

@@ -15,6 +15,8 @@ from kvnode.admin.security.init_folders import folder_name, member_text
 from kvnode.config.members import Member, parse_members
 
 _VALUE = r"""(?s:\"\"\".*?\"\"\"|'''.*?''')|"(?:[^"\\\n]|\\.)*"|'[^'\n]*'|\{[^}\n]*\}|\w+"""
+SUSPENDED = "# While it is down and being replaced: "
+"""Marks a line of push.sh that is restored if its member returns."""
 
 
 def _assignment(name: str) -> str:
@@ -106,9 +108,22 @@ def with_push(text: str, new: Member, others: Sequence[Member]) -> str:
     raise ValueError("it has no line that can be adapted")
 
 
-def without_push(text: str, id: str) -> str:
+def without_push(text: str, id: str, prefix: str) -> str:
     """Turn the member's lines into comments."""
-    text = "".join(f"# {line}" if _copies(line, id) else line for line in text.splitlines(keepends=True))
+    text = _with_prefix(text, id, prefix)
     if is_pushed(text, id):
         raise ValueError("its form is not supported")
     return text
+
+
+def with_push_resumed(text: str, id: str, is_down: bool) -> str:
+    """Restore the member's suspended lines. While it is down, its replacement may have its address."""
+    resumed = text if is_pushed(text, id) else _with_prefix(text, id, "")
+    if resumed != text and is_down:
+        raise ValueError(f"{id} is down")
+    return resumed
+
+
+def _with_prefix(text: str, id: str, prefix: str) -> str:
+    pairs = ((line, line.removeprefix(SUSPENDED)) for line in text.splitlines(keepends=True))
+    return "".join(prefix + command if _copies(command, id) else line for line, command in pairs)

@@ -74,13 +74,9 @@ class Folders:
         self._issue(own, new)
         if users is not None:
             write_files({folder / _USERS: users}, replace=[folder / _USERS])
-        changed = []
-        stale = [gone] if gone else []
+        changed = self._stop_pushing(gone, editing.SUSPENDED) if gone else []
         if earlier is not None:
-            stale += [new.id] if earlier.me.host != new.host else []
-        for id in stale:
-            changed += self._stop_pushing(id)
-        if earlier is not None:
+            changed += self._stop_pushing(new.id) if earlier.me.host != new.host else []
             changed += self._set_members(earlier, members, view, moved=new.id)
         push = partial(editing.with_push, new=new, others=[config.me for config in staying])
         changed += self._edit(self.root / "push.sh", push, f"make it copy {folder.name} to {new.host}")
@@ -101,7 +97,7 @@ class Folders:
             f"Start {new.id} there:\n  kvnode start --config ~/{folder.name}/{_CONFIG}"
         )
 
-    def update(self, view: MembersView, abandoned: str = "") -> None:
+    def update(self, view: MembersView, down: Sequence[str] = (), abandoned: str = "") -> None:
         """Write the current members everywhere, and rename the folders of removed members and of `abandoned`."""
         configs, changed = self._configs(), []
         own = _of_members(configs, view)
@@ -117,6 +113,8 @@ class Folders:
         changed += self._edit(self.root / OPERATOR / "env.sh", nodes, f"set KVCLIENT_NODES={','.join(current)}")
         for config in own:
             changed += self._set_members(config, view.members, view)
+            resume = partial(editing.with_push_resumed, id=config.id, is_down=config.id in down)
+            changed += self._edit(self.root / "push.sh", resume, f"if {config.id} returns, uncomment its line")
         for config in former:
             changed += self._stop_pushing(config.id)
             self._retire(self._folder(config.id))
@@ -204,9 +202,9 @@ class Folders:
             f'set cluster = "{",".join(map(member_text, wanted))}" and join = "{view.cluster_id}"',
         )
 
-    def _stop_pushing(self, id: str) -> list[Path]:
+    def _stop_pushing(self, id: str, prefix: str = "# ") -> list[Path]:
         advice = f"make sure that it no longer copies {folder_name(id)}"
-        return self._edit(self.root / "push.sh", partial(editing.without_push, id=id), advice)
+        return self._edit(self.root / "push.sh", partial(editing.without_push, id=id, prefix=prefix), advice)
 
     def _edit(self, path: Path, edit: Callable[[str], str], advice: str) -> list[Path]:
         """Return the path in a list if the file has changed."""

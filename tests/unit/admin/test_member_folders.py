@@ -69,6 +69,22 @@ def test_a_replacement_keeps_the_edits_of_the_operator_and_can_be_repeated(folde
     assert not any(path.stat().st_mode & 0o077 for path in (tmp_path / "node-D").iterdir())
 
 
+def test_a_member_is_pushed_to_again_if_it_returns_before_it_is_replaced(folders, capsys):
+    before = pushed(folders)
+    folders.prepare(BEFORE, D, [A, D], "B")
+    folders.update(BEFORE, ["B"], abandoned="D")
+    assert pushed(folders) == before[:1]
+    assert "if B returns, uncomment its line" in capsys.readouterr().err
+    folders.update(BEFORE)
+    assert pushed(folders) == before
+
+
+def test_a_line_that_the_operator_has_disabled_stays_a_comment(folders, tmp_path):
+    (tmp_path / "push.sh").write_text(f"# {PUSH}")
+    folders.update(BEFORE)
+    assert (tmp_path / "push.sh").read_text() == f"# {PUSH}"
+
+
 def test_a_mistyped_host_is_corrected_by_repeating(folders, tmp_path):
     for new in (parse_member("D=typo.test:3000"), D):
         folders.prepare(BEFORE, new, [A, B, new], "")
