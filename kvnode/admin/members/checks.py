@@ -43,6 +43,12 @@ def check_new(state: State, new: Member, old: str) -> None:
             raise Refusal(str(error)) from None
     elif known != new:
         raise Refusal(f"{new.id} is already a member, at {known.address}; choose another id")
+    elif {old, new.id} <= {*state.view.voters} and len(state.view.voters) % 2:
+        # An interrupted replacement leaves a cluster of one, three or five with an even number of voters.
+        raise Refusal(
+            f"{new.id} is already a voter, so this would leave {len(state.view.voters) - 1} voters. Give the new "
+            f"machine's id and address, or run `kvnode member remove {old}` if that number is right"
+        )
 
 
 def takes_address(state: State, new: Member, old: str) -> bool:

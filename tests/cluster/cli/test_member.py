@@ -106,6 +106,7 @@ def test_a_running_leader_is_replaced_and_the_tools_follow_an_outdated_list(oper
     seq = cluster.info("D")["members_seq"]
     cluster.member("replace", old, cluster.reserve("D"))
     cluster.member("add", cluster.reserve("D"))
+    assert "D is already a voter" in cluster.member("replace", cluster.running[0], cluster.reserve("D"), code=2)
     assert "already removed" in cluster.member("remove", old)
     assert "never reused" in cluster.member("add", cluster.reserve(old), code=2)
     assert cluster.info("D")["members_seq"] == seq
@@ -174,6 +175,7 @@ def test_an_interrupted_add_continues_and_outlasts_its_leader(operated):
     cluster.member("add", cluster.reserve("E"), "--no-wait")
     cluster.member("remove", "E")
     assert cluster.roles() == dict.fromkeys("ABCD", "voter")
+    assert "Removed C" in cluster.member("replace", "C", new), "a replacement continues after the promotion"
 
 
 def test_a_new_machine_takes_the_address_of_a_dead_one(operated):
