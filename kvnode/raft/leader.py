@@ -26,6 +26,7 @@ ROUND_CARRIER_BYTES_MAX: Final = 64 * 1024
 PROBE_BACKOFF_MAX_MS: Final = 8000.0
 CONFLICT_HINTS_MAX: Final = 10
 """A follower that still conflicts after this many consecutive hints must have committed the conflicting entries."""
+NON_VOTER: Final = "is a non-voter"
 
 
 class Leader:
@@ -300,7 +301,7 @@ class Leader:
         if progress.peer in self.raft.peers_shutting_down:
             return f"{progress.peer} is shutting down"
         if not progress.may_vote:
-            return f"{progress.peer} is a non-voter"
+            return f"{progress.peer} {NON_VOTER}"
         if progress.has_disk_space is False:
             return f"{progress.peer} has a full disk"
         return f"{progress.peer} is lagging behind the leader" if self._is_lagging(progress) else ""

@@ -33,6 +33,7 @@ class Changes:
         self._reason, self._reason_due_s = "", 0.0
         self._display = ExitStack()
         self._bar: tuple[str, Progress] | None = None
+        self._done = 0
 
     def prepare(self, new: Member, old: str = "", *, must_resolve: bool = True) -> None:
         """Check the change, write the new node's folder and say how to start it. The cluster does not change."""
@@ -119,9 +120,11 @@ class Changes:
 
     def _wait_for_node(self, new: Member) -> None:
         state = self._cluster.state()
-        for _ in self._cluster.polls():
+        for number, _ in enumerate(self._cluster.polls()):
             if not (problem := checks.why_absent(self._cluster.connector, state, new)):
                 return
+            if not number:
+                self._say(f"Waiting for {new.id}. If you have just started it, there is nothing more to do.")
             reason = f"{new.id} is not added until it answers at {new.client_address} ({problem})"
             self._report(reason)
         raise _timed_out(reason)
@@ -157,10 +160,13 @@ class Changes:
                     if not (refusal := self._cluster.try_change(state, "REMOVE", old)):
                         self._say(f"Removed {old}.")
                     reason = refusal or reason
+                elif dead and time.monotonic() > give_up_s:
+                    self._hide_bar()
+                    if self._folders:
+                        self._folders.update(state.view, state.down)
+                    raise Failure(checks.needs_voters(id, state.down))
                 elif state.down:
-                    reason = checks.needs_voters(id, state.down)
-                    if dead and time.monotonic() > give_up_s:
-                        raise Failure(reason)
+                    reason = f"{id} needs a reply from every voter, but the leader cannot reach {', '.join(state.down)}"
                 self._report(reason)
         raise _timed_out(reason)
 
@@ -171,6 +177,8 @@ class Changes:
             self._hide_bar()
             self._bar = what, self._display.enter_context(self._reporter.progress(what, total))
         self._bar[1].of(done, total)
+        if done != self._done:
+            self._done, self._reason = done, ""  # Progress needs no explanation.
 
     def _hide_bar(self) -> None:
         self._display.close()
@@ -200,9 +208,9 @@ def _why_no_vote(connector: Connector, state: State, id: str) -> str:
             f"{reason}; check that {id} and the members can reach each other's peer ports ({fields['why_no_leader']})"
         )
     if state.acknowledged_seq(id) < state.view.seq:
-        return f"{reason}; it has not fetched all data yet"
+        return f"{reason}; it is still fetching"
     if fields.get("admission_waits_for"):
-        return f"{reason}; it needs a reply from {fields['admission_waits_for']} on the peer port"
+        return f"{reason}; it has not heard from {fields['admission_waits_for']} on the peer port"
     return reason
 
 

@@ -150,5 +150,5 @@ def _why_no_leader(fields: Fields) -> str:
         return f"this machine cannot query the leader {fields['leader']}; check `kvnode status`"
     return (
         f"a change of members needs a leader, and there is none: {fields.get('why_no_leader', 'no member answers')}. "
-        "If a quorum is lost for good, see `kvnode restore --help`"
+        'If a quorum is lost for good, see "Recover from a lost quorum" in docs/operate/MEMBERS.md'
     )

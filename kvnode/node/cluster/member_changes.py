@@ -15,7 +15,7 @@ from kvnode.membership import Membership
 from kvnode.node.peers.contacts import logged_members
 from kvnode.node.peers.peers import Peers
 from kvnode.node.sessions.sessions import Sessions
-from kvnode.raft.leader import Leader
+from kvnode.raft.leader import NON_VOTER, Leader
 from kvnode.reply import CommandError
 from kvnode.store.effects import Entry
 
@@ -161,7 +161,11 @@ def why_not_promoted(leader: Leader, peers: Peers) -> str:
     """Return why the learner cannot become a voter yet, or ""."""
     membership = peers.raft.membership
     learner = membership.learner
-    if reason := peers.links.why_refused(learner) or leader.unavailable((learner,)).get(learner):
+    reason = peers.links.why_refused(learner) or leader.unavailable((learner,)).get(learner)
+    if reason == f"{learner} {NON_VOTER}":
+        needs = f"{learner} needs all data and a reply from every voter"
+        return ", but ".join([needs, *leader.unavailable(membership.voters).values()][:2])
+    if reason:
         return reason
     if peers.links.versions.get(learner, 0) < versions.MEMBERSHIP:
         return f"{learner} does not allow cluster version {versions.MEMBERSHIP}; remove its cluster_version_max"

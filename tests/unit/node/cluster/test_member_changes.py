@@ -71,6 +71,7 @@ def test_dead_voter_blocks_the_promotion_until_it_is_removed():
     cluster.start_joiner("D")
     cluster.run(500)
     assert info(cluster, "D")["admission_waits_for"] == "C"
+    assert info(cluster, "A")["why_not_promoted"].endswith("every voter, but C is down or unreachable")
     assert voters(cluster, "A") == "ABC"
     cluster.remove_member("C")
     cluster.run_until(lambda: voters(cluster, "D") == "ABD", 1000)
