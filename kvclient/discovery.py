@@ -14,7 +14,7 @@ from typing import Any
 
 from kvclient.nodes import Node, parse_node
 
-NOT_A_MEMBER = "it is still starting, or belongs to another cluster"
+NOT_A_MEMBER = "it belongs to another cluster; after a restore, start the client again with the new cluster's addresses"
 
 
 @dataclass(frozen=True, slots=True)

@@ -224,7 +224,9 @@ class Link:
                 members = self._wait_for_reply()
                 self.follows_members = not isinstance(members, ErrorReply)
                 if not discovery.admit(route, members):
-                    return NOT_A_MEMBER if self.follows_members else f"cannot identify its cluster: {members}"
+                    if not self.follows_members:
+                        return f"cannot identify its cluster: {members}"
+                    return "it is still starting" if members is None else NOT_A_MEMBER
             self._wait_for_reply()  # Older releases may deny the introduction.
             if self.follows_members and self._reader.has_data():
                 self._skip_members(self._timeouts.node_s)
