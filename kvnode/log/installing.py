@@ -32,6 +32,8 @@ from kvnode.log.repair.demote import save_mark
 from kvnode.log.repair.runs import read_runs
 from kvnode.log.segment import header_after, read_header, segment_name
 
+INSTALLED = "Installed a checkpoint received from another node."
+
 
 def install_received(files: Files, directory: Path, wanted: Identity) -> str | None:
     """Install a received checkpoint. Call this before reading the log.
@@ -54,7 +56,7 @@ def install_received(files: Files, directory: Path, wanted: Identity) -> str | N
         _drop_log(files, directory, wanted, found.end)
     files.rename(path, checkpoint_path(directory, found.end.seq))
     files.fsync_dir(directory / DIRECTORY)
-    return f"Installed a checkpoint received from another node. The log continues after seq {found.end.seq}."
+    return f"{INSTALLED} The log continues after seq {found.end.seq}."
 
 
 def _log_continues_from(files: Files, directory: Path, end: RecordEnd) -> bool:

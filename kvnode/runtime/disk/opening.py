@@ -22,6 +22,7 @@ from kvnode.log.errors import DamageError, DiskError, LogError
 from kvnode.log.files import REAL
 from kvnode.log.identity import NAME as IDENTITY
 from kvnode.log.identity import cluster_id, decode_identity
+from kvnode.log.installing import INSTALLED
 from kvnode.log.record import BadRecord
 from kvnode.log.recovery import Recovered, open_log
 from kvnode.log.repair.damaged import DamagedLog
@@ -195,7 +196,10 @@ def _report_opened(recovered: Recovered, logger: Any) -> None:
     if recovered.is_damaged:
         level, event = logger.error, log_events.DIRECTORY_CORRUPT
     for finding in recovered.findings:
-        level(event, what=finding)
+        if finding.startswith(INSTALLED):  # This is how a new or lagging member catches up.
+            logger.info(log_events.REPAIRED_LOCALLY, what=finding)
+        else:
+            level(event, what=finding)
     if identity.set_aside:  # The node runs as a non-voter until it has caught up.
         logger.warning(log_events.DEMOTED, why=identity.set_aside)
         logger.info(log_events.RESTORE_ADVISED)
