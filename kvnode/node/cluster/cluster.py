@@ -25,7 +25,7 @@ class Cluster:
         self.version = ClusterVersion(config, turn, peers, applier, nonces.cluster_identity)
         self._config, self._turn, self._peers = config, turn, peers
         self._has_joined = recovered.identity.has_joined
-        self._reported_seq = peers.raft.memberships[0].seq
+        self._reported = peers.raft.memberships[0]
         if peers.raft.peers and not config.peers and not config.join:
             turn.log_event("warning", log_events.JOIN_MISSING, {"join": peers.links.cluster_id})
 
@@ -39,10 +39,11 @@ class Cluster:
             self._turn.outputs.disk.append(SaveJoined())
         self._peers.links.follow(raft.memberships)
         committed = raft.memberships[0]
-        if committed.seq > self._reported_seq:
-            self._reported_seq = committed.seq
+        if committed.seq > self._reported.seq:
+            removed = [member for member in committed.removed if member not in self._reported.removed]
+            self._reported = committed
             fields = {"seq": committed.seq, "voters": ",".join(committed.voters), "learner": committed.learner}
-            self._turn.log_event("info", log_events.MEMBERS_CHANGED, fields)
+            self._turn.log_event("info", log_events.MEMBERS_CHANGED, fields | {"removed": ",".join(removed)})
 
     def handlers(self) -> dict[str, Callable[..., object]]:
         return {"on_origin_saved": lambda: None, "on_voter_saved": self.admission.on_saved}

@@ -530,6 +530,7 @@ class Links:
                 self.compatibility.report(link.peer, self.compatibility.describe_stranger(link.peer))
             elif reason not in self._refusals[link.peer].values():  # Dialing is retried, so log each reason once.
                 ours = f": this node has {_describe_config(self._members, self._cluster_name)}"
+                ours += "; if the members have changed or this node is new, check its setting join"
                 self._log_rate_limited(
                     "warning",
                     log_events.REFUSED_BY_MEMBER,

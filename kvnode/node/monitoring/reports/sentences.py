@@ -80,6 +80,8 @@ def describe(member: str, event: str, fields: Mapping[str, object]) -> tuple[str
     to_seq = _number(fields, "to_seq") or _number(fields, "last_seq") or _number(fields, "seq")
     if event == log_events.LOG_REPLAYED and not to_seq:
         sentence = "{me} has an empty log."
+    elif event == log_events.MEMBERS_CHANGED and fields.get("removed"):
+        sentence = "{me} removed {removed}. The voters are now {voters}."
     elif event == log_events.MEMBERS_CHANGED and fields.get("learner"):
         sentence = "{me} changed the members. {learner} is a learner, and the voters are {voters}."
     elif "{entries}" in sentence and not entries:

@@ -89,9 +89,9 @@ def test_only_the_leader_tells_of_a_change_in_its_timeline() -> None:
         timeline = Timeline(id, "", 0)
         for _, event, fields in host.log_events:
             timeline.record(0, event, fields)
-        texts += [event.text for event in timeline.events.all() if "changed" in event.text]
+        texts += [event.text for event in timeline.events.all() if "voters" in event.text]
     assert texts == [
-        "A changed the members. The voters are now A, B.",
+        "A removed C. The voters are now A, B.",
         "A changed the members. D is a learner, and the voters are A, B.",
         "A changed the members. The voters are now A, B, D.",
     ]
