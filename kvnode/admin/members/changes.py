@@ -45,7 +45,7 @@ class Changes:
             if not (reason := checks.why_blocked(state, new, old)):
                 break
         else:
-            raise Failure(reason)
+            raise Failure(f"{new.id} was not added: {reason}")
         if new.id in state.view.voters:
             return
         if not self._folders and (reason := checks.why_join_is_needed(state)):
@@ -209,8 +209,8 @@ def _why_no_vote(connector: Connector, state: State, id: str) -> str:
         )
     if state.acknowledged_seq(id) < state.view.seq:
         return f"{reason}; it is still fetching"
-    if fields.get("admission_waits_for"):
-        return f"{reason}; it has not heard from {fields['admission_waits_for']} on the peer port"
+    if silent := [voter for voter in str(fields.get("admission_waits_for", "")).split(",") if voter in state.members]:
+        return f"{reason}; it has not heard from {', '.join(silent)} on the peer port"
     return reason
 
 

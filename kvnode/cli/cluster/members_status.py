@@ -9,11 +9,15 @@ from kvnode.admin.current_members import newest_view
 
 
 def member_warnings(statuses: Sequence[Fields]) -> list[str]:
-    """Return the warnings about a learner, two voters and members without `join`."""
+    """Return the warnings about removed nodes, a learner, two voters and members without `join`."""
     alive = [member for member in statuses if member["alive"]]
     view, lines = newest_view(alive), []
     if view is None:
         return []
+    for member in alive:
+        if view.is_committed and member["id"] in view.removed:
+            lines.append(f"{member['id']} was removed from the cluster but is still running. Stop it.")
+    alive = [member for member in alive if member["id"] not in view.removed]
     if view.learner:
         why = next((f": {member['why_not_promoted']}" for member in alive if member.get("why_not_promoted")), "")
         lines.append(f"{view.learner} is a learner and does not vote yet{why}.")

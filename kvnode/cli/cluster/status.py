@@ -157,12 +157,15 @@ def _follow_changes(connector: Connector, statuses: list[Status], timeout: float
 
 
 def _discover(connector: Connector, addresses: Sequence[str], timeout: float) -> list[Target]:
-    """Return the members that the first node to answer lists. If none answers, return the given addresses."""
-    for address in addresses:
-        member = _ask(connector, ("", address), timeout)
-        if "members" in member:
-            return sorted([(member["id"], address), *_others(member)])
-    return [("", address) for address in addresses]
+    """Return the newest member list in the cluster of the first node that answers, or else the given addresses."""
+    targets = [("", address) for address in addresses]
+    answers = [member for member in _ask_all(connector, targets, timeout) if "members" in member]
+    if not answers:
+        return targets
+    identity = next((member["cluster_identity"] for member in answers if member.get("cluster_identity")), "")
+    own = [member for member in answers if member.get("cluster_identity", "") in (identity, "")]
+    newest = max(own, key=lambda member: member.get("members_seq", 0))
+    return sorted([(newest["id"], newest["address"]), *_others(newest)])
 
 
 def _is_denied(statuses: Sequence[Status]) -> bool:
@@ -284,7 +287,8 @@ def summary(statuses: Sequence[Status], leader: str | None, warnings: Sequence[s
     lines = [f"{who}; {count}, and no access to {denied} more." if denied else f"{who}; {count}."]
     if omitted := _omitted(statuses):
         lines.append(f"The cluster also has {', '.join(omitted)}. To query all members, pass one address to --node.")
-    lines += why_no_leader(alive, has_leader=leader is not None)
+    removed = view.removed if (view := _view(statuses)) else ()
+    lines += why_no_leader([member for member in alive if member["id"] not in removed], has_leader=leader is not None)
     if leader and (why := _why_no_writes(statuses, leader)):
         lines.append(f"Writes are refused: {why}")
     lines += _problems(statuses)

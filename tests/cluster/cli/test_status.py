@@ -15,9 +15,9 @@ from tests.support.cluster.fixtures import MakeCluster, started
 from tests.support.cluster.harness import Cluster, eventually, node_environment, program
 
 
-def run(name: str, *words: str) -> tuple[int, str]:
+def run(name: str, *words: str, **variables: str) -> tuple[int, str]:
     command = [*program(name), "status", "--timeout", "10", *words]
-    done = subprocess.run(command, capture_output=True, text=True, env=node_environment(), check=False)
+    done = subprocess.run(command, capture_output=True, text=True, env=node_environment() | variables, check=False)
     assert done.stderr == ""
     return done.returncode, done.stdout
 
@@ -92,6 +92,23 @@ def test_a_cluster_name_mismatch_is_logged_once(make_cluster: MakeCluster) -> No
         assert message in cluster.log_text(id)
     eventually(lambda: "is different on B" in run("kvnode", "--node", node(cluster, "A"))[1], "status reports it")
     assert cluster.log_text("A").count("the cluster name 'other'") == 1
+
+
+def test_a_removed_node_that_is_listed_first_does_not_hide_the_cluster(make_cluster: MakeCluster) -> None:
+    cluster = started(make_cluster())
+    cluster.kill("A")
+    cluster.remove_member("A")
+    for new, old in ("DB", "EC"):
+        cluster.add_member(new)
+        cluster.remove_member(old)
+        assert cluster.wait_for_exit(old) == 6
+    leader = cluster.wait_for_leader()
+    cluster.start("A", cluster=",".join(map(cluster.member_spec, "ABC")))
+    nodes = ",".join(node(cluster, id) for id in "ADE")
+    code, text = run("kvnode", KVCLIENT_NODES=nodes)
+    assert (code, f"{leader} is the leader; 2 of 2 members up." in text) == (0, True), text
+    _, text = run("kvnode", "--node", nodes)
+    assert ("A was removed" in text, "cannot reach" in text) == (True, False), text
 
 
 def test_an_outdated_member_list_shows_the_current_members(make_cluster: MakeCluster) -> None:
