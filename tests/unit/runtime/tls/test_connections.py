@@ -10,12 +10,14 @@ import time
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import uvloop
 from structlog.testing import CapturingLogger
 
 from kvnode.config.config import Config, Member
+from kvnode.node.peers.contacts import Contacts
 from kvnode.runtime.connections import ClientConnection, Hub, LinkConnection
 from kvnode.runtime.tls import connection as tls_connection
 from kvnode.runtime.tls import guard as tls_guard
@@ -38,7 +40,7 @@ class Server:
         self.loop, self.logger, self.errors = uvloop.new_event_loop(), CapturingLogger(), []
         self.loop.set_exception_handler(lambda _, context: self.errors.append(context))
         self.hub = Hub(self.config, self.loop, self.logger, lambda: None)
-        self.hub.machine = self.hub.node = object()
+        self.hub.machine = self.hub.node = SimpleNamespace(contacts=Contacts(self.config))
         self.reload()
         self.listeners = {
             kind: self.loop.run_until_complete(self.loop.create_server(lambda k=kind: k(self.hub), "127.0.0.1", 0))
