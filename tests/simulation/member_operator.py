@@ -245,11 +245,16 @@ class Operator:
                 raise Violation(f"S25 MEMBER {' '.join(change)} is committed, although every attempt was refused")
 
     def _update_useless_lists(self) -> None:
-        """An empty node cannot recognize its cluster if it lists no running member. Follow the advice that it gives."""
+        """A node that has lost its identity cannot recognize its cluster if it lists no running member.
+
+        Follow the advice that it gives."""
         members = [host for host in self.hosts if host.id in self._members.committed.ids]
-        informed = {host.id for host in members if not host.node or host.node.compatibility.identity}
+        links = {
+            host.id: host.node.peers.links if host.node else host.machine and host.machine._links for host in members
+        }
+        informed = {id for id, each in links.items() if not each or each.compatibility.identity}
         for host in members:
-            if host.id not in informed and host.node.peers.links.unlisted and informed.isdisjoint(host.dialed_ids):
+            if host.id not in informed and links[host.id].unlisted and informed.isdisjoint(host.dialed_ids):
                 self.world.count("member lists corrected")
                 self._configure(host)
                 host.crash(loses_power=False)

@@ -510,7 +510,7 @@ class Links:
         listed = [link.info.identity for link in self.dialed.values() if not self.contacts.is_visitor(link.peer)]
         if info.identity != self.compatibility.identity and info.identity not in listed:
             self.unlisted = str(member)
-            return f"the cluster setting of {self._node_id} lists no running member"
+            return f"the cluster setting of {self._node_id} lists no running member; update it and restart that node"
         self.unlisted = ""
         self.contacts.add_visitor(member, self._turn.now_ms)
         return "" if sender in self.contacts.peers else NOT_A_MEMBER
