@@ -151,6 +151,7 @@ class Conversation:
         self._generator = CommandGenerator(random, b"%b0." % prefix)
         self._last: list[bytes] = []
         self._is_multi_aborted = self._has_just_blocked = self._is_unpredictable = False
+        self._follows_members = False
         self._is_silent = self._skips = self._reads_locally = self._reports_seq = False
 
     def __repr__(self) -> str:
@@ -228,6 +229,7 @@ class Conversation:
         is_silent = self._is_silent or self._skips
         self._skips = False
         reply, runs = self._multi.take(command)
+        self._follows_members |= any([word[:10].upper() for word in run] == [b"CLIENT", b"MEMBERS"] for run in runs)
         match [word[:10].upper() for word in command] if runs == [command] else []:
             case [b"CLIENT", b"REPLY", (b"ON" | b"OFF" | b"SKIP") as mode]:
                 is_silent = mode != b"ON"
@@ -256,7 +258,8 @@ class Conversation:
     def received(self, data: bytes) -> None:
         self._reader.feed(data)
         while (reply := self._reader.gets()) is not False:
-            self._check_reply(reply)
+            if not (self._follows_members and isinstance(reply, hiredis.PushNotification) and reply[0] == b"members"):
+                self._check_reply(reply)
 
     def closed(self) -> None:
         unanswered = [*takewhile(lambda asked: asked.is_silent, self.asked), *self.due()[:1]]

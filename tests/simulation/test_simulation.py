@@ -46,6 +46,11 @@ def test_regression_seed(seed: int) -> None:
     check_seed(seed, changes=False)
 
 
+@pytest.mark.parametrize("seed", size((2148,), (960, 2148, 3688)))
+def test_regression_seed_with_changes(seed: int) -> None:
+    check_seed(seed, changes=True)
+
+
 def _quiet_simulation(faults: list[Fault], **options: object) -> Simulation:
     quiet = {
         "workers": 0,
