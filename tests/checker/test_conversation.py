@@ -49,6 +49,7 @@ REFUSED = {
     "FAILOVER": "not a member",
     "HELLO": "WRONGPASS",
     "LCS": "just use IDX",
+    **dict.fromkeys(("MEMBER|ADD", "MEMBER|REMOVE"), "not a member"),
     "MOVE": "the same",
     "OBJECT|FREQ": "LFU",
     "RESTORE": "-",
