@@ -105,7 +105,7 @@ def ask(cluster: Cluster, client: Client, row: CommandSpec, command: list[bytes]
         for key in keys:
             client.ask([*name.split(), key, *arguments])
     client.send(command)
-    cluster.run(50)
+    cluster.run(250 if command[0].upper() == b"MEMBER" else 50)  # MEMBER waits for a sweep at each node.
     replies = client.take()
     assert len(replies) == 1, f"{command}: {replies}"
     return replies[0]
