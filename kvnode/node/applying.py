@@ -111,6 +111,7 @@ class Applier:
         self.applied_seq = seq
         self.keyspace.apply((("FLUSHALL",), ("LEVEL", versions.CHECKPOINTS)))
         self.keyspace.flush_scripts()
+        self.keyspace.replace_settings({})
         self.keyspace.identity = ""
         self.keyspace.membership = None
         return self.keyspace.apply

@@ -16,6 +16,7 @@ from dataclasses import replace
 from random import Random
 from typing import Any, Final
 
+from kvnode.store import events
 from kvnode.store.database import DATABASE_BYTES, MERGE_SLICE, Database
 from kvnode.store.journal import STEP, Journal
 from kvnode.store.limits import DEFAULT_LIMITS, Limits
@@ -26,7 +27,8 @@ from kvnode.store.watches import Watches
 KEEP: Final = -1
 """As an expiry time: the key keeps the one that it has."""
 SCRIPTS: Final = "scripts"
-"""Stands for the loaded scripts among the changed keys of a batch."""
+SETTINGS: Final = "settings"
+"""These stand for the loaded scripts and the cluster's settings among the changed keys of a batch."""
 BACKLOG_SHIFT: Final = 9
 BACKLOG_SLICES_MAX: Final = 16
 """Every 512 containers of garbage add a slice to a step of freeing, so that it keeps up with the writes."""
@@ -50,6 +52,9 @@ class Contents:
         self.has_several = False
         """Whether `databases` has more than `db`. The hot path tests this instead of going through them."""
         self.scripts = Table(self.garbage)
+        self.settings: dict[bytes, bytes] = {}
+        self.event_classes = 0
+        """The keyspace notifications that `settings` turn on (events.py)."""
         self.created_bytes = 0
         """The memory of the empty collections and databases that were created since `MemoryLimit` reset this."""
 
@@ -242,6 +247,14 @@ class Contents:
     def _scripts_will_change(self) -> None:
         if self.journal.open is not None:
             self.journal.open.changed.add(SCRIPTS)
+
+    def replace_settings(self, settings: dict[bytes, bytes]) -> None:
+        if self.journal.open is not None:
+            self.journal.open.changed.add(SETTINGS)
+        self._record(self, "settings", self.settings)
+        self._record(self, "event_classes", self.event_classes)
+        self.settings = settings
+        self.event_classes = events.parse_classes(settings.get(events.SETTING, b""))
 
     def _will_change(self, key: bytes) -> None:
         batch = self.journal.open

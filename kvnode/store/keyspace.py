@@ -141,6 +141,11 @@ def _members(keyspace: KeySpace, entry: Entry) -> None:
     keyspace.membership = Membership.parse(entry)
 
 
+def _setting(keyspace: KeySpace, entry: Entry) -> None:
+    _, name, value = entry
+    keyspace.replace_settings({**keyspace.settings, name: value})
+
+
 def _script_load(keyspace: KeySpace, entry: Entry) -> None:
     _, source = entry
     keyspace.put_script(sha_of(source), source)
@@ -187,6 +192,7 @@ EFFECTS: Final[dict[str, Effect]] = {
     **DATABASE_EFFECTS,
     **MESSAGE_EFFECTS,
     **SCRIPT_EFFECTS,
+    "SETTING": Effect(_setting, "name value", version=versions.SETTINGS),
     "FLUSHALL": Effect(_flushall),
     **MARKERS,
     "TX": Effect(_tx),

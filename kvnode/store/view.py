@@ -9,7 +9,7 @@ from collections.abc import Generator, Iterator
 from itertools import islice
 from typing import Any, Final
 
-from kvnode.store.contents import SCRIPTS
+from kvnode.store.contents import SCRIPTS, SETTINGS
 from kvnode.store.database import Database, Saved
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.table import Collection, Table
@@ -58,6 +58,10 @@ class View:
     def loaded_scripts(self) -> Table:
         self._see(self.keyspace.journal.seq_of(SCRIPTS))
         return self.keyspace.scripts
+
+    def setting(self, name: bytes) -> bytes:
+        self._see(self.keyspace.journal.seq_of(SETTINGS))
+        return self.keyspace.settings.get(name, b"")
 
     def see_all(self) -> None:
         self._see(self.keyspace.journal.last_seq)

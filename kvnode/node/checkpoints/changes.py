@@ -40,12 +40,13 @@ TRIPLE_OVERHEAD_BYTES: Final = 260
 
 
 class Preamble:
-    """The changes to the state that belongs to no key: the cluster's version, identity, members and scripts."""
+    """The changes to what belongs to no key: the cluster's version, identity, members, settings and scripts."""
 
     def __init__(self) -> None:
         self._version = 0
         self._identity = b""
         self._members: Entry | None = None
+        self._settings: dict[bytes, bytes] = {}
         self._scripts: set[bytes] = set()
         self._flushed_scripts = False
 
@@ -57,6 +58,8 @@ class Preamble:
             self._identity = self._identity or entry[1]
         elif entry[0] == "MEMBERS":
             self._members = entry
+        elif entry[0] == "SETTING":
+            self._settings[entry[1]] = entry[2]
         elif entry[0] == "SCRIPTLOAD":
             self._scripts.add(entry[1])
         else:
@@ -69,6 +72,7 @@ class Preamble:
         Safety: below version 2 there is no preamble, because members compare checkpoint digests with release 0.2.0."""
         version, identity, scripts = self._version, self._identity, set(self._scripts)
         members = self._members
+        settings = dict(self._settings)
         keys: Iterator[Entry] = iter(())
         for entry in before:
             if entry[0] == "VERSION":
@@ -77,6 +81,8 @@ class Preamble:
                 identity = entry[1]
             elif entry[0] == "MEMBERS":
                 members = members or entry
+            elif entry[0] == "SETTING":
+                settings.setdefault(entry[1], entry[2])
             elif entry[0] != "SCRIPTLOAD":
                 keys = chain([entry], before)
                 break
@@ -87,6 +93,7 @@ class Preamble:
             preamble.append(("IDENTITY", identity))
         if members:
             preamble.append(members)
+        preamble += [("SETTING", name, settings[name]) for name in sorted(settings)]
         preamble += [("SCRIPTLOAD", source) for source in sorted(scripts)]
         return preamble, keys
 
@@ -120,7 +127,7 @@ class Changes:
             elif verb == "FLUSHALL":
                 for number in range(DATABASES):
                     self._flush(number)
-            elif verb in ("VERSION", "IDENTITY", "MEMBERS") or verb in SCRIPT_EFFECTS:
+            elif verb in ("VERSION", "IDENTITY", "MEMBERS", "SETTING") or verb in SCRIPT_EFFECTS:
                 self._preamble.add(entry)
             elif verb not in MARKERS and verb not in MESSAGE_EFFECTS:
                 raise InvariantError(f"cannot compact entry into a checkpoint: {entry!r:.200}")

@@ -6,6 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from itertools import chain
+from typing import Final
 
 from kvnode.access.users import DEFAULT
 from kvnode.config.config import Config
@@ -18,7 +19,11 @@ from kvnode.node.pubsub.subscriptions import Subscriptions
 from kvnode.node.service.waiters import Waiters
 from kvnode.node.sessions.gate import Gate
 from kvnode.node.sessions.session import Session
-from kvnode.node.sessions.sessions import Sessions
+from kvnode.node.sessions.sessions import NO_LEADER, Sessions
+from kvnode.reply import CommandError
+
+WORDS_MAX: Final = 256
+"""Maximum arguments of a session command. It exceeds the number of commands or settings that a client could ask for."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +67,10 @@ class Host(ABC):
         """Return why a member may not move to another machine under its id, or "".
 
         Safety: A member that is added later has no `addresses` file, and could dial the retired machine."""
+
+    def cluster_settings(self) -> Mapping[bytes, bytes]:
+        """Return this node's copy of the cluster's settings, which may lag. Raises CommandError if it has none yet."""
+        raise CommandError("LOADING this node has not read the cluster's settings from its log yet")
 
     def reported_role(self, session: Session) -> info.ReplicationInfo:
         """Return the role for ROLE, HELLO and INFO. kvclient gets the real one, because the tools act on it."""
@@ -175,6 +184,11 @@ class NodeHost(Host):
         self.sessions.close_when_answered(session)
         if session.is_backed_up:
             self.sessions.turn.outputs.client_aborts += (session.id,)
+
+    def cluster_settings(self) -> Mapping[bytes, bytes]:
+        if not self.sessions.applier.applied_seq:
+            raise CommandError(NO_LEADER)
+        return self.store.keyspace.settings
 
     def on_users_changed(self) -> None:
         for session in list(self.sessions.clients.values()):

@@ -2,29 +2,66 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
+from kvnode import versions
 from kvnode.config.config import CHANGEABLE, ConfigError, change
 from kvnode.config.members import parse_new_addresses
 from kvnode.config.settings import ACCESS_SETTINGS
 from kvnode.node.commands import log_settings, sentinel, thresholds
-from kvnode.node.commands.host import Host, NodeHost
+from kvnode.node.commands.host import WORDS_MAX, Host, NodeHost
 from kvnode.node.monitoring import info
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply, Status, Verbatim
+from kvnode.store import events
+from kvnode.store.commands import settings as cluster_settings
 from kvnode.store.execution.arguments import keyword, printable, syntax_error
 from kvnode.store.execution.spec import SESSION, command
-from kvnode.store.glob import matcher
+from kvnode.store.glob import Subject, matcher
+
+
+def names_cluster_setting(name: str, args: Command) -> bool:
+    """Whether a request asks for the setting that is in the log. `CONFIG GET *` does not, so it needs no quorum."""
+    if name not in ("CONFIG|GET", "CONFIG|SET") or len(args) > WORDS_MAX:
+        return False
+    words = [word.lower() for word in args[2 :: 2 if name == "CONFIG|SET" else 1] if len(word) <= len(events.SETTING)]
+    if name == "CONFIG|SET":
+        return events.SETTING in words
+    return any(word.startswith(b"notify") and Subject(events.SETTING).matches(word) for word in words)
+
+
+def replicated(host: NodeHost, name: str, args: Command) -> Command | None:
+    """Return the internal command that replaces CONFIG GET or CONFIG SET, or None if this node answers it alone.
+
+    Safety: The read is linearizable. Libraries add their classes to its reply and write that back."""
+    if not names_cluster_setting(name, args) or host.store.keyspace.version < versions.SETTINGS:
+        return None
+    if name == "CONFIG|SET":
+        return [cluster_settings.SET, args[3]] if len(args) == 4 else None
+    try:
+        return [cluster_settings.GET, *[word for pair in _matching(host, args).items() for word in pair]]
+    except CommandError:
+        return None  # The handler reports it.
 
 
 @command(
     "CONFIG|GET parameter [parameter ...]", SESSION, "Return the settings whose names match a pattern", loading=True
 )
 def config_get(host: Host, session: Session, args: Command) -> Reply:
+    if names_cluster_setting("CONFIG|GET", args):
+        host.cluster_settings()  # Leaving out an unknown value would say that notifications are off.
+    return dict(_matching(host, args).items())
+
+
+def _matching(host: Host, args: Command) -> dict[bytes, bytes]:
     context = host.context()
     size, limit = sum(map(len, args[2:])), context.config.pattern_bytes_max
     if size > limit:
         text = f"ERR the patterns are too long ({size} bytes in total, the limit is {limit}: pattern_bytes_max)"
         raise CommandError(text)
     settings = info.settings(context.config) | thresholds.values(context.config) | log_settings.values(context.config)
+    with suppress(CommandError):
+        settings[events.SETTING] = host.cluster_settings().get(events.SETTING, b"")
     wanted = {pattern.lower() for pattern in args[2:]}
     matches = [matcher(pattern) for pattern in wanted - settings.keys()]
     return {name: value for name, value in settings.items() if name in wanted or any(match(name) for match in matches)}
@@ -33,7 +70,7 @@ def config_get(host: Host, session: Session, args: Command) -> Reply:
 @command(
     "CONFIG|SET parameter value [parameter value ...]",
     SESSION,
-    "Change settings on this node until it restarts",
+    "Change settings on this node until it restarts, or notify-keyspace-events for the whole cluster",
     loading=True,
 )
 def config_set(host: Host, session: Session, args: Command) -> Reply:
@@ -42,6 +79,8 @@ def config_set(host: Host, session: Session, args: Command) -> Reply:
     The runtime saves a change to `cluster` and dials the new addresses (runtime/peers/address_book.py)."""
     if len(args) % 2:
         raise CommandError("ERR wrong number of arguments for 'config|set' command")
+    if names_cluster_setting("CONFIG|SET", args):
+        raise _why_not_replicated(host, args)
     config = host.context().config
     settings = info.settings(config)
     wanted: dict[str, str] = {}
@@ -87,6 +126,13 @@ def config_set(host: Host, session: Session, args: Command) -> Reply:
     config.encoding_thresholds.update(new_thresholds)
     host.apply_settings()
     return OK
+
+
+def _why_not_replicated(host: Host, args: Command) -> CommandError:
+    if len(args) > 4:  # A commit and a change on this node cannot be made atomic.
+        return cluster_settings.refusal("it applies to the whole cluster, so set it with a CONFIG SET of its own")
+    host.cluster_settings()  # This raises if the cluster version is not known either.
+    return cluster_settings.refusal(f"it needs cluster version {versions.SETTINGS}; see `kvnode status`")
 
 
 @command("CONFIG|RESETSTAT", SESSION, "Reset this node's command and error statistics")

@@ -18,15 +18,12 @@ from kvnode.node.commands import (
     sentinel,
     server,
 )
-from kvnode.node.commands.host import Host
+from kvnode.node.commands.host import WORDS_MAX, Host
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import CommandError, Reply
 from kvnode.store.command_table import all_commands, register
 from kvnode.store.execution.slicing import LongCommand
 from kvnode.store.execution.spec import SESSION, CommandSpec, declare, declared_in
-
-WORDS_MAX: Final = 256
-"""Maximum arguments of a session command. It exceeds the number of commands or settings that a client could ask for."""
 
 
 def _container(name: str, group: str, summary: str) -> CommandSpec:

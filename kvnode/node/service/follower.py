@@ -17,6 +17,7 @@ from typing import Final
 from kvnode import versions
 from kvnode.net.refused import Refused
 from kvnode.node.commands.scripts import replicated
+from kvnode.node.commands.server import names_cluster_setting
 from kvnode.node.forwarding.sender import FORWARD_BYTES_MAX, LEFT_MS_MAX, ForwardSender
 from kvnode.node.peers.peers import Peers
 from kvnode.node.service.node_commands import NodeCommands
@@ -115,6 +116,8 @@ class FollowerService:
             if spec.group == "scripting" and not is_version_known and batch.deadline_ms > self._turn.now_ms:
                 return False  # The cluster version decides whether SCRIPT LOAD is replicated.
             host, may_wait = self._session_commands.host, batch.deadline_ms > self._turn.now_ms
+            if may_wait and not is_version_known and names_cluster_setting(spec.name, command):
+                return False
             if may_wait and spec.waits_for_election and host.status.expects_leader():
                 return False
             if spec.subscribes and not host.subscriptions.is_current and (self._keeps_waiting(session) or may_wait):

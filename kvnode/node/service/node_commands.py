@@ -9,6 +9,7 @@ from kvnode.access.state import Throttled
 from kvnode.config.config import Member
 from kvnode.net.refused import Refused
 from kvnode.net.replies import RESP2
+from kvnode.node.commands import server
 from kvnode.node.commands.connection import LATER, NOTHING
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.commands.pubsub import check_allowed
@@ -88,7 +89,9 @@ class NodeCommands:
         Return False if the session must wait, because its address has failed to authenticate too often."""
         command = batch.commands[batch.position]
         internal = replicated(self.host.store, session, spec.name, command)
+        internal = internal or server.replicated(self.host, spec.name, command)
         if internal is not None:
+            self._turn.budget -= COSTS.get(spec.name, 0)
             batch.replace_next(internal)
             return True
         pending = self._sessions.start(session, batch)

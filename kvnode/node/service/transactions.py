@@ -15,6 +15,7 @@ from typing import Final
 
 from kvnode.net.refused import Refused
 from kvnode.net.replies import encode
+from kvnode.node.commands import server
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.commands.scripts import replicated
 from kvnode.node.commands.table import answer
@@ -240,6 +241,7 @@ class Transactions:
     def _run_locally(self, session: Session, spec: CommandSpec, command: Command, follows_flush: bool) -> Command:
         """Return an internal command that stands for a session command. Most carry only this node's reply."""
         internal = replicated(self._store, session, spec.name, command, follows_flush=follows_flush)
+        internal = internal or server.replicated(self._host, spec.name, command)
         if internal is not None:
             return internal
         try:

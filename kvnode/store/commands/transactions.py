@@ -26,7 +26,7 @@ from kvnode.reply import (
     Resp3Value,
     over_limit,
 )
-from kvnode.store.commands import scripts
+from kvnode.store.commands import scripts, settings
 from kvnode.store.evaluation import Evaluation, NotYet, TakesLong
 from kvnode.store.execution.slicing import LongCommand, Slices
 from kvnode.store.execution.spec import WRITE, command, is_scalar
@@ -60,7 +60,7 @@ def _unpack(words: list[bytes]) -> Iterator[list[bytes]]:
 
 
 def _may_be_queued(internal: list[bytes]) -> bool:
-    return internal[:-1] == [ANSWERED] or internal[0] in scripts.INTERNAL_COMMANDS
+    return internal[:-1] == [ANSWERED] or internal[0] in (*scripts.INTERNAL_COMMANDS, *settings.INTERNAL_COMMANDS)
 
 
 def commands_in(command: list[bytes]) -> list[list[bytes]]:
