@@ -38,6 +38,7 @@ COMPILED = {
     "kvnode/node/checkpoints": "changes fold messages renames runs",
     "kvnode/node/cluster": "clocks cluster cluster_time messages voter_admission",
     "kvnode/node/disk": "disk_health disk_ops storage",
+    "kvnode/node/feed": "blocked page readers request scope source",
     "kvnode/node/forwarding": "messages outcomes receiver scripts sender",
     "kvnode/node/monitoring": "command_stats error_stats",
     "kvnode/node/peers": "catch_up links messages peers record_validation tail wire",

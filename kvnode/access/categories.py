@@ -74,6 +74,7 @@ _INSTEAD_OF_GROUP: Final = {
     f"connection {_ADMIN}": "CLIENT|KILL CLIENT|LIST CLIENT|NO-EVICT CLIENT|UNBLOCK",
     _ADMIN: "DEBUG",
     "dangerous": "INFO",
+    "read blocking dangerous": "CHANGES",  # The history includes deleted values.
     "keyspace": "DBSIZE",
     "keyspace dangerous": "FLUSHALL FLUSHDB KEYS RESTORE",
     "set sortedset list dangerous": "SORT SORT_RO",

@@ -21,6 +21,11 @@ _PREFIXES_SCANNED_MAX: Final = 8
 _WILDCARD: Final = re.compile(rb"[*?\[\\]")
 
 
+def literal_prefix(pattern: bytes) -> bytes:
+    """Return the bytes before a pattern's first wildcard."""
+    return _WILDCARD.split(pattern, 1)[0]
+
+
 class _Glob:
     """A pattern that needs a regular expression, which is compiled when a name first has the literal prefix."""
 
@@ -63,7 +68,7 @@ class PatternSet:
                 self._prefixes_by_length.setdefault(len(pattern) - 1, set()).add(pattern[:-1])
 
     def matches(self, name: bytes) -> bool:
-        return self._matches_plainly(name) or (self._steps(name) <= REQUEST_STEPS_MAX and self._matches_glob(name))
+        return self._matches_plainly(name) or (self.steps(name) <= REQUEST_STEPS_MAX and self._matches_glob(name))
 
     def _matches_plainly(self, name: bytes) -> bool:
         if self.matches_all:
@@ -77,7 +82,7 @@ class PatternSet:
             return True
         return any(name[:length] in prefixes for length, prefixes in self._prefixes_by_length.items())
 
-    def _steps(self, name: bytes) -> int:
+    def steps(self, name: bytes) -> int:
         return len(name) * self._glob_bytes + CALL_STEPS * len(self._globs)
 
     def _matches_glob(self, name: bytes) -> bool:
@@ -85,7 +90,7 @@ class PatternSet:
 
     def is_too_costly(self, names: list[bytes]) -> bool:
         """Whether `first_mismatch` would give up before it has tried all the names."""
-        return sum([self._steps(name) for name in names if not self._matches_plainly(name)]) > REQUEST_STEPS_MAX
+        return sum([self.steps(name) for name in names if not self._matches_plainly(name)]) > REQUEST_STEPS_MAX
 
     def first_mismatch(self, names: list[bytes]) -> int:
         """Return the index of the first name that no pattern matches or that would take too long, or -1."""
@@ -94,7 +99,7 @@ class PatternSet:
         steps = 0
         for index, name in enumerate(names):
             if not self._matches_plainly(name):
-                steps += self._steps(name)
+                steps += self.steps(name)
                 if steps > REQUEST_STEPS_MAX or not self._matches_glob(name):
                     return index
         return -1

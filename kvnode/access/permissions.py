@@ -108,7 +108,7 @@ class Selector:
         """Return the index of the first key that is denied, or -1. The need for all keys counts as one last key."""
         before = 0
         for keys, access in runs:
-            patterns = self._keys_for(access)
+            patterns = self.keys_for(access)
             index = patterns.first_mismatch(keys)
             # Safety: The receipts hold other users' jobs, and a forged one writes to any key.
             if index < 0 and not patterns.matches_all and RECEIPTS in keys:
@@ -117,12 +117,12 @@ class Selector:
                 return before + index
             before += len(keys)
         # Safety: A command such as KEYS names no key, so only the pattern `*` can allow it.
-        return -1 if all_keys == NO_ACCESS or self._keys_for(all_keys).matches_all else before
+        return -1 if all_keys == NO_ACCESS or self.keys_for(all_keys).matches_all else before
 
     def is_too_costly(self, runs: list[tuple[list[bytes], int]]) -> bool:
-        return any(self._keys_for(access).is_too_costly(keys) for keys, access in runs)
+        return any(self.keys_for(access).is_too_costly(keys) for keys, access in runs)
 
-    def _keys_for(self, access: int) -> PatternSet:
+    def keys_for(self, access: int) -> PatternSet:
         patterns = self._key_patterns.get(access)
         if patterns is None:
             patterns = self._key_patterns[access] = PatternSet(self.key_patterns(access))

@@ -339,6 +339,24 @@ def read_part(files: Files, directory: Path, seq: int, offset: int, bytes_max: i
     return 0, 0, b""
 
 
+def read_later_frame(files: Files, path: Path, offset: int, skipped: int) -> tuple[list[int], tuple[Any, ...], int]:
+    """Skip frames from `offset` on, but not the last one, and read the next. Raises BadRecord or OSError.
+
+    Return the end offsets of all these frames, and the contents and the checksum of the one that was read."""
+    fd = files.open_read(path)
+    try:
+        size, ends = files.size(fd), []
+        for _ in range(skipped):
+            end = offset + HEADER_BYTES + int.from_bytes(files.pread(fd, HEADER_BYTES, offset)[7:])
+            if end >= size:
+                break
+            ends.append(offset := end)
+        items, data = _read_frame(files, fd, offset)
+        return [*ends, offset + len(data)], items, int.from_bytes(data[2:6])
+    finally:
+        files.close(fd)
+
+
 def verify_checkpoint(files: Files, path: Path, rest: Callable[[], None]) -> None:
     """Check the bytes on the disk against the digest, without decoding the entries. Raises BadRecord or OSError."""
     sync_and_evict(files, path)

@@ -24,6 +24,7 @@ from kvnode.node.cluster.cluster import Cluster
 from kvnode.node.disk.disk_health import DiskHealth
 from kvnode.node.disk.disk_ops import Event, Outputs, SaveVoter
 from kvnode.node.disk.storage import Storage
+from kvnode.node.feed.source import Source
 from kvnode.node.forwarding import messages as forwarding
 from kvnode.node.long_turns import LongTurns, Resend
 from kvnode.node.monitoring.command_stats import CommandStats
@@ -77,7 +78,7 @@ class Node:
     repair/       `repair`               corruption and divergence
     checkpoints/  `checkpoints`          checkpoints and log compaction
     monitoring/   `status`, `reporter`   INFO and the status reports
-    service/      `services`             runs commands, with commands/, forwarding/ and pubsub/
+    service/      `services`             runs commands, with commands/, feed/, forwarding/ and pubsub/
     """
 
     channels = wire.CHANNELS
@@ -127,7 +128,8 @@ class Node:
         self.checkpoints = Checkpoints(config, turn, peers, repair.record_server, applier, disk, recovered)
         self.status = status = NodeStatus(sessions, clients, peers, cluster, repair, self.checkpoints, log_counters)
         self.reporter = Reporter(peers, status)
-        self.services = Services(sessions, peers, cluster.time, status, self.deferred_applier, nonces.request)
+        feed = Source(peers, applier, self.checkpoints, repair)
+        self.services = Services(sessions, peers, cluster.time, status, self.deferred_applier, feed, nonces.request)
         self.restart = Restart(sessions, repair.checkpoint_receiver, self.services.scheduler, self._stop_serving)
         clients.intake.is_log_behind = self.services.is_log_behind
 
@@ -154,6 +156,7 @@ class Node:
             "on_disk_room": self.disk.on_room,
             "on_received": self.restart.on_received,
             "on_diverged_log_truncated": self.restart.on_diverged_log_truncated,
+            "on_feed_read": self.services.readers.on_disk_read,
             "on_status_wanted": self.reporter.ask,
             "on_client_users_changed": self.services.host.on_users_changed,
             "on_shutdown": self.services.transfer.shut_down,
@@ -288,6 +291,8 @@ class Node:
         for ticket, seq in output.reads_ready:
             self.cluster.admission.on_read_ready(ticket)
             self.services.reads.on_ready(ticket, seq)
+            if self.services.readers.count:
+                self.services.readers.on_read_ready(ticket, seq)
             if self.services.subscriptions.barriers.queue:
                 self.services.subscriptions.barriers.on_read_ready(ticket, seq)
         if output.disk_space_changed:

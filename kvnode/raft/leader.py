@@ -369,7 +369,8 @@ class Leader:
                 continue
             carried = self._replicate(progress)
             behind = progress.commit_sent < min(raft.commit_seq, progress.match_seq)
-            if beat or (asks and not carried) or (behind and notice_due):
+            tells = behind and (notice_due or raft.now_ms < progress.wants_commits_until_ms)
+            if beat or (asks and not carried) or tells:
                 self._heartbeat(progress)
             elif behind:
                 untold = True

@@ -44,6 +44,8 @@ class Progress:
         """The latest read round that the follower has confirmed as a voter. It never decreases."""
         self.commit_sent = 0
         """The highest commit index sent to the follower, capped at the records sent to it. It never decreases."""
+        self.wants_commits_until_ms = 0.0
+        """Until then, the follower is told of each commit at once, because its clients are waiting for one."""
         self.catch_up_from = self.catch_up_to = 0
         """The range (from, to] that the follower was missing when it rejoined. Both are 0 once it has caught up."""
         self.catch_up_started_ms = raft.now_ms

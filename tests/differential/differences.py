@@ -131,7 +131,7 @@ DIFFERENCES = (
     Difference(
         "MULTI",
         "A transaction has [size limits](../reference/LIMITS.md#transactions). "
-        "It cannot contain `WAIT`, `BGSAVE`, `FAILOVER`, `MEMBER`, "
+        "It cannot contain `WAIT`, `BGSAVE`, `FAILOVER`, `MEMBER`, `CHANGES`, "
         "`DEBUG DIGEST`, `AUTH`, `HELLO`, `READONLY`, `READWRITE`, `CLIENT REPLY`, `CLIENT REPLYSEQ`, `MONITOR`, "
         "or an `ACL` subcommand other than `WHOAMI`, `CAT`, `DRYRUN` and `HELP`.",
         is_same=True,

@@ -65,7 +65,7 @@ class Checkpoints:
         self.is_folding = False
         self.is_package_replaced = self.is_corrupt = False
         self.folded_wall_ms = float(newest.time_ms) if newest else turn.wall_ms
-        self._has_read_history = peers.raft.index.base_seq == 0
+        self.has_read_history = peers.raft.index.base_seq == 0
         self._config = config
         self._turn = turn
         self._peers = peers
@@ -135,7 +135,7 @@ class Checkpoints:
 
     def _earliest_restorable(self) -> RestorePoint | None:
         """Return the oldest restore point from which the log is readable, as far as that is known."""
-        base_seq = self._raft.index.base_seq if self._has_read_history else 0
+        base_seq = self._raft.index.base_seq if self.has_read_history else 0
         return next((point for point in self._restore_points if point.seq >= base_seq), None)
 
     # The leader
@@ -212,7 +212,7 @@ class Checkpoints:
             verified, self._verified = self._verified, []
             kept = verified, self._config.retain_bytes, self._records.given_seq()
             turn.outputs.disk.append(CompactLog(*kept, self._may_free_space, self._is_out_of_space()))
-        elif not self._has_read_history:
+        elif not self.has_read_history:
             self._is_retained_log_busy = True
             turn.outputs.reads.append(ReadHistory())
         elif self._awaits_first_record and raft.commit_seq and raft.durable_seq:
@@ -236,6 +236,11 @@ class Checkpoints:
         self._may_free_space = lacks_space or self._space.needs_checkpoint
         self.is_folding = True
         self._turn.outputs.checkpoint_jobs += (MakeCheckpoint(seq),)
+
+    def suspect(self) -> None:
+        """Verify the checkpoints now, because one was unreadable."""
+        if not self.is_corrupt and not self.is_folding:
+            self._check_due_ms = self._turn.now_ms
 
     def on_sealed(self) -> None:
         self._attempted_seq = 0
@@ -379,7 +384,7 @@ class Checkpoints:
         """Tell a follower to fetch a checkpoint, because its log ends before this node's log starts.
 
         Nothing is sent until the retained log has been read, because it may still contain the missing entries."""
-        if self._has_read_history:
+        if self.has_read_history:
             self._peers.send(peer, Behind(self._raft.term, self._raft.index.base_seq))
 
     def on_history(self, found: Run | bool, base: RecordEnd, reason: str) -> None:
@@ -389,7 +394,7 @@ class Checkpoints:
             columns = found.last_seqs, found.checksums, list(found.sizes()), found.terms
             self._raft.index.prepend(*columns, (base.seq, base.term, base.checksum))
         elif not found:
-            self._has_read_history = True
+            self.has_read_history = True
         if reason:
             fields: dict[str, object] = {"before_seq": self._raft.index.base_seq + 1, "reason": reason}
             self._turn.log_event("warning", log_events.RETAINED_LOG_UNREADABLE, fields)

@@ -93,7 +93,8 @@ def client_unblock(host: NodeHost, session: Session, args: Command) -> Reply:
     reason = keyword(args[3]) if len(args) == 4 else b"TIMEOUT"
     if reason not in (b"TIMEOUT", b"ERROR"):
         raise CommandError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
-    return int(host.waiters.unblock(parse_int64(args[2]), with_error=reason == b"ERROR"))
+    id, with_error = parse_int64(args[2]), reason == b"ERROR"
+    return int(host.waiters.unblock(id, with_error=with_error) or host.readers.unblock(id, with_error=with_error))
 
 
 def _chosen(among: list[Session], option: bytes, value: bytes, me: Session, context: CommandContext) -> list[Session]:

@@ -12,6 +12,7 @@ from kvnode.access.users import DEFAULT
 from kvnode.config.config import Config
 from kvnode.node.cluster.leader_transfer import LeaderTransfer
 from kvnode.node.cluster.member_requests import MemberRequests
+from kvnode.node.feed.readers import Readers
 from kvnode.node.monitoring import info
 from kvnode.node.monitoring.slow_log import SlowLog
 from kvnode.node.monitoring.status import NodeStatus
@@ -130,6 +131,7 @@ class NodeHost(Host):
         transfer: LeaderTransfer,
         member_requests: MemberRequests,
         waiters: Waiters,
+        readers: Readers,
         subscriptions: Subscriptions,
     ) -> None:
         self.sessions = sessions
@@ -140,6 +142,7 @@ class NodeHost(Host):
         self.transfer = transfer
         self.member_requests = member_requests
         self.waiters = waiters
+        self.readers = readers
         self.subscriptions = subscriptions
 
     def context(self) -> CommandContext:
@@ -160,7 +163,7 @@ class NodeHost(Host):
         return sections
 
     def is_blocked(self, session: Session) -> bool:
-        return self.waiters.is_waiting(session)
+        return self.waiters.is_waiting(session) or self.readers.is_waiting(session)
 
     def unsent_bytes(self) -> dict[int, int]:
         return self.sessions.memory.get_unsent().clients
@@ -189,6 +192,10 @@ class NodeHost(Host):
         if not self.sessions.applier.applied_seq:
             raise CommandError(NO_LEADER)
         return self.store.keyspace.settings
+
+    def apply_users(self, session: Session) -> None:
+        super().apply_users(session)
+        self.readers.recheck(session)
 
     def on_users_changed(self) -> None:
         for session in list(self.sessions.clients.values()):

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from kvnode.node.commands import (
     acl,
+    changes,
     clients,
     command_docs,
     connection,
@@ -39,6 +40,7 @@ def _transaction(syntax: str, summary: str, **options: Any) -> CommandSpec:
 register(
     *declared_in("connection", connection, clients, discovery),
     *declared_in("server", acl, server, diagnostics, command_docs, failover, members),
+    *declared_in("generic", changes),
     *declared_in("scripting", scripts),
     *declared_in("pubsub", pubsub),
     *declared_in("sentinel", sentinel),

@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
-from kvnode.log.checkpoint import read_part
+from kvnode.log.checkpoint import checkpoint_path, read_later_frame, read_part
 from kvnode.log.errors import DiskError, DoesNotFit, NoSpaceError
 from kvnode.log.incoming import find_part, receive, save_piece
 from kvnode.log.mark import RecordEnd
@@ -306,6 +306,39 @@ class ReadCheckpoint:
 
 
 @dataclass(frozen=True, slots=True)
+class ReadFeedRecords:
+    """Read records for the change feed, which verifies them. The result also has the seq before the log's start."""
+
+    token: int
+    after_seq: int
+    bytes_max: int
+
+    def perform(self, log: WriteAheadLog) -> Event:
+        data = b""
+        with suppress(DiskError):
+            data, _ = log.read(self.after_seq, self.bytes_max)
+        return "on_feed_read", (self.token, (data, log.base.seq))
+
+
+@dataclass(frozen=True, slots=True)
+class ReadFeedFrame:
+    """Read a frame of the checkpoint at `seq` for the change feed. BEHIND means that there is no such checkpoint."""
+
+    token: int
+    seq: int
+    offset: int
+    skipped: int
+
+    def perform(self, log: WriteAheadLog) -> Event:
+        path = checkpoint_path(log.directory, self.seq)
+        try:
+            return "on_feed_read", (self.token, ("", *read_later_frame(log.files, path, self.offset, self.skipped)))
+        except (BadRecord, OSError) as error:
+            why = BEHIND if isinstance(error, FileNotFoundError) else DAMAGED
+            return "on_feed_read", (self.token, (why, [], (), 0))
+
+
+@dataclass(frozen=True, slots=True)
 class FindPart:
     def perform(self, log: WriteAheadLog | DamagedLog) -> Event:
         return "on_part_found", find_part(log.files, log.directory)
@@ -357,7 +390,15 @@ Op = (
 )
 
 Read = (
-    ReadRecords | ScrubRecords | FetchRecords | FetchFromDamaged | ReadHistory | ReadCheckpoint | ReadFirstRestorePoint
+    ReadRecords
+    | ScrubRecords
+    | FetchRecords
+    | FetchFromDamaged
+    | ReadHistory
+    | ReadCheckpoint
+    | ReadFirstRestorePoint
+    | ReadFeedRecords
+    | ReadFeedFrame
 )
 
 

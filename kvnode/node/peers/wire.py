@@ -33,6 +33,7 @@ from kvnode.node.cluster.messages import (
     TransferRequest,
 )
 from kvnode.node.disk.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
+from kvnode.node.feed.messages import CommitsWanted
 from kvnode.node.forwarding.messages import Fence, Forward, ForwardReplies, ForwardScripts, LoggedForward, ReplyPart
 from kvnode.node.monitoring.reports.messages import FIELD_RULES, StatusQuery, StatusReport
 from kvnode.node.peers.messages import Busy, IdentityAdopted, OriginAdopted
@@ -88,6 +89,7 @@ PeerMessage = (
     | MembersTarget
     | MemberRequest
     | MemberReply
+    | CommitsWanted
 )
 RecordsMessage = Fetch | Fetched | FetchCheckpoint | CheckpointPiece
 RECORDS_MESSAGES: Final = (Fetch, FetchCheckpoint, Fetched, CheckpointPiece)
@@ -145,6 +147,7 @@ _TYPES: Final[tuple[type[Any], ...]] = (
     MembersTarget,
     MemberRequest,
     MemberReply,
+    CommitsWanted,
 )
 _APPEND: Final = 0
 _APPEND_FIELDS: Final = 7

@@ -30,6 +30,7 @@ class RecordServer:
         self.checkpoint_receiver = checkpoint_receiver
         self._links = peers.links
         self._given_seq = 0
+        self._is_for_reader = False
         self._given_since_ms = self._given_ms = -inf
 
     def on_message(self, link: Link, message: Message) -> None:
@@ -75,12 +76,23 @@ class RecordServer:
         self._links.answer(link_id, Fetched(token, records, why, leads))
 
     def on_checkpoint_read(self, link_id: int, token: int, seq: int, size: int, data: bytes) -> None:
+        if seq and self._is_for_reader:
+            self._given_seq, self._is_for_reader = 0, False
+        self._pin(seq)
+        self._links.answer(link_id, piece_of(token, seq, size, data))
+
+    def pin_for_reader(self, seq: int) -> None:
+        """Pin the checkpoint that a client is reading with CHANGES, unless a peer needs the pin."""
+        if self._is_for_reader or not self.given_seq():
+            self._is_for_reader = True
+            self._pin(seq)
+
+    def _pin(self, seq: int) -> None:
         # If several checkpoints are being fetched, pin the oldest, which retention would delete first.
         if seq != self._given_seq and 0 < seq < (self.given_seq() or inf):
             self._given_seq, self._given_since_ms = seq, self._turn.now_ms
         if seq == self._given_seq:
             self._given_ms = self._turn.now_ms
-        self._links.answer(link_id, piece_of(token, seq, size, data))
 
     def unpin(self) -> None:
         """Stop keeping the log after the fetched checkpoint, so that a later transfer can pin its own."""

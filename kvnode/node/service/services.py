@@ -12,6 +12,9 @@ from kvnode.node.cluster.member_changes import MemberChanges
 from kvnode.node.cluster.member_requests import MemberRequests
 from kvnode.node.commands.discovery import announce_members
 from kvnode.node.commands.host import NodeHost
+from kvnode.node.feed.messages import CommitsWanted
+from kvnode.node.feed.readers import Readers
+from kvnode.node.feed.source import Source
 from kvnode.node.forwarding import messages as forwarding
 from kvnode.node.forwarding.receiver import ForwardReceiver
 from kvnode.node.forwarding.scripts import ForwardedScripts
@@ -44,6 +47,7 @@ class Services:
         time: ClusterTime,
         status: NodeStatus,
         deferred_applier: DeferredApplier,
+        feed: Source,
         nonce: int,
     ) -> None:
         """`nonce` differs on every start, so that a late reply from before a restart cannot match a new request."""
@@ -57,13 +61,21 @@ class Services:
         self.waits = Waits(sessions)
         self._receipts = Receipts(sessions, nonce)
         self.waiters = Waiters(sessions, self._receipts)
+        self.readers = Readers(sessions, peers, feed)
         self.counts = ClusterCounts(peers, sessions.applier.evaluation)
         self.subscriptions = Subscriptions(sessions, self.counts)
         self.transfer = LeaderTransfer(sessions, peers, status, nonce)
         changes = MemberChanges(sessions, peers, batches.propose_alone, self._can_propose)
         self.member_requests = MemberRequests(sessions, peers, status, changes, nonce)
         self.host = host = NodeHost(
-            sessions, slow_log, status, self.transfer, self.member_requests, self.waiters, self.subscriptions
+            sessions,
+            slow_log,
+            status,
+            self.transfer,
+            self.member_requests,
+            self.waiters,
+            self.readers,
+            self.subscriptions,
         )
         self._commands = NodeCommands(host, self.reads)
         shared = self.reads, self.waits, self.waiters, self._commands, Transactions(sessions, host, nonce)
@@ -82,6 +94,7 @@ class Services:
             forwarding.ForwardReplies: self.sender.on_replies,
             forwarding.ReplyPart: self.sender.on_reply_part,
             forwarding.ForwardScripts: self.sender.on_scripts,
+            CommitsWanted: self.readers.on_commits_wanted,
             SubscriberCounts: self.counts.on_counts,
             **self.transfer.message_handlers(),
             **self.member_requests.message_handlers(),
@@ -103,6 +116,8 @@ class Services:
         if self.waiters.count:
             self.waiters.run()
         self.scheduler.run()
+        if self.readers.count:
+            self.readers.run()
         if self.subscriptions.barriers.queue:
             self.subscriptions.advance_barriers()
         if self.leader.wide:
@@ -119,20 +134,24 @@ class Services:
         return self.batches.uncommitted_bytes >= WINDOW_BYTES or self._sessions.memory.is_congested
 
     def _on_applied(self, record: Record) -> None:
-        """Safety: Waiters and subscribers hear of a record only when all of it is committed and applied."""
+        """Safety: Waiters, readers and subscribers hear of a record only when all of it is committed and applied."""
         self.sender.on_applied(record)
         if self.waiters.count:
             self.waiters.on_applied(record)
+        if self.readers.count:
+            self.readers.on_applied(record)
         if self.subscriptions.count:
             self.subscriptions.on_applied(record)
 
     def _on_input_end(self, session: Session) -> None:
         self.waiters.disconnect(session)
+        self.readers.disconnect(session)
         if session.is_gone:
             self.subscriptions.unsubscribe_all(session)
 
     def void_reads(self) -> None:
         self.reads.void()
+        self.readers.void()
         self.subscriptions.barriers.void()
 
     def on_leader_change(self) -> None:
@@ -153,6 +172,7 @@ class Services:
         if self._gets_records():
             self._sessions.had_leader_ms = self._sessions.turn.now_ms
         self.waiters.sweep()
+        self.readers.sweep()
         self._receipts.sweep()
         self.subscriptions.sweep()
         self.counts.sweep()

@@ -23,7 +23,7 @@ from kvnode.log.record import Record
 from kvnode.net.replies import encode
 from kvnode.node.service.receipts import Receipts
 from kvnode.node.sessions.session import Attempt, PendingReply, RequestBatch, Session
-from kvnode.node.sessions.sessions import NO_LEADER, Sessions, may_write
+from kvnode.node.sessions.sessions import NO_LEADER, UNBLOCKED, Sessions, may_write
 from kvnode.reply import CommandError, NullArray
 from kvnode.store.effects import Entry
 from kvnode.store.execution.blocking import Demand, Wait
@@ -31,7 +31,6 @@ from kvnode.store.execution.blocking import Demand, Wait
 NULLS: Final = (b"*-1\r\n", b"$-1\r\n", b"_\r\n")
 REFUSALS: Final = (b"-CLUSTERDOWN ", b"-MISCONF ")
 """The errors of attempts that had no effect and may succeed later."""
-UNBLOCKED: Final = "UNBLOCKED client unblocked via CLIENT UNBLOCK"
 CLOSE: Final = b""
 """As a waiter's last reply: close the connection instead."""
 STALE_TIMERS_MAX: Final = 1_000

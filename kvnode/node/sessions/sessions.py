@@ -45,6 +45,7 @@ LINGER_HEARTBEATS: Final = 2
 
 NO_LEADER: Final = "CLUSTERDOWN no leader accepted the request before it timed out; the command was not applied"
 UNKNOWN: Final = "UNKNOWN the command may or may not have been applied: the leader was lost or the request timed out"
+UNBLOCKED: Final = "UNBLOCKED client unblocked via CLIENT UNBLOCK"
 SHUTTING_DOWN: Final = "CLUSTERDOWN this node is shutting down; the command was not applied"
 
 

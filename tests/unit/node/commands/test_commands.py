@@ -30,6 +30,7 @@ def test_every_command_has_a_test() -> None:
         "QUIT": "test_quit_closes_the_connection_after_the_pending_replies",
         "RESET": "test_reset_restores_the_defaults_of_the_connection",
         "SENTINEL": "test_sentinel.py",
+        "CHANGES": "test_pages.py",
         "MEMBER": "test_member_changes.py",
         "MONITOR": "test_monitor.py",
     }
