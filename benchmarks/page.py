@@ -154,6 +154,19 @@ def waiters(parts: Parts) -> Iterator[str]:
     yield from table(["System", "No waiters", "With waiters", "Ratio", "Range"], rows)
 
 
+def feed(parts: Parts) -> Iterator[str]:
+    part = _part(parts, "feed")
+    rows = []
+    for place in ("leader", "follower"):
+        if part.of(f"set/{place}", "kvnode"):
+            _, rate, ratio, _ = _change(part, ["set/none", f"catch up at {place}"], "kvnode", *RATE)
+            cost = _change(part, ["set/none", f"set/{place}"], "kvnode", *RATE)
+            rows.append(
+                [place.capitalize(), _latency(part, f"change at {place}", "kvnode"), f"{rate} ({ratio})", *cost]
+            )
+    yield from table(["Readers at", "Delay", "Catch-up", "SET alone", "With 100 readers", "Ratio", "Range"], rows)
+
+
 def security(parts: Parts) -> Iterator[str]:
     part = _part(parts, "security")
     if elections := part.values("reconnect", "kvnode", "elections"):
@@ -395,6 +408,7 @@ BLOCKS: dict[str, Block] = {
     "valkey": partial(beside_valkey, {"valkey": VALKEY_WORKLOADS, "collections": COLLECTION_WORKLOADS}),
     "queues": partial(beside_valkey, {"queues": QUEUE_WORKLOADS}),
     "waiters": waiters,
+    "feed": feed,
     "deliveries": deliveries,
     "security": security,
     "import": imports,

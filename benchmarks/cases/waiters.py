@@ -60,7 +60,7 @@ def _idle_waiters(system: System, count: int) -> Iterator[None]:
 
     with ExitStack() as stack:
         for number in range(count):
-            stack.enter_context(_connect(system, leader)).sendall(_array(b"BLPOP", b"idle:%d" % number, b"0"))
+            stack.enter_context(connect(system, leader)).sendall(array(b"BLPOP", b"idle:%d" % number, b"0"))
         wait_until_blocked(count)
         system.rest()
         yield
@@ -74,25 +74,23 @@ def _deliveries(system: System, count: int, number: int) -> Iterator[Sample]:
     follower = next(name for name in system.names if name != leader)
     for place, name in (("leader", leader), ("follower", follower)):
         system.settle()  # Otherwise a message of the previous measurement could reach the new subscriber.
-        with _connect(system, leader) as sender, _connect(system, name) as receiver:
+        with connect(system, leader) as sender, connect(system, name) as receiver:
             if name == leader or isinstance(system, Kvnode):
                 times = [_time_pop(sender, receiver) for _ in range(count)]
-                yield Sample(f"pop at {place}", system.label, number, _latencies(times))
-            receiver.sendall(_array(b"SUBSCRIBE", b"news"))
-            _expect(receiver, b"*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n")
+                yield Sample(f"pop at {place}", system.label, number, latencies(times))
+            receiver.sendall(array(b"SUBSCRIBE", b"news"))
+            expect(receiver, b"*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n")
             times = [_time_message(sender, receiver) for _ in range(count)]
-            yield Sample(f"message at {place}", system.label, number, _latencies(times))
+            yield Sample(f"message at {place}", system.label, number, latencies(times))
 
 
 def _time_pop(sender: socket.socket, waiter: socket.socket) -> float:
-    waiter.sendall(_array(b"BLPOP", b"jobs", b"0"))
-    return _time_delivery(sender, _array(b"LPUSH", b"jobs", b"job"), waiter, _array(b"jobs", b"job"))
+    waiter.sendall(array(b"BLPOP", b"jobs", b"0"))
+    return _time_delivery(sender, array(b"LPUSH", b"jobs", b"job"), waiter, array(b"jobs", b"job"))
 
 
 def _time_message(sender: socket.socket, subscriber: socket.socket) -> float:
-    return _time_delivery(
-        sender, _array(b"PUBLISH", b"news", b"text"), subscriber, _array(b"message", b"news", b"text")
-    )
+    return _time_delivery(sender, array(b"PUBLISH", b"news", b"text"), subscriber, array(b"message", b"news", b"text"))
 
 
 def _time_delivery(sender: socket.socket, request: bytes, receiver: socket.socket, delivery: bytes) -> float:
@@ -100,27 +98,27 @@ def _time_delivery(sender: socket.socket, request: bytes, receiver: socket.socke
     time.sleep(PAUSE_S)
     begin = time.perf_counter()
     sender.sendall(request)
-    _expect(receiver, delivery)
+    expect(receiver, delivery)
     seconds = time.perf_counter() - begin
-    _expect(sender, b":0\r\n", b":1\r\n")  # PUBLISH may not count a subscriber at another server.
+    expect(sender, b":0\r\n", b":1\r\n")  # PUBLISH may not count a subscriber at another server.
     return seconds
 
 
-def _latencies(seconds: list[float]) -> dict[str, float]:
+def latencies(seconds: list[float]) -> dict[str, float]:
     return {f"p{percent}_ms": 1000 * percentile(seconds, percent) for percent in (50, 99)}
 
 
-def _connect(system: System, name: str) -> socket.socket:
+def connect(system: System, name: str) -> socket.socket:
     link = socket.create_connection((HOST, system.ports[name]), TIMEOUT_S)
     link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return link
 
 
-def _array(*items: bytes) -> bytes:
+def array(*items: bytes) -> bytes:
     return b"*%d\r\n" % len(items) + b"".join(b"$%d\r\n%b\r\n" % (len(item), item) for item in items)
 
 
-def _expect(link: socket.socket, *replies: bytes) -> None:
+def expect(link: socket.socket, *replies: bytes) -> None:
     """Read one of the replies, or raise NotReady. No client library parses them, so that its time is not measured."""
     received = b""
     while received not in replies:
