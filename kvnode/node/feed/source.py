@@ -228,7 +228,7 @@ class Source:
 
 
 def _is_in_place(items: Entry, seq: int, frame: int) -> bool:
-    """Safety: The trailer counts the blocks, so READY follows only if none was skipped."""
+    """Whether a valid frame belongs at this position of the checkpoint. The trailer counts the blocks."""
     if frame == 0:
         return bool(items[0] == MAGIC and items[3] == seq)
     return bool(items[1] == frame - 1) if items[0] == "end" else isinstance(items[0], tuple)
