@@ -14,7 +14,7 @@ from kvnode.store.types.stream_value import DELIVERY, DELIVERY_BYTES, GROUP, ID_
 
 PAGE_BYTES = 1024 * 1024
 """A page ends once it has this size, or once this much was examined for it. Tests lower it."""
-SLICE_WORK: Final = 1_000
+SLICE_WORK = 1_000
 """The work between two pauses. Its unit is one small effect, which takes about a microsecond."""
 WORK_SHIFT: Final = 7
 """One unit of work equals 128 bytes of output, or as many steps of matching a pattern."""

@@ -27,7 +27,7 @@ from kvnode.node.sessions.session import PendingReply, Session
 from kvnode.node.sessions.sessions import NO_LEADER, SHUTTING_DOWN, UNBLOCKED, Sessions
 from kvnode.reply import CommandError, Encoded, Reply
 
-WORK_PER_TURN: Final = 4_000
+WORK_PER_TURN = 4_000
 """For each queue, in the units of page.py."""
 CALL_WORK: Final = 20
 SKIPPED_BYTES_MAX: Final = 8 * 1024 * 1024

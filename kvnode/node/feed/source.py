@@ -30,7 +30,7 @@ Filling = Generator[Any, Any, None]
 WHOLE_BYTES_MAX = 64 * 1024
 """A larger record is decoded effect by effect. Tests lower it."""
 NEAR_BYTES_MAX: Final = 256 * 1024
-SKIPPED_FRAMES_MAX: Final = 1_000
+SKIPPED_FRAMES_MAX = 1_000
 START_AGAIN: Final = "start again with cursor 0"
 
 
