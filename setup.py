@@ -133,7 +133,7 @@ def run_mypyc(flags: list[str], result: Path) -> None:
     paths = [f"{package}/{name}.py" for package, names in COMPILED.items() for name in names.split()]
     try:
         extensions = mypycify(
-            [f"--cache-dir={BUILD / 'cache'}", *paths],
+            [f"--cache-dir={BUILD / 'cache'}", "--always-true=_IN_MYPYC", *paths],  # See kvnode/__init__.py.
             opt_level="2",  # -O2 produces faster code than -O1, at the cost of a longer build. -O3 gains nothing more.
             debug_level="0",
             multi_file=True,

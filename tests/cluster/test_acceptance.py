@@ -6,10 +6,13 @@ the writes, updates and deletions that it missed. test_crash_replay.py covers no
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 import redis
 
-from tests.support.cluster.harness import Cluster
+from tests.support.cluster.applications import run_application
+from tests.support.cluster.harness import HANG_S, STABLE_TIMEOUTS, Cluster, is_build_current
 
 
 def read_from_all(cluster: Cluster, key: str) -> dict[str, bytes | None]:
@@ -58,3 +61,18 @@ def test_stopped_node_catches_up_after_restart(cluster: Cluster, stopped: str) -
     assert read_from_all(cluster, "while99") == everywhere(cluster, b"99")
     assert cluster.digest(node) == digest
     assert cluster.client(node).dbsize() == 199
+
+
+def test_an_application_restarts_a_node_of_its_local_cluster(tmp_path: Path) -> None:
+    source = f"""
+        import kvnode, redis
+        with kvnode.local_cluster(partitions=True, **{STABLE_TIMEOUTS}) as cluster:
+            clients = {{id: redis.from_url(url, socket_timeout={HANG_S}) for id, url in cluster.urls.items()}}
+            follower = min(cluster.urls.keys() - {{cluster.leader()}})
+            cluster.kill(follower)
+            clients[cluster.leader()].set("color", "green")
+            cluster.start(follower)
+            assert clients[follower].get("color") == b"green"
+            print(cluster.server_log(follower))
+    """
+    assert (" build=compiled" in run_application(tmp_path, "-c", source)) == is_build_current()

@@ -17,7 +17,7 @@ ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.sta
 
 
 @pytest.mark.skipif(not WHEELS, reason="`make build` has made no wheel")
-def test_installed_wheel_runs_a_node_in_an_empty_environment(tmp_path: Path) -> None:
+def test_installed_wheel_runs_a_node_and_the_pytest_plugin_in_an_empty_environment(tmp_path: Path) -> None:
     venv.create(tmp_path / "venv", with_pip=True)
     bin = tmp_path / "venv" / "bin"
     where = {"cwd": tmp_path, "env": ENVIRONMENT}
@@ -43,3 +43,11 @@ def test_installed_wheel_runs_a_node_in_an_empty_environment(tmp_path: Path) -> 
     assert node.returncode == 0
     assert " build=compiled" in first
     assert not [line for line in others if " build=" in line]
+
+    installed = run("pip", "install", "--quiet", "--constraint", ROOT / ".venv" / "constraints.txt", "pytest")
+    assert installed.returncode == 0, installed.stderr
+    (tmp_path / "test_a.py").write_text(
+        "def test(kvnode_cluster): assert '=compiled' in kvnode_cluster.server_log('A')"
+    )
+    tested = run("pytest", "-W", "error", "test_a.py")
+    assert tested.returncode == 0, tested.stdout

@@ -34,8 +34,9 @@ MANUAL = [
 
 # An import must point to a lower rank, or stay within its own package. Equal ranks know nothing of each other.
 RANKS = {
-    "__main__": 8,
-    "cli": 7,
+    "__main__": 9,
+    "cli": 8,
+    "local": 7,
     "admin": 6,
     "runtime": 5,
     "node": 4,
@@ -99,14 +100,16 @@ def violations(part: str, source: str) -> list[str]:
         package = name.split(".")[0]
         is_upward = package == "kvnode" and part_of(name) != part and RANKS[part_of(name)] >= RANKS[part]
         is_random = part in FORBIDDEN and package == "random" and name != "random.Random"
-        is_client = package == "kvclient" and part not in ("cli", "admin")
+        is_client = package == "kvclient" and part not in ("cli", "local", "admin")
         is_terminal = part != "cli" and (package in ("click", "rich") or name.startswith("kvclient.cli."))
         if is_upward or is_random or is_client or is_terminal or package in FORBIDDEN.get(part, ()):
             bad.append(name)
     return bad
 
 
-MODULES = sorted((ROOT / "kvnode").rglob("*.py"))
+EXPORTS = ROOT / "kvnode" / "__init__.py"
+"""It imports the public names from `local` only on first use, which tests/cluster/local checks."""
+MODULES = sorted({*(ROOT / "kvnode").rglob("*.py")} - {EXPORTS})
 
 
 @pytest.mark.parametrize("path", MODULES, ids=lambda path: str(path.relative_to(ROOT)))
@@ -163,7 +166,7 @@ def dotted(path: Path) -> str:
 
 @pytest.mark.parametrize("package", ["kvnode", "kvclient"])
 def test_there_are_no_import_cycles(package: str) -> None:
-    paths = (ROOT / package).rglob("*.py")
+    paths = {*(ROOT / package).rglob("*.py")} - {EXPORTS}
     TopologicalSorter(graph({dotted(path): path.read_text(encoding="utf-8") for path in paths})).prepare()
 
 

@@ -1,4 +1,4 @@
-"""Finds the current members of a stopped local cluster in its data directories, for `kvnode cluster`."""
+"""Finds the current members of a stopped local cluster in its data directories."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kvnode.log.record import BadRecord
 
 
 @dataclass(frozen=True, slots=True)
-class LocalCluster:
+class LocalMembers:
     """`here` has those of `members` that are to be started. `join` is "" if the members have never changed."""
 
     members: Sequence[Member]
@@ -23,12 +23,13 @@ class LocalCluster:
     join: str = ""
 
 
-def find_local_cluster(data: Path, given: Sequence[Member]) -> LocalCluster:
+def find_local_members(data: Path, given: Sequence[Member]) -> LocalMembers:
     """A member that was added is started if its directory is in `data` and is not in use."""
-    joined, listed = _joined_identities(data), {member.id: member for member in given}
+    joined = {id: identity for id, identity in read_identities(data).items() if identity.has_joined}
+    listed = {member.id: member for member in given}
     own = next((joined[id] for id in listed if id in joined), None)
     if own is None:
-        return LocalCluster(given, given)
+        return LocalMembers(given, given)
     from kvnode.admin.directory_info import find_holder  # These imports would slow down every start.
     from kvnode.admin.verify import examine
     from kvnode.log.directory import LOCK
@@ -40,19 +41,20 @@ def find_local_cluster(data: Path, given: Sequence[Member]) -> LocalCluster:
             logged.append(examine(data / id)["membership"])
     newest = max(filter(None, logged), key=lambda each: each["members_seq"], default=None)
     if newest is None:
-        return LocalCluster(given, given)
+        return LocalMembers(given, given)
     addresses = newest["voters"] | newest["learner"]
     members = [listed.get(id) or parse_member(f"{id}={address}") for id, address in sorted(addresses.items())]
     stopped = [id for id in ids if find_holder(data / id / LOCK) is None]
-    return LocalCluster(members, [each for each in members if each.id in (*listed, *stopped)], own.cluster_id)
+    return LocalMembers(members, [each for each in members if each.id in (*listed, *stopped)], own.cluster_id)
 
 
-def _joined_identities(data: Path) -> dict[str, Identity]:
+def read_identities(data: Path) -> dict[str, Identity]:
+    """Return the readable node metadata in the directories `data`/ID."""
     found = {}
     with suppress(OSError):
         for file in data.glob(f"*/{IDENTITY}"):
             with suppress(OSError, BadRecord, LogError):
                 identity = decode_identity(file.read_bytes() if file.is_file() else b"")
-                if identity.has_joined and identity.node_id == file.parent.name:
+                if identity.node_id == file.parent.name:
                     found[identity.node_id] = identity
     return found

@@ -1,7 +1,8 @@
 """`kvnode cluster`: run all members of a local cluster as child processes.
 
 Each node runs in its own session, so Ctrl-C reaches only this process, which then shuts the nodes down gracefully.
-SIGHUP and SIGTERM do the same. A node that exits is reported but not restarted; use `kvnode start` to restart it.
+SIGHUP and SIGTERM do the same, and SIGKILL kills the nodes too. A node that exits is reported but not restarted; use
+`kvnode start` to restart it.
 
 With --shell, only the shell writes to standard output, so its output can be piped. This command's messages go to
 standard error, and the server logs go to files next to the data directories.
@@ -37,22 +38,19 @@ from kvnode.cli.cluster.cluster_access import ClusterAccess, access_options, cho
 from kvnode.cli.common import INTERRUPTED, cluster_option, config_option, exit_on_signal, warn
 from kvnode.config.config import LOG_LEVELS, Member, load, load_members, parse_http, without_ignored
 from kvnode.config.members import Address, parse_address
+from kvnode.local.nodes import STOP_SECONDS_MAX, NodeProcess, not_ready, stop_all
 from kvnode.runtime.listening import listen
 
 POLL_SECONDS = 0.05
 REPORT_INTERVAL_SECONDS = 5.0
-STOP_SECONDS_MAX = 10.0
 PROBE_SECONDS = 10.0
 """A local node responds or refuses at once. The long timeout allows for slow DNS resolution."""
 HTTP_PORTS_TRIED_MAX = 100
 COLORS = ("cyan", "magenta", "yellow", "green", "blue")
 
 
-class Node:
-    """A child process that runs `kvnode start` with `arguments`.
-
-    Each line of its output is copied to `file` (by default, standard output) with `prefix` in front.
-    """
+class Node(NodeProcess):
+    """A node whose output is copied to `file` (by default, standard output), with `prefix` in front of each line."""
 
     def __init__(
         self,
@@ -62,16 +60,7 @@ class Node:
         file: TextIO | None = None,
         environment: Mapping[str, str] = os.environ,
     ) -> None:
-        self.member = member
-        self.id = member.id
-        self.process = subprocess.Popen(
-            [sys.executable, "-P", "-m", "kvnode", "start", *arguments],
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            env=without_ignored(environment),
-            start_new_session=True,
-        )
+        super().__init__(member, arguments, subprocess.PIPE, without_ignored(environment))
         self._prefix = prefix
         self._file = file
         self._last_line = ""
@@ -90,20 +79,6 @@ class Node:
     def finish_output(self) -> None:
         """Wait until the remaining output of the exited process has been copied."""
         self._reader.join(timeout=1.0)
-
-    def was_removed(self) -> bool:
-        if self.process.poll() is None:
-            return False
-        from kvnode.runtime.exit_codes import EXIT_REMOVED
-
-        return self.process.returncode == EXIT_REMOVED
-
-    def exit_status(self) -> str:
-        """Describe how the process exited. It must have exited already."""
-        code = self.process.returncode
-        if self.was_removed():
-            return "was removed from the cluster"
-        return f"exited with code {code}" if code >= 0 else f"was killed by {signal.Signals(-code).name}"
 
     def last_output(self) -> str:
         """Return the last line of output, or the exit status if there was no output."""
@@ -150,9 +125,9 @@ def cluster(
       2    invalid configuration, or a node did not start
       130  interrupted by Ctrl-C before the cluster was ready
     """
-    from kvnode.admin.members.local import find_local_cluster
+    from kvnode.admin.members.local import find_local_members
 
-    local = find_local_cluster(data, load_members({"cluster": cluster}, os.environ, file, warn))
+    local = find_local_members(data, load_members({"cluster": cluster}, os.environ, file, warn))
     members, listed = local.here, ",".join(map(str, local.members))
     elsewhere = [member.id for member in local.members if member not in members]
     if not members:
@@ -202,27 +177,16 @@ def cluster(
     finally:
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             signal.signal(number, signal.SIG_IGN)  # A second Ctrl-C would leave nodes running.
-        stop_all(nodes)
+        for id in stop_all(nodes):
+            say(f"{id} did not stop within {STOP_SECONDS_MAX:.0f} s and was killed")
+        for node in nodes:
+            node.finish_output()
     sys.exit(code)
 
 
 def say(text: str) -> None:
     """Print a message from this command, styled differently from the nodes' output."""
     echo(styled(f"kvnode: {text}", dim=True), err=True)
-
-
-def stop_all(nodes: Sequence[Node]) -> None:
-    """Send SIGTERM to all nodes, and kill those that are still running after STOP_SECONDS_MAX."""
-    for node in nodes:
-        node.process.terminate()
-    deadline = time.monotonic() + STOP_SECONDS_MAX
-    for node in nodes:
-        try:
-            node.process.wait(max(0.0, deadline - time.monotonic()))
-        except subprocess.TimeoutExpired:
-            say(f"{node.id} did not stop within {STOP_SECONDS_MAX:.0f} s and was killed")
-            node.process.kill()
-        node.finish_output()
 
 
 def wait_until_ready(connector: Connector, nodes: Sequence[Node], data: Path) -> str:
@@ -236,7 +200,7 @@ def wait_until_ready(connector: Connector, nodes: Sequence[Node], data: Path) ->
         reasons = []
         denied = None
         for node in nodes:
-            if node.process.poll() is not None:
+            if not node.is_running():
                 if node.was_removed() and not all(each.was_removed() for each in nodes):
                     continue
                 raise Refusal(f"{node.id} did not start: {_with_remedy(node.last_output())}")
@@ -245,8 +209,7 @@ def wait_until_ready(connector: Connector, nodes: Sequence[Node], data: Path) ->
                 if named == node.id or (named and all(each.id != named for each in nodes)):
                     leader = named
             except NoAnswer as error:
-                reason = str(error).removeprefix("LOADING ").removesuffix("; the command was not applied")
-                reasons.append(f"{node.id}: {reason}")
+                reasons.append(f"{node.id}: {error}")
             except Denied as error:
                 denied = error
         if denied and not reasons:
@@ -274,7 +237,7 @@ def _named_leader(connector: Connector, node: Node, data: Path) -> str:
 
     address = node.member.client_address
     try:
-        fields = connector.info(address, "server raft", PROBE_SECONDS)
+        return str(node.info(connector, PROBE_SECONDS)["leader"])
     except Denied:
         # Safety: Another process may have answered. A node locks its directory only after it has bound its ports.
         try:
@@ -286,10 +249,7 @@ def _named_leader(connector: Connector, node: Node, data: Path) -> str:
         try:  # Every user may send HELLO, even one who may not send INFO.
             return node.id if connector.execute(address, command("HELLO"), PROBE_SECONDS)[b"role"] == b"master" else ""
         except KVError as error:
-            raise NoAnswer(error.text) from None
-    if fields.get("process_id") != node.process.pid:
-        raise NoAnswer(f"another process answers on {address}")
-    return str(fields["leader"])
+            raise not_ready(error.text) from None
 
 
 def _first_http_address(option: str | None, options: dict[str, object], file: Path | None) -> str:
@@ -317,7 +277,7 @@ def _watch(nodes: Sequence[Node]) -> int:
     running = list(nodes)
     while running:
         exit_if_output_closed()
-        for node in [node for node in running if node.process.poll() is not None]:
+        for node in [node for node in running if not node.is_running()]:
             running.remove(node)
             node.finish_output()
             say(f"{node.id} {node.exit_status()}")

@@ -1,0 +1,1 @@
+"""Runs nodes as child processes, for `kvnode.local_cluster`, the pytest fixtures and `kvnode cluster`."""

@@ -1,0 +1,81 @@
+"""Runs the fixtures in an application's pytest session, and the manual's examples of a local cluster."""
+
+import re
+import tomllib
+
+import pytest
+
+from tests.support.cluster.applications import application, processes_of, run_application
+from tests.support.cluster.harness import ROOT, eventually
+from tests.support.cluster.manual import blocks
+
+PLUGIN = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["entry-points"]["pytest11"]["kvnode"]
+PYTEST = "-m", "pytest", "--strict-markers", "--disable-plugin-autoload", "-p", "xdist", "-p", PLUGIN
+"""The plugin is named because kvnode may not be installed. tests/install checks that pytest finds it in a wheel."""
+TESTS, PROGRAM = blocks("docs/use/LOCAL_CLUSTER.md", "python")
+
+FIXTURE_TESTS = """
+import pytest, redis
+
+pytestmark = pytest.mark.kvnode_cluster(nodes=5, maxmemory=12345678)
+urls = set()
+
+@pytest.mark.parametrize("run", [1, 2])
+def test_url(kvnode_url, run):
+    urls.add(kvnode_url)
+    assert (redis.from_url(kvnode_url + "/3").incr("n"), len(urls)) == (1, 1)
+
+@pytest.mark.kvnode_cluster(nodes=1)
+def test_markers(kvnode_cluster):
+    assert list(kvnode_cluster.urls) == ["A"]
+    assert redis.from_url(kvnode_cluster.url).info()["maxmemory"] == 12345678
+    kvnode_cluster.close()
+
+@pytest.mark.kvnode_cluster(nodes=1)
+def test_failure(kvnode_cluster):
+    assert False
+
+@pytest.mark.kvnode_cluster(1)
+def test_positional(kvnode_cluster):
+    pass
+"""
+
+
+def test_the_examples_pass_in_parallel(tmp_path):
+    (tmp_path / "test_page.py").write_text(TESTS)
+    assert " 3 passed" in run_application(tmp_path, *PYTEST, "-n", "2")
+
+
+def test_the_example_program_keeps_its_data(tmp_path):
+    assert [run_application(tmp_path, "-c", PROGRAM) for _ in range(2)] == ["This is run 1\n", "This is run 2\n"]
+
+
+def test_the_readme_example_runs_without_warnings(tmp_path):
+    (example,) = blocks("README.md", "python")
+    assert run_application(tmp_path, "-X", "dev", "-c", example) == ""
+
+
+def test_keys_are_flushed_markers_combine_and_a_failure_shows_the_server_log(tmp_path):
+    (tmp_path / "test_fixtures.py").write_text(FIXTURE_TESTS)
+    output = run_application(tmp_path, *PYTEST, code=1)
+    assert "1 failed, 3 passed, 1 error" in output
+    assert re.search(r"Captured kvnode A log teardown.*event=serving", output, re.DOTALL)
+    assert "ValueError: the marker kvnode_cluster takes only keyword arguments" in output
+
+
+def test_no_process_survives_sigkill_of_a_parallel_run(tmp_path):
+    """The worker exits by itself once it has lost its controller."""
+    (tmp_path / "test_hang.py").write_text("import os, time\ndef test(kvnode_url): os.mkdir('up'); time.sleep(1000)")
+    with application(tmp_path, *PYTEST, "-n", "1") as process:
+        eventually((tmp_path / "up").exists, "the test begins")
+        process.kill()
+        eventually(lambda: not processes_of(tmp_path), "no process remains")
+
+
+@pytest.mark.parametrize(
+    ("before", "module", "loaded"),
+    [("sys", "kvnode", ["kvnode"]), ("pytest", PLUGIN, ["kvnode", "kvnode.local", PLUGIN])],
+)
+def test_an_import_loads_nothing_else(tmp_path, before, module, loaded):
+    source = f"import sys, {before}; old = set(sys.modules); import {module}; print(*sorted(set(sys.modules) - old))"
+    assert run_application(tmp_path, "-c", source).split() == loaded
