@@ -99,7 +99,7 @@ run:             ## start three local nodes, their live page and a client shell;
 
 example-celery: $(VENV)/example-celery/.python  ## run Celery on three local nodes and kill the leader
 	@$(LINK_UNLESS_BUILT)
-	@$(<D)/bin/python examples/celery/demo.py $(BIN)/kvnode
+	@PYTHONPATH="$$(realpath $(<D)/lib/python*/site-packages)" $(BIN)/python examples/celery/demo.py
 
 build: $(BUILT)  ## compile the hot path with mypyc; `make run` and tests with real nodes then use that build
 
