@@ -41,12 +41,3 @@ def kill_all(tag):
                 exited = select.poll()
                 exited.register(process, select.POLLIN)
                 assert exited.poll(EXIT_TIMEOUT_S * 1000), f"process {pid} has survived SIGKILL"
-
-
-def is_stopped(pid):
-    """Return whether no thread of the process can run. SIGSTOP takes effect only when each thread is scheduled."""
-    for thread in Path(f"/proc/{pid}/task").glob("*"):
-        with suppress(OSError):
-            if (thread / "stat").read_text().rpartition(") ")[2][0] not in "TtZX":
-                return False
-    return True

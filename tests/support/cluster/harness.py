@@ -2,27 +2,25 @@
 
 The harness never sleeps for a fixed time: `eventually` polls until a condition holds or a timeout expires.
 
-Ports are allocated below the kernel's ephemeral range. Inside that range, a client could take the port of a stopped
-node, and a node that dials a stopped peer could connect to itself.
+It starts processes and reserves ports with the code of `kvnode.local_cluster`. It builds their command lines itself,
+because tests also run the compiled build, earlier releases, wrappers and invalid settings.
 """
 
 from __future__ import annotations
 
 import filecmp
 import os
-import random
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import sysconfig
 import time
+import weakref
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import ExitStack, suppress
 from functools import cache
-from itertools import cycle
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -31,6 +29,8 @@ from redis.backoff import NoBackoff
 from redis.exceptions import ClusterDownError, TryAgainError
 from redis.retry import Retry
 
+from kvnode.local.ports import HOST, reserve_port
+from kvnode.local.processes import is_stopped, spawn
 from tests.support import processes
 from tests.support.cluster.wire import HANG_S, Wire
 
@@ -40,9 +40,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 ROOT = Path(__file__).resolve().parents[3]
-HOST = "127.0.0.1"
 SOURCE_SUFFIXES = (".py", ".lua", ".html", ".js", ".css")
-PORTS = range(12_000, 32_000)
+LOOSE_PORTS_RESERVED = 64
 STABLE_TIMEOUTS = {"election_timeout_ms": 1500, "election_timeout_max_ms": 2000, "request_timeout_ms": 10_000}
 """The harness's defaults. A busy machine causes no election, and a request outlasts a failover with split votes."""
 STABLE_VARIABLES = {f"KVNODE_{name.upper()}": str(value) for name, value in STABLE_TIMEOUTS.items()}
@@ -67,30 +66,16 @@ def eventually(condition: Callable[[], T], what: str, timeout_s: float = HANG_S,
         time.sleep(poll_s)
 
 
-def _worker_ports() -> Iterator[int]:
-    """Cycle through this pytest worker's share of the ports.
-
-    A port that looks free may belong to a stopped node, so workers share no ports and reuse them as late as possible.
-    The first port is random because other test runs may use the same machine.
-    """
-    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-    own = PORTS[worker :: int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))]
-    first = random.randrange(len(own))
-    return cycle([*own[first:], *own[:first]])
-
-
-_WORKER_PORTS = _worker_ports()
+_loose_ports: list[ExitStack] = []
 
 
 def free_ports(count: int) -> list[int]:
-    """Return `count` ports that are not in use."""
-    ports: list[int] = []
-    while len(ports) < count:
-        port = next(_WORKER_PORTS)
-        with socket.socket() as probe, suppress(OSError):
-            probe.bind((HOST, port))
-            ports.append(port)
-    return ports
+    """Return `count` ports that are not in use. The most recent ones stay reserved against other test runs."""
+    while len(_loose_ports) > LOOSE_PORTS_RESERVED:
+        _loose_ports.pop(0).close()
+    reservations = [ExitStack() for _ in range(count)]
+    _loose_ports.extend(reservations)
+    return [reserve_port(each) for each in reservations]
 
 
 def node_environment() -> dict[str, str]:
@@ -159,7 +144,9 @@ class Cluster:
         self.ids = tuple(ids)
         self.options = dict(options or {})
         self.host = HOST
-        ports = free_ports(2 * len(self.ids))
+        self._reservations = ExitStack()
+        weakref.finalize(self, self._reservations.close)
+        ports = self._own_ports(2 * len(self.ids))
         self.client_ports = dict(zip(self.ids, ports[::2], strict=True))
         self.peer_ports = dict(zip(self.ids, ports[1::2], strict=True))
         self.http_ports: dict[str, int] = {}
@@ -185,7 +172,7 @@ class Cluster:
 
     def with_http(self) -> Cluster:
         """Give an HTTP port to every node that starts from now on. web.py sends requests to it."""
-        self.http_ports = dict(zip(self.ids, free_ports(len(self.ids)), strict=True))
+        self.http_ports = dict(zip(self.ids, self._own_ports(len(self.ids)), strict=True))
         return self
 
     def with_tls(self, authority: Authority) -> Cluster:
@@ -201,6 +188,9 @@ class Cluster:
             self.own_options[id] |= self._authority.node_options(id, hosts=[self.host])
 
     # Addresses and paths
+
+    def _own_ports(self, count: int) -> list[int]:
+        return [reserve_port(self._reservations) for _ in range(count)]
 
     @property
     def spec(self) -> str:
@@ -272,7 +262,7 @@ class Cluster:
             assert id not in self.running, f"{id} is already running"
             self._paused.discard(id)
             with self.output(id).open("ab") as out:
-                self._processes[id] = subprocess.Popen(
+                self._processes[id] = spawn(
                     self.command(id, **options),
                     stdin=subprocess.DEVNULL,
                     stdout=out,
@@ -319,13 +309,13 @@ class Cluster:
         self._processes[id].send_signal(number)
         if number == signal.SIGSTOP:
             self._paused.add(id)
-            eventually(lambda: processes.is_stopped(self.pid(id)), f"{id} is stopped")
+            eventually(lambda: is_stopped(self.pid(id)), f"{id} is stopped")
         elif number == signal.SIGCONT:
             self._paused.discard(id)
         if number in (signal.SIGSTOP, signal.SIGCONT):
             processes.signal_all(self._tag(id), number)
         if number == signal.SIGSTOP:
-            eventually(lambda: all(map(processes.is_stopped, self.pids(id))), f"{id} is stopped")
+            eventually(lambda: all(map(is_stopped, self.pids(id))), f"{id} is stopped")
 
     def wait_for_exit(self, id: str, timeout_s: float = HANG_S) -> int:
         """Return the exit code, which is negative for a signal. No checkpoint process of the node remains."""
@@ -390,6 +380,7 @@ class Cluster:
         """Close all connections and kill all nodes."""
         self._close_clients()
         self.kill(*self._processes)
+        self._reservations.close()
 
     # Changing the members. Use a cluster of your own, not the reused one.
 
@@ -421,9 +412,9 @@ class Cluster:
     def reserve(self, id: str) -> str:
         """Give a future member its ports and its certificate, unless it has them. Return its `member_spec`."""
         if id not in self.client_ports:
-            self.client_ports[id], self.peer_ports[id] = free_ports(2)
+            self.client_ports[id], self.peer_ports[id] = self._own_ports(2)
             if self.http_ports:
-                (self.http_ports[id],) = free_ports(1)
+                (self.http_ports[id],) = self._own_ports(1)
             self._issue_certificate(id)
         return self.member_spec(id)
 
