@@ -6,6 +6,8 @@
 
 The client sends commands to any node over the Redis protocol. If a node fails, the client retries on another node, but
 only when a retry cannot apply a write twice.
+
+PYTEST_DONT_REWRITE keeps pytest from warning if a program imports this package first.
 """
 
 from kvclient import moved_modules  # noqa: F401 - importing it registers the old module names
