@@ -25,6 +25,9 @@ ROWS = tuple(row for command in COMMANDS for row in (command.subcommands or (com
     command for command in COMMANDS if command.subcommands and command.arity == -1
 )
 """Every callable command. A container command is included only if it works without a subcommand."""
+ROWS_WITHOUT_FEED = tuple(row for row in ROWS if row.name != "CHANGES")
+"""The simulator's seeds without readers draw from these, so that its recorded seeds keep their commands."""
+SETTING = b"notify-keyspace-events"
 
 KEYS = 3
 VALID = {
@@ -66,6 +69,7 @@ VALID_STRINGS = {
     "max": (b"+", b"[5"),
     "min": (b"-", b"(5"),
 }
+CURSORS = (b"0", b"0", b"$", b"$", b"1", b"1-00000000", b"99999999999", b"0-00000000-99999999999-1-0")
 BLOCK_SECONDS = (b"0.001", b"0.01")
 BLOCK_MS = (b"1", b"10")
 INTEGERS = (b"1", b"-1", b"42")
@@ -115,7 +119,14 @@ class CommandGenerator:
                 command[-1] = b"%d" % len(words)
             follows_numkeys = arg.name == "numkeys"
             command += words
+        if row.name == "CHANGES":
+            command[1] = self._random.choice(CURSORS)
         return command
+
+    def about_notifications(self) -> list[bytes]:
+        """Return a CONFIG command for the setting that is in the log. Some are refused."""
+        change = [b"CONFIG", b"SET", SETTING, self._random.choice((b"", b"KEA", b"Egx", b"Kn$", b"Km", b"?"))]
+        return self._random.choice((change, change, [*change, SETTING, b""], [b"CONFIG", b"GET", SETTING]))
 
     def _some(self, arg: Arg) -> list[bytes]:
         """Generate one argument. An optional one may be omitted, and a repeatable one may be repeated."""

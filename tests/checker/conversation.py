@@ -16,6 +16,7 @@ one reply, in order, and only invalid commands get errors. The exceptions are:
 - A key without the fuzzer's prefix may hold anything, because broken framing can turn other arguments into keys.
 - After WATCH, EXEC may return null and run nothing. It also runs nothing if a command was refused instead of queued.
 - Commands about the connection or the node must get a reply, but its content is not checked.
+- CHANGES shows the writes of all clients, so only the shape of its reply is checked.
 - A command that depends on chance or on the clock, such as SPOP, also makes the fuzzer switch to new keys.
 - A blocking command may end the connection. That is how a node reports an unknown outcome or cancels the wait.
 
@@ -37,6 +38,7 @@ import hiredis
 from kvnode.net.refused import Refused
 from kvnode.net.replies import RESP2, RESP3, encode
 from kvnode.net.requests import Requests
+from kvnode.node.feed.request import Request
 from kvnode.node.service.transactions import ABORTED, QUEUED
 from kvnode.reply import OK, CommandError
 from kvnode.scripting.scripts import Scripts
@@ -47,7 +49,7 @@ from kvnode.store.execution.spec import CommandSpec, Kind
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
 from kvnode.store.running import evaluation_of
-from tests.checker.commands import CommandGenerator
+from tests.checker.commands import ROWS_WITHOUT_FEED, SETTING, CommandGenerator
 from tests.checker.multi_state import ANY_ERROR, MultiState
 
 NOT_APPLIED = ("CLUSTERDOWN ", "LOADING ", "MISCONF ", "ERR max number of clients")
@@ -56,6 +58,8 @@ ANY_VALUE: Final[Any] = object()
 """Matches any reply that is not an error."""
 ANY_VALUE_OR_WRONG_TYPE: Final[Any] = object()
 """Also matches a type error, or a syntax error, because some commands parse their options only if the key exists."""
+ANY_PAGE: Final[Any] = object()
+"""Matches a reply to a valid CHANGES."""
 
 RANDOM: Final = ("HRANDFIELD", "RANDOMKEY", "SRANDMEMBER", "ZRANDMEMBER", "PUBLISH", "SPUBLISH")
 """The model cannot predict these replies, but it knows the keys afterwards."""
@@ -107,14 +111,16 @@ class PendingRequest:
     def may_be_unknown(self) -> bool:
         """Whether -UNKNOWN is a valid reply. WATCH and EXEC count as writes, because they change the leader's state."""
         changes_scripts = [word.upper() for word in self.command[:2]] in ([b"SCRIPT", b"LOAD"], [b"SCRIPT", b"FLUSH"])
-        return self.is_exec or self.may_write or changes_scripts or self.command[0].upper() == b"WATCH"
+        is_logged = changes_scripts or [word.lower() for word in self.command[:3]] == [b"config", b"set", SETTING]
+        return self.is_exec or self.may_write or is_logged or self.command[0].upper() == b"WATCH"
 
 
 class Conversation:
     """The fuzzer and model for one connection.
 
     `may_flush` lets every client flush all keys. With it or with `may_lose_writes`, values are not checked. `victims`
-    are the addresses of the connections that this one may kill.
+    are the addresses of the connections that this one may kill. `may_follow` allows CHANGES, and `may_notify` lets it
+    turn keyspace notifications on and off.
     """
 
     def __init__(
@@ -126,6 +132,8 @@ class Conversation:
         *,
         may_flush: bool = False,
         may_lose_writes: bool = False,
+        may_follow: bool = True,
+        may_notify: bool = False,
         victims: tuple[bytes, ...] = (),
         on_seq: Callable[[int], None] = lambda seq: None,
     ) -> None:
@@ -140,6 +148,8 @@ class Conversation:
         self._may_flush = may_flush
         self._knows_values = not may_flush and not may_lose_writes
         self._victims = victims
+        self._may_follow = may_follow
+        self._may_notify = may_notify
         self._on_seq = on_seq
         self._parser = Requests(request_bytes_max)
         self._reader = hiredis.Reader()
@@ -171,12 +181,20 @@ class Conversation:
         """Return a random command that does not interfere with other clients."""
         random, generator = self._random, self._generator
         while True:
-            command = self._last if self._last and random.random() < 0.3 else generator.valid()
+            command = self._last if self._last and random.random() < 0.3 else self._new_command()
             if random.random() < 0.4:
                 command = generator.mutate(command)
             if self._is_harmless(command):
                 self._last = command
                 return command
+
+    def _new_command(self) -> list[bytes]:
+        random, generator = self._random, self._generator
+        if self._may_notify and random.random() < 0.02:
+            return generator.about_notifications()
+        if self._may_follow and random.random() < 0.03:
+            return generator.valid(resolve([b"CHANGES", b"0"]))
+        return generator.valid(random.choice(ROWS_WITHOUT_FEED))
 
     def _is_harmless(self, command: list[bytes]) -> bool:
         try:
@@ -189,6 +207,8 @@ class Conversation:
                 return command[-1] in self._victims and len(command) < 5
             if row.name == "FAILOVER":
                 return len(command) > 1  # It names no member then. Leader changes belong to the fault schedule.
+            if row.name == "CHANGES":
+                return Request(command).block_ms <= BLOCK_MS_MAX
             if row.name == "MONITOR":
                 return False
             if row.name.endswith("SUBSCRIBE") or (row.name == "SELECT" and command[1].isdigit() and int(command[1])):
@@ -306,6 +326,7 @@ class Conversation:
         expected = asked.reply if asked.reply is not None else self._expected(asked)
         if not _matches(reply, expected):
             shown = "no error" if expected in (ANY_VALUE, ANY_VALUE_OR_WRONG_TYPE) else repr(expected)[:200]
+            shown = "a page" if expected is ANY_PAGE else shown
             raise UnexpectedReply(f"{asked} -> {reply!r:.200}, and not {shown}")
 
     def _abandon_keys(self, asked: PendingRequest) -> None:
@@ -337,6 +358,9 @@ class Conversation:
             return CommandError(command.text)
         try:
             row = resolve(command)
+            if row.name == "CHANGES":
+                Request(command)
+                return ANY_PAGE
         except CommandError as error:
             return error
         if row.kind is Kind.SESSION:
@@ -359,7 +383,8 @@ class Conversation:
 
 def _blocks(command: list[bytes]) -> bool:
     try:
-        return resolve(command).wait_of(command) is not None
+        row = resolve(command)
+        return Request(command).block_ms > 0 if row.name == "CHANGES" else row.wait_of(command) is not None
     except CommandError:
         return False
 
@@ -376,6 +401,8 @@ def _matches(reply: Any, expected: Any) -> bool:
     """Compare a reply with the expected one in either protocol version. Errors are compared by their text."""
     if expected is ANYTHING:
         return True
+    if expected is ANY_PAGE:
+        return _is_page(reply)
     if expected is ANY_VALUE_OR_WRONG_TYPE:
         of_another_type = "WRONGTYPE", "ERR syntax error", "ERR The specified keys must contain string values"
         return not isinstance(reply, hiredis.ReplyError) or str(reply).startswith(of_another_type)
@@ -386,6 +413,13 @@ def _matches(reply: Any, expected: Any) -> bool:
     reader = hiredis.Reader()
     reader.feed(encode(expected, RESP2) + encode(expected, RESP3))
     return _comparable(reply) in (_comparable(reader.gets()), _comparable(reader.gets()))
+
+
+def _is_page(reply: Any) -> bool:
+    match reply:
+        case [bytes(), list(rows)]:
+            return all(len(row) >= 5 and [*map(type, row[:4])] == [int, int, int, bytes] for row in rows)
+    return isinstance(reply, hiredis.ReplyError) and str(reply).startswith(("COMPACTED ", "DIVERGED ", "UNBLOCKED "))
 
 
 def _comparable(reply: Any) -> Any:

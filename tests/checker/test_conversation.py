@@ -35,6 +35,7 @@ REFUSED = {
     **dict.fromkeys(("ACL|DELUSER", "ACL|SAVE", "ACL|SETUSER"), "not supported"),
     "AUTH": "-",
     "BITOP": "a single source key",
+    "CHANGES": "DIVERGED",
     "CLUSTER": "disabled",
     "COMMAND|GETKEYS": "Invalid command",
     "COMMAND|GETKEYSANDFLAGS": "Invalid command",
@@ -66,7 +67,7 @@ def make_cluster() -> Cluster:
 
 
 def make_conversation(random: Random | None = None, prefix: bytes = b"mine.") -> Conversation:
-    return Conversation(random or Random(1), prefix, LIMITS, REQUEST_BYTES_MAX)
+    return Conversation(random or Random(1), prefix, LIMITS, REQUEST_BYTES_MAX, may_notify=True)
 
 
 # Against in-process nodes
@@ -105,7 +106,7 @@ def ask(cluster: Cluster, client: Client, row: CommandSpec, command: list[bytes]
         for key in keys:
             client.ask([*name.split(), key, *arguments])
     client.send(command)
-    cluster.run(250 if command[0].upper() == b"MEMBER" else 50)  # MEMBER waits for a sweep at each node.
+    cluster.run(250 if command[0].upper() in (b"MEMBER", b"CHANGES") else 50)  # These wait for a sweep.
     replies = client.take()
     assert len(replies) == 1, f"{command}: {replies}"
     return replies[0]
@@ -162,6 +163,11 @@ def without_integers(row: CommandSpec) -> CommandSpec:
         ("GET a b\r\n", "$-1\r\n", "wrong number"),
         ("KEYS *\r\n", "-ERR no\r\n", "no error"),
         ("GET a\r\n", "-UNKNOWN x\r\n", "unknown outcome"),
+        ("CHANGES 0\r\n", "+OK\r\n", "not a page"),
+        ("CHANGES 0\r\n", "*2\r\n+1-0\r\n*1\r\n*1\r\n:1\r\n", "not a page"),
+        ("CHANGES $\r\n", "-UNKNOWN x\r\n", "unknown outcome"),
+        ("CHANGES x\r\n", "*2\r\n+1-0\r\n*0\r\n", "invalid cursor"),
+        ("CONFIG GET notify-keyspace-events\r\n", "-UNKNOWN x\r\n", "unknown outcome"),
         ("READONLY\r\nGET mine.0.a\r\n", "+OK\r\n-ERR no\r\n", "no error"),
     ],
 )

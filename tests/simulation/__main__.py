@@ -26,13 +26,14 @@ PROGRESS_INTERVAL_S = 10.0
 @click.option(
     "--changes/--no-changes", default=None, help="Change the members in all seeds or none, not in every fifth."
 )
+@click.option("--feed/--no-feed", default=None, help="Add readers of CHANGES in all seeds or none, not every fourth.")
 @click.option("--brief", is_flag=True, help="Print one line for a failure, without shrinking its faults.")
-def main(seed: int, runs: int, jobs: int, trace: bool, changes: bool | None, brief: bool) -> None:
+def main(seed: int, runs: int, jobs: int, trace: bool, changes: bool | None, feed: bool | None, brief: bool) -> None:
     """Run simulated clusters, each reproducible from its seed."""
     totals = Totals(runs)
     click.echo(f"simulation of {revision()}, seeds {seed} to {seed + runs - 1}")
     try:
-        for result in _results(range(seed, seed + runs), jobs if runs > 1 else 1, changes):
+        for result in _results(range(seed, seed + runs), jobs if runs > 1 else 1, changes, feed):
             totals.add(result)
             if result.violation is not None:
                 click.echo(f"seed {result.options.seed}: {result.violation!r:.300}" if brief else describe(result))
@@ -78,8 +79,8 @@ class Totals:
         )
 
 
-def _results(seeds: range, jobs: int, changes: bool | None) -> Iterable[Result]:
-    run_seed = partial(run, changes=changes)
+def _results(seeds: range, jobs: int, changes: bool | None, feed: bool | None) -> Iterable[Result]:
+    run_seed = partial(run, changes=changes, feed=feed)
     if jobs == 1:
         yield from map(run_seed, seeds)
         return

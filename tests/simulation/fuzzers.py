@@ -69,6 +69,8 @@ class Fuzzer:
             LIMITS,
             REQUEST_BYTES_MAX,
             may_flush=options.flushes or self.world.rolled_back_at is not None,
+            may_follow=options.readers > 0,
+            may_notify=options.notifies,
             victims=tuple(b"fuzzer%d" % number for number in range(options.fuzzers)) if options.kills else (),
             on_seq=lambda seq: self.checks.on_seq(seq, self),
         )

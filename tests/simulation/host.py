@@ -62,6 +62,7 @@ class Host(Machine):
         self.before_turn: Callable[[Host, list[Event]], None] = lambda host, events: None
         self.on_record: Callable[[Host, Record], None] = lambda host, record: None
         """Called for a record that no node has written before."""
+        self.on_reply: Callable[[Connection], None] = lambda connection: None
         self.on_removed: Callable[[Host], None] = _never_removed
         self.retired: list[MemoryDisk] = []
         """Disks that were wiped."""
@@ -395,7 +396,9 @@ class Host(Machine):
     def send(self, connection: Connection, data: bytes) -> None:
         self.network.write(connection, connection.side_of(self), data)
 
-    reply = send
+    def reply(self, connection: Connection, data: bytes) -> None:
+        self.on_reply(connection)
+        self.send(connection, data)
 
     def disconnect(self, connection: Connection) -> None:
         self.network.close(connection, connection.side_of(self))

@@ -18,18 +18,9 @@ Key = tuple[int, bytes]
 """The number of a database and a key in it."""
 Id = tuple[int, ...]
 FLUSHES = ("FLUSHALL", "FLUSHDB")
-WITHOUT_EFFECT = (
-    "NOOP",
-    "CHECKPOINT",
-    "LEVEL",
-    "VERSION",
-    "IDENTITY",
-    "MEMBERS",
-    "EXPIREAT",
-    "PERSIST",
-    "SCRIPTLOAD",
-    "SCRIPTFLUSH",
-)
+WITHOUT_KEYS = ("NOOP", "CHECKPOINT", "LEVEL", "VERSION", "IDENTITY", "MEMBERS", "SETTING", "SCRIPTLOAD", "SCRIPTFLUSH")
+WITHOUT_EFFECT = (*WITHOUT_KEYS, "EXPIREAT", "PERSIST")
+EVENT_CHANNELS = (b"__keyspace@", b"__keyevent@")
 
 
 class Message(NamedTuple):
@@ -111,7 +102,8 @@ class Model:
     def _apply(self, change: Change, database: int, effect: Any) -> None:
         verb, *operands = effect
         if verb in ("PUBLISH", "SPUBLISH"):
-            change.messages.append(Message(*effect))
+            if not effect[1].startswith(EVENT_CHANNELS):  # No worker sends these, and no subscriber gets them.
+                change.messages.append(Message(*effect))
         elif verb in FLUSHES:
             change.is_flush = True
             for key in [key for key in self.values if verb == "FLUSHALL" or key[0] == database]:
@@ -196,5 +188,5 @@ def _changed_stream(old: Stream, verb: str, operands: list[Any]) -> Stream:
             acknowledged = set(sorted(owned)[: operands[2]])
         return replace(old, pending={name: who for name, who in old.pending.items() if name not in acknowledged})
     if verb in ("XCONSUMER", "XDELCONSUMER", "XDELGROUP", "XDEL", "XLOAD"):
-        return old  # Consumers are not modeled. Only fuzzers cause the others, and only their keys' existence matters.
+        return old  # Consumers are not modeled. No worker causes the others, so only their keys' existence matters.
     raise ValueError("an entry that nobody wrote")

@@ -11,9 +11,12 @@ from dataclasses import dataclass, fields, replace
 from random import Random
 
 from kvnode import versions
+from kvnode.log import checkpoint
 from kvnode.node import applying, turn
 from kvnode.node.checkpoints import fold, runs
 from kvnode.node.cluster import cluster_version
+from kvnode.node.feed import page, source
+from kvnode.node.feed import readers as feed_readers
 from kvnode.node.forwarding import sender
 from kvnode.node.peers import tail
 from kvnode.node.pubsub import subscriptions
@@ -120,6 +123,14 @@ class Options:
     """The mean time between the operator's actions. `members` is the number of founders."""
     change_fault_chance: float = 0
     """The chance that a leader is partitioned at the moment when it logs a change."""
+    # the feed workload, which only some seeds have
+    readers: int = 0
+    notifies: bool = False
+    """Whether keyspace notifications are turned on and off."""
+    page_bytes: int = page.PAGE_BYTES
+    whole_bytes_max: int = source.WHOLE_BYTES_MAX
+    block_bytes: int = checkpoint.BLOCK_BYTES
+    feed_work_per_turn: int = feed_readers.WORK_PER_TURN
 
     @property
     def changes_members(self) -> bool:
@@ -158,6 +169,12 @@ class Options:
             (runs, "FILE_STEP_BYTES", self.run_bytes),
             (applying, "ENTRIES_PER_TURN", self.entries_per_turn),
             (subscriptions, "BACKLOG_BYTES_MAX", self.backlog_bytes_max),
+            (page, "PAGE_BYTES", self.page_bytes),
+            (page, "SLICE_WORK", self.feed_work_per_turn // 4),
+            (feed_readers, "WORK_PER_TURN", self.feed_work_per_turn),
+            (source, "WHOLE_BYTES_MAX", self.whole_bytes_max),
+            (source, "SKIPPED_FRAMES_MAX", 3),
+            (checkpoint, "BLOCK_BYTES", self.block_bytes),
         )
         before = [(owner, name, getattr(owner, name)) for owner, name, _ in limits]
         try:
@@ -172,11 +189,13 @@ class Options:
         return replace(options, chunk_bytes=self.chunk_bytes)
 
 
-def draw(seed: int, changes: bool | None = None) -> Options:
-    """Return the options for a seed. Every fifth seed changes the members, unless `changes` decides that."""
+def draw(seed: int, changes: bool | None = None, feed: bool | None = None) -> Options:
+    """Return the options for a seed. By default, every fifth seed changes the members and every fourth has readers."""
     options = _with_queues(_draw(seed))
     if changes or (changes is None and seed % 5 == 3):
         options = _with_changes(options)
+    if feed or (feed is None and seed % 4 == 2):
+        options = _with_feed(options)
     if options.set_back_every_ms != NEVER:
         return replace(options, wipe_every_ms=NEVER, rot_every_ms=NEVER, forge_every_ms=NEVER)
     return options
@@ -233,6 +252,23 @@ def _with_changes(options: Options) -> Options:
         workers=min(options.workers, 4),
         think_ms=pick((80, 200, 400)),
         requests_max=min(options.requests_max, 50),
+    )
+
+
+def _with_feed(options: Options) -> Options:
+    """Add readers of CHANGES. They replace some other clients, to keep runs short."""
+    pick = Random(f"feed {options.seed}").choice
+    return replace(
+        options,
+        clients=min(options.clients, 3),
+        first_version=pick((options.first_version, versions.SUPPORTED)),
+        checkpoint_min_bytes=pick((2000, options.checkpoint_min_bytes)),
+        readers=pick((2, 3, 5)),
+        notifies=pick((False, True)),
+        page_bytes=pick((200, 2000, options.page_bytes)),
+        whole_bytes_max=pick((0, 300, options.whole_bytes_max)),
+        block_bytes=pick((30, 300, options.block_bytes)),
+        feed_work_per_turn=pick((8, 100, options.feed_work_per_turn)),
     )
 
 

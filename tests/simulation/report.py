@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 
+from tests.simulation.options import Options
 from tests.simulation.run import Result, run, shrink
 
 TRACE_LINES_SHOWN = 40
@@ -11,16 +12,21 @@ TRACE_LINES_SHOWN = 40
 
 def describe(result: Result) -> str:
     """Return the report for a failed run. This reruns the seed to shrink its fault list."""
-    seed, changes = result.options.seed, result.options.changes_members
+    seed, changes, feed = result.options.seed, result.options.changes_members, result.options.readers > 0
     shorter = shrink(result.options, result.faults)
     lines = [
         f"\nseed {seed} of {revision()}: {result.violation}",
         f"  options: {result.options}",
         f"  faults ({len(result.faults)}, shrunk to {len(shorter)}): {', '.join(map(str, shorter))}",
-        *(f"  {line}" for line in run(seed, shorter, changes=changes).trace[-TRACE_LINES_SHOWN:]),
-        f"  to reproduce: python -m tests.simulation --seed {seed} --{'' if changes else 'no-'}changes --trace",
+        *(f"  {line}" for line in run(seed, shorter, changes=changes, feed=feed).trace[-TRACE_LINES_SHOWN:]),
+        f"  {how_to_reproduce(result.options)}",
     ]
     return "\n".join(lines)
+
+
+def how_to_reproduce(options: Options) -> str:
+    flags = f"--{'' if options.changes_members else 'no-'}changes --{'' if options.readers else 'no-'}feed"
+    return f"to reproduce: python -m tests.simulation --seed {options.seed} {flags} --trace"
 
 
 def revision() -> str:

@@ -3,6 +3,7 @@
 python -m tests.simulation --seed 42        run one seed and print its options and statistics
 python -m tests.simulation --runs 1000      run many seeds, starting at --seed
 python -m tests.simulation --changes        change the members, whatever the seed
+python -m tests.simulation --feed           add readers of CHANGES, whatever the seed
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from tests.simulation.clients import Client, Request
 from tests.simulation.expiry_clients import ExpiryClient
 from tests.simulation.fault_model import FaultModel
 from tests.simulation.faults import Fault, Faults, FaultsWithChanges, plan
+from tests.simulation.feed import Feed
 from tests.simulation.fuzzers import Fuzzer
 from tests.simulation.history_checks import check_history
 from tests.simulation.host import Host
@@ -72,6 +74,7 @@ class Simulation:
             *(Fuzzer(*context, number, self.checks) for number in range(options.fuzzers)),
         ]
         self.queues = Queues(*context, self.checks) if options.workers else None
+        self.feed = Feed(self.checks) if options.readers else None
 
     def _make_host(self) -> Host:
         founders = tuple(map(member_at, range(self.options.members)))
@@ -83,6 +86,7 @@ class Simulation:
     def _make_newcomer(self) -> Host:
         host, other = self._make_host(), self.hosts[0]
         host.watch, host.before_turn, host.on_record = other.watch, other.before_turn, other.on_record
+        host.on_reply = other.on_reply
         host.version_max = versions.SUPPORTED
         return host
 
@@ -100,6 +104,8 @@ class Simulation:
             world.after(random.random() * 1500, client.connect)
         if self.queues:
             self.queues.start()
+        if self.feed:
+            self.feed.start()
         if self.operator:
             self.operator.start()
         world.run_until(1000 + self.options.safety_ms)
@@ -110,6 +116,8 @@ class Simulation:
         world.run_until(world.now_ms + CONVERGE_MS, self._has_converged)
         if not self._has_converged():
             raise Violation(f"S10 no convergence: {'; '.join(map(repr, self.hosts))}")
+        if self.feed:
+            self.feed.finish(self._has_converged)
         if self.queues:
             self.queues.finish(self._has_converged)
         check_history(self._committed_records(), self.history, world.rolled_back_at)
@@ -189,9 +197,11 @@ class Simulation:
         return records
 
 
-def run(seed: int, faults: list[Fault] | None = None, *, changes: bool | None = None) -> Result:
+def run(
+    seed: int, faults: list[Fault] | None = None, *, changes: bool | None = None, feed: bool | None = None
+) -> Result:
     """Run a seed with its own fault schedule, or with `faults` if given."""
-    options = draw(seed, changes)
+    options = draw(seed, changes, feed)
     if faults is None:
         faults = plan(options)
     simulation = Simulation(options, faults)
@@ -225,7 +235,10 @@ def shrink(options: Options, faults: list[Fault], rounds_max: int = 60) -> list[
         while start < len(faults) and rounds_max > 0:
             shorter = faults[:start] + faults[start + size :]
             rounds_max -= 1
-            if run(options.seed, shorter, changes=options.changes_members).violation is not None:
+            if (
+                run(options.seed, shorter, changes=options.changes_members, feed=options.readers > 0).violation
+                is not None
+            ):
                 faults = shorter
             else:
                 start += size

@@ -168,7 +168,7 @@ def check_subscribers(world: World, model: Model, subscribers: list[Subscriber],
             committed = sum(seq <= subscription.left_seq for _, seq in logged) if world.rolled_back_at is None else 0
             end = len(logged) if is_open else max(committed, *order, 0)
             _check_run(subscription, [message for message, _ in logged], end, sent)
-            world.counts["messages received"] = world.counts.get("messages received", 0) + len(subscription.messages)
+            world.count("messages received", len(subscription.messages))
 
 
 def _check_run(subscription: Subscription, logged: list[Message], end: int, sent: dict[bytes, int]) -> None:

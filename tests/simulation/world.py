@@ -88,8 +88,8 @@ class World:
             steps += 1
         self.now_ms = max(self.now_ms, end_ms)
 
-    def count(self, what: str) -> None:
-        self.counts[what] = self.counts.get(what, 0) + 1
+    def count(self, what: str, number: int = 1) -> None:
+        self.counts[what] = self.counts.get(what, 0) + number
 
     def log(self, text: str) -> None:
         self.trace.append(f"{self.now_ms:10.1f} {text}")
