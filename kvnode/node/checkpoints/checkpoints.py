@@ -84,6 +84,7 @@ class Checkpoints:
             False  # Only one operation at a time reads or compacts the old log.
         )
         self._verified: list[int] = []  # The result of the last job, until retention has used it.
+        self._intact: list[int] = []  # The same, until the next job ends.
         self._restore_points = recovered.restore_points if recovered.commit_seq else []
         self._awaits_first_record = not recovered.commit_seq
         self._space = UNLIMITED
@@ -237,6 +238,10 @@ class Checkpoints:
         self.is_folding = True
         self._turn.outputs.checkpoint_jobs += (MakeCheckpoint(seq),)
 
+    def is_lost(self, seq: int) -> bool:
+        """Whether this is an older checkpoint that the last job could neither verify nor rebuild."""
+        return seq < max(self._intact, default=0) and seq not in self._intact
+
     def suspect(self) -> None:
         """Verify the checkpoints now, because one was unreadable."""
         if not self.is_corrupt and not self.is_folding:
@@ -248,7 +253,7 @@ class Checkpoints:
     def on_made(self, made: Checkpoint, verified: list[int], repaired: list[str], lost: list[str]) -> None:
         """Handle a successful job. `repaired` and `lost` describe the corrupt checkpoints that it found."""
         self.is_folding = self.is_package_replaced = False
-        self._verified = verified
+        self._verified = self._intact = verified
         self._check_due_ms = self._turn.now_ms + self._check_pause_ms
         if made.end.seq >= self._failed_seq:
             self._failed_seq, self._unfit_bytes, self._fold_due_ms = 0, None, -inf

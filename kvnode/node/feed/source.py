@@ -211,10 +211,11 @@ class Source:
             known = min(frame, len(offsets) - 1)
             skipped = min(frame - known, SKIPPED_FRAMES_MAX)
             why, ends, items, checksum = yield ReadFeedFrame(self._token(), seq, offsets[known], skipped)
-            if why == BEHIND and page.cursor is not START:
-                raise CommandError(f"COMPACTED this node does not have the snapshot at seq {seq}; {START_AGAIN}")
             number = known + len(ends) - 1
-            if why or not _is_in_place(items, seq, number):
+            is_bad = bool(why) or not _is_in_place(items, seq, number)
+            if is_bad and (why == BEHIND or self._checkpoints.is_lost(seq)) and page.cursor is not START:
+                raise CommandError(f"COMPACTED this node does not have the snapshot at seq {seq}; {START_AGAIN}")
+            if is_bad:
                 self._snapshots.pop(seq, None)
                 self._checkpoints.suspect()
                 raise NotReady(f"this node cannot read its checkpoint at seq {seq}")

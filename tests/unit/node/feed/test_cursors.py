@@ -177,6 +177,17 @@ def test_a_snapshot_is_kept_only_while_it_is_read(monkeypatch):
     assert codes([cluster.client("B").ask(f"CHANGES {cursor}")]) == ["-COMPACTED"]
 
 
+def test_a_corrupt_snapshot_that_cannot_be_rebuilt_counts_as_compacted():
+    cluster, _ = with_snapshot(retain_bytes=0)
+    compact(cluster)
+    client, seq = cluster.client("B"), cluster["B"].checkpoints.seq
+    cursor, _ = page(client, 0, "COUNT 1")
+    compact(cluster)
+    checkpoint_files.corrupt(cluster.hosts["B"], seq)
+    assert codes([client.wait_for(f"CHANGES {cursor} PREFIX other")]) == ["-COMPACTED"]
+    assert cluster["B"].current_turn.incidents.found["checkpoint"] == 1
+
+
 def test_a_reader_does_not_take_the_pin_from_a_peer():
     cluster, first_seq = with_snapshot()
     cursor, _ = page(cluster.client("B"), 0, "COUNT 1")
