@@ -27,6 +27,25 @@ def check_pair(cluster: Server, remote: Server, report: Report) -> None:
         )
 
 
+def check_notifications(source: Server, target: Server, report: Report) -> None:
+    """The setting is not copied, and without it the target's subscribers would wait in silence."""
+    classes = _event_classes(source)
+    if classes is None:
+        report.warn(f"cannot check whether {source.name} has keyspace notifications on; allow CONFIG GET")
+    elif {"K", "E"} & set(classes) and not set(classes) <= set(_event_classes(target) or ""):
+        lacks_misses = target.is_kvnode and "m" in classes
+        report.warn(
+            f"{source.name} has keyspace notifications on, and that setting is not copied. After the copy, run "
+            f"CONFIG SET notify-keyspace-events '{classes.replace('m', '') if lacks_misses else classes}' in "
+            f"{target.name}{'; kvnode lacks the class m (key misses)' if lacks_misses else ''}"
+        )
+
+
+def _event_classes(server: Server) -> str | None:
+    reply = server.ask(0, b"CONFIG", b"GET", b"notify-keyspace-events")
+    return b"".join(reply[1:]).decode(errors="replace") if isinstance(reply, list) else None
+
+
 def check_source(server: Server, report: Report) -> None:
     """Raises MigrationError."""
     if server.is_kvnode:
