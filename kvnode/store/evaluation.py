@@ -12,9 +12,10 @@ from typing import Any, Final
 
 from kvnode import versions
 from kvnode.reply import CommandAborted
+from kvnode.store import events
 from kvnode.store.effects import FIELD_BYTES, Entry, split
 from kvnode.store.journal import OPEN, STEP, Batch
-from kvnode.store.keyspace import DATABASE_EFFECTS, EFFECTS, KeySpace
+from kvnode.store.keyspace import DATABASE_EFFECTS, EFFECTS, KEY_EFFECTS, KeySpace
 from kvnode.store.memory_limit import MemoryLimit
 from kvnode.store.nested_calls import NestedCalls
 from kvnode.store.script_sources import RecentScripts
@@ -29,8 +30,8 @@ IN_BYTES: Final = 5  # what the log needs to name an effect's database
 PADDING_SHIFT: Final = 4
 """Padding counts toward the size of a batch at 1/16, so that a transaction can still create several large bitmaps."""
 
-Savepoint = tuple[int, int, int]
-"""A position in the open batch: the length of its journal, its number of effects and their size."""
+Savepoint = tuple[int, int, int, int]
+"""A position in the open batch: the length of its journal, its number of effects, `bytes` and `event_bytes`."""
 
 
 class TakesLong(CommandAborted):
@@ -52,6 +53,11 @@ class Evaluation(View):
         self.watches = keyspace.watches
         self.effects = []
         self.bytes = 0
+        self.event_bytes = 0
+        """The part of `bytes` that keyspace notifications take."""
+        self.admit_events: Callable[[int], bool] = lambda size: True
+        """Tells whether the disk has space for notifications of this size."""
+        self._dropped_at = 0  # what `bytes` was when the open batch ran out of space for notifications
         self.expired_keys = 0
         self.memory_limit = MemoryLimit(keyspace)
         self.nested = NestedCalls()
@@ -92,8 +98,8 @@ class Evaluation(View):
         if self.keyspace.version < version and (reason := self.why_not_version(version)):
             raise NotYet(f"CLUSTERDOWN {reason}; the command was not applied")
 
-    def apply(self, effect: Entry) -> Any:
-        """Apply an effect, add it to the open batch and return its result.
+    def apply(self, effect: Entry, is_replacement: bool = False) -> Any:
+        """Apply an effect, add it to the open batch and return its result. A replacement does not count as a new key.
 
         Safety: an effect of cluster version 2 or later is refused until the log has that version."""
         if self.keyspace.version < versions.SUPPORTED and EFFECTS[effect[0]].version > versions.HASHES_AND_EXPIRY:
@@ -103,6 +109,8 @@ class Evaluation(View):
             self.require_version(versions.DATABASES)
             self.keyspace.raise_version(versions.DATABASES)
             entry, size = ("IN", self.keyspace.number, effect), EFFECT_BYTES + IN_BYTES
+        if self.keyspace.event_classes & events.NEW and not is_replacement:
+            self._notify_if_new(effect)
         self.journal.begin()
         result = self.keyspace.apply_entry(effect)
         self.effects.append(entry)
@@ -125,7 +133,7 @@ class Evaluation(View):
 
     def set(self, key: bytes, value: bytes, expires_ms: int = 0) -> None:
         """The hot path of SET, followed by EXPIREAT if there is an expiry time. That needs `require_version_1`."""
-        if self.keyspace.number:
+        if self.keyspace.number or self.keyspace.event_classes & events.NEW:
             self.apply(("SET", key, value))
             if expires_ms:
                 self.apply(("EXPIREAT", key, expires_ms))
@@ -156,6 +164,11 @@ class Evaluation(View):
         else:
             self.set(key, value)
 
+    def delete(self, key: bytes) -> None:
+        """Delete an existing key, with the event `del`."""
+        self.apply(("DEL", key))
+        self.notify(events.GENERIC, b"del", key)
+
     def add_padding(self, size: int) -> None:
         """Account for the zeros that the last effect added to a string."""
         self.bytes += size >> PADDING_SHIFT
@@ -168,6 +181,7 @@ class Evaluation(View):
         for key in keys:
             if self.keyspace.is_expired(key):
                 self.apply(("DEL", key))
+                self.notify(events.EXPIRED, b"expired", key)
                 self.expired_keys += 1
 
     def expire_in(self, number: int, keys: Iterable[bytes]) -> None:
@@ -187,15 +201,61 @@ class Evaluation(View):
             effects[first:] = [("TX", effects[first:])]
         return count > 0
 
+    # Keyspace notifications
+
+    def notify(self, class_: int, event: bytes, key: bytes) -> None:
+        """Report an event after its change, and then `del` if it has emptied a collection.
+
+        The messages are effects, so a command that does not run in slices must not fail afterwards."""
+        classes = self.keyspace.event_classes
+        if not classes or key == events.RECEIPTS:
+            return
+        if classes & class_:
+            if classes & events.BY_KEY and len(key) <= events.CHANNEL_KEY_BYTES_MAX:
+                self._publish(b"__keyspace@%d__:%b" % (self.keyspace.number, key), event)
+            if classes & events.BY_EVENT:
+                self._publish(b"__keyevent@%d__:%b" % (self.keyspace.number, event), key)
+        if class_ & events.DELETED_WHEN_EMPTY and self.keyspace.lookup(key) is None:
+            self.notify(events.GENERIC, b"del", key)
+
+    def _notify_if_new(self, effect: Entry) -> None:
+        if effect[0] in KEY_EFFECTS and self.keyspace.lookup(effect[1]) is None:
+            self.notify(events.NEW, b"new", effect[1])
+
+    def _publish(self, channel: bytes, message: bytes) -> None:
+        """Safety: Events that do not fit in the record or on the disk are dropped, so that the write remains possible.
+
+        One message then takes the place of the batch's remaining events, so that no subscriber misses them silently."""
+        if self._dropped_at:
+            return
+        before, size = self.bytes, EFFECT_BYTES + len(channel) + len(message)
+        if self.event_bytes + size <= events.BATCH_BYTES_MAX and self.admit_events(size):
+            self.apply(("PUBLISH", channel, message))
+        else:
+            self.apply(("PUBLISH", events.DROPPED, b""))
+            self._dropped_at = self.bytes
+        self.event_bytes += self.bytes - before
+
+    def drop_repeated_events(self, first: int) -> None:
+        """Keep only the first of equal messages, from effect number `first` on."""
+        seen: dict[Entry, int] = {}
+        self.effects[first:] = [
+            effect
+            for number, effect in enumerate(self.effects[first:])
+            if effect[0] != "PUBLISH" or seen.setdefault(effect, number) == number
+        ]
+
     # Savepoints
 
     def savepoint(self) -> Savepoint:
         batch = self.journal.open
-        return 0 if batch is None else len(batch.steps), len(self.effects), self.bytes
+        return 0 if batch is None else len(batch.steps), len(self.effects), self.bytes, self.event_bytes
 
     def roll_back_to(self, savepoint: Savepoint) -> None:
         """Undo everything since a savepoint of the open batch, without yielding."""
-        position, effects, self.bytes = savepoint
+        position, effects, self.bytes, self.event_bytes = savepoint
+        if self.bytes < self._dropped_at:
+            self._dropped_at = 0
         batch = self.journal.open
         while batch is not None and len(batch.steps) > position:
             self.keyspace.undo(batch.steps, max(position, len(batch.steps) - STEP * UNDO_STRIDE))
@@ -212,7 +272,7 @@ class Evaluation(View):
         """End the open batch, which becomes the record that ends at `last_seq`. Return its entries."""
         self.journal.close(last_seq)
         entries, self.effects = self.effects, []
-        self.bytes = 0
+        self.bytes = self.event_bytes = self._dropped_at = 0
         self.keyspace.limit_unmerged()
         return entries
 
@@ -220,7 +280,7 @@ class Evaluation(View):
         """Undo the open batch, and the uncommitted records if `logged` is set. `undo_some` finishes a long rollback."""
         self._undoing[:0] = self.journal.take(logged=logged)
         self.effects = []
-        self.bytes = 0
+        self.bytes = self.event_bytes = self._dropped_at = 0
         self.is_partial = False
         if logged:
             self.watches.clear()

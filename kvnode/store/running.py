@@ -20,6 +20,8 @@ from kvnode.store.table import SPREAD_MIN, free_some
 
 EFFECTS_MAX: Final = 3_000_000
 """Keeps a record within the number of entries that peers accept. The default `transaction_bytes_max` allows fewer."""
+EFFECTS_BYTES_MAX: Final = 104 * 1024 * 1024
+"""The highest `transaction_bytes_max`. Keyspace notifications count toward this, but not toward the setting."""
 
 
 def _select(store: Evaluation, args: list[bytes]) -> Reply:
@@ -141,10 +143,12 @@ def _check_changes(store: Evaluation) -> None:
     """Safety: The effects of a transaction or script must fit in one record."""
     if len(store.effects) > EFFECTS_MAX:
         raise CommandAborted(f"ERR the command, transaction or script makes more than {EFFECTS_MAX} changes")
-    if store.bytes > store.limits.transaction_bytes_max:
+    if store.bytes - store.event_bytes > store.limits.transaction_bytes_max:
         limit = f"the limit is {store.limits.transaction_bytes_max} bytes"
         text = f"ERR the command, transaction or script writes too much data ({limit})"
         raise CommandAborted(over_limit(text, "transaction_bytes_max"))
+    if store.bytes > EFFECTS_BYTES_MAX:
+        raise CommandAborted(f"ERR the changes and their keyspace notifications exceed {EFFECTS_BYTES_MAX} bytes")
 
 
 def check_collection_changes(store: Evaluation, spec: CommandSpec) -> None:
@@ -178,12 +182,15 @@ def _expire_and_evaluate(store: Evaluation, command: list[bytes]) -> LongCommand
     for start in range(0, len(keys), ARGUMENTS_PER_SLICE):
         store.expire(keys[start : start + ARGUMENTS_PER_SLICE])
         yield
+    first = len(store.effects)
     is_split = spec.is_wide(command) or spec.internal_name
     with Slices(spec.in_slices(store, command) if is_split else _long_write(store, spec, command)) as slices:
         while slices.run_next():
             _check_overshoot(store, spec)
             check_collection_changes(store, spec)
             yield
+    if store.event_bytes and spec.keys == (1, 1, 1) and spec.is_wide(command):
+        store.drop_repeated_events(first)  # Each slice has reported the event of the command's only key.
     check_collection_changes(store, spec)
     _check_overshoot(store, spec)
     return slices.reply

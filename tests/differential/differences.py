@@ -232,7 +232,11 @@ DIFFERENCES = (
     Difference("FAILOVER", "[Transfers leadership](../operate/MEMBERS.md#transfer-leadership). Any node accepts it."),
     Difference("LASTSAVE", "Returns the time of this node's latest checkpoint."),
     Difference("CLIENT|NO-EVICT", "Has no effect."),
-    Difference("CONFIG|SET", "Changes [some settings](../reference/CONFIGURATION.md) on this node until it restarts."),
+    Difference(
+        "CONFIG|SET",
+        "Changes [some settings](../reference/CONFIGURATION.md) on this node until it restarts, "
+        "or [`notify-keyspace-events`](NOTIFICATIONS.md) for the whole cluster.",
+    ),
     Difference("DEBUG|DIGEST", "Covers this node's data, which may lag. Digests cannot be compared with Redis's."),
     Difference("INFO", "The [fields](../reference/METRICS.md#info) differ."),
     Difference(

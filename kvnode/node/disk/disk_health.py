@@ -39,6 +39,8 @@ WRITING_MS_MAX: Final = 4000.0
 """Large appends get this much more time before the disk counts as stalled, so that they do not move leadership."""
 COPIES_SHARE: Final = 8
 """Receipts may use the margin of a full disk, divided by this number, until a checkpoint has reclaimed the space."""
+EVENT_BYTES_MAX: Final = 8 * 1024
+"""What keyspace notifications may take while the disks are full: an eighth of the reserve for records."""
 
 REFUSED: Final = "MISCONF Errors writing to the log: "
 NOT_APPLIED: Final = "; the command was not applied"
@@ -52,6 +54,7 @@ class DiskHealth:
         """How much more disk space this node needs, or 0 if it needs none or the amount is unknown."""
         self.copied_bytes = 0
         """What receipts and returned elements have added to the log on a full disk since the newest checkpoint."""
+        self._event_bytes = 0
         self._space = UNLIMITED
         self._needs_rollback = False
         self._full_since_ms = turn.now_ms
@@ -86,6 +89,11 @@ class DiskHealth:
     def copy_bytes_left(self) -> int:
         """Safety: Copies of popped elements must not take the space that deletions and the next checkpoint need."""
         return max(0, min(self._space.margin, self._space.free) // COPIES_SHARE - self.copied_bytes)
+
+    def admit_events(self, size: int) -> bool:
+        """Safety: Keyspace notifications must not take the reserve from the deletions that they report."""
+        self._event_bytes = 0 if self._refusal is None else self._event_bytes + size
+        return self._event_bytes <= EVENT_BYTES_MAX
 
     def given(self) -> None:
         """Start the stall timer if records are waiting to be written."""

@@ -19,8 +19,10 @@ from kvnode.node.pubsub.patterns import Patterns
 from kvnode.node.sessions.session import Session, Subscriber
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import CommandError, Reply, over_limit
+from kvnode.store import events
 from kvnode.store.commands.publish import SENTINEL_CHANNELS
 from kvnode.store.effects import Entry
+from kvnode.store.glob import literals_of
 
 NAME_BYTES: Final = 32
 NAME_BYTES_MIN: Final = 256
@@ -49,6 +51,11 @@ def push(elements: list[Reply], protocol: int) -> bytes:
 
 def _counted_bytes(kind: int, name: bytes) -> int:
     return max(NAME_BYTES_MIN, NAME_BYTES + len(name) * (PATTERN_WEIGHT if kind == PATTERN else 1))
+
+
+def _may_match_events(pattern: bytes) -> bool:
+    start = literals_of(pattern[: len(events.CHANNEL_PREFIXES[0])])[0]
+    return any(prefix.startswith(start) for prefix in events.CHANNEL_PREFIXES)
 
 
 class Subscriptions:
@@ -172,7 +179,7 @@ class Subscriptions:
             elif verb == "PUBLISH" or verb == "SPUBLISH":
                 self.backlog.append(entry)
                 self._seqs.append(seq)
-                self._backlog_bytes += MESSAGE_BYTES + len(entry[2])
+                self._backlog_bytes += MESSAGE_BYTES + len(entry[1]) + len(entry[2])
 
     def deliver(self) -> None:
         """Send the backlog to the subscribers, as far as the turn allows."""
@@ -186,6 +193,8 @@ class Subscriptions:
                 self._send(self.by_name[PATTERN].get(pattern), [b"pmessage", pattern, channel, message])
             elif verb == "SPUBLISH":
                 self._send(self.by_name[SHARD_CHANNEL].get(channel), [b"smessage", channel, message])
+            elif channel == events.DROPPED:
+                self._close_event_subscribers()
             else:
                 self._send(self.by_name[CHANNEL].get(channel), [b"message", channel, message])
                 if self.by_name[PATTERN]:
@@ -193,7 +202,7 @@ class Subscriptions:
             if not self._patterns_left:
                 self.backlog.popleft()
                 self._seqs.popleft()
-                self._backlog_bytes -= MESSAGE_BYTES + len(message)
+                self._backlog_bytes -= MESSAGE_BYTES + len(channel) + len(message)
         self._flush()
         if self._may_deliver():
             turn.outputs.wants_turn = True
@@ -263,10 +272,25 @@ class Subscriptions:
         self.backlog.clear()
         self._patterns_left = []
         self._backlog_bytes = 0
-        if not self.count:
-            return
-        self._turn.log_event("warning", log_events.SUBSCRIBERS_DISCONNECTED, {"count": self.count, "reason": reason})
-        for session in list(self._sessions.clients.values()):
-            if session.subscriber is not None:
-                self.unsubscribe_all(session)
-                self._sessions.close_when_answered(session)
+        if self.count:
+            self._close([each for each in self._sessions.clients.values() if each.subscriber is not None], reason)
+
+    def _close_event_subscribers(self) -> None:
+        """Close the connections that may have missed keyspace notifications, after the messages before the gap."""
+        self._flush()
+        self._sessions.applier.evaluation.pulse()
+        affected: dict[Session, None] = {}
+        for channel, subscribers in self.by_name[CHANNEL].items():
+            if channel.startswith(events.CHANNEL_PREFIXES):
+                affected.update(subscribers)
+        for pattern, subscribers in self.by_name[PATTERN].items():
+            if _may_match_events(pattern):
+                affected.update(subscribers)
+        if affected:
+            self._close(list(affected), "keyspace notifications did not fit in one record or on the full disk")
+
+    def _close(self, sessions: list[Session], reason: str) -> None:
+        self._turn.log_event("warning", log_events.SUBSCRIBERS_DISCONNECTED, {"count": len(sessions), "reason": reason})
+        for session in sessions:
+            self.unsubscribe_all(session)
+            self._sessions.close_when_answered(session)

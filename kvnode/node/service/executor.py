@@ -223,7 +223,7 @@ class Executor:
         try:
             check_collection_changes(evaluation, spec)
             if self.bytes_left != NEVER:
-                self._spend(evaluation.bytes - savepoint[2])
+                self._spend(evaluation.bytes - savepoint[2] - (evaluation.event_bytes - savepoint[3]))
         except CommandError:
             evaluation.roll_back_to(savepoint)
             raise

@@ -63,6 +63,7 @@ class LeaderService:
     ) -> None:
         self.raft = sessions.raft
         self.evaluation = sessions.applier.evaluation
+        self.evaluation.admit_events = sessions.disk.admit_events
         self._batches = batches
         self._time = time
         self._sessions = sessions
@@ -272,6 +273,8 @@ class LeaderService:
         numbers = [number for number, db in keyspace.databases.items() if db.expiries.count]
         if not numbers or not self._batches.below_uncommitted_limit or not self._can_evaluate():
             return
+        if self.evaluation.event_bytes > self._sessions.config.batch_bytes_max:
+            return  # During a slow commit, the batch would otherwise grow until its events are dropped.
         is_full = not self.can_serve()
         if is_full and (self._sessions.disk.refusal is None or raft.commit_seq < raft.index.last_seq):
             return

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from kvnode.reply import OK, CommandError, Pairs, Reply
+from kvnode.store import events
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, INT64_MIN, parse_int64
 from kvnode.store.execution.elements import (
@@ -78,7 +79,7 @@ def hlen(view: View, args: list[bytes]) -> Reply:
 def hset(store: Evaluation, args: list[bytes]) -> Reply:
     if len(args) % 2:
         raise CommandError("ERR wrong number of arguments for 'hset' command")
-    return _put(store, args)
+    return _put(store, args, b"hset")
 
 
 @command(
@@ -91,7 +92,7 @@ def hset(store: Evaluation, args: list[bytes]) -> Reply:
 def hmset(store: Evaluation, args: list[bytes]) -> Reply:
     if len(args) % 2:
         raise CommandError("ERR wrong number of arguments for 'hmset' command")
-    _put(store, args)
+    _put(store, args, b"hset")
     return OK
 
 
@@ -102,10 +103,10 @@ def hmset(store: Evaluation, args: list[bytes]) -> Reply:
     grows=True,
 )
 def hsetnx(store: Evaluation, args: list[bytes]) -> Reply:
-    return 0 if _get(store, args) is not None else _put(store, args)
+    return 0 if _get(store, args) is not None else _put(store, args, b"hset")
 
 
-def _put(store: Evaluation, args: list[bytes]) -> int:
+def _put(store: Evaluation, args: list[bytes], event: bytes) -> int:
     """Set the fields of an HSET request, and return how many are new."""
     limits = store.limits
     value_bytes_max = limits.value_bytes_max
@@ -117,6 +118,7 @@ def _put(store: Evaluation, args: list[bytes]) -> int:
     HASH.check(store.lookup(args[1]))
     store.require_version_1()
     added: int = store.apply(("HSET", *args[1:]))
+    store.notify(events.HASH, event, args[1])
     return added
 
 
@@ -133,6 +135,7 @@ def hdel(store: Evaluation, args: list[bytes]) -> Reply:
     if found:
         store.require_version_1()
         store.apply(("HDEL", args[1], *found))
+        store.notify(events.HASH, b"hdel", args[1])
     return len(found)
 
 
@@ -147,7 +150,7 @@ def hincrby(store: Evaluation, args: list[bytes]) -> Reply:
         total += parse_int64(value, "ERR hash value is not an integer")
     if not INT64_MIN <= total <= INT64_MAX:
         raise CommandError("ERR increment or decrement would overflow")
-    _put(store, [*args[:3], b"%d" % total])
+    _put(store, [*args[:3], b"%d" % total], b"hincrby")
     return total
 
 
@@ -165,7 +168,7 @@ def hincrbyfloat(store: Evaluation, args: list[bytes]) -> Reply:
     if isinstance(value, bytes):
         total = add_floats(parse_float(value, "ERR hash value is not a float"), total)
     text = format_float(total)
-    _put(store, [*args[:3], text])
+    _put(store, [*args[:3], text], b"hincrbyfloat")
     return text
 
 

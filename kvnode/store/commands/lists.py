@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from kvnode import versions
 from kvnode.reply import OK, CommandError, NullArray, Reply
+from kvnode.store import events
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import (
     INT64_MAX,
@@ -42,9 +43,16 @@ ZERO_RANK: Final = (
 
 POP_AT: Final = {b"LEFT": "LPOP", b"RIGHT": "RPOP"}
 PUSH_AT: Final = {b"LEFT": "LPUSH", b"RIGHT": "RPUSH"}
+EVENT_OF: Final = {"LPUSH": b"lpush", "RPUSH": b"rpush", "LPOP": b"lpop", "RPOP": b"rpop"}
 FOR_COUNT: Final = "O(N) for N popped elements"
 FOR_KEYS: Final = "O(N) for N keys"
 FOR_KEYS_AND_COUNT: Final = "O(K+N) for K keys and N popped elements"
+
+
+def notify(store: Evaluation, verb: str, key: bytes) -> None:
+    """Report a push or pop."""
+    if store.keyspace.event_classes:
+        store.notify(events.LIST, EVENT_OF[verb], key)
 
 
 # Pushes
@@ -59,6 +67,7 @@ def _push(store: Evaluation, args: list[bytes], verb: str, creates: bool) -> int
         if len(key) > limits.key_bytes_max or len(args[i]) > limits.value_bytes_max:
             limits.check(key, args[i])  # raises
     length: int = store.apply((verb, key, args[2])) if len(args) == 3 else store.apply_split(verb, key, args[2:])
+    notify(store, verb, key)
     return length
 
 
@@ -169,6 +178,7 @@ def lset(store: Evaluation, args: list[bytes]) -> Reply:
         raise CommandError("ERR index out of range")
     store.limits.check_value_bytes(len(args[3]))
     store.apply(("LSPLICE", args[1], position, 1, args[3]))
+    store.notify(events.LIST, b"lset", args[1])
     return OK
 
 
@@ -215,6 +225,7 @@ def ltrim(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
             store.apply(("LPOP", args[1], start))
         if after:
             store.apply(("RPOP", args[1], after))
+    store.notify(events.LIST, b"ltrim", args[1])
     return OK
 
 
@@ -223,6 +234,7 @@ def _trim_in_slices(store: Evaluation, key: bytes, before: int, after: int) -> L
         for left in range(count, 0, -LIST_SLICE):
             store.apply((verb, key, min(left, LIST_SLICE)))
             yield
+    store.notify(events.LIST, b"ltrim", key)
     return OK
 
 
@@ -313,6 +325,7 @@ def _insert(store: Evaluation, args: list[bytes]) -> LongCommand:
     if not found:
         return -1
     store.apply(("LSPLICE", key, found[0] + (1 if keyword(where) == b"AFTER" else 0), 0, element))
+    store.notify(events.LIST, b"linsert", key)
     return list_.count
 
 
@@ -347,6 +360,8 @@ def _remove(store: Evaluation, args: list[bytes]) -> LongCommand:
             adjacent = 0
         if is_slice_end:
             yield
+    if found:
+        store.notify(events.LIST, b"lrem", args[1])
     return len(found)
 
 
@@ -363,6 +378,7 @@ def _remove_in_ranges(store: Evaluation, key: bytes, element: bytes, found: list
             last = found[min(i + 1, len(found) - 1)]
             if is_long:
                 yield
+    store.notify(events.LIST, b"lrem", key)
     return len(found)
 
 
@@ -378,6 +394,7 @@ def _verb_at(end: bytes, verbs: dict[bytes, str]) -> str:
 
 def _pop_one(store: Evaluation, verb: str, key: bytes) -> bytes:
     element: bytes = store.apply((verb, key, 1))[0]
+    notify(store, verb, key)
     return element
 
 
@@ -391,6 +408,13 @@ def _pop_slice(store: Evaluation, verb: str, key: bytes, count: int, size: int =
     return found
 
 
+def _pop_some(store: Evaluation, verb: str, key: bytes, count: int) -> list[Any]:
+    found = _pop_slice(store, verb, key, count)
+    if found:
+        notify(store, verb, key)
+    return found
+
+
 def _pop_in_slices(store: Evaluation, verb: str, key: bytes, count: int) -> LongCommand:
     found: list[Any] = []
     size = 0
@@ -399,6 +423,7 @@ def _pop_in_slices(store: Evaluation, verb: str, key: bytes, count: int) -> Long
         size += sum(map(len, part))
         found += part
         yield
+    notify(store, verb, key)
     return found
 
 
@@ -417,7 +442,7 @@ def _pop(store: Evaluation, args: list[bytes], verb: str) -> Reply | LongCommand
     count = min(count, list_.count)
     if count > ARGUMENTS_PER_SLICE:
         return _pop_in_slices(store, verb, args[1], count)
-    return _pop_slice(store, verb, args[1], count)
+    return _pop_some(store, verb, args[1], count)
 
 
 @command(
@@ -542,7 +567,7 @@ def lmpop(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     if key is None:
         return NullArray()
     count = min(count, store.lookup(key).count)
-    return _mpop_in_slices(store, args) if count > ARGUMENTS_PER_SLICE else [key, _pop_slice(store, verb, key, count)]
+    return _mpop_in_slices(store, args) if count > ARGUMENTS_PER_SLICE else [key, _pop_some(store, verb, key, count)]
 
 
 # Moves
@@ -556,6 +581,7 @@ def _move(store: Evaluation, source: bytes, target: bytes, pop: str, push: str) 
     store.limits.check(target, b"")
     # Safety: the push comes first. Popping first would delete a rotated list of one element, and its expiry time.
     store.apply((push, target, list_.item(0 if pop == "LPOP" else list_.count - 1)))
+    notify(store, push, target)
     return _pop_one(store, pop, source)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.reply import CommandError, Reply
+from kvnode.store import events
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.spec import WRITE, command
 
@@ -27,6 +28,8 @@ Safety: Only the node publishes on these. A client would log in at any server th
 def publish(store: Evaluation, args: list[bytes]) -> Reply:
     if args[1] in SENTINEL_CHANNELS:
         raise CommandError(f"ERR the channel '{args[1].decode()}' is reserved for Sentinel's events")
+    if args[1] == events.DROPPED:  # Safety: A client could otherwise disconnect the subscribers of other users.
+        raise CommandError(f"ERR the channel '{args[1].decode()}' is reserved for keyspace notifications")
     return _log(store, "PUBLISH", args[1], args[2])
 
 

@@ -21,6 +21,7 @@ import msgpack
 
 from kvnode import versions
 from kvnode.reply import CommandError, NullArray, Reply
+from kvnode.store import events
 from kvnode.store.commands import lists
 from kvnode.store.commands.sorted_sets import pops
 from kvnode.store.commands.sorted_sets.scores import parse_score
@@ -32,7 +33,7 @@ from kvnode.store.types.hashes import HASH
 from kvnode.store.types.lists import list_of
 from kvnode.store.types.sorted_sets import SORTED_SET, logged_score
 
-RECEIPTS: Final = b"kvnode:receipts"
+RECEIPTS: Final = events.RECEIPTS
 RETURN: Final = b"\0RETURN"
 FIRST_OWN_ARGUMENT: Final = 3
 """A protected pop is `\\0NAME id previous argument...`, where `previous` is a receipt to delete, or empty."""
@@ -175,6 +176,8 @@ def _return_members(store: Evaluation, key: bytes, items: list[bytes]) -> int:
             fields += logged_score(parse_score(score, MALFORMED)), member
     store.expire([key])
     store.apply_split("ZADD", key, fields, 2)
+    if fields:
+        store.notify(events.SORTED_SET, b"zadd", key)
     return len(fields) // 2
 
 
@@ -190,7 +193,9 @@ def _return_to_list(store: Evaluation, verb: str, key: bytes, destination: bytes
     store.expire([key])
     if destination is not None:
         store.apply(("LSPLICE", destination, position, 1))
+        store.notify(events.LIST, b"lrem", destination)
     store.apply_split(verb, key, items[::-1])
+    lists.notify(store, verb, key)
     return len(items)
 
 

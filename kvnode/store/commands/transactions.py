@@ -37,6 +37,7 @@ EXEC: Final = b"\0EXEC"
 WATCH: Final = b"\0WATCH"
 ANSWERED: Final = b"\0ANSWERED"
 """Stands for a command that the client's node has answered itself, and carries the encoded reply."""
+QUEUEABLE: Final = frozenset(scripts.INTERNAL_COMMANDS + settings.INTERNAL_COMMANDS)
 SLICE_S: Final = 0.01
 
 
@@ -60,7 +61,7 @@ def _unpack(words: list[bytes]) -> Iterator[list[bytes]]:
 
 
 def _may_be_queued(internal: list[bytes]) -> bool:
-    return internal[:-1] == [ANSWERED] or internal[0] in (*scripts.INTERNAL_COMMANDS, *settings.INTERNAL_COMMANDS)
+    return internal[:-1] == [ANSWERED] or internal[0] in QUEUEABLE
 
 
 def commands_in(command: list[bytes]) -> list[list[bytes]]:

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from kvnode import versions
 from kvnode.reply import CommandError, Reply
+from kvnode.store import events
 from kvnode.store.effects import split
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, INT64_MIN, keyword, parse_int64, syntax_error
@@ -22,6 +23,7 @@ REPEATED_MAX: Final = 1_000_000
 """The limit on a negative count of random elements, which the size of the collection does not bound."""
 QUICK_BYTES_MAX: Final = 1024 * 1024
 """A command that stores or removes more bytes runs in slices."""
+EVENT_CLASSES: Final = {"RPUSH": events.LIST, "SADD": events.SET, "ZADD": events.SORTED_SET}
 
 
 def collect(view: View, slices: Iterable[list[bytes]], wanted: slice) -> Generator[Any, None, list[Reply]]:
@@ -79,7 +81,13 @@ def is_quick_result(count: int, size: int) -> bool:
 
 
 def store_result(
-    store: Evaluation, verb: str, key: bytes, slices: Iterable[list[bytes]], is_quick: bool, group: int = 1
+    store: Evaluation,
+    event: bytes,
+    verb: str,
+    key: bytes,
+    slices: Iterable[list[bytes]],
+    is_quick: bool,
+    group: int = 1,
 ) -> LongCommand:
     """Replace whatever `key` holds with the elements in `slices`, and return their number.
 
@@ -87,24 +95,22 @@ def store_result(
     This never yields if `is_quick` is set."""
     if not is_quick:
         yield  # This ends the attempt of `run_write` before there is anything to roll back.
-    count = 0
+    count, existed = 0, store.lookup(key) is not None
     for fields in slices:
         if fields and not count:
             store.limits.check(key, b"")
             store.require_version(versions.COLLECTIONS)
-            _delete(store, key)
+            if existed:
+                store.apply(("DEL", key))
         count += len(fields) // group
         for effect in split(verb, key, fields, group):
-            store.apply(effect)
+            store.apply(effect, is_replacement=existed)
             if not is_quick:
                 yield
         if not is_quick:
             yield
-    if not count:
-        _delete(store, key)
+    if count:
+        store.notify(EVENT_CLASSES[verb], event, key)
+    elif existed:
+        store.delete(key)
     return count
-
-
-def _delete(store: Evaluation, key: bytes) -> None:
-    if store.lookup(key) is not None:
-        store.apply(("DEL", key))

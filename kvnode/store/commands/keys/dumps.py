@@ -13,6 +13,7 @@ import msgpack
 
 from kvnode import versions
 from kvnode.reply import OK, CommandError, Reply
+from kvnode.store import events
 from kvnode.store.commands.keys.expiry import parse_expiry
 from kvnode.store.effects import Entry
 from kvnode.store.evaluation import Evaluation
@@ -44,8 +45,9 @@ def replace(store: Evaluation, key: bytes, effects: list[Entry], expires_ms: int
         store.require_version(max(versions.HASHES_AND_EXPIRY, EFFECTS[effects[0][0]].version))
     if not is_string and store.lookup(key) is not None:
         store.apply(("DEL", key))
+    store.notify(events.NEW, b"new", key)  # Redis reports this even if the key existed.
     for effect in effects:
-        store.apply(effect)
+        store.apply(effect, is_replacement=True)
         store.pulse()
     if expires_ms:
         store.apply(("EXPIREAT", key, expires_ms))
@@ -93,9 +95,10 @@ def restore(store: Evaluation, args: list[bytes]) -> Reply:
     store.limits.check(key, b"")
     if 0 < expires_ms <= store.now_ms:
         if exists:
-            store.apply(("DEL", key))
+            store.delete(key)
     else:
         replace(store, key, effects, expires_ms)
+        store.notify(events.GENERIC, b"restore", key)
     return OK
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.reply import CommandError, Reply
+from kvnode.store import events
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import (
     INT64_MAX,
@@ -36,12 +37,14 @@ def parse_expiry(now_ms: int, unit: bytes, number: bytes, name: str, least: int 
 def set_expiry(store: Evaluation, key: bytes, expires_ms: int) -> None:
     """Set the expiry time of an existing key, or delete the key if that time has passed."""
     if expires_ms <= store.now_ms:
-        store.apply(("DEL", key))
-    elif expires_ms != store.expires_ms(key):
+        store.delete(key)
+        return
+    if expires_ms != store.expires_ms(key):
         store.require_version_1()
         store.apply(("EXPIREAT", key, expires_ms))
     else:
         store.watches.changed(key)  # As in Redis, setting the same expiry time again aborts watchers.
+    store.notify(events.GENERIC, b"expire", key)
 
 
 @command(
@@ -113,6 +116,7 @@ def persist(store: Evaluation, args: list[bytes]) -> Reply:
         return 0
     store.require_version_1()
     store.apply(("PERSIST", key))
+    store.notify(events.GENERIC, b"persist", key)
     return 1
 
 

@@ -6,6 +6,7 @@ from typing import Any
 
 from kvnode import versions
 from kvnode.reply import OK, CommandError, Reply, Status
+from kvnode.store import events
 from kvnode.store.commands.keys.dumps import check_size, replace
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import each_option, syntax_error
@@ -26,7 +27,7 @@ def delete(store: Evaluation, args: list[bytes]) -> int:
     count = 0
     for key in args[1:]:
         if store.lookup(key) is not None:
-            store.apply(("DEL", key))
+            store.delete(key)
             count += 1
     return count
 
@@ -87,9 +88,12 @@ def _rename(store: Evaluation, source: bytes, target: bytes, *, replaces: bool) 
     store.limits.check(target, b"")
     if store.keyspace.version >= versions.RENAME_EFFECT and memory_of(value) > RENAME_COPIES_BYTES_MAX:
         store.apply(("RENAME", source, target))
+        store.notify(events.NEW, b"new", target)
     else:
         _copy(store, source, target, value)
         store.apply(("DEL", source))
+    store.notify(events.GENERIC, b"rename_from", source)
+    store.notify(events.GENERIC, b"rename_to", target)
     return True
 
 
@@ -109,7 +113,10 @@ def copy(store: Evaluation, args: list[bytes]) -> Reply:
         else:
             replaces = True
     if number != store.keyspace.number:
-        return int(_copy_to(store, source, number, target, replaces=replaces))
+        if not _copy_to(store, source, number, target, replaces=replaces):
+            return 0
+        _notify_in(store, number, b"copy_to", target)
+        return 1
     if source == target:
         raise _same_object()
     value = store.lookup(source)
@@ -117,6 +124,7 @@ def copy(store: Evaluation, args: list[bytes]) -> Reply:
         return 0
     store.limits.check(target, b"")
     _copy(store, source, target, value)
+    store.notify(events.GENERIC, b"copy_to", target)
     return 1
 
 
@@ -138,6 +146,8 @@ def move(store: Evaluation, args: list[bytes]) -> Reply:
     if not _copy_to(store, args[1], number, args[1], replaces=False):
         return 0
     store.apply(("DEL", args[1]))
+    store.notify(events.GENERIC, b"move_from", args[1])
+    _notify_in(store, number, b"move_to", args[1])
     return 1
 
 
@@ -158,6 +168,13 @@ def _copy_to(store: Evaluation, source: bytes, number: int, target: bytes, *, re
     finally:
         keyspace.select(selected)
     return True
+
+
+def _notify_in(store: Evaluation, number: int, event: bytes, key: bytes) -> None:
+    selected = store.keyspace.number
+    store.keyspace.select(number)
+    store.notify(events.GENERIC, event, key)
+    store.keyspace.select(selected)
 
 
 def _same_object() -> CommandError:

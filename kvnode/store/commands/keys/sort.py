@@ -244,7 +244,8 @@ def _sort(view: View, args: list[bytes]) -> LongCommand:
     if options.target is None or not isinstance(view, Evaluation):
         return found  # type: ignore[no-any-return]
     slices = ([item or b"" for item in found[at : at + WORK_SLICE]] for at in range(0, len(found), WORK_SLICE))
-    return (yield from store_result(view, "RPUSH", options.target, slices, is_quick_result(len(found), sorter.size)))
+    is_quick = is_quick_result(len(found), sorter.size)
+    return (yield from store_result(view, b"sortstore", "RPUSH", options.target, slices, is_quick))
 
 
 OPTIONS: Final = "[BY pattern] [LIMIT offset:int count:int] [GET pattern ...] [ASC|DESC] [ALPHA]"

@@ -111,8 +111,8 @@ def _read(operation: Operation, view: View, args: list[bytes]) -> LongCommand:
 
 def _write(operation: Operation, store: Evaluation, args: list[bytes]) -> LongCommand:
     result: Table = yield from paced(operation(store, args[2:]))
-    slices = _slices(result.dicts)
-    return (yield from store_result(store, "SADD", args[1], slices, is_quick_result(result.count, result.size)))
+    slices, is_quick = _slices(result.dicts), is_quick_result(result.count, result.size)
+    return (yield from store_result(store, args[0].lower(), "SADD", args[1], slices, is_quick))
 
 
 def _count(view: View, args: list[bytes]) -> LongCommand:

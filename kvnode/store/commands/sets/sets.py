@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from kvnode.reply import Members, Reply
+from kvnode.store import events
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import NOT_POSITIVE, parse_at_least, syntax_error
 from kvnode.store.execution.elements import PICKS_MAX, collect, parse_random_count, random_slices
@@ -49,6 +50,8 @@ def sadd(store: Evaluation, args: list[bytes]) -> Reply:
         if len(key) > limits.key_bytes_max or len(member) > limits.value_bytes_max:
             limits.check(key, member)  # raises
     store.apply_split("SADD", key, added)
+    if added:
+        store.notify(events.SET, b"sadd", key)
     return len(added)
 
 
@@ -63,6 +66,8 @@ def srem(store: Evaluation, args: list[bytes]) -> Reply:
     members = members_of(store, args[1])
     found = [member for member in _distinct_members(args) if members.get(member) is not None]
     store.apply_split("SREM", args[1], found)
+    if found:
+        store.notify(events.SET, b"srem", args[1])
     return len(found)
 
 
@@ -78,8 +83,10 @@ def smove(store: Evaluation, args: list[bytes]) -> Reply:
     if source != target:
         store.limits.check(target, b"")
         store.apply(("SREM", source, member))
+        store.notify(events.SET, b"srem", source)
         if is_new:
             store.apply(("SADD", target, member))
+            store.notify(events.SET, b"sadd", target)
     return 1
 
 
@@ -200,6 +207,7 @@ def spop(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
         return None
     member = members.pick(store.keyspace.random)
     store.apply(("SREM", args[1], member))
+    store.notify(events.SET, b"spop", args[1])
     return member
 
 
@@ -207,10 +215,13 @@ def _pop(store: Evaluation, key: bytes, count: int) -> LongCommand:
     members = members_of(store, key)
     if count < members.count:
         found = yield from collect(store, _pop_slices(store, key, count), slice(None))
+        if found:
+            store.notify(events.SET, b"spop", key)
         return Members(found)
     reply = yield from list_members(store, members, members.dicts)
     if members.count:
         store.apply(("DEL", key))
+        store.notify(events.SET, b"spop", key)
     return reply
 
 

@@ -176,12 +176,12 @@ def _sort_and_list(view: View, operation: Operation) -> LongCommand:
 
 
 def _store(store: Evaluation, args: list[bytes], kind: str) -> Reply | LongCommand:
-    return run_write(store, Operation(store, args, kind, 2), partial(_store_at, args[1]))
+    return run_write(store, Operation(store, args, kind, 2), partial(_store_at, args[0].lower(), args[1]))
 
 
-def _store_at(key: bytes, store: Evaluation, operation: Operation) -> LongCommand:
+def _store_at(event: bytes, key: bytes, store: Evaluation, operation: Operation) -> LongCommand:
     slices = map(fields_of, operation.slices(store.keyspace.garbage))
-    return store_result(store, "ZADD", key, slices, operation.is_quick(), group=2)
+    return store_result(store, event, "ZADD", key, slices, operation.is_quick(), group=2)
 
 
 @command(f"ZUNION {KEYS} {SCORING} [WITHSCORES]", READ, "List the union of sorted sets", complexity=UNION_COST)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.reply import NullArray, Pairs, Reply
+from kvnode.store import events
 from kvnode.store.commands.sorted_sets.scores import (
     Listing,
     is_quick_write,
@@ -36,6 +37,7 @@ def _pop_one(store: Evaluation, key: bytes, is_max: bool) -> list[Reply]:
         return []
     pair = zset.order[-1 if is_max else 0]
     store.apply(("ZREM", key, pair[1]))
+    store.notify(events.SORTED_SET, b"zpopmax" if is_max else b"zpopmin", key)
     return [pair[1], score_reply(pair[0])]
 
 
@@ -55,7 +57,7 @@ def _pop_ranks(store: Evaluation, key: bytes, start: int, stop: int, is_max: boo
         flat = listing.elements(scored)
         popped.add([flat[i : i + 2] for i in range(0, len(flat), 2)] if names_key else flat)
         yield
-    yield from remove_ranks(store, key, start, stop)
+    yield from remove_ranks(store, b"zpopmax" if is_max else b"zpopmin", key, start, stop)
     return [key, popped] if names_key else Pairs(popped)
 
 

@@ -232,7 +232,7 @@ def _store_range(store: Evaluation, args: list[bytes]) -> LongCommand:
     range_.parse_options(args[5:], may_choose=True, may_list_scores=False)
     zset, start, stop = range_.find(store)
     slices = map(fields_of, zset.slices(start, stop))
-    return store_result(store, "ZADD", args[1], slices, is_quick_write(zset, start, stop), group=2)
+    return store_result(store, b"zrangestore", "ZADD", args[1], slices, is_quick_write(zset, start, stop), group=2)
 
 
 def _count(view: View, args: list[bytes], by: bytes) -> int:
@@ -254,7 +254,7 @@ def _remove(store: Evaluation, args: list[bytes], by: bytes) -> Reply | LongComm
     zset, start, stop = Range(args[1], args[2], args[3], by).find(store)
     if start == stop:
         return 0
-    writing = remove_ranks(store, args[1], start, stop)
+    writing = remove_ranks(store, args[0].lower(), args[1], start, stop)
     return finish(writing) if is_quick_removal(store, zset, start, stop) else writing
 
 

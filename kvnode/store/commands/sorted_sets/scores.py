@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from kvnode import versions
 from kvnode.reply import CommandError, Pairs, Reply, Resp3Value
+from kvnode.store import events
 from kvnode.store.effects import split
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.elements import QUICK_BYTES_MAX
@@ -129,7 +130,7 @@ def is_quick_removal(store: Evaluation, zset: SortedSet, start: int, stop: int) 
     return stop - start == zset.count or is_quick_write(zset, start, stop)
 
 
-def remove_ranks(store: Evaluation, key: bytes, start: int, stop: int) -> Generator[Any, None, int]:
+def remove_ranks(store: Evaluation, event: bytes, key: bytes, start: int, stop: int) -> Generator[Any, None, int]:
     """Remove the members with ranks in [start, stop), and return their number."""
     zset = sorted_set(store, key)
     if 0 < zset.count == stop - start:
@@ -143,4 +144,6 @@ def remove_ranks(store: Evaluation, key: bytes, start: int, stop: int) -> Genera
             for entry in split("ZREM", key, [pair[1] for pair in scored]):
                 store.apply(entry)
                 yield
+    if start < stop:
+        store.notify(events.SORTED_SET, event, key)
     return stop - start

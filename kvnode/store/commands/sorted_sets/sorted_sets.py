@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.reply import CommandError, Reply
+from kvnode.store import events
 from kvnode.store.commands.sorted_sets.scores import (
     QUICK_MEMBERS_MAX,
     format_score,
@@ -89,6 +90,7 @@ def _add(store: Evaluation, args: list[bytes], flags: int) -> Reply:
     if is_changed:
         is_plain = not flags & INCR and args[start].isdigit()  # Digits are logged as they are, which is faster.
         store.apply(("ZADD", key, args[start] if is_plain else logged_score(score), member))
+        store.notify(events.SORTED_SET, b"zincr" if flags & INCR else b"zadd", key)
     if flags & INCR:
         return score_reply(score) if is_allowed else None
     return 1 if is_changed and (old is None or flags & CH) else 0
@@ -106,6 +108,8 @@ def _add_many(store: Evaluation, args: list[bytes], flags: int, start: int, scor
             changed[member] = score
             count += 1 if old is None or flags & CH else 0
     store.apply_split("ZADD", args[1], fields_of([(score, member) for member, score in changed.items()]), 2)
+    if changed:
+        store.notify(events.SORTED_SET, b"zadd", args[1])
     return count
 
 
@@ -157,6 +161,8 @@ def zrem(store: Evaluation, args: list[bytes]) -> Reply:
     zset = sorted_set(store, args[1])
     found = [member for member in dict.fromkeys(args[2:]) if zset.get(member) is not None]
     store.apply_split("ZREM", args[1], found)
+    if found:
+        store.notify(events.SORTED_SET, b"zrem", args[1])
     return len(found)
 
 

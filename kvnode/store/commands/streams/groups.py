@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from kvnode import versions
 from kvnode.reply import OK, CommandError, Reply
+from kvnode.store import events
 from kvnode.store.commands.streams.arguments import (
     check_name,
     parse_bound,
@@ -40,6 +41,8 @@ def see_consumer(store: Evaluation, stream: Stream, key: bytes, group: bytes, co
     seen = stream.consumers.get(scope(group) + consumer)
     if seen is None or abs(store.now_ms - SEEN.unpack(seen)[0]) >= step_ms:
         store.apply(("XCONSUMER", key, group, consumer, store.now_ms))
+    if seen is None:
+        store.notify(events.STREAM, b"xgroup-createconsumer", key)
 
 
 def _parse_options(args: list[bytes], may_create: bool) -> tuple[bool, int]:
@@ -90,6 +93,7 @@ def create(store: Evaluation, args: list[bytes]) -> Reply:
     store.limits.check(key, b"")
     check_name("group", group)
     put_group(store, key, group, last_id, read)
+    store.notify(events.STREAM, b"xgroup-create", key)
     return OK
 
 
@@ -104,6 +108,7 @@ def set_id(store: Evaluation, args: list[bytes]) -> Reply:
     last_id = stream.last_id() if args[4] == b"$" else parse_bound(args[4])
     if (last_id, read) != stream.group(args[3]):
         put_group(store, args[2], args[3], last_id, read)
+    store.notify(events.STREAM, b"xgroup-setid", args[2])
     return OK
 
 
@@ -136,7 +141,9 @@ def _delete_consumer(store: Evaluation, args: list[bytes]) -> LongCommand:
     stream = _with_group(store, args)
     if stream.consumers.get(scope(args[3]) + args[4]) is None:
         return 0
-    return (yield from _remove(store, Meter(store), stream, args, args[4]))
+    count = yield from _remove(store, Meter(store), stream, args, args[4])
+    store.notify(events.STREAM, b"xgroup-delconsumer", args[2])
+    return count
 
 
 def _remove(
@@ -180,6 +187,7 @@ def _destroy(store: Evaluation, args: list[bytes]) -> LongCommand:
         for name in page[::2]:
             yield from _remove(store, meter, stream, args, name[len(prefix) :])
     store.apply(("XDELGROUP", args[2], args[3]))
+    store.notify(events.STREAM, b"xgroup-destroy", args[2])
     return 1
 
 

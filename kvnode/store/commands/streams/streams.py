@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.reply import OK, CommandError, NullArray, Reply
+from kvnode.store import events
 from kvnode.store.commands.streams.arguments import UINT64_MAX, parse_end, parse_id, parse_start, stream_of
 from kvnode.store.commands.streams.replies import Meter, entry_reply
 from kvnode.store.evaluation import Evaluation
@@ -120,6 +121,7 @@ def xadd(store: Evaluation, args: list[bytes]) -> Reply:
         return None
     id_ = _next_id(options, ZERO_ID if stream is None else stream.last_id(), store.now_ms)
     store.apply(("XADD", args[1], id_, *args[options.end + 1 :]))
+    store.notify(events.STREAM, b"xadd", args[1])
     if options.trims:
         _trim(store, args[1], options)
     return id_
@@ -157,6 +159,7 @@ def _trim(store: Evaluation, key: bytes, options: Options) -> int:
     excess = 0 if stream is None else options.excess(stream)
     if excess:
         store.apply(("XTRIM", key, excess))
+        store.notify(events.STREAM, b"xtrim", key)
     return excess
 
 
@@ -169,6 +172,7 @@ def xdel(store: Evaluation, args: list[bytes]) -> Reply:
     found = [format_id(id_) for id_ in ids if stream.entries.get(id_) is not None]
     if found:
         store.apply(("XDEL", args[1], *found))
+        store.notify(events.STREAM, b"xdel", args[1])
     return len(found)
 
 
@@ -233,4 +237,5 @@ def xsetid(store: Evaluation, args: list[bytes]) -> Reply:
     deleted_id = stream.deleted_id() if deleted_id == ZERO_ID else deleted_id
     if (last_id, added, deleted_id) != (stream.last_id(), stream.added(), stream.deleted_id()):
         store.apply(("XSETID", args[1], format_id(last_id), added, format_id(deleted_id)))
+    store.notify(events.STREAM, b"xsetid", args[1])
     return OK

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 from kvnode.reply import CommandError, Reply
+from kvnode.store import events
 from kvnode.store.commands.strings.ranges import allow, is_backward, positions, read, size_of, string_at, write
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import keyword, parse_int64, syntax_error
@@ -58,7 +59,10 @@ def setbit(store: Evaluation, args: list[bytes]) -> Reply:
         raise CommandError("ERR bit is not an integer or out of range")
     found = read(string_at(store, key), byte, byte + 1) or b"\0"
     mask = 0x80 >> bit
+    effects = len(store.effects)
     write(store, key, byte, bytes([found[0] | mask if wanted == b"1" else found[0] & ~mask]))
+    if len(store.effects) > effects:
+        store.notify(events.STRING, b"setbit", key)
     return int(found[0] & mask != 0)
 
 
@@ -173,8 +177,9 @@ def bitop(store: Evaluation, args: list[bytes]) -> Reply:
     if result:
         store.limits.check(args[2], result)
         store.set(args[2], result)
+        store.notify(events.STRING, b"set", args[2])
     elif store.lookup(args[2]) is not None:
-        store.apply(("DEL", args[2]))
+        store.delete(args[2])
     return size
 
 
@@ -219,9 +224,12 @@ def bitfield(store: Evaluation, args: list[bytes]) -> Reply:
     end = max([-(-(each.offset + each.width) // 8) for each in operations if each.name != b"GET"], default=0)
     if end:
         allow(store, key, end)
+    effects = len(store.effects)
     replies: list[Reply] = [_apply(store, key, operation) for operation in operations]
     if end > size_of(string_at(store, key)):
         write(store, key, end - 1, b"\0")  # The string grows even if OVERFLOW FAIL skipped the write.
+    if len(store.effects) > effects:
+        store.notify(events.STRING, b"setbit", key)
     return replies
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from kvnode.reply import CommandError, Reply
+from kvnode.store import events
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import parse_int64
 from kvnode.store.execution.spec import READ, WRITE, command
@@ -98,11 +99,13 @@ def append(store: Evaluation, args: list[bytes]) -> Reply:
     if value is None:
         store.limits.check(key, operand)
         store.set(key, operand)
+        store.notify(events.STRING, b"append", key)
         return len(operand)
     size = size_of(value) + len(operand)
     if operand:
         store.limits.check_value_bytes(size)
     store.apply(("APPEND", key, operand))
+    store.notify(events.STRING, b"append", key)
     return size
 
 
@@ -120,5 +123,6 @@ def setrange(store: Evaluation, args: list[bytes]) -> Reply:
         raise CommandError("ERR offset is out of range")
     if data:
         write(store, key, offset, data)
+        store.notify(events.STRING, b"setrange", key)
         store.watches.changed(key)  # As in Redis, writing the same bytes again aborts watchers.
     return size_of(string_at(store, key))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.reply import OK, CommandError, Reply
+from kvnode.store import events
 from kvnode.store.commands.keys.expiry import UNIT_MS, parse_expiry, set_expiry
 from kvnode.store.commands.strings.ranges import string_at
 from kvnode.store.evaluation import Evaluation
@@ -54,6 +55,12 @@ def _set_until(store: Evaluation, key: bytes, value: bytes, expires_ms: int) -> 
         store.apply(("DEL", key))
     else:
         store.watches.changed(key)  # Redis creates the key and then expires it, which aborts watchers.
+        store.notify(events.NEW, b"new", key)
+    if store.keyspace.event_classes:
+        store.notify(events.STRING, b"set", key)
+        store.notify(events.GENERIC, b"expire", key)
+        if expires_ms <= store.now_ms:
+            store.notify(events.EXPIRED, b"expired", key)
 
 
 @command("GET key", READ, "Return a key's string value, or null if the key is missing")
@@ -80,6 +87,8 @@ def set_(store: Evaluation, args: list[bytes]) -> Reply:
     if len(args) > 3:
         return _set_with_options(store, args)
     store.set(key, value)
+    if store.keyspace.event_classes:  # This test saves the hot path a call.
+        store.notify(events.STRING, b"set", key)
     return OK
 
 
@@ -101,8 +110,10 @@ def _set_with_options(store: Evaluation, args: list[bytes]) -> Reply:
             _set_until(store, key, value, expires_ms)
         elif unit == b"KEEPTTL" and exists:
             store.update(key, value)
+            store.notify(events.STRING, b"set", key)
         else:
             store.set(key, value)
+            store.notify(events.STRING, b"set", key)
     if returns_old:
         return old
     return OK if condition_holds else None
@@ -115,6 +126,7 @@ def upd(store: Evaluation, args: list[bytes]) -> Reply:
     if string_at(store, key) is None:
         raise CommandError("ERR no such key")
     store.upd(key, value)
+    store.notify(events.STRING, b"set", key)
     return OK
 
 
@@ -159,6 +171,7 @@ def getex(store: Evaluation, args: list[bytes]) -> Reply:
     elif unit == b"PERSIST" and store.expires_ms(key):
         store.require_version_1()
         store.apply(("PERSIST", key))
+        store.notify(events.GENERIC, b"persist", key)
     return value
 
 
@@ -166,7 +179,7 @@ def getex(store: Evaluation, args: list[bytes]) -> Reply:
 def getdel(store: Evaluation, args: list[bytes]) -> Reply:
     old = store.get(args[1])
     if old is not None:
-        store.apply(("DEL", args[1]))
+        store.delete(args[1])
     return old
 
 
@@ -198,7 +211,7 @@ def delex(store: Evaluation, args: list[bytes]) -> Reply:
 def _delete_if(store: Evaluation, key: bytes, condition_holds: bool) -> int:
     if not condition_holds or store.lookup(key) is None:
         return 0
-    store.apply(("DEL", key))
+    store.delete(key)
     return 1
 
 
@@ -233,6 +246,7 @@ def _set_pairs(store: Evaluation, args: list[bytes], name: str) -> None:
         store.limits.check(key, value)
     for key, value in zip(keys, values, strict=True):
         store.set(key, value)
+        store.notify(events.STRING, b"set", key)
 
 
 def msetnx_in_slices(store: Evaluation, args: list[bytes]) -> LongCommand:
@@ -290,11 +304,13 @@ def _add(store: Evaluation, key: bytes, amount: int) -> int:
     if value is None:
         store.limits.check(key, b"%d" % amount)
         store.set(key, b"%d" % amount)
+        store.notify(events.STRING, b"incrby", key)
         return amount
     total = parse_int64(value) + amount
     if not INT64_MIN <= total <= INT64_MAX:
         raise CommandError("ERR increment or decrement would overflow")
     store.update(key, b"%d" % total)
+    store.notify(events.STRING, b"incrby", key)
     return total
 
 
@@ -310,4 +326,5 @@ def incrbyfloat(store: Evaluation, args: list[bytes]) -> Reply:
         store.update(key, total)
     else:
         store.watches.changed(key)  # As in Redis, adding zero aborts watchers.
+    store.notify(events.STRING, b"incrbyfloat", key)
     return total
