@@ -16,6 +16,8 @@ from kvclient.client import AsyncKVClient, KVClient
 from kvclient.errors import (
     AuthenticationError,
     CommandError,
+    Compacted,
+    Diverged,
     KVError,
     NoSuchKey,
     NotApplied,
@@ -24,16 +26,23 @@ from kvclient.errors import (
     TLSError,
     Unknown,
 )
+from kvclient.feed import AsyncChangeFeed, Change, ChangeFeed, ChangePage
 from kvclient.subscription import AsyncSubscription, Message, Subscription
 from kvclient.tls import TLS
 from kvclient.wire import Timeouts
 
 __all__ = [
     "TLS",
+    "AsyncChangeFeed",
     "AsyncKVClient",
     "AsyncSubscription",
     "AuthenticationError",
+    "Change",
+    "ChangeFeed",
+    "ChangePage",
     "CommandError",
+    "Compacted",
+    "Diverged",
     "KVClient",
     "KVError",
     "Message",

@@ -32,7 +32,7 @@ from kvclient.wire import FAILURES, WHY_CLOSED, Link, Timeouts, pack, reason_of
 
 MULTI = pack((b"MULTI",))
 EXEC = pack((b"EXEC",))
-_IN_ANY_DATABASE = (b"INFO", b"SELECT", b"AUTH", b"HELLO", b"RESET")
+_IN_ANY_DATABASE = (b"INFO", b"SELECT", b"AUTH", b"HELLO", b"RESET", b"CHANGES")
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
@@ -110,16 +110,26 @@ class Calls:
         """Send a command and return its reply, like `Link.ask`. Raises one of FAILURES."""
         raise NotImplementedError
 
-    async def _execute(self, request: Request[T], only: str | None, deadline: float | None = None) -> T:
-        """Execute a request with failover. If `only` is given, send it to that address only."""
+    async def _execute(
+        self, request: Request[T], only: str | None, deadline: float | None = None, attempts: Attempts | None = None
+    ) -> T:
+        """Execute a request with failover. If `only` is given, send it to that address only.
+
+        `attempts` replaces the usual retry policy.
+        """
         deadline = deadline or monotonic() + self.timeouts.call_s
+        name = request.args[0].upper()
+        if name == b"CHANGES" and request.blocks_s and request.args[1] == b"$":
+            # Safety: a retry with `$` would skip the changes that were committed during the wait.
+            first, second = await self._execute(requests.command(name, "$"), only, deadline)
+            cursor = second[0] if isinstance(first, int) else first  # With CLIENT REPLYSEQ ON, a seq comes first.
+            request = Request((name, cursor, *request.args[2:]), request.decode)
         nodes = self._discovery.order if only is None else self._choose_nodes(only)
         login = credentials_in(request.args)
-        attempts = Attempts(nodes, 0, is_read=request.reads or login is not None, deadline=deadline)
+        attempts = attempts or Attempts(nodes, 0, is_read=request.reads or login is not None, deadline=deadline)
         is_bare_script = request.is_script and self._denied_multi == self._credentials
         preamble, commands = ([], [pack(request.args)]) if is_bare_script else _frame(request)
         db, blocks_s = self.db, request.blocks_s
-        name = request.args[0].upper()
         connecting: dict[Node, Link] = {}
         try:
             while True:

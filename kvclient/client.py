@@ -12,12 +12,14 @@ import ssl
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from functools import partial
+from math import inf
 from time import monotonic
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from kvclient import collection_requests, requests
 from kvclient.calls import LINKS_MAX, Calls, NodeStatus, document_method
 from kvclient.errors import NotApplied
+from kvclient.feed import AsyncChangeFeed, ChangeFeed
 from kvclient.pipeline import Pipeline
 from kvclient.request_base import Argument, Arguments, Request
 from kvclient.subscription import AsyncSubscription, Subscription
@@ -102,6 +104,27 @@ class KVClient(Calls):
         Each argument is one name or several. Close the subscription when you are done, or use it in `with`.
         """
         return finish(self._subscribe(Subscription, channels, patterns, shard_channels))
+
+    def changes(
+        self,
+        prefix: Argument = b"",
+        *,
+        cursor: Argument = "$",
+        follow: bool = True,
+        count: int | None = None,
+        keys_only: bool = False,
+        retry_s: float = inf,
+    ) -> ChangeFeed:
+        """Return an iterator over pages of the committed changes to the keys that start with `prefix`, in any database.
+
+        `cursor` is "$" for the changes after this call, "0" for a snapshot first, or the cursor of an earlier page.
+        Without changes, an empty page arrives about once a second. If `follow` is false, the iteration ends once it has
+        returned everything that was committed before this call. `count` and `keys_only` are the options of CHANGES.
+
+        Once a node has answered, the feed outlasts failures. It raises NotApplied only after it has tried all nodes for
+        at least `retry_s` seconds. Compacted and Diverged mean that the cursor cannot be continued.
+        """
+        return finish(ChangeFeed(self, prefix, cursor, count, keys_only, retry_s)._open(follow))
 
     def status(self, nodes: str | Sequence[str] | None = None) -> list[NodeStatus]:
         """Query the configured nodes, or else `nodes`, in parallel and return a NodeStatus for each.
@@ -299,6 +322,19 @@ class AsyncKVClient(Calls):
         Each argument is one name or several. Close the subscription when you are done, or use it in `async with`.
         """
         return await self._subscribe(AsyncSubscription, channels, patterns, shard_channels)
+
+    async def changes(
+        self,
+        prefix: Argument = b"",
+        *,
+        cursor: Argument = "$",
+        follow: bool = True,
+        count: int | None = None,
+        keys_only: bool = False,
+        retry_s: float = inf,
+    ) -> AsyncChangeFeed:
+        """Like `KVClient.changes`. Write `async for page in await client.changes(…)`."""
+        return await AsyncChangeFeed(self, prefix, cursor, count, keys_only, retry_s)._open(follow)
 
     async def status(self, nodes: str | Sequence[str] | None = None) -> list[NodeStatus]:
         """Query the configured nodes, or else `nodes`, in parallel and return a NodeStatus for each.

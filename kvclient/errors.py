@@ -2,6 +2,8 @@
 
 KVError
 ├── CommandError     The command failed and changed nothing, except that a script keeps its writes up to the error.
+│   ├── Compacted    The changes after a cursor are no longer in the log.
+│   ├── Diverged     A cursor belongs to another history, usually because the cluster was restored.
 │   └── NoSuchKey    UPD or RENAME named a key that does not exist.
 ├── NotApplied       No node accepted the command. It will never be applied, so it is safe to retry.
 │   ├── AuthenticationError  The password is missing or wrong.
@@ -57,6 +59,14 @@ class NoSuchKey(CommandError):
     """UPD or RENAME named a key that does not exist."""
 
 
+class Compacted(CommandError):
+    """The changes after the cursor are no longer in the log. Start again with cursor 0."""
+
+
+class Diverged(CommandError):
+    """The cursor belongs to another history, usually because the cluster was restored. Start again with cursor 0."""
+
+
 class NotApplied(KVError):
     """The command was not applied and never will be, so it is safe to retry."""
 
@@ -104,6 +114,8 @@ _KINDS: dict[str, type[KVError]] = {
     **dict.fromkeys(("LOADING", "CLUSTERDOWN", "MISCONF", "OOM"), NotApplied),
     **dict.fromkeys(("NOAUTH", "WRONGPASS"), AuthenticationError),
     "NOPERM": PermissionDenied,
+    "COMPACTED": Compacted,
+    "DIVERGED": Diverged,
     "UNKNOWN": Unknown,
 }
 _DISCARDED_FOR_NOPERM = "EXECABORT Transaction discarded because of: NOPERM "
@@ -129,6 +141,6 @@ def from_result(text: str) -> KVError:
 def from_ambiguous_reply(text: str) -> KVError:
     """Return the exception for an error that could come from either the node or a script."""
     error = from_reply(text)
-    if isinstance(error, AuthenticationError | PermissionDenied):
+    if isinstance(error, AuthenticationError | PermissionDenied | Compacted | Diverged):
         return CommandError(text)
     return Unknown(text) if isinstance(error, NotApplied) else error

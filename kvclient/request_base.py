@@ -24,7 +24,7 @@ READS = frozenset(
     b"LINDEX LLEN LPOS LRANGE SORT_RO SCARD SDIFF SINTER SINTERCARD SISMEMBER SMEMBERS SMISMEMBER SRANDMEMBER SSCAN "
     b"SUNION ZCARD ZCOUNT ZDIFF ZINTER ZINTERCARD ZLEXCOUNT ZMSCORE ZRANDMEMBER ZRANGE ZRANGEBYLEX ZRANGEBYSCORE ZRANK "
     b"ZREVRANGE ZREVRANGEBYLEX ZREVRANGEBYSCORE ZREVRANK ZSCAN ZSCORE ZUNION XINFO XLEN XPENDING XRANGE XREAD "
-    b"XREVRANGE PUBSUB".split()
+    b"XREVRANGE PUBSUB CHANGES".split()
 )
 PINS_CONNECTION = frozenset((b"MULTI", b"WATCH"))
 """Commands after which the client must keep using the same connection."""
@@ -41,6 +41,7 @@ _TIMEOUT_AT = {
 }
 """The position of each blocking pop's timeout."""
 _STREAM_OPTION_WORDS = {b"GROUP": 3, b"COUNT": 2, b"BLOCK": 2, b"NOACK": 1}
+_CHANGES_OPTION_WORDS = {b"PREFIX": 2, b"COUNT": 2, b"BLOCK": 2, b"KEYSONLY": 1}
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +78,9 @@ class Request(Generic[T]):
         if name in _TIMEOUT_AT and len(self.args) > 2:
             return _timeout(self.args[_TIMEOUT_AT[name]])
         if name in (b"XREAD", b"XREADGROUP"):
-            return _stream_timeout_ms(self.args) / 1000
+            return _block_ms(self.args, 1, _STREAM_OPTION_WORDS) / 1000
+        if name == b"CHANGES":
+            return _block_ms(self.args, 2, _CHANGES_OPTION_WORDS) / 1000
         return 0
 
     @property
@@ -95,12 +98,13 @@ def _timeout(word: bytes) -> float:
     return (number or inf) if number >= 0 else 0
 
 
-def _stream_timeout_ms(args: Sequence[bytes]) -> float:
-    at, timeout_ms = 1, 0.0
-    while at + 1 < len(args) and (option := args[at].upper()) in _STREAM_OPTION_WORDS:
+def _block_ms(args: Sequence[bytes], at: int, option_words: Mapping[bytes, int]) -> float:
+    """Find the value of BLOCK among the options that start at `at`."""
+    timeout_ms = 0.0
+    while at + 1 < len(args) and (option := args[at].upper()) in option_words:
         if option == b"BLOCK":
             timeout_ms = _timeout(args[at + 1])
-        at += _STREAM_OPTION_WORDS[option]
+        at += option_words[option]
     return timeout_ms
 
 

@@ -20,6 +20,8 @@ from kvclient.cli.listening import listen
 from kvclient.cli.options import COMMON_OPTIONS, Group, Options, pass_options, word
 from kvclient.cli.output import Form, status_of
 from kvclient.cli.streams import exit_if_output_closed
+from kvclient.cli.watching import check_prefix, print_changes
+from kvclient.nodes import clean
 from kvclient.request_base import STREAMS, Request
 
 
@@ -323,6 +325,31 @@ def scan(options: Options, match: bytes | None, count: int) -> None:
         for key in client.scan(match, count):
             output.reply(key)
             exit_if_output_closed()
+
+
+@main.command(db_help="Print only the changes of this database. Default: all.")
+@argument("prefix", default="")
+@click.option(
+    "--from",
+    "cursor",
+    default="$",
+    metavar="CURSOR",
+    help="Start after this cursor or seq, or with a snapshot if it is 0. Default: now.",
+)
+@pass_options
+def watch(options: Options, prefix: bytes, cursor: str) -> None:
+    """Print committed changes until Ctrl-C.
+
+    PREFIX selects the keys that start with it, and is not a pattern. Each line has a change's seq, time, database,
+    verb, key and arguments, which are quoted even with --raw. With --json, each line has a cursor for --from.
+
+    For the WATCH command of transactions, use `kvclient shell`.
+    """
+    if click.get_current_context().info_name == "WATCH":  # A script that means Redis's command must not hang.
+        raise click.UsageError("WATCH works only in `kvclient shell`; to print changes, write `watch` in lowercase")
+    check_prefix(prefix)
+    with options.client() as client, suppress(KeyboardInterrupt):
+        print_changes(client, prefix, word(clean(cursor)), options.db, is_json=options.form is Form.JSON)
 
 
 one_shot(
