@@ -19,7 +19,7 @@ from kvclient.cli.output import DONE, FAILED, Form
 from kvclient.cli.terminal import echo
 from kvclient.migration import rdb
 from kvclient.migration.changes import was_written
-from kvclient.migration.checks import check_pair
+from kvclient.migration.checks import check_notifications, check_pair
 from kvclient.migration.connection import Endpoint
 from kvclient.migration.jsonl_reader import JsonLinesSource, is_pipe
 from kvclient.migration.jsonl_writer import JsonLinesTarget, is_stdout, is_stream
@@ -130,6 +130,8 @@ class _Run:
             remote = self._stack.enter_context(Server(remote_endpoint))
             check_pair(cluster, remote, self._report)
             source, target = (remote, cluster) if job.is_import else (cluster, remote)
+            if not job.verify_only:
+                check_notifications(source, target, self._report)
             self._to_server(ServerSource(source), target)
         elif job.is_import:
             self._to_server(self._open_file(cluster_endpoint.timeouts), cluster)

@@ -36,13 +36,28 @@ def server_at(*ports, is_remote=True):
     return Server(Endpoint("the server", tuple(Node(HOST, port) for port in ports), is_remote=is_remote))
 
 
+@pytest.mark.parametrize(
+    ("theirs", "ours", "advice"),
+    [("Egx", "", "'gxE'"), ("KEAm", "Ex", "'AKE'"), ("Ex", "Egx", ""), ("A", "", ""), ("", "", "")],
+)
+def test_notifications_that_only_the_source_has_are_reported(make_cluster, tmp_path, theirs, ours, advice):
+    cluster = started(make_cluster("A"))
+    cluster.client("A").config_set("notify-keyspace-events", ours)
+    with redis_server(tmp_path) as old:
+        old.client().execute_command("CONFIG", "SET", "notify-keyspace-events", theirs)
+        code, _, errors = kvclient("import", old.url, *nodes(cluster))
+    assert code == 0
+    assert (f"CONFIG SET notify-keyspace-events {advice}" in errors) == bool(advice), errors
+    assert ("key misses" in errors) == ("m" in theirs)
+
+
 def test_libraries_that_cannot_be_listed_are_reported(single, tmp_path):
     with redis_server(tmp_path) as old:
         old.client().execute_command("HSET", "k", "f", "v")
         restrict(old, "-@all +@read +select")
         code, summary, errors = kvclient("import", old.url, "--verify", "--json", *nodes(single))
         assert (code, summary["ok"], summary["unchecked"], summary["verify"]["equal"]) == (1, False, ["functions"], 1)
-        for text in ("has FUNCTION libraries", "was written to", "the clocks", "GEO"):
+        for text in ("has FUNCTION libraries", "was written to", "the clocks", "GEO", "keyspace notifications"):
             assert len([line for line in errors.splitlines() if "cannot check" in line and text in line]) == 1, errors
         result = kvclient("import", old.url, "--verify-only", *nodes(single))
         assert result[:2] == (1, "Verify (incomplete): 1 equal.\nNot checked: functions.\n")
