@@ -86,8 +86,8 @@ def test_only_deterministic_tests_fail_if_they_use_real_time_or_processes(tmp_pa
     (tmp_path / "tests" / "unit").mkdir(parents=True)
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
     shutil.copy(ROOT / "tests" / "conftest.py", tmp_path / "tests")
-    for name in ("support", "cluster"):
-        (tmp_path / "tests" / name).symlink_to(ROOT / "tests" / name)
+    for name in ("kvnode", "tests/support", "tests/cluster"):
+        (tmp_path / name).symlink_to(ROOT / name)
     (tmp_path / "tests" / "unit" / "test_a.py").write_text(
         "import pytest, subprocess\n"
         "from time import sleep\n"
