@@ -17,6 +17,7 @@ UNSUPPORTED = {
     **dict.fromkeys(("id", "cluster", "join", "gone_members"), "a local cluster chooses its own members"),
     "listen": "a local cluster listens only on loopback",
     "http": "a local cluster has no HTTP ports; use `kvnode cluster --http`",
+    "notify_keyspace_events": "it is stored with the data; send CONFIG SET notify-keyspace-events to any node",
     **{name: "a local cluster has no TLS" for name in SETTINGS if name.startswith("tls_")},
 }
 

@@ -246,6 +246,7 @@ def test_a_start_fails_after_the_timeout():
         ({"heartbeat_ms": "often"}, "^heartbeat_ms: 'often' is not"),
         ({"election_timeout_ms": 5000}, "must be above election_timeout_ms"),
         ({"listen": "127.0.0.2"}, "listens only on loopback"),
+        ({"notify_keyspace_events": "KEA"}, "send CONFIG SET"),
         ({"tls_cert_file": "file"}, "has no TLS"),
         ({"password_file": "missing"}, "password_file"),
     ],
