@@ -31,7 +31,7 @@ Other modules check the remaining invariants:
     S24  The members change one at a time, and each node follows those in its log (member_checks.py).
     S25  Replies to MEMBER are true, only removed nodes exit, and changes complete (member_operator.py).
     S26  Readers of CHANGES get exactly the committed changes, once and in order (feed_checks.py, feed.py).
-    S27  Every node has the log's notify-keyspace-events, and CONFIG is linearizable for it (feed.py, feed_clients.py).
+    S27  All nodes follow the log's notify-keyspace-events, which is linearizable (feed.py, feed_clients.py).
 """
 
 from __future__ import annotations

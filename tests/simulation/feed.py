@@ -12,6 +12,7 @@ from tests.simulation.checks import Checks
 from tests.simulation.feed_checks import FeedChecks
 from tests.simulation.feed_clients import SETTING, Reader, Writer, committed_end
 from tests.simulation.host import Host
+from tests.simulation.model import EVENT_CHANNELS, EVENTS_DROPPED, effects_of
 from tests.simulation.network import Connection
 from tests.simulation.world import Violation
 
@@ -19,6 +20,7 @@ STALL_MS_MAX = 30_000.0
 """The longest time in which no reader advances. It allows for calls that time out at a node with corrupt files."""
 STEP_MS_MAX = 600_000.0
 """Tiny pages from a slow disk take long."""
+NOTIFIED_VERBS = ("SET", "UPD", "APPEND", "DEL", "RENAME", "HSET", "LPUSH", "RPUSH", "LPOP", "RPOP", "ZADD", "XADD")
 
 
 class Feed:
@@ -72,6 +74,28 @@ class Feed:
             lambda: has_converged() and not any(host.node.services.readers.count for host in self.hosts),
             "a node keeps a call after all readers have left",
         )
+        self._check_notifications()
+
+    def _check_notifications(self) -> None:
+        """S27: Every leader has followed the setting. The differential test compares the events themselves."""
+        dropped_in = None
+        for seq, record in enumerate(self._log.records[1:], 1):
+            effects, classes = list(effects_of(self._log.entry(seq))), self._log.settings[seq]
+            if [effect[0] for _, effect in effects] == ["DEL"] and seq < record.last_seq:
+                following = self._log.entry(seq + 1)  # The events of a background expiry are entries of their own.
+                effects += [(0, following)] if following[0] == "PUBLISH" else []
+            channels = {each[1] for _, each in effects if each[0] == "PUBLISH" and each[1].startswith(EVENT_CHANNELS)}
+            dropped_in = record if EVENTS_DROPPED in channels else dropped_in
+            if any(effect[0] == "SETTING" for _, effect in effects):
+                continue
+            if channels and not classes:
+                raise Violation(f"S27 seq {seq} has notifications although they are off: {effects!r:.300}")
+            if classes.startswith(b"A") and b"K" in classes and record is not dropped_in:
+                for database, effect in effects:
+                    if effect[0] in NOTIFIED_VERBS and effect[1] != b"kvnode:receipts":
+                        if b"__keyspace@%d__:%b" % (database, effect[1]) not in channels:
+                            raise Violation(f"S27 seq {seq} lacks a notification: {effects!r:.300}")
+                        self.world.count("notifications checked")
 
     def _has_all_changes(self, reader: Reader) -> bool:
         log, position = self._log, reader.position

@@ -92,19 +92,19 @@ class Log:
                 self.records.append(record)
                 self.settings.append((values or self.settings)[-1])
 
-    def _entry(self, seq: int) -> Any:
+    def entry(self, seq: int) -> Any:
         return self.records[seq].entries[seq - self.records[seq].first_seq]
 
     def rows(self, position: Position, to_seq: int) -> Iterator[Row]:
         """Yield the changes that a reader at this position must get, up to a seq."""
         for seq in range(position.seq + 1, to_seq + 1):
-            for database, effect in effects_of(self._entry(seq)):
+            for database, effect in effects_of(self.entry(seq)):
                 for verb, key, *arguments in _visible(effect, position.prefix):
                     shown = [] if position.is_keys_only and verb != "RENAME" else arguments
                     yield [seq, self.records[seq].time_ms, database, verb.encode(), key, *shown]
 
     def data(self, seq: int, prefix: bytes) -> dict[tuple[int, bytes], Any]:
-        found = _replayed([self._entry(each) for each in range(1, seq + 1)])
+        found = _replayed([self.entry(each) for each in range(1, seq + 1)])
         return {key: value for key, value in found.items() if key[1].startswith(prefix)}
 
 

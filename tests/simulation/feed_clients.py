@@ -12,6 +12,7 @@ from kvnode import versions
 from kvnode.log.checkpoint import WHOLE
 from tests.simulation.checks import Checks
 from tests.simulation.clients import ANSWER_MS_MAX, after_timeout, pick_node
+from tests.simulation.corruption import intact_restore_points
 from tests.simulation.feed_checks import FOREIGN, NOW, START, Call, End, Facts, FeedChecks, Position
 from tests.simulation.host import Host
 from tests.simulation.network import Connection
@@ -176,11 +177,14 @@ class Reader(_Caller):
         return random.choice(choices)
 
     def _facts(self, host: Host) -> Facts:
-        """The file names say what the node has, unless corruption has made some of its retained log unreadable."""
+        """The file names say what the node has, unless corruption has made some of the files unreadable."""
         base_seq = min(_file_numbers(host, "", ".log")) - 1
+        checkpoints = _file_numbers(host, "checkpoints", WHOLE)
         if host.is_corrupted:
             base_seq = max(base_seq, host.log.base.seq)
-        return Facts(committed_end(self.checks, host), base_seq, _file_numbers(host, "checkpoints", WHOLE))
+            if self.position.snapshot:
+                checkpoints &= intact_restore_points(host.disk, host.directory)
+        return Facts(committed_end(self.checks, host), base_seq, checkpoints)
 
     def on_replying(self, connection: Connection) -> None:
         """Note the facts now, because they may change before the reply arrives."""

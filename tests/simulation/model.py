@@ -20,7 +20,8 @@ Id = tuple[int, ...]
 FLUSHES = ("FLUSHALL", "FLUSHDB")
 WITHOUT_KEYS = ("NOOP", "CHECKPOINT", "LEVEL", "VERSION", "IDENTITY", "MEMBERS", "SETTING", "SCRIPTLOAD", "SCRIPTFLUSH")
 WITHOUT_EFFECT = (*WITHOUT_KEYS, "EXPIREAT", "PERSIST")
-EVENT_CHANNELS = (b"__keyspace@", b"__keyevent@")
+EVENTS_DROPPED = b"kvnode:events-dropped"
+EVENT_CHANNELS = (b"__keyspace@", b"__keyevent@", EVENTS_DROPPED)
 
 
 class Message(NamedTuple):

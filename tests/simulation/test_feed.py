@@ -38,7 +38,9 @@ def _run(seed: int) -> set[str]:
 
 def test_the_feed_workload_reaches_its_checks() -> None:
     missing = {"feed snapshots", "feed moves within a snapshot", "feed errors DIVERGED", "setting replies checked"}
-    missing |= size(set(), {"feed errors COMPACTED", "feed changes RELOAD", "feed changes XLOAD"})
+    missing |= size(
+        set(), {"feed errors COMPACTED", "feed changes RELOAD", "feed changes XLOAD", "notifications checked"}
+    )
     for seed in range(20):
         if not (missing := missing - _run(seed)):
             break
