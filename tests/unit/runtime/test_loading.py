@@ -77,6 +77,14 @@ def test_commands_that_need_no_data_work_during_loading(client: LoadingClient) -
     ]
 
 
+def test_the_setting_in_the_log_is_unknown_during_loading(client: LoadingClient) -> None:
+    name = "notify-keyspace-events"
+    *errors, settings = ask(client, f"CONFIG GET {name}", f"CONFIG SET {name} Ex", "CONFIG GET *")
+    assert [error.split()[0] for error in errors] == ["-LOADING"] * 2
+    assert b"appendonly" in settings
+    assert name.encode() not in settings
+
+
 def test_commands_that_need_data_get_a_loading_error(client: LoadingClient) -> None:
     """As in Redis, this includes PING, which clients use as a readiness check."""
     requests = ["PING", "GET a", "SET a b", "DBSIZE", "WAIT 0 0", "DEBUG DIGEST", "INFO raft", "INFO server keyspace"]
