@@ -40,6 +40,7 @@ def request(line):
         ("DELEX k", {"k": WRITES}),
         ("SET k v ifeq old", {"k": READS | WRITES}),
         ("DELEX k IFEQ v", {"k": READS | WRITES}),
+        ("SET k v IFEQ old", {"k": READS | WRITES}),
         ("DELIFEQ k v", {"k": READS | WRITES}),
         ("BITFIELD k get u8 0 OVERFLOW SAT", {"k": READS}),
         ("BITFIELD k GET u8 0 set u8 0 1", {"k": BOTH}),
@@ -116,6 +117,8 @@ def test_keys_and_flags_equal_those_of_redis(live_redis):
         spec, ours = resolve(args), keys_and_flags(args)
         if spec.name in ("XREAD", "SPUBLISH", "SSUBSCRIBE", "SUNSUBSCRIBE") and not ours:
             continue  # The request has more keys than ids, or Redis reports its shard channels as keys.
+        if b"IFEQ" in args and b"GET" not in args:
+            continue  # Redis 7.0 lacks this option, so it does not count the comparison as a read.
         theirs = live_redis.ask("COMMAND", "GETKEYSANDFLAGS", *args)
         theirs = [] if isinstance(theirs, str) else theirs
         assert keys_used(spec, args) == [(key, access_in_redis(flags)) for key, flags in theirs], args
