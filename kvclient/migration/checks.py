@@ -28,11 +28,11 @@ def check_pair(cluster: Server, remote: Server, report: Report) -> None:
 
 
 def check_notifications(source: Server, target: Server, report: Report) -> None:
-    """The setting is not copied, and without it the target's subscribers would wait in silence."""
+    """The setting is not copied, and without it the target's subscribers would wait in silence.
+
+    This is only advice. A copy needs no permission for CONFIG GET, so a denial is not reported."""
     classes = _event_classes(source)
-    if classes is None:
-        report.warn(f"cannot check whether {source.name} has keyspace notifications on; allow CONFIG GET")
-    elif {"K", "E"} & set(classes) and not set(classes) <= set(_event_classes(target) or ""):
+    if {"K", "E"} & set(classes) and not set(classes) <= set(_event_classes(target)):
         lacks_misses = target.is_kvnode and "m" in classes
         report.warn(
             f"{source.name} has keyspace notifications on, and that setting is not copied. After the copy, run "
@@ -41,9 +41,9 @@ def check_notifications(source: Server, target: Server, report: Report) -> None:
         )
 
 
-def _event_classes(server: Server) -> str | None:
+def _event_classes(server: Server) -> str:
     reply = server.ask(0, b"CONFIG", b"GET", b"notify-keyspace-events")
-    return b"".join(reply[1:]).decode(errors="replace") if isinstance(reply, list) else None
+    return b"".join(reply[1:]).decode(errors="replace") if isinstance(reply, list) else ""
 
 
 def check_source(server: Server, report: Report) -> None:

@@ -57,7 +57,7 @@ def test_libraries_that_cannot_be_listed_are_reported(single, tmp_path):
         restrict(old, "-@all +@read +select")
         code, summary, errors = kvclient("import", old.url, "--verify", "--json", *nodes(single))
         assert (code, summary["ok"], summary["unchecked"], summary["verify"]["equal"]) == (1, False, ["functions"], 1)
-        for text in ("has FUNCTION libraries", "was written to", "the clocks", "GEO", "keyspace notifications"):
+        for text in ("has FUNCTION libraries", "was written to", "the clocks", "GEO"):
             assert len([line for line in errors.splitlines() if "cannot check" in line and text in line]) == 1, errors
         result = kvclient("import", old.url, "--verify-only", *nodes(single))
         assert result[:2] == (1, "Verify (incomplete): 1 equal.\nNot checked: functions.\n")
