@@ -181,8 +181,10 @@ class StoredLog:
             self.base = before
         return run
 
-    def _apply_retention(self, verified: Sequence[int], retain_bytes: int, bytes_to_free: int, given_seq: int) -> None:
-        """Delete what retention.py does not keep. The checkpoint at `given_seq` (0 for none) and its log are kept too.
+    def _apply_retention(
+        self, verified: Sequence[int], retain_bytes: int, bytes_to_free: int, pinned: Sequence[int]
+    ) -> None:
+        """Delete what retention.py does not keep. The `pinned` checkpoints and their log are kept too.
 
         Safety: data is deleted only if a checkpoint that has just been `verified` covers it. An unverified file could
         be corrupt, and the data would then be lost.
@@ -196,10 +198,10 @@ class StoredLog:
             return
         kept, log_start = plan_retention(sizes, segment_sizes(files, directory), retain_bytes, bytes_to_free)
         for seq in seqs:
-            if seq < kept[-1] and seq not in kept and seq != given_seq:
+            if seq < kept[-1] and seq not in kept and seq not in pinned:
                 files.unlink(checkpoints.checkpoint_path(directory, seq))
                 files.fsync_dir(directory / checkpoints.DIRECTORY)
-        oldest_seq = min(log_start, given_seq or log_start)
+        oldest_seq = min([log_start, *pinned])
         paths = segment_paths(files, directory)
         covered = [path for (_, path), (next_seq, _) in pairwise(paths) if next_seq <= oldest_seq + 1]
         for path, (next_seq, next_path) in zip(covered, paths[1:], strict=False):

@@ -231,12 +231,12 @@ class WriteAheadLog(StoredLog):
                 self._roll()
 
     def compact(
-        self, verified: Sequence[int], retain_bytes: int, bytes_to_free: int = 0, given_seq: int = 0
+        self, verified: Sequence[int], retain_bytes: int, bytes_to_free: int = 0, pinned: Sequence[int] = ()
     ) -> RecordEnd:
         """Delete the segments and checkpoints that are no longer needed (`_apply_retention`), and return the new
         base."""
         with self.operations("compact the log"):
-            self._apply_retention(verified, retain_bytes, bytes_to_free, given_seq)
+            self._apply_retention(verified, retain_bytes, bytes_to_free, pinned)
         return self.base
 
     def repair(self, before: RecordEnd, to_seq: int, data: bytes) -> None:

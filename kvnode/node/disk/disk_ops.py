@@ -247,11 +247,11 @@ class MakeCheckpoint:
 
 @dataclass(frozen=True, slots=True)
 class CompactLog:
-    """Apply retention. `given_seq` is the checkpoint that a member is fetching, or 0."""
+    """Apply retention. `pinned` has the checkpoints that are being fetched."""
 
     verified: list[int]
     retain_bytes: int
-    given_seq: int
+    pinned: list[int]
     may_free_space: bool
     is_full: bool
 
@@ -259,10 +259,10 @@ class CompactLog:
         if self.may_free_space and self.is_full:
             log.compact(self.verified, 0, sys.maxsize)
         elif self.may_free_space and (excess := log.space().history_to_delete):
-            # This ignores `given_seq`: a transfer can start again, but the next checkpoint has to fit.
+            # This ignores `pinned`: a transfer can start again, but the next checkpoint has to fit.
             log.compact(self.verified, self.retain_bytes, excess)
         else:
-            log.compact(self.verified, self.retain_bytes, 0, self.given_seq)
+            log.compact(self.verified, self.retain_bytes, 0, self.pinned)
         points = restore_points(log.files, log.directory, self.verified[-1])
         return "on_compacted", (log.base, [point for point in points if not point.seq or point.seq in self.verified])
 

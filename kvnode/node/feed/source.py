@@ -183,7 +183,7 @@ class Source:
             self._snapshots[seq] = snapshot
         if cursor is not START and cursor.checksum != snapshot.header_checksum:
             raise _diverged(f"the snapshot at seq {seq} is another one than the cursor names")
-        self._repair.record_server.pin_for_reader(seq)
+        self._repair.record_server.pins.use(seq)
         checksum, time_ms = snapshot.header[5], snapshot.header[6]
         if cursor is START:
             page.add(seq, time_ms, ("FLUSHALL",))

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from math import inf
-from typing import Final
-
 from kvnode.node.checkpoints.messages import CheckpointPiece, FetchCheckpoint
+from kvnode.node.checkpoints.pins import Pins
 from kvnode.node.checkpoints.transfer import CheckpointReceiver, piece_of, read_op_for
 from kvnode.node.disk.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS, FetchRecords
 from kvnode.node.peers.links import Link, Message
@@ -14,10 +12,6 @@ from kvnode.node.repair.messages import Fetch, Fetched
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
 from kvnode.node.repair.scrubber import Scrubber
 from kvnode.node.turn import Turn
-
-PIN_IDLE_MS: Final = 60_000.0
-"""How long a checkpoint stays pinned after the last request for it."""
-PIN_MS_MAX: Final = 3_600_000.0
 
 
 class RecordServer:
@@ -29,9 +23,7 @@ class RecordServer:
         self._scrubber = scrubber
         self.checkpoint_receiver = checkpoint_receiver
         self._links = peers.links
-        self._given_seq = 0
-        self._is_for_reader = False
-        self._given_since_ms = self._given_ms = -inf
+        self.pins = Pins(turn)
 
     def on_message(self, link: Link, message: Message) -> None:
         if isinstance(message, Fetched):
@@ -76,34 +68,6 @@ class RecordServer:
         self._links.answer(link_id, Fetched(token, records, why, leads))
 
     def on_checkpoint_read(self, link_id: int, token: int, seq: int, size: int, data: bytes) -> None:
-        if seq and self._is_for_reader:
-            self._given_seq, self._is_for_reader = 0, False
-        self._pin(seq)
+        if seq:
+            self.pins.use(seq)
         self._links.answer(link_id, piece_of(token, seq, size, data))
-
-    def pin_for_reader(self, seq: int) -> None:
-        """Pin the checkpoint that a client is reading with CHANGES, unless a peer needs the pin."""
-        if self._is_for_reader or not self.given_seq():
-            self._is_for_reader = True
-            self._pin(seq)
-
-    def _pin(self, seq: int) -> None:
-        # If several checkpoints are being fetched, pin the oldest, which retention would delete first.
-        if seq != self._given_seq and 0 < seq < (self.given_seq() or inf):
-            self._given_seq, self._given_since_ms = seq, self._turn.now_ms
-        if seq == self._given_seq:
-            self._given_ms = self._turn.now_ms
-
-    def unpin(self) -> None:
-        """Stop keeping the log after the fetched checkpoint, so that a later transfer can pin its own."""
-        if self.given_seq():  # A pin that has expired must not start again.
-            self._given_seq = 0
-
-    def given_seq(self) -> int:
-        """Return the seq of the pinned checkpoint, or 0 if there is none or the pin has expired.
-
-        A checkpoint is pinned while a peer fetches it and briefly afterward, because the peer needs the log after it.
-        """
-        now_ms = self._turn.now_ms
-        is_given = now_ms - self._given_ms < PIN_IDLE_MS and now_ms - self._given_since_ms < PIN_MS_MAX
-        return self._given_seq if is_given else 0

@@ -9,9 +9,9 @@ import pytest
 
 from kvnode.log.checkpoint import checkpoint_path, read_checkpoint
 from kvnode.node.checkpoints import transfer
+from kvnode.node.checkpoints.pins import PIN_IDLE_MS
 from kvnode.node.disk.disk_ops import CompactLog, SavePiece
 from kvnode.node.peers import wire
-from kvnode.node.repair.record_server import PIN_IDLE_MS
 from kvnode.raft import messages as m
 from tests.support.node.checkpoint_files import corrupt, seqs
 from tests.support.small_cluster import DIRECTORY, Cluster, Host, led_by

@@ -8,8 +8,8 @@ from kvnode.admin.restore.bootstrap import create_member
 from kvnode.log.checkpoint import checkpoint_path
 from kvnode.log.identity import Identity
 from kvnode.log.record import HEADER_BYTES, encode
+from kvnode.node.checkpoints import pins
 from kvnode.node.feed import source
-from kvnode.node.repair import record_server
 from tests.support.node import checkpoint_files
 from tests.support.node.clients import codes
 from tests.support.node.feed import checkpoint, compact, now, page, pages, read, texts, write
@@ -166,13 +166,14 @@ def test_a_snapshot_continues_at_any_node(monkeypatch, count):
     assert max(map(len, found)) <= count
 
 
-def test_a_snapshot_is_kept_only_while_it_is_read(monkeypatch):
+@pytest.mark.parametrize("limit", ["PIN_IDLE_MS", "PIN_MS_MAX"])
+def test_a_snapshot_is_kept_for_a_limited_time_while_it_is_read(monkeypatch, limit):
     cluster, _ = with_snapshot(retain_bytes=0)
     cursor, _ = page(cluster.client("B"), 0, "COUNT 1")
     compact(cluster)
     assert codes([cluster.client("C").ask(f"CHANGES {cursor}")]) == ["-COMPACTED"]
     assert read(cluster.client("B"), cursor) == [*LARGE, "READY", "SET filler 1", "SET filler 2"]
-    monkeypatch.setattr(record_server, "PIN_IDLE_MS", 0)
+    monkeypatch.setattr(pins, limit, 100)
     compact(cluster)
     assert codes([cluster.client("B").ask(f"CHANGES {cursor}")]) == ["-COMPACTED"]
 
@@ -188,15 +189,14 @@ def test_a_corrupt_snapshot_that_cannot_be_rebuilt_counts_as_compacted():
     assert cluster["B"].current_turn.incidents.found["checkpoint"] == 1
 
 
-def test_a_reader_does_not_take_the_pin_from_a_peer():
-    cluster, first_seq = with_snapshot()
-    cursor, _ = page(cluster.client("B"), 0, "COUNT 1")
-    write(cluster, "SET a 1")
-    seq, server = checkpoint(cluster), cluster["B"].repair.record_server
-    assert server.given_seq() == first_seq
-    server.on_checkpoint_read(0, 1, seq, 1, b"x")
-    page(cluster.client("B"), cursor)
-    assert server.given_seq() == seq
+def test_each_snapshot_that_is_being_read_is_kept():
+    cluster = led_by("A", retain_bytes=0)
+    client, cursors = cluster.client("B"), []
+    for _ in range(2):
+        compact(cluster)
+        cursors.append(page(client, 0, "COUNT 1")[0])
+    compact(cluster)
+    assert [read(client, cursor)[:2] for cursor in cursors] == [["SET filler 2", "READY"], ["SET filler 4", "READY"]]
 
 
 def test_a_node_that_is_still_writing_the_checkpoint_waits():
