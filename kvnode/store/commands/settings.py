@@ -12,7 +12,7 @@ from kvnode.store.view import View
 
 SET: Final = b"\0CONFIGSET"
 GET: Final = b"\0CONFIGGET"
-INTERNAL_COMMANDS: Final = (SET, GET)
+INTERNAL_COMMANDS: Final[tuple[bytes, ...]] = (SET, GET)
 
 
 def refusal(reason: str) -> CommandError:
