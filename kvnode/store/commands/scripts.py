@@ -37,7 +37,7 @@ LOAD: Final = b"\0SCRIPTLOAD"
 FLUSH: Final = b"\0SCRIPTFLUSH"
 EXISTS: Final = b"\0SCRIPTEXISTS"
 """From cluster version 2 on, the client's node turns SCRIPT subcommands into these internal commands."""
-INTERNAL_COMMANDS: Final = (LOAD, FLUSH, EXISTS)
+INTERNAL_COMMANDS: Final[tuple[bytes, ...]] = (LOAD, FLUSH, EXISTS)
 
 
 @command(
