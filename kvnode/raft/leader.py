@@ -23,6 +23,8 @@ from kvnode.raft.state import Follow, State
 
 ROUND_CARRIER_BYTES_MAX: Final = 64 * 1024
 """The largest Append that can replace a heartbeat for a read round. A larger one would delay the confirmation."""
+URGENT_NOTICE_ENTRIES_MAX: Final = 16
+"""A larger commit comes from busy writers, whose next record soon carries the commit index without another message."""
 PROBE_BACKOFF_MAX_MS: Final = 8000.0
 CONFLICT_HINTS_MAX: Final = 10
 """A follower that still conflicts after this many consecutive hints must have committed the conflicting entries."""
@@ -369,7 +371,8 @@ class Leader:
                 continue
             carried = self._replicate(progress)
             behind = progress.commit_sent < min(raft.commit_seq, progress.match_seq)
-            tells = behind and (notice_due or raft.now_ms < progress.wants_commits_until_ms)
+            is_small = raft.commit_seq - progress.commit_sent <= URGENT_NOTICE_ENTRIES_MAX
+            tells = behind and (notice_due or (is_small and raft.now_ms < progress.wants_commits_until_ms))
             if beat or (asks and not carried) or tells:
                 self._heartbeat(progress)
             elif behind:

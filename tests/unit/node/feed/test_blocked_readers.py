@@ -53,6 +53,15 @@ def test_the_leader_hurries_only_while_a_follower_has_readers():
     assert len(client.take()) == 1
 
 
+def test_a_large_commit_waits_for_the_next_record_or_the_timer():
+    cluster = led_by("A")
+    client = block(cluster)
+    write(cluster, *["SET a 1"] * 17)
+    assert client.take() == []
+    cluster.run(10)
+    assert len(client.take()[0][1]) == 17
+
+
 def test_an_older_cluster_gets_no_new_message():
     cluster = led_by("A", cluster_version_max=2)
     cluster["A"]._message_handlers[CommitsWanted] = lambda *_: pytest.fail("an older release cannot decode this")
