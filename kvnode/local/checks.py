@@ -15,6 +15,9 @@ DEFAULTS = {"cpu_stay_ms": 0, "huge_pages": 0}
 """These optimizations are for a node that has a machine to itself."""
 UNSUPPORTED = {
     **dict.fromkeys(("id", "cluster", "join", "gone_members"), "a local cluster chooses its own members"),
+    **dict.fromkeys(("password", "requirepass"), "a local cluster reads its password from password_file"),
+    "node": "the argument is called nodes",
+    "port": "a local cluster chooses free ports",
     "listen": "a local cluster listens only on loopback",
     "http": "a local cluster has no HTTP ports; use `kvnode cluster --http`",
     "notify_keyspace_events": "it is stored with the data; send CONFIG SET notify-keyspace-events to any node",
@@ -31,7 +34,9 @@ def node_ids(nodes: int) -> list[str]:
 def parse_settings(settings: Mapping[str, object]) -> tuple[Config, list[str]]:
     """Return the values, and the flags of `kvnode start` that set them. Raises ValueError."""
     given = DEFAULTS | {name: value for name, value in settings.items() if value is not None}
-    for name in given:
+    for name, value in given.items():
+        if isinstance(value, list | tuple | set | dict):
+            raise ValueError(f"{name} must be a number or a string as on the command line, not {value!r}")
         if name in UNSUPPORTED:
             raise ValueError(f"{name} cannot be set, because {UNSUPPORTED[name]}")
     try:

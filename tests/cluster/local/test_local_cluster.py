@@ -247,6 +247,8 @@ def test_a_start_fails_after_the_timeout():
         ({"election_timeout_ms": 5000}, "must be above election_timeout_ms"),
         ({"listen": "127.0.0.2"}, "listens only on loopback"),
         ({"notify_keyspace_events": "KEA"}, "send CONFIG SET"),
+        ({"password": "x"}, "from password_file"),
+        ({"redeliver_keys": ["a", "b"]}, "must be a number or a string"),
         ({"tls_cert_file": "file"}, "has no TLS"),
         ({"password_file": "missing"}, "password_file"),
     ],
