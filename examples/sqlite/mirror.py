@@ -6,9 +6,8 @@ import re
 import sqlite3
 import sys
 import time
-from contextlib import suppress
 
-from kvclient import Change, ChangePage, Compacted, Diverged, KVClient, NotApplied, Unknown
+from kvclient import Change, ChangePage, Compacted, Diverged, KVClient, KVError, NotApplied, Unknown
 
 SCHEMA = """
     PRAGMA journal_mode = WAL;
@@ -82,6 +81,8 @@ def mirror(sql: sqlite3.Connection, client: KVClient, prefix: bytes, follow: boo
     while True:
         row = sql.execute("SELECT cursor FROM position WHERE prefix = ? AND db = ?", [prefix, client.db]).fetchone()
         try:
+            if client.db:
+                client.command("SELECT", client.db)  # This fails if there is no such database.
             for page in client.changes(prefix, cursor=row[0] if row else "0", follow=follow):
                 apply_page(sql, client, page)
                 sql.execute("REPLACE INTO position VALUES (1, ?, ?, ?)", [prefix, client.db, page.cursor])
@@ -93,6 +94,8 @@ def mirror(sql: sqlite3.Connection, client: KVClient, prefix: bytes, follow: boo
             sql.rollback()
             sql.execute("DELETE FROM position")
         except (NotApplied, Unknown) as error:
+            if type(error) not in (NotApplied, Unknown) or not follow:  # Waiting cannot fix a password or a permission.
+                raise
             print(f"Retrying: {error}", file=sys.stderr)
             sql.rollback()
             time.sleep(1)
@@ -106,5 +109,10 @@ if __name__ == "__main__":
     given = parser.parse_args()
     if given.prefix.endswith(b"*"):
         parser.error("the prefix is the start of a key, not a pattern; omit the *")
-    with KVClient() as client, suppress(KeyboardInterrupt):
-        mirror(sqlite3.connect(given.file), client, given.prefix, follow=not given.once)
+    try:
+        with KVClient() as client:
+            mirror(sqlite3.connect(given.file), client, given.prefix, follow=not given.once)
+    except KVError as error:
+        sys.exit(str(error))
+    except KeyboardInterrupt:
+        sys.exit(130)

@@ -134,6 +134,14 @@ def test_it_starts_again_after_compaction_a_restore_or_a_new_prefix(make_cluster
         assert run_once("o:") == ("", {b"o:1": b"b"})
 
 
+def test_it_exits_when_a_permission_is_missing(make_cluster, tmp_path):
+    (tmp_path / "users.acl").write_text("user default on nopass ~* &* +@all -changes\n")
+    cluster = started(make_cluster("A", {"acl_file": tmp_path / "users.acl"}))
+    with running(cluster, sys.executable, PROGRAM, tmp_path / "copy.db", "u:") as process:
+        _, errors = process.communicate(timeout=HANG_S)
+    assert (process.returncode, "NOPERM" in errors, "Traceback" in errors) == (1, True, False)
+
+
 def test_a_restore_to_the_cursor_undoes_a_later_read(single, sql, example):
     with KVClient(addresses(single)) as client:
         feed = client.changes("u:")
