@@ -55,7 +55,7 @@ class ChangePage:
 
 
 def _decode(reply: Any) -> ChangePage:
-    cursor, rows = reply
+    cursor, rows = reply[1] if isinstance(reply[0], int) else reply  # With CLIENT REPLYSEQ ON, a seq comes first.
     changes = [Change(seq, ms, db, verb.decode(), key, tuple(args)) for seq, ms, db, verb, key, *args in rows]
     return ChangePage(cursor.decode(), changes)
 
@@ -107,6 +107,8 @@ class BaseFeed:
         self, client: Calls, prefix: Argument, cursor: Argument, count: int | None, keys_only: bool, retry_s: float
     ) -> None:
         self._client = client
+        if cursor is None:
+            raise TypeError('cursor cannot be None; pass "0" to start with a snapshot, or "$" to start now')
         self._cursor = encode(cursor).decode(errors="replace").strip()
         self._options: list[Argument] = ["PREFIX", encode(prefix), *as_options(count=count, keysonly=bool(keys_only))]
         self._retry_s = retry_s
@@ -118,6 +120,10 @@ class BaseFeed:
     def cursor(self) -> str:
         """Where the next page starts. It is never `$`."""
         return self._cursor
+
+    def close(self) -> None:
+        """End the iteration. Another thread or task may call this; a read in progress then returns a last page."""
+        self._is_over = True
 
     async def _sleep(self, seconds: float) -> None:
         raise NotImplementedError
@@ -138,7 +144,9 @@ class BaseFeed:
         self._is_reading = True
         try:
             page = await self._fetch(self._cursor)
-            self._cursor, self._is_over = page.cursor, page.seq >= self._end_seq
+            self._cursor = page.cursor
+            if page.seq >= self._end_seq:
+                self.close()
             return page
         finally:
             self._is_reading = False
@@ -146,7 +154,7 @@ class BaseFeed:
     async def _fetch(self, cursor: str) -> ChangePage:
         client, request = self._client, build(_decode, "CHANGES", cursor, *self._options)
         give_up_at, compacted_at, pause_s = time.monotonic() + self._retry_s, inf, PAUSE_S_MIN
-        while True:
+        while not self._is_over:
             attempts = _Round(client._discovery.order, client.timeouts.call_s, self._patience)
             try:
                 page = await client._execute(request, None, attempts=attempts)
@@ -170,12 +178,13 @@ class BaseFeed:
                 return page
             await self._sleep(pause_s)
             pause_s = min(2 * pause_s, PAUSE_S_MAX)
+        return ChangePage(cursor, [])
 
 
 class ChangeFeed(BaseFeed):
     """An iterator over pages of changes, as returned by `KVClient.changes`. One thread may read at a time.
 
-    It holds no connection between pages, so it needs no closing. After an error, it continues where it was.
+    It holds no connection between pages, so closing it is optional. After an error, it continues where it was.
     """
 
     async def _sleep(self, seconds: float) -> None:

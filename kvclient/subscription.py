@@ -80,7 +80,8 @@ class BaseSubscription:
                     return None
                 self._record(reply)
         except FAILURES as failure:
-            hint = f"; {WHY_CLOSED}, or if the subscriber falls behind" if isinstance(failure, ConnectionError) else ""
+            hint = f"; {WHY_CLOSED}, or if the subscriber falls behind or has missed keyspace events"
+            hint = hint if isinstance(failure, ConnectionError) else ""
             self._lost = f"lost the subscription at {self.node} ({reason_of(failure)}) and may miss messages{hint}"
         finally:
             self._is_reading = False

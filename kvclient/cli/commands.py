@@ -6,6 +6,7 @@ cannot be written. With --exit-status, 3 means that no key was found or that a c
 
 from __future__ import annotations
 
+import signal
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -327,7 +328,7 @@ def scan(options: Options, match: bytes | None, count: int) -> None:
             exit_if_output_closed()
 
 
-@main.command(db_help="Print only the changes of this database. Default: all.")
+@main.command(db_help="Print only this database. Default: all, unless a URL or $KVCLIENT_DB names one above 0.")
 @argument("prefix", default="")
 @click.option(
     "--from",
@@ -336,8 +337,9 @@ def scan(options: Options, match: bytes | None, count: int) -> None:
     metavar="CURSOR",
     help="Start after this cursor or seq, or with a snapshot if it is 0. Default: now.",
 )
+@click.option("--keys-only", is_flag=True, help="Omit the values and other arguments.")
 @pass_options
-def watch(options: Options, prefix: bytes, cursor: str) -> None:
+def watch(options: Options, prefix: bytes, cursor: str, keys_only: bool) -> None:
     """Print committed changes until Ctrl-C.
 
     PREFIX selects the keys that start with it, and is not a pattern. Each line has a change's seq, time, database,
@@ -348,8 +350,10 @@ def watch(options: Options, prefix: bytes, cursor: str) -> None:
     if click.get_current_context().info_name == "WATCH":  # A script that means Redis's command must not hang.
         raise click.UsageError("WATCH works only in `kvclient shell`; to print changes, write `watch` in lowercase")
     check_prefix(prefix)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     with options.client() as client, suppress(KeyboardInterrupt):
-        print_changes(client, prefix, word(clean(cursor)), options.db, is_json=options.form is Form.JSON)
+        db = client.db or options.db
+        print_changes(client, prefix, word(clean(cursor)), db, is_json=options.form is Form.JSON, keys_only=keys_only)
 
 
 one_shot(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import sys
 import time
@@ -14,7 +15,7 @@ from kvclient.cli import render
 from kvclient.cli.streams import exit_if_output_closed
 from kvclient.cli.terminal import echo
 from kvclient.client import KVClient
-from kvclient.errors import NotApplied
+from kvclient.errors import KVError, NotApplied
 from kvclient.feed import Change, ChangeFeed, ChangePage
 
 RETRY_PAUSE_S = 0.5
@@ -29,14 +30,22 @@ def check_prefix(prefix: bytes) -> None:
         raise click.UsageError(f"PREFIX is the start of a key, not a pattern; {advice}")
     if any(character in text for character in "*?["):
         echo(f"PREFIX is not a pattern, so only keys that start with exactly {render.quoted(prefix)} match", err=True)
+    elif re.fullmatch(r"\d+-[0-9a-f]{8}(-.*)?", text):
+        echo("PREFIX looks like a cursor; to continue from a cursor, write --from before it", err=True)
 
 
-def print_changes(client: KVClient, prefix: bytes, cursor: bytes, db: int | None, *, is_json: bool) -> None:
+def print_changes(
+    client: KVClient, prefix: bytes, cursor: bytes, db: int | None, *, is_json: bool, keys_only: bool
+) -> None:
     """Print changes until an exception: KeyboardInterrupt, KVError, or SystemExit if the output is closed."""
-    feed = client.changes(prefix, cursor=cursor, retry_s=0)
-    printed = feed.cursor
+    if db:
+        client.command("SELECT", db)  # The node refuses a database that does not exist or that the user cannot see.
+    feed = client.changes(prefix, cursor=cursor, keys_only=keys_only, retry_s=0)
+    first = printed = feed.cursor
     try:
-        if not is_json:
+        if not is_json and cursor.isdigit() and cursor != b"0":
+            echo(f"watching after all changes with seq {first}, which may be a transaction or a snapshot", err=True)
+        elif not is_json:
             echo(f"watching from cursor {printed}", err=True)
         elif cursor == b"$":
             _print([render.as_json({"cursor": printed})])
@@ -45,8 +54,8 @@ def print_changes(client: KVClient, prefix: bytes, cursor: bytes, db: int | None
             _print(json_lines(changes, printed, page.cursor) if is_json else list(map(text_line, changes)))
             printed = page.cursor
             exit_if_output_closed()
-    except KeyboardInterrupt:
-        if not is_json:
+    except (KeyboardInterrupt, KVError) as error:
+        if not is_json and (printed != first or isinstance(error, KeyboardInterrupt)):
             echo(f"continue with --from {printed}", err=True)
         raise
 

@@ -273,7 +273,9 @@ def _compacted(base_seq: int) -> CommandError:
 
 
 def _diverged(finding: str) -> CommandError:
-    return CommandError(f"DIVERGED {finding}, so this is a restored or different cluster; {START_AGAIN}")
+    return CommandError(
+        f"DIVERGED {finding}, so the cursor is mistyped, or this is a restored or different cluster; {START_AGAIN}"
+    )
 
 
 def _too_large(seq: int, limit: int) -> CommandError:

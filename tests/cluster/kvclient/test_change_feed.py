@@ -190,6 +190,17 @@ def test_watch_prints_readable_lines_through_an_outage_until_ctrl_c(single):
         assert re.fullmatch(r"the cluster is available again\ncontinue with --from \d+-\w+\n", watch.stderr.read())
 
 
+def test_watch_takes_the_database_of_a_url_and_prints_its_cursor_at_sigterm(shared):
+    url = f"redis://{shared.host}:{shared.client_ports['A']}/2"
+    with kvclient(shared, "watch", "--node", url, "--keys-only") as watch:
+        assert watch.stderr.readline().startswith("watching from cursor ")
+        for db in (0, 2):
+            shared.client("A", db=db).set("k", 1)
+        assert watch.stdout.readline().endswith('Z db2 SET "k"\n')
+        watch.terminate()
+        assert watch.stderr.read().startswith("continue with --from ")
+
+
 def test_watch_resumes_from_any_json_line_without_loss(shared):
     with kvclient(shared, "watch", "u:", "--json") as watch:
         start = json.loads(watch.stdout.readline())
@@ -213,6 +224,8 @@ def test_watch_resumes_from_any_json_line_without_loss(shared):
         (["user:*"], 2, "not a pattern; use user:\n"),
         (["*"], 2, "omit it"),
         (["a*b", "--from", "x"], 1, 'start with exactly "a*b"'),
+        (["--db", "99"], 1, "out of range"),
+        (["1-caf14572", "--from", "x"], 1, "looks like a cursor"),
         (["--from", ""], 1, "invalid cursor"),
         (["--from", "999999999"], 1, "DIVERGED"),
     ],

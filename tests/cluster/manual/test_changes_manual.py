@@ -1,11 +1,13 @@
-"""Run the example in CHANGES.md as it is written. Only the port differs."""
+"""Run the examples in CHANGES.md as they are written. Only the port differs."""
 
 from tests.support.cluster.manual import blocks
 
 
-def test_the_python_example_prints_what_its_comment_says(shared, node, capsys):
-    (example,) = blocks("docs/use/CHANGES.md", "python")
+def test_the_python_examples_print_what_their_comments_say(shared, node, capsys):
     names = {}
-    exec(example.replace("port=3000", f"host={shared.host!r}, port={shared.client_ports[node]}"), names)
-    names["client"].close()
-    assert capsys.readouterr().out == example.rpartition("# ")[2]
+    for example in blocks("docs/use/CHANGES.md", "python"):
+        exec(example.replace("port=3000", f"host={shared.host!r}, port={shared.client_ports[node]}"), names)
+        assert capsys.readouterr().out == example.rpartition("# ")[2]
+    with names["client"] as client:
+        client.delete("user:1")
+        assert [change[3] for change in client.execute_command("CHANGES", names["cursor"])[1]] == [b"DEL"]

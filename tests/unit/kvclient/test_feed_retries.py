@@ -1,6 +1,7 @@
 """Tests the retry policy of CHANGES with exact sequences of failures. tests/cluster/kvclient uses real nodes."""
 
 import asyncio
+import threading
 import time
 from math import inf
 
@@ -140,3 +141,11 @@ def test_a_canceled_read_keeps_the_cursor_and_a_second_reader_is_refused():
 @pytest.mark.parametrize("text", ["COMPACTED x", "DIVERGED x"])
 def test_a_scripts_error_is_not_an_error_of_the_feed(text):
     assert type(from_ambiguous_reply(text)) is CommandError
+
+
+def test_another_thread_can_close_a_feed_during_an_outage():
+    with node_with(DOWN) as node, KVClient(node.address) as client:
+        feed = client.changes()
+        threading.Timer(0.2, feed.close).start()
+        assert [change for page in feed for change in page.changes] == []
+        assert feed.cursor == NOW.decode()
