@@ -187,6 +187,7 @@ torture: $(BUILT) $(READY)  ## real clusters under faults: make torture MINUTES=
 	$(BIN)/python -m tests.torture --minutes $(MINUTES) --seed $(SEED)
 
 costs: $(BUILT) $(READY)  ## count CPU instructions per command with callgrind
+	$(BIN)/python -m tests.costs.virtual
 	$(BIN)/python -m tests.costs.instructions
 
 bench: $(BUILT) $(READY) $(PROGRAMS)-queues/.python $(NODE_LIBRARIES)  ## benchmark against Valkey, Redis, etcd and PySyncObj for docs/reference/BENCHMARKS.md (over an hour)

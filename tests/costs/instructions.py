@@ -1,4 +1,4 @@
-"""Count a node's instructions per command with callgrind. Unlike timings, the counts barely depend on machine load.
+"""Count a node's instructions per command with callgrind. virtual.py has the counts that do not depend on machine load.
 
     python -m tests.costs.instructions                       measure the kvnode installed for this Python
     python -m tests.costs.instructions /other/bin/python     measure another installation for comparison

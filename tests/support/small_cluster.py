@@ -154,7 +154,7 @@ class Host(Machine):
         settings = {"join": self.join, **self.cluster.settings, **self.settings}
         config = Config(self.id, self.directory, self.members, **settings)
         self.open(config, self.cluster.log_options, Random(f"{self.id} {self.life}"), self.now_ms, self.wall_ms)
-        if self.node is not None:
+        if self.node is not None and hasattr(self.log, "__dict__"):  # A compiled log cannot be made full.
             append = self.log.append
             self.log.append = lambda records: self._use_disk_space(records) or append(records)
             self.log.refill_reserve = lambda: not self.disk_is_full
