@@ -123,6 +123,8 @@ CHANGEABLE: Final = (
     "partial_requests_bytes_max",
     "redeliver_keys",
     "retain_bytes",
+    "tcp_keepalive",
+    "timeout",
     "unread_replies_bytes_max",
     *WORK_LIMITS,
 )

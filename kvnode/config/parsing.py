@@ -18,6 +18,7 @@ SIZES: Final = {"": 1, "b": 1, "k": 1000, "m": 1000**2, "g": 1000**3} | {
     unit: size for size, units in ((KIB, "kb kib"), (MIB, "mb mib"), (GIB, "gb gib")) for unit in units.split()
 }
 TIMES: Final = {"": 1, "ms": 1, "s": 1000, "min": 60_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
+SECONDS: Final = {"": 1} | {unit: ms // 1000 for unit, ms in TIMES.items() if ms >= 1000}
 COUNTS: Final = {"": 1}
 KEY_PATTERNS_CHARS_MAX: Final = 4 * KIB
 PASSWORD_SETTINGS: Final = ("password", "requirepass")
@@ -39,7 +40,11 @@ _PASTE_ARTIFACTS: Final[dict[str, Iterable[str]]] = {
     "a Markdown code fence (```)": ("```",),
 }
 _SWITCHES: Final = {"true": 1, "yes": 1, "on": 1, "false": 0, "no": 0, "off": 0}
-_EXAMPLES: Final = {id(SIZES): "size (like 65536, 64KiB, 16MB)", id(TIMES): "time (like 100, 100ms, 5s)"}
+_EXAMPLES: Final = {
+    id(SIZES): "size (like 65536, 64KiB, 16MB)",
+    id(TIMES): "time (like 100, 100ms, 5s)",
+    id(SECONDS): "time in seconds (like 300, 300s, 5min)",
+}
 
 
 def clean(text: str, invisible_in_quotes: str = _INVISIBLE) -> str:
@@ -59,6 +64,8 @@ def paste_hints(text: str) -> str:
 
 def units_of(setting: str) -> dict[str, int]:
     """Return the units that a numeric setting accepts."""
+    if setting in ("timeout", "tcp_keepalive"):
+        return SECONDS
     return SIZES if "bytes" in setting or setting == "maxmemory" else TIMES if setting.endswith("_ms") else COUNTS
 
 

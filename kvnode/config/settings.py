@@ -41,7 +41,7 @@ def _setting(default: Any, summary: str, minimum: int | None = None, maximum: in
 class Config:
     """The settings of one node. `load` validates them; the constructor does not.
 
-    `members` is sorted by id. Times are in milliseconds and sizes in bytes.
+    `members` is sorted by id. Sizes are in bytes, and times in milliseconds, except for those with Redis's names.
     """
 
     id: str
@@ -142,6 +142,10 @@ class Config:
         16 * 1024 * MIB,
     )
     clients_max: int = _setting(10_000, "maximum number of client connections", 1, 1_000_000)
+    timeout: int = _setting(0, "seconds after which an idle client is disconnected; 0 disables it", 0, 2**31 - 1)
+    tcp_keepalive: int = _setting(
+        300, "seconds of silence after which a client gets TCP keepalive probes; 0 disables them", 0, 32_767
+    )
     output_bytes_max: int = _setting(
         64 * MIB, "maximum size of a reply, and of a client's unread replies", KIB, 4096 * MIB
     )

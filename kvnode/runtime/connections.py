@@ -31,6 +31,7 @@ from kvnode.node.peers.wire import DATA
 from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.node.sessions.memory import Unsent, eviction_fields
 from kvnode.runtime.client_output import SMALL_BYTES, ClientOutput
+from kvnode.runtime.listening import set_keepalive
 from kvnode.runtime.loading import LoadingClient
 from kvnode.runtime.tls.connection import Connection
 from kvnode.runtime.tls.contexts import Tls
@@ -68,6 +69,7 @@ class Hub:
         self, config: Config, loop: asyncio.AbstractEventLoop, logger: Any, take_turn: Callable[[], None]
     ) -> None:
         self.config = config
+        self.inherited_keepalive_s = config.tcp_keepalive  # what the listeners were given at the start
         self.access = Access()
         self.timeline = Timeline(config.id, os.urandom(8).hex(), time.monotonic() * 1000)
         self.tls_guard = TlsGuard(loop, logger)
@@ -244,6 +246,9 @@ class ClientConnection(Connection):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.attach(transport)
         self.raw.set_write_buffer_limits(SMALL_BYTES, 0)
+        if self.hub.config.tcp_keepalive != self.hub.inherited_keepalive_s:
+            with suppress(OSError):  # The connection may already be closed.
+                set_keepalive(transport.get_extra_info("socket"), self.hub.config.tcp_keepalive)
         self.hub.clients[self.id] = self
         if self.hub.node is not None:
             self.is_known = True

@@ -27,3 +27,15 @@ def listen(host: str, port: int) -> list[socket.socket]:
     if missing is not None and not listeners:
         raise missing
     return listeners
+
+
+def set_keepalive(sock: socket.socket, idle_s: int) -> None:
+    """Apply `tcp_keepalive` to a connection, or to a listener, whose connections inherit it.
+
+    As in Redis, three probes are sent at intervals of a third of `idle_s`. Without them, dead connections would
+    eventually use up `clients_max`."""
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, int(idle_s > 0))
+    if idle_s and hasattr(socket, "TCP_KEEPIDLE"):
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, idle_s)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, max(1, idle_s // 3))
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)

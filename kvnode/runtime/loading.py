@@ -22,6 +22,7 @@ from kvnode.node.commands.host import CommandContext, Host
 from kvnode.node.commands.sentinel import turns_away
 from kvnode.node.commands.table import answer
 from kvnode.node.monitoring import info
+from kvnode.node.monitoring.counters import Baseline
 from kvnode.node.monitoring.error_stats import ErrorStats
 from kvnode.node.service.transactions import ABORTED, Queue
 from kvnode.node.sessions.gate import TOO_MUCH_INPUT, UNAUTHENTICATED_BYTES_MAX, Gate
@@ -89,6 +90,7 @@ class Progress:
 
 
 PROGRESS: Final = Progress()
+BASELINE: Final = Baseline()
 
 
 class LoadingClient(Host):
@@ -112,6 +114,7 @@ class LoadingClient(Host):
         self.transport = transport
         self._is_answering = False  # The client that sends ACL LOAD gets its reply even if that removes its user.
         self.session = Session(id, address, Requests(config.request_bytes_max, config.arguments_max), _now_ms())
+        self.baseline = BASELINE
         self.gate = Gate(config, access)
         self.gate.log_out(self.session, _now_ms())
 
@@ -142,6 +145,7 @@ class LoadingClient(Host):
             if session.unchecked or self._must_wait(command):
                 self._keep_for_node(commands[position:], len(data))
                 break
+            session.note_command(command)
             reply: Reply = refusal
             if left > 0 or _is_select(command):
                 reply = self._answer(self.gate.check(session, command, session.heard_ms), refusal)
@@ -252,13 +256,14 @@ class LoadingClient(Host):
         state = "set aside" if PROGRESS.why == SET_ASIDE else f"loading {PROGRESS.percent:.0f} %"
         about = [("node", self.config.id), ("state", state), ("members", info.members(self.config))]
         return {
-            "Server": info.server(self.config, 1000 * (time.monotonic() - PROGRESS.started_s)),
+            "Server": info.server(self.config, 1000 * (time.monotonic() - PROGRESS.started_s), time.time() * 1000),
             "Clients": info.clients(self.config, len(self.all), 0, 0),
             "Memory": info.memory(self.config),
             "Persistence": [*PROGRESS.fields(), *about],
             "Replication": info.replication(info.ReplicationInfo()),
             "CPU": info.cpu(),
             "Errorstats": PROGRESS.errors.fields(),
+            "Cluster": info.CLUSTER,
         }
 
 

@@ -25,7 +25,7 @@ from kvnode.runtime.client_output import SLICE_BYTES, STEP_BYTES
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.disk.disk import Worker
 from kvnode.runtime.disk.log_writer import LogReader, LogWriter
-from kvnode.runtime.loading import PROGRESS, SET_ASIDE
+from kvnode.runtime.loading import BASELINE, PROGRESS, SET_ASIDE
 from kvnode.runtime.pulse import PulseThread
 from kvnode.runtime.server_log import TimelineLogger
 from kvnode.runtime.tuning.affinity import Affinity, can_bind_threads
@@ -83,6 +83,8 @@ class Runtime:
             self.hub.node.reporter.timeline = self.hub.timeline
             self.hub.node.sessions.stats.errors.take(PROGRESS.errors)
             self.hub.node.sessions.memory.get_unsent = self.hub.unsent
+            self.hub.node.services.host.baseline = BASELINE
+            BASELINE.on_log_reopened()
         self.over = self.loop.create_future()
         self._log = log
         writer = LogWriter(log, self._post_from_thread, stop_checkpoints=self._stop_checkpoints)

@@ -28,7 +28,7 @@ from kvnode.runtime.access_files import AccessFiles, Exposure, Origin
 from kvnode.runtime.connections import ClientConnection, Hub, LinkConnection
 from kvnode.runtime.disk.opening import StartError, open_machine
 from kvnode.runtime.exit_codes import EXIT_STOPPED, log_fatal_error
-from kvnode.runtime.listening import BACKLOG, listen
+from kvnode.runtime.listening import BACKLOG, listen, set_keepalive
 from kvnode.runtime.loop import Runtime
 from kvnode.runtime.peers.address_book import AddressBook
 from kvnode.runtime.server_log import follow_level, make_logger
@@ -39,9 +39,6 @@ RESERVED_FILES = 100
 """File descriptors reserved for the log, peer connections and listening sockets."""
 HTTP_CONNECTIONS_MAX: Final = 128
 """Limit on the connections to the HTTP port. Their file descriptors are reserved in addition."""
-KEEPALIVE_S: Final = 300
-"""Idle time after which a client gets TCP keepalive probes. As with Redis's tcp-keepalive, three probes are sent at
-intervals of a third of this time. Without them, dead connections would eventually use up `clients_max`."""
 CONSECUTIVE_REPAIRS_MAX = 10
 """Limit on consecutive repairs. If the log is still corrupt after this many, the disk is considered faulty."""
 
@@ -67,7 +64,8 @@ def serve(config: Config, origin: Origin) -> int:
     peers = _listen(config.listen or me.peer_host, me.peer_port)
     http = _listen(*parse_address(config.http), " for HTTP") if config.http else []
     access_files.check_exposure(Exposure(*(not _are_on_loopback(each) for each in (clients, peers, http))))
-    _keep_alive(clients)
+    for listener in clients:
+        set_keepalive(listener, config.tcp_keepalive)
     return uvloop.new_event_loop().run_until_complete(_serve(config, access_files, clients, peers, http))
 
 
@@ -83,16 +81,6 @@ def _listen(host: str, port: int, purpose: str = "") -> list[socket.socket]:
 
 def _are_on_loopback(listeners: list[socket.socket]) -> bool:
     return all(is_loopback(listener.getsockname()[0]) for listener in listeners)
-
-
-def _keep_alive(listeners: list[socket.socket]) -> None:
-    """Enable TCP keepalive on the listeners. Accepted connections inherit the options."""
-    for listener in listeners:
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        if hasattr(socket, "TCP_KEEPIDLE"):
-            listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_S)
-            listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_S // 3)
-            listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
 
 
 def _within_file_limit(config: Config, logger: Any) -> Config:

@@ -13,6 +13,7 @@ from kvnode.store.table import Garbage, Table
 
 AHEAD_MS: Final = 60_000
 INDEX_SLICE: Final = 2_000  # keys
+SAMPLE_MIN: Final = 1_000  # keys
 
 
 class Expiries(Table):
@@ -34,6 +35,16 @@ class Expiries(Table):
     def any_expired(self, keys: list[bytes], now_ms: int) -> bool:
         """Return whether one of `keys` has expired by `now_ms`."""
         return any(0 < self.time_of(key) <= now_ms for key in keys)
+
+    def average_ttl_ms(self, now_ms: int) -> int:
+        """Estimate the average time to live. The sample consists of whole dicts, because their order is by age."""
+        total_ms = count = 0
+        for dict_ in self.dicts:
+            total_ms += sum(dict_.values())
+            count += len(dict_)
+            if count >= SAMPLE_MIN:
+                break
+        return max(0, total_ms // count - now_ms) if count else 0
 
     def put(self, name: bytes, value: Any) -> Any:
         old = super().put(name, value)

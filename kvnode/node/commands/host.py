@@ -14,6 +14,7 @@ from kvnode.node.cluster.leader_transfer import LeaderTransfer
 from kvnode.node.cluster.member_requests import MemberRequests
 from kvnode.node.feed.readers import Readers
 from kvnode.node.monitoring import info
+from kvnode.node.monitoring.counters import Baseline
 from kvnode.node.monitoring.slow_log import SlowLog
 from kvnode.node.monitoring.status import NodeStatus
 from kvnode.node.pubsub.subscriptions import Subscriptions
@@ -43,6 +44,7 @@ class Host(ABC):
     runtime/loading.py implements it for the time in which there is no node."""
 
     gate: Gate
+    baseline: Baseline
 
     @abstractmethod
     def context(self) -> CommandContext: ...
@@ -136,6 +138,7 @@ class NodeHost(Host):
     ) -> None:
         self.sessions = sessions
         self.gate = sessions.gate
+        self.baseline = Baseline()  # The runtime replaces it with that of the process.
         self.store = sessions.applier.evaluation
         self.slow_log = slow_log
         self.status = status
@@ -159,6 +162,7 @@ class NodeHost(Host):
         channels = zip(names, map(len, self.subscriptions.by_name), strict=True)
         sections["Stats"] = chain(sections["Stats"], channels, [("total_error_replies", errors.total)])
         sections["Errorstats"] = errors.fields()
+        sections["Cluster"] = info.CLUSTER
         sections["Keyspace"] = sections.pop("Keyspace")  # Keep Redis's order.
         return sections
 

@@ -104,7 +104,7 @@ def config_set(host: Host, session: Session, args: Command) -> Reply:
             raise CommandError(f"ERR CONFIG SET failed (possibly related to argument '{key}') - {reason}")
         if key.encode() not in settings:
             raise CommandError(f"ERR Unknown option or number of arguments for CONFIG SET - '{key}'")
-        if setting in (*CHANGEABLE, "cluster"):  # Redis spells maxmemory-policy with a hyphen.
+        if setting in (*CHANGEABLE, "cluster"):  # Redis spells its settings with hyphens.
             is_long = setting in ("cluster", "redeliver_keys")
             wanted[setting] = value.decode(errors="replace") if is_long else printable(value)
         elif value != settings[key.encode()]:
@@ -135,9 +135,11 @@ def _why_not_replicated(host: Host, args: Command) -> CommandError:
     return cluster_settings.refusal(f"it needs cluster version {versions.SETTINGS}; see `kvnode status`")
 
 
-@command("CONFIG|RESETSTAT", SESSION, "Reset this node's command and error statistics")
+@command("CONFIG|RESETSTAT", SESSION, "Reset the counters in this node's INFO")
 def config_resetstat(host: NodeHost, session: Session, args: Command) -> Reply:
     host.sessions.stats.reset()
+    host.status.reset_fsync_max()
+    host.baseline.reset([*host.sections(set()).values(), host.security_fields()])
     return OK
 
 
@@ -158,6 +160,7 @@ def info_(host: Host, session: Session, args: Command) -> Reply:
     if session.is_sentinel:
         return Verbatim(info.text(sentinel.port_sections(host, session), wanted))
     sections = {**host.sections(wanted), "Security": host.security_fields()}
+    sections = {title: host.baseline.subtract_from(fields) for title, fields in sections.items()}
     sections["Replication"] = info.replication(host.reported_role(session))
     if "sentinel" in wanted:  # INFO ALL omits it, or monitoring tools would take the node for a Sentinel.
         sections["Sentinel"] = sentinel.info_fields(host, session)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import platform
 import resource
+import sys
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
@@ -20,6 +21,10 @@ from kvnode.store.database import DATABASES
 Fields = Iterable[tuple[str, object]]
 REDIS_VERSION: Final = "7.0.15"
 """The Redis version reported to clients, which use it to select features."""
+RUN_ID: Final = os.urandom(20).hex()
+"""A random name for this process, by which clients notice a restart."""
+CLUSTER: Final = (("cluster_enabled", 0),)
+"""This section is about Redis Cluster, whose protocol kvnode does not implement."""
 
 
 def text(sections: Mapping[str, Fields], wanted: set[str]) -> str:
@@ -36,16 +41,20 @@ def text(sections: Mapping[str, Fields], wanted: set[str]) -> str:
     return "\r\n".join(parts)
 
 
-def server(config: Config, up_ms: float) -> Fields:
+def server(config: Config, up_ms: float, wall_ms: float) -> Fields:
     yield "redis_version", REDIS_VERSION
     yield "redis_mode", "standalone"
     yield "kvnode_version", __version__
     yield "python_version", platform.python_version()
     yield "os", f"{platform.system()} {platform.release()} {platform.machine()}"
+    yield "arch_bits", sys.maxsize.bit_length() + 1
     yield "process_id", os.getpid()
+    yield "run_id", RUN_ID
     yield "tcp_port", config.me.client_port
     yield "peer_port", config.me.peer_port
+    yield "server_time_usec", int(wall_ms * 1000)
     yield "uptime_in_seconds", int(up_ms / 1000)
+    yield "uptime_in_days", int(up_ms / 86_400_000)
     yield "data_directory", " ".join(str(config.data).splitlines())
 
 
@@ -60,13 +69,19 @@ def clients(config: Config, connected: int, waiting: int, blocked: int) -> Field
 def memory(config: Config) -> Fields:
     usage = resource.getrusage(resource.RUSAGE_SELF)
     used = resident_bytes() or usage.ru_maxrss * 1024
-    yield "used_memory", used
-    yield "used_memory_human", _human(used)
-    yield "used_memory_rss", used
-    yield "used_memory_peak", max(used, usage.ru_maxrss * 1024)  # The kernel updates its peak lazily.
-    yield "maxmemory", config.maxmemory
-    yield "maxmemory_human", _human(config.maxmemory)
+    peak = max(used, usage.ru_maxrss * 1024)  # The kernel updates its peak lazily.
+    yield from size_fields("used_memory", used)
+    yield from size_fields("used_memory_rss", used)
+    yield from size_fields("used_memory_peak", peak)
+    yield "used_memory_peak_perc", f"{used / peak:.2%}"
+    yield from size_fields("total_system_memory", os.sysconf("SC_PHYS_PAGES") * resource.getpagesize())
+    yield from size_fields("maxmemory", config.maxmemory)
     yield "maxmemory_policy", config.maxmemory_policy
+
+
+def size_fields(name: str, size: int) -> Fields:
+    yield name, size
+    yield f"{name}_human", _human(size)
 
 
 def _human(size: int) -> str:
@@ -85,9 +100,11 @@ def resident_bytes() -> int:
 
 
 def cpu() -> Fields:
-    usage = resource.getrusage(resource.RUSAGE_SELF)
-    yield "used_cpu_sys", round(usage.ru_stime, 6)
-    yield "used_cpu_user", round(usage.ru_utime, 6)
+    """The children are the checkpoint processes that have exited."""
+    for suffix, who in ("", resource.RUSAGE_SELF), ("_children", resource.RUSAGE_CHILDREN):
+        usage = resource.getrusage(who)
+        yield f"used_cpu_sys{suffix}", f"{usage.ru_stime:.6f}"
+        yield f"used_cpu_user{suffix}", f"{usage.ru_utime:.6f}"
 
 
 def members(config: Config) -> str:
@@ -197,6 +214,7 @@ def settings(config: Config) -> dict[bytes, bytes]:
         "maxmemory-policy": config.maxmemory_policy,
         "maxclients": config.clients_max,
         "proto-max-bulk-len": config.request_bytes_max,
+        "tcp-keepalive": config.tcp_keepalive,
         "port": config.me.client_port,
         "dir": config.data,
     }

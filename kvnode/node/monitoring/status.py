@@ -78,6 +78,7 @@ class NodeStatus:
         self._limit_warned_ms: dict[str, float] = {}
         self.commit_latencies = Latencies()
         self.fsync_latencies = Latencies()  # The runtime replaces it with that of the log.
+        self.reset_fsync_max: Callable[[], None] = lambda: None  # The runtime provides it.
         self.leader_changes = self._last_led_term = 0
 
     def on_leader_change(self) -> None:
@@ -94,7 +95,7 @@ class NodeStatus:
         Raft and Replication both have a `role` field. Replication comes later, so that a client that merges all
         sections ends up with the Redis value."""
         return {
-            "Server": info.server(self.config, self.turn.now_ms - self._started_ms),
+            "Server": info.server(self.config, self.turn.now_ms - self._started_ms, self.turn.wall_ms),
             "Clients": self._client_fields(),
             "Memory": self._memory(),
             "Persistence": self._persistence(),
@@ -110,6 +111,7 @@ class NodeStatus:
         sessions = self._sessions
         waiting = len(sessions.waiting) + self._clients.intake.waiting_for_memory
         yield from info.clients(self.config, len(sessions.clients), waiting, sessions.blocked)
+        yield "pubsub_clients", sum(session.subscriber is not None for session in sessions.clients.values())
         yield "client_memory_bytes", sessions.memory.used
         yield "client_memory_bytes_max", self.config.client_memory_limit
 
@@ -117,6 +119,7 @@ class NodeStatus:
         scripts = self._applier.keyspace.scripts
         yield from info.memory(self.config)
         yield "used_memory_dataset", self._applier.keyspace.memory
+        yield "mem_clients_normal", self._sessions.memory.used
         yield "loaded_scripts", scripts.count
         yield "loaded_scripts_bytes", source_bytes(scripts)
 
@@ -125,10 +128,13 @@ class NodeStatus:
         yield "loading", 0
         yield "aof_enabled", 1
         yield "aof_last_write_status", "ok" if has_disk_space else "err"
+        yield "aof_current_size", self._raft.index.bytes
         yield "disk_full", int(not has_disk_space)
         yield "disk_stalled_ms", round(self._disk.stalled_ms)
         yield from self._log_counters()
         yield from self.checkpoints.fields()
+        yield "rdb_changes_since_last_save", max(0, self._applier.applied_seq - self.checkpoints.seq)
+        yield "rdb_saves", self.turn.incidents.checkpoints_made
         yield "log_bytes", self._raft.index.bytes
         yield "scrub_passes", scrubber.passes
         yield "scrub_at_seq", scrubber.at_seq
@@ -144,9 +150,11 @@ class NodeStatus:
         yield "turns", self.turn.number
         yield "total_connections_received", clients.connections_received
         yield "total_commands_processed", clients.commands_received
-        yield "instantaneous_ops_per_sec", clients.commands_per_second
+        yield "instantaneous_ops_per_sec", round(clients.command_rate.per_second)
         yield "total_net_input_bytes", clients.bytes_received
         yield "total_net_output_bytes", self._sessions.bytes_sent
+        yield "instantaneous_input_kbps", f"{clients.input_rate.per_second / 1024:.2f}"
+        yield "instantaneous_output_kbps", f"{clients.output_rate.per_second / 1024:.2f}"
         yield "rejected_connections", clients.connections_rejected
         yield "expired_keys", self._applier.evaluation.expired_keys
         yield "redelivered_elements", self._sessions.redelivered
@@ -273,7 +281,8 @@ class NodeStatus:
     def _keyspace(self) -> Fields:
         for number, db in sorted(self._applier.keyspace.databases.items()):
             if db.count:
-                yield f"db{number}", f"keys={db.count},expires={db.expiries.count},avg_ttl=0"
+                ttl_ms = db.expiries.average_ttl_ms(self._time.now_ms)
+                yield f"db{number}", f"keys={db.count},expires={db.expiries.count},avg_ttl={ttl_ms}"
 
     def replication_info(self) -> ReplicationInfo:
         """Return the node's role in Redis's terms.

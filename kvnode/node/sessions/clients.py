@@ -21,7 +21,7 @@ from kvnode.node.sessions.sessions import SHUTTING_DOWN, Sessions
 from kvnode.node.sessions.unavailable import INTRODUCTION, must_wait
 
 PARTIAL_SWEEP_MS: Final = 1000.0
-"""How often to check for incomplete requests that have timed out and to update `commands_per_second`."""
+"""How often to check for idle clients and incomplete requests that have timed out, and to update the rates."""
 PARSED_BYTES_PER_BYTE: Final = 8
 """Short commands take about this much memory for each byte of input."""
 DENIALS_AT_ONCE: Final = 1_000
@@ -30,12 +30,24 @@ FAILURE_WARNING_INTERVAL_MS: Final = 10_000.0
 TOO_MANY_CLIENTS: Final = "ERR max number of clients reached"
 
 
+class Rate:
+    """How fast a counter has grown between the last two updates."""
+
+    def __init__(self) -> None:
+        self.per_second = 0.0
+        self._total = 0
+
+    def update(self, total: int, elapsed_ms: float) -> None:
+        self.per_second, self._total = (total - self._total) * 1000 / elapsed_ms, total
+
+
 class Clients:
     def __init__(self, config: Config, sessions: Sessions) -> None:
         self.config = config
         self.connections_received = self.connections_rejected = self.commands_received = 0
         self.bytes_received = 0
-        self.commands_per_second = self._commands_before = 0
+        self.command_rate, self.input_rate, self.output_rate = Rate(), Rate(), Rate()
+        self._swept_turn = 0
         self._sessions = sessions
         self._turn = sessions.turn
         self.intake = Intake(sessions, self._parse)
@@ -184,15 +196,31 @@ class Clients:
                 self._sessions.enqueue(session)
 
     def sweep(self) -> None:
-        """Time out incomplete requests and update the command rate. The node calls this periodically."""
+        """Time out idle clients and incomplete requests, and update the rates. The node calls this periodically."""
         self._sessions.memory.sweep()
         self.intake.sweep()
         if self._turn.now_ms >= self._sweep_due_ms:
+            elapsed_ms = self._turn.now_ms - self._sweep_due_ms + PARTIAL_SWEEP_MS
             self._sweep_due_ms = self._turn.now_ms + PARTIAL_SWEEP_MS
             self._end_old_partial_requests()
             self._sweep_unauthenticated()
-            self.commands_per_second = self.commands_received - self._commands_before
-            self._commands_before = self.commands_received
+            self._close_idle()
+            self.command_rate.update(self.commands_received, elapsed_ms)
+            self.input_rate.update(self.bytes_received, elapsed_ms)
+            self.output_rate.update(self._sessions.bytes_sent, elapsed_ms)
+
+    def _close_idle(self) -> None:
+        """Apply `timeout`. A client that waits for a reply or for messages is not idle. A reply restarts its time."""
+        now_ms, timeout_ms = self._turn.now_ms, self.config.timeout * 1000
+        if not timeout_ms:
+            return
+        for session in list(self._sessions.clients.values()):
+            listens = session.subscriber is not None or session.is_monitor or session.is_backed_up
+            if listens or not session.is_idle or session.answered_turn >= self._swept_turn:
+                session.served_ms = now_ms
+            elif now_ms - max(session.heard_ms, session.served_ms) >= timeout_ms and not session.is_ending:
+                self._sessions.close_when_answered(session)
+        self._swept_turn = self._turn.number
 
     # The gate
 

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from kvnode.config.config import Config
 from kvnode.node.sessions.session import Session, Subscriber
-from kvnode.reply import CommandError
-from kvnode.store.command_table import resolve
+from kvnode.store.command_table import find, find_full
 
 
 def describe(session: Session, config: Config, now_ms: float, is_blocked: bool = False, unsent_bytes: int = 0) -> str:
@@ -16,7 +15,7 @@ def describe(session: Session, config: Config, now_ms: float, is_blocked: bool =
     queued = -1 if session.queue is None else len(session.queue.commands)
     channels, patterns, shard_channels = map(len, (session.subscriber or Subscriber()).names)
     flags = "O" * session.is_monitor
-    flags += "P" * (session.subscriber is not None) + "b" * is_blocked + "r" * session.is_readonly
+    flags += "P" * (session.subscriber is not None) + "x" * (queued >= 0) + "b" * is_blocked + "r" * session.is_readonly
     return (
         f"id={session.id} addr={session.address.replace(' ', '-')} laddr={config.me.client_address} "
         f"name={session.name.decode()} age={age_s} idle={idle_s} flags={flags or 'N'} "
@@ -24,16 +23,14 @@ def describe(session: Session, config: Config, now_ms: float, is_blocked: bool =
         f"qbuf={session.input_memory()} qbuf-free=0 argv-mem=0 multi-mem={session.transaction_memory()} "
         f"obl={session.pending_bytes} oll=0 "
         f"omem={unsent_bytes} tot-mem={total} events={'w' if session.is_backed_up else 'r'} "
-        f"cmd={_running_command(session)} user={session.username.decode(errors='replace')} redir=-1 "
+        f"cmd={_last_command(session)} user={session.username.decode(errors='replace')} redir=-1 "
         f"resp={session.protocol} "
         f"lib-name={library.get(b'LIB-NAME', b'').decode()} lib-ver={library.get(b'LIB-VER', b'').decode()}"
     )
 
 
-def _running_command(session: Session) -> str:
-    if not session.pending_replies:
-        return "NULL"
-    try:
-        return resolve(session.pending_replies[0].commands[0]).name.lower()
-    except CommandError:
-        return "NULL"
+def _last_command(session: Session) -> str:
+    spec = find(session.last_name)
+    if spec is not None and spec.subcommands and session.last_argument:
+        spec = find_full(b"%b|%b" % (session.last_name, session.last_argument))
+    return "NULL" if spec is None else spec.name.lower()

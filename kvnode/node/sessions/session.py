@@ -51,6 +51,9 @@ WORD_BYTES: Final = 48
 COMMAND_BYTES: Final = 96
 BATCH_BYTES: Final = 256
 
+NAME_BYTES_MAX: Final = 32
+"""No command or subcommand has a longer name."""
+
 
 def memory_of(commands: list[Command]) -> int:
     size: int = sum(map(len, chain.from_iterable(commands))) + WORD_BYTES * sum(map(len, commands))
@@ -206,6 +209,8 @@ class Session:
         self.is_sentinel = False  # the client connected to the Sentinel port
         self.requests = requests
         self.started_ms = self.heard_ms = now_ms  # when the client connected, and when it last sent data
+        self.served_ms = now_ms  # when a sweep last found that it had been answered, or was waiting for something
+        self.last_name = self.last_argument = b""  # the first two words of the last command that has started
         self.unparsed: Unparsed | None = None
         self.partial_bytes = 0  # the input that was parsed since a command was last completed
         self.registered_bytes = 0  # the memory of its subscriptions, and of the keys that it waits for
@@ -292,6 +297,12 @@ class Session:
     @property
     def is_idle(self) -> bool:
         return not self.pending_replies and not self.batches and not self.unchecked and self.unparsed is None
+
+    def note_command(self, command: Command) -> None:
+        """Keep enough for CLIENT LIST to name the command. Looking it up here would slow down the hot path."""
+        name, argument = command[0], command[1] if len(command) > 1 else b""
+        self.last_name = name if len(name) <= NAME_BYTES_MAX else b""
+        self.last_argument = argument if len(argument) <= NAME_BYTES_MAX else b""
 
     def wait_of(self, spec: CommandSpec, command: Command) -> Wait | None:
         """Return what the command waits for, if it blocks at this node. Attempts and forwarded requests never block."""

@@ -151,6 +151,7 @@ async def _open_node(
     )
     node.current_turn.incidents = INCIDENTS
     node.status.fsync_latencies = recovered.log.counters.fsync_latencies
+    node.status.reset_fsync_max = partial(setattr, recovered.log.counters, "fsync_max_us", 0)
     return node, recovered.log
 
 

@@ -134,18 +134,22 @@ def test_pending_peer_handshakes_cannot_exhaust_the_file_descriptors_of_the_log(
 
 
 @pytest.mark.skipif(not Path("/proc/net/tcp").exists(), reason="needs Linux")
-def test_client_connections_use_tcp_keepalive(shared: Cluster, node: str) -> None:
-    """The kernel must show a keepalive timer of five minutes."""
+@pytest.mark.parametrize("seconds", [300, 70])
+def test_client_connections_use_tcp_keepalive(shared: Cluster, node: str, seconds: int) -> None:
+    """The kernel must show a keepalive timer of the default five minutes, or of the time from CONFIG SET."""
+    if seconds != 300:
+        shared.client(node).config_set("tcp-keepalive", seconds)
     with shared.connect(node) as connection:
         assert connection.ask(PING) == PONG
+        shared.client(node).config_set("tcp-keepalive", 300)
 
         def timer() -> list[str]:
             own, other = (f":{port:04X}" for port in (shared.client_ports[node], connection.socket.getsockname()[1]))
             rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()]
             found = [row[5] for row in rows if row[1].endswith(own) and row[2].endswith(other)]
-            return [each for each in found if each.startswith("02:") and 29_000 < int(each[3:], 16) <= 30_000]
+            return [each for each in found if each.startswith("02:") and 0 <= seconds * 100 - int(each[3:], 16) < 1000]
 
-        eventually(timer, "the connection has a keepalive timer of 300 s")
+        eventually(timer, f"the connection has a keepalive timer of {seconds} s")
 
 
 def test_existing_value_stays_readable_after_its_size_limit_is_lowered(make_cluster: Callable[..., Cluster]) -> None:

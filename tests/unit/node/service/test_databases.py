@@ -257,8 +257,11 @@ def test_info_client_list_and_config_show_the_databases():
     cluster = led_by("A")
     client = cluster.client("A")
     ask_all(client, "SELECT 12", "SET a 1 EX 100", "SET b 1", "SELECT 7", "GET a", "SELECT 3", "SET a 1")
+    other = cluster.client("A")
+    other.ask("SELECT 12")
+    ttl_ms = other.ask("PTTL a")
     lines = client.ask("INFO keyspace").decode().split()
-    assert lines[2:] == ["db3:keys=1,expires=0,avg_ttl=0", "db12:keys=2,expires=1,avg_ttl=0"]
+    assert lines[2:] == ["db3:keys=1,expires=0,avg_ttl=0", f"db12:keys=2,expires=1,avg_ttl={ttl_ms}"]
     assert b" db=3 " in client.ask("CLIENT INFO")
     assert client.ask("CONFIG GET databases") == [b"databases", b"16"]
 
