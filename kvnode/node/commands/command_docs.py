@@ -9,13 +9,14 @@ from typing import Final
 
 from kvnode import __version__
 from kvnode.access.categories import CATEGORIES, categories_of
-from kvnode.access.key_flags import flagged_keys
+from kvnode.access.key_flags import SCRIPT_COMMANDS, flagged_keys
+from kvnode.node.commands.command_flags import flags_of, key_positions_of
 from kvnode.node.commands.host import Host
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import CommandError, Members, Reply, Status
 from kvnode.store.command_table import all_commands, find_full, resolve
 from kvnode.store.execution.arguments import keyword, syntax_error
-from kvnode.store.execution.spec import READ, SESSION, WRITE, CommandSpec, command, declare
+from kvnode.store.execution.spec import SESSION, CommandSpec, command, declare
 from kvnode.store.execution.syntax import Arg
 from kvnode.store.glob import matcher
 from kvnode.store.limits import DEFAULT_LIMITS
@@ -68,7 +69,7 @@ def _flagged_keys(request: Command) -> list[tuple[list[bytes], str]]:
     except CommandError:
         raise CommandError("ERR Invalid number of arguments specified for command") from None
     found = flagged_keys(spec, request)
-    if not found:
+    if not found and spec.name not in SCRIPT_COMMANDS:
         raise CommandError("ERR The command has no key arguments")
     return found
 
@@ -132,20 +133,11 @@ def info(host: Host, session: Session, args: Command) -> Reply:
 
 def _info_of(spec: CommandSpec) -> Reply:
     """The two empty arrays are the tips and the key specifications."""
-    flags = _flags(
-        readonly=spec.kind is READ,
-        write=spec.kind is WRITE,
-        denyoom=spec.grows,
-        blocking=spec.blocks is not None,
-        movablekeys=spec.more_keys is not None,
-        loading=spec.loading,
-        stale=spec.loading,
-        fast=spec.complexity == "O(1)",
-    )
+    flags: list[Reply] = [Status(flag) for flag in flags_of(spec)]
     found = categories_of(spec)
     categories: list[Reply] = [Status(f"@{category}") for category in CATEGORIES if category in found]
     subcommands = [_info_of(each) for each in spec.subcommands]
-    return [spec.name.lower(), spec.arity, flags, *spec.keys, categories, [], [], subcommands]
+    return [spec.name.lower(), spec.arity, flags, *key_positions_of(spec), categories, [], [], subcommands]
 
 
 def _flags(**flags: bool) -> Reply:
