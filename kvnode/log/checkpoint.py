@@ -16,7 +16,7 @@ The header identifies the last record that the checkpoint covers. Keys are sorte
 it reaches BLOCK_BYTES. The digest is a 16-byte BLAKE2b hash of all bytes before the trailer.
 
 From cluster version 2 on, the format number is 2 and the header ends with the cluster version. Callers see that field
-as a first entry ["VERSION", version]. IDENTITY, MEMBERS, SETTING and SCRIPTLOAD follow it. The keys of database 0 come
+as a first entry ["VERSION", version]. The other entries of PREAMBLE follow it. The keys of database 0 come
 next. Those of the other databases follow in order, with each entry wrapped as ["IN", number, entry].
 
 The bytes depend only on the log up to that seq. Nodes can therefore compare digests, and a transfer that started from
@@ -47,7 +47,7 @@ DIRECTORY: Final = "checkpoints"
 MAGIC: Final = "kvnode checkpoint"
 HEADER_TYPES: Final = {1: [str, int, int, int, int], 2: [str, int, int, int, int, int]}
 """The types of the header's fields for each format number."""
-PREAMBLE: Final = ("VERSION", "IDENTITY", "MEMBERS", "SETTING", "SCRIPTLOAD")
+PREAMBLE: Final = ("VERSION", "IDENTITY", "MEMBERS", "SETTING", "FUNCTIONLOAD", "SCRIPTLOAD")
 """The entries before the first key."""
 BLOCK_BYTES: Final = 64 * 1024
 DIGEST_BYTES: Final = 16

@@ -1,6 +1,7 @@
-"""Runs Lua scripts for EVAL. The caller supplies the function that executes commands, so nothing here knows the store.
+"""Runs Lua scripts and functions. The caller supplies what executes commands, so nothing here knows the store.
 
-scripts         the cache of scripts by SHA1, and the package's interface
+scripts         the cache of scripts and libraries, and the package's interface
+host            the caller's permissions and the server log, which the node supplies
 source          checks of a script's source before Lua compiles it
 machine         the Lua runtime and the callbacks that it uses
 values          conversion of replies between Python and Lua
@@ -10,6 +11,7 @@ functions       the `bit` and `struct` libraries
 
 sandbox.lua     the environment that scripts see
 guard.lua       the time and memory limits
+registration.lua                        `redis.register_function`
 redis.lua, json.lua, msgpack.lua        the `redis`, `cjson` and `cmsgpack` libraries
 patterns.lua, limits.lua, arguments.lua interruptible versions of Lua's standard functions
 """

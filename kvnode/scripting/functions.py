@@ -235,7 +235,7 @@ def unpack_float(data: bytes) -> float:
 
 def _find_unsafe_code(values: tuple[Value, ...]) -> bytes | None:
     problem = find_unsafe_code(_text(values, 0))
-    return None if problem is None else problem.encode()
+    return None if problem is None else f"user_script: {problem}".encode()
 
 
 _FUNCTIONS: Final[dict[bytes, Callable[[tuple[Value, ...]], Any]]] = {

@@ -24,6 +24,7 @@ local memory_limit, baseline = 0, 0   -- Both are in KiB. The baseline is the me
 local interval, since_clock, since_memory = INSTRUCTIONS, 0, 0
 local work_max, is_in_codec = WORK_MAX, false
 local resets
+local chunk = "user_script"
 local hook
 
 local function abort(reason)
@@ -116,6 +117,9 @@ end
 
 function guard.set_baseline(kib) baseline = kib end
 
+-- Makes errors refer to a library instead of a script, until the next call of guard.start.
+function guard.enter_library() chunk = "user_function" end
+
 -- Calls `reset` once before the next script starts. Register it before changing state that scripts share.
 function guard.reset_later(reset)
   resets = resets or {}
@@ -132,6 +136,7 @@ function guard.start(limit, memory, arguments)
   if not is_armed then arm() end
   interval, since_clock, since_memory, work_max, is_in_codec = INSTRUCTIONS, 0, 0, WORK_MAX, false
   deadline, abort_reason, memory_limit = limit, nil, baseline + memory + arguments
+  chunk = "user_script"
   if arguments * INSTRUCTIONS > WORK_MAX then sethook(recheck, "", 1) end
 end
 
@@ -151,7 +156,7 @@ local function locate()
       local caller = getinfo(level + 1, "S")
       if not caller or caller.source ~= "=kvnode" then
         since_clock = CLOCK_INSTRUCTIONS      -- Python scans the whole source.
-        return tail_call_line(), "@user_script"
+        return tail_call_line(), "@" .. chunk
       end
     elseif frame.what ~= "C" and frame.source ~= "=kvnode" then return frame.currentline, frame.source end
   end
@@ -161,7 +166,7 @@ guard.locate = locate
 -- An error raised by the sandbox's own code starts with a position in that code. Replaces it with the script's line.
 local function relocate(message, line)
   if type(message) ~= "string" or not find(message, "^kvnode:%d+: ") then return message end
-  return (gsub(message, "^kvnode:%d+: ", line and "user_script:" .. line .. ": " or ""))
+  return (gsub(message, "^kvnode:%d+: ", line and chunk .. ":" .. line .. ": " or ""))
 end
 guard.relocate = relocate
 

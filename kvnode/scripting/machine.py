@@ -12,13 +12,15 @@ from collections.abc import Callable
 from importlib.resources import files
 from typing import Any, Final
 
+import msgpack
 from lupa import lua51  # lupa's default may be LuaJIT, whose compiled loops never call the hook.
 
 from kvnode.reply import CommandAborted, CommandError, Reply, Status, over_limit
 from kvnode.scripting import functions, values
 from kvnode.scripting.clock import ScriptClock
+from kvnode.scripting.host import ScriptHost
 from kvnode.scripting.memory import STRING_OVERHEAD_BYTES, LuaMemory
-from kvnode.scripting.source import Script, compile_aborted, compile_error
+from kvnode.scripting.source import NAME_BYTES_MAX, Script, runtime_error
 from kvnode.scripting.values import ABORTED, ERROR, EXCEPTION, FAILED, LIST, MEMORY, PACKED, STATUS, TIME
 
 # Safety: everything is loaded on import, because an upgrade may replace the installed files under a running node.
@@ -29,6 +31,8 @@ _SOURCES: Final = {
 MEMORY_MIN: Final = 4 * 1024 * 1024
 COMPILED_BYTES_MAX: Final = 8 * 1024 * 1024  # Beyond this, the oldest scripts are compiled again when they next run.
 COMPILE_MS: Final = 250  # The time limit for compiling a script: half of the default election timeout.
+REGISTER_MS: Final = 500  # The time limit for the top-level code of a new library, as in Redis.
+REGISTER_BYTES_MAX: Final = 8 * 1024 * 1024  # The memory that this code may keep.
 ARGUMENTS_MS: Final = 400  # The time limit for passing many arguments: less than the default election timeout.
 ARGUMENTS_PER_CALL_MAX: Final = 1_000
 SMALL_ARGUMENTS_BYTES: Final = 64 * 1024  # Arguments up to this size always fit into a runtime between scripts.
@@ -58,9 +62,10 @@ class _Runtime:
         )
         self.memory = LuaMemory(lua, memory_max)
         load = lua.eval(b"function(text) return assert(loadstring(text, '=kvnode')) end")
-        exported = load(_SOURCES[b"sandbox.lua"])(lua.table_from(callbacks), memory_max, lua.table_from(values.KINDS))
+        sandbox = load(_SOURCES[b"sandbox.lua"])
+        exported = sandbox(lua.table_from(callbacks), memory_max, lua.table_from(values.KINDS), NAME_BYTES_MAX)
         self.compile, self.reset_arguments, self.add_arguments, self.run = exported[:4]
-        self._evict, self.stop, self._set_baseline = exported[4:]
+        self._evict, self.stop, self._set_baseline, self.register, self.select_function = exported[4:]
         self.table_from = lua.table_from
         self.compiled: dict[bytes, tuple[int, int]] = {}
         """Each compiled script's number in Lua and its size in bytes, by SHA1, oldest first."""
@@ -81,14 +86,16 @@ class _Runtime:
 class Machine:
     """Compiles and runs scripts under the time and memory limits. The runtime is created when it is first needed."""
 
-    def __init__(self, time_max_ms: float, memory_max: int, clock: ScriptClock) -> None:
-        self._time_max_ms = time_max_ms
+    def __init__(self, time_max_ms: float, memory_max: int, clock: ScriptClock, host: ScriptHost) -> None:
+        self.time_max_ms = time_max_ms
         self._memory_max = max(memory_max, MEMORY_MIN)
         self._clock = clock
+        self._host = host
         self._runtime: _Runtime | None = None
         self._last_number = 0
         # The state of the running script.
         self._script: Script | None = None
+        self._name = b""
         self._call: Call = _no_call
         self._deadline = 0.0
         self._exception: BaseException | None = None
@@ -98,7 +105,7 @@ class Machine:
 
     def set_limits(self, time_max_ms: float, memory_max: int) -> None:
         """Change the limits between two scripts. A runtime has a fixed memory limit, so a new limit replaces it."""
-        self._time_max_ms = time_max_ms
+        self.time_max_ms = time_max_ms
         if max(memory_max, MEMORY_MIN) != self._memory_max:
             self._memory_max = max(memory_max, MEMORY_MIN)
             self._runtime = None
@@ -117,7 +124,7 @@ class Machine:
         number = self._last_number = self._last_number + 1
         before = runtime.memory.used()
         try:
-            problem = runtime.compile(number, script.code, self._clock.start(COMPILE_MS))
+            problem = runtime.compile(number, script.code, self._clock.start(COMPILE_MS), script.is_library)
         except lua51.LuaError:
             problem = self._discard_runtime(runtime)
         if problem is None:
@@ -130,10 +137,49 @@ class Machine:
         if exception is not None:
             raise exception
         if isinstance(problem, bytes):
-            raise compile_error(values.to_line(problem))
+            raise CommandError(script.compile_error(values.to_line(problem)))
         if problem == TIME:
-            raise compile_aborted(f"user_script: compiling took more than {COMPILE_MS} ms")
+            raise script.compile_aborted(f"compiling took more than {COMPILE_MS} ms")
         raise self._limit_error(MEMORY)
+
+    def describe(self, library: Script) -> list[bytes]:
+        """Return the name, flags and description of each function that a library registers, and discard it."""
+        packed = self._register(library, self.compile(library), REGISTER_MS, REGISTER_BYTES_MAX)
+        self.evict(library.sha)
+        self._clean_up()
+        fields: list[bytes] = msgpack.unpackb(packed, raw=True)
+        if not fields:
+            raise CommandError("ERR No functions registered")
+        return fields
+
+    def _register(self, library: Script, number: int, limit_ms: float, bytes_max: int) -> bytes:
+        """Run a compiled library's top-level code, and return its functions as MessagePack. Raises CommandError."""
+        runtime = self._get_runtime()
+        bytes_max = min(bytes_max, self._memory_max // 2)
+        self._name = library.name
+        runtime.memory.collect()
+        before = runtime.memory.used()
+        try:
+            result = runtime.register(number, self._clock.start(limit_ms), (before + bytes_max) / 1024)
+        except lua51.LuaError:
+            result = ABORTED, self._discard_runtime(runtime)
+        runtime.memory.collect()
+        size = max(0, runtime.memory.used() - before)
+        exception, self._exception = self._exception, None
+        if isinstance(result, bytes) and size <= bytes_max and exception is None:
+            runtime.compiled[library.sha] = number, runtime.compiled[library.sha][1] + size
+            runtime.add_to_baseline(size)
+            return result
+        self.evict(library.sha)
+        self._clean_up()
+        if exception is not None:
+            raise exception
+        prefix = "ERR Error registering functions: "
+        if isinstance(result, tuple) and result[0] == FAILED:
+            raise CommandError(prefix + values.to_line(result[1]))
+        if result == (ABORTED, TIME):
+            raise CommandAborted(f"{prefix}ERR FUNCTION LOAD timeout")
+        raise CommandAborted(f"{prefix}ERR the library's top-level code needs more than {bytes_max} bytes of memory")
 
     def check_time(self) -> None:
         """Raise CommandAborted if the running script is out of time."""
@@ -144,24 +190,31 @@ class Machine:
         if self._runtime is not None:
             self._runtime.evict(sha)
 
-    def run(self, script: Script, keys: list[bytes], args: list[bytes], call: Call) -> Reply:
+    def run(self, script: Script, name: bytes, keys: list[bytes], args: list[bytes], call: Call) -> Reply:
+        """`name` is the script's SHA1, or the function to call if `script` is a library."""
         if self._script is not None:
             raise CommandError("ERR This Redis command is not allowed from script")
         compiled = self._get_runtime().compiled.get(script.sha)
         number = self.compile(script) if compiled is None else compiled[0]
+        if script.is_library and compiled is None:
+            # The limits are higher than for a new library, so that an accepted one also loads on a slower leader.
+            self._register(script, number, REGISTER_MS + self.time_max_ms, 2 * REGISTER_BYTES_MAX)
         runtime = self._get_runtime()
         count, size = len(keys) + len(args), _size_in_lua(keys) + _size_in_lua(args)
         if size > SMALL_ARGUMENTS_BYTES and not runtime.memory.has_space(size):
             raise self._limit_error(MEMORY)
         self._script = script
+        self._name = name
         self._call = call
         try:
+            if script.is_library:
+                number = runtime.select_function(number, name)
             if count <= ARGUMENTS_PER_CALL_MAX and count * size <= INTERNING_MAX:
-                self._deadline = self._clock.start(self._time_max_ms)
+                self._deadline = self._clock.start(self.time_max_ms)
                 result = runtime.run(number, self._deadline, size, len(keys), *keys, *args)
             else:
                 self._pass_in_pieces(runtime, keys, args, size)
-                self._deadline = self._clock.start(self._time_max_ms)
+                self._deadline = self._clock.start(self.time_max_ms)
                 result = runtime.run(number, self._deadline, size)
         except lua51.LuaError:  # A limit was hit just before or after the script, outside Lua's protected call.
             reason = self._discard_runtime(runtime)
@@ -177,12 +230,12 @@ class Machine:
             self._clean_up()
         if exception is not None:
             raise exception
-        return self._to_reply(script, result, pieces) if isinstance(result, tuple) else values.scalar_to_reply(result)
+        return self._to_reply(result, pieces) if isinstance(result, tuple) else values.scalar_to_reply(result)
 
     def _pass_in_pieces(self, runtime: _Runtime, keys: list[bytes], args: list[bytes], size: int) -> None:
         """Set KEYS and ARGV in several calls. Raises CommandAborted if that takes too much time or memory."""
         step = max(1, min(ARGUMENTS_PER_CALL_MAX, PIECE_INTERNING_MAX // size))
-        limit_ms = max(float(ARGUMENTS_MS), self._time_max_ms)
+        limit_ms = max(float(ARGUMENTS_MS), self.time_max_ms)
         deadline = self._clock.start(limit_ms)
         runtime.reset_arguments()
         try:
@@ -200,7 +253,7 @@ class Machine:
             runtime.reset_arguments()
             raise
 
-    def _to_reply(self, script: Script, result: tuple[Any, ...], pieces: list[bytes]) -> Reply:
+    def _to_reply(self, result: tuple[Any, ...], pieces: list[bytes]) -> Reply:
         kind: int = result[0]
         if kind == LIST:
             return [values.scalar_to_reply(result[index]) for index in range(1, len(result))]
@@ -216,12 +269,12 @@ class Machine:
             raise self._limit_error(result[1])
         message = values.to_line(result[1])
         if kind == FAILED:
-            raise script.error_at(message, result[2], values.to_line(result[3] or b"@user_script"))
+            raise runtime_error(self._name, message, result[2], values.to_line(result[3] or b"@user_script"))
         raise CommandError(message)
 
     def _limit_error(self, reason: int) -> CommandAborted:
         if reason == TIME:
-            text = f"ERR script aborted: it ran for more than {self._time_max_ms:g} ms"
+            text = f"ERR script aborted: it ran for more than {self.time_max_ms:g} ms"
             return CommandAborted(over_limit(text, "script_time_max_ms"))
         text = f"ERR script aborted: it needed more than {self._memory_max // 2} bytes of memory (half of the limit)"
         return CommandAborted(over_limit(text, "script_memory_bytes_max"))
@@ -232,6 +285,8 @@ class Machine:
                 b"read": _SOURCES.get,
                 b"command": self._command,
                 b"wide_command": self._wide_command,
+                b"may_call": self._may_call,
+                b"log": self._log,
                 b"now": self._now,
                 b"tail_call_line": self._tail_call_line,
                 b"set_resp3": self._set_resp3,
@@ -306,12 +361,25 @@ class Machine:
         )
 
     def _wide_command(self, joined: bytes, sizes: bytes) -> object:
-        arguments = []
-        at = 0
-        for size in map(int, sizes.split()):
-            arguments.append(joined[at : at + size])
-            at += size
-        return self._command(*arguments)
+        return self._command(*_split(joined, sizes))
+
+    def _may_call(self, joined: bytes, sizes: bytes) -> object:
+        try:
+            self._check_limits(0)
+            try:
+                return self._host.may_call(_split(joined, sizes))
+            except CommandError as failure:
+                return self._to_lua(failure)
+        except BaseException as error:
+            return None, ABORTED, self._abort_reason(error)
+
+    def _log(self, level: int, message: bytes) -> int | None:
+        """Return the reason to abort the script, if there is one."""
+        try:
+            self._host.log(level, self._name, message)
+        except BaseException as error:
+            return self._abort_reason(error)
+        return None
 
     def _now(self) -> float:
         try:
@@ -345,6 +413,15 @@ class Machine:
         """Return a number as a MessagePack float, or None and the reason to abort the script."""
         has_space = self._get_runtime().memory.has_space(STRING_OVERHEAD_BYTES)
         return functions.pack_float(number) if has_space else (None, MEMORY)
+
+
+def _split(joined: bytes, sizes: bytes) -> list[bytes]:
+    arguments = []
+    at = 0
+    for size in map(int, sizes.split()):
+        arguments.append(joined[at : at + size])
+        at += size
+    return arguments
 
 
 def _size_in_lua(strings: list[bytes]) -> int:

@@ -10,12 +10,14 @@ local ARGUMENTS_MAX = 30          -- The most arguments of one call into Python.
 local ITEMS_MAX = 200             -- The longest array that is returned to Python as separate values.
 local FLAT_BYTES_MAX = 16777216   -- The most bytes in such an array. Python copies a repeated string each time.
 local PIECE_BYTES = 262144        -- A longer reply is handed to Python in pieces, so that Lua never holds a copy of it.
+local LOG_BYTES_MAX = 1024        -- A longer message is truncated, as in Redis.
 local DEPTH_MAX = 100
 local BAD_ARGUMENT = "ERR Lua redis lib command arguments must be strings or integers"
+local NO_ARGUMENTS = "ERR Please specify at least one argument for this redis lib call"
 local is_resp3 = false
 
--- Runs a command that has many arguments. Python receives them as one string and a list of their lengths.
-local function call_wide(...)
+-- Passes any number of arguments to a Python callback, as one string and a list of their lengths.
+local function call_wide(callback, ...)
   local arguments, sizes = {...}, {}
   for i = 1, select("#", ...) do
     local argument = arguments[i]
@@ -29,7 +31,7 @@ local function call_wide(...)
     sizes[i] = #argument
   end
   check_stack()
-  return wide_command(concat(arguments), concat(sizes, " "))
+  return callback(concat(arguments), concat(sizes, " "))
 end
 
 -- Returns redis.call or redis.pcall, which differ in what they do with an error reply. This is the hot path.
@@ -37,8 +39,8 @@ local function command_runner(on_error)
   return function(...)
     local count, size = select("#", ...), 0
     local value, kind, detail
-    if count > ARGUMENTS_MAX then value, kind, detail = call_wide(...)
-    elseif count == 0 then kind, detail = ERROR, "ERR Please specify at least one argument for this redis lib call"
+    if count > ARGUMENTS_MAX then value, kind, detail = call_wide(wide_command, ...)
+    elseif count == 0 then kind, detail = ERROR, NO_ARGUMENTS
     else
       for i = 1, count do
         local argument = select(i, ...)
@@ -71,8 +73,27 @@ local function raise(message) error({err = "ERR " .. message}) end
 
 function redis.log(level, ...)
   if select("#", ...) == 0 then raise("redis.log() requires two arguments or more.") end
-  if type(level) ~= "number" then raise("First argument must be a number (log level).") end
-  if level < 0 or level > 3 then raise("Invalid debug level.") end
+  level = modf(tonumber(level) or raise("First argument must be a number (log level)."))
+  if not (level >= 0 and level <= 3) then raise("Invalid debug level.") end
+  local values, message = {...}, ""
+  for i = 1, select("#", ...) do
+    local kind = type(values[i])
+    if (kind == "string" or kind == "number") and #message <= LOG_BYTES_MAX then
+      message = message .. (i > 1 and " " or "") .. sub(values[i], 1, LOG_BYTES_MAX + 1)
+    end
+  end
+  if #message > LOG_BYTES_MAX then message = sub(message, 1, LOG_BYTES_MAX) .. "..." end
+  check_stack()
+  local abort_reason = python.log(level, message)
+  if abort_reason then guard.abort(abort_reason) end
+end
+
+function redis.acl_check_cmd(...)
+  if select("#", ...) == 0 then error({err = NO_ARGUMENTS}) end
+  local is_allowed, kind, detail = call_wide(python.may_call, ...)
+  if kind == ABORTED then guard.abort(detail) end
+  if kind then error({err = detail}) end
+  return is_allowed
 end
 
 local function reset_protocol() is_resp3 = false end

@@ -1,6 +1,6 @@
 -- Builds the environment that scripts see, and compiles and runs them. This file is executed once per runtime, with
 -- Lua's full standard library. `python` holds the callbacks of machine.py, which never raise an exception.
-local python, memory_max, kinds = ...
+local python, memory_max, kinds, name_bytes_max = ...
 local error, type, pcall, xpcall, select, rawget, rawset = error, type, pcall, xpcall, select, rawget, rawset
 local setfenv, loadstring, setmetatable, getmetatable = setfenv, loadstring, setmetatable, getmetatable
 local sub, match, floor, concat, next = string.sub, string.match, math.floor, table.concat, next
@@ -156,9 +156,16 @@ local globals = {
 }
 environment = read_only(globals)
 globals._G = environment
-setmetatable(globals, {__index = function(_, name)
+local strict = {__index = function(_, name)
   error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
-end})
+end}
+setmetatable(globals, strict)
+
+-- The globals of libraries are `top_level_globals` while their top-level code runs, and otherwise those of scripts.
+local registration, register_into = import("registration.lua", redis, name_bytes_max)
+local top_level_globals = setmetatable({redis = read_only(setmetatable(registration, strict))}, strict)
+local library_scope = {__index = globals, __newindex = refuse_write}
+local library_environment = setmetatable({}, library_scope)
 
 local start, stop = guard.start, guard.stop
 
@@ -166,13 +173,13 @@ local start, stop = guard.start, guard.stop
 local compiled = {}
 
 -- Returns nothing, a syntax error, or the reason why compiling was aborted.
-local function compile(number, source, deadline)
+local function compile(number, source, deadline, is_library)
   start(deadline, UNLIMITED, 0)
-  local ok, f, message = pcall(guard.compile, source, "@user_script")
+  local ok, f, message = pcall(guard.compile, source, is_library and "@user_function" or "@user_script")
   stop()
   if not ok then return f end
   if not f then return message end
-  compiled[number] = setfenv(f, environment)
+  compiled[number] = setfenv(f, is_library and library_environment or environment)
 end
 local function evict(number) compiled[number] = nil end
 
@@ -213,6 +220,33 @@ local function finish(ok, ...)
   return ...
 end
 
+-- Runs a compiled library's top-level code, and puts the table of its callbacks in its place.
+local function register(number, deadline, kib_max)
+  local callbacks, fields = {}, {}
+  start(deadline, kib_max, 0)
+  guard.enter_library()
+  register_into(callbacks, fields)
+  library_scope.__index = top_level_globals
+  local ok, value = xpcall(compiled[number], record_position)
+  library_scope.__index, compiled[number] = globals, callbacks
+  register_into()
+  if not ok then return failure(value) end
+  return finish(pcall(cmsgpack.pack, fields))
+end
+
+-- Returns the number of a script that calls a library's function. Functions get KEYS and ARGV only as arguments.
+local CALL_FUNCTION, selected_library, selected_name = 0, nil, nil
+local function select_function(number, name)
+  selected_library, selected_name = number, name
+  return CALL_FUNCTION
+end
+compiled[CALL_FUNCTION] = function()
+  local keys, argv = globals.KEYS, globals.ARGV
+  globals.KEYS, globals.ARGV = nil, nil
+  guard.enter_library()
+  return compiled[selected_library][selected_name](keys, argv)
+end
+
 -- When there are too many keys and arguments for one call, Python passes them in pieces and enforces the limits itself.
 local function reset_arguments()
   start(UNLIMITED, UNLIMITED, 0)
@@ -239,4 +273,4 @@ end
 
 -- C functions use the real globals as their environment, so those are removed.
 for name in pairs(_G) do if name ~= "_G" then _G[name] = nil end end
-return compile, reset_arguments, add_arguments, run, evict, stop, guard.set_baseline
+return compile, reset_arguments, add_arguments, run, evict, stop, guard.set_baseline, register, select_function

@@ -1,16 +1,17 @@
-"""A node's cache of scripts, by the SHA1 of their source."""
+"""A node's cache of scripts, by the SHA1 of their source, and of the libraries whose functions it has run."""
 
 from __future__ import annotations
 
 import hashlib
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final
 
-from kvnode.reply import CommandAborted, CommandError, Reply
+from kvnode.reply import CommandAborted, CommandError, Reply, over_limit
 from kvnode.scripting.clock import ScriptClock
-from kvnode.scripting.machine import Machine
-from kvnode.scripting.source import Script
+from kvnode.scripting.host import ScriptHost
+from kvnode.scripting.machine import Call, Machine
+from kvnode.scripting.source import Script, library_name
 
 SCRIPTS_MAX: Final = 1_000
 SOURCES_DIVISOR: Final = 32
@@ -32,9 +33,12 @@ class Scripts:
         clock: Callable[[], float],
         stopwatch: Callable[[], float] = float,
         pulse: Callable[[], None] = lambda: None,
+        host: ScriptHost | None = None,
     ) -> None:
         self.clock = ScriptClock(clock, stopwatch, pulse)
-        self._machine = Machine(time_max_ms, memory_max, self.clock)
+        self.host = host or ScriptHost()
+        self._machine = Machine(time_max_ms, memory_max, self.clock, self.host)
+        self._libraries: dict[bytes, Script] = {}
         self._bytes_max = memory_max // SOURCES_DIVISOR
         self._bytes = 0
         self._scripts: OrderedDict[bytes, Script] = OrderedDict()
@@ -81,7 +85,42 @@ class Scripts:
         if script is None:
             raise CommandError(NO_SCRIPT)
         self._scripts.move_to_end(script.sha)
-        return self._machine.run(script, keys, args, call)
+        return self._machine.run(script, script.sha, keys, args, call)
+
+    def library_name(self, source: bytes) -> bytes:
+        return library_name(source)
+
+    def describe_libraries(self, sources: list[bytes]) -> Iterator[list[bytes]]:
+        """For each library, yield its name and source, and the name, flags and description of each of its functions.
+
+        Raises CommandError if one does not load. This leaves the variables of the loaded libraries alone."""
+        limit_ms = self._machine.time_max_ms
+        deadline = self.clock.start(limit_ms)
+        for number, source in enumerate(sources):
+            if number and self.clock.now() > deadline:
+                text = f"ERR loading the libraries took more than {limit_ms:g} ms"
+                raise CommandAborted(over_limit(text, "script_time_max_ms"))
+            library = Script(b"new library", source, is_library=True)
+            yield [library.name, source, *self._machine.describe(library)]
+
+    def run_function(
+        self, name: bytes, source: bytes, function: bytes, keys: list[bytes], args: list[bytes], call: Call
+    ) -> Reply:
+        """Like `run`, for a function of the library with this name and source."""
+        library = self._libraries.get(name)
+        if library is None or library.source is not source:
+            self.reset_library(name)
+            library = self._libraries[name] = Script(b"library " + name, source, is_library=True)
+        return self._machine.run(library, function, keys, args, call)
+
+    def reset_library(self, name: bytes) -> None:
+        """Drop a library's Lua variables. Its top-level code runs again before the next call."""
+        if name in self._libraries:
+            self._machine.evict(self._libraries.pop(name).sha)
+
+    def reset_libraries(self) -> None:
+        for name in list(self._libraries):
+            self.reset_library(name)
 
     def set_limits(self, time_max_ms: float, memory_max: int) -> None:
         self._machine.set_limits(time_max_ms, memory_max)

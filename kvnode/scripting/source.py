@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import re
+import shlex
 from typing import Final
 
 from kvnode.reply import CommandAborted, CommandError
 
 FLAGS: Final = frozenset({b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys"})
 CODE_BYTES_MAX: Final = 1024 * 1024  # Lua compiles this many bytes in about 100 ms.
+NAME_BYTES_MAX: Final = 256  # for libraries and functions
+HEADER_BYTES_MAX: Final = 4096
 NAMED_PARAMETERS_MAX: Final = 3
 """The most named parameters before `...`. For each one that a call omits, Lua 5.1 writes one slot past the end of its
 stack, which has only this many spare slots (CVE-2014-5461)."""
-
-_COMPILE_ERROR: Final = "ERR Error compiling script (new function): "
 
 # Safety: these patterns take linear time. Once one has matched an opening token, it succeeds and consumes everything
 # that it scans, so that an unclosed construct is not scanned again from a later position.
@@ -25,21 +26,32 @@ _RETURN: Final = re.compile(rb"\breturn\b[^\n;(]*(\([^\n]*)?")
 
 
 class Script:
-    """A checked script. The constructor raises CommandError for problems that Lua does not detect."""
+    """A checked script or library. The constructor raises CommandError for problems that Lua does not detect.
 
-    def __init__(self, sha: bytes, source: bytes) -> None:
+    `sha` identifies it in the Lua runtime. `name` identifies it in messages."""
+
+    def __init__(self, sha: bytes, source: bytes, is_library: bool = False) -> None:
         self.sha = sha
         self.source = source
-        self.code, self.flags = _split_shebang(source)
+        self.is_library = is_library
+        self.name = library_name(source) if is_library else sha
+        self.chunk = "user_function" if is_library else "user_script"
+        self.flags: frozenset[bytes] = frozenset()
+        if is_library:
+            self.code = source[source.index(b"\n") :]
+        else:
+            self.code, self.flags = _split_shebang(source)
         if self.code.startswith(b"\x1b"):
-            raise compile_error("loading bytecode is not allowed")
+            raise CommandError(self.compile_error("loading bytecode is not allowed"))
         if problem := find_unsafe_code(self.code):
-            raise compile_aborted(problem)
+            raise self.compile_aborted(problem)
 
-    def error_at(self, message: str, line: int | None, chunk_name: str) -> CommandError:
-        """Return a runtime error in the format of Redis 7.0, which names the script and the line."""
-        position = f", on {chunk_name}:{line}" if line is not None else ""
-        return CommandError(f"{message} script: {self.sha.decode()}{position}.")
+    def compile_error(self, message: str) -> str:
+        return f"ERR Error compiling {'function' if self.is_library else 'script (new function)'}: {message}"
+
+    def compile_aborted(self, message: str) -> CommandAborted:
+        """Return the error for a limit that Redis does not have. It rolls back the enclosing transaction."""
+        return CommandAborted(self.compile_error(f"{self.chunk}: {message}"))
 
     def tail_call_line(self) -> int | None:
         """Return the line of the script's `return f(…)` if it has exactly one. Lua records no line for a tail call."""
@@ -47,24 +59,21 @@ class Script:
         return self.source.count(b"\n", 0, calls[0]) + 1 if len(calls) == 1 else None
 
 
-def compile_error(message: str) -> CommandError:
-    return CommandError(_COMPILE_ERROR + message)
-
-
-def compile_aborted(message: str) -> CommandAborted:
-    """Return the error for a limit that Redis does not have. It rolls back the enclosing transaction."""
-    return CommandAborted(_COMPILE_ERROR + message)
+def runtime_error(name: bytes, message: str, line: int | None, chunk_name: str) -> CommandError:
+    """Return an error in the format of Redis 7.0, which names the script or function and the line."""
+    position = f", on {chunk_name}:{line}" if line is not None else ""
+    return CommandError(f"{message} script: {name.decode()}{position}.")
 
 
 def find_unsafe_code(code: bytes) -> str | None:
     """Return an error message if Lua 5.1 would compile `code` but could not do so, or run it, safely."""
     if len(code) > CODE_BYTES_MAX:
-        return f"user_script: too long ({len(code)} bytes, the limit is {CODE_BYTES_MAX})"
+        return f"too long ({len(code)} bytes, the limit is {CODE_BYTES_MAX})"
     if b"..." not in code:
         return None
     for name, parameters, dots in _FUNCTION.findall(_COMMENT_OR_STRING.sub(b" ", code)):
         if dots and parameters.count(b",") + name.count(b":") > NAMED_PARAMETERS_MAX:  # A method also has `self`.
-            return f"user_script: more than {NAMED_PARAMETERS_MAX} named parameters before '...' are not supported"
+            return f"more than {NAMED_PARAMETERS_MAX} named parameters before '...' are not supported"
     return None
 
 
@@ -87,3 +96,34 @@ def _split_shebang(source: bytes) -> tuple[bytes, frozenset[bytes]]:
     if unknown := found - FLAGS:
         raise CommandError(f"ERR Unexpected flag in script shebang: {min(unknown).decode('utf-8', 'replace')}")
     return end + code, frozenset(found)
+
+
+def library_name(source: bytes) -> bytes:
+    """Return the name in a library's first line, such as `#!lua name=mylib`. Raises Redis's errors."""
+    if not source.startswith(b"#!"):
+        is_misplaced = b"#!" in source[:HEADER_BYTES_MAX]
+        hint = ": nothing may precede '#!', not even whitespace or a byte-order mark" if is_misplaced else ""
+        raise CommandError(f"ERR Missing library metadata{hint}")
+    try:
+        words = shlex.split(source[: source.index(b"\n", 0, HEADER_BYTES_MAX)].decode("utf-8", "replace"))
+    except ValueError:
+        raise CommandError("ERR Invalid library metadata") from None
+    name: str | None = None
+    for word in words[1:]:
+        if not word.lower().startswith("name="):
+            raise CommandError(f"ERR Invalid metadata value given: {word}")
+        if name is not None:
+            raise CommandError("ERR Invalid metadata value, name argument was given multiple times")
+        name = word.partition("=")[2]
+    if name is None:
+        raise CommandError("ERR Library name was not given")
+    if not re.fullmatch(r"\w+", name, re.ASCII):
+        raise CommandError(
+            "ERR Library names can only contain letters, numbers, or underscores(_) and must be at least one character "
+            "long"
+        )
+    if len(name) > NAME_BYTES_MAX:
+        raise CommandError(f"ERR library name is too long (the limit is {NAME_BYTES_MAX} bytes)")
+    if words[0].lower() != "#!lua":
+        raise CommandError(f"ERR Engine '{words[0][2:]}' not found")
+    return name.encode()

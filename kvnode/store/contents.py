@@ -19,6 +19,7 @@ from typing import Any, Final
 from kvnode.store import events
 from kvnode.store.database import DATABASE_BYTES, MERGE_SLICE, Database
 from kvnode.store.journal import STEP, Journal
+from kvnode.store.libraries import Function, Library
 from kvnode.store.limits import DEFAULT_LIMITS, Limits
 from kvnode.store.sequence import Deque
 from kvnode.store.table import FREE_SLICE, Collection, Garbage, Table, free_some
@@ -27,8 +28,9 @@ from kvnode.store.watches import Watches
 KEEP: Final = -1
 """As an expiry time: the key keeps the one that it has."""
 SCRIPTS: Final = "scripts"
+LIBRARIES: Final = "libraries"
 SETTINGS: Final = "settings"
-"""These stand for the loaded scripts and the cluster's settings among the changed keys of a batch."""
+"""These stand for the loaded scripts, the libraries and the cluster's settings among the changed keys of a batch."""
 BACKLOG_SHIFT: Final = 9
 BACKLOG_SLICES_MAX: Final = 16
 """Every 512 containers of garbage add a slice to a step of freeing, so that it keeps up with the writes."""
@@ -52,6 +54,9 @@ class Contents:
         self.has_several = False
         """Whether `databases` has more than `db`. The hot path tests this instead of going through them."""
         self.scripts = Table(self.garbage)
+        self.libraries: dict[bytes, Library] = {}
+        self.functions: dict[bytes, Function] = {}
+        """The functions of all libraries, by their names in lower case."""
         self.settings: dict[bytes, bytes] = {}
         self.event_classes = 0
         """The keyspace notifications that `settings` turn on (events.py)."""
@@ -248,6 +253,23 @@ class Contents:
         if self.journal.open is not None:
             self.journal.open.changed.add(SCRIPTS)
 
+    def put_library(self, name: bytes, library: Library | None) -> None:
+        """Add or replace a library, or delete it if `library` is None."""
+        if self.journal.open is not None:
+            self.journal.open.changed.add(LIBRARIES)
+        self._record(self.libraries, name, self._put_library(name, library))
+
+    def _put_library(self, name: bytes, library: Library | None) -> Library | None:
+        old = self.libraries.pop(name, None)
+        if old is not None:
+            for function in old.functions.values():
+                self.functions.pop(function.name.lower(), None)
+        if library is not None:
+            self.libraries[name] = library
+            for function in library.functions.values():
+                self.functions[function.name.lower()] = function
+        return old
+
     def replace_settings(self, settings: dict[bytes, bytes]) -> None:
         if self.journal.open is not None:
             self.journal.open.changed.add(SETTINGS)
@@ -286,6 +308,8 @@ class Contents:
                 self._set_databases(old)
             elif target is self:
                 setattr(self, where, old)
+            elif target is self.libraries:
+                self._put_library(where, old)
             elif not isinstance(target, Table):
                 self._splice(target, where[0], where[1], old)
             elif target is self.db or target is self.db.expiries or target is self.scripts:

@@ -30,8 +30,8 @@ IN_BYTES: Final = 5  # what the log needs to name an effect's database
 PADDING_SHIFT: Final = 4
 """Padding counts toward the size of a batch at 1/16, so that a transaction can still create several large bitmaps."""
 
-Savepoint = tuple[int, int, int, int]
-"""A position in the open batch: the length of its journal, its number of effects, `bytes` and `event_bytes`."""
+Savepoint = tuple[int, int, int, int, int]
+"""A position in the open batch: its numbers of journal items and effects, `bytes`, `event_bytes`, `function_calls`."""
 
 
 class TakesLong(CommandAborted):
@@ -82,6 +82,8 @@ class Evaluation(View):
         """Raises CommandError if the user whose script is running may not call the command."""
         self.caller_scripts = RecentScripts()
         """The scripts of the connection whose command is running."""
+        self.function_calls = 0
+        """The number of FCALLs since the libraries' Lua variables were last reset."""
         self._undoing: list[Batch] = []  # oldest first
 
     def __repr__(self) -> str:
@@ -249,11 +251,13 @@ class Evaluation(View):
 
     def savepoint(self) -> Savepoint:
         batch = self.journal.open
-        return 0 if batch is None else len(batch.steps), len(self.effects), self.bytes, self.event_bytes
+        position = 0 if batch is None else len(batch.steps)
+        return position, len(self.effects), self.bytes, self.event_bytes, self.function_calls
 
     def roll_back_to(self, savepoint: Savepoint) -> None:
         """Undo everything since a savepoint of the open batch, without yielding."""
-        position, effects, self.bytes, self.event_bytes = savepoint
+        position, effects, self.bytes, self.event_bytes, function_calls = savepoint
+        self._reset_libraries_since(function_calls)
         if self.bytes < self._dropped_at:
             self._dropped_at = 0
         batch = self.journal.open
@@ -265,6 +269,12 @@ class Evaluation(View):
             self.journal.take(logged=False)
             if self.seen == OPEN:  # No record will follow that the reply could wait for.
                 self.seen = self.journal.last_seq
+
+    def _reset_libraries_since(self, function_calls: int) -> None:
+        """Safety: A library's Lua variables must not remember a call whose writes were rolled back."""
+        if self.function_calls != function_calls:
+            self.function_calls = 0
+            self.scripts.reset_libraries()
 
     # Batches
 
@@ -278,6 +288,7 @@ class Evaluation(View):
 
     def roll_back(self, *, logged: bool = False) -> None:
         """Undo the open batch, and the uncommitted records if `logged` is set. `undo_some` finishes a long rollback."""
+        self._reset_libraries_since(0)
         self._undoing[:0] = self.journal.take(logged=logged)
         self.effects = []
         self.bytes = self.event_bytes = self._dropped_at = 0

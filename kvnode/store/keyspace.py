@@ -14,6 +14,7 @@ from kvnode.membership import Membership
 from kvnode.store.contents import Contents
 from kvnode.store.database import DATABASES
 from kvnode.store.effects import Effect, Entry, existing
+from kvnode.store.libraries import Library
 from kvnode.store.limits import DEFAULT_LIMITS, Limits
 from kvnode.store.script_sources import sha_of
 from kvnode.store.types.registry import TYPES
@@ -157,6 +158,15 @@ def _script_flush(keyspace: KeySpace, entry: Entry) -> None:
     keyspace.on_script_flush()
 
 
+def _function_load(keyspace: KeySpace, entry: Entry) -> None:
+    keyspace.put_library(entry[1], Library(entry))
+
+
+def _function_delete(keyspace: KeySpace, entry: Entry) -> None:
+    _, name = entry
+    keyspace.put_library(name, None)
+
+
 KEY_EFFECTS: Final[dict[str, Effect]] = {
     **{verb: effect for type_ in TYPES.values() for verb, effect in type_.effects.items()},
     "EXPIREAT": Effect(_expireat, "key deadline_ms:int", version=versions.HASHES_AND_EXPIRY),
@@ -183,6 +193,10 @@ SCRIPT_EFFECTS: Final[dict[str, Effect]] = {
     "SCRIPTLOAD": Effect(_script_load, "source", version=versions.SHARED_SCRIPTS),
     "SCRIPTFLUSH": Effect(_script_flush, version=versions.SHARED_SCRIPTS),
 }
+LIBRARY_EFFECTS: Final[dict[str, Effect]] = {
+    "FUNCTIONLOAD": Effect(_function_load, "library source functions", repeated=3, version=versions.FUNCTIONS),
+    "FUNCTIONDELETE": Effect(_function_delete, "library", version=versions.FUNCTIONS),
+}
 MESSAGE_EFFECTS: Final[dict[str, Effect]] = {
     "PUBLISH": Effect(_message, "channel message", version=versions.MESSAGES),
     "SPUBLISH": Effect(_message, "channel message", version=versions.MESSAGES),
@@ -192,6 +206,7 @@ EFFECTS: Final[dict[str, Effect]] = {
     **DATABASE_EFFECTS,
     **MESSAGE_EFFECTS,
     **SCRIPT_EFFECTS,
+    **LIBRARY_EFFECTS,
     "SETTING": Effect(_setting, "name value", version=versions.SETTINGS),
     "FLUSHALL": Effect(_flushall),
     **MARKERS,

@@ -9,9 +9,10 @@ from collections.abc import Generator, Iterator
 from itertools import islice
 from typing import Any, Final
 
-from kvnode.store.contents import SCRIPTS, SETTINGS
+from kvnode.store.contents import LIBRARIES, SCRIPTS, SETTINGS
 from kvnode.store.database import Database, Saved
 from kvnode.store.keyspace import KeySpace
+from kvnode.store.libraries import Library
 from kvnode.store.table import Collection, Table
 from kvnode.store.types.strings import string_of
 
@@ -58,6 +59,10 @@ class View:
     def loaded_scripts(self) -> Table:
         self._see(self.keyspace.journal.seq_of(SCRIPTS))
         return self.keyspace.scripts
+
+    def libraries(self) -> dict[bytes, Library]:
+        self._see(self.keyspace.journal.seq_of(LIBRARIES))
+        return self.keyspace.libraries
 
     def setting(self, name: bytes) -> bytes:
         self._see(self.keyspace.journal.seq_of(SETTINGS))

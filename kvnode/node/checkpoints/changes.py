@@ -25,7 +25,7 @@ from kvnode import versions
 from kvnode.invariant import InvariantError
 from kvnode.store.database import DATABASES
 from kvnode.store.effects import Entry
-from kvnode.store.keyspace import KEY_EFFECTS, MARKERS, MESSAGE_EFFECTS, SCRIPT_EFFECTS, KeySpace
+from kvnode.store.keyspace import KEY_EFFECTS, LIBRARY_EFFECTS, MARKERS, MESSAGE_EFFECTS, SCRIPT_EFFECTS, KeySpace
 from kvnode.store.types.registry import effects_of
 
 Run = Iterable[tuple[bytes, Any]]
@@ -40,13 +40,14 @@ TRIPLE_OVERHEAD_BYTES: Final = 260
 
 
 class Preamble:
-    """The changes to what belongs to no key: the cluster's version, identity, members, settings and scripts."""
+    """The changes to what belongs to no key: the version, identity, members, settings, libraries and scripts."""
 
     def __init__(self) -> None:
         self._version = 0
         self._identity = b""
         self._members: Entry | None = None
         self._settings: dict[bytes, bytes] = {}
+        self._libraries: dict[bytes, Entry] = {}  # the last entry for each name
         self._scripts: set[bytes] = set()
         self._flushed_scripts = False
 
@@ -60,6 +61,8 @@ class Preamble:
             self._members = entry
         elif entry[0] == "SETTING":
             self._settings[entry[1]] = entry[2]
+        elif entry[0] in LIBRARY_EFFECTS:
+            self._libraries[entry[1]] = entry
         elif entry[0] == "SCRIPTLOAD":
             self._scripts.add(entry[1])
         else:
@@ -73,6 +76,7 @@ class Preamble:
         version, identity, scripts = self._version, self._identity, set(self._scripts)
         members = self._members
         settings = dict(self._settings)
+        libraries = dict(self._libraries)
         keys: Iterator[Entry] = iter(())
         for entry in before:
             if entry[0] == "VERSION":
@@ -83,6 +87,8 @@ class Preamble:
                 members = members or entry
             elif entry[0] == "SETTING":
                 settings.setdefault(entry[1], entry[2])
+            elif entry[0] == "FUNCTIONLOAD":
+                libraries.setdefault(entry[1], entry)
             elif entry[0] != "SCRIPTLOAD":
                 keys = chain([entry], before)
                 break
@@ -94,6 +100,7 @@ class Preamble:
         if members:
             preamble.append(members)
         preamble += [("SETTING", name, settings[name]) for name in sorted(settings)]
+        preamble += [libraries[name] for name in sorted(libraries) if libraries[name][0] == "FUNCTIONLOAD"]
         preamble += [("SCRIPTLOAD", source) for source in sorted(scripts)]
         return preamble, keys
 
@@ -127,7 +134,11 @@ class Changes:
             elif verb == "FLUSHALL":
                 for number in range(DATABASES):
                     self._flush(number)
-            elif verb in ("VERSION", "IDENTITY", "MEMBERS", "SETTING") or verb in SCRIPT_EFFECTS:
+            elif (
+                verb in ("VERSION", "IDENTITY", "MEMBERS", "SETTING")
+                or verb in SCRIPT_EFFECTS
+                or verb in LIBRARY_EFFECTS
+            ):
                 self._preamble.add(entry)
             elif verb not in MARKERS and verb not in MESSAGE_EFFECTS:
                 raise InvariantError(f"cannot compact entry into a checkpoint: {entry!r:.200}")

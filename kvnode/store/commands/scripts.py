@@ -19,6 +19,7 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import parse_int64
 from kvnode.store.execution.slicing import finish
 from kvnode.store.execution.spec import READ, WRITE, command, is_scalar
+from kvnode.store.libraries import Library
 from kvnode.store.memory_limit import OOM
 from kvnode.store.script_sources import RecentScripts, sha_of
 from kvnode.store.table import Table
@@ -74,7 +75,15 @@ def eval_(store: Evaluation, args: list[bytes]) -> Reply:
     sha = _compile_by_sha(store, args[1].lower()) if is_by_sha else remember(store, store.caller_scripts, args[1])
     may_write = not args[0].upper().endswith(b"_RO") and NO_WRITES not in scripts.flags_of(sha)
     if store.memory_limit.bytes_max:
-        _check_memory(store, sha)
+        check_memory(store, scripts.flags_of(sha), has_shebang=scripts.source_of(sha).startswith(b"#!"))
+    return run_script(store, sha, None, args, count, may_write)
+
+
+def run_script(
+    store: Evaluation, name: bytes, library: Library | None, args: list[bytes], count: int, may_write: bool
+) -> Reply:
+    """Run the script whose SHA1 is `name`, or a library's function. `args` is the request, which has `count` keys."""
+    scripts = store.scripts
 
     def call(command: list[bytes]) -> Reply:
         found: Any = store.run(store, command, True, may_write)
@@ -85,7 +94,12 @@ def eval_(store: Evaluation, args: list[bytes]) -> Reply:
     reply: Reply
     savepoint, selected = store.savepoint(), store.keyspace.number
     try:
-        reply = scripts.run(sha, args[3 : 3 + count], args[3 + count :], call)
+        keys, values = args[3 : 3 + count], args[3 + count :]
+        if library is None:
+            reply = scripts.run(name, keys, values, call)
+        else:
+            store.function_calls += 1
+            reply = scripts.run_function(library.name, library.source, name, keys, values, call)
     except CommandAborted:
         store.roll_back_to(savepoint)
         raise
@@ -97,11 +111,11 @@ def eval_(store: Evaluation, args: list[bytes]) -> Reply:
     return reply
 
 
-def _check_memory(store: Evaluation, sha: bytes) -> None:
+def check_memory(store: Evaluation, flags: frozenset[bytes], *, has_shebang: bool) -> None:
     """As in Redis, a script with a shebang is refused before it starts, and any other at its first write."""
-    limit, flags = store.memory_limit, store.scripts.flags_of(sha)
+    limit = store.memory_limit
     limit.refuses_script = limit.was_exceeded and ALLOW_OOM not in flags
-    if limit.refuses_script and NO_WRITES not in flags and store.scripts.source_of(sha).startswith(b"#!"):
+    if limit.refuses_script and NO_WRITES not in flags and has_shebang:
         raise CommandError(OOM)
 
 

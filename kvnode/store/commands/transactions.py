@@ -27,6 +27,7 @@ from kvnode.reply import (
     over_limit,
 )
 from kvnode.store.commands import scripts, settings
+from kvnode.store.commands.functions import uses_functions
 from kvnode.store.evaluation import Evaluation, NotYet, TakesLong
 from kvnode.store.execution.slicing import LongCommand, Slices
 from kvnode.store.execution.spec import WRITE, command, is_scalar
@@ -81,8 +82,8 @@ def first_commands_in(transaction: list[bytes], count: int) -> list[list[bytes]]
 
 
 def has_script(command: list[bytes]) -> bool:
-    """Whether a command or a packed transaction may run a script."""
-    return any(scripts.is_eval(each) or scripts.sha_in(each) for each in commands_in(command))
+    """Whether a command or a packed transaction may run a script or a function, or change a library."""
+    return any(scripts.is_eval(each) or scripts.sha_in(each) or uses_functions(each) for each in commands_in(command))
 
 
 def remember_scripts(store: Evaluation, used: RecentScripts, command: list[bytes]) -> None:

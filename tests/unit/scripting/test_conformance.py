@@ -27,7 +27,6 @@ DIFFERENT = {
     "return {pcall(string.rep)}": "the error names the function where Redis prints a question mark",
     "return os.clock() < 100": "Debian's Redis 7.0 has no os library",
     "return os and 1 or 0": "Debian's Redis 7.0 has no os library",
-    "return redis.acl_check_cmd('get','k')": "kvnode has no ACLs",
     r"return cmsgpack.unpack('\207\128\0\0\0\0\0\0\0') > 0": "Redis reads a uint64 as a signed integer",
     "return getmetatable('')": "the string metatable is hidden, so that scripts cannot change it",
     "#!lua flags=no-writes¶return redis.call('set','k',1)": "the store enforces flags, and this test does not use it",

@@ -8,6 +8,7 @@ import pytest
 
 from kvnode.reply import CommandError
 from kvnode.scripting.clock import ScriptClock
+from kvnode.scripting.host import ScriptHost
 from kvnode.scripting.machine import Machine
 from kvnode.scripting.scripts import Scripts
 from kvnode.scripting.source import Script
@@ -47,9 +48,9 @@ def test_the_next_script_gets_all_its_memory(source: str) -> None:
 
 @pytest.mark.system
 def test_compiled_scripts_take_no_memory_from_the_running_one() -> None:
-    machine = Machine(40, 16 * MIB, ScriptClock(lambda: 0.0))
+    machine = Machine(40, 16 * MIB, ScriptClock(lambda: 0.0), ScriptHost())
     scripts = [Script(b"%d" % n, b"return %d, {%b}" % (n, b"function() end," * 10_000)) for n in range(20)]
     for script in scripts:
         machine.compile(script)
-        assert machine.run(Script(b"large", NEEDS_MEMORY.encode()), [], [], Commands()) == 65
-    assert machine.run(scripts[0], [], [], Commands()) == 0
+        assert machine.run(Script(b"large", NEEDS_MEMORY.encode()), b"large", [], [], Commands()) == 65
+    assert machine.run(scripts[0], b"0", [], [], Commands()) == 0

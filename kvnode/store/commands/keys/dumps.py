@@ -5,6 +5,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from contextlib import suppress
 from itertools import chain
 from typing import Any, Final
 
@@ -26,6 +28,7 @@ from kvnode.store.view import View
 
 HEAD: Final = b"KVN\x01"
 CRC_BYTES: Final = 4
+BAD_PAYLOAD: Final = "ERR DUMP payload version or checksum are wrong"
 ELEMENTS_MAX: Final = 100_000
 """The limit for commands that copy a whole value. They block the node for 1 to 5 microseconds per element."""
 
@@ -65,7 +68,11 @@ def dump(view: View, args: list[bytes]) -> Reply:
         return None
     check_size(view.limits, value)
     type_ = type_of(value)
-    data: bytes = HEAD + msgpack.packb([type_.name, *chain.from_iterable(type_.dump(value))])
+    return encode_payload(type_.name, chain.from_iterable(type_.dump(value)))
+
+
+def encode_payload(type_: str, items: Iterable[bytes]) -> bytes:
+    data: bytes = HEAD + msgpack.packb([type_, *items])
     return data + _crc(data)
 
 
@@ -117,7 +124,17 @@ def _parse(options: list[bytes]) -> tuple[bool, bool]:
 
 
 def _load(limits: Limits, key: bytes, data: bytes) -> list[Entry]:
-    """Return the effects that create the value. A valid checksum does not make `data` trustworthy."""
+    """Return the effects that create the value."""
+    type_, items = decode_payload(data, 2 * ELEMENTS_MAX)
+    if items and type_ in TYPES:
+        limits.check_value_bytes(sum(map(len, items)))
+        with suppress(ValueError, msgpack.exceptions.UnpackException):
+            return list(TYPES[type_].load(key, items))
+    raise CommandError(BAD_PAYLOAD)
+
+
+def decode_payload(data: bytes, items_max: int) -> tuple[str, list[bytes]]:
+    """Return the type and the items, or raise CommandError. A valid checksum does not make `data` trustworthy."""
     try:
         if data[: len(HEAD)] != HEAD or data[-CRC_BYTES:] != _crc(data[:-CRC_BYTES]):
             raise ValueError
@@ -125,13 +142,12 @@ def _load(limits: Limits, key: bytes, data: bytes) -> list[Entry]:
         unpacker = msgpack.Unpacker(max_buffer_size=len(data), max_array_len=0, max_map_len=0, max_ext_len=0)
         unpacker.feed(data[len(HEAD) : -CRC_BYTES])
         count: int = unpacker.read_array_header()
-        if not 2 <= count <= 1 + 2 * ELEMENTS_MAX:
+        if not 1 <= count <= 1 + items_max:
             raise ValueError
         type_, *items = [unpacker.unpack() for _ in range(count)]
         is_whole = unpacker.tell() == len(data) - len(HEAD) - CRC_BYTES
-        if is_whole and set(map(type, items)) == {bytes} and type(type_) is str and type_ in TYPES:
-            limits.check_value_bytes(sum(map(len, items)))
-            return list(TYPES[type_].load(key, items))
+        if is_whole and set(map(type, items)) <= {bytes} and type(type_) is str:
+            return type_, items
     except (ValueError, msgpack.exceptions.UnpackException):
         pass
-    raise CommandError("ERR DUMP payload version or checksum are wrong")
+    raise CommandError(BAD_PAYLOAD)

@@ -1,0 +1,55 @@
+"""Gives scripts and functions access to their caller's permissions and to the server log."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvnode import log_events
+from kvnode.access.targets import READS, WRITES
+from kvnode.config.settings import LOG_LEVELS
+from kvnode.node.commands.host import NodeHost
+from kvnode.reply import CommandError
+from kvnode.scripting.host import ScriptHost
+from kvnode.store.command_table import find, find_full
+
+LEVELS: Final = ("debug", "debug", "info", "warning")
+LINES_PER_SECOND: Final = 100
+
+
+class NodeScriptHost(ScriptHost):
+    def __init__(self, host: NodeHost) -> None:
+        self._host = host
+        self._second = 0
+        self._lines = 0  # in that second
+
+    def may_call(self, command: list[bytes]) -> bool:
+        spec = find(command[0])
+        if spec is not None and spec.subcommands and len(command) > 1:
+            spec = find_full(b"|".join(command[:2]))
+        if spec is None or spec.internal_name:
+            raise CommandError("ERR Invalid command passed to redis.acl_check_cmd()")
+        permissions = self._host.sessions.caller.permissions
+        if permissions is None:
+            return False
+        missing = [b""] * (abs(spec.arity) - len(command))  # As in Redis, missing arguments are not checked.
+        denial = permissions.check(spec, command + missing)
+        return denial is None or (denial.name == b"" and b"" not in command)
+
+    def may_use_all_keys(self) -> bool:
+        permissions = self._host.sessions.caller.permissions
+        selectors = [] if permissions is None else permissions.selectors
+        return any(selector.keys_for(READS | WRITES).matches_all for selector in selectors)
+
+    def log(self, level: int, script: bytes, message: bytes) -> None:
+        """Safety: The message is a field of a fixed event, which the logger escapes, so it cannot forge a line."""
+        if LOG_LEVELS.index(LEVELS[level]) < LOG_LEVELS.index(self._host.sessions.config.log_level):
+            return
+        turn = self._host.sessions.turn
+        if (second := int(turn.now_ms // 1000)) != self._second:
+            self._second, self._lines = second, 0
+        self._lines += 1
+        if self._lines <= LINES_PER_SECOND:
+            text = message.decode("utf-8", "backslashreplace")
+            turn.log_event(LEVELS[level], log_events.SCRIPT_MESSAGE, {"script": script.decode(), "message": text})
+        elif self._lines == LINES_PER_SECOND + 1:
+            turn.log_event("warning", log_events.SCRIPT_MESSAGES_DROPPED, {"limit_per_second": LINES_PER_SECOND})
