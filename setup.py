@@ -54,8 +54,8 @@ COMPILED = {
     "kvnode/runtime/tls": "connection transport",
     "kvnode/scripting": "clock machine memory scripts source values",
     "kvnode/store": "command_table contents database effects evaluation events expiries journal key_batches keyspace "
-    "limits memory_limit nested_calls running scan_order script_sources sequence table view watches",
-    "kvnode/store/commands": "hashes lists receipts scripts transactions",
+    "libraries limits memory_limit nested_calls running scan_order script_sources sequence table view watches",
+    "kvnode/store/commands": "functions hashes lists receipts scripts transactions",
     "kvnode/store/commands/keys": "expiry",
     "kvnode/store/commands/sets": "sets",
     "kvnode/store/commands/sorted_sets": "pops ranges scores sorted_sets",

@@ -13,6 +13,8 @@ from typing import Final
 
 from benchmarks.store.leader import NOW_MS, Leader, Request
 from kvnode.node.commands.table import COMMANDS
+from kvnode.store.commands.functions import PAYLOAD_TYPE
+from kvnode.store.commands.keys.dumps import encode_payload
 from kvnode.store.effects import Entry
 from kvnode.store.execution.spec import CommandSpec
 from kvnode.store.execution.syntax import Arg
@@ -26,7 +28,12 @@ TARGETS: Final = {"newkey", "destination", "destkey", "dst"}
 """The names of key arguments that the command creates."""
 
 SCRIPT: Final = b"return #KEYS + #ARGV"
+LIBRARY: Final = (
+    b"#!lua name=%b\nredis.register_function{function_name='%b', flags={'no-writes'}, "
+    b"callback=function(keys, args) return #keys + #args end}"
+)
 BY_NAME: Final = {
+    "function": b"old0",
     "script": SCRIPT,
     "sha1": sha_of(SCRIPT),
     "cursor": b"0",
@@ -160,6 +167,11 @@ class Workload:
             yield b"field:%d" % (position + (repeat if self._shape.shares_keys else 0))
         elif arg.name == "offset":
             yield b"%d" % (8 * (position + (repeat if self._shape.shares_keys else 0)))
+        elif arg.name == "library-name":
+            yield b"old%d" % repeat
+        elif self._spec.name in ("FUNCTION|LOAD", "FUNCTION|RESTORE"):
+            source = LIBRARY % (b"new%d" % repeat, b"new%d" % repeat)
+            yield source if arg.name == "function-code" else encode_payload(PAYLOAD_TYPE, [source])
         elif arg.name == "serialized-value":
             yield self._dump()
         elif arg.type != "pure-token":
@@ -197,9 +209,14 @@ class Workload:
 
     def prepare(self, leader: Leader) -> None:
         leader.store.scripts.load(SCRIPT)
+        if self._spec.name.startswith(("FCALL", "FUNCTION")):
+            count = self._shape.repeats if self._spec.name == "FUNCTION|DELETE" else 1
+            names = [b"old%d" % number for number in range(count)]
+            leader.load(("FUNCTIONLOAD", name, LIBRARY % (name, name), name, b"no-writes", b"") for name in names)
         leader.load(self.entries)
         leader.idle()
 
     def remove(self, leader: Leader) -> None:
         """Undo `prepare`. The requests must have been rolled back."""
         leader.load(("DEL", key) for key in self.keys)
+        leader.load([("FUNCTIONDELETE", name) for name in leader.keyspace.libraries])

@@ -27,13 +27,13 @@ OTHER_REDIS_COMMANDS: Final = _names(
     cluster|migration cluster|myid cluster|myshardid cluster|nodes cluster|replicas cluster|replicate cluster|reset
     cluster|saveconfig cluster|set-config-epoch cluster|setslot cluster|shards cluster|slaves cluster|slot-stats
     cluster|slots cluster|syncslots commandlog commandlog|get commandlog|help commandlog|len commandlog|reset
-    config|rewrite digest fcall fcall_ro function function|delete function|dump function|flush function|help
-    function|kill function|list function|load function|restore function|stats geoadd geodist geohash geopos georadius
+    config|rewrite digest
+    geoadd geodist geohash geopos georadius
     georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore hexpire hexpireat hexpiretime hgetdel
     hgetex hotkeys hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl latency|graph lolwut memory|doctor
     memory|malloc-stats memory|purge migrate module module|help module|list module|load module|loadex module|unload
     msetex pfadd pfcount pfdebug pfmerge pfselftest psync replconf replicaof restore-asking save script|debug
-    script|kill script|show sentinel|config sentinel|debug sentinel|flushconfig sentinel|get-primary-addr-by-name
+    script|show sentinel|config sentinel|debug sentinel|flushconfig sentinel|get-primary-addr-by-name
     sentinel|info-cache sentinel|is-master-down-by-addr sentinel|is-primary-down-by-addr sentinel|monitor
     sentinel|pending-scripts sentinel|primaries sentinel|primary sentinel|remove sentinel|reset sentinel|set
     sentinel|simulate-failure sflush shutdown slaveof swapdb sync trimslots vadd vcard vdim vemb vgetattr vinfo
@@ -75,6 +75,7 @@ _INSTEAD_OF_GROUP: Final = {
     _ADMIN: "DEBUG",
     "dangerous": "INFO",
     "read blocking dangerous": "CHANGES",  # The history includes deleted values.
+    "scripting write": "FUNCTION|DELETE FUNCTION|FLUSH FUNCTION|LOAD FUNCTION|RESTORE",
     "keyspace": "DBSIZE",
     "keyspace dangerous": "FLUSHALL FLUSHDB KEYS RESTORE",
     "set sortedset list dangerous": "SORT SORT_RO",

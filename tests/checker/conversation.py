@@ -211,6 +211,8 @@ class Conversation:
                 return Request(command).block_ms <= BLOCK_MS_MAX
             if row.name == "MONITOR":
                 return False
+            if row.name in ("FUNCTION|DUMP", "FUNCTION|FLUSH", "FUNCTION|LIST", "FUNCTION|STATS"):
+                return False  # Other clients may have libraries.
             if row.name.endswith("SUBSCRIBE") or (row.name == "SELECT" and command[1].isdigit() and int(command[1])):
                 return False
             if (wait := row.wait_of(command)) is not None and not 0 < wait.timeout_ms <= BLOCK_MS_MAX:

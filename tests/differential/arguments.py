@@ -61,6 +61,12 @@ SCRIPTS = (
     b"return redis.status_reply('FINE')",
     b"return nonsense(",
 )
+LIBRARIES = tuple(
+    b"#!lua name=%b\nredis.register_function{function_name='%b', flags={%b}, callback=function(KEYS, ARGV) %b end}"
+    % (library, function, flags, script)
+    for script in SCRIPTS[2:]
+    for library, function, flags in ((b"one", b"f", b""), (b"one", b"g", b"'no-writes'"), (b"two", b"G", b""))
+)
 
 BY_NAME = {
     "BLOCK": (b"1", b"2", b"-1", b"x"),  # 0 would block forever
@@ -81,6 +87,10 @@ BY_NAME = {
     "min-idle-time": (b"0", b"0", b"100000", b"x"),
     "offset": (b"0", b"1", b"7", b"8", b"100", b"#1", b"-1", b"4294967296", b"x"),  # larger valid ones waste memory
     "operation": (b"AND", b"or", b"XOR", b"NOT", b"NAND"),
+    "function": (b"f", b"f", b"g", b"x"),
+    "function-code": LIBRARIES,
+    "library-name": (b"one", b"two", b"ONE"),
+    "library-name-pattern": (b"*", b"O*", b"x"),
     "script": SCRIPTS,
     "sha1": (*(sha1(script).hexdigest().encode() for script in SCRIPTS), b"0" * 40, b"x"),
     "string end": (b"+", b"+", b"-1", b"2", b"1-2"),

@@ -144,11 +144,18 @@ DIFFERENCES = (
         is_same=True,
     ),
     Difference(
-        "EVAL EVALSHA EVAL_RO EVALSHA_RO",
+        "EVAL EVALSHA EVAL_RO EVALSHA_RO FCALL FCALL_RO",
         "Runs on the leader, even after `READONLY`. A script that exceeds its time or memory limit is aborted and "
         "rolled back. The Lua environment also differs; see [Scripts](../reference/LIMITS.md#scripts).",
         is_same=True,
     ),
+    Difference(
+        "FUNCTION|LOAD FUNCTION|DELETE FUNCTION|FLUSH",
+        "Changing a library needs [access to all keys](FUNCTIONS.md#permissions).",
+        is_same=True,
+    ),
+    Difference("FUNCTION|LIST", "Libraries are sorted by name. An empty description is null.", is_same=True),
+    Difference("FUNCTION|KILL SCRIPT|KILL", "Always `NOTBUSY`. The time limit stops a script instead.", is_same=True),
     Difference(
         "SCRIPT|LOAD",
         "A replicated, durable write. Loaded scripts are [limited](../reference/LIMITS.md#scripts).",
@@ -209,7 +216,7 @@ DIFFERENCES = (
         is_same=True,
     ),
     Difference("PUBSUB", "Covers the subscribers of all nodes. Not allowed in a script.", is_same=True),
-    Difference("DUMP RESTORE", "The format is incompatible with Redis's."),
+    Difference("DUMP RESTORE FUNCTION|DUMP FUNCTION|RESTORE", "The format is incompatible with Redis's."),
     Difference(
         "OBJECT|ENCODING",
         "Depends only on the current value. In Redis it also depends on earlier commands.",

@@ -11,6 +11,7 @@ from hiredis import pack_command
 from kvnode.store.commands.scripts import is_eval
 from kvnode.store.execution.spec import CommandSpec
 from kvnode.store.script_sources import sha_of
+from tests.differential.arguments import LIBRARIES
 from tests.differential.commands import Command, SequenceGenerator
 from tests.differential.replies import Typed, are_same, read, shown
 from tests.support.cluster.wire import Wire
@@ -65,6 +66,7 @@ class Pair:
     def compare(self, commands: Sequence[Command], protocol: int) -> Finding | None:
         """Run the commands on empty servers. Return the first difference in the replies or in the final data."""
         begin = [[b"RESET"], [b"HELLO", b"%d" % protocol], [b"FLUSHALL"], [b"SCRIPT", b"FLUSH"]]
+        begin += [[b"FUNCTION", b"FLUSH"], [b"FUNCTION", b"LOAD", LIBRARIES[0]]]
         replies = self._ask([*begin, *commands, [b"RESET"]])
         asked = [*commands, [b"RESET"]]
         difference = self._first_difference(asked, replies[len(begin) :])

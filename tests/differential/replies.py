@@ -20,6 +20,7 @@ CLOCKS = {"TTL": 1, "PTTL": 1000, "EXPIRETIME": 1, "PEXPIRETIME": 1000}
 UNORDERED = {
     **dict.fromkeys(("KEYS", "HKEYS", "HVALS", "SMEMBERS", "SUNION", "SINTER", "SDIFF", "SCAN", "SSCAN"), 1),
     **dict.fromkeys(("HGETALL", "HSCAN", "ZSCAN"), 2),
+    "FUNCTION|LIST": 1,
 }
 """Commands that return items in any order, with the number of elements per item."""
 RANDOM_REPLIES = {"RANDOMKEY", "HRANDFIELD", "SRANDMEMBER", "ZRANDMEMBER", "SPOP"}

@@ -48,15 +48,18 @@ XGROUP SETID x g 0; XGROUP CREATECONSUMER x g d; XGROUP DELCONSUMER x g c; XGROU
 MULTI; INCR s; PUBLISH __key hello; SPUBLISH other hello; INCR h; LPOP one; EXEC
 EVAL redis.call('LPOP','one')redis.call('SELECT',3)redis.call('INCR','n') 0; EVAL_RO return 0
 SCRIPT LOAD redis.call('INCR','s'); EVALSHA SHA 0; EVALSHA_RO SHA 0
+FUNCTION FLUSH; FUNCTION LOAD LIBRARY; FCALL f 0; FCALL_RO f 0; FUNCTION DELETE lib; FUNCTION RESTORE x
 """.strip().splitlines()
 LONG_CASES = """
 HSET n MANY; HDEL n MANY; SADD n MANY; SUNIONSTORE m n e; SPOP m 11000; SREM n MANY; MSET MANY 100000 1; DEL MANY
 RPUSH n MANY MANY; RENAME n l; SORT l STORE n; LTRIM n 0 0; LPOP l 11000; LMPOP 1 l LEFT COUNT 20000
 ZADD n MANY; ZUNIONSTORE m 1 n; ZPOPMIN m 5500; MULTI; ZREM n MANY; LPUSH n MANY; LPUSH n MANY; EXEC
 """.strip().splitlines()
+LIBRARY = b"#!lua name=lib\nredis.register_function('f', function() redis.call('INCR', 's') end)"
 IN_REDIS = {b"UPD s 5": b"SET s 5 XX KEEPTTL", b"DELIFEQ s 5": b"DEL s", b"DELEX t": b"DEL t"}
 """The equivalents of the commands that Redis 7.0 lacks."""
 WITHOUT_EVENTS = {"FLUSHALL", "FLUSHDB", "XACK", "PUBLISH", "SPUBLISH", "EVAL_RO", "EVALSHA_RO"}
+WITHOUT_EVENTS |= {"FCALL_RO", "FUNCTION|DELETE", "FUNCTION|FLUSH", "FUNCTION|LOAD", "FUNCTION|RESTORE"}
 WRITES = {spec.name for spec in SPECS if spec.kind is WRITE}
 
 
@@ -65,7 +68,7 @@ def parse(case):
 
 
 def name_of(command):
-    return b"|".join(command[: 2 if command[0] == b"XGROUP" else 1]).decode()
+    return b"|".join(command[: 2 if command[0] in (b"XGROUP", b"FUNCTION") else 1]).decode()
 
 
 class Observed:
@@ -77,7 +80,7 @@ class Observed:
         subscriber.send(pack_command((b"PSUBSCRIBE", b"__key*")))
         read(subscriber)
         _, dumped, sha = self.ask(parse("SET s 1; DUMP s; SCRIPT LOAD redis.call('INCR','s')"))
-        self._words = {b"DUMPED": dumped[1], b"SHA": sha[1]}
+        self._words = {b"DUMPED": dumped[1], b"SHA": sha[1], b"LIBRARY": LIBRARY}
 
     def ask(self, commands):
         data = b""

@@ -10,7 +10,7 @@ ALWAYS_ALLOWED = {"AUTH", "HELLO", "RESET", "QUIT"}
 def request_for(spec, key=b"secret"):
     """Return the shortest request with a valid arity. It names `key` wherever a key is required."""
     words = [name.encode() for name in spec.name.split("|")]
-    if spec.name.startswith("EVAL"):
+    if spec.name.startswith(("EVAL", "FCALL")):
         return [*words, b"return redis.call('GET',KEYS[1])", b"1", key]
     words += [word for argument in spec.arguments for word in _words(argument, key)]
     return words + [b"1"] * (abs(spec.arity) - len(words))

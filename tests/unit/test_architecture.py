@@ -229,7 +229,7 @@ def test_every_data_command_has_a_store_handler() -> None:
 def test_client_retries_exactly_the_read_commands() -> None:
     kinds = {row.name.encode(): row.kind for row in COMMANDS}
     assert {name for name, kind in kinds.items() if kind is Kind.READ} <= READS
-    assert {name for name in READS if kinds[name] is Kind.WRITE} == {b"EVAL_RO", b"EVALSHA_RO"}
+    assert {name for name in READS if kinds[name] is Kind.WRITE} == {b"EVAL_RO", b"EVALSHA_RO", b"FCALL_RO"}
 
 
 # README and docs

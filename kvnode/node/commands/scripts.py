@@ -36,6 +36,12 @@ def flush(host: NodeHost, session: Session, args: Command) -> Reply:
     return OK
 
 
+@command("FUNCTION|KILL", SESSION, "Reply NOTBUSY, because a function ends before the next command is read")
+@command("SCRIPT|KILL", SESSION, "Reply NOTBUSY, because a script ends before the next command is read")
+def kill(host: NodeHost, session: Session, args: Command) -> Reply:
+    raise CommandError("NOTBUSY No scripts in execution right now.")
+
+
 def replicated(
     store: Evaluation, session: Session, name: str, args: Command, *, follows_flush: bool = False
 ) -> Command | None:

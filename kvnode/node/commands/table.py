@@ -49,6 +49,7 @@ register(
     _container("CLIENT", "connection", "Inspect and manage this node's client connections"),
     _container("CONFIG", "server", "Read or change this node's settings"),
     _container("DEBUG", "server", "Inspect this node for testing and debugging"),
+    _container("FUNCTION", "scripting", "Manage libraries of Lua functions"),
     _container("LATENCY", "server", "Inspect slow commands and slow fsyncs on this node"),
     _container("MEMBER", "server", "Add or remove a member of the cluster"),
     _container("MEMORY", "server", "Inspect this node's memory usage"),

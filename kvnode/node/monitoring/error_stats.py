@@ -120,8 +120,8 @@ class ErrorStats:
 
 
 def _may_nest_errors(name: bytes) -> bool:
-    """Whether a command may be EVAL, one of its variants, or the internal form of EXEC."""
-    return len(name) > 0 and (name[0] == 0 or name[0] | 0x20 == 0x65)
+    """Whether a command may be EVAL, FCALL, one of their variants, or the internal form of EXEC."""
+    return len(name) > 0 and (name[0] == 0 or 0x65 <= name[0] | 0x20 <= 0x66)
 
 
 def _code_of(start: bytes) -> str:

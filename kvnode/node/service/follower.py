@@ -31,7 +31,8 @@ from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import CommandError
 from kvnode.store.command_table import resolve
 from kvnode.store.commands import scripts
-from kvnode.store.commands.transactions import has_script
+from kvnode.store.commands.functions import uses_functions
+from kvnode.store.commands.transactions import commands_in, has_script
 from kvnode.store.execution.spec import CommandSpec, Kind
 
 NOT_APPLIED: Final = "The command was not applied"
@@ -155,8 +156,11 @@ class FollowerService:
         """Return the cluster version that the cluster must reach before the command may be forwarded, or 0.
 
         Safety: Below version 2, the leader may run an older release. It would use database 0 instead of the session's,
-        and would run a restricted user's script without checking its calls."""
+        and would run a restricted user's script without checking its calls. A leader without functions would commit
+        the rest of a transaction that uses them."""
         version = self._sessions.applier.keyspace.version
+        if version < versions.FUNCTIONS and any(map(uses_functions, commands_in(command))):
+            return versions.FUNCTIONS
         if session.database and version < versions.DATABASES:
             return versions.DATABASES
         if version < versions.SCRIPT_PERMISSIONS and session.is_restricted:

@@ -13,6 +13,7 @@ from kvnode.node.commands import server
 from kvnode.node.commands.connection import LATER, NOTHING
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.commands.pubsub import check_allowed
+from kvnode.node.commands.script_host import NodeScriptHost
 from kvnode.node.commands.scripts import replicated
 from kvnode.node.commands.sentinel import announce_switch, announce_voters, turns_away
 from kvnode.node.commands.table import answer
@@ -50,7 +51,9 @@ class NodeCommands:
         self._announced_members_seq = -1
         config, evaluation = sessions.config, sessions.applier.evaluation
         clocks = sessions.stats.clock, evaluation.stopwatch, evaluation.pulse
-        evaluation.scripts = Scripts(config.script_time_max_ms, config.script_memory_bytes_max, *clocks)
+        evaluation.scripts = Scripts(
+            config.script_time_max_ms, config.script_memory_bytes_max, *clocks, host=NodeScriptHost(host)
+        )
         evaluation.keyspace.on_script_flush = evaluation.scripts.flush
         self.host.apply_settings()
 

@@ -120,10 +120,15 @@ class Sessions:
         self._caller = session
         self.applier.evaluation.caller_scripts = session.scripts
 
-    def _check_script_call(self, spec: CommandSpec, command: Command) -> None:
+    @property
+    def caller(self) -> Session:
+        """The session whose command the leader is evaluating."""
         if self._caller is None:
             raise InvariantError("a script runs without a session")
-        self.gate.check_script_call(self._caller, spec, command, self.turn.now_ms)
+        return self._caller
+
+    def _check_script_call(self, spec: CommandSpec, command: Command) -> None:
+        self.gate.check_script_call(self.caller, spec, command, self.turn.now_ms)
 
     # Scheduling
 

@@ -34,6 +34,7 @@ def cluster():
 def test_every_data_command_but_publish_is_tried_with_a_forbidden_key():
     names = {spec.name for spec in USING_KEYS}
     assert names > ALL_KEYS
+    names |= {spec.name for spec in GUARDED if spec.name.startswith("FUNCTION|")}  # test_functions.py tries these.
     assert {spec.name for spec in GUARDED if spec.kind is not SESSION} - names == {"PUBLISH", "SPUBLISH"}
 
 
