@@ -145,7 +145,7 @@ class LoadingClient(Host):
             if session.unchecked or self._must_wait(command):
                 self._keep_for_node(commands[position:], len(data))
                 break
-            session.note_command(command)
+            session.last_command = command
             reply: Reply = refusal
             if left > 0 or _is_select(command):
                 reply = self._answer(self.gate.check(session, command, session.heard_ms), refusal)
@@ -154,6 +154,7 @@ class LoadingClient(Host):
             if session.is_ending:
                 break
         session.done += len(replies)
+        session.trim_last_command()
         self._is_answering = False
         if session.permissions is None and session.requests.buffered_bytes > UNAUTHENTICATED_BYTES_MAX:
             session.requests.fail(TOO_MUCH_INPUT)

@@ -30,7 +30,8 @@ def describe(session: Session, config: Config, now_ms: float, is_blocked: bool =
 
 
 def _last_command(session: Session) -> str:
-    spec = find(session.last_name)
-    if spec is not None and spec.subcommands and session.last_argument:
-        spec = find_full(b"%b|%b" % (session.last_name, session.last_argument))
+    words = session.last_command
+    spec = find(words[0]) if words else None
+    if spec is not None and spec.subcommands and len(words) > 1:
+        spec = find_full(b"%b|%b" % (words[0], words[1]))
     return "NULL" if spec is None else spec.name.lower()

@@ -86,6 +86,7 @@ class ClientMemory:
         in_flight = 0
         scripts: dict[int, int] = {}
         for session in self._all_sessions():
+            session.trim_last_command()
             used += session.own_memory()
             in_flight += session.memory_in_flight()
             if session.scripts.large:

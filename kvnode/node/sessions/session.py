@@ -52,7 +52,7 @@ COMMAND_BYTES: Final = 96
 BATCH_BYTES: Final = 256
 
 NAME_BYTES_MAX: Final = 32
-"""No command or subcommand has a longer name."""
+"""The name of every command and subcommand is shorter."""
 
 
 def memory_of(commands: list[Command]) -> int:
@@ -210,7 +210,7 @@ class Session:
         self.requests = requests
         self.started_ms = self.heard_ms = now_ms  # when the client connected, and when it last sent data
         self.served_ms = now_ms  # when a sweep last found that it had been answered, or was waiting for something
-        self.last_name = self.last_argument = b""  # the first two words of the last command that has started
+        self.last_command: Command = []  # the last one that has started, for CLIENT LIST
         self.unparsed: Unparsed | None = None
         self.partial_bytes = 0  # the input that was parsed since a command was last completed
         self.registered_bytes = 0  # the memory of its subscriptions, and of the keys that it waits for
@@ -298,11 +298,9 @@ class Session:
     def is_idle(self) -> bool:
         return not self.pending_replies and not self.batches and not self.unchecked and self.unparsed is None
 
-    def note_command(self, command: Command) -> None:
-        """Keep enough for CLIENT LIST to name the command. Looking it up here would slow down the hot path."""
-        name, argument = command[0], command[1] if len(command) > 1 else b""
-        self.last_name = name if len(name) <= NAME_BYTES_MAX else b""
-        self.last_argument = argument if len(argument) <= NAME_BYTES_MAX else b""
+    def trim_last_command(self) -> None:
+        """Keep only the words that name it. This is left to the measurement of memory, to spare the hot path."""
+        self.last_command = [word[:NAME_BYTES_MAX] for word in self.last_command[:2]]
 
     def wait_of(self, spec: CommandSpec, command: Command) -> Wait | None:
         """Return what the command waits for, if it blocks at this node. Attempts and forwarded requests never block."""
@@ -351,6 +349,7 @@ class Session:
     def free(self) -> None:
         """Drop what a closed connection holds. The queues that still refer to it no longer count toward the budget."""
         self.requests.fail("ERR the connection is closed")
+        self.last_command = []
         self.queue = None
         for pending in self.pending_replies:
             pending.replies = [reply if reply.startswith(b"-") else b"" for reply in pending.replies]

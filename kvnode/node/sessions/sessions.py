@@ -217,7 +217,7 @@ class Sessions:
             turn.budget -= batch.size >> WORDS_COST_SHIFT
             session.queued_bytes -= batch.size
         batch.position += count
-        session.note_command(batch.commands[batch.position - 1])
+        session.last_command = batch.commands[batch.position - 1]
         if batch.position >= len(batch.commands):
             take_first(session.batches)
         turn.budget -= count

@@ -57,3 +57,12 @@ def test_client_list_shows_the_last_command(node):
         client = cluster.client(node).send(*requests)
         cluster.run(10)
         assert set(shown.split()) <= set(cluster.client(node).ask(f"CLIENT LIST ID {client.id}").decode().split())
+
+
+def test_an_idle_client_does_not_keep_the_arguments_of_its_last_command():
+    cluster = led_by("A", "A")
+    client = cluster.client("A")
+    client.ask([b"SET", b"k" * 1000, b"v" * 1000])
+    cluster.run(1200)
+    assert len(b"".join(cluster["A"].sessions.clients[client.id].last_command)) < 100
+    assert b" cmd=set " in cluster.client("A").ask("CLIENT LIST")
