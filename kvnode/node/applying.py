@@ -111,6 +111,7 @@ class Applier:
         self.applied_seq = seq
         self.keyspace.apply((("FLUSHALL",), ("LEVEL", versions.CHECKPOINTS)))
         self.keyspace.flush_scripts()
+        self.keyspace.apply([("FUNCTIONDELETE", name) for name in self.keyspace.libraries])
         self.keyspace.replace_settings({})
         self.keyspace.identity = ""
         self.keyspace.membership = None
