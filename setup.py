@@ -46,7 +46,7 @@ COMPILED = {
     "kvnode/node/repair": "messages",
     "kvnode/node/service": "batches executor follower leader read_queues reads receipts scheduler services "
     "transactions wait_command waiters",
-    "kvnode/node/sessions": "clients gate intake memory session sessions",
+    "kvnode/node/sessions": "client_pause clients gate intake memory session sessions",
     "kvnode/raft": "candidate core follower index leader messages progress read_index state",
     "kvnode/runtime": "client_output connections loop",
     "kvnode/runtime/disk": "disk log_writer",

@@ -19,8 +19,8 @@ def _names(text: str) -> frozenset[str]:
 
 OTHER_REDIS_COMMANDS: Final = _names(
     """
-    asking bgrewriteaof client|caching client|capa client|getredir client|import-source client|pause client|tracking
-    client|trackinginfo client|unpause clusterscan cluster|addslots cluster|addslotsrange cluster|bumpepoch
+    asking bgrewriteaof client|caching client|capa client|getredir client|import-source client|tracking
+    client|trackinginfo clusterscan cluster|addslots cluster|addslotsrange cluster|bumpepoch
     cluster|cancelslotmigrations cluster|count-failure-reports cluster|countkeysinslot cluster|delslots
     cluster|delslotsrange cluster|failover cluster|flushslot cluster|flushslots cluster|forget cluster|getkeysinslot
     cluster|getslotmigrations cluster|help cluster|info cluster|keyslot cluster|links cluster|meet cluster|migrateslots
@@ -32,7 +32,7 @@ OTHER_REDIS_COMMANDS: Final = _names(
     georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore hexpire hexpireat hexpiretime hgetdel
     hgetex hotkeys hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl latency|graph lolwut memory|doctor
     memory|malloc-stats memory|purge migrate module module|help module|list module|load module|loadex module|unload
-    msetex pfadd pfcount pfdebug pfmerge pfselftest psync replconf replicaof restore-asking save script|debug
+    msetex pfadd pfcount pfdebug pfmerge pfselftest psync replconf replicaof restore-asking script|debug
     script|show sentinel|config sentinel|debug sentinel|flushconfig sentinel|get-primary-addr-by-name
     sentinel|info-cache sentinel|is-master-down-by-addr sentinel|is-primary-down-by-addr sentinel|monitor
     sentinel|pending-scripts sentinel|primaries sentinel|primary sentinel|remove sentinel|reset sentinel|set
@@ -71,7 +71,7 @@ _INSTEAD_OF_GROUP: Final = {
     "connection": """COMMAND COMMAND|COUNT COMMAND|DOCS COMMAND|GETKEYS COMMAND|GETKEYSANDFLAGS COMMAND|HELP
     COMMAND|INFO COMMAND|LIST READONLY READWRITE SENTINEL|CKQUORUM SENTINEL|GET-MASTER-ADDR-BY-NAME SENTINEL|MASTER
     SENTINEL|MASTERS SENTINEL|MYID SENTINEL|REPLICAS SENTINEL|SENTINELS SENTINEL|SLAVES WAIT""",
-    f"connection {_ADMIN}": "CLIENT|KILL CLIENT|LIST CLIENT|NO-EVICT CLIENT|UNBLOCK",
+    f"connection {_ADMIN}": "CLIENT|KILL CLIENT|LIST CLIENT|NO-EVICT CLIENT|PAUSE CLIENT|UNBLOCK CLIENT|UNPAUSE",
     _ADMIN: "DEBUG",
     "dangerous": "INFO",
     "read blocking dangerous": "CHANGES",  # The history includes deleted values.

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Final
 
 from kvnode.reply import CommandError
-from kvnode.store.commands import functions, hashes, lists, publish, receipts, scripts, settings, transactions
+from kvnode.store.commands import functions, hashes, lists, pause, publish, receipts, scripts, settings, transactions
 from kvnode.store.commands.keys import dumps, expiry, inspection, keys, scans, sort
 from kvnode.store.commands.sets import algebra, sets
 from kvnode.store.commands.sorted_sets import algebra as sorted_set_algebra
@@ -60,7 +60,7 @@ register(
     *declared_in("generic", keys, expiry, dumps, scans, inspection, sort),
     *declared_in("scripting", scripts, functions),
     *declared_in("transactions", transactions),
-    *declared_in("", receipts, settings),
+    *declared_in("", pause, receipts, settings),
     *receipts.protected_pops(),
 )
 

@@ -110,7 +110,7 @@ def ask(cluster: Cluster, client: Client, row: CommandSpec, command: list[bytes]
         for key in keys:
             client.ask([*name.split(), key, *arguments])
     client.send(command)
-    cluster.run(250 if command[0].upper() in (b"MEMBER", b"CHANGES") else 50)  # These wait for a sweep.
+    cluster.run(250 if command[0].upper() in (b"MEMBER", b"CHANGES", b"SAVE") else 50)  # These wait for a sweep.
     replies = client.take()
     assert len(replies) == 1, f"{command}: {replies}"
     return replies[0]

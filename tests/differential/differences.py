@@ -131,7 +131,7 @@ DIFFERENCES = (
     Difference(
         "MULTI",
         "A transaction has [size limits](../reference/LIMITS.md#transactions). "
-        "It cannot contain `WAIT`, `BGSAVE`, `FAILOVER`, `MEMBER`, `CHANGES`, "
+        "It cannot contain `WAIT`, `SAVE`, `BGSAVE`, `FAILOVER`, `MEMBER`, `CHANGES`, "
         "`DEBUG DIGEST`, `AUTH`, `HELLO`, `READONLY`, `READWRITE`, `CLIENT REPLY`, `CLIENT REPLYSEQ`, `MONITOR`, "
         "or an `ACL` subcommand other than `WHOAMI`, `CAT`, `DRYRUN` and `HELP`.",
         is_same=True,
@@ -236,6 +236,12 @@ DIFFERENCES = (
     Difference("READWRITE", "Makes the connection's reads linearizable again."),
     Difference("WAIT", "Counts the nodes that have fsynced the write, not only received it."),
     Difference("BGSAVE", "Starts a checkpoint (snapshot) on every node."),
+    Difference("SAVE", "Like `BGSAVE`, but waits for this node's checkpoint. Other clients are not blocked."),
+    Difference(
+        "CLIENT|PAUSE CLIENT|UNPAUSE",
+        "[Applies to the whole cluster](../operate/MEMBERS.md#pause-the-clients), and only to reads and writes. "
+        "Not allowed inside a transaction.",
+    ),
     Difference("FAILOVER", "[Transfers leadership](../operate/MEMBERS.md#transfer-leadership). Any node accepts it."),
     Difference("LASTSAVE", "Returns the time of this node's latest checkpoint."),
     Difference("CLIENT|NO-EVICT", "Has no effect."),

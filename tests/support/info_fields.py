@@ -11,7 +11,7 @@ _GAUGES = """
     loading log_bytes log_checksum maxclients maxmemory maxmemory_bytes may_vote mem_clients_normal memory_bytes
     newly_restored plain_clients plain_peer_links process_id protected pubsub_channels pubsub_clients pubsub_patterns
     pubsubshard_channels rdb_bgsave_in_progress rdb_changes_since_last_save rdb_last_save_time server_time_usec serving
-    term tls total_system_memory waiting_clients
+    paused_timeout_milliseconds term tls total_system_memory waiting_clients
     checkpoint_digest cluster_id cluster_identity origin run_id
     .*_port .*_seq instantaneous_.* master_.* slave_.* uptime_.* used_cpu_.* used_memory.*
 """

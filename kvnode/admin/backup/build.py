@@ -20,6 +20,7 @@ from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.record import SEQ_MAX, BadRecord
 from kvnode.membership import Membership
 from kvnode.node.checkpoints.fold import Folding
+from kvnode.store.commands import pause
 from kvnode.store.digest import digest_of_log
 from kvnode.store.effects import Entry, unwrap
 
@@ -147,6 +148,8 @@ def write_initial_checkpoint(
     # Safety: the new cluster chooses its own identity, so that two clusters from one backup refuse each other.
     # Safety: it also has its own members. With the old ones, it would wait for their votes.
     entries = (entry for entry in state.entries() if entry[0] not in ("IDENTITY", "MEMBERS"))
+    # A backup that was made during CLIENT PAUSE must not pause the new cluster.
+    entries = (entry for entry in entries if entry[0] != "SETTING" or entry[1] != pause.SETTING)
     made = write_checkpoint(files, directory, cluster_id, state.end, state.time_ms, entries)
     for name in files.listdir(place):
         if name.endswith(".tmp"):

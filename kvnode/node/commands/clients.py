@@ -1,9 +1,10 @@
-"""Commands that list, unblock and close the connections of this node."""
+"""Commands that list, pause, unblock and close connections."""
 
 from __future__ import annotations
 
 from typing import Final
 
+from kvnode import versions
 from kvnode.node.commands.host import CommandContext, Host, NodeHost
 from kvnode.node.sessions.description import describe
 from kvnode.node.sessions.session import Command, Session
@@ -95,6 +96,19 @@ def client_unblock(host: NodeHost, session: Session, args: Command) -> Reply:
         raise CommandError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
     id, with_error = parse_int64(args[2]), reason == b"ERROR"
     return int(host.waiters.unblock(id, with_error=with_error) or host.readers.unblock(id, with_error=with_error))
+
+
+@command(
+    "CLIENT|PAUSE timeout:int [WRITE|ALL]",
+    SESSION,
+    "Delay the writes, or the reads and writes, of all nodes' clients for some milliseconds",
+    no_multi=True,
+)
+@command("CLIENT|UNPAUSE", SESSION, "End a CLIENT PAUSE on all nodes", no_multi=True)
+def client_pause(host: NodeHost, session: Session, args: Command) -> Reply:
+    """This runs only if `server.replicated` could not pass the command to the leader."""
+    host.cluster_settings()  # This raises if the cluster version is not known.
+    raise CommandError(f"ERR pausing clients needs cluster version {versions.SETTINGS}; see `kvnode status`")
 
 
 def _chosen(among: list[Session], option: bytes, value: bytes, me: Session, context: CommandContext) -> list[Session]:

@@ -145,7 +145,7 @@ def _flags(**flags: bool) -> Reply:
 
 
 @command(
-    "COMMAND|LIST [FILTERBY <ACLCAT category|PATTERN pattern>]",
+    "COMMAND|LIST [FILTERBY <MODULE module-name|ACLCAT category|PATTERN pattern>]",
     SESSION,
     "List the names of the supported commands",
     loading=True,
@@ -156,9 +156,12 @@ def names(host: Host, session: Session, args: Command) -> Reply:
     every = {spec.name.lower(): spec for each in all_commands() for spec in (each, *each.subcommands)}
     if not options:
         return list[Reply](every)
-    if len(options) != 3 or keyword(options[0]) != b"FILTERBY" or keyword(options[1]) not in (b"ACLCAT", b"PATTERN"):
+    kind = keyword(options[1]) if len(options) == 3 and keyword(options[0]) == b"FILTERBY" else b""
+    if kind not in (b"MODULE", b"ACLCAT", b"PATTERN"):
         raise syntax_error()
-    if keyword(options[1]) == b"ACLCAT":
+    if kind == b"MODULE":
+        return []  # No command comes from a module.
+    if kind == b"ACLCAT":
         category = keyword(options[2]).lower().decode("latin-1")
         return [name for name, spec in every.items() if category in categories_of(spec)]
     DEFAULT_LIMITS.check_pattern(options[2])

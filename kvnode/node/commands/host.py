@@ -12,6 +12,7 @@ from kvnode.access.users import DEFAULT
 from kvnode.config.config import Config
 from kvnode.node.cluster.leader_transfer import LeaderTransfer
 from kvnode.node.cluster.member_requests import MemberRequests
+from kvnode.node.commands.saves import Saves
 from kvnode.node.feed.readers import Readers
 from kvnode.node.monitoring import info
 from kvnode.node.monitoring.counters import Baseline
@@ -142,6 +143,7 @@ class NodeHost(Host):
         self.store = sessions.applier.evaluation
         self.slow_log = slow_log
         self.status = status
+        self.saves = Saves(sessions, status.checkpoints)
         self.transfer = transfer
         self.member_requests = member_requests
         self.waiters = waiters

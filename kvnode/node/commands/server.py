@@ -3,25 +3,32 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from typing import Final
 
 from kvnode import versions
 from kvnode.config.config import CHANGEABLE, ConfigError, change
 from kvnode.config.members import parse_new_addresses
 from kvnode.config.settings import ACCESS_SETTINGS
 from kvnode.node.commands import log_settings, sentinel, thresholds
+from kvnode.node.commands.connection import LATER
 from kvnode.node.commands.host import WORDS_MAX, Host, NodeHost
 from kvnode.node.monitoring import info
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply, Status, Verbatim
 from kvnode.store import events
+from kvnode.store.commands import pause
 from kvnode.store.commands import settings as cluster_settings
 from kvnode.store.execution.arguments import keyword, printable, syntax_error
 from kvnode.store.execution.spec import SESSION, command
 from kvnode.store.glob import Subject, matcher
 
+_PAUSE_COMMANDS: Final = {"CLIENT|PAUSE": pause.PAUSE, "CLIENT|UNPAUSE": pause.UNPAUSE}
+
 
 def names_cluster_setting(name: str, args: Command) -> bool:
-    """Whether a request asks for the setting that is in the log. `CONFIG GET *` does not, so it needs no quorum."""
+    """Whether a request asks for a setting that is in the log. `CONFIG GET *` does not, so it needs no quorum."""
+    if name in _PAUSE_COMMANDS:
+        return True
     if name not in ("CONFIG|GET", "CONFIG|SET") or len(args) > WORDS_MAX:
         return False
     words = [word.lower() for word in args[2 :: 2 if name == "CONFIG|SET" else 1] if len(word) <= len(events.SETTING)]
@@ -31,11 +38,13 @@ def names_cluster_setting(name: str, args: Command) -> bool:
 
 
 def replicated(host: NodeHost, name: str, args: Command) -> Command | None:
-    """Return the internal command that replaces CONFIG GET or CONFIG SET, or None if this node answers it alone.
+    """Return the internal command that reads or changes a cluster setting, or None if this node answers alone.
 
     Safety: The read is linearizable. Libraries add their classes to its reply and write that back."""
     if not names_cluster_setting(name, args) or host.store.keyspace.version < versions.SETTINGS:
         return None
+    if name in _PAUSE_COMMANDS:
+        return [_PAUSE_COMMANDS[name], *args[2:]]
     if name == "CONFIG|SET":
         return [cluster_settings.SET, args[3]] if len(args) == 4 else None
     try:
@@ -193,6 +202,13 @@ def bgsave(host: NodeHost, session: Session, args: Command) -> Reply:
     if reason is not None:
         raise CommandError(f"CLUSTERDOWN {reason}; no checkpoint was created")
     return Status("Background saving started")
+
+
+@command("SAVE", SESSION, "Start a checkpoint on every node, and wait for that of this node", sets_mode=True)
+def save(host: NodeHost, session: Session, args: Command) -> Reply:
+    """With `sets_mode`, it waits for the connection's earlier writes, so that the checkpoint includes them."""
+    host.saves.start(session.pending_replies[-1])
+    return LATER
 
 
 @command("LASTSAVE", SESSION, "Return the Unix time of this node's latest checkpoint")

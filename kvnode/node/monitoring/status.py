@@ -114,6 +114,10 @@ class NodeStatus:
         yield "pubsub_clients", sum(session.subscriber is not None for session in sessions.clients.values())
         yield "client_memory_bytes", sessions.memory.used
         yield "client_memory_bytes_max", self.config.client_memory_limit
+        pause = sessions.client_pause
+        left_ms = pause.left_ms()
+        yield "paused_actions", "none" if not left_ms else "all" if pause.includes_reads else "write"
+        yield "paused_timeout_milliseconds", left_ms
 
     def _memory(self) -> Fields:
         scripts = self._applier.keyspace.scripts
@@ -499,6 +503,8 @@ class NodeStatus:
             return f"nothing has been committed for {disk.uncommitted_ms / 1000:.1f} s: check the nodes for slow disks"
         if self._applier.evaluation.memory_limit.is_exceeded():
             return f"the data exceeds maxmemory on the leader {raft.id}: delete keys or raise the limit"
+        if left_ms := self._sessions.client_pause.left_ms():
+            return f"CLIENT PAUSE delays writes for another {left_ms / 1000:.1f} s: wait, or send CLIENT UNPAUSE"
         return ""
 
     def _conflicts(self) -> str:

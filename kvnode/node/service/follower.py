@@ -83,6 +83,9 @@ class FollowerService:
             if session.queue is not None:
                 self._transactions.run(session, batch)
                 continue
+            is_paused = self._sessions.are_paused if self._sessions.keyspace.settings else False
+            if is_paused and self._sessions.hold_for_pause(session, batch):
+                return
             try:
                 spec = resolve(command)
             except CommandError as error:

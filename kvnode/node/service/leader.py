@@ -157,6 +157,8 @@ class LeaderService:
                 if not self._transactions.run(session, batch):
                     return  # resumes once the pending replies are sent
                 continue
+            if sessions.keyspace.settings and sessions.are_paused and sessions.hold_for_pause(session, batch):
+                return
             if batch.deadline_ms <= self._turn.now_ms and sessions.refuse_expired(session, batch):
                 continue
             if not self._run_data_commands(session, batch):
@@ -302,6 +304,9 @@ class LeaderService:
                 continue
             if self.large_write is None and isinstance(pending.session, Attempt) and pending.session.is_canceled:
                 self._sessions.run_again(self.wide.pop(0))  # The scheduler drops it.
+                continue
+            if self.large_write is None and self._sessions.requeue_if_paused(pending):
+                del self.wide[0]
                 continue
             if self.large_write is None and not (self._batches.below_uncommitted_limit and self.can_serve()):
                 return

@@ -264,6 +264,8 @@ class Reads:
         session = pending.session
         if pending.conditions == 0 or session.is_gone:
             return
+        if self._keyspace.settings and self._sessions.requeue_if_paused(pending):
+            return
         if self._stats.is_due():
             self._stats.sample(self._evaluate, pending)
             return

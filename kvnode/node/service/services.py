@@ -169,6 +169,7 @@ class Services:
         self.reads.expire()
         self.transfer.sweep()
         self.member_requests.sweep()
+        self.host.saves.sweep()
         if self._gets_records():
             self._sessions.had_leader_ms = self._sessions.turn.now_ms
         self.waiters.sweep()

@@ -184,6 +184,8 @@ class Clients:
                 self._turn.outputs.client_closes.append(session_id)
             else:
                 self._sessions.on_input_end(session)
+                if self._sessions.are_paused:
+                    self._sessions.enqueue(session)  # Its delayed commands must be dropped before the pause ends.
 
     def on_backed_up(self, session_id: int, is_backed_up: bool) -> None:
         """Record whether the client has too many unread replies. Meanwhile, its commands neither run nor time out."""

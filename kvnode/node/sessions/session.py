@@ -106,6 +106,8 @@ class RequestBatch:
     `barrier` is what they wait for if the connection has subscriptions (see pubsub/barriers.py)."""
 
     _memory = 0
+    pause_mark: object = None
+    """Where and in which mode CLIENT PAUSE holds the batch. This saves examining a transaction at every sweep."""
 
     def __init__(self, commands: list[Command], deadline_ms: float, size: int) -> None:
         self.commands = commands
@@ -117,6 +119,13 @@ class RequestBatch:
     def memory(self) -> int:
         self._memory = self._memory or memory_of(self.commands)
         return self._memory
+
+    def split(self, at: int) -> RequestBatch:
+        """Remove the commands from position `at` on, and return them as a batch."""
+        rest = RequestBatch(self.commands[at:], self.deadline_ms, 0)
+        rest.barrier = self.barrier
+        self.commands, self._memory = self.commands[:at], 0
+        return rest
 
     def replace_next(self, command: Command) -> None:
         self.commands[self.position] = command

@@ -17,6 +17,7 @@ from kvnode.invariant import InvariantError
 from kvnode.node.applying import Applier
 from kvnode.node.disk.disk_health import DiskHealth
 from kvnode.node.monitoring.command_stats import CommandStats
+from kvnode.node.sessions.client_pause import ClientPause
 from kvnode.node.sessions.gate import Gate
 from kvnode.node.sessions.memory import ClientMemory
 from kvnode.node.sessions.monitors import Monitors
@@ -68,6 +69,8 @@ class Sessions:
     ) -> None:
         self.config = config
         self.gate = Gate(config, access)
+        self.keyspace = applier.keyspace
+        self.client_pause = ClientPause(applier.keyspace)
         self.turn = turn
         self.raft = raft
         self.applier = applier
@@ -196,6 +199,40 @@ class Sessions:
             session.postpone(min(deadline_ms, now_ms + timeout_ms))
         elif isinstance(session, RemoteSession) and session.batches[0].deadline_ms < now_ms + timeout_ms / 2:
             self.cut_short(session)
+
+    @property
+    def are_paused(self) -> bool:
+        """Whether CLIENT PAUSE is in effect. A follower without a leader lets commands time out as usual.
+
+        The hot path first tests `keyspace.settings`, which saves this call in most clusters."""
+        return self.client_pause.is_active() and (self.raft.leading is not None or not self.is_cut_off)
+
+    def hold_for_pause(self, session: Session, batch: RequestBatch) -> bool:
+        """Call this while `are_paused`. Return whether the session must stop. Its commands then do not time out.
+
+        Safety: The commands of a client that has left are dropped, because it may have sent them again."""
+        if not self.client_pause.holds_next(session, batch):
+            return False
+        if isinstance(session, RemoteSession):
+            if self.turn.now_ms > session.started_ms:  # Without a delay, a lagging follower would retry in a busy loop.
+                self.cut_short(session)
+            else:
+                self.wait(session)
+        elif session.is_ending:
+            self.close_when_answered(session)
+        elif self.is_draining:
+            self.answer(self.start(session, batch), CommandError(SHUTTING_DOWN))
+        else:
+            session.postpone(self.turn.now_ms + self.config.request_timeout_ms + session.patience_ms)
+            self.wait(session)
+        return True
+
+    def requeue_if_paused(self, pending: PendingReply) -> bool:
+        """Requeue reads or a large write if a pause began while they waited to be evaluated. Return whether it did."""
+        is_held = self.are_paused and self.client_pause.holds(pending.session, pending.commands[0])
+        if is_held:
+            self.run_again(pending)
+        return is_held
 
     def should_yield(self, session: Session) -> bool:
         """Whether the session must pause because the turn's budget or its own reply limit is used up."""

@@ -73,3 +73,7 @@ def test_no_multi_marks_what_a_transaction_refuses(client):
 def test_a_script_may_have_no_keys(redis, client):
     for request in ("COMMAND GETKEYS EVAL return 0", "COMMAND GETKEYS EVAL_RO return 2 a b c"):
         assert client.ask(request) == redis.ask(*request.split())
+
+
+def test_no_command_comes_from_a_module(client):
+    assert client.ask("COMMAND LIST FILTERBY MODULE search") == []

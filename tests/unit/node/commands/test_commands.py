@@ -33,6 +33,7 @@ def test_every_command_has_a_test() -> None:
         "CHANGES": "test_pages.py",
         "MEMBER": "test_member_changes.py",
         "MONITOR": "test_monitor.py",
+        "SAVE": "test_save.py",
     }
     elsewhere |= dict.fromkeys(("MULTI", "EXEC", "DISCARD", "WATCH", "UNWATCH"), "test_transactions.py")
     elsewhere |= dict.fromkeys(("FCALL", "FCALL_RO", "FUNCTION"), "test_functions.py")
