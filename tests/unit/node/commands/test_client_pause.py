@@ -1,7 +1,10 @@
 """CLIENT PAUSE and CLIENT UNPAUSE, which apply to the whole cluster."""
 
+from random import Random
+
 import pytest
 
+from tests.support.forms import size
 from tests.support.info_fields import parse_info
 from tests.support.small_cluster import led_by
 
@@ -154,3 +157,34 @@ def test_invalid_arguments_get_the_errors_of_redis(redis):
 
 def test_a_pause_needs_cluster_version_3():
     assert "needs cluster version 3" in ask(led_by("A", cluster_version_max=2), "CLIENT PAUSE 100", "B")
+
+
+@pytest.mark.parametrize("seed", range(size(2, 40)))
+def test_each_write_runs_once_and_none_during_a_pause_while_leaders_change(seed):
+    random, cluster = Random(seed), led_by("A")
+    cluster.slow_disk(2, *"ABC")
+    clients = [cluster.client(id) for id in "ABCABC"]
+    writes = ["INCR n"], ["GET n", "INCR n"], ["MULTI", "INCR n", "EXEC"], ["EVAL redis.call('incr','n') 0"]
+    sent = requests = 0
+
+    def work():
+        nonlocal sent, requests
+        for _ in range(10):
+            cluster.run(random.choice((0, 1, 3, 60)))
+            write = random.choice(writes)
+            random.choice(clients).send(*write)
+            sent, requests = sent + 1, requests + len(write)
+        if random.random() < 0.5 and not cluster[candidate := random.choice("ABC")].raft.leading:
+            cluster.campaign(candidate)
+
+    for _ in range(4):
+        work()
+        assert ask(cluster, "CLIENT PAUSE 60000 WRITE", random.choice("ABC")) == b"OK"
+        before = ask(cluster, "GET n")
+        work()
+        cluster.run(random.choice((100, 4500)))
+        assert ask(cluster, "GET n") == before
+        assert ask(cluster, "CLIENT UNPAUSE", random.choice("ABC")) == b"OK"
+    cluster.run_until(lambda: sum(len(client.replies) for client in clients) == requests)
+    assert [reply for client in clients for reply in client.replies if isinstance(reply, str)] == []
+    assert ask(cluster, "GET n") == b"%d" % sent
