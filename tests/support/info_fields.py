@@ -13,7 +13,7 @@ _GAUGES = """
     pubsubshard_channels rdb_bgsave_in_progress rdb_changes_since_last_save rdb_last_save_time server_time_usec serving
     paused_timeout_milliseconds term tls total_system_memory waiting_clients
     checkpoint_digest cluster_id cluster_identity origin run_id
-    .*_port .*_seq instantaneous_.* master_.* slave_.* uptime_.* used_cpu_.* used_memory.*
+    .*_port .*_seq instantaneous_.* master_.* rdb_.*_time_sec slave_.* uptime_.* used_cpu_.* used_memory.*
 """
 NOT_RESET = re.compile("|".join(_GAUGES.split()))
 """The numbers that CONFIG RESETSTAT leaves alone. A new counter belongs in kvnode/node/monitoring/counters.py."""

@@ -76,6 +76,8 @@ class Checkpoints:
         self._is_wanted = self._has_freed = False
         self._logged = 0, 0
         self._logged_ms = -inf
+        self._job_started_ms = 0.0
+        self._last_duration_s = -1
         self._attempted_seq = self._failed_seq = 0
         self._check_pause_ms = max(CHECK_PAUSE_MS_MIN, config.scrub_pause_ms) if config.scrub_bytes_per_second else inf
         self._check_due_ms = turn.now_ms  # Startup verifies only the checkpoint that it loads.
@@ -122,7 +124,7 @@ class Checkpoints:
         yield "disk_bytes_needed", self._disk.bytes_needed
 
     def fields(self) -> Iterable[tuple[str, object]]:
-        """Yield the INFO fields. The last three use Redis's names."""
+        """Yield the INFO fields. Those with `rdb_` have Redis's names, and -1 for no duration."""
         newest = self.newest
         yield "checkpoint_seq", self.seq
         yield "checkpoint_digest", newest.digest.hex() if newest else ""
@@ -133,6 +135,11 @@ class Checkpoints:
         yield "rdb_bgsave_in_progress", int(self.is_folding)
         yield "rdb_last_save_time", int(self.folded_wall_ms / 1000)
         yield "rdb_last_bgsave_status", "err" if self._failed_seq else "ok"
+        yield "rdb_last_bgsave_time_sec", self._last_duration_s
+        yield "rdb_current_bgsave_time_sec", self._job_duration_s() if self.is_folding else -1
+
+    def _job_duration_s(self) -> int:
+        return int((self._turn.now_ms - self._job_started_ms) / 1000)
 
     def _earliest_restorable(self) -> RestorePoint | None:
         """Return the oldest restore point from which the log is readable, as far as that is known."""
@@ -235,7 +242,7 @@ class Checkpoints:
             return
         # Safety: freeing space may leave a single checkpoint, so it needs a verification begun after the shortage.
         self._may_free_space = lacks_space or self._space.needs_checkpoint
-        self.is_folding = True
+        self.is_folding, self._job_started_ms = True, self._turn.now_ms
         self._turn.outputs.checkpoint_jobs += (MakeCheckpoint(seq),)
 
     def is_lost(self, seq: int) -> bool:
@@ -269,6 +276,7 @@ class Checkpoints:
             return
         self.newest = made
         incidents.checkpoints_made += 1
+        self._last_duration_s = self._job_duration_s()
         self.folded_wall_ms = self._turn.wall_ms
         fields: dict[str, object] = {"seq": made.end.seq, "bytes": made.size, "digest": made.digest.hex()}
         self._turn.log_event("info", log_events.CHECKPOINT_MADE, fields)

@@ -100,8 +100,11 @@ def resident_bytes() -> int:
 
 
 def cpu() -> Fields:
-    """The children are the checkpoint processes that have exited."""
-    for suffix, who in ("", resource.RUSAGE_SELF), ("_children", resource.RUSAGE_CHILDREN):
+    """The children are the checkpoint processes that have exited. The main thread is the event loop."""
+    parts = {"": resource.RUSAGE_SELF, "_children": resource.RUSAGE_CHILDREN}
+    if hasattr(resource, "RUSAGE_THREAD"):
+        parts["_main_thread"] = resource.RUSAGE_THREAD
+    for suffix, who in parts.items():
         usage = resource.getrusage(who)
         yield f"used_cpu_sys{suffix}", f"{usage.ru_stime:.6f}"
         yield f"used_cpu_user{suffix}", f"{usage.ru_utime:.6f}"

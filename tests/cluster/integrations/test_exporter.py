@@ -53,7 +53,7 @@ def test_exporter_reports_a_healthy_node_and_all_dashboard_metrics(
     assert increase("net_input_bytes_total") > 3 * len("GET a")
     assert series['db_keys{db="db0"}'] == 1
     assert series["cluster_enabled"] == 0
-    assert {"cpu_user_children_seconds_total", "mem_clients_normal", "rdb_changes_since_last_save"} <= names
+    assert {"cpu_user_main_thread_seconds_total", "mem_clients_normal", "rdb_changes_since_last_save"} <= names
     assert any(f'run_id="{client.info()["run_id"]}"' in name for name in series)
     roles = [role for name in series if (role := re.search(r'^instance_info{.*role="(\w+)"', name))]
     assert [role[1] for role in roles] == ["master" if node == shared.wait_for_leader() else "slave"]

@@ -43,12 +43,17 @@ def test_rates_follow_the_traffic():
 def test_rdb_fields_describe_checkpoints():
     cluster = led_by("A")
     client = cluster.client("A")
+    cluster.hosts["A"].reader_is_stopped = True
     client.ask("BGSAVE")
+    cluster.run(2500)
+    assert [info(client)[f"rdb_{which}_bgsave_time_sec"] for which in ("last", "current")] == ["-1", "2"]
+    cluster.hosts["A"].reader_is_stopped = False
     cluster.run(500)
     client.ask("SET a 1")
     client.ask("SET b 1")
     fields = info(client)
     assert (fields["rdb_saves"], fields["rdb_changes_since_last_save"]) == ("1", "2")
+    assert (fields["rdb_last_bgsave_time_sec"], fields["rdb_current_bgsave_time_sec"]) == ("2", "-1")
 
 
 def test_average_ttl_is_not_biased_toward_old_keys():
