@@ -126,6 +126,8 @@ class NodeStatus:
         yield "mem_clients_normal", self._sessions.memory.used
         yield "loaded_scripts", scripts.count
         yield "loaded_scripts_bytes", source_bytes(scripts)
+        yield "number_of_libraries", len(self._applier.keyspace.libraries)
+        yield "number_of_functions", len(self._applier.keyspace.functions)
 
     def _persistence(self) -> Fields:
         has_disk_space, scrubber = self._raft.has_disk_space, self._scrubber
