@@ -19,7 +19,7 @@ from kvnode.node.commands.sentinel import announce_switch, announce_voters, turn
 from kvnode.node.commands.table import answer
 from kvnode.node.service.reads import Reads
 from kvnode.node.sessions.session import RequestBatch, Session
-from kvnode.reply import CommandError, Reply
+from kvnode.reply import CommandError, Encoded, Reply
 from kvnode.scripting.scripts import Scripts
 from kvnode.store.command_table import resolve
 from kvnode.store.execution.slicing import LongCommand
@@ -124,6 +124,9 @@ class NodeCommands:
                 self._slow_log.note(session, command, stats.clock() - began)
         if reply is NOTHING:
             pending.replies, pending.conditions = [b""], 0
+            self._sessions.release(session)
+        elif isinstance(reply, Encoded) and spec.name.endswith("SUBSCRIBE") and session.drops_reply():
+            pending.replies, pending.conditions = [reply.data], 0  # As in Redis, CLIENT REPLY suppresses no push.
             self._sessions.release(session)
         elif isinstance(reply, Generator):
             self._reads.start_session_command(pending, reply, spec)

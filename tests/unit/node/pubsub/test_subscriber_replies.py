@@ -168,3 +168,16 @@ def test_a_command_that_waits_for_a_lost_quorum_ends_with_its_connection():
     cluster.heal()
     cluster.run(1_000)
     assert not cluster["B"].services.subscriptions.barriers.queue
+
+
+@any_node
+def test_client_reply_suppresses_neither_confirmations_nor_messages(node):
+    cluster = led_by("A")
+    client = cluster.client(node).send("CLIENT REPLY OFF", "SUBSCRIBE a b", "PING", "SUBSCRIBE")
+    skipping = cluster.client(node).send("CLIENT REPLY SKIP", "SUBSCRIBE c", "PING x")
+    cluster.settle()
+    publish(cluster, "a 1")
+    client.send("UNSUBSCRIBE a")
+    cluster.run(10)
+    assert received(client) == ["subscribe a", "subscribe b", "message a 1", "unsubscribe a"]
+    assert received(skipping) == ["subscribe c", "pong x"]
