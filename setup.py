@@ -47,6 +47,7 @@ COMPILED = {
     "kvnode/node/service": "batches executor follower leader read_queues reads receipts scheduler services "
     "transactions wait_command waiters",
     "kvnode/node/sessions": "client_pause clients gate intake memory session sessions",
+    "kvnode/node/tracking": "changes inbox probes stamps tables tracker tracking",
     "kvnode/raft": "candidate core follower index leader messages progress read_index state",
     "kvnode/runtime": "client_output connections loop",
     "kvnode/runtime/disk": "disk log_writer",

@@ -132,6 +132,7 @@ CLIENT_EVICTED: Final = "client cut off: clients hold too much memory, and this 
 CLIENT_NOT_READING: Final = "client cut off: it does not read its replies"
 CONNECTION_CLOSED: Final = "connection closed"
 SUBSCRIBERS_DISCONNECTED: Final = "subscribers disconnected"
+TRACKERS_DISCONNECTED: Final = "tracking clients disconnected"
 MONITORS_DISCONNECTED: Final = "monitors disconnected"
 LIMIT_EXCEEDED: Final = "a command exceeded a limit"
 SCRIPT_MESSAGE: Final = "script message"

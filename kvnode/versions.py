@@ -31,6 +31,7 @@ MEMBERSHIP: Final = 3
 RANGE_REMOVALS: Final = 3
 RECEIPTS: Final = 3
 SETTINGS: Final = 3
+STAMPS: Final = 3
 
 SUPPORTED: Final = 3
 """The highest cluster version that this release supports."""

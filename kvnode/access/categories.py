@@ -19,8 +19,8 @@ def _names(text: str) -> frozenset[str]:
 
 OTHER_REDIS_COMMANDS: Final = _names(
     """
-    asking bgrewriteaof client|caching client|capa client|getredir client|import-source client|tracking
-    client|trackinginfo clusterscan cluster|addslots cluster|addslotsrange cluster|bumpepoch
+    asking bgrewriteaof client|capa client|import-source
+    clusterscan cluster|addslots cluster|addslotsrange cluster|bumpepoch
     cluster|cancelslotmigrations cluster|count-failure-reports cluster|countkeysinslot cluster|delslots
     cluster|delslotsrange cluster|failover cluster|flushslot cluster|flushslots cluster|forget cluster|getkeysinslot
     cluster|getslotmigrations cluster|help cluster|info cluster|keyslot cluster|links cluster|meet cluster|migrateslots

@@ -125,6 +125,7 @@ CHANGEABLE: Final = (
     "retain_bytes",
     "tcp_keepalive",
     "timeout",
+    "tracking_table_max_keys",
     "unread_replies_bytes_max",
     *WORK_LIMITS,
 )

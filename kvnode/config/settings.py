@@ -141,6 +141,9 @@ class Config:
         KIB,
         16 * 1024 * MIB,
     )
+    tracking_table_max_keys: int = _setting(
+        1_000_000, "keys that a node tracks for client-side caching; 0 leaves only the limit in bytes", 0, 1_000_000_000
+    )
     clients_max: int = _setting(10_000, "maximum number of client connections", 1, 1_000_000)
     timeout: int = _setting(0, "seconds after which an idle client is disconnected; 0 disables it", 0, 2**31 - 1)
     tcp_keepalive: int = _setting(

@@ -78,7 +78,7 @@ class Node:
     repair/       `repair`               corruption and divergence
     checkpoints/  `checkpoints`          checkpoints and log compaction
     monitoring/   `status`, `reporter`   INFO and the status reports
-    service/      `services`             runs commands, with commands/, feed/, forwarding/ and pubsub/
+    service/      `services`             runs commands, with commands/, feed/, forwarding/, pubsub/ and tracking/
     """
 
     channels = wire.CHANNELS
@@ -244,6 +244,8 @@ class Node:
             if not self._take_raft_output() and not (runs_commands and self.sessions.runnable):
                 break
         self.services.reads.run_long()
+        if self.services.tracking.is_active:
+            self.services.tracking.end_turn()
         has_work = self.applier.evaluation.is_rolling_back or (runs_commands and self.sessions.want_turn)
         if has_work or (self.clients.intake.waiting and self.clients.intake.wants_turn):
             self.current_turn.outputs.wants_turn = True
@@ -295,6 +297,8 @@ class Node:
                 self.services.readers.on_read_ready(ticket, seq)
             if self.services.subscriptions.barriers.queue:
                 self.services.subscriptions.barriers.on_read_ready(ticket, seq)
+            if self.services.tracking.is_active:
+                self.services.tracking.probes.on_read_ready(ticket, seq)
         if output.disk_space_changed:
             self._check_disk()
         if output.reads_void and self._is_leader_change_handled():

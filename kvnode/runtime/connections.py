@@ -84,7 +84,8 @@ class Hub:
         self.input_bytes = 0  # what clients have sent since the last turn, or since `on_much_input`
         self.events: list[Event] = []
         self.is_turn_due = False
-        self.next_id: Callable[[], int] = count(1).__next__
+        # Safety: CLIENT TRACKING must not take an id from another node or an earlier run for one of these.
+        self.next_id: Callable[[], int] = count(1 + int.from_bytes(os.urandom(5))).__next__
         self._loop = loop
         self._logger = logger
         self._take_turn = take_turn

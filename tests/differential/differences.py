@@ -244,6 +244,13 @@ DIFFERENCES = (
     ),
     Difference("FAILOVER", "[Transfers leadership](../operate/MEMBERS.md#transfer-leadership). Any node accepts it."),
     Difference("LASTSAVE", "Returns the time of this node's latest checkpoint."),
+    Difference(
+        "CLIENT|TRACKING",
+        "[Closes the connection](CLIENT_CACHING.md) instead of dropping an invalidation. `REDIRECT` stays within a "
+        "node. Not allowed inside a transaction.",
+    ),
+    Difference("CLIENT|TRACKINGINFO", "Not allowed inside a transaction."),
+    Difference("CLIENT|CACHING", "Inside a transaction, `YES` covers all of its commands, and `NO` is ignored."),
     Difference("CLIENT|NO-EVICT", "Has no effect."),
     Difference(
         "CONFIG|SET",

@@ -4,15 +4,13 @@ from contextlib import ExitStack
 from random import Random
 
 import pytest
-from hiredis import pack_command
 
-from tests.differential.replies import read
+from tests.differential.pushes import received
 from tests.differential.servers import kvnode_server, redis_server
 from tests.support.cluster.wire import Wire
 
 CHANNELS = (b"a", b"ab", b"b", b"*")
 PATTERNS = (b"a*", b"?", b"[^a]*", b"*")
-MARK = b"end of replies"
 
 
 def random_command(random):
@@ -28,15 +26,6 @@ def random_command(random):
             *(("PING",), ("GET", "key"), ("NOSUCH",), ("RESET",)),
         ]
     )
-
-
-def received(wire, *commands):
-    """Send the commands, and return all that arrives before the reply to a later PING."""
-    wire.send(b"".join(map(pack_command, [*commands, ("PING", MARK)])))
-    replies = []
-    while MARK.decode() not in repr(reply := read(wire)):
-        replies.append(reply)
-    return replies
 
 
 def outcome(wires, sender, command):

@@ -23,6 +23,7 @@ from kvnode.node.service.waiters import Waiters
 from kvnode.node.sessions.gate import Gate
 from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import NO_LEADER, Sessions
+from kvnode.node.tracking.tracking import Tracking
 from kvnode.reply import CommandError
 
 WORDS_MAX: Final = 256
@@ -93,7 +94,7 @@ class Host(ABC):
         return {}
 
     def unsubscribe_all(self, session: Session) -> None:  # noqa: B027 - Without a running node, there are none.
-        """End the connection's subscriptions and its MONITOR."""
+        """End the connection's subscriptions, its tracking and its MONITOR."""
 
     @abstractmethod
     def close_when_answered(self, session: Session) -> None: ...
@@ -136,6 +137,7 @@ class NodeHost(Host):
         waiters: Waiters,
         readers: Readers,
         subscriptions: Subscriptions,
+        tracking: Tracking,
     ) -> None:
         self.sessions = sessions
         self.gate = sessions.gate
@@ -149,6 +151,7 @@ class NodeHost(Host):
         self.waiters = waiters
         self.readers = readers
         self.subscriptions = subscriptions
+        self.tracking = tracking
 
     def context(self) -> CommandContext:
         turn = self.sessions.turn
@@ -163,6 +166,8 @@ class NodeHost(Host):
         errors = self.sessions.stats.errors
         channels = zip(names, map(len, self.subscriptions.by_name), strict=True)
         sections["Stats"] = chain(sections["Stats"], channels, [("total_error_replies", errors.total)])
+        sections["Stats"] = chain(sections["Stats"], self.tracking.totals())
+        sections["Clients"] = chain(sections["Clients"], [("tracking_clients", len(self.tracking.trackers))])
         sections["Errorstats"] = errors.fields()
         sections["Cluster"] = info.CLUSTER
         sections["Keyspace"] = sections.pop("Keyspace")  # Keep Redis's order.
@@ -177,6 +182,7 @@ class NodeHost(Host):
     def unsubscribe_all(self, session: Session) -> None:
         self.subscriptions.unsubscribe_all(session)
         self.sessions.monitors.stop(session)
+        self.tracking.stop(session)
 
     def topology(self) -> info.Topology:
         return self.status.topology()

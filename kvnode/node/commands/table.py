@@ -18,6 +18,7 @@ from kvnode.node.commands import (
     scripts,
     sentinel,
     server,
+    tracking,
 )
 from kvnode.node.commands.host import WORDS_MAX, Host
 from kvnode.node.sessions.session import Command, Session
@@ -38,7 +39,7 @@ def _transaction(syntax: str, summary: str, **options: Any) -> CommandSpec:
 
 
 register(
-    *declared_in("connection", connection, clients, discovery),
+    *declared_in("connection", connection, clients, discovery, tracking),
     *declared_in("server", acl, server, diagnostics, command_docs, failover, members),
     *declared_in("generic", changes),
     *declared_in("scripting", scripts),

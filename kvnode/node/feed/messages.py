@@ -7,6 +7,6 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class CommitsWanted:
-    """A follower has blocked readers, and asks to hear of each commit at once. It needs cluster version 3."""
+    """A follower with blocked readers or tracking clients asks to hear of each commit at once. It needs version 3."""
 
     term: int

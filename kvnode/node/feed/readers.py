@@ -209,7 +209,7 @@ class Readers:
             reader.blocked_seq = self._applier.applied_seq
             self._sessions.blocked += 1
         self._blocked.add(reader.session.id, scope.prefixes())
-        self._want_commits()
+        self.want_commits()
 
     def on_applied(self, record: Record) -> None:
         if self._blocked.prefixes:
@@ -238,7 +238,7 @@ class Readers:
         if session.id in self._blocked.prefixes:
             self._wake(self._readers[session.id], self._source.now())
 
-    def _want_commits(self) -> None:
+    def want_commits(self) -> None:
         """Otherwise a follower would learn of a lone write's commit only after `Options.commit_notice_ms`."""
         raft, now_ms = self._raft, self._turn.now_ms
         if self._wanted_term == raft.term and now_ms < self._wanted_ms + COMMITS_WANTED_MS / 2:
@@ -306,7 +306,7 @@ class Readers:
             elif self._is_due(reader):
                 self.recheck(reader.session)
         if self._blocked.prefixes:
-            self._want_commits()
+            self.want_commits()
         for reader in self._confirming:
             if reader.pending.deadline_ms <= now_ms:
                 self._answer(reader, CommandError(NO_LEADER))

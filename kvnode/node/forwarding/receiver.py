@@ -13,6 +13,8 @@ from kvnode.node.peers.peers import Peers
 from kvnode.node.service.batches import Batches
 from kvnode.node.sessions.session import RemoteSession, RequestBatch
 from kvnode.node.sessions.sessions import Sessions
+from kvnode.node.tracking.messages import StampsWanted
+from kvnode.node.tracking.stamps import StampSender
 
 
 @lru_cache(maxsize=1024)
@@ -38,6 +40,10 @@ class ForwardReceiver:
         self._can_log = can_log
         self._fences: dict[str, Fence] = {}  # each member's latest fence
         self.unlogged_fences: set[str] = set()  # the members whose latest fence is not logged yet
+        self._stamps_wanted: dict[str, set[int]] = {}  # request ids in each member's next Forward
+
+    def on_stamps_wanted(self, peer: str, message: StampsWanted) -> None:
+        self._stamps_wanted[peer] = set(message.request_ids)
 
     def on_forward(self, peer: str, forward: Forward) -> None:
         """Accept or refuse the requests that `peer` forwarded.
@@ -49,6 +55,7 @@ class ForwardReceiver:
                 self._sessions.outcome(peer, [request[0], 0, b"", 0])
             return
         logs_outcome = isinstance(forward, LoggedForward)
+        stamped = self._stamps_wanted.pop(peer, None) if self._stamps_wanted else None
         for request_id, protocol, tells_seq, last_write_seq, left_ms, commands, *more in forward.requests:
             session = RemoteSession(peer, request_id, forward.term, self._turn.now_ms)
             reply = self._scripts.resolve(session, more[0]) if more and more[0] else None
@@ -62,6 +69,8 @@ class ForwardReceiver:
             session.permissions = UNRESTRICTED  # The follower has checked the commands, but not the calls of scripts.
             if len(more) > 2:
                 session.username, session.permissions = more[2], _permissions(more[3])
+            if stamped is not None and request_id in stamped:
+                session.tracker = StampSender(self._peers, peer, request_id)
             session.tells_seq = tells_seq
             session.last_write_seq = last_write_seq
             size = sum(sum(map(len, command)) for command in commands)

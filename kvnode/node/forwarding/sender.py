@@ -27,6 +27,8 @@ from kvnode.node.forwarding.scripts import ForwardedScripts
 from kvnode.node.peers.peers import Peers
 from kvnode.node.sessions.session import Command, PendingReply, RequestBatch, Session
 from kvnode.node.sessions.sessions import Sessions, may_write
+from kvnode.node.tracking.messages import Stamps, StampsWanted
+from kvnode.node.tracking.stamps import attach_stamps
 from kvnode.store.commands.scripts import LOAD
 from kvnode.store.commands.transactions import has_script
 
@@ -54,6 +56,7 @@ class Request:
         self.term = term
         self.is_logged = is_logged
         self.reply_parts: tuple[bytes, ...] = ()
+        self.stamps: list[list[Any]] | None = None
 
     @property
     def may_write(self) -> bool:
@@ -74,6 +77,7 @@ class ForwardSender:
         self._unsent: list[list[Any]] = []  # the requests of this turn, as they are sent
         self._unsent_bytes = 0
         self._are_unsent_logged = False
+        self._stamps_wanted: list[int] = []  # the ids of those that come from tracking connections
         # The outcomes of applied records, as (newest request id at the time, last seq, outcomes). They are decoded only
         # if a request must be settled.
         self._applied: deque[tuple[int, int, bytes]] = deque()
@@ -129,6 +133,10 @@ class ForwardSender:
         self._request_id += 1
         memory = 0 if pending.deadline_ms == inf else size + PARSED_WORD_BYTES * words  # A WAIT may never end.
         self._requests[self._request_id] = Request(pending, leader, self._raft.term, self._are_unsent_logged, memory)
+        if session.tracker is not None:
+            pending.read_seq = self._sessions.applier.applied_seq
+            if self._keyspace.version >= versions.STAMPS:
+                self._stamps_wanted.append(self._request_id)
         self._window_bytes += memory
         self.is_window_full = self._window_bytes >= WINDOW_BYTES
         left_ms = int(min(max(0.0, pending.deadline_ms - self._turn.now_ms), LEFT_MS_MAX))
@@ -147,6 +155,9 @@ class ForwardSender:
         if not self._unsent:
             return
         if self._raft.leader is not None:
+            if self._stamps_wanted:
+                self._peers.send(self._raft.leader, StampsWanted(self._stamps_wanted))
+                self._stamps_wanted = []
             kind = LoggedForward if self._are_unsent_logged else Forward
             self._peers.send(self._raft.leader, kind(self._raft.term, self._unsent))
         self._unsent = []
@@ -155,6 +166,7 @@ class ForwardSender:
     def on_change(self) -> None:
         """Requeue the unsent requests after a change of term or leader."""
         self.scripts.reset()
+        self._stamps_wanted = []
         self._written_seq = self._awaited_seq = 0  # A write with an unknown outcome may have been lost.
         for unsent in self._unsent:
             self._run_again(unsent[0])
@@ -181,6 +193,11 @@ class ForwardSender:
         if request is not None and request.leader == peer:
             request.reply_parts += (part.data,)
 
+    def on_stamps(self, peer: str, message: Stamps) -> None:
+        request = self._requests.get(message.request_id)
+        if request is not None and request.leader == peer:
+            request.stamps = (request.stamps or []) + message.stamps
+
     def on_replies(self, peer: str, replies: ForwardReplies) -> None:
         for request_id, done, data, last_write_seq in replies.outcomes:
             request = self._requests.get(request_id)
@@ -189,7 +206,7 @@ class ForwardSender:
             pending = self._remove(request_id)
             if done:
                 whole = b"".join(request.reply_parts) if request.reply_parts else data
-                self._deliver(pending, done, whole, last_write_seq)
+                self._deliver(pending, done, whole, last_write_seq, request.stamps)
             elif pending.conditions:
                 pending.session.put_back(pending)
                 if pending.deadline_ms > self._turn.now_ms:
@@ -200,7 +217,9 @@ class ForwardSender:
         """A client that waits for the leader does not time out while the leader answers others."""
         self._sessions.keep_waiting(session, self._answered_ms + self._sessions.config.request_timeout_ms)
 
-    def _deliver(self, pending: PendingReply, done: int, data: bytes, last_write_seq: int) -> None:
+    def _deliver(
+        self, pending: PendingReply, done: int, data: bytes, last_write_seq: int, stamps: list[list[Any]] | None = None
+    ) -> None:
         """Answer the first `done` commands with the replies in `data`, and requeue the rest."""
         if pending.conditions == 0:
             return
@@ -212,6 +231,8 @@ class ForwardSender:
         pending.conditions = 0
         if (rest := pending.commands[done:]) and not session.is_gone:
             session.batches.insert(0, RequestBatch(rest, pending.deadline_ms, 0))
+        if session.tracker is not None:
+            attach_stamps(pending, done, stamps or [])
         # Requeue the rest before releasing, or a half-closed connection would be closed too early.
         self._sessions.release(session)
 

@@ -218,6 +218,7 @@ def settings(config: Config) -> dict[bytes, bytes]:
         "maxclients": config.clients_max,
         "proto-max-bulk-len": config.request_bytes_max,
         "tcp-keepalive": config.tcp_keepalive,
+        "tracking-table-max-keys": config.tracking_table_max_keys,
         "port": config.me.client_port,
         "dir": config.data,
     }

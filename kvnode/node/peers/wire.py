@@ -40,6 +40,7 @@ from kvnode.node.peers.messages import Busy, IdentityAdopted, OriginAdopted
 from kvnode.node.peers.record_validation import find_damage
 from kvnode.node.pubsub.messages import KINDS, SubscriberCounts
 from kvnode.node.repair.messages import CompareAnswer, CompareQuestion, ComparingMessage, Fetch, Fetched, Resync
+from kvnode.node.tracking.messages import Stamps, StampsWanted
 from kvnode.raft import messages as m
 from kvnode.store.database import DATABASES
 
@@ -90,6 +91,8 @@ PeerMessage = (
     | MemberRequest
     | MemberReply
     | CommitsWanted
+    | StampsWanted
+    | Stamps
 )
 RecordsMessage = Fetch | Fetched | FetchCheckpoint | CheckpointPiece
 RECORDS_MESSAGES: Final = (Fetch, FetchCheckpoint, Fetched, CheckpointPiece)
@@ -148,6 +151,8 @@ _TYPES: Final[tuple[type[Any], ...]] = (
     MemberRequest,
     MemberReply,
     CommitsWanted,
+    StampsWanted,
+    Stamps,
 )
 _APPEND: Final = 0
 _APPEND_FIELDS: Final = 7
@@ -195,6 +200,8 @@ _BY_NAME: Final[dict[str, Rule]] = {
     "voters": some(lambda value: type(value) is str and not why_invalid_id(value), 1),
     "sources": some(is_a(bytes)),
     "outcomes": some(row_of(is_number, is_number, is_a(bytes), is_number)),
+    "request_ids": some(is_number, 1, REQUESTS_MAX),
+    "stamps": some(row_of(is_number, is_number, is_a(bool), is_a(bool), some(is_a(bytes)))),
     "seqs": some(is_number, 1, COMPARED_SEQS_MAX),
     "checksums": some(lambda value: value is None or _is_checksum(value), 1, COMPARED_SEQS_MAX),
     "reason": lambda value: type(value) is str and len(value) <= REASON_CHARS_MAX,
@@ -218,6 +225,8 @@ _RULES: Final = {
 
 def channel_of(message: PeerMessage | RecordsMessage) -> str:
     if isinstance(message, (m.Append, Forward, ForwardReplies, ForwardScripts, ReplyPart, Fence, SubscriberCounts)):
+        return DATA
+    if isinstance(message, (StampsWanted, Stamps)):
         return DATA
     return RECORDS if isinstance(message, RECORDS_MESSAGES) else CONTROL
 

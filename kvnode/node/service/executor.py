@@ -77,7 +77,7 @@ class Executor:
         self._sessions.evaluate_for(session)
         if session.database:
             evaluation.keyspace.select(session.database)
-        is_plain, reads_locally = session.is_plain, session.reads_locally
+        is_plain, reads_locally = session.is_plain and session.tracker is None, session.reads_locally
         # If all of the request fits in the open batch, its writes need not be measured one by one.
         fits = self._batches.below_uncommitted_limit and batch.size + self._batches.open_bytes <= self._batch_bytes_max
         reply_bytes = 0
@@ -125,7 +125,7 @@ class Executor:
             if is_plain:
                 encoded = encode(reply, session.protocol)
             else:
-                encoded = session.encode(reply, self.seq_of_reply(session, self.wrote))
+                encoded = self.encode_with_seq(pending, reply, self.wrote, self._has_written)
             pending.replies.append(encoded)
             reply_bytes += len(encoded)
             if logs_outcome and self._has_written:
@@ -243,6 +243,14 @@ class Executor:
         else:
             self._stats.take_nested(self._evaluation.nested)
         return self.takes_long or self.is_stuck
+
+    def encode_with_seq(self, pending: PendingReply, reply: Reply, wrote: bool, owns_entry: bool) -> bytes:
+        """`wrote`: any command of `pending` has added an entry. `owns_entry`: the last one is this command's write."""
+        session = pending.session
+        seq = self.seq_of_reply(session, wrote)
+        if session.tracker is not None:
+            session.tracker.stamp(pending, seq, owns_entry)
+        return session.encode(reply, seq)
 
     def seq_of_reply(self, session: Session, wrote: bool) -> int:
         """Return a seq at which the reply just evaluated is valid. It is never below the session's earlier replies.

@@ -350,7 +350,9 @@ class LeaderService:
         self._stats.take_nested(evaluation.nested)
         wrote = evaluation.finish(0)
         pending.skips_reply = session.skips_reply
-        pending.replies = [session.encode(reply, self._executor.seq_of_reply(session, wrote))]
+        pending.replies = [
+            self._executor.encode_with_seq(pending, reply, wrote, wrote and may_write(pending.commands[0]))
+        ]
         self._turn.charge_copy(len(pending.replies[0]))
         pending.conditions = 0
         self._await_conditions(pending, wrote, reads=True)

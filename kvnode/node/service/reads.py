@@ -307,6 +307,9 @@ class Reads:
         self._turn.budget -= count
         self._turn.charge_copy(reply_bytes)
         pending.read_seq = self._seq_of(view.seen)
+        if session.tracker is not None and queue is None:
+            for _ in range(count):  # Safety: A long read raises `read_seq` later, which does not hold for the others.
+                session.tracker.stamp(pending, pending.read_seq, False)
         if queue is not None:
             self._wait_in(queue, pending)
         elif count > len(pending.replies):

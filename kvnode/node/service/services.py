@@ -37,6 +37,8 @@ from kvnode.node.service.wait_command import Waits
 from kvnode.node.service.waiters import Waiters
 from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import Sessions
+from kvnode.node.tracking.messages import Stamps, StampsWanted
+from kvnode.node.tracking.tracking import Tracking
 
 
 class Services:
@@ -64,6 +66,7 @@ class Services:
         self.readers = Readers(sessions, peers, feed)
         self.counts = ClusterCounts(peers, sessions.applier.evaluation)
         self.subscriptions = Subscriptions(sessions, self.counts)
+        self.tracking = Tracking(sessions, self.readers.want_commits)
         self.transfer = LeaderTransfer(sessions, peers, status, nonce)
         changes = MemberChanges(sessions, peers, batches.propose_alone, self._can_propose)
         self.member_requests = MemberRequests(sessions, peers, status, changes, nonce)
@@ -76,6 +79,7 @@ class Services:
             self.waiters,
             self.readers,
             self.subscriptions,
+            self.tracking,
         )
         self._commands = NodeCommands(host, self.reads)
         shared = self.reads, self.waits, self.waiters, self._commands, Transactions(sessions, host, nonce)
@@ -95,6 +99,8 @@ class Services:
             forwarding.ReplyPart: self.sender.on_reply_part,
             forwarding.ForwardScripts: self.sender.on_scripts,
             CommitsWanted: self.readers.on_commits_wanted,
+            StampsWanted: self.receiver.on_stamps_wanted,
+            Stamps: self.sender.on_stamps,
             SubscriberCounts: self.counts.on_counts,
             **self.transfer.message_handlers(),
             **self.member_requests.message_handlers(),
@@ -113,6 +119,8 @@ class Services:
             self._check_current()
         if self.subscriptions.backlog:
             self.subscriptions.deliver()
+        if self.tracking.is_active:
+            self.tracking.run()
         if self.waiters.count:
             self.waiters.run()
         self.scheduler.run()
@@ -142,17 +150,21 @@ class Services:
             self.readers.on_applied(record)
         if self.subscriptions.count:
             self.subscriptions.on_applied(record)
+        if self.tracking.is_active:
+            self.tracking.on_applied(record)
 
     def _on_input_end(self, session: Session) -> None:
         self.waiters.disconnect(session)
         self.readers.disconnect(session)
         if session.is_gone:
             self.subscriptions.unsubscribe_all(session)
+            self.tracking.stop(session)
 
     def void_reads(self) -> None:
         self.reads.void()
         self.readers.void()
         self.subscriptions.barriers.void()
+        self.tracking.probes.void()
 
     def on_leader_change(self) -> None:
         self._status.on_leader_change()
@@ -175,6 +187,8 @@ class Services:
         self.waiters.sweep()
         self.readers.sweep()
         self._receipts.sweep()
+        if self.tracking.is_active:
+            self.tracking.sweep()
         self.subscriptions.sweep()
         self.counts.sweep()
         self._commands.announce_leader()
@@ -198,6 +212,7 @@ class Services:
             self._sessions.retry_waiting()
 
     def stop(self) -> None:
-        """Close the connections of waiters and subscribers, because this node will apply no more records."""
+        """Close the connections of waiters, subscribers and trackers, because this node will apply no more records."""
+        self.tracking.close_all("this node is restarting")
         self.waiters.close_all()
         self.subscriptions.close_all("this node is restarting")

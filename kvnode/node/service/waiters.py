@@ -205,6 +205,7 @@ class Waiters:
         waiter.is_woken = False
         waiter.attempt = attempt = Attempt(waiter.session)
         attempt.on_done = self._on_attempt_done
+        waiter.pending.read_seq = self._applier.applied_seq
         command = waiter.wait.question or waiter.wait.attempt
         if waiter.is_protected and not self._applier.applied_seq:
             attempt.reply = attempt.encode(CommandError(NO_LEADER), 0)  # The cluster version is not known yet.

@@ -15,7 +15,12 @@ def describe(session: Session, config: Config, now_ms: float, is_blocked: bool =
     queued = -1 if session.queue is None else len(session.queue.commands)
     channels, patterns, shard_channels = map(len, (session.subscriber or Subscriber()).names)
     flags = "O" * session.is_monitor
-    flags += "P" * (session.subscriber is not None) + "x" * (queued >= 0) + "b" * is_blocked + "r" * session.is_readonly
+    flags += "P" * (session.subscriber is not None) + "x" * (queued >= 0) + "b" * is_blocked
+    redirect = -1
+    if session.id > 0 and (tracker := session.tracker) is not None:  # That of a forwarded request has no modes.
+        redirect = tracker.redirect
+        flags += "t" + "R" * (redirect != 0 and tracker.target is None) + "B" * bool(tracker.prefixes)
+    flags += "r" * session.is_readonly
     return (
         f"id={session.id} addr={session.address.replace(' ', '-')} laddr={config.me.client_address} "
         f"name={session.name.decode()} age={age_s} idle={idle_s} flags={flags or 'N'} "
@@ -23,7 +28,7 @@ def describe(session: Session, config: Config, now_ms: float, is_blocked: bool =
         f"qbuf={session.input_memory()} qbuf-free=0 argv-mem=0 multi-mem={session.transaction_memory()} "
         f"obl={session.pending_bytes} oll=0 "
         f"omem={unsent_bytes} tot-mem={total} events={'w' if session.is_backed_up else 'r'} "
-        f"cmd={_last_command(session)} user={session.username.decode(errors='replace')} redir=-1 "
+        f"cmd={_last_command(session)} user={session.username.decode(errors='replace')} redir={redirect} "
         f"resp={session.protocol} "
         f"lib-name={library.get(b'LIB-NAME', b'').decode()} lib-ver={library.get(b'LIB-VER', b'').decode()}"
     )

@@ -176,7 +176,11 @@ class PendingReply:
     is_joined = False
     """Whether `replies` holds the replies to several forwarded commands as one element."""
     read_seq = 0
-    """The newest seq whose changes a deferred read may have seen. The reply waits until that is committed."""
+    """The newest seq whose changes a deferred read may have seen. The reply waits until that is committed.
+
+    For a blocking or forwarded command of a tracking connection, it is a seq that the command has certainly seen."""
+    stamps: list[Any] | None = None
+    """One for each command that has run, if the session has a tracker (see tracking/stamps.py)."""
     _memory = 0
 
     def __init__(self, session: Session, commands: list[Command], deadline_ms: float) -> None:
@@ -253,6 +257,7 @@ class Session:
         self.library: dict[bytes, bytes] = {}
         self.scripts = RecentScripts()
         self.subscriber: Subscriber | None = None  # set while the connection has subscriptions
+        self.tracker: Any = None  # set while CLIENT TRACKING is on (see tracking/)
         self.is_monitor = False
         self.receipt_id = b""  # the receipt that the next protected pop deletes
         self.patience_ms = 0.0  # how much longer than `request_timeout_ms` its commands may wait
@@ -414,6 +419,8 @@ class Session:
         """Remove and return the replies that are ready, stopping at the first pending reply that is still waiting."""
         replies: list[bytes] | None = None
         while self.pending_replies and self.pending_replies[0].conditions == 0 and not self.is_turned_away:
+            if self.tracker is not None and self.tracker.holds(self.pending_replies[0]):
+                break
             pending: PendingReply = take_first(self.pending_replies)
             self.done += len(pending.commands)
             self.pending_bytes -= pending.reply_bytes
@@ -426,6 +433,8 @@ class Session:
                             self.has_lacked_space = True
                             self.errors.on_no_space(self.started_ms)
                         break
+            if self.tracker is not None and not self.is_turned_away:
+                self.tracker.on_reply(pending)
             if replies is None:
                 replies = pending.replies  # usually the only one, so avoid a copy
             else:

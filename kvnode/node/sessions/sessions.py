@@ -132,6 +132,8 @@ class Sessions:
 
     def _check_script_call(self, spec: CommandSpec, command: Command) -> None:
         self.gate.check_script_call(self.caller, spec, command, self.turn.now_ms)
+        if self.caller.tracker is not None:
+            self.caller.tracker.on_script_call(spec, command)
 
     # Scheduling
 
@@ -345,6 +347,7 @@ class Sessions:
             self._late_answers.append((pending, error_of))
             return
         self.turn.budget -= len(pending.commands)
+        pending.stamps = None  # Safety: Their seqs may never commit, or go to other clients' writes.
         if pending.skips_reply:  # the session may already have consumed the SKIP when the command was evaluated
             session.skips_reply = False
             pending.replies = [b""]

@@ -108,7 +108,7 @@ def test_other_names_are_not_found(name: bytes) -> None:
         ((b"mget",), "ERR wrong number of arguments for 'mget' command"),
         ((b"client",), "ERR wrong number of arguments for 'client' command"),
         ((b"client", b"SetName"), "ERR wrong number of arguments for 'client|setname' command"),
-        ((b"client", b"tracking", b"on"), "ERR unknown subcommand 'tracking'. Try CLIENT HELP."),
+        ((b"client", b"nosuch", b"on"), "ERR unknown subcommand 'nosuch'. Try CLIENT HELP."),
         ((b"config", b"\n"), "ERR unknown subcommand ' '. Try CONFIG HELP."),
     ],
 )

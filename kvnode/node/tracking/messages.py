@@ -1,0 +1,23 @@
+"""The peer messages that bring a forwarded request's stamps to its client's node. They need cluster version 3."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+
+@dataclass(frozen=True, slots=True)
+class StampsWanted:
+    """Names the requests of the next Forward that come from tracking connections."""
+
+    request_ids: list[int]
+
+
+@dataclass(frozen=True, slots=True)
+class Stamps:
+    """Precedes a request's replies.
+
+    Each row is [length of the reply, seq, wrote, whether the script keys are known, those keys] for one command."""
+
+    request_id: int
+    stamps: list[list[Any]]
