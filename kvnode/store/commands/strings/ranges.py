@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Any
+import re
+from collections.abc import Iterator
+from typing import Any, Final
 
 from kvnode.reply import CommandError, Reply
 from kvnode.store import events
-from kvnode.store.evaluation import Evaluation
+from kvnode.store.evaluation import EFFECT_BYTES, Evaluation
 from kvnode.store.execution.arguments import parse_int64
 from kvnode.store.execution.spec import READ, WRITE, command
 from kvnode.store.types.interface import WRONG_TYPE
 from kvnode.store.view import View
+
+COMPARED_BYTES: Final = 256
+_DIFFERENCE: Final = re.compile(rb"[^\0]+(?:\0{1,%d}[^\0]+)*" % EFFECT_BYTES)
 
 
 def string_at(view: View, key: bytes) -> Any:
@@ -39,6 +44,37 @@ def write(store: Evaluation, key: bytes, offset: int, data: bytes) -> None:
         padding = max(0, offset - size_of(value))
         store.apply(("SETRANGE", key, offset, data))
         store.add_padding(padding)
+
+
+def write_differences(store: Evaluation, key: bytes, new: bytes) -> None:
+    """Replace a string of a few kilobytes and keep its TTL. Unless it shrinks, log only the ranges that differ."""
+    old = string_at(store, key)
+    allow(store, key, len(new))
+    if old is None:
+        store.set(key, new)
+    elif len(new) < len(old):
+        store.update(key, new)
+    else:
+        ranges: list[list[int]] = []
+        for start, end in _differences(bytes(old), new):
+            if ranges and start - ranges[-1][1] <= EFFECT_BYTES + len(key):  # Another effect would take more space.
+                ranges[-1][1] = end
+            else:
+                ranges.append([start, end])
+        for start, end in ranges:
+            store.apply(("SETRANGE", key, start, new[start:end]))
+
+
+def _differences(old: bytes, new: bytes) -> Iterator[tuple[int, int]]:
+    """Yield ranges [start, end) that cover all differing bytes. `new` is at least as long as `old`."""
+    for at in range(0, len(old), COMPARED_BYTES):
+        block = old[at : at + COMPARED_BYTES]
+        if not new.startswith(block, at):
+            differing = int.from_bytes(block) ^ int.from_bytes(new[at : at + len(block)])
+            for match in _DIFFERENCE.finditer(differing.to_bytes(len(block))):
+                yield at + match.start(), at + match.end()
+    if len(new) > len(old):
+        yield len(old), len(new)
 
 
 def allow(store: Evaluation, key: bytes, end: int) -> None:

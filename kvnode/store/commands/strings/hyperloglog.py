@@ -1,0 +1,146 @@
+"""The HyperLogLog commands. A write changes a copy of the counter, and then logs the bytes that differ.
+
+Unlike in Redis, PFCOUNT does not store its estimate in the counter, so it is a read that any node can serve. It uses an
+estimate that Redis has stored, and every write marks that as stale.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvnode import versions
+from kvnode.reply import OK, Reply
+from kvnode.store import events
+from kvnode.store.commands.strings.ranges import string_at, write_differences
+from kvnode.store.evaluation import Evaluation
+from kvnode.store.execution.arguments import check_key_count
+from kvnode.store.execution.slicing import SNAPSHOT, LongCommand, Work, paced, run_read, run_write
+from kvnode.store.execution.spec import READ, WRITE, command
+from kvnode.store.types.hyperloglog import (
+    EMPTY,
+    HASH_STEP_BYTES,
+    Counter,
+    estimate,
+    hash_in_steps,
+    hash_of,
+    raised_registers,
+    union,
+)
+from kvnode.store.view import View
+
+REGISTER_WORK: Final = 4
+UNION_WORK: Final = 80
+SEEK_BYTES_SHIFT: Final = 6
+DECODE_BYTES_SHIFT: Final = 4
+"""Searching 64 bytes of a sparse counter, or decoding 16, is one unit of work."""
+
+
+def _register_work(counter: Counter) -> int:
+    return REGISTER_WORK + (0 if counter.is_dense else len(counter.data) >> SEEK_BYTES_SHIFT)
+
+
+def _save(store: Evaluation, key: bytes, counter: Counter) -> None:
+    counter.mark_stale()  # Safety: Otherwise PFCOUNT would keep returning the estimate of an imported counter.
+    write_differences(store, key, bytes(counter.data))
+    store.notify(events.STRING, b"pfadd", key)
+
+
+@command(
+    "PFADD key [element [element ...]]",
+    WRITE,
+    "Add elements to a HyperLogLog counter, and return 1 if it has changed",
+    grows=True,
+    complexity="O(N) for N elements",
+)
+def pfadd(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
+    store.require_version(versions.GEO_AND_HYPERLOGLOG)
+    return run_write(store, args, _add)
+
+
+def _add(store: Evaluation, args: list[bytes]) -> LongCommand:
+    value = string_at(store, args[1])
+    counter = Counter(EMPTY if value is None else value)
+    has_changed = yield from paced(_add_elements(counter, args))
+    if value is not None and not has_changed:
+        return 0
+    _save(store, args[1], counter)
+    return 1
+
+
+def _add_elements(counter: Counter, args: list[bytes]) -> Work:
+    has_changed = False
+    for at in range(2, len(args)):
+        element = args[at]
+        hash_ = hash_of(element) if len(element) <= HASH_STEP_BYTES else (yield from hash_in_steps(element))
+        has_changed |= counter.add(hash_)
+        yield _register_work(counter) + len(element) // 8
+    return has_changed
+
+
+def _union_of(view: View, keys: list[bytes]) -> Work:
+    """Return the union's registers, and whether any of the counters is dense."""
+    check_key_count(len(keys))
+    registers, has_dense = 0, False
+    for key in keys:
+        value = string_at(view, key)
+        if value is None:
+            yield 1
+            continue
+        counter = Counter(value)
+        registers = union(registers, counter.registers()) if registers else counter.registers()
+        has_dense |= counter.is_dense
+        yield UNION_WORK + (0 if counter.is_dense else len(value) >> DECODE_BYTES_SHIFT)
+    return registers, has_dense
+
+
+@command(
+    "PFCOUNT key [key ...]",
+    READ,
+    "Estimate the number of distinct elements in the union of HyperLogLog counters",
+    complexity="O(N) for N keys",
+)
+def pfcount(view: View, args: list[bytes]) -> Reply | LongCommand:
+    if len(args) > 2:
+        keys = args[1:]
+        return run_read(view, keys, _count_union, SNAPSHOT, keys)
+    value = string_at(view, args[1])
+    return 0 if value is None else Counter(value).count()
+
+
+def _count_union(view: View, keys: list[bytes]) -> LongCommand:
+    registers, _ = yield from paced(_union_of(view, keys))
+    return estimate(registers)
+
+
+@command(
+    "PFMERGE destkey:key sourcekey:key [sourcekey:key ...]",
+    WRITE,
+    "Add the elements of HyperLogLog counters to another counter",
+    arity=-2,  # Redis documents a source as required, but accepts a request without one.
+    grows=True,
+    complexity="O(N) for N keys",
+)
+def pfmerge(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
+    store.require_version(versions.GEO_AND_HYPERLOGLOG)
+    return run_write(store, args[1:], _merge)
+
+
+def _merge(store: Evaluation, keys: list[bytes]) -> LongCommand:
+    _save(store, keys[0], (yield from paced(_merged(store, keys))))
+    store.watches.changed(keys[0])  # As in Redis, a merge that adds nothing aborts watchers too.
+    return OK
+
+
+def _merged(view: View, keys: list[bytes]) -> Work:
+    """Return the first counter with the elements of all. It stays sparse while it fits, unless another is dense."""
+    registers, has_dense = yield from _union_of(view, keys)
+    counter = Counter(string_at(view, keys[0]) or EMPTY)
+    if not has_dense and len(keys) > 1:
+        for index, rank in raised_registers(counter.registers(), registers):
+            counter.raise_register(index, rank)
+            if counter.is_dense:
+                break
+            yield _register_work(counter)
+    if has_dense or counter.is_dense:
+        counter.set_dense(registers)
+    return counter
