@@ -153,7 +153,7 @@ def _check_changes(store: Evaluation) -> None:
 
 def check_collection_changes(store: Evaluation, spec: CommandSpec) -> None:
     """Safety: A request on a collection can have many effects that repeat the key. They must fit in one record."""
-    if spec.group in ("list", "set", "sorted-set", "stream"):
+    if spec.group in ("list", "set", "sorted-set", "stream", "geo"):
         _check_changes(store)
 
 

@@ -113,7 +113,7 @@ def _add_many(store: Evaluation, args: list[bytes], flags: int, start: int, scor
     return count
 
 
-def _add_in_slices(store: Evaluation, args: list[bytes]) -> LongCommand:
+def add_in_slices(store: Evaluation, args: list[bytes]) -> LongCommand:
     flags, start = _parse_flags(args, 0)
     parts: list[tuple[int, list[float]]] = []
     for at in range(start, len(args), ARGUMENTS_PER_SLICE):  # All scores are checked before the first change.
@@ -131,7 +131,7 @@ def _add_in_slices(store: Evaluation, args: list[bytes]) -> LongCommand:
     WRITE,
     "Add members to a sorted set or update their scores, and return how many were added",
     grows=True,
-    splits=_add_in_slices,
+    splits=add_in_slices,
     complexity="O(log(M)) for each member, with M members in the set",
 )
 def zadd(store: Evaluation, args: list[bytes]) -> Reply:
