@@ -46,7 +46,7 @@ BY_NAME: Final = {
 }
 """The arguments for which "1" is invalid or would skip the command's work."""
 IN_COLLECTIONS: Final = {
-    **dict.fromkeys(("index", "start", "stop", "min-idle-time"), b"0"),
+    **dict.fromkeys(("index", "start", "stop", "min-idle-time", "member1", "member2", "longitude", "latitude"), b"0"),
     "group": b"group",
     "consumer": b"consumer",
     "last-id": b"1000000000",
@@ -60,7 +60,9 @@ BY_COMMAND: Final = {
     ("XREADGROUP", "id"): b">",
 }
 COLLECTIONS: Final = {"list", "set", "zset", "stream"}
-TYPE_OF_GROUP: Final = {"bitmap": "string", "pubsub": "string", "sorted-set": "zset"}
+TYPE_OF_GROUP: Final = {"bitmap": "string", "pubsub": "string", "sorted-set": "zset", "geo": "zset"}
+COUNTER: Final = "hyperloglog"
+"""Counters are strings, but their commands need values of their own."""
 SORTS: Final = {"SORT", "SORT_RO"}
 USES_UP_ELEMENTS: Final = re.compile(r"POP|^[LSZ]REM|^B?[LS]MOVE|^(LTRIM|XDEL|XACK)$")
 
@@ -70,7 +72,7 @@ def types_for(spec: CommandSpec) -> list[str]:
     if spec.name in SORTS:
         return ["list", "set", "zset"]
     own = TYPE_OF_GROUP.get(spec.group, spec.group)
-    return [own] if own in TYPES else list(TYPES)
+    return [own] if own in TYPES or own == COUNTER else list(TYPES)
 
 
 def repeats_argument(spec: CommandSpec) -> bool:
@@ -99,6 +101,8 @@ def _collection_entries(type_: str, size: int, is_unread: bool) -> list[Entry]:
             "list": (b"RPUSH", b"key", element),
             "set": (b"SADD", b"key", element),
             "zset": (b"ZADD", b"key", element, element),
+            "geo": (b"GEOADD", b"key", b"%f" % (number % 1000 / 10), b"%f" % (number // 1000 / 10), element),
+            COUNTER: (b"PFADD", b"key", element),
             "stream": (b"XADD", b"key", b"%d" % (number + 1), b"field", element),
         }
         leader.ask(*requests[type_])
@@ -138,10 +142,11 @@ class Workload:
         size = shape.size
         if len(self.keys) == 1 and type_ != "string" and spec.name not in SORTS:
             size = max(size, shape.width)  # A command with a repeated field needs that many fields to work on.
-        if shape.shares_keys and USES_UP_ELEMENTS.search(spec.name):
+        if shape.shares_keys and (USES_UP_ELEMENTS.search(spec.name) or spec.group == "geo"):
             size = max(size, shape.repeats)
         is_unread = spec.name == "XREADGROUP"
-        self.entries = [entry for key in self.keys for entry in value_entries(type_, key, size, is_unread)]
+        values = "geo" if spec.group == "geo" else type_
+        self.entries = [entry for key in self.keys for entry in value_entries(values, key, size, is_unread)]
 
     def _generate(self, arguments: tuple[Arg, ...], repeat: int, position: int) -> Iterator[bytes]:
         for arg in arguments:
@@ -172,6 +177,8 @@ class Workload:
         elif self._spec.name in ("FUNCTION|LOAD", "FUNCTION|RESTORE"):
             source = LIBRARY % (b"new%d" % repeat, b"new%d" % repeat)
             yield source if arg.name == "function-code" else encode_payload(PAYLOAD_TYPE, [source])
+        elif self._type == COUNTER:
+            yield b"new:%d:%d" % (repeat, position)
         elif arg.name == "serialized-value":
             yield self._dump()
         elif arg.type != "pure-token":

@@ -40,10 +40,10 @@ _LOOKS_QUOTED = re.compile(r"(?<!\S)[“”„‟«‘‚]|[”»](?!\S)")
 _JOINERS = "\u200c\u200d"  # These zero-width characters are normal in some scripts and in emoji.
 
 _SAFE_NAMES = """
-    APPEND AUTH BGSAVE BITFIELD CLEAR CLIENT CLUSTER DECR DECRBY DISCARD EXEC EXIT GETSET HELP HINCRBY HINCRBYFLOAT
-    HMSET HSET HSETNX INCR INCRBY INCRBYFLOAT LASTSAVE LATENCY LINSERT LPUSH LPUSHX MSET MSETNX MULTI PERSIST PSETEX
-    PSUBSCRIBE PUBLISH QUIT RAW READONLY READWRITE RPUSH RPUSHX SADD SET SETBIT SETEX SETNX SETRANGE SHELL SLOWLOG
-    SPUBLISH SSUBSCRIBE STATUS SUBSCRIBE UNWATCH UPD WAIT WATCH XADD ZADD ZINCRBY
+    APPEND AUTH BGSAVE BITFIELD CLEAR CLIENT CLUSTER DECR DECRBY DISCARD EXEC EXIT GEOADD GETSET HELP HINCRBY
+    HINCRBYFLOAT HMSET HSET HSETNX INCR INCRBY INCRBYFLOAT LASTSAVE LATENCY LINSERT LPUSH LPUSHX MSET MSETNX MULTI
+    PERSIST PFADD PSETEX PSUBSCRIBE PUBLISH QUIT RAW READONLY READWRITE RPUSH RPUSHX SADD SET SETBIT SETEX SETNX
+    SETRANGE SHELL SLOWLOG SPUBLISH SSUBSCRIBE STATUS SUBSCRIBE UNWATCH UPD WAIT WATCH XADD ZADD ZINCRBY
 """
 _SUGGESTIBLE = frozenset(_SAFE_NAMES.split()).union(name.decode() for name in READS)
 """The only commands that may be suggested. This is an allowlist because the server may have commands that this client
@@ -132,7 +132,7 @@ def did_you_mean(word: str, names: Collection[str]) -> str:
     """Return "did you mean X?" for a mistyped command, or "" if there is no safe suggestion.
 
     `names` holds the available commands, in uppercase. The word is also compared with the Redis commands that are not
-    available, so that neither PFADD nor a typo of it is corrected to an unrelated command.
+    available, so that neither HTTL nor a typo of it is corrected to an unrelated command.
 
     Safety: if the best match could destroy data, nothing is suggested, because users follow suggestions without
     checking them.

@@ -27,17 +27,15 @@ OTHER_REDIS_COMMANDS: Final = _names(
     cluster|migration cluster|myid cluster|myshardid cluster|nodes cluster|replicas cluster|replicate cluster|reset
     cluster|saveconfig cluster|set-config-epoch cluster|setslot cluster|shards cluster|slaves cluster|slot-stats
     cluster|slots cluster|syncslots commandlog commandlog|get commandlog|help commandlog|len commandlog|reset
-    config|rewrite digest
-    geoadd geodist geohash geopos georadius
-    georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore hexpire hexpireat hexpiretime hgetdel
-    hgetex hotkeys hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl latency|graph lolwut memory|doctor
-    memory|malloc-stats memory|purge migrate module module|help module|list module|load module|loadex module|unload
-    msetex pfadd pfcount pfdebug pfmerge pfselftest psync replconf replicaof restore-asking script|debug
-    script|show sentinel|config sentinel|debug sentinel|flushconfig sentinel|get-primary-addr-by-name
-    sentinel|info-cache sentinel|is-master-down-by-addr sentinel|is-primary-down-by-addr sentinel|monitor
-    sentinel|pending-scripts sentinel|primaries sentinel|primary sentinel|remove sentinel|reset sentinel|set
-    sentinel|simulate-failure sflush shutdown slaveof swapdb sync trimslots vadd vcard vdim vemb vgetattr vinfo
-    vismember vlinks vrandmember vrange vrem vsetattr vsim waitaof xackdel xcfgset xdelex
+    config|rewrite digest hexpire hexpireat hexpiretime hgetdel hgetex hotkeys hpersist hpexpire hpexpireat hpexpiretime
+    hpttl hsetex httl latency|graph lolwut memory|doctor memory|malloc-stats memory|purge migrate module module|help
+    module|list module|load module|loadex module|unload msetex pfdebug pfselftest psync replconf replicaof
+    restore-asking script|debug script|show sentinel|config sentinel|debug sentinel|flushconfig
+    sentinel|get-primary-addr-by-name sentinel|info-cache sentinel|is-master-down-by-addr
+    sentinel|is-primary-down-by-addr sentinel|monitor sentinel|pending-scripts sentinel|primaries sentinel|primary
+    sentinel|remove sentinel|reset sentinel|set sentinel|simulate-failure sflush shutdown slaveof swapdb sync trimslots
+    vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim waitaof xackdel xcfgset
+    xdelex
     """
 )
 """The commands of Redis and Valkey that kvnode lacks. An ACL file that was written for them may name these."""
@@ -47,16 +45,17 @@ _FAST: Final = _names(
     APPEND AUTH BITFIELD_RO BZPOPMAX BZPOPMIN DBSIZE DECR DECRBY DELEX DELIFEQ DISCARD ECHO EXISTS EXPIRE EXPIREAT
     EXPIRETIME GET GETBIT GETDEL GETEX GETSET HDEL HELLO HEXISTS HGET HINCRBY HINCRBYFLOAT HLEN HMGET HMSET HSET HSETNX
     HSTRLEN INCR INCRBY INCRBYFLOAT LASTSAVE LLEN LPOP LPUSH LPUSHX MGET MOVE MULTI PERSIST PEXPIRE PEXPIREAT
-    PEXPIRETIME PING PTTL PUBLISH QUIT READONLY READWRITE RENAMENX RESET ROLE RPOP RPUSH RPUSHX SADD SCARD SELECT SETNX
-    SISMEMBER SMISMEMBER SMOVE SPOP SPUBLISH SREM STRLEN TIME TOUCH TTL TYPE UNLINK UNWATCH WATCH XACK XADD XAUTOCLAIM
-    XCLAIM XDEL XLEN XSETID ZADD ZCARD ZCOUNT ZINCRBY ZLEXCOUNT ZMSCORE ZPOPMAX ZPOPMIN ZRANK ZREM ZREVRANK ZSCORE
+    PEXPIRETIME PFADD PING PTTL PUBLISH QUIT READONLY READWRITE RENAMENX RESET ROLE RPOP RPUSH RPUSHX SADD SCARD SELECT
+    SETNX SISMEMBER SMISMEMBER SMOVE SPOP SPUBLISH SREM STRLEN TIME TOUCH TTL TYPE UNLINK UNWATCH WATCH XACK XADD
+    XAUTOCLAIM XCLAIM XDEL XLEN XSETID ZADD ZCARD ZCOUNT ZINCRBY ZLEXCOUNT ZMSCORE ZPOPMAX ZPOPMIN ZRANK ZREM ZREVRANK
+    ZSCORE
     """
 )
 """Every other command is slow."""
 
 _ADMIN: Final = "admin dangerous"
 _BY_GROUP: Final = {
-    **{group: group for group in ("string", "bitmap", "hash", "list", "set", "stream")},
+    **{group: group for group in ("string", "bitmap", "hash", "list", "set", "stream", "hyperloglog", "geo")},
     **{group: group for group in ("pubsub", "scripting", "connection")},
     "sorted-set": "sortedset",
     "generic": "keyspace",

@@ -10,10 +10,10 @@ from kvnode.store.commands import functions, hashes, lists, pause, publish, rece
 from kvnode.store.commands.keys import dumps, expiry, inspection, keys, scans, sort
 from kvnode.store.commands.sets import algebra, sets
 from kvnode.store.commands.sorted_sets import algebra as sorted_set_algebra
-from kvnode.store.commands.sorted_sets import pops, sorted_sets
+from kvnode.store.commands.sorted_sets import geo, geo_search, pops, sorted_sets
 from kvnode.store.commands.sorted_sets import ranges as sorted_set_ranges
 from kvnode.store.commands.streams import claims, groups, info, reads, streams
-from kvnode.store.commands.strings import bits, lcs, ranges, strings
+from kvnode.store.commands.strings import bits, hyperloglog, lcs, ranges, strings
 from kvnode.store.execution.arguments import printable
 from kvnode.store.execution.spec import CommandSpec, declared_in
 
@@ -56,6 +56,8 @@ register(
     *declared_in("set", sets, algebra),
     *declared_in("sorted-set", sorted_sets, sorted_set_ranges, pops, sorted_set_algebra),
     *declared_in("stream", streams, reads, groups, claims, info),
+    *declared_in("hyperloglog", hyperloglog),
+    *declared_in("geo", geo, geo_search),
     *declared_in("pubsub", publish),
     *declared_in("generic", keys, expiry, dumps, scans, inspection, sort),
     *declared_in("scripting", scripts, functions),

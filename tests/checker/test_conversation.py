@@ -20,7 +20,9 @@ SEEDS = range(6)
 CLOSING = ("QUIT", "CLIENT|KILL")
 NOT_ONE_REPLY = ("CLIENT|REPLY", "MONITOR", *(row.name for row in ROWS if row.name.endswith("SUBSCRIBE")))
 CREATE = {
+    "geo": [[b"GEOADD", b"5", b"5", b"5"]],
     "hash": [[b"HSET", b"5", b"5"]],
+    "hyperloglog": [[b"PFADD", b"5"]],
     "list": [[b"RPUSH", b"5"]],
     "set": [[b"SADD", b"5"]],
     "sorted-set": [[b"ZADD", b"5", b"5"]],
@@ -52,6 +54,7 @@ REFUSED = {
     "FUNCTION|LOAD": "metadata",
     "FUNCTION|RESTORE": "payload",
     "FAILOVER": "not a member",
+    **{row.name: "-" for row in ROWS if row.name.startswith(("GEORADIUS", "GEOSEARCH"))},
     "HELLO": "WRONGPASS",
     "LCS": "just use IDX",
     **dict.fromkeys(("MEMBER|ADD", "MEMBER|REMOVE"), "not a member"),

@@ -81,9 +81,12 @@ BY_NAME = {
     "group": (b"g1", b"g2"),
     "integer index": (*DATABASES, b"2", b"-2"),
     "id": (b"0", b"1-1", b"1-2", b"2-0", b"3", b"0-0", b"$", b">", b"x"),
+    "latitude": (b"38.1", b"38.1", b"37.5", b"0", b"-70", b"85.05112878", b"86"),
+    "longitude": (b"13.4", b"13.4", b"15", b"0", b"-180", b"180", b"181"),
+    **dict.fromkeys(("radius", "width", "height"), (b"0", b"100", b"200.5", b"5000", b"1e6", b"inf", b"-1")),
     "double max": (b"+inf", b"5", b"(2.5", b"x"),
     "double min": (b"-inf", b"0", b"(1", b"x"),
-    "member": MEMBERS,
+    **dict.fromkeys(("member", "member1", "member2"), MEMBERS),
     "min-idle-time": (b"0", b"0", b"100000", b"x"),
     "offset": (b"0", b"1", b"7", b"8", b"100", b"#1", b"-1", b"4294967296", b"x"),  # larger valid ones waste memory
     "operation": (b"AND", b"or", b"XOR", b"NOT", b"NAND"),

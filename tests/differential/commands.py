@@ -40,7 +40,13 @@ WAITING = {"timeout", "BLOCK"}
 """Arguments that could make a command block forever if they were mutated."""
 MAY_STORE_DIFFERENT_VALUES = {"SPOP", "INCRBYFLOAT", "HINCRBYFLOAT"}
 """Commands that may store different values on the two servers. Their key is deleted right afterward."""
+CLEAR_CACHED_ESTIMATE = rb"""
+if redis.pcall('GETRANGE', KEYS[1], 0, 3) == 'HYLL' then redis.call('SETRANGE', KEYS[1], 8, '\0\0\0\0\0\0\0\128') end
+"""
+"""This script follows PFCOUNT, because only Redis stores the estimate in the counter."""
 FILLS = {
+    "geo": ["GEOADD ? 13.36 38.11 f 15.08 37.5 g 13.58 37.31 h 179.9 -70 1"],
+    "hyperloglog": ["PFADD ? f g h", "PFADD ? " + " ".join(map(str, range(2_000)))],
     "string": ["SET ? 10", "SET ? hello"],
     "hash": ["HSET ? f 1 g 2.5 h abc"],
     "list": ["RPUSH ? f g 1 f h 2.5 f", "RPUSH ? 3 1 10 2.5 1"],
@@ -90,6 +96,8 @@ class SequenceGenerator:
                 exec_at = len(commands) + random.randrange(6)
             if row.name in MAY_STORE_DIFFERENT_VALUES and len(command) > 1:
                 commands.append([b"DEL", command[1]])
+            if row.name == "PFCOUNT" and len(command) == 2:
+                commands.append([b"EVAL", CLEAR_CACHED_ESTIMATE, b"1", command[1]])
         return commands
 
     def _fill(self, key: bytes, group: str) -> list[Command]:

@@ -45,6 +45,14 @@ def _is_unfinished_scan(command: list[bytes], ours: Typed, theirs: Typed) -> boo
     return ours[0] == "-" and b" cursor" in ours[1]
 
 
+def _has_equal_scores(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
+    def scored(reply: Typed) -> list[tuple[bytes, float]]:
+        items = [item for _, item in reply[1][1][1]]
+        return sorted(zip(items[::2], map(float, items[1::2]), strict=True))
+
+    return ours[0] == theirs[0] == "*" and "e+1" in str(theirs) and scored(ours) == scored(theirs)
+
+
 def _is_close(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
     return ours[0] == theirs[0] == "$" and isclose(float(ours[1]), float(theirs[1]), rel_tol=1e-15)
 
@@ -172,6 +180,23 @@ DIFFERENCES = (
         _is_reordered,
     ),
     Difference("ZADD ZINCRBY", "A score of -0 is stored as 0.", is_same=True),
+    Difference(
+        "PFCOUNT",
+        "Only reads. Redis also caches the estimate in bytes 8 to 15 of the counter, which aborts a `WATCH`.",
+        is_same=True,
+    ),
+    Difference("PFADD", "Detects more corrupt counters, and then adds none of its elements.", is_same=True),
+    Difference("PFCOUNT PFMERGE", "At most 10,000 keys.", is_same=True),
+    Difference(
+        "GEOSEARCH GEOSEARCHSTORE GEORADIUS GEORADIUS_RO GEORADIUSBYMEMBER GEORADIUSBYMEMBER_RO",
+        "With `COUNT`, the order of members at exactly the same distance can differ, and so can the choice among them.",
+        is_same=True,
+    ),
+    Difference(
+        "GEORADIUS GEORADIUSBYMEMBER",
+        "Runs on the leader as a write, even without `STORE`, so other commands wait for it. Prefer `GEOSEARCH`.",
+        is_same=True,
+    ),
     Difference("XADD XTRIM", "`~` trims in batches of up to 100 entries, so the counts can differ.", is_same=True),
     Difference(
         "XREADGROUP",
@@ -189,6 +214,7 @@ DIFFERENCES = (
     Difference("XINFO|CONSUMERS XPENDING", "", _is_same_without_times),
     Difference("SCAN", "A cursor is valid on every node and survives restarts.", _is_unfinished_scan),
     Difference("HSCAN SSCAN ZSCAN", "Cursor values and batch sizes differ.", _is_unfinished_scan),
+    Difference("ZSCAN", "A score of 1e17 or more can have another notation.", _has_equal_scores),
     Difference(
         "INCRBYFLOAT HINCRBYFLOAT",
         "Uses 34-digit decimal arithmetic: 1000.1 + 0.2 is 1000.3, while Redis on x86 returns 1000.29999999999999999. "

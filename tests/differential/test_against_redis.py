@@ -25,7 +25,7 @@ def test_kvnode_answers_as_redis(tmp_path: Path) -> None:
 
 @pytest.mark.usefixtures("needs_redis")
 def test_a_follower_answers_as_redis_for_collections(tmp_path: Path) -> None:
-    groups = ("list", "set", "sorted-set", "stream")
+    groups = ("list", "set", "sorted-set", "stream", "hyperloglog", "geo")
     every = rows_to_compare()
     rows = [row for row in every if row.group in groups or row.name in ("SORT", "SORT_RO", "SELECT")]
     with redis_server(tmp_path) as theirs, kvnode_server(tmp_path, "ABC") as ours:
@@ -48,7 +48,7 @@ def test_a_difference_is_found_and_its_sequence_is_short(tmp_path: Path) -> None
 
 @pytest.mark.usefixtures("needs_redis")
 def test_two_redis_servers_do_not_differ(tmp_path: Path) -> None:
-    """Randomness and timing cause no false positives, even for the types that kvnode does not have."""
+    """Randomness and timing cause no false positives."""
     with redis_server(tmp_path) as theirs, redis_server(tmp_path) as ours:
         rows = compared(rows_of_redis(theirs))
         found = list(findings(Pair(ours, theirs, {row.name for row in rows}, is_on_purpose), rows, range(40)))

@@ -22,6 +22,7 @@ FILL = (
     "XADD x 1-1 f 1; XADD x 2-1 f 1; XGROUP CREATE x g 0; XREADGROUP GROUP g c COUNT 1 STREAMS x >"
 )
 MANY = " ".join(map(str, range(100_000, 112_000)))
+PLACES = " ".join(f"1 1 {number}" for number in range(3_000))
 CASES = """
 SET n 1; SET n 1 NX; SET t 2 KEEPTTL; SET n 1 EX 100; SETNX m 1; SETEX s 100 1; PSETEX s 100000 1; GETSET s 1
 SET n 1 PXAT 1; SET s 1 PXAT 1; MSET a 1 a 2 s 3; MSETNX b 1 c 1; UPD s 5; DELIFEQ s 5; DELEX t; GETDEL a
@@ -42,6 +43,9 @@ SADD e 1; SADD e 3 4 5; SMOVE e n 1; SREM n 1; SPOP e 0; SPOP e; SPOP e 2; SPOP 
 ZADD z 0 a; ZADD z 1 c 2 d 3 e; ZINCRBY z 1 e; ZADD z INCR 1 f; ZPOPMIN z; ZPOPMAX z 2; BZPOPMAX z 1; ZREM z b c f
 ZUNIONSTORE n 1 z; ZINTERSTORE n 1 z; ZDIFFSTORE s 1 z; ZRANGESTORE m z 0 0; ZMPOP 1 z MIN; BZMPOP 1 1 z MAX
 ZADD z 0 c; ZREMRANGEBYLEX z - [a; ZREMRANGEBYRANK z 0 0; ZREMRANGEBYSCORE z 0 0
+PFADD n; PFADD n; PFADD n a b; PFADD n a; PFCOUNT n; PFADD s a; PFMERGE m n; PFMERGE m n; PFMERGE o
+GEOADD n 1 1 a 2 2 b; GEOADD n 1 1 a; GEORADIUS n 1 1 1 m; GEORADIUS n 1 1 1 m STORE s; GEORADIUS n 5 5 1 m STORE s
+GEORADIUSBYMEMBER z a 1 m STOREDIST n; GEOSEARCHSTORE z z FROMMEMBER a BYBOX 1 1 m; GEORADIUS none 1 1 1 m STORE z
 XADD x MAXLEN 2 3-1 f 1; XTRIM x MAXLEN 1; XDEL x 3-1; XSETID x 3-1; XGROUP CREATE n g 0 MKSTREAM
 XREADGROUP GROUP g d STREAMS x >; XCLAIM x g e 0 1-1; XAUTOCLAIM x g f 0 0; XACK x g 1-1
 XGROUP SETID x g 0; XGROUP CREATECONSUMER x g d; XGROUP DELCONSUMER x g c; XGROUP DESTROY x g
@@ -53,6 +57,7 @@ FUNCTION FLUSH; FUNCTION LOAD LIBRARY; FCALL f 0; FCALL_RO f 0; FUNCTION DELETE 
 LONG_CASES = """
 HSET n MANY; HDEL n MANY; SADD n MANY; SUNIONSTORE m n e; SPOP m 11000; SREM n MANY; MSET MANY 100000 1; DEL MANY
 RPUSH n MANY MANY; RENAME n l; SORT l STORE n; LTRIM n 0 0; LPOP l 11000; LMPOP 1 l LEFT COUNT 20000
+PFADD p MANY; PFMERGE q p; GEOADD n PLACES; GEOSEARCHSTORE m n FROMLONLAT 1 1 BYRADIUS 1 km
 ZADD n MANY; ZUNIONSTORE m 1 n; ZPOPMIN m 5500; MULTI; ZREM n MANY; LPUSH n MANY; LPUSH n MANY; EXEC
 """.strip().splitlines()
 LIBRARY = b"#!lua name=lib\nredis.register_function('f', function() redis.call('INCR', 's') end)"
@@ -64,7 +69,7 @@ WRITES = {spec.name for spec in SPECS if spec.kind is WRITE}
 
 
 def parse(case):
-    return [command.encode().split() for command in case.replace("MANY", MANY).split(";")]
+    return [command.encode().split() for command in case.replace("MANY", MANY).replace("PLACES", PLACES).split(";")]
 
 
 def name_of(command):

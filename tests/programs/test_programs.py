@@ -43,6 +43,7 @@ ALL = [
     "flask_sessions.py",
     "keyv.mjs",
     "limits_windows.py",
+    "pottery_counters.py",
     "rate-limit-redis.mjs",
     "rate-limiter-flexible.mjs",
     "redlock.mjs",

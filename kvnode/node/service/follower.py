@@ -29,7 +29,7 @@ from kvnode.node.sessions.intake import SHORT_BYTES
 from kvnode.node.sessions.session import Command, RequestBatch, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import CommandError
-from kvnode.store.command_table import resolve
+from kvnode.store.command_table import find, resolve
 from kvnode.store.commands import scripts
 from kvnode.store.commands.functions import uses_functions
 from kvnode.store.commands.transactions import commands_in, has_script
@@ -159,11 +159,13 @@ class FollowerService:
         """Return the cluster version that the cluster must reach before the command may be forwarded, or 0.
 
         Safety: Below version 2, the leader may run an older release. It would use database 0 instead of the session's,
-        and would run a restricted user's script without checking its calls. A leader without functions would commit
-        the rest of a transaction that uses them."""
+        and would run a restricted user's script without checking its calls. A leader that lacks a command would commit
+        the rest of a transaction that uses it."""
         version = self._sessions.applier.keyspace.version
         if version < versions.FUNCTIONS and any(map(uses_functions, commands_in(command))):
             return versions.FUNCTIONS
+        if version < versions.GEO_AND_HYPERLOGLOG and any(map(_is_geo_or_hyperloglog, commands_in(command))):
+            return versions.GEO_AND_HYPERLOGLOG
         if session.database and version < versions.DATABASES:
             return versions.DATABASES
         if version < versions.SCRIPT_PERMISSIONS and session.is_restricted:
@@ -226,6 +228,7 @@ class FollowerService:
 
     def _forward_writes(self, leader: str, session: Session, batch: RequestBatch) -> None:
         reads_too = not session.reads_locally
+        is_upgrading = self._sessions.applier.keyspace.version < versions.SUPPORTED
         may_run_scripts, inlined_bytes = False, 0
 
         def fits(spec: CommandSpec, command: Command) -> bool:
@@ -235,15 +238,20 @@ class FollowerService:
             if spec.kind is Kind.SESSION and spec.name == "SCRIPT|LOAD":  # A pipeline of these takes one round trip.
                 command[:] = replicated(self._session_commands.host.store, session, spec.name, command) or command
                 return command[0] == scripts.LOAD
+            if is_upgrading and self._missing_version(session, command):
+                return False
             if spec.group == "scripting" or spec.name == "EXEC":
-                if self._missing_version(session, command):
-                    return False
                 may_run_scripts = True
                 inlined_bytes += self._sender.scripts.inlined_bytes(session, command)
             return spec.kind is Kind.WRITE or (reads_too and spec.kind is Kind.READ and not spec.whole)
 
         pending = self._sessions.start(session, batch, _count(session, batch, fits))
         self._sender.send(leader, pending, may_run_scripts=may_run_scripts)
+
+
+def _is_geo_or_hyperloglog(command: Command) -> bool:
+    spec = find(command[0])
+    return spec is not None and spec.group in ("geo", "hyperloglog")
 
 
 def _count(session: Session, batch: RequestBatch, fits: Callable[[CommandSpec, Command], bool]) -> int:

@@ -65,6 +65,8 @@ def some_writes(rng, large_share):
             [("APPEND", a, text)],
             [("SETRANGE", a, rng.randrange(20), text)],
             [("SETBIT", a, rng.randrange(200), 1)],
+            [("PFADD", a, text), ("PFADD", a, *range(rng.choice([3, 2_000]))), ("PFADD", a, b), ("PFMERGE", b, a)],
+            [("GEOADD", a, 1, 1, text), ("GEORADIUS", a, 1, 1, 1, "km", "STORE", b)],
             [("EXPIRE", a, 9999)],
             [("PERSIST", a)],
             [("DEL", a)],

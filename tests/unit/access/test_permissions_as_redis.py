@@ -20,6 +20,7 @@ from tests.support.access.random_rules import random_request, random_rules
 DIFFERENT = {
     *("XREADGROUP", "XCLAIM", "XAUTOCLAIM"),  # They need more access to their keys here.
     *("CLUSTER", "DEBUG", "SENTINEL"),  # Their subcommands differ.
+    "PFMERGE",  # Redis 7.0 does not check the destination of a request without sources.
 }
 WITH_KEY_SYNTAX = [
     *(
@@ -31,6 +32,7 @@ WITH_KEY_SYNTAX = [
         "SINTERCARD 2 a b",
     ),
     *("ZUNION 2 ab b", "ZINTERSTORE a 2 b ab", "XREAD STREAMS a b 0 0", "SORT a STORE b", "SORT_RO a", "SET a 1 GET"),
+    *("PFMERGE a b", "GEORADIUS a 0 0 1 m", "GEORADIUS a 0 0 1 m STORE b", "GEORADIUSBYMEMBER b x 1 m STOREDIST a"),
     *("BITFIELD a GET u8 0", "BITFIELD a SET u8 0 1", "SELECT 0", "SELECT 1", "GET a", "DEL a", "PSUBSCRIBE a* b*"),
 ]
 

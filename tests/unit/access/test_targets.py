@@ -122,7 +122,8 @@ def test_keys_and_flags_equal_those_of_redis(live_redis):
         theirs = live_redis.ask("COMMAND", "GETKEYSANDFLAGS", *args)
         theirs = [] if isinstance(theirs, str) else theirs
         assert keys_used(spec, args) == [(key, access_in_redis(flags)) for key, flags in theirs], args
-        if spec.name != "SINTERSTORE":  # Redis 7.0 reports RW for the destination, which is overwritten.
+        # Redis 7.0 reports RW for a destination that is overwritten, and for counters, in which it caches estimates.
+        if spec.name not in ("SINTERSTORE", "PFCOUNT"):
             assert ours == theirs, args
         if ours:
             assert command_docs.keys(None, None, [b"COMMAND", b"GETKEYS", *args]) == [key for key, _ in ours]

@@ -56,8 +56,8 @@ def test_consecutive_subcommands_of_equal_length_are_told_apart() -> None:
 
 @pytest.mark.parametrize("row", [row for row in ROWS if not row.subcommands], ids=lambda row: row.name)
 def test_arity_fits_the_documented_arguments(row: CommandSpec) -> None:
-    if row.name in ("QUIT", "CLIENT|LIST", "CLIENT|KILL"):  # As in Redis, their arity may differ from their syntax.
-        return
+    if row.name in ("QUIT", "CLIENT|LIST", "CLIENT|KILL", "PFMERGE"):
+        return  # As in Redis, their arity may differ from their syntax.
     required, is_open = count_arguments(row.arguments)
     names = 2 if "|" in row.name else 1
     assert row.arity == (-(required + names) if is_open else required + names)
@@ -69,6 +69,8 @@ def count_arguments(arguments: tuple[Arg, ...]) -> tuple[int, bool]:
     is_open = False
     for argument in arguments:
         inner = count_arguments(argument.arguments)[0] if argument.type == "block" else 1
+        if argument.type == "oneof":
+            inner = min(count_arguments((choice,))[0] for choice in argument.arguments)
         required += 0 if argument.optional else inner + (argument.token is not None and argument.type != "pure-token")
         is_open |= argument.optional or argument.multiple
     return required, is_open

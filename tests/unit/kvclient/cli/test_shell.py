@@ -130,8 +130,8 @@ class TestShell:
 
     def test_an_unsupported_redis_command_is_named_as_such(self, capsys: pytest.CaptureFixture[str]) -> None:
         with fake_node(answer) as node:
-            printed = type_into(node.address, f"help pfadd{ENTER}{CTRL_D}", capsys)
-        assert "kvnode does not support the Redis command PFADD" in printed[-1]
+            printed = type_into(node.address, f"help swapdb{ENTER}{CTRL_D}", capsys)
+        assert "kvnode does not support the Redis command SWAPDB" in printed[-1]
 
     def test_no_node(self, capsys: pytest.CaptureFixture[str]) -> None:
         with unused_address() as address:

@@ -54,7 +54,7 @@ def test_a_typo_is_corrected(word: str, meant: str) -> None:
     assert did_you_mean(word, COMMANDS) == f"did you mean {meant}?"
 
 
-@pytest.mark.parametrize("word", ["", "xyz", "delete", "flush", "getdle", "DEL\u00a0a", "pfdad", "lopp", "hexpire"])
+@pytest.mark.parametrize("word", ["", "xyz", "delete", "flush", "getdle", "DEL\u00a0a", "swapbd", "lopp", "hexpire"])
 def test_there_is_no_fallback_to_an_unrelated_command(word: str) -> None:
     assert did_you_mean(word, COMMANDS) == ""
 
@@ -82,7 +82,7 @@ def test_the_shell_suggests_only_safe_commands(prefix: str, capsys: pytest.Captu
     with fake_node(lambda command: b"-ERR unknown command\r\n") as node, KVClient(node.address) as client:
         shell = Shell(client, Output(Form.PRETTY, has_color=False))
         shell._table.update({name: Command(name) for name in COMMANDS})
-        for line in ("PFADD q a", "FLUSHAL", "delete a", "SCRIP FLUSH", "GTE a"):
+        for line in ("HTTL q a", "FLUSHAL", "delete a", "SCRIP FLUSH", "GTE a"):
             shell._run_input(prefix + line)
     output = capsys.readouterr().out
     assert output.count("did you mean") == 1

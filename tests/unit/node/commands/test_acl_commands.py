@@ -74,7 +74,7 @@ def test_cat() -> None:
     assert client.ask("ACL CAT") == [name.encode() for name in CATEGORIES]
     assert client.ask("ACL CAT Transaction") == [b"discard", b"exec", b"multi", b"unwatch", b"watch"]
     assert b"config|set" in client.ask("ACL CAT admin")
-    assert client.ask("ACL CAT geo") == []
+    assert client.ask("ACL CAT hyperloglog") == [b"pfadd", b"pfcount", b"pfmerge"]
 
 
 @pytest.mark.parametrize(

@@ -37,7 +37,8 @@ def test_every_command_has_a_test() -> None:
     }
     elsewhere |= dict.fromkeys(("MULTI", "EXEC", "DISCARD", "WATCH", "UNWATCH"), "test_transactions.py")
     elsewhere |= dict.fromkeys(("FCALL", "FCALL_RO", "FUNCTION"), "test_functions.py")
-    compared = [row.name for row in rows_to_compare() if row.group in ("list", "set", "sorted-set", "stream", "pubsub")]
+    groups = ("list", "set", "sorted-set", "stream", "hyperloglog", "geo", "pubsub")
+    compared = [row.name for row in rows_to_compare() if row.group in groups]
     elsewhere |= {name.partition("|")[0]: "test_against_redis.py" for name in (*compared, "SORT", "SORT_RO")}
     elsewhere |= {f"{kind}{verb}SUBSCRIBE": "test_pubsub.py" for kind in ("", "P", "S") for verb in ("", "UN")}
     names = {name.decode().upper() for name in led_by("A").client("A").ask("COMMAND LIST")}

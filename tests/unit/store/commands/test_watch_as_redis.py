@@ -49,6 +49,7 @@ COLLECTION_STATES = (
     "RPUSH k 1 2 3",
     "SADD k 1",
     "ZADD k 1 a 1 b",
+    "PFADD k a",
     "XADD k 1-1 f 1; XADD k 1-2 f 2; XGROUP CREATE k g 0; XREADGROUP GROUP g c COUNT 1 STREAMS k >",
 )
 COLLECTION_WRITES = """
@@ -63,6 +64,8 @@ COLLECTION_WRITES = """
     ZREMRANGEBYRANK k 0 0; ZREMRANGEBYRANK k 5 6; ZREMRANGEBYSCORE k 2 3; ZREMRANGEBYLEX k - +
     ZUNIONSTORE k 1 k; ZINTERSTORE k 1 missing; ZDIFFSTORE other 1 k
     XADD k 2-1 f 1; XADD k NOMKSTREAM 2-1 f 1; XDEL k 1-1; XDEL k 9-9; XTRIM k MAXLEN 1; XTRIM k MAXLEN 5
+    PFADD k; PFADD k a; PFADD k b; PFMERGE k; PFMERGE new k; GEOADD k 1 1 a; GEOADD k NX 1 1 a; GEORADIUS k 1 1 1 m
+    GEORADIUS k 1 1 1 m STORE k; GEORADIUSBYMEMBER k a 1 m STORE other; GEOSEARCHSTORE k k FROMMEMBER a BYRADIUS 1 m
     PUBLISH k 1; SPUBLISH k 1
 """
 # Redis does not count these as changes. In kvnode, every logged change of a key does.
