@@ -23,6 +23,7 @@ from kvclient.migration.checks import check_notifications, check_pair
 from kvclient.migration.connection import Endpoint
 from kvclient.migration.jsonl_reader import JsonLinesSource, is_pipe
 from kvclient.migration.jsonl_writer import JsonLinesTarget, is_stdout, is_stream
+from kvclient.migration.libraries import compare_libraries, list_libraries
 from kvclient.migration.pieces import MigrationError, Report, Source, Target, Uncopyable
 from kvclient.migration.read_ahead import read_ahead
 from kvclient.migration.remote import RemoteOptions, is_url, remote_endpoint
@@ -175,8 +176,10 @@ class _Run:
         with self._items("Copying", source, report) as items:
             for item in items:
                 target.write(item, report)
+        if libraries := source.libraries(report):
+            target.write_libraries(libraries, report)
         target.finish(report)
-        if not report.has_problems and not report.counts.total():
+        if not report.has_problems and not report.counts.total() and not libraries:
             where = "" if self._databases is None else f" in database {', '.join(map(str, self._databases))}"
             report.warn(f"{self._source_name} has no keys{where}, so nothing was copied to {self._target_name}")
         is_written = isinstance(source, ServerSource) and was_written(before, _current_info(source))
@@ -193,6 +196,9 @@ class _Run:
         report = self._display.verify = self._report if self._job.verify_only else Report(self._display.show)
         with self._items("Comparing", source, report) as items:
             Verification(ServerSource(server), report, is_reversed=is_reversed).run(items, self._databases)
+        sides = source.libraries(report), list_libraries(server, report)
+        original, copy = reversed(sides) if is_reversed else sides
+        compare_libraries(original, copy, report, allows_extra=self._databases is not None)
 
     @contextmanager
     def _items(self, label: str, source: Source, report: Report) -> Iterator[Items]:

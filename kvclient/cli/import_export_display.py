@@ -72,6 +72,7 @@ class Display:
                 "complete": is_complete and not any(report and report.lacks_input for _, report, _ in phases),
                 "target_keys_before": self.target_keys_before,
                 "unchecked": unchecked,
+                "libraries": {name: report and report.libraries for name, report, _ in phases},
             }
             for name, report, labels in phases:
                 summary[name] = report and {outcome.value: report.counts[outcome] for outcome in labels}
@@ -83,6 +84,9 @@ class Display:
                 counts = [
                     f"{report.counts[o]:,} {text}" for o, text in labels.items() if report.counts[o] or o is first
                 ]
+                if report.libraries:
+                    noun = "library" if report.libraries == 1 else "libraries"
+                    counts.append(f"{report.libraries:,} function {noun} {labels[first]}")
                 is_cut = report.lacks_input or (not is_complete and report is (self.verify or self.copy))
                 is_cut = is_cut or (report is self.verify and bool(unchecked))
                 file.write(f"{name.capitalize()}{' (incomplete)' if is_cut else ''}: {', '.join(counts)}.\n")

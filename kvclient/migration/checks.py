@@ -6,7 +6,7 @@ Safety: a check that cannot run is reported as its failure would be, as an error
 from __future__ import annotations
 
 from kvclient.migration.pieces import MigrationError, Outcome, Report
-from kvclient.migration.server import Server, fields
+from kvclient.migration.server import Server
 
 SKEW_MS_MAX = 5000
 
@@ -54,12 +54,6 @@ def check_source(server: Server, report: Report) -> None:
     if not server.mode:
         report.cannot_check("mode", f"whether {server.name} holds only a part of a Redis Cluster; allow INFO")
     _check_freshness(server, report)
-    _check_functions(server, report)
-    statistics = server.ask(0, b"INFO", b"commandstats")
-    if not isinstance(statistics, bytes) or b"cmdstat_" not in statistics:
-        report.warn(f"cannot check whether {server.name} has run GEO commands, which kvnode lacks; allow INFO")
-    elif b"cmdstat_geo" in statistics:
-        report.warn(f"{server.name} has run GEO commands, which kvnode lacks; their keys are copied as sorted sets")
 
 
 def _check_freshness(server: Server, report: Report) -> None:
@@ -73,19 +67,6 @@ def _check_freshness(server: Server, report: Report) -> None:
         )
     if link is None and server.info.get("role", server.hello.get("role")) != "master":
         report.cannot_check("replication", f"whether {server.name} is a replica that has lost its primary; allow INFO")
-
-
-def _check_functions(server: Server, report: Report) -> None:
-    libraries = server.ask(0, b"FUNCTION", b"LIST")
-    if isinstance(libraries, list):
-        for library in libraries:
-            name = fields(library)[b"library_name"].decode(errors="replace")
-            report.problem(f"the FUNCTION library {name} is not copied, because kvnode has no functions")
-    elif server.info.get("number_of_libraries"):
-        report.problem("the FUNCTION libraries are not copied, because kvnode has no functions")
-    elif "number_of_libraries" not in server.info:
-        question = f"whether {server.name} has FUNCTION libraries, which are not copied; allow INFO or FUNCTION LIST"
-        report.cannot_check("functions", question)
 
 
 def check_eviction(target: Server, report: Report) -> None:

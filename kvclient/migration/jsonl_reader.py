@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 import os
+import re
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -38,6 +39,7 @@ from kvclient.migration.pieces import (
     TYPES,
     Batch,
     Large,
+    Libraries,
     MigrationError,
     Report,
     Small,
@@ -53,6 +55,7 @@ _OPTIONAL = ("db", "type", "expires_ms", "part", "last")
 _FIELDS = frozenset(("key", "value", *_OPTIONAL))
 _PADDING = " \t\n\ufeff\x1a\x1e\xa0"
 """Besides whitespace: the BOM of a concatenated file, the DOS end-of-file mark, and the separator of `jq --seq`."""
+_LIBRARY_NAME = re.compile(rb"""#!.*?[ \t]["']?name=["']?(\w+)""", re.IGNORECASE)
 _parse = json.JSONDecoder().raw_decode
 
 
@@ -79,6 +82,7 @@ class JsonLinesSource:
     def __init__(self, path: str | Path) -> None:
         self._path = path
         self._name = "standard input" if str(path) == "-" else str(path)
+        self._libraries: Libraries = {}
 
     def count(self, databases: Collection[int] | None) -> int | None:
         """Take the number from the closing line."""
@@ -90,7 +94,12 @@ class JsonLinesSource:
 
     def read(self, databases: Collection[int] | None, report: Report) -> Iterator[Batch | Large]:
         with self._open() as file:
-            yield from _Reader(file, self._name, databases, report).items()
+            reader = _Reader(file, self._name, databases, report)
+            self._libraries = reader.libraries
+            yield from reader.items()
+
+    def libraries(self, report: Report) -> Libraries:
+        return self._libraries
 
     @contextmanager
     def _open(self) -> Iterator[TextIO]:
@@ -119,6 +128,7 @@ class _Reader:
     """One pass over the input."""
 
     def __init__(self, file: TextIO, name: str, databases: Collection[int] | None, report: Report) -> None:
+        self.libraries: Libraries = {}
         self._name = name
         self._databases = databases
         self._report = report
@@ -142,6 +152,9 @@ class _Reader:
         while (fields := self._next()) is not None:
             try:
                 if "value" not in fields and self._is_marker(fields):
+                    continue
+                if "key" not in fields and ("library" in fields or "code" in fields):
+                    self._add_library(fields)
                     continue
                 line = _key_line(fields)
                 self._keys += line.is_last
@@ -233,6 +246,16 @@ class _Reader:
             return False
         self._keys = 0
         return True
+
+    def _add_library(self, fields: dict[str, Any]) -> None:
+        decode_object(fields, "the line", ("library", "code"), ())
+        name = decode_bytes(fields["library"], "the library's name").decode(errors="replace").strip()
+        code = decode_bytes(fields["code"], "the code")
+        # A server takes the name from the code, so with another name --replace would overwrite another library.
+        if not (found := _LIBRARY_NAME.match(code)) or found[1].decode() != name:
+            raise Invalid(f"the code of the library {shown(name)} must start with {shown(f'#!lua name={name}')}")
+        if self.libraries.setdefault(name, code) != code:
+            raise Invalid(f"an earlier line has other code for the library {shown(name)}")
 
     def _require_closed(self) -> None:
         if self._header_line:

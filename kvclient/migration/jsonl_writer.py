@@ -26,6 +26,7 @@ from kvclient.migration.pieces import (
     STRING,
     Batch,
     Large,
+    Libraries,
     MigrationError,
     Outcome,
     Report,
@@ -144,6 +145,11 @@ class JsonLinesTarget:
             count = 1
         self._keys += count
         report.count(Outcome.COPIED, count)
+
+    def write_libraries(self, libraries: Libraries, report: Report) -> None:
+        for name, code in sorted(libraries.items()):
+            self._add(_line({"library": name, "code": encode_bytes(code)}))
+        report.libraries += len(libraries)
 
     def finish(self, report: Report) -> None:
         failed = report.counts[Outcome.FAILED] + len(report.unchecked)

@@ -41,6 +41,9 @@ BATCH_BYTES, BATCH_KEYS = 4 * 1024 * 1024, 5000
 Small = tuple[bytes, bytes, int, Any]
 """A key, its type, its expiry time in Unix milliseconds or NO_EXPIRY, and its whole value."""
 
+Libraries = dict[str, bytes]
+"""The code of each function library, by its name."""
+
 
 class Batch(NamedTuple):
     """Small keys of one database. They may have different types."""
@@ -180,6 +183,8 @@ class Report:
 
     def __init__(self, show: Callable[[Problem | str], None]) -> None:
         self.counts: Counter[Outcome] = Counter()
+        self.libraries = 0
+        """The function libraries that were copied or are equal. The others are in `counts`."""
         self.has_problems = False
         self.lacks_input = False
         self.unchecked: set[str] = set()
@@ -228,12 +233,18 @@ class Source(Protocol):
     def read(self, databases: Collection[int] | None, report: Report) -> Iterator[Batch | Large]:
         """Yield the keys of the given databases, or of all. --verify calls this a second time, except for a pipe."""
 
+    def libraries(self, report: Report) -> Libraries | None:
+        """Return the function libraries, or None after reporting why they are unknown. Call this after `read`."""
+
 
 class Target(Protocol):
     """A server or file to write. Its methods raise MigrationError if they cannot continue."""
 
     def write(self, item: Batch | Large, report: Report) -> None:
         """Write the keys and report the outcome of each, at the latest in `finish`."""
+
+    def write_libraries(self, libraries: Libraries, report: Report) -> None:
+        """Write the function libraries and report the outcome of each."""
 
     def finish(self, report: Report) -> None:
         """Make all writes durable. This is not called if the run fails or is interrupted."""

@@ -11,6 +11,7 @@ from typing import Any
 from kvclient.migration.checks import check_source
 from kvclient.migration.connection import ReplyTooLarge
 from kvclient.migration.field_expiry import FieldExpiry
+from kvclient.migration.libraries import list_libraries
 from kvclient.migration.paging import LENGTH, Pages, small_stream
 from kvclient.migration.pieces import (
     BATCH_BYTES,
@@ -25,6 +26,7 @@ from kvclient.migration.pieces import (
     ZSET,
     Batch,
     Large,
+    Libraries,
     MigrationError,
     Outcome,
     Report,
@@ -127,6 +129,9 @@ class ServerSource:
                     yield from self.fetch(db, keys, unread)
             except Uncopyable as error:
                 raise MigrationError(f"cannot list the keys of database {db}, because {error}") from None
+
+    def libraries(self, report: Report) -> Libraries | None:
+        return list_libraries(self.server, report)
 
     def scan(self, db: int, *options: bytes) -> Iterator[list[bytes]]:
         """Yield the names of the keys. Raises Uncopyable."""

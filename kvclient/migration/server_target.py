@@ -16,16 +16,17 @@ from typing import Any
 from kvclient.migration.building import STEP_ARGUMENTS, Builder, create_commands
 from kvclient.migration.checks import check_eviction, count_expired
 from kvclient.migration.comparing import MISSING, Difference, compare_large, compare_small
+from kvclient.migration.libraries import load_libraries
 from kvclient.migration.paging import Vanished
 from kvclient.migration.pieces import (
     NO_EXPIRY,
     STEP_SUFFIX,
-    STREAM,
     STRING,
     TEMPORARY_PATTERN,
     ZSET,
     Batch,
     Large,
+    Libraries,
     MigrationError,
     Outcome,
     Report,
@@ -42,7 +43,6 @@ from kvclient.wire import pack
 MSET_KEYS = 500
 CLUSTER_VERSION = 2
 _NEGATIVE_ZEROS = frozenset({b"-0", b"-0.0"})
-_HYPERLOGLOG = (b"HYLL\0\0\0\0", b"HYLL\1\0\0\0")
 
 
 class ServerTarget:
@@ -97,6 +97,13 @@ class ServerTarget:
             except NoDatabase as error:
                 for row in distinct:
                     report.problem(str(error), item.db, row[0])
+
+    def write_libraries(self, libraries: Libraries, report: Report) -> None:
+        load_libraries(self._server, libraries, report, self._send, replace=self._replace)
+
+    def _send(self, command: bytes) -> Any:
+        """Return the reply to a write that concerns no database."""
+        return self._each(min(self._databases or [0]), [command])[0]
 
     def finish(self, report: Report) -> None:
         """Remove leftovers from the databases that got no key. Every write has already been acknowledged."""
@@ -226,7 +233,7 @@ class ServerTarget:
         if item.expires_ms != NO_EXPIRY and item.expires_ms <= self._server.now_ms():
             count_expired(self._server, report)
             return
-        if self._server.is_kvnode and item.type != STREAM:
+        if self._server.is_kvnode and item.type == ZSET:
             item = item._replace(pieces=_with_warnings(item, report))
         try:
             if item.type == STRING and limit is not None and (item.length or 0) > limit:
@@ -279,10 +286,7 @@ def _transactions(keys: list[Small]) -> Iterator[list[Small]]:
 def _warn_of_differences(keys: list[Small], report: Report) -> None:
     """Tell the user about values that mean something else in kvnode."""
     for _, type, _, value in keys:
-        if type == STRING:
-            if value.startswith(_HYPERLOGLOG):
-                report.warn("HyperLogLog keys are copied as strings, but kvnode lacks PFADD, PFCOUNT and PFMERGE")
-        elif type == ZSET and not _NEGATIVE_ZEROS.isdisjoint(value[1::2]):
+        if type == ZSET and not _NEGATIVE_ZEROS.isdisjoint(value[1::2]):
             report.warn("kvnode stores a score of -0 as 0, which sorts the same")
 
 

@@ -57,7 +57,7 @@ def test_libraries_that_cannot_be_listed_are_reported(single, tmp_path):
         restrict(old, "-@all +@read +select")
         code, summary, errors = kvclient("import", old.url, "--verify", "--json", *nodes(single))
         assert (code, summary["ok"], summary["unchecked"], summary["verify"]["equal"]) == (1, False, ["functions"], 1)
-        for text in ("has FUNCTION libraries", "was written to", "the clocks", "GEO"):
+        for text in ("has FUNCTION libraries", "was written to", "the clocks"):
             assert len([line for line in errors.splitlines() if "cannot check" in line and text in line]) == 1, errors
         result = kvclient("import", old.url, "--verify-only", *nodes(single))
         assert result[:2] == (1, "Verify (incomplete): 1 equal.\nNot checked: functions.\n")
@@ -77,6 +77,7 @@ def test_a_source_with_disabled_commands(tmp_path, commands, is_replica, uncheck
     primary = ["--replicaof", HOST, str(free_ports(1)[0])] if is_replica else []
     with redis_server(tmp_path, *disabled(*commands), *primary) as old, server_at(old.port) as server:
         list(ServerSource(server).read(None, report := Report(print)))
+        assert ServerSource(server).libraries(report) == {}
     assert (report.unchecked, report.has_problems) == (unchecked, bool(unchecked))
 
 

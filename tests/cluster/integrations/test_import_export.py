@@ -123,7 +123,7 @@ def test_unsupported_data_is_reported_and_the_rest_is_copied(make_cluster, sourc
     assert code == 1
     for key in ("long", "longer", "huge", "bad list", "worse list", "bad stream", "denied", "far"):
         assert f'key "{key}": ' in errors
-    for text in ("(301 bytes)", "database 16 is not available", "FUNCTION", "HyperLogLog", "GEO", "NOPERM"):
+    for text in ("(301 bytes)", "database 16 is not available", "FUNCTION LIST", "NOPERM"):
         assert text in errors
     copied = sorted(clients(cluster)().execute_command("KEYS", "*"))
     assert copied == [b"good", b"good list", b"good place", b"good zset", b"hll"]

@@ -165,6 +165,16 @@ def snapshot(client_of):
     return found
 
 
+def library(name, result):
+    """Return the code of a library with one function of the same name."""
+    return f"#!lua name={name}\nredis.register_function('{name}', function() return {result} end)".encode()
+
+
+def libraries(client):
+    listed = map(_pairs, client.execute_command("FUNCTION", "LIST", "WITHCODE"))
+    return {each[b"library_name"]: each[b"library_code"] for each in listed}
+
+
 def _pairs(flat):
     return dict(zip(flat[::2], flat[1::2], strict=True))
 
