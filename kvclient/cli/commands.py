@@ -373,8 +373,9 @@ main.begin_topic("Import and export")
 
 _COPY_HELP = """
 
-All databases are copied, unless --db names one. Stop all writers first, or the copy will not be consistent. A key that
-already exists with another value or expiry time is named and left alone. An interrupted run can be repeated.
+Function libraries and all databases are copied, unless --db names one. Except for `import --follow`, stop all writers
+first, or the copy will not be consistent. A key that already exists with another value or expiry time is named and left
+alone. An interrupted run can be repeated.
 
 The --remote-* options apply to the server in the URL. All other options and KVCLIENT_* variables apply to the cluster.
 
@@ -418,6 +419,12 @@ copy_command(
     "Copy keys from Redis or a file into the cluster.\n\nSOURCE is a redis:// or rediss:// URL, a JSON Lines file, "
     '"-" for JSON Lines on standard input, or an RDB file such as dump.rdb.',
     click.argument("place", metavar="SOURCE"),
+    click.option(
+        "--follow",
+        is_flag=True,
+        help="Copy a Redis that is in use into an empty cluster, and keep copying its changes. To finish, stop the "
+        'writers, and then enter "done" or send SIGUSR1. An interrupted run must start over.',
+    ),
     click.option("--rdb-server", metavar="PROGRAM", help="The redis-server or valkey-server that loads an RDB file."),
 )
 copy_command(

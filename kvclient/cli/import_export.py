@@ -14,6 +14,7 @@ import click
 
 from kvclient.calls import access_of
 from kvclient.cli.import_export_display import Display, Items, keys_text, progress
+from kvclient.cli.import_follow import Cutover
 from kvclient.cli.options import Options
 from kvclient.cli.output import DONE, FAILED, Form
 from kvclient.cli.terminal import echo
@@ -21,15 +22,18 @@ from kvclient.migration import rdb
 from kvclient.migration.changes import was_written
 from kvclient.migration.checks import check_notifications, check_pair
 from kvclient.migration.connection import Endpoint
+from kvclient.migration.following import Follower
 from kvclient.migration.jsonl_reader import JsonLinesSource, is_pipe
 from kvclient.migration.jsonl_writer import JsonLinesTarget, is_stdout, is_stream
 from kvclient.migration.libraries import compare_libraries, list_libraries
+from kvclient.migration.mirror import how_to_empty
 from kvclient.migration.pieces import MigrationError, Report, Source, Target, Uncopyable
 from kvclient.migration.read_ahead import read_ahead
 from kvclient.migration.remote import RemoteOptions, is_url, remote_endpoint
 from kvclient.migration.server import Server
 from kvclient.migration.server_source import ServerSource
 from kvclient.migration.server_target import ServerTarget
+from kvclient.migration.tracking import Tracker
 from kvclient.migration.verifying import Verification
 from kvclient.nodes import DB_VARIABLE, Node
 from kvclient.wire import Timeouts
@@ -49,6 +53,7 @@ class Job:
     verify: bool
     verify_only: bool
     rdb_server: str | None = None
+    follow: bool = False
 
 
 def run(job: Job, options: Options) -> int:
@@ -69,17 +74,24 @@ def run(job: Job, options: Options) -> int:
     for number in (signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(number) is not signal.SIG_IGN:  # nohup ignores SIGHUP.
             signal.signal(number, _interrupt)
+    databases = None if options.db is None else [options.db]
+    cutover = Cutover(display, as_json=options.form is Form.JSON) if job.follow else None
     is_complete = False
     try:
         with ExitStack() as stack:
-            _Run(job, None if options.db is None else [options.db], display, stack).run(cluster, remote)
+            _Run(job, databases, display, stack, cutover).run(cluster, remote)
         is_complete = True
     except KeyboardInterrupt as interrupt:
-        echo("(error) interrupted; repeat the command to continue", err=True)
+        echo(f"(error) interrupted{'' if job.follow else '; repeat the command to continue'}", err=True)
         return 128 + int(interrupt.args[0] if interrupt.args else signal.SIGINT)
     except Uncopyable as error:
         raise MigrationError(str(error)) from None
     finally:
+        if job.follow and display.copy and not display.follow:
+            display.show(
+                "the cluster holds an unfinished copy, so keep your applications on the source, which is unchanged. "
+                f"Before you start again, delete the copy with {how_to_empty(databases)}"
+            )
         if display.copy or display.verify:
             carries_data = not job.is_import and remote is None and is_stdout(job.place)
             file = sys.stderr if carries_data else sys.stdout
@@ -95,6 +107,10 @@ def _interrupt(number: int, _: object) -> None:
 def _check_usage(job: Job, *, is_file: bool) -> None:
     if job.verify_only and job.replace:
         raise click.UsageError("--verify-only and --replace are mutually exclusive")
+    if job.follow and (job.replace or job.verify_only):
+        raise click.UsageError("--follow needs an empty target, and cannot be used with --replace or --verify-only")
+    if job.follow and is_file:
+        raise click.UsageError("--follow needs the redis:// or rediss:// URL of a running server")
     if not is_file:
         return
     if job.remote != RemoteOptions():
@@ -115,7 +131,10 @@ def _current_info(source: Source) -> dict[str, Any]:
 class _Run:
     """Holds what the phases of one run share. `stack` closes the servers and files."""
 
-    def __init__(self, job: Job, databases: Collection[int] | None, display: Display, stack: ExitStack) -> None:
+    def __init__(
+        self, job: Job, databases: Collection[int] | None, display: Display, stack: ExitStack, cutover: Cutover | None
+    ) -> None:
+        self._cutover = cutover
         self._job, self._databases, self._display, self._stack = job, databases, display, stack
         self._report = Report(display.show)
         """The report of the first phase."""
@@ -133,7 +152,10 @@ class _Run:
             source, target = (remote, cluster) if job.is_import else (cluster, remote)
             if not job.verify_only:
                 check_notifications(source, target, self._report)
-            self._to_server(ServerSource(source), target)
+            if self._cutover is None:
+                self._to_server(ServerSource(source), target)
+            else:
+                self._follow(ServerSource(source), target, self._cutover)
         elif job.is_import:
             self._to_server(self._open_file(cluster_endpoint.timeouts), cluster)
         else:
@@ -144,7 +166,7 @@ class _Run:
                 self._verify(self._open_file(cluster_endpoint.timeouts), cluster, is_reversed=True)
         if cluster.may_have_switched:
             question = "whether the nodes that were used belong to one cluster; allow INFO, or repeat the command"
-            self._report.cannot_check("failover", question)
+            (self._display.copy or self._report).cannot_check("failover", question)
 
     def _open_file(self, timeouts: Timeouts) -> Source:
         job = self._job
@@ -169,6 +191,22 @@ class _Run:
             self._copy(source, writer)
         if job.verify or job.verify_only:
             self._verify(source, target)
+
+    def _follow(self, source: ServerSource, target: Server, cutover: Cutover) -> None:
+        display = self._display
+        tracker = self._stack.enter_context(Tracker(source.server))
+        follower = Follower(source, target, tracker, self._databases, self._report, display.foresee)
+        if self._job.verify:
+            display.show("--verify runs after the last round, and adds about the first copy's time to the downtime")
+        display.copy, display.target_keys_before = follower.attempts, 0
+        with self._items("Copying", source, follower.attempts) as items:
+            follower.copy(items)
+        cutover.run(follower, (lambda: self._verify(source, target)) if self._job.verify else None)
+        if blocked := source.server.info.get("blocked_clients"):
+            display.show(
+                f"{self._source_name} still has clients that wait for jobs ({blocked:,}). Stop those workers, or the "
+                "scheduled jobs that they hold will run on both sides"
+            )
 
     def _copy(self, source: Source, target: Target) -> None:
         report = self._display.copy = self._report

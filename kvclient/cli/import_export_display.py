@@ -40,6 +40,8 @@ class Display:
         self.verify: Report | None = None
         self.target_keys_before: int | None = None
         """The number of keys that a target server had before the copy, if that is known."""
+        self.follow: dict[str, float] | None = None
+        """The figures of --follow, once its last round has succeeded."""
         self._shown: set[Problem | str] = set()
 
     def show(self, message: Problem | str) -> None:
@@ -52,12 +54,13 @@ class Display:
         else:
             if len(self._shown) < REMEMBERED_MAX and len(message.key or b"") <= KEY_BYTES_SHOWN:
                 self._shown.add(message)
-            place = [] if message.db is None else [f"database {message.db}"]
-            if (key := message.key) is not None:
-                rest = f"... ({len(key):,} bytes)" if len(key) > KEY_BYTES_SHOWN else ""
-                place.append(f"key {quoted(key[:KEY_BYTES_SHOWN])}{rest}")
-            line = f"(error) {', '.join(place)}{': ' if place else ''}{message.reason}"
+            line = f"(error) {_described(message)}"
         sys.stderr.write(printable(line) + "\n")
+
+    def foresee(self, problem: Problem) -> None:
+        """Warn of a failure that a later round of --follow may overcome."""
+        if len(self._shown) < REMEMBERED_MAX:
+            self.show(f"not copied so far: {_described(problem)}")
 
     @property
     def has_problems(self) -> bool:
@@ -72,6 +75,7 @@ class Display:
                 "complete": is_complete and not any(report and report.lacks_input for _, report, _ in phases),
                 "target_keys_before": self.target_keys_before,
                 "unchecked": unchecked,
+                "follow": self.follow,
                 "libraries": {name: report and report.libraries for name, report, _ in phases},
             }
             for name, report, labels in phases:
@@ -92,6 +96,9 @@ class Display:
                 file.write(f"{name.capitalize()}{' (incomplete)' if is_cut else ''}: {', '.join(counts)}.\n")
         if unchecked:
             file.write(f"Not checked: {', '.join(unchecked)}.\n")
+        if self.follow:
+            advice = " Point your applications at the cluster." if is_complete and not self.has_problems else ""
+            file.write(f"The last round took {self.follow['last_round_seconds']:.1f} s.{advice}\n")
         if self.target_keys_before:
             file.write(f"The target already had {keys_text(self.target_keys_before)}, and a copy deletes none.\n")
         if self.copy is not None and self.copy.counts[Outcome.CONFLICT]:
@@ -99,6 +106,14 @@ class Display:
                 "For an exact copy, use an empty target. --replace overwrites the keys that differ, but keeps those "
                 "that only the target has.\n"
             )
+
+
+def _described(problem: Problem) -> str:
+    place = [] if problem.db is None else [f"database {problem.db}"]
+    if (key := problem.key) is not None:
+        rest = f"... ({len(key):,} bytes)" if len(key) > KEY_BYTES_SHOWN else ""
+        place.append(f"key {quoted(key[:KEY_BYTES_SHOWN])}{rest}")
+    return f"{', '.join(place)}{': ' if place else ''}{problem.reason}"
 
 
 def keys_text(count: int) -> str:

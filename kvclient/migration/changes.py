@@ -18,6 +18,13 @@ OWN_ENTRIES_MAX = 10
 """An allowance for the checkpoint entries and no-ops that a kvnode leader logs without any client."""
 
 
+def is_race(reason: str) -> bool:
+    """Whether a key could not be read only because a client changed it meanwhile."""
+    return reason == CHANGED or any(
+        f"replied: {text}" in reason for text in ("WRONGTYPE", "NOGROUP", "ERR no such key")
+    )
+
+
 class _Watch(Enum):
     UNCHANGED = auto()
     ABORTED = auto()

@@ -9,6 +9,7 @@ from __future__ import annotations
 import select
 import socket
 import ssl
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -43,17 +44,27 @@ class ReplyTooLarge(Exception):
     """The replies exceeded the size that the caller allowed. The connection is unusable."""
 
 
+def _without_pushes(replies: Iterator[Any], on_invalidation: Callable[[Any], None]) -> Iterator[Any]:
+    for reply in replies:
+        if isinstance(reply, list) and reply[:1] == [b"invalidate"]:
+            on_invalidation(reply[1])
+        else:
+            yield reply
+
+
 class Connection:
     """One socket. Its methods raise one of wire.FAILURES, after which it is unusable.
 
-    `errors` holds the error replies of the last exchange, including those inside arrays.
+    `errors` holds the error replies of the last exchange, including those inside arrays. On a connection that
+    was switched to RESP3 for CLIENT TRACKING, `on_invalidation` gets the pushed names.
     """
 
     def __init__(self, address: Node | str, endpoint: Endpoint) -> None:
         self.db = 0
         self.errors: list[ErrorReply] = []
         self._reader = _HiredisReader(replyError=self._note_error, notEnoughData=INCOMPLETE)
-        self._timeout_s = endpoint.timeouts.call_s
+        self.timeout_s = endpoint.timeouts.call_s
+        self.on_invalidation: Callable[[list[bytes] | None], None] | None = None
         self._cipher: Cipher | None = None
         if isinstance(address, str):
             self._socket = socket.socket(socket.AF_UNIX)
@@ -88,13 +99,14 @@ class Connection:
         poller = select.poll()
         while len(replies) < count:
             poller.register(self._socket, select.POLLIN | (select.POLLOUT if unsent else 0))
-            if not (events := poller.poll(1000 * self._timeout_s)):
+            if not (events := poller.poll(1000 * self.timeout_s)):
                 raise TimeoutError
             if events[0][1] & ~select.POLLOUT:
                 received += self._receive()
                 if bytes_max is not None and received > bytes_max:
                     raise ReplyTooLarge
-                replies += iter(self._reader.gets, INCOMPLETE)
+                arrived = iter(self._reader.gets, INCOMPLETE)
+                replies += arrived if self.on_invalidation is None else _without_pushes(arrived, self.on_invalidation)
             else:
                 try:
                     unsent = unsent[self._socket.send(unsent) :]

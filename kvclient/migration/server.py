@@ -134,6 +134,12 @@ class Server:
             link.is_open()  # This reads the member lists that have arrived.
             link.close()
 
+    def detach(self) -> Connection:
+        """Return a new connection that is logged in. The caller closes it."""
+        self.close()
+        connection, self._connection = self.retry(self._connect), None
+        return connection
+
     @property
     def is_kvnode(self) -> bool:
         return "kvnode_version" in self.info or self._has_kvnode_commands
@@ -274,10 +280,10 @@ class Server:
         return self.retry(attempt)
 
     def check(self, replies: Sequence[Any]) -> None:
-        """Raise Uncopyable if one of the replies is an error."""
+        """Raise Rejected if one of the replies is an error."""
         for reply in replies:
             if isinstance(reply, ErrorReply):
-                raise Uncopyable(self.refusal(reply))
+                raise Rejected(self.refusal(reply), reply)
 
     def refusal(self, error: ErrorReply) -> str:
         return f"{self.name} replied: {without_echo(error)}"

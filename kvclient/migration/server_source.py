@@ -69,6 +69,8 @@ class ServerSource:
 
     def __init__(self, server: Server) -> None:
         self.server = server
+        self.has_skipped = False
+        """Whether `read` has left out temporary keys."""
         self._field_expiry = FieldExpiry(server)
 
     @cached_property
@@ -120,6 +122,7 @@ class ServerSource:
                 for keys in self.scan(db):
                     if b":kvclient-" in b"".join(keys) and any(map(is_temporary, keys)):
                         report.warn(f"{self.server.name} holds temporary keys of an interrupted copy; they are skipped")
+                        self.has_skipped = True
                         keys = [key for key in keys if not is_temporary(key)]
                     if self.server.is_kvnode and RECEIPTS in keys:
                         report.warn(

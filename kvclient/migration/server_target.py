@@ -10,7 +10,7 @@ Without --replace, a key that exists is compared and never written.
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import Any
 
 from kvclient.migration.building import STEP_ARGUMENTS, Builder, create_commands
@@ -165,6 +165,12 @@ class ServerTarget:
                 return [error.reply]
         return self._each(db, commands[: len(commands) // 2]) + self._each(db, commands[len(commands) // 2 :])
 
+    def _transact(
+        self, db: int, watched: list[bytes], reads: list[bytes], plan: Callable[[list[Any]], list[bytes]]
+    ) -> list[Any]:
+        """Small keys are written only here and in `_each`. Mirror overrides both."""
+        return self._server.transact(db, watched, reads, plan)
+
     def _write_collections(self, db: int, keys: list[Small], report: Report) -> None:
         names = [row[0] for row in keys]
         existing: list[Small] = []
@@ -193,7 +199,7 @@ class ServerTarget:
 
         watched, reads = ([], []) if self._replace else (names, [pack((b"EXISTS", *names))])
         try:
-            results = self._server.transact(db, watched, reads, plan)
+            results = self._transact(db, watched, reads, plan)
         except NoDatabase:
             raise
         except Uncopyable as error:  # Nothing was written. Halving finds the keys that cause it.
@@ -208,7 +214,7 @@ class ServerTarget:
             if isinstance(result, ErrorReply):
                 failed.setdefault(key, result)
         if failed:  # Safety: a transaction continues after an error, so it has written the rest of a stream.
-            self._server.ask(db, b"DEL", *failed)
+            self._each(db, [pack((b"DEL", *failed))])
         for key, result in failed.items():
             report.problem(self._server.refusal(result), db, key)
         report.count(Outcome.COPIED, len(keys) - len(existing) - len(failed))

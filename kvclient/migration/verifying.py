@@ -22,11 +22,11 @@ class Verification:
     def run(self, items: Iterable[Batch | Large], databases: Collection[int] | None) -> None:
         with name_set() as seen:
             for item in items:
-                seen.add(self._compare(item), item.db)
+                seen.add(self.compare(item), item.db)
             for db in self._other.sizes(self._report) if databases is None else databases:
                 self._find_others(seen, db)
 
-    def _compare(self, item: Batch | Large) -> dict[bytes, int]:
+    def compare(self, item: Batch | Large) -> dict[bytes, int]:
         """Report each key's outcome, and return the keys with their expiry times."""
         expiries = {row[0]: row[2] for row in item.keys} if isinstance(item, Batch) else {item.key: item.expires_ms}
         try:

@@ -90,10 +90,10 @@ def losing_replies(port, pattern):
             proxy.shutdown()
 
 
-def start(*arguments, preexec_fn=None, **variables):
+def start(*arguments, preexec_fn=None, stdin=None, **variables):
     environment = {name: value for name, value in node_environment().items() if not name.startswith("KVCLIENT_")}
     command = [*program("kvclient"), *map(os.fspath, arguments)]
-    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    pipes = {"stdin": stdin, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     return subprocess.Popen(command, env=environment | variables, preexec_fn=preexec_fn, **pipes)
 
 

@@ -1,0 +1,161 @@
+"""`kvclient import --follow` as an operator or a script uses it."""
+
+from __future__ import annotations
+
+import json
+import os
+import pty
+import random
+import signal
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from threading import Event
+
+import pytest
+
+from tests.support.cluster.harness import HOST, eventually
+from tests.support.cluster.migration import FAR_MS, fill, kvclient, nodes, raw, redis_server, snapshot, start
+
+
+@pytest.fixture
+def old(tmp_path):
+    with redis_server(tmp_path) as server:
+        server.client().execute_command("SET", "k", "v")
+        yield server
+
+
+@contextmanager
+def following(url, *options, stdin=subprocess.DEVNULL):
+    with start("import", url, "--follow", *options, stdin=stdin) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def await_event(process, name):
+    """The summary's name is None. Only rounds may come before the event."""
+    for line in process.stdout:
+        if (event := json.loads(line)).get("event") == name:
+            return event
+        assert event.get("event") == "round", event
+    pytest.fail(process.stderr.read().decode())
+
+
+def await_text(process, text):
+    assert any(text in line.decode() for line in process.stderr), text
+
+
+@contextmanager
+def writing(server):
+    is_stopped, chance = Event(), random.Random(1)
+
+    def write():
+        clients = [raw(HOST, server.port, db=db) for db in (0, 1)]
+        clients[0].execute_command("CLIENT", "SETNAME", "cron")
+        while not is_stopped.wait(0.002):
+            do, number = chance.choice(clients).execute_command, chance.randrange(100)
+            commands = [
+                ("INCR", f"counter:{number}"),
+                ("DEL", f"counter:{number}", f"hash:{number}"),
+                ("HINCRBY", f"hash:{number}", chance.randrange(5), 1),
+                ("PEXPIREAT", f"hash:{number}", FAR_MS + number),
+                ("SET", f"brief:{number}", "v", "PX", 1 + 5 * number),
+                ("LPUSH", "large list", number),
+                ("RPOP", "large list"),
+                ("XADD", "deleted", "*", "f", number),
+            ]
+            do(*chance.choice(commands))
+
+    with ThreadPoolExecutor(1) as pool:
+        writer = pool.submit(write)
+        try:
+            yield
+        finally:
+            is_stopped.set()
+        writer.result()
+
+
+@pytest.mark.parametrize("name", ["redis-server", "valkey-server"])
+def test_a_script_moves_a_busy_server_despite_a_failover_and_a_forgotten_writer(cluster, tmp_path, name):
+    with redis_server(tmp_path, name=name) as old:
+        fill(old)
+        with following(old.url, "--verify", "--json", *nodes(cluster)) as process:
+            with writing(old):
+                await_event(process, "round")
+                cluster.kill(cluster.wait_for_leader())
+                await_event(process, "round")
+                process.send_signal(signal.SIGUSR1)
+                refusal = await_event(process, "still_written")
+                assert refusal["keys"]
+                assert any(client.startswith("cron ") for client in refusal["clients"])
+            process.send_signal(signal.SIGUSR1)
+            await_event(process, "verifying")
+            summary = await_event(process, None)
+            assert (process.wait(), summary["ok"]) == (0, True), process.stderr.read()
+        expected, address = snapshot(old.client), cluster.address(cluster.wait_for_leader())
+    assert snapshot(lambda db: raw(*address, db=db)) == expected
+    assert summary["verify"]["equal"] == len(expected)
+
+
+def test_at_a_terminal_only_the_word_confirms_and_idle_workers_get_a_warning(shared, old):
+    keyboard, terminal = pty.openpty()
+    worker = old.client().connection_pool.make_connection()
+    worker.send_command("BRPOP", "celery", 0)
+    with following(old.url, *nodes(shared), stdin=terminal) as process:
+        await_text(process, 'type "done"')
+        await_text(process, "The last round would take about")
+        os.write(keyboard, b"\x04\n")
+        await_text(process, "Still following")
+        old.client().execute_command("CONFIG", "SET", "min-replicas-to-write", 99)
+        os.write(keyboard, b' "Done" \n')
+        await_text(process, "clients that wait for jobs (1)")
+        assert process.wait() == 0
+        assert process.stdout.read().startswith(b"Copy: 1 copied.\nThe last round took")
+    worker.disconnect()
+    os.close(keyboard)
+    os.close(terminal)
+
+
+def test_the_end_of_the_input_does_not_confirm_and_ctrl_c_says_how_to_start_again(shared, old):
+    with following(old.url, "--json", *nodes(shared)) as process:
+        await_event(process, "round")
+        await_event(process, "round")
+        process.send_signal(signal.SIGINT)
+        summary = await_event(process, None)
+        assert (process.wait(), summary["ok"], summary["complete"], summary["follow"]) == (130, False, False, None)
+        await_text(process, "`kvclient flushall`")
+    code, _, errors = kvclient("import", old.url, "--follow", *nodes(shared))
+    assert (code, "needs an empty target" in errors, "unfinished copy" in errors) == (1, True, False)
+
+
+def test_the_documented_permissions_suffice_and_a_pipe_confirms(shared, old):
+    fill(old)
+    rules = "on >secret ~* +@read +select +info +client|tracking"
+    old.client().execute_command("ACL", "SETUSER", "mover", *rules.split())
+    with following(old.url.replace("//", "//mover:secret@"), *nodes(shared), stdin=subprocess.PIPE) as process:
+        _, errors = process.communicate(b"done")
+        assert process.returncode == 0, errors
+    assert snapshot(lambda db: raw(*shared.address("A"), db=db)) == snapshot(old.client)
+
+
+@pytest.mark.parametrize(("command", "message"), [("CLIENT", "TRACKING"), ("HELLO", "HELLO"), ("INFO", "Allow INFO")])
+def test_a_restricted_source_is_refused_before_anything_is_copied(shared, tmp_path, command, message):
+    with redis_server(tmp_path, "--rename-command", command, "") as old:
+        old.client().execute_command("SET", "k", "v")
+        code, _, errors = kvclient("import", old.url, "--follow", *nodes(shared))
+    assert (code, message in errors, shared.client("A").dbsize()) == (1, True, 0), errors
+
+
+def test_a_replica_is_refused_with_the_address_of_its_primary(shared, old, tmp_path):
+    old.client().execute_command("CONFIG", "SET", "repl-diskless-sync-delay", 0)
+    with redis_server(tmp_path, "--replicaof", HOST, str(old.port)) as replica:
+        eventually(lambda: b"link_status:up" in replica.client().execute_command("INFO"), "the replica is in sync")
+        code, _, errors = kvclient("import", replica.url, "--follow", *nodes(shared))
+    assert (code, f"needs its primary, {HOST}:{old.port}" in errors) == (1, True), errors
+
+
+def test_invalid_combinations_are_usage_errors(shared, old):
+    for arguments in (["dump.rdb"], [old.url, "--replace"], [old.url, "--verify-only"]):
+        assert kvclient("import", *arguments, "--follow", *nodes(shared))[0] == 2
