@@ -194,6 +194,18 @@ def imports(parts: Parts) -> Iterator[str]:
     yield from table(head, rows, text_columns=2)
 
 
+def follows(parts: Parts) -> Iterator[str]:
+    part = _part(parts, "follow")
+    rows = []
+    for size in part.sizes("follow"):
+        median = partial(part.median, f"follow/{size}", "kvnode")
+        times = [cell_text(median(f"{name}_seconds"), ".1f") for name in ("copy", "verify", "estimate", "downtime")]
+        extremes = span(part.values(f"follow/{size}", "kvnode", "downtime_seconds"), ".1f")
+        rows.append([f"{size:,}", cell_text(median("writes_per_second"), ",.0f"), *times, extremes])
+    head = ["Keys", "Writes/s", "Copy (s)", "Verify (s)", "Estimate (s)", "Downtime (s)", "Range"]
+    yield from table(head, rows, text_columns=0)
+
+
 def deliveries(parts: Parts) -> Iterator[str]:
     part = _part(parts, "waiters")
     rows = [
@@ -412,6 +424,7 @@ BLOCKS: dict[str, Block] = {
     "deliveries": deliveries,
     "security": security,
     "import": imports,
+    "follow": follows,
     "collection_growth": collection_growth,
     "collection_memory": collection_memory,
     "throughput": set_throughput,

@@ -60,19 +60,21 @@ def _measure(bench: Bench, name: str, redis: Servers) -> Iterator[Sample]:
     with commands.open("wb") as file:
         for number in range(bench.keys):
             file.writelines(map(pack, DATA_SETS[name](number)))
-    _pipe(redis.ports["master"], commands)
+    time_pipe(redis.ports["master"], commands)
     sources = {"redis": f"redis://{HOST}:{redis.ports['master']}", "jsonl": str(export)}
     samples = set()
     for number in range(bench.rounds):
         for way in in_turn(["pipe", *sources], number):  # In round 0, "pipe" is first and provides the export.
             with bench.kvnode(f"{name}-{way}-{number}") as cluster:
                 port = cluster.ports[cluster.leader()]
-                seconds = _pipe(port, commands) if way == "pipe" else _kvclient(port, bench, "import", sources[way])
+                seconds = (
+                    time_pipe(port, commands) if way == "pipe" else time_kvclient(port, bench, "import", sources[way])
+                )
                 samples.add(_sample(port, bench.keys))
                 if int(ask(port, "DBSIZE")) != bench.keys or len(samples) > 1:
                     raise LoadError(f"import: the cluster has the wrong keys after loading {name} from {way}")
                 if not export.exists():
-                    _kvclient(port, bench, "export", str(export))
+                    time_kvclient(port, bench, "export", str(export))
             shutil.rmtree(cluster.home)
             yield Sample(f"{name}/{bench.keys}", way, number, {"seconds": seconds})
 
@@ -84,12 +86,12 @@ def _sample(port: int, keys: int) -> tuple[object, ...]:
         return tuple(client.command(command, name) for name in names for command in ("DUMP", "PEXPIRETIME"))
 
 
-def _pipe(port: int, commands: Path) -> float:
+def time_pipe(port: int, commands: Path) -> float:
     with commands.open("rb") as file:
         return _seconds(["redis-cli", "-h", HOST, "-p", str(port), "--pipe"], commands.parent, file.fileno())
 
 
-def _kvclient(port: int, bench: Bench, *arguments: str) -> float:
+def time_kvclient(port: int, bench: Bench, *arguments: str) -> float:
     return _seconds([sys.executable, "-m", "kvclient", "--node", f"{HOST}:{port}", *arguments], bench.home)
 
 
