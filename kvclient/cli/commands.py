@@ -420,6 +420,11 @@ copy_command(
     '"-" for JSON Lines on standard input, or an RDB file such as dump.rdb.',
     click.argument("place", metavar="SOURCE"),
     click.option(
+        "--check",
+        is_flag=True,
+        help="Copy nothing. Report missing commands, other obstacles and the memory needed. No cluster is required.",
+    ),
+    click.option(
         "--follow",
         is_flag=True,
         help="Copy a Redis that is in use into an empty cluster, and keep copying its changes. To finish, stop the "

@@ -13,6 +13,7 @@ from typing import Any
 import click
 
 from kvclient.calls import access_of
+from kvclient.cli.import_check import show_readiness
 from kvclient.cli.import_export_display import Display, Items, keys_text, progress
 from kvclient.cli.import_follow import Cutover
 from kvclient.cli.options import Options
@@ -29,13 +30,14 @@ from kvclient.migration.libraries import compare_libraries, list_libraries
 from kvclient.migration.mirror import how_to_empty
 from kvclient.migration.pieces import MigrationError, Report, Source, Target, Uncopyable
 from kvclient.migration.read_ahead import read_ahead
+from kvclient.migration.readiness import Readiness
 from kvclient.migration.remote import RemoteOptions, is_url, remote_endpoint
 from kvclient.migration.server import Server
 from kvclient.migration.server_source import ServerSource
 from kvclient.migration.server_target import ServerTarget
 from kvclient.migration.tracking import Tracker
 from kvclient.migration.verifying import Verification
-from kvclient.nodes import DB_VARIABLE, Node
+from kvclient.nodes import DB_VARIABLE, Node, address_variables
 from kvclient.wire import Timeouts
 
 SWITCH_INTERVAL_S = 0.0005
@@ -54,6 +56,7 @@ class Job:
     verify_only: bool
     rdb_server: str | None = None
     follow: bool = False
+    check: bool = False
 
 
 def run(job: Job, options: Options) -> int:
@@ -79,10 +82,16 @@ def run(job: Job, options: Options) -> int:
     is_complete = False
     try:
         with ExitStack() as stack:
-            _Run(job, databases, display, stack, cutover).run(cluster, remote)
+            phases = _Run(job, databases, display, stack, cutover)
+            if job.check:
+                is_named = options.nodes or address_variables(os.environ)
+                found = phases.check(cluster if is_named else None, remote, options.timeouts)
+                show_readiness(found, as_json=options.form is Form.JSON)
+                return FAILED if found.obstacles else DONE
+            phases.run(cluster, remote)
         is_complete = True
     except KeyboardInterrupt as interrupt:
-        echo(f"(error) interrupted{'' if job.follow else '; repeat the command to continue'}", err=True)
+        echo(f"(error) interrupted{'' if job.follow or job.check else '; repeat the command to continue'}", err=True)
         return 128 + int(interrupt.args[0] if interrupt.args else signal.SIGINT)
     except Uncopyable as error:
         raise MigrationError(str(error)) from None
@@ -90,7 +99,7 @@ def run(job: Job, options: Options) -> int:
         if job.follow and display.copy and not display.follow:
             display.show(
                 "the cluster holds an unfinished copy, so keep your applications on the source, which is unchanged. "
-                f"Before you start again, delete the copy with {how_to_empty(databases)}"
+                f"Before you start again, delete the copy with {how_to_empty(cluster, databases)}"
             )
         if display.copy or display.verify:
             carries_data = not job.is_import and remote is None and is_stdout(job.place)
@@ -107,6 +116,8 @@ def _interrupt(number: int, _: object) -> None:
 def _check_usage(job: Job, *, is_file: bool) -> None:
     if job.verify_only and job.replace:
         raise click.UsageError("--verify-only and --replace are mutually exclusive")
+    if job.check and (job.follow or job.replace or job.verify or job.verify_only):
+        raise click.UsageError("--check copies nothing, so omit --follow, --replace, --verify and --verify-only")
     if job.follow and (job.replace or job.verify_only):
         raise click.UsageError("--follow needs an empty target, and cannot be used with --replace or --verify-only")
     if job.follow and is_file:
@@ -167,6 +178,24 @@ class _Run:
         if cluster.may_have_switched:
             question = "whether the nodes that were used belong to one cluster; allow INFO, or repeat the command"
             (self._display.copy or self._report).cannot_check("failover", question)
+
+    def check(self, cluster_endpoint: Endpoint | None, remote: Endpoint | None, timeouts: Timeouts) -> Readiness:
+        cluster = self._stack.enter_context(Server(cluster_endpoint)) if cluster_endpoint else None
+        found = Readiness(cluster)
+        report = self._report = found.report
+        if remote is None:
+            source = self._open_file(timeouts)
+            report.warn("a file does not show which commands or eviction the application needs; check its server too")
+        else:
+            source = ServerSource(server := self._stack.enter_context(Server(remote)))
+            if cluster is not None:
+                check_pair(cluster, server, report)
+            check_notifications(server, cluster, report)
+            found.examine_server(server)
+        with self._items("Checking", source, report) as items:
+            found.examine_keys(items)
+        found.examine_libraries(source.libraries(report))
+        return found
 
     def _open_file(self, timeouts: Timeouts) -> Source:
         job = self._job

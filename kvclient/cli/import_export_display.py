@@ -54,13 +54,13 @@ class Display:
         else:
             if len(self._shown) < REMEMBERED_MAX and len(message.key or b"") <= KEY_BYTES_SHOWN:
                 self._shown.add(message)
-            line = f"(error) {_described(message)}"
+            line = f"(error) {described(message)}"
         sys.stderr.write(printable(line) + "\n")
 
     def foresee(self, problem: Problem) -> None:
         """Warn of a failure that a later round of --follow may overcome."""
         if len(self._shown) < REMEMBERED_MAX:
-            self.show(f"not copied so far: {_described(problem)}")
+            self.show(f"not copied so far: {described(problem)}")
 
     @property
     def has_problems(self) -> bool:
@@ -108,7 +108,7 @@ class Display:
             )
 
 
-def _described(problem: Problem) -> str:
+def described(problem: Problem) -> str:
     place = [] if problem.db is None else [f"database {problem.db}"]
     if (key := problem.key) is not None:
         rest = f"... ({len(key):,} bytes)" if len(key) > KEY_BYTES_SHOWN else ""

@@ -27,17 +27,18 @@ def check_pair(cluster: Server, remote: Server, report: Report) -> None:
         )
 
 
-def check_notifications(source: Server, target: Server, report: Report) -> None:
+def check_notifications(source: Server, target: Server | None, report: Report) -> None:
     """The setting is not copied, and without it the target's subscribers would wait in silence.
 
     This is only advice. A copy needs no permission for CONFIG GET, so a denial is not reported."""
     classes = _event_classes(source)
-    if {"K", "E"} & set(classes) and not set(classes) <= set(_event_classes(target)):
-        lacks_misses = target.is_kvnode and "m" in classes
+    if {"K", "E"} & set(classes) and not set(classes) <= set(_event_classes(target) if target else ""):
+        lacks_misses = (target is None or target.is_kvnode) and "m" in classes
         report.warn(
             f"{source.name} has keyspace notifications on, and that setting is not copied. After the copy, run "
             f"CONFIG SET notify-keyspace-events '{classes.replace('m', '') if lacks_misses else classes}' in "
-            f"{target.name}{'; kvnode lacks the class m (key misses)' if lacks_misses else ''}"
+            f"{target.name if target else 'the cluster'}"
+            f"{'; kvnode lacks the class m (key misses)' if lacks_misses else ''}"
         )
 
 

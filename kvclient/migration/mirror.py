@@ -11,6 +11,7 @@ import secrets
 from collections.abc import Callable, Collection
 from typing import Any
 
+from kvclient.migration.connection import Endpoint
 from kvclient.migration.libraries import list_libraries, load_libraries
 from kvclient.migration.pieces import Batch, Large, Libraries, MigrationError, Report, temporary_name
 from kvclient.migration.server import NoDatabase, Rejected, Server
@@ -21,8 +22,10 @@ from kvclient.wire import pack
 MARKER = temporary_name(b"follow")
 
 
-def how_to_empty(databases: Collection[int] | None) -> str:
-    return "`kvclient flushall`" if databases is None else f"`kvclient --db {min(databases)} raw FLUSHDB`"
+def how_to_empty(target: Endpoint, databases: Collection[int] | None) -> str:
+    """The command names a node, so that it cannot reach the default cluster by mistake."""
+    flush = "flushall" if databases is None else f"--db {min(databases)} raw FLUSHDB"
+    return f"`kvclient --node {','.join(map(str, target.addresses))} {flush}`"
 
 
 class Mirror(ServerTarget):
@@ -39,7 +42,7 @@ class Mirror(ServerTarget):
         if count:  # Safety: its keys would be overwritten or deleted.
             raise MigrationError(
                 f"--follow overwrites and deletes keys, so it needs an empty target, but {server.name} has {count:,}. "
-                f"If they are all left from an unfinished import, delete them with {how_to_empty(databases)}"
+                f"If an unfinished import has left them all, run {how_to_empty(server.endpoint, databases)}"
             )
 
     def _sweep(self, db: int, report: Report) -> None:

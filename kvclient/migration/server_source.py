@@ -50,6 +50,7 @@ ASSUMED_ELEMENT_BYTES = 1000
 """The size of an element when sizes are guessed."""
 MGET_KEYS = 1000
 DATABASES_MAX = 10_000
+OF_A_MODULE = "belongs to a module and cannot be copied"
 RECEIPTS = b"kvnode:receipts"
 
 Unread = Callable[[bytes, str | None], None]
@@ -161,7 +162,7 @@ class ServerSource:
             elif type == b"none" or expires_ms == -2:
                 unread(key, None)
             else:
-                unread(key, f"its type {type.decode(errors='replace')} belongs to a module and cannot be copied")
+                unread(key, f"its type {type.decode(errors='replace')} {OF_A_MODULE}")
         for type, expiries in by_type.items():
             if expiries:
                 yield from self._fetch_type(db, type, expiries, unread, in_pieces, self._guesses)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import signal
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -17,7 +18,8 @@ import redis
 from tests.differential.servers import redis_server
 from tests.programs.launching import ENVIRONMENT, HERE, SERVER, interpreter, kill_group
 from tests.programs.secured import SecuredCluster
-from tests.support.cluster.harness import HOST, ROOT, eventually, node_environment, program
+from tests.support.cluster import migration
+from tests.support.cluster.harness import HOST, ROOT, Cluster, eventually, node_environment, program
 
 pytestmark = [
     pytest.mark.skipif(bool(SERVER), reason="this test needs a kvnode cluster"),
@@ -104,3 +106,27 @@ def test_celery_jobs_move_in_complete_and_move_back(secured: SecuredCluster, tmp
         kvclient(secured, "export", back.removesuffix("/{db}"), "--verify")
         assert contents(back) == completed
         assert json.loads(run(celery("results", back))) == RESULTS
+
+
+def test_a_running_worker_is_checked_followed_and_does_not_block_the_end(single: Cluster, tmp_path: Path) -> None:
+    with empty_redis(tmp_path / "old") as old:
+        arguments = "import", old.removesuffix("/{db}"), "--json", *migration.nodes(single)
+        follow = migration.start(*arguments, "--follow", stdin=subprocess.DEVNULL)
+        worker = subprocess.Popen(celery("work", old), env=ENVIRONMENT, process_group=0)
+        try:
+            follow.stdout.readline()
+            run(celery("send", old))
+            with redis.Redis.from_url(old.format(db=1)) as backend:
+                eventually(lambda: len(backend.keys("celery-task-meta-*")) == len(RESULTS), "the jobs complete", WAIT_S)
+            assert migration.kvclient(*arguments, "--check")[1]["obstacles"] == {}
+            follow.send_signal(signal.SIGUSR1)
+            for event in map(json.loads, follow.stdout):
+                if event.get("event") == "still_written":  # An idle worker takes this lock now and then.
+                    assert event["keys"] == ["unacked_mutex"]
+                    follow.send_signal(signal.SIGUSR1)
+            assert follow.wait(WAIT_S) == 0
+        finally:
+            kill_group(worker)
+            follow.kill()
+            follow.communicate()
+    assert json.loads(run(celery("results", "redis://{}:{}/{{db}}".format(*single.address("A"))))) == RESULTS

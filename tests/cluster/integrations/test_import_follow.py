@@ -6,6 +6,7 @@ import json
 import os
 import pty
 import random
+import re
 import signal
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
@@ -14,7 +15,7 @@ from threading import Event
 
 import pytest
 
-from tests.support.cluster.harness import HOST, eventually
+from tests.support.cluster.harness import HOST, ROOT, eventually, program
 from tests.support.cluster.migration import FAR_MS, fill, kvclient, nodes, raw, redis_server, snapshot, start
 
 
@@ -99,6 +100,27 @@ def test_a_script_moves_a_busy_server_despite_a_failover_and_a_forgotten_writer(
     assert summary["verify"]["equal"] == len(expected)
 
 
+def test_a_frozen_node_is_left_and_changes_nothing_when_it_resumes(cluster, old):
+    frozen = cluster.followers()[0]
+    with following(old.url, "--json", "--timeout", "2", *nodes(cluster, frozen)) as process:
+        with writing(old):
+            await_event(process, "round")
+            cluster.send_signal(frozen, signal.SIGSTOP)
+            await_event(process, "round")
+        process.send_signal(signal.SIGUSR1)
+        assert await_event(process, None)["ok"]
+    cluster.send_signal(frozen, signal.SIGCONT)
+    assert snapshot(lambda db: raw(*cluster.address(frozen), db=db)) == snapshot(old.client)
+
+
+def test_the_script_in_the_manual(shared, old):
+    [code] = re.findall(r"```python\n(.*?)```", (ROOT / "docs/use/MIGRATION.md").read_text(), re.DOTALL)
+    code = code.replace("redis://old-host:6379", old.url).replace('"kvclient"', "*kvclient")
+    names = {"kvclient": [*program("kvclient"), *nodes(shared)], "stop_writers": lambda: None}
+    exec(code, names | {"start_writers": (places := []).append})
+    assert (places, shared.client("A").dbsize()) == (["kvnode"], 1)
+
+
 def test_at_a_terminal_only_the_word_confirms_and_idle_workers_get_a_warning(shared, old):
     keyboard, terminal = pty.openpty()
     worker = old.client().connection_pool.make_connection()
@@ -125,7 +147,7 @@ def test_the_end_of_the_input_does_not_confirm_and_ctrl_c_says_how_to_start_agai
         process.send_signal(signal.SIGINT)
         summary = await_event(process, None)
         assert (process.wait(), summary["ok"], summary["complete"], summary["follow"]) == (130, False, False, None)
-        await_text(process, "`kvclient flushall`")
+        await_text(process, f"`kvclient --node {nodes(shared)[1]} flushall`")
     code, _, errors = kvclient("import", old.url, "--follow", *nodes(shared))
     assert (code, "needs an empty target" in errors, "unfinished copy" in errors) == (1, True, False)
 

@@ -1,0 +1,74 @@
+"""The commands and limits of a cluster, or those of this release with default settings.
+
+kvclient cannot import kvnode, so tests/unit/kvclient/migration/test_capabilities.py compares these tables with it.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from kvclient.command_names import COMMANDS
+from kvclient.migration.libraries import lacks_functions
+from kvclient.migration.pieces import MigrationError, Report
+from kvclient.migration.server import Server
+
+DATABASES = 16
+STREAM_NAME_BYTES_MAX = 1024
+STREAM_FIELDS_MAX = 20_000
+DEFAULTS = {"key_bytes_max": 64 * 1024, "value_bytes_max": 16 * 1024 * 1024, "clients_max": 10_000, "maxmemory": 0}
+SUBCOMMANDS = {
+    "ACL": "CAT DELUSER DRYRUN GENPASS GETUSER HELP LIST LOAD LOG SAVE SETUSER USERS WHOAMI",
+    "CLIENT": "GETNAME HELP ID INFO KILL LIST MEMBERS NO-EVICT NO-TOUCH REPLY REPLYSEQ SETINFO SETNAME UNBLOCK",
+    "COMMAND": "COUNT DOCS GETKEYS GETKEYSANDFLAGS HELP INFO LIST",
+    "CONFIG": "GET HELP RESETSTAT SET",
+    "DEBUG": "DIGEST HELP",
+    "LATENCY": "DOCTOR HELP HISTOGRAM HISTORY LATEST RESET",
+    "MEMBER": "ADD HELP REMOVE",
+    "MEMORY": "HELP STATS USAGE",
+    "OBJECT": "ENCODING FREQ HELP IDLETIME REFCOUNT",
+    "PUBSUB": "CHANNELS HELP NUMPAT NUMSUB SHARDCHANNELS SHARDNUMSUB",
+    "SCRIPT": "EXISTS FLUSH HELP LOAD",
+    "SENTINEL": "CKQUORUM FAILOVER GET-MASTER-ADDR-BY-NAME HELP MASTER MASTERS MYID REPLICAS SENTINELS SLAVES",
+    "SLOWLOG": "GET HELP LEN RESET",
+    "XGROUP": "CREATE CREATECONSUMER DELCONSUMER DESTROY HELP SETID",
+    "XINFO": "CONSUMERS GROUPS HELP STREAM",
+}
+ALWAYS_FAILING = frozenset({"ACL DELUSER", "ACL SAVE", "ACL SETUSER", "CLUSTER"})
+"""kvnode lists these commands only to explain its error."""
+_SHELL_COMMANDS = frozenset({"CLEAR", "EXIT", "HELP"})
+_VERSION_3_PREFIXES = ("PF", "GEO", "FCALL", "FUNCTION")
+
+
+class Capabilities(NamedTuple):
+    """`commands` has names such as "GET" and "CLIENT LIST", and `settings` has those of DEFAULTS."""
+
+    commands: frozenset[str]
+    settings: dict[str, int]
+    used_bytes: int = 0
+
+
+def of_this_release() -> Capabilities:
+    subcommands = {f"{name} {each}" for name, words in SUBCOMMANDS.items() for each in words.split()}
+    return Capabilities((COMMANDS | subcommands) - _SHELL_COMMANDS - ALWAYS_FAILING, DEFAULTS)
+
+
+def of_cluster(cluster: Server, report: Report) -> Capabilities:
+    """What the cluster does not tell is reported, and taken from this release. Raises MigrationError."""
+    if not cluster.is_kvnode:
+        raise MigrationError("--node names a server that is not kvnode; omit it to check without a cluster")
+    commands = of_this_release().commands
+    if isinstance(listed := cluster.ask(0, b"COMMAND"), list):
+        rows = [row for command in listed for row in (command, *(command[9] if len(command) > 9 else ()))]
+        commands = frozenset(row[0].decode().upper().replace("|", " ") for row in rows) - ALWAYS_FAILING
+    else:
+        report.cannot_check("commands", f"which commands {cluster.name} has; allow COMMAND")
+    if lacks_functions(cluster):
+        report.warn(f"{cluster.name} is below cluster version 3, which HyperLogLog, geo commands and functions need")
+        commands = frozenset(name for name in commands if not name.startswith(_VERSION_3_PREFIXES))
+    settings = dict(DEFAULTS)
+    for name in settings:
+        if isinstance(reply := cluster.ask(0, b"CONFIG", b"GET", name.encode()), list) and reply:
+            settings[name] = int(reply[1])
+        else:
+            report.cannot_check("limits", f"the limits of {cluster.name}; allow CONFIG GET")
+    return Capabilities(commands, settings, cluster.info.get("used_memory_dataset", 0))

@@ -1,0 +1,52 @@
+"""Predicts what a key counts toward kvnode's `used_memory_dataset`. A test compares this with a real import."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from kvclient.migration.pieces import HASH, LIST, NO_EXPIRY, SET, STREAM, STRING, ZSET, Entries, Group, size_of
+
+_KEY_BYTES, _EXPIRY_BYTES = 140, 110
+_OVERHEAD = {STRING: (0, 0), LIST: (900, 50), SET: (350, 90), HASH: (350, 115), ZSET: (1000, 195), STREAM: (3650, 121)}
+"""The bytes that a value, and each of its elements, takes in addition to the data."""
+_PACKED_COUNT_MAX, _PACKED_BYTES_MAX = 32, 1024
+"""A hash or set within both limits is stored as one msgpack string."""
+_GROUP_BYTES, _CONSUMER_BYTES, _PENDING_BYTES = 129, 117, 286
+
+
+class Footprint:
+    """Adds up the pieces of one value. `length` counts as in Large, and `largest` is what `value_bytes_max` limits."""
+
+    __slots__ = ("_bytes", "_type", "largest", "length")
+
+    def __init__(self, type: bytes) -> None:
+        self._type = type
+        self._bytes = self.length = self.largest = 0
+
+    def add(self, piece: Any) -> None:
+        if self._type == STRING:
+            self._bytes = self.length = self.largest = self.length + len(piece)
+        elif self._type != STREAM:
+            sizes = list(map(len, piece[::2] if self._type == ZSET else piece))
+            self._add_elements(len(sizes) // 2 if self._type == HASH else len(sizes), sizes)
+        elif isinstance(piece, Entries):
+            self._add_elements(len(piece.entries), [size_of(flat) for _, flat in piece.entries])
+            self._bytes += sum(1 + 2 * len(flat) for _, flat in piece.entries)
+            self._bytes += sum(_PENDING_BYTES + 2 * len(each.group) + 3 * len(each.consumer) for each in piece.pending)
+        elif isinstance(piece, Group):
+            self._bytes += _GROUP_BYTES + len(piece.name)
+            self._bytes += sum(_CONSUMER_BYTES + len(piece.name) + len(name) for name in piece.consumers)
+
+    def _add_elements(self, count: int, sizes: list[int]) -> None:
+        self.length += count
+        self._bytes += sum(sizes)
+        self.largest = max(self.largest, max(sizes, default=0))
+
+    def total(self, key: bytes, expires_ms: int, length: int | None = None) -> int:
+        """Return the bytes of the key and its value. With `length`, the pieces are a sample of so many elements."""
+        count = length or self.length
+        data = self._bytes * count // self.length if self.length else self._bytes
+        is_packed = self._type in (HASH, SET) and count <= _PACKED_COUNT_MAX and data <= _PACKED_BYTES_MAX
+        fixed, each = (1, 4) if is_packed else _OVERHEAD[self._type]
+        expiry = 0 if expires_ms == NO_EXPIRY else _EXPIRY_BYTES + len(key)
+        return _KEY_BYTES + len(key) + expiry + fixed + each * count + data

@@ -1,0 +1,184 @@
+"""--check: reads a source, writes nothing, and finds what would keep its application from moving to kvnode."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from threading import Lock
+from typing import Any
+
+from kvclient.migration.activity import command_calls
+from kvclient.migration.capabilities import (
+    DATABASES,
+    STREAM_FIELDS_MAX,
+    STREAM_NAME_BYTES_MAX,
+    of_cluster,
+    of_this_release,
+)
+from kvclient.migration.changes import is_race
+from kvclient.migration.field_expiry import COMMANDS as FIELD_EXPIRY_READS
+from kvclient.migration.field_expiry import EXPIRES
+from kvclient.migration.footprint import Footprint
+from kvclient.migration.paging import Vanished
+from kvclient.migration.pieces import (
+    STREAM,
+    Batch,
+    Entries,
+    Group,
+    Large,
+    Libraries,
+    Outcome,
+    Problem,
+    Report,
+    Uncopyable,
+)
+from kvclient.migration.server import Server
+from kvclient.migration.server_source import OF_A_MODULE
+
+EXAMPLES = 5
+MIB, GIB = 2**20, 2**30
+_ADMINISTRATION = re.compile(
+    r"(ACL|BGREWRITEAOF|CLUSTER|COMMANDLOG|CONFIG|LATENCY|LOLWUT|MEMORY|MIGRATE|MODULE|PFDEBUG|PFSELFTEST|PSYNC"
+    r"|REPLCONF|REPLICAOF|SHUTDOWN|SLAVEOF|SYNC)( .*)?|(SCRIPT|FUNCTION) (DEBUG|DUMP|KILL|RESTORE)|CLIENT CAPA|.* HELP"
+)
+"""Replicas, monitoring and operators send these, so an application can usually move without them."""
+
+
+@dataclass(slots=True)
+class Obstacle:
+    """All problems of one kind. Only the first few that name a key are kept."""
+
+    count: int = 0
+    examples: list[Problem] = field(default_factory=list)
+
+
+def size_text(size: int) -> str:
+    return f"{size / GIB:,.1f} GiB" if size >= GIB else f"{size / MIB:,.1f} MiB"
+
+
+class Readiness:
+    """The findings. Pass `report` to the source. Without a cluster, this release's defaults apply."""
+
+    def __init__(self, cluster: Server | None) -> None:
+        self.has_cluster = cluster is not None
+        self.uptime_s: int | None = None
+        self.obstacles: dict[str, Obstacle] = {}
+        self.warnings: list[str] = []
+        self.missing_commands: dict[str, int] = {}
+        self.keys: Counter[int] = Counter()
+        self.libraries = self.dataset_bytes = 0
+        self.report = Report(self._note)
+        self._lock = Lock()  # The source is read in another thread.
+        self._target = of_this_release() if cluster is None else of_cluster(cluster, self.report)
+
+    @property
+    def node_bytes(self) -> int:
+        """The memory to give each node, by the rule in docs/operate/SIZING.md."""
+        return 2 * self.dataset_bytes + GIB
+
+    def _note(self, message: Problem | str) -> None:
+        if isinstance(message, str):
+            self.warnings.append(message)
+        elif not is_race(reason := message.reason):
+            kind = "field_expiry" if reason == EXPIRES else "modules" if reason.endswith(OF_A_MODULE) else "unreadable"
+            self._add(kind, reason, message.db, message.key)
+
+    def _add(self, kind: str, reason: str, db: int | None = None, key: bytes | None = None) -> None:
+        with self._lock:
+            obstacle = self.obstacles.setdefault(kind, Obstacle())
+            obstacle.count += 1
+            if key is None or len(obstacle.examples) < EXAMPLES:
+                obstacle.examples.append(Problem(Outcome.FAILED, reason, db, key))
+
+    # --- how the server is used ---
+
+    def examine_server(self, server: Server) -> None:
+        info, warn = server.info, self.report.warn
+        self.uptime_s = info.get("uptime_in_seconds")
+        self._examine_commands(server)
+        if info.get("role") == "slave":
+            self.report.cannot_check("commands", "which commands the application sends to the primary; name that")
+        if "maxmemory_policy" not in info:
+            self.report.cannot_check("eviction", f"whether {server.name} evicts keys; allow INFO")
+        elif info.get("maxmemory") and (policy := info["maxmemory_policy"]) != "noeviction":
+            advice = "kvnode never evicts, and refuses writes when it is full"
+            if evicted := info.get("evicted_keys"):
+                self._add("eviction", f"the source has evicted {evicted:,} keys ({policy}); {advice}")
+            else:
+                warn(f"the source may evict keys ({policy}), but has not done so; {advice}")
+        text = server.ask(0, b"INFO", b"modules")
+        modules = re.findall(rb"^module:name=([^,]+)", text, re.MULTILINE) if isinstance(text, bytes) else []
+        if names := b", ".join(name for name in modules if name != b"lua").decode(errors="replace"):
+            warn(f"kvnode lacks the source's modules ({names}); their commands and keys are obstacles if they are used")
+        if (clients := info.get("connected_clients", 0)) > (limit := self._target.settings["clients_max"]):
+            warn(f"the source has {clients:,} clients, but a node accepts {limit:,}; raise clients_max")
+
+    def _examine_commands(self, server: Server) -> None:
+        if not (calls := command_calls(server, with_failed=False)):
+            self.report.cannot_check("commands", "which commands the application uses; allow INFO")
+        tools = []
+        for name, count in sorted(calls.items()):
+            # kvclient itself reads the expiry times of fields. An application would also set them.
+            if count <= 0 or name in self._target.commands or name.encode() in FIELD_EXPIRY_READS:
+                continue
+            if _ADMINISTRATION.fullmatch(name):
+                tools.append(name)
+            else:
+                self.missing_commands[name] = count
+                self._add("commands", f"kvnode lacks {name} ({count:,} call{'' if count == 1 else 's'})")
+        if tools:
+            self.report.warn(f"kvnode lacks {', '.join(tools)}, which usually only replicas and operators' tools send")
+        if calls.get("RESTORE") and not server.is_kvnode:
+            self.report.warn("the source has run RESTORE, and kvnode cannot restore a value that Redis has dumped")
+
+    # --- the data ---
+
+    def examine_keys(self, items: Iterable[Batch | Large]) -> None:
+        for item in items:
+            if isinstance(item, Large):
+                self._examine_key(*item)
+                continue
+            for key, type, expires_ms, value in item.keys:
+                self._examine_key(item.db, key, type, expires_ms, value if type == STREAM else (value,), None)
+        for db in sorted(db for db in self.keys if db >= DATABASES):
+            self._add("limits", f"it has keys, but kvnode has only the databases 0 to {DATABASES - 1}", db)
+        if 0 < (limit := self._target.settings["maxmemory"]) < self.dataset_bytes + self._target.used_bytes:
+            sizes = map(size_text, (self.dataset_bytes, limit, self._target.used_bytes))
+            self._add("memory", "the data needs {}, but maxmemory is {}, of which {} are in use".format(*sizes))
+
+    def _examine_key(
+        self, db: int, key: bytes, type: bytes, expires_ms: int, pieces: Iterable[Any], length: int | None
+    ) -> None:
+        footprint, excess = Footprint(type), ""
+        try:
+            for piece in pieces:
+                footprint.add(piece)
+                if type == STREAM:
+                    excess = excess or _stream_excess(piece)
+        except Vanished:
+            return
+        except Uncopyable as error:
+            self.report.problem(str(error), db, key)
+        self.keys[db] += 1
+        self.dataset_bytes += footprint.total(key, expires_ms, length)
+        if len(key) > (limit := self._target.settings["key_bytes_max"]):
+            excess = f"its name has {len(key):,} bytes, but key_bytes_max is {limit:,}"
+        elif footprint.largest > (limit := self._target.settings["value_bytes_max"]):
+            excess = f"it holds a value of {footprint.largest:,} bytes, but value_bytes_max is {limit:,}"
+        if excess:
+            self._add("limits", excess, db, key)
+
+    def examine_libraries(self, libraries: Libraries | None) -> None:
+        self.libraries = len(libraries or ())
+        if libraries and "FUNCTION LOAD" not in self._target.commands:
+            self._add("commands", "the source has function libraries, but the cluster cannot load them")
+
+
+def _stream_excess(piece: object) -> str:
+    if isinstance(piece, Group) and max(map(len, [piece.name, *piece.consumers])) > STREAM_NAME_BYTES_MAX:
+        return f"the name of a group or consumer has more than {STREAM_NAME_BYTES_MAX:,} bytes"
+    if isinstance(piece, Entries) and any(len(flat) > 2 * STREAM_FIELDS_MAX for _, flat in piece.entries):
+        return f"an entry has more than {STREAM_FIELDS_MAX:,} fields"
+    return ""

@@ -1,0 +1,182 @@
+"""`kvclient import --check` predicts what a real import and the application will meet."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+
+import pytest
+import redis
+
+from kvclient.migration.capabilities import of_cluster, of_this_release
+from kvclient.migration.connection import Endpoint
+from kvclient.migration.pieces import Report
+from kvclient.migration.readiness import Readiness
+from kvclient.migration.server import Server
+from kvclient.migration.server_source import ServerSource
+from kvclient.nodes import Node
+from tests.support.cluster.fixtures import started
+from tests.support.cluster.harness import HOST, eventually
+from tests.support.cluster.migration import FAR_MS, fill, kvclient, nodes, redis_server
+
+MODULE = """
+typedef long (*Call)(void *, ...);
+static int (*find)(const char *, Call *);
+static long type;
+static Call api(const char *name) { Call call; find(name, &call); return call; }
+static int create(void *context, void **arguments, int count) {
+    void *key = (void *)api("RedisModule_OpenKey")(context, arguments[1], 3);
+    api("RedisModule_ModuleTypeSetValue")(key, type, &type);
+    api("RedisModule_CloseKey")(key);
+    return api("RedisModule_ReplyWithNull")(context);
+}
+int RedisModule_OnLoad(void **context) {
+    static long methods[32] = {1};
+    find = context[0];
+    api("RedisModule_SetModuleAttribs")(context, "toy", 1, 1);
+    type = api("RedisModule_CreateDataType")(context, "toy-value", 0, methods);
+    return api("RedisModule_CreateCommand")(context, "toy.new", create, "write", 1, 1, 1);
+}
+"""
+
+
+@pytest.fixture
+def old(tmp_path):
+    with redis_server(tmp_path, "--databases", "20") as server:
+        yield server
+
+
+def check(source, *options):
+    code, found, errors = kvclient("import", source, "--check", "--json", *options)
+    assert (code, errors) == (0 if found and found["ok"] else 1, "")
+    return found
+
+
+def test_an_ordinary_server_and_its_file_pass_without_a_cluster(old, tmp_path):
+    fill(old)
+    old.client().execute_command("PFADD", "visitors", "ann")
+    old.client().execute_command("GEOADD", "places", 13.4, 52.5, "Berlin")
+    code, output, _ = kvclient("import", old.url, "--check")
+    assert (code, output.splitlines()[-1], "Warning" in output) == (0, "No obstacle was found.", False), output
+    old.client().execute_command("SAVE")
+    found = check(tmp_path / "dump.rdb")
+    assert (found["ok"], found["dataset_bytes"]) == (True, check(old.url)["dataset_bytes"])
+    assert "a file does not show" in found["warnings"][0]
+
+
+def test_a_cluster_lists_the_commands_of_this_release(shared):
+    with Server(Endpoint("the cluster", (Node(*shared.address("A")),), is_remote=False)) as cluster:
+        assert of_cluster(cluster, Report(pytest.fail)).commands == of_this_release().commands
+
+
+def test_missing_commands_are_obstacles_unless_they_are_for_administration(make_cluster, old):
+    for command in ("SWAPDB 0 1", "SWAPDB 0 1", "MEMORY DOCTOR", "ACL SETUSER ann", "PFADD visitors ann"):
+        old.client().execute_command(*command.split())
+    with pytest.raises(redis.ResponseError):
+        old.client().execute_command("ASKING")
+    found = check(old.url)
+    assert (found["ok"], found["missing_commands"]) == (False, {"SWAPDB": 2})
+    assert "lacks ACL SETUSER, MEMORY DOCTOR," in found["warnings"][0]
+    held_back = started(make_cluster("A", {"cluster_version_max": 2}))
+    assert check(old.url, *nodes(held_back))["missing_commands"] == {"SWAPDB": 2, "PFADD": 1}
+
+
+def test_eviction_is_an_obstacle_once_it_has_happened(old):
+    do = old.client().execute_command
+    do("CONFIG", "SET", "maxmemory", "4mb", "maxmemory-policy", "allkeys-lru")
+    found = check(old.url)
+    assert (found["ok"], "may evict" in found["warnings"][0]) == (True, True)
+    for number in range(100):
+        do("SET", number, bytes(100_000))
+    assert list(check(old.url)["obstacles"]) == ["eviction"]
+
+
+@pytest.mark.skipif(shutil.which("cc") is None, reason="no C compiler is installed")
+def test_a_module_is_an_obstacle_once_it_is_used(tmp_path):
+    subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", tmp_path / "toy.so"], input=MODULE.encode(), check=True)
+    with redis_server(tmp_path, "--loadmodule", tmp_path / "toy.so") as old:
+        found = check(old.url)
+        assert (found["ok"], "modules (toy)" in found["warnings"][0]) == (True, True)
+        for number in range(7):
+            old.client().execute_command("TOY.NEW", number)
+        code, output, _ = kvclient("import", old.url, "--check")
+    assert (code, output.count("belongs to a module")) == (1, 5)
+    assert all(text in output for text in ("lacks TOY.NEW (7 calls)", "and 2 more", "cannot move as it is"))
+
+
+def test_field_expiry_is_an_obstacle_but_looking_for_it_is_not(tmp_path):
+    with redis_server(tmp_path, name="valkey-server") as old:
+        old.client().execute_command("HSET", "k", "f", "v")
+        assert [check(old.url)["ok"] for _ in range(2)] == [True, True]
+        old.client().execute_command("HPEXPIREAT", "k", FAR_MS, "FIELDS", 1, "f")
+        assert list(check(old.url)["obstacles"]) == ["commands", "field_expiry"]
+
+
+def test_the_keys_above_the_limits_are_those_that_an_import_refuses(make_cluster, old):
+    cluster = started(make_cluster("A", {"key_bytes_max": 100, "value_bytes_max": 2000}))
+    do = old.client().execute_command
+    for more in (0, 1):
+        do("MSET", "k" * (100 + more), "v", f"string{more}", bytes(2000 + more))
+        do("HSET", f"hash{more}", bytes(2000), bytes(2000 + more))
+        do("XADD", f"stream{more}", "*", "f", bytes(1999 + more))
+        do("XGROUP", "CREATE", f"group{more}", "g" * (1024 + more), "$", "MKSTREAM")
+    limits = check(old.url, *nodes(cluster))["obstacles"]["limits"]
+    assert (limits["count"], cluster.client("A").dbsize()) == (5, 0)
+    refused = re.findall(r'key "(\w+)"', kvclient("import", old.url, *nodes(cluster))[2])
+    assert {each["key"] for each in limits["examples"]} == set(refused)
+
+    cluster.client("A").config_set("maxmemory", 20_000)
+    old.client(16).execute_command("SET", "far", "v")
+    obstacles = check(old.url, *nodes(cluster))["obstacles"]
+    assert {kind: each["count"] for kind, each in obstacles.items()} == {"limits": 6, "memory": 1}
+
+
+def test_a_source_that_hides_the_commands_of_its_application_does_not_pass(old, tmp_path):
+    old.client().execute_command("CONFIG", "SET", "repl-diskless-sync-delay", 0)
+    with redis_server(tmp_path, "--replicaof", HOST, str(old.port)) as replica:
+        eventually(lambda: b"link_status:up" in replica.client().execute_command("INFO"), "the replica is in sync")
+        assert check(replica.url)["unchecked"] == ["commands"]
+    assert check(old.url)["ok"]
+    old.client().execute_command("ACL", "SETUSER", "default", "-info")
+    found = check(old.url)
+    assert (found["ok"], found["unchecked"]) == (False, ["commands", "eviction"])
+
+
+def test_a_queue_that_is_drained_meanwhile_is_estimated_from_its_start(old):
+    def draining(pieces):
+        for piece in pieces:
+            yield piece
+            old.client().execute_command("DEL", "q")
+
+    old.client().execute_command("RPUSH", "q", *["job"] * 3000)
+    expected, found = check(old.url)["dataset_bytes"], Readiness(None)
+    with Server(Endpoint("Redis", (Node(HOST, old.port),))) as server:
+        items = ServerSource(server).read(None, found.report)
+        found.examine_keys(item._replace(pieces=draining(item.pieces)) for item in items)
+    assert (found.obstacles, found.dataset_bytes) == ({}, expected)
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        "SET {key}:{n} value{n}",
+        "SET {key}:{n} value{n} EX 1000",
+        "RPUSH {key} element{n}",
+        "SADD {key} member{n}",
+        "HSET {key} field{n} value{n}",
+        "ZADD {key} {n} member{n}",
+        "XADD {key} * field value{n}; XREADGROUP GROUP g ann STREAMS {key} >",
+    ],
+)
+def test_the_memory_estimate_agrees_with_a_real_import(shared, old, commands):
+    pipeline = old.client().pipeline(transaction=False)
+    for key, length in [("large", 1500), *((f"small{number}", 1 + number % 6) for number in range(500))]:
+        if "XADD" in commands:
+            pipeline.execute_command("XGROUP", "CREATE", key, "g", "$", "MKSTREAM")
+        for command in ";".join(commands.format(key=key, n=n) for n in range(length)).split(";"):
+            pipeline.execute_command(*command.split())
+    pipeline.execute()
+    assert kvclient("import", old.url, *nodes(shared))[0] == 0
+    used = shared.info(shared.wait_for_leader(), "memory")["used_memory_dataset"]
+    assert check(old.url)["dataset_bytes"] == pytest.approx(int(used), rel=0.01)

@@ -1,0 +1,24 @@
+"""Without a cluster, `kvclient import --check` relies on its own tables, which must agree with kvnode."""
+
+from __future__ import annotations
+
+from kvclient.migration import capabilities
+from kvnode.node.commands.table import COMMANDS
+from kvnode.store.types.stream_value import FIELDS_MAX, NAME_BYTES_MAX
+from tests.differential.differences import DIFFERENCES
+from tests.differential.page import ALWAYS_FAILS
+from tests.support.small_cluster import led_by
+
+
+def test_the_commands_are_those_of_the_command_table():
+    names = {row.name for command in COMMANDS for row in (command, *command.subcommands)}
+    failing = {name for each in DIFFERENCES if each.why.startswith(ALWAYS_FAILS) for name in each.commands.split()}
+    expected = {name.replace("|", " ") for name in names - failing}
+    assert capabilities.of_this_release().commands == expected, "update kvclient/migration/capabilities.py"
+
+
+def test_the_limits_are_the_defaults():
+    ask = led_by("A").client("A").ask
+    assert {name: int(ask(f"CONFIG GET {name}")[1]) for name in capabilities.DEFAULTS} == capabilities.DEFAULTS
+    assert int(ask("CONFIG GET databases")[1]) == capabilities.DATABASES
+    assert (capabilities.STREAM_FIELDS_MAX, capabilities.STREAM_NAME_BYTES_MAX) == (FIELDS_MAX, NAME_BYTES_MAX)
