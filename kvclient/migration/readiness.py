@@ -44,6 +44,8 @@ _ADMINISTRATION = re.compile(
     r"|REPLCONF|REPLICAOF|SHUTDOWN|SLAVEOF|SYNC)( .*)?|(SCRIPT|FUNCTION) (DEBUG|DUMP|KILL|RESTORE)|CLIENT CAPA|.* HELP"
 )
 """Replicas, monitoring and operators send these, so an application can usually move without them."""
+_OWN_COMMANDS = (*FIELD_EXPIRY_READS, b"FUNCTION LIST")
+"""An earlier check has sent these. An application that needs them also uses related commands."""
 
 
 @dataclass(slots=True)
@@ -120,8 +122,7 @@ class Readiness:
             self.report.cannot_check("commands", "which commands the application uses; allow INFO")
         tools = []
         for name, count in sorted(calls.items()):
-            # kvclient itself reads the expiry times of fields. An application would also set them.
-            if count <= 0 or name in self._target.commands or name.encode() in FIELD_EXPIRY_READS:
+            if count <= 0 or name in self._target.commands or name.encode() in _OWN_COMMANDS:
                 continue
             if _ADMINISTRATION.fullmatch(name):
                 tools.append(name)

@@ -108,9 +108,9 @@ def test_celery_jobs_move_in_complete_and_move_back(secured: SecuredCluster, tmp
         assert json.loads(run(celery("results", back))) == RESULTS
 
 
-def test_a_running_worker_is_checked_followed_and_does_not_block_the_end(single: Cluster, tmp_path: Path) -> None:
+def test_a_running_worker_is_checked_followed_and_does_not_block_the_end(cluster: Cluster, tmp_path: Path) -> None:
     with empty_redis(tmp_path / "old") as old:
-        arguments = "import", old.removesuffix("/{db}"), "--json", *migration.nodes(single)
+        arguments = "import", old.removesuffix("/{db}"), "--json", *migration.nodes(cluster)
         follow = migration.start(*arguments, "--follow", stdin=subprocess.DEVNULL)
         worker = subprocess.Popen(celery("work", old), env=ENVIRONMENT, process_group=0)
         try:
@@ -129,4 +129,4 @@ def test_a_running_worker_is_checked_followed_and_does_not_block_the_end(single:
             kill_group(worker)
             follow.kill()
             follow.communicate()
-    assert json.loads(run(celery("results", "redis://{}:{}/{{db}}".format(*single.address("A"))))) == RESULTS
+    assert json.loads(run(celery("results", "redis://{}:{}/{{db}}".format(*cluster.address("A"))))) == RESULTS

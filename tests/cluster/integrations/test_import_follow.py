@@ -113,6 +113,20 @@ def test_a_frozen_node_is_left_and_changes_nothing_when_it_resumes(cluster, old)
     assert snapshot(lambda db: raw(*cluster.address(frozen), db=db)) == snapshot(old.client)
 
 
+def test_tracking_outlasts_an_idle_timeout_and_a_long_script(shared, old):
+    do = old.client().execute_command
+    do("CONFIG", "SET", "timeout", 1, "busy-reply-threshold", 10)
+    script = "local t = redis.call('TIME')[1] while redis.call('TIME')[1] - t < 2 do end redis.call('SET', 'k', 'late')"
+    with following(old.url, "--json", *nodes(shared)) as process:
+        for _ in range(4):
+            await_event(process, "round")
+        do("CONFIG", "SET", "timeout", 0)
+        do("EVAL", script, 0)
+        process.send_signal(signal.SIGUSR1)
+        assert await_event(process, None)["ok"]
+    assert raw(*shared.address("A")).execute_command("GET", "k") == b"late"
+
+
 def test_the_script_in_the_manual(shared, old):
     [code] = re.findall(r"```python\n(.*?)```", (ROOT / "docs/use/MIGRATION.md").read_text(), re.DOTALL)
     code = code.replace("redis://old-host:6379", old.url).replace('"kvclient"', "*kvclient")
