@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, Final, Literal
 
-from kvnode.scripting.source import find_unsafe_code
+from kvnode.scripting.source import safe_code
 
 FORMAT_BYTES_MAX: Final = 1_000
 SIZES: Final = {"b": 1, "B": 1, "h": 2, "H": 2, "l": 8, "L": 8, "T": 8, "f": 4, "d": 8}
@@ -233,9 +233,11 @@ def unpack_float(data: bytes) -> float:
     return number
 
 
-def _find_unsafe_code(values: tuple[Value, ...]) -> bytes | None:
-    problem = find_unsafe_code(_text(values, 0))
-    return None if problem is None else f"user_script: {problem}".encode()
+def _safe_code(values: tuple[Value, ...]) -> tuple[bytes | None, bytes | None]:
+    try:
+        return safe_code(_text(values, 0)), None
+    except ValueError as problem:
+        return None, f"user_script: {problem}".encode()
 
 
 _FUNCTIONS: Final[dict[bytes, Callable[[tuple[Value, ...]], Any]]] = {
@@ -244,7 +246,7 @@ _FUNCTIONS: Final[dict[bytes, Callable[[tuple[Value, ...]], Any]]] = {
     b"unpack": _unpack,
     b"size": _size,
     b"sha1hex": lambda values: hashlib.sha1(_text(values, 0), usedforsecurity=False).hexdigest().encode(),
-    b"find_unsafe_code": _find_unsafe_code,
+    b"safe_code": _safe_code,
 }
 
 

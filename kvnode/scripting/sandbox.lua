@@ -107,16 +107,16 @@ local function random(...)
 end
 
 local environment
-local find_unsafe_code = python_function("find_unsafe_code")
+local safe_code = python_function("safe_code")
 local function load_source(source, name)
   if type(source) ~= "string" then arguments.reject(source, 1, "loadstring", "string") end
   if sub(source, 1, 1) == "\27" then return nil, "loading bytecode is not allowed" end
-  local problem = find_unsafe_code(source)
+  local code, problem = safe_code(source)
   if problem then return nil, problem end
   -- Safety: Lua's parser copies the name up to its first NUL, and does not protect that copy from the collector.
   -- Cutting the name here makes the copy the same string as `name`, which keeps it alive.
   name = match(type(name) == "string" and name or source, "^[^%z]*")
-  local f, message = guard.compile(source, name)
+  local f, message = guard.compile(code, name)
   if f then return setfenv(f, environment) end
   return nil, message
 end

@@ -14,7 +14,9 @@ NAME_BYTES_MAX: Final = 256  # for libraries and functions
 HEADER_BYTES_MAX: Final = 4096
 NAMED_PARAMETERS_MAX: Final = 3
 """The most named parameters before `...`. For each one that a call omits, Lua 5.1 writes one slot past the end of its
-stack, which has only this many spare slots (CVE-2014-5461)."""
+stack, which has only this many spare slots (CVE-2014-5461). `safe_code` rewrites functions that have more."""
+_OPEN: Final = b"...) return (function("
+_CLOSE: Final = b")(...) end"
 
 # Safety: these patterns take linear time. Once one has matched an opening token, it succeeds and consumes everything
 # that it scans, so that an unclosed construct is not scanned again from a later position.
@@ -22,6 +24,7 @@ _COMMENT_OR_STRING: Final = re.compile(
     rb"(?:--)?\[(=*)\[.*?(?:\]\1\]|\Z)|--[^\r\n]*|\"[^\"\\]*(?:\\.[^\"\\]*)*\"?|'[^'\\]*(?:\\.[^'\\]*)*'?", re.DOTALL
 )
 _FUNCTION: Final = re.compile(rb"\bfunction\b([\s\w.:]*)\(?([\w\s,]*)(\.\.\.)?")
+_BLOCK: Final = re.compile(_FUNCTION.pattern + rb"|\b(?:do|if|end)\b")
 _RETURN: Final = re.compile(rb"\breturn\b[^\n;(]*(\([^\n]*)?")
 
 
@@ -43,8 +46,10 @@ class Script:
             self.code, self.flags = _split_shebang(source)
         if self.code.startswith(b"\x1b"):
             raise CommandError(self.compile_error("loading bytecode is not allowed"))
-        if problem := find_unsafe_code(self.code):
-            raise self.compile_aborted(problem)
+        try:
+            self.code = safe_code(self.code)
+        except ValueError as problem:
+            raise self.compile_aborted(str(problem)) from None
 
     def compile_error(self, message: str) -> str:
         return f"ERR Error compiling {'function' if self.is_library else 'script (new function)'}: {message}"
@@ -65,16 +70,57 @@ def runtime_error(name: bytes, message: str, line: int | None, chunk_name: str) 
     return CommandError(f"{message} script: {name.decode()}{position}.")
 
 
-def find_unsafe_code(code: bytes) -> str | None:
-    """Return an error message if Lua 5.1 would compile `code` but could not do so, or run it, safely."""
-    if len(code) > CODE_BYTES_MAX:
-        return f"too long ({len(code)} bytes, the limit is {CODE_BYTES_MAX})"
+def safe_code(code: bytes) -> bytes:
+    """Return equivalent code that Lua 5.1 can compile and run safely. Raises ValueError if there is none."""
+    _check_length(len(code))
+    if _has_unsafe_function(code):
+        code = _split_parameters(code)
+        if _has_unsafe_function(code):  # Safety: Lua gets only code that has passed this check.
+            raise ValueError("a function with '...' has a malformed name or parameter list")
+    return code
+
+
+def _check_length(size: int) -> None:
+    if size > CODE_BYTES_MAX:
+        raise ValueError(f"too long ({size} bytes, the limit is {CODE_BYTES_MAX})")
+
+
+def _has_unsafe_function(code: bytes) -> bool:
     if b"..." not in code:
-        return None
+        return False
     for name, parameters, dots in _FUNCTION.findall(_COMMENT_OR_STRING.sub(b" ", code)):
         if dots and parameters.count(b",") + name.count(b":") > NAMED_PARAMETERS_MAX:  # A method also has `self`.
-            return f"more than {NAMED_PARAMETERS_MAX} named parameters before '...' are not supported"
-    return None
+            return True
+    return False
+
+
+def _split_parameters(code: bytes) -> bytes:
+    """Spread the parameters of each unsafe function over nested ones, without changing line numbers:
+
+    function(a, b, c, d, ...) BODY end
+    function(a, b, c, ...) return (function(d, ...) BODY end)(...) end
+    """
+    blanked = _COMMENT_OR_STRING.sub(lambda match: b" " * len(match[0]), code)
+    pieces: list[bytes] = []
+    nested: list[int] = []  # for each open block, the number of functions that were added to it
+    done, size = 0, len(code)
+    for block in _BLOCK.finditer(blanked):
+        if block[0] == b"end":
+            if nested and (count := nested.pop()):
+                pieces += [code[done : block.end()], _CLOSE * count]
+                done = block.end()
+            continue
+        nested.append(0)
+        if block[3]:
+            at = block.start(2)
+            for number, parameter in enumerate(block[2].split(b",")[:-1], block[1].count(b":")):
+                if number and number % NAMED_PARAMETERS_MAX == 0:
+                    pieces += [code[done:at], _OPEN]
+                    done, size = at, size + len(_OPEN) + len(_CLOSE)
+                    nested[-1] += 1
+                    _check_length(size)
+                at += len(parameter) + 1
+    return b"".join(pieces) + code[done:]
 
 
 def _split_shebang(source: bytes) -> tuple[bytes, frozenset[bytes]]:

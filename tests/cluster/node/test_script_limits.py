@@ -23,7 +23,10 @@ FAILING = {
     "unclosed_quotes": ("... " + '"\\' * 100_000, SYNTAX),
     "unclosed_brackets": ("... " + "[=[" * 80_000, SYNTAX),
     "unclosed_functions": ("... " + "function " * 28_000, SYNTAX),
-    "comment_ends_at_cr": ("--\rlocal function f(a, b, c, d, ...) end", "named parameters"),
+    "omitted_parameters": (
+        f"--\rlocal function f({'a, ' * 150}...) return ... end while true do coroutine.wrap(f)() end",
+        TIME,
+    ),
     "many_returns": ("--" + "return " * 36_000 + "\nreturn redis.call('nosuch')", "Unknown Redis command"),
     "slow_compile": ("local a return a" + " or a" * 52_000, "compiling took more than"),
     "slow_loadstring": ("loadstring('local a return a' .. (' or a'):rep(2e5))", TIME),

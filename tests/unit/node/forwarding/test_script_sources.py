@@ -235,7 +235,7 @@ def test_script_exists_sees_the_earlier_commands_of_its_transaction(at):
     ("command", "error"),
     [
         (eval_(CREDIT + b" --" + b"x" * 1_200_000), "script is too long"),
-        (eval_(b"local function f(a, b, c, d, ...) end"), "more than 3 named parameters"),
+        (eval_(b"local function f(%b...) end" % (b"a," * 100_000)), "user_script: too long"),
         (load(CREDIT), "too many loaded scripts"),
     ],
     ids=["length", "parameters", "loaded"],
