@@ -19,7 +19,7 @@ from tests.programs.launching import ENVIRONMENT, HERE, interpreter, kill_group
 from tests.support.cluster.harness import eventually
 
 WORKERS = 2
-WITH_RESULTS = ("celery_jobs.py", "celery_manual.py", "bullmq-jobs.mjs")
+WITH_RESULTS = ("celery_jobs.py", "celery_manual.py", "bullmq-jobs.mjs", "streaq_jobs.py")
 RECOVERY_S = 150
 """How long a library may take to run a job again whose worker lost its connection. Celery checks every 100 s."""
 SETTLE_S = 12

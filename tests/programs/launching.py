@@ -40,7 +40,7 @@ def interpreter(program: str) -> str:
         path = sys.executable  # redis-py is here
     elif program.startswith("arq_"):
         path = shutil.which(f"{INSTALLED}-arq/bin/python")
-    elif program in QUEUES or program.startswith(("backlog_", "celery_", "huey_", "rq_")):
+    elif program in QUEUES or program.startswith(("backlog_", "celery_", "huey_", "rq_", "streaq_")):
         path = shutil.which(f"{INSTALLED}-queues/bin/python")
     else:
         path = shutil.which(INSTALLED / "bin" / "python")

@@ -30,6 +30,8 @@ PROGRAMS = {
     "huey": "huey_jobs.py",
     "sidekiq": "sidekiq_jobs.rb",
 }
+ALL_PROGRAMS = {**PROGRAMS, "streaq": "streaq_jobs.py"}
+"""Only PROGRAMS also run through Sentinel."""
 
 
 @pytest.fixture
@@ -43,7 +45,7 @@ def deployed(tmp_path: Path) -> Iterator[Cluster]:
 
 def run_jobs(library: str, cluster, ids: Sequence[str], faults: Sequence[Callable], directory: Path) -> Counts:
     """Submit the jobs in one batch per fault. Each fault comes when a tenth of its batch has run."""
-    with closing(Application(PROGRAMS[library], [cluster.address(id) for id in ids], directory)) as application:
+    with closing(Application(ALL_PROGRAMS[library], [cluster.address(id) for id in ids], directory)) as application:
         for fault in islice(cycle(faults), FAULT_COUNT):
             leader = cluster.wait_for_leader() if len(ids) > 1 else leader_other_than(ids[0], cluster)
             application.run_some(JOBS // FAULT_COUNT)
@@ -54,7 +56,7 @@ def run_jobs(library: str, cluster, ids: Sequence[str], faults: Sequence[Callabl
     return counts
 
 
-@pytest.mark.parametrize("library", ["celery", "bullmq"])
+@pytest.mark.parametrize("library", ["celery", "bullmq", "streaq"])
 def test_every_job_runs_once_at_a_surviving_node(library: str, cluster: Cluster, tmp_path: Path) -> None:
     node = cluster.followers()[0]
     assert run_jobs(library, cluster, [node], [kill_leader], tmp_path) == Counts()
