@@ -75,6 +75,21 @@ def test_a_lost_cluster_is_restored_from_a_backup(make_cluster: MakeCluster, tmp
     assert cluster.client("A").get("key 2") == b"again"
 
 
+def test_a_backup_has_the_libraries(make_cluster: MakeCluster, tmp_path: Path) -> None:
+    cluster = started(make_cluster("A"))
+    source = "#!lua name=lib\nredis.register_function('f', function() return 7 end)"
+    cluster.client("A").function_load(source)
+    assert "FUNCTIONLOAD" in kvnode_output("inspect-log", cluster.data("A"))
+    backup = tmp_path / "monday.backup"
+    kvnode_output("backup", address(cluster, "A"), backup)
+    kvnode_output("verify", backup)
+    cluster.kill("A")
+    cluster.wipe("A")
+    restore(cluster, "A", backup)
+    cluster.options["cluster_name"] = NAME
+    assert started(cluster).client("A").fcall("f", 0) == 7
+
+
 def test_copies_taken_under_load_restore_all_earlier_writes(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster = started(make_cluster("ABC", {"segment_bytes": 4096, "checkpoint_min_bytes": 8192, "retain_bytes": 0}))
     with writing(cluster, "A") as acknowledged:

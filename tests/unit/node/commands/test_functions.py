@@ -264,6 +264,17 @@ def test_a_user_without_all_keys_can_only_repeat_a_load(at, user):
     assert admin.ask("FCALL f 0") == 2
 
 
+def test_a_full_disk_allows_deleting_a_library_but_not_for_every_user():
+    cluster = secured()
+    admin, confined = log_in(cluster, "A", "admin"), log_in(cluster, "A", "confined")
+    admin.ask(COUNTER)
+    cluster.fill_disk(*"ABC", reserve=5)
+    admin.wait_for("SET k v")
+    assert admin.wait_for(CALLER).startswith("-MISCONF")
+    assert confined.wait_for("FUNCTION DELETE lib").startswith("-NOPERM")
+    assert admin.wait_for("FUNCTION DELETE lib") == b"OK"
+
+
 def test_log_messages_are_bounded_in_length_and_number():
     cluster = led_by("A")
     client, host = cluster.client("B"), cluster.hosts["A"]
