@@ -101,7 +101,7 @@ def _delete(store: Evaluation, args: list[bytes]) -> Reply:
     return OK
 
 
-@command("FUNCTION|FLUSH [ASYNC|SYNC]", WRITE, "Remove all libraries", frees=True, complexity=_EVERY_FUNCTION)
+@command("FUNCTION|FLUSH [ASYNC|SYNC]", WRITE, "Remove all libraries", complexity=_EVERY_FUNCTION)
 def _flush(store: Evaluation, args: list[bytes]) -> Reply:
     if _last_option(args, 2, b"SYNC") not in (b"SYNC", b"ASYNC"):
         raise CommandError("ERR FUNCTION FLUSH only supports SYNC|ASYNC option")

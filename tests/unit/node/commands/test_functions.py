@@ -269,8 +269,10 @@ def test_a_full_disk_allows_deleting_a_library_but_not_for_every_user():
     admin, confined = log_in(cluster, "A", "admin"), log_in(cluster, "A", "confined")
     admin.ask(COUNTER)
     cluster.fill_disk(*"ABC", reserve=5)
-    admin.wait_for("SET k v")
-    assert admin.wait_for(CALLER).startswith("-MISCONF")
+    for host in cluster.hosts.values():
+        host.post("on_disk_full", "No space left on device")
+    cluster.run(150)
+    assert admin.wait_for("FUNCTION FLUSH").startswith("-MISCONF")  # Its record could exceed the reserved space.
     assert confined.wait_for("FUNCTION DELETE lib").startswith("-NOPERM")
     assert admin.wait_for("FUNCTION DELETE lib") == b"OK"
 
