@@ -34,6 +34,11 @@ ABORTED_SCRIPT = (
     b"redis.call('PUBLISH', ARGV[1], ARGV[2]) redis.call('LPOP', KEYS[1]) while true do redis.call('PING') end"
 )
 """It exceeds the time limit, so its effects are rolled back."""
+LIBRARY = (
+    b"#!lua name=%b\nredis.register_function('%b', function(keys, args) "
+    b"return %d >= tonumber(args[1]) and redis.call('RPUSH', keys[1], args[2]) end)"
+)
+"""A worker's library. Its function pushes, unless its version is older than the one that the caller has loaded."""
 
 
 @dataclass(slots=True, eq=False)
@@ -48,6 +53,7 @@ class Call:
     is_control: bool = False
     """Its reply says nothing about keys."""
     must_fail: bool = False
+    library_version: int = 0
     connection: Connection | None = None
     database: int = 0
     sent: int = 0
@@ -87,6 +93,9 @@ class Worker:
         self._reader = hiredis.Reader()
         self._database = self._elements = 0
         self._reports_seq = self._is_leaving = False
+        self._loaded = 0  # the version of the last acknowledged library, which is the order at which it was made
+        self._function = self._library = b"lib"  # the names in the last acknowledged load and in the last one sent
+        self._library_of: Connection | None = None
         self._unacknowledged: list[Command] = []
         self._last_ids: dict[tuple[int, bytes], bytes] = {}
 
@@ -163,12 +172,21 @@ class Worker:
         was_idle = not self.pending
         self.pending += calls
         self.calls += [call for call in calls if not call.is_control]
-        self.network.write(connection, 0, b"".join(hiredis.pack_command(tuple(call.command)) for call in calls))
+        self.network.write(connection, 0, b"".join(hiredis.pack_command(tuple(self._as_sent(call))) for call in calls))
         if was_idle:
             self._expect_reply()
 
+    def _as_sent(self, call: Call) -> Command:
+        """Push through the worker's function once it is loaded. The checks expect the results of RPUSH."""
+        if call.command[0] != b"RPUSH" or len(call.command) != 3 or self._loaded <= (self.world.rolled_back_at or 0):
+            return call.command
+        self.world.count("function calls")
+        return [b"FCALL", self._function, b"1", call.command[1], b"%d" % self._loaded, call.command[2]]
+
     def _pipeline(self) -> list[Call]:
         calls: list[Call] = []
+        if self.world.options.readers and self.random.random() < 0.15:  # The recorded seeds have no readers.
+            calls.append(self._load())
         for _ in range(self.random.choice((1, 1, 2, 3))):
             chance = self.random.random()
             if chance < 0.05:
@@ -187,6 +205,14 @@ class Worker:
 
     def _select(self) -> Call:
         return Call([b"SELECT", b"%d" % self.random.choice(self.world.options.databases)], is_control=True)
+
+    def _load(self) -> Call:
+        """Each connection has its own library, because a load from an abandoned one may still commit later."""
+        if self._library_of is not self.connection:
+            self._library_of, self._library = self.connection, b"lib%d" % self.world.tick()
+        version = self.world.tick()
+        source = LIBRARY % (self._library, self._library, version)
+        return Call([b"FUNCTION", b"LOAD", b"REPLACE", source], is_control=True, library_version=version)
 
     def _element(self) -> bytes:
         self._elements += 1
@@ -302,6 +328,9 @@ class Worker:
 
     def _on_reply(self, call: Call, reply: Any) -> None:
         call.answered_seq = self.checks.committed_seq
+        name = reply[-1] if call.library_version and isinstance(reply, list) else reply
+        if call.library_version and isinstance(name, bytes):
+            self._function, self._loaded = name, call.library_version
         if call.is_control:
             return
         if self._reports_seq and not isinstance(reply, hiredis.ReplyError):
