@@ -124,8 +124,10 @@ class Batches:
             self.propose()
 
     def deadline_ms(self) -> float:
-        """Return when to check the open batch again. A batch that waits for a commit needs no timer."""
-        if not self._evaluation.effects or len(self._logged) >= RECORDS_IN_FLIGHT_MAX:
+        """Return when to check the open batch again. A batch that waits for a commit needs no timer.
+
+        Neither does one with an unfinished command. A cooldown would wait for it, and keep it from finishing."""
+        if not self._evaluation.effects or self._evaluation.is_partial or len(self._logged) >= RECORDS_IN_FLIGHT_MAX:
             return inf
         return self._delay.deadline_ms()
 

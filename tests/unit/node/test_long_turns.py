@@ -63,6 +63,21 @@ def test_a_script_resends_the_last_heartbeat_once_per_interval(cluster: Cluster)
     assert own.round > last.round
 
 
+def test_a_cooldown_does_not_wait_for_an_unfinished_transaction(cluster: Cluster) -> None:
+    """A commit for two clients starts a group commit delay, which the transaction's effects must not inherit."""
+    client = cluster.client("A").send("MULTI", SLOW_WRITE, "INCR n")
+    cluster.settle()
+    for _ in range(2):
+        cluster.client("A").send("SET k v")
+    cluster.settle()
+    client.take()
+    client.send("EXEC")
+    cluster.settle()
+    assert not cluster["A"].long_turns.is_cooling_down
+    cluster.run(10)
+    assert client.take() == [[1, 2]]
+
+
 def test_a_short_script_resends_nothing(cluster: Cluster) -> None:
     cluster.hold("A>B")
     cluster.client("A").send([b"EVAL", b"return redis.call('SET', 'k', 'v')", b"0"])
