@@ -27,7 +27,7 @@ def main(seeds: list[int]) -> None:
     done = 0
     while done < len(seeds) and violation is None:
         signal.alarm(SEED_S_MAX)
-        violation = run(seeds[done], changes=False, feed=False).violation
+        violation = run(seeds[done], changes=False, feed=False, caches=False).violation
         signal.alarm(0)
         done += 1
     print(json.dumps({"seeds": done, "violation": violation}))

@@ -27,13 +27,14 @@ PROGRESS_INTERVAL_S = 10.0
     "--changes/--no-changes", default=None, help="Change the members in all seeds or none, not in every fifth."
 )
 @click.option("--feed/--no-feed", default=None, help="Add readers of CHANGES in all seeds or none, not every fourth.")
+@click.option("--caches/--no-caches", default=None, help="Add caching clients in all seeds or none, not every seventh.")
 @click.option("--brief", is_flag=True, help="Print one line for a failure, without shrinking its faults.")
-def main(seed: int, runs: int, jobs: int, trace: bool, changes: bool | None, feed: bool | None, brief: bool) -> None:
+def main(seed: int, runs: int, jobs: int, trace: bool, brief: bool, **workloads: bool | None) -> None:
     """Run simulated clusters, each reproducible from its seed."""
     totals = Totals(runs)
     click.echo(f"simulation of {revision()}, seeds {seed} to {seed + runs - 1}")
     try:
-        for result in _results(range(seed, seed + runs), jobs if runs > 1 else 1, changes, feed):
+        for result in _results(range(seed, seed + runs), jobs if runs > 1 else 1, workloads):
             totals.add(result)
             if result.violation is not None:
                 click.echo(f"seed {result.options.seed}: {result.violation!r:.300}" if brief else describe(result))
@@ -79,8 +80,8 @@ class Totals:
         )
 
 
-def _results(seeds: range, jobs: int, changes: bool | None, feed: bool | None) -> Iterable[Result]:
-    run_seed = partial(run, changes=changes, feed=feed)
+def _results(seeds: range, jobs: int, workloads: dict[str, bool | None]) -> Iterable[Result]:
+    run_seed = partial(run, **workloads)
     if jobs == 1:
         yield from map(run_seed, seeds)
         return

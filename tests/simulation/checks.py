@@ -32,6 +32,7 @@ Other modules check the remaining invariants:
     S25  Replies to MEMBER are true, only removed nodes exit, and changes complete (member_operator.py).
     S26  Readers of CHANGES get exactly the committed changes, once and in order (feed_checks.py, feed.py).
     S27  All nodes follow the log's notify-keyspace-events, which is linearizable (feed.py, feed_clients.py).
+    S28  A client-side cache is never stale while its connection is open (caches.py).
 """
 
 from __future__ import annotations

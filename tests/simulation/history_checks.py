@@ -133,6 +133,8 @@ class History:
         elif verb == "DEL":
             self._put(seq, operands[0], None)
             self.deletions[operands[0]].append(seq)
+        elif verb == "RENAME":
+            self._put(seq, operands[1], self._now.get(operands[0], b""))
         elif verb in FLUSHES:
             for key in list(self._now):
                 self._put(seq, key, None)

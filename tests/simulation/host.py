@@ -182,6 +182,7 @@ class Host(Machine):
             scrub_pause_ms=options.scrub_pause_ms,
             checkpoint_min_bytes=options.checkpoint_min_bytes,
             retain_bytes=options.retain_bytes,
+            tracking_table_max_keys=options.tracking_table_max_keys,
             script_time_max_ms=800,  # Some clients send endless scripts.
             cluster_version_max=self.version_max,
         )

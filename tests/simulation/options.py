@@ -22,6 +22,8 @@ from kvnode.node.peers import tail
 from kvnode.node.pubsub import subscriptions
 from kvnode.node.service import batches, executor, follower, leader, reads
 from kvnode.node.sessions import intake, memory, session, sessions
+from kvnode.node.tracking import changes as recent_changes
+from kvnode.node.tracking import tracking
 from kvnode.raft import Options as RaftOptions
 from kvnode.store.commands.keys import keys
 
@@ -131,6 +133,12 @@ class Options:
     whole_bytes_max: int = source.WHOLE_BYTES_MAX
     block_bytes: int = checkpoint.BLOCK_BYTES
     feed_work_per_turn: int = feed_readers.WORK_PER_TURN
+    # client-side caches, which only some seeds have
+    caches: int = 0
+    tracking_work_per_turn: int = tracking.WORK_PER_TURN
+    invalidation_wait_ms: float = tracking.WAIT_MS_MAX
+    recent_bytes_max: int = recent_changes.RECENT_BYTES_MAX
+    tracking_table_max_keys: int = 0
 
     @property
     def changes_members(self) -> bool:
@@ -175,6 +183,9 @@ class Options:
             (source, "WHOLE_BYTES_MAX", self.whole_bytes_max),
             (source, "SKIPPED_FRAMES_MAX", 3),
             (checkpoint, "BLOCK_BYTES", self.block_bytes),
+            (tracking, "WORK_PER_TURN", self.tracking_work_per_turn),
+            (tracking, "WAIT_MS_MAX", self.invalidation_wait_ms),
+            (recent_changes, "RECENT_BYTES_MAX", self.recent_bytes_max),
         )
         before = [(owner, name, getattr(owner, name)) for owner, name, _ in limits]
         try:
@@ -189,13 +200,15 @@ class Options:
         return replace(options, chunk_bytes=self.chunk_bytes)
 
 
-def draw(seed: int, changes: bool | None = None, feed: bool | None = None) -> Options:
-    """Return the options for a seed. By default, every fifth seed changes the members and every fourth has readers."""
+def draw(seed: int, changes: bool | None = None, feed: bool | None = None, caches: bool | None = None) -> Options:
+    """By default, every fifth seed changes the members, every fourth has readers and every seventh has caches."""
     options = _with_queues(_draw(seed))
     if changes or (changes is None and seed % 5 == 3):
         options = _with_changes(options)
     if feed or (feed is None and seed % 4 == 2):
         options = _with_feed(options)
+    if caches or (caches is None and seed % 7 == 4):
+        options = _with_caches(options)
     if options.set_back_every_ms != NEVER:
         return replace(options, wipe_every_ms=NEVER, rot_every_ms=NEVER, forge_every_ms=NEVER)
     return options
@@ -269,6 +282,20 @@ def _with_feed(options: Options) -> Options:
         whole_bytes_max=pick((0, 300, options.whole_bytes_max)),
         block_bytes=pick((30, 300, options.block_bytes)),
         feed_work_per_turn=pick((8, 100, options.feed_work_per_turn)),
+    )
+
+
+def _with_caches(options: Options) -> Options:
+    pick = Random(f"caches {options.seed}").choice
+    return replace(
+        options,
+        clients=min(options.clients, 2),
+        first_version=pick((options.first_version, versions.SUPPORTED, versions.SUPPORTED)),
+        caches=pick((2, 3, 5)),
+        tracking_work_per_turn=pick((3, 50, options.tracking_work_per_turn)),
+        invalidation_wait_ms=pick((0.0, options.invalidation_wait_ms)),
+        recent_bytes_max=pick((500, options.recent_bytes_max, options.recent_bytes_max)),
+        tracking_table_max_keys=pick((0, 0, 3)),
     )
 
 

@@ -5,20 +5,19 @@ from __future__ import annotations
 import subprocess
 
 from tests.simulation.options import Options
-from tests.simulation.run import Result, run, shrink
+from tests.simulation.run import Result, rerun, shrink
 
 TRACE_LINES_SHOWN = 40
 
 
 def describe(result: Result) -> str:
     """Return the report for a failed run. This reruns the seed to shrink its fault list."""
-    seed, changes, feed = result.options.seed, result.options.changes_members, result.options.readers > 0
     shorter = shrink(result.options, result.faults)
     lines = [
-        f"\nseed {seed} of {revision()}: {result.violation}",
+        f"\nseed {result.options.seed} of {revision()}: {result.violation}",
         f"  options: {result.options}",
         f"  faults ({len(result.faults)}, shrunk to {len(shorter)}): {', '.join(map(str, shorter))}",
-        *(f"  {line}" for line in run(seed, shorter, changes=changes, feed=feed).trace[-TRACE_LINES_SHOWN:]),
+        *(f"  {line}" for line in rerun(result.options, shorter).trace[-TRACE_LINES_SHOWN:]),
         f"  {how_to_reproduce(result.options)}",
     ]
     return "\n".join(lines)
@@ -26,6 +25,7 @@ def describe(result: Result) -> str:
 
 def how_to_reproduce(options: Options) -> str:
     flags = f"--{'' if options.changes_members else 'no-'}changes --{'' if options.readers else 'no-'}feed"
+    flags += f" --{'' if options.caches else 'no-'}caches"
     return f"to reproduce: python -m tests.simulation --seed {options.seed} {flags} --trace"
 
 

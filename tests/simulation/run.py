@@ -4,6 +4,7 @@ python -m tests.simulation --seed 42        run one seed and print its options a
 python -m tests.simulation --runs 1000      run many seeds, starting at --seed
 python -m tests.simulation --changes        change the members, whatever the seed
 python -m tests.simulation --feed           add readers of CHANGES, whatever the seed
+python -m tests.simulation --caches         add client-side caches, whatever the seed
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from kvnode import versions
 from kvnode.log.record import Record, split
 from kvnode.node.peers.wire import CHANNELS
 from tests.simulation.bank_clients import BankClient
+from tests.simulation.caches import Caches
 from tests.simulation.checks import Checks
 from tests.simulation.clients import Client, Request
 from tests.simulation.expiry_clients import ExpiryClient
@@ -22,7 +24,7 @@ from tests.simulation.fault_model import FaultModel
 from tests.simulation.faults import Fault, Faults, FaultsWithChanges, plan
 from tests.simulation.feed import Feed
 from tests.simulation.fuzzers import Fuzzer
-from tests.simulation.history_checks import check_history
+from tests.simulation.history_checks import History, check_history
 from tests.simulation.host import Host
 from tests.simulation.member_operator import Operator, member_at
 from tests.simulation.network import Network
@@ -75,6 +77,7 @@ class Simulation:
         ]
         self.queues = Queues(*context, self.checks) if options.workers else None
         self.feed = Feed(self.checks) if options.readers else None
+        self.caches = Caches(self.checks) if options.caches else None
 
     def _make_host(self) -> Host:
         founders = tuple(map(member_at, range(self.options.members)))
@@ -106,6 +109,8 @@ class Simulation:
             self.queues.start()
         if self.feed:
             self.feed.start()
+        if self.caches:
+            self.caches.start()
         if self.operator:
             self.operator.start()
         world.run_until(1000 + self.options.safety_ms)
@@ -116,6 +121,9 @@ class Simulation:
         world.run_until(world.now_ms + CONVERGE_MS, self._has_converged)
         if not self._has_converged():
             raise Violation(f"S10 no convergence: {'; '.join(map(repr, self.hosts))}")
+        if self.caches:
+            self.caches.finish(self._has_converged)
+            self.caches.check(History(self._committed_records()))
         if self.feed:
             self.feed.finish(self._has_converged)
         if self.queues:
@@ -198,10 +206,15 @@ class Simulation:
 
 
 def run(
-    seed: int, faults: list[Fault] | None = None, *, changes: bool | None = None, feed: bool | None = None
+    seed: int,
+    faults: list[Fault] | None = None,
+    *,
+    changes: bool | None = None,
+    feed: bool | None = None,
+    caches: bool | None = None,
 ) -> Result:
     """Run a seed with its own fault schedule, or with `faults` if given."""
-    options = draw(seed, changes, feed)
+    options = draw(seed, changes, feed, caches)
     if faults is None:
         faults = plan(options)
     simulation = Simulation(options, faults)
@@ -227,6 +240,12 @@ def run(
     )
 
 
+def rerun(options: Options, faults: list[Fault]) -> Result:
+    """Run the same seed and workloads with other faults."""
+    changes, feed, caches = options.changes_members, options.readers > 0, options.caches > 0
+    return run(options.seed, faults, changes=changes, feed=feed, caches=caches)
+
+
 def shrink(options: Options, faults: list[Fault], rounds_max: int = 60) -> list[Fault]:
     """Return a shorter fault list with which the seed still fails, by removing ever smaller chunks."""
     size = max(1, len(faults) // 2)
@@ -235,10 +254,7 @@ def shrink(options: Options, faults: list[Fault], rounds_max: int = 60) -> list[
         while start < len(faults) and rounds_max > 0:
             shorter = faults[:start] + faults[start + size :]
             rounds_max -= 1
-            if (
-                run(options.seed, shorter, changes=options.changes_members, feed=options.readers > 0).violation
-                is not None
-            ):
+            if rerun(options, shorter).violation is not None:
                 faults = shorter
             else:
                 start += size

@@ -31,8 +31,8 @@ FIRST_SEED = 1_000_000
 REGRESSION_SEEDS = (16, 40, 67, 4231, 12_031, 17_140, 17_664, 211_263, 1_902_197, 4_004_024, 5_000_312)
 
 
-def check_seed(seed: int, changes: bool | None = None, feed: bool | None = None) -> None:
-    result = run(seed, changes=changes, feed=feed)
+def check_seed(seed: int, **workloads: bool) -> None:
+    result = run(seed, **workloads)
     assert result.violation is None, how_to_reproduce(result.options)
 
 
@@ -43,12 +43,12 @@ def test_seed(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", REGRESSION_SEEDS)
 def test_regression_seed(seed: int) -> None:
-    check_seed(seed, changes=False, feed=False)
+    check_seed(seed, changes=False, feed=False, caches=False)
 
 
 @pytest.mark.parametrize("seed", size((2148,), (960, 2148, 3688)))
 def test_regression_seed_with_changes(seed: int) -> None:
-    check_seed(seed, changes=True, feed=False)
+    check_seed(seed, changes=True, feed=False, caches=False)
 
 
 def _quiet_simulation(faults: list[Fault], **options: object) -> Simulation:
@@ -118,7 +118,7 @@ def _changing_simulation(seed: int, **changed: object) -> Simulation:
     fast = {"disk_ms": 1, "network_ms": 0.5, "network_jitter_ms": 1, "election_ms": 250, "heartbeat_ms": 50}
     small = {"checkpoint_min_bytes": 2000, "retain_bytes": 0, "workers": 0, "fuzzers": 0, "safety_ms": 6000}
     busy = {"change_every_ms": 100, "change_fault_chance": 0.15, "wipe_every_ms": 1000, "first_version": SUPPORTED}
-    options = replace(draw(seed, changes=True, feed=False), **calm | fast | small | busy | changed)
+    options = replace(draw(seed, changes=True, feed=False, caches=False), **calm | fast | small | busy | changed)
     return Simulation(options, plan(options))
 
 
