@@ -87,6 +87,18 @@ def test_the_keys_that_a_script_reads_are_tracked(node, monkeypatch):
     assert exchange(client, GET_K) == [b"1", ALL]
 
 
+def test_functions_counters_and_positions_are_tracked():
+    cluster = led_by("A")
+    client = tracking(cluster, "B")
+    library = b"#!lua name=l\nredis.register_function('f', function() return redis.call('EXISTS', 'k') end)"
+    assert client.ask([b"FUNCTION", b"LOAD", library]) == b"l"
+    cases = {"PFCOUNT k": "PFADD k a", "PFCOUNT x k": "PFADD k b", "FCALL f 0": "DEL k", "GEOPOS k a": "GEOADD k 1 1 a"}
+    for read, change in cases.items():
+        client.ask(read)
+        write(cluster, change)
+        assert client.take() == [K], read
+
+
 @any_node
 def test_the_handshake_and_the_cached_read_of_rueidis(node):
     cluster = led_by("A")
