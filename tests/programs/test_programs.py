@@ -44,6 +44,7 @@ ALL = [
     "keyv.mjs",
     "limits_windows.py",
     "pottery_counters.py",
+    "node-redis-cache.mjs",
     "rate-limit-redis.mjs",
     "rate-limiter-flexible.mjs",
     "redlock.mjs",
