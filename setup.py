@@ -46,7 +46,8 @@ COMPILED = {
     "kvnode/node/repair": "messages",
     "kvnode/node/service": "batches executor follower leader read_queues reads receipts scheduler services "
     "transactions wait_command waiters",
-    "kvnode/node/sessions": "clients gate intake memory session sessions",
+    "kvnode/node/sessions": "client_pause clients gate intake memory session sessions",
+    "kvnode/node/tracking": "changes inbox probes stamps tables tracker tracking",
     "kvnode/raft": "candidate core follower index leader messages progress read_index state",
     "kvnode/runtime": "client_output connections loop",
     "kvnode/runtime/disk": "disk log_writer",
@@ -54,8 +55,8 @@ COMPILED = {
     "kvnode/runtime/tls": "connection transport",
     "kvnode/scripting": "clock machine memory scripts source values",
     "kvnode/store": "command_table contents database effects evaluation events expiries journal key_batches keyspace "
-    "limits memory_limit nested_calls running scan_order script_sources sequence table view watches",
-    "kvnode/store/commands": "hashes lists receipts scripts transactions",
+    "libraries limits memory_limit nested_calls running scan_order script_sources sequence table view watches",
+    "kvnode/store/commands": "functions hashes lists receipts scripts transactions",
     "kvnode/store/commands/keys": "expiry",
     "kvnode/store/commands/sets": "sets",
     "kvnode/store/commands/sorted_sets": "pops ranges scores sorted_sets",

@@ -22,6 +22,8 @@ TIME_CORRECTIONS: Final = 2
 TRANSFER_REQUESTS: Final = 2
 
 COMMITS_WANTED: Final = 3
+GEO_AND_HYPERLOGLOG: Final = 3
+FUNCTIONS: Final = 3
 IDENTITIES: Final = 3
 LONG_WORK_MESSAGES: Final = 3
 MANY_PATTERNS: Final = 3
@@ -29,6 +31,7 @@ MEMBERSHIP: Final = 3
 RANGE_REMOVALS: Final = 3
 RECEIPTS: Final = 3
 SETTINGS: Final = 3
+STAMPS: Final = 3
 
 SUPPORTED: Final = 3
 """The highest cluster version that this release supports."""

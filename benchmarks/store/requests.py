@@ -13,6 +13,8 @@ from typing import Final
 
 from benchmarks.store.leader import NOW_MS, Leader, Request
 from kvnode.node.commands.table import COMMANDS
+from kvnode.store.commands.functions import PAYLOAD_TYPE
+from kvnode.store.commands.keys.dumps import encode_payload
 from kvnode.store.effects import Entry
 from kvnode.store.execution.spec import CommandSpec
 from kvnode.store.execution.syntax import Arg
@@ -26,7 +28,12 @@ TARGETS: Final = {"newkey", "destination", "destkey", "dst"}
 """The names of key arguments that the command creates."""
 
 SCRIPT: Final = b"return #KEYS + #ARGV"
+LIBRARY: Final = (
+    b"#!lua name=%b\nredis.register_function{function_name='%b', flags={'no-writes'}, "
+    b"callback=function(keys, args) return #keys + #args end}"
+)
 BY_NAME: Final = {
+    "function": b"old0",
     "script": SCRIPT,
     "sha1": sha_of(SCRIPT),
     "cursor": b"0",
@@ -39,7 +46,7 @@ BY_NAME: Final = {
 }
 """The arguments for which "1" is invalid or would skip the command's work."""
 IN_COLLECTIONS: Final = {
-    **dict.fromkeys(("index", "start", "stop", "min-idle-time"), b"0"),
+    **dict.fromkeys(("index", "start", "stop", "min-idle-time", "member1", "member2", "longitude", "latitude"), b"0"),
     "group": b"group",
     "consumer": b"consumer",
     "last-id": b"1000000000",
@@ -53,7 +60,9 @@ BY_COMMAND: Final = {
     ("XREADGROUP", "id"): b">",
 }
 COLLECTIONS: Final = {"list", "set", "zset", "stream"}
-TYPE_OF_GROUP: Final = {"bitmap": "string", "pubsub": "string", "sorted-set": "zset"}
+TYPE_OF_GROUP: Final = {"bitmap": "string", "pubsub": "string", "sorted-set": "zset", "geo": "zset"}
+COUNTER: Final = "hyperloglog"
+"""Counters are strings, but their commands need values of their own."""
 SORTS: Final = {"SORT", "SORT_RO"}
 USES_UP_ELEMENTS: Final = re.compile(r"POP|^[LSZ]REM|^B?[LS]MOVE|^(LTRIM|XDEL|XACK)$")
 
@@ -63,7 +72,7 @@ def types_for(spec: CommandSpec) -> list[str]:
     if spec.name in SORTS:
         return ["list", "set", "zset"]
     own = TYPE_OF_GROUP.get(spec.group, spec.group)
-    return [own] if own in TYPES else list(TYPES)
+    return [own] if own in TYPES or own == COUNTER else list(TYPES)
 
 
 def repeats_argument(spec: CommandSpec) -> bool:
@@ -92,6 +101,8 @@ def _collection_entries(type_: str, size: int, is_unread: bool) -> list[Entry]:
             "list": (b"RPUSH", b"key", element),
             "set": (b"SADD", b"key", element),
             "zset": (b"ZADD", b"key", element, element),
+            "geo": (b"GEOADD", b"key", b"%f" % (number % 1000 / 10), b"%f" % (number // 1000 / 10), element),
+            COUNTER: (b"PFADD", b"key", element),
             "stream": (b"XADD", b"key", b"%d" % (number + 1), b"field", element),
         }
         leader.ask(*requests[type_])
@@ -131,10 +142,11 @@ class Workload:
         size = shape.size
         if len(self.keys) == 1 and type_ != "string" and spec.name not in SORTS:
             size = max(size, shape.width)  # A command with a repeated field needs that many fields to work on.
-        if shape.shares_keys and USES_UP_ELEMENTS.search(spec.name):
+        if shape.shares_keys and (USES_UP_ELEMENTS.search(spec.name) or spec.group == "geo"):
             size = max(size, shape.repeats)
         is_unread = spec.name == "XREADGROUP"
-        self.entries = [entry for key in self.keys for entry in value_entries(type_, key, size, is_unread)]
+        values = "geo" if spec.group == "geo" else type_
+        self.entries = [entry for key in self.keys for entry in value_entries(values, key, size, is_unread)]
 
     def _generate(self, arguments: tuple[Arg, ...], repeat: int, position: int) -> Iterator[bytes]:
         for arg in arguments:
@@ -160,6 +172,13 @@ class Workload:
             yield b"field:%d" % (position + (repeat if self._shape.shares_keys else 0))
         elif arg.name == "offset":
             yield b"%d" % (8 * (position + (repeat if self._shape.shares_keys else 0)))
+        elif arg.name == "library-name":
+            yield b"old%d" % repeat
+        elif self._spec.name in ("FUNCTION|LOAD", "FUNCTION|RESTORE"):
+            source = LIBRARY % (b"new%d" % repeat, b"new%d" % repeat)
+            yield source if arg.name == "function-code" else encode_payload(PAYLOAD_TYPE, [source])
+        elif self._type == COUNTER:
+            yield b"new:%d:%d" % (repeat, position)
         elif arg.name == "serialized-value":
             yield self._dump()
         elif arg.type != "pure-token":
@@ -197,9 +216,14 @@ class Workload:
 
     def prepare(self, leader: Leader) -> None:
         leader.store.scripts.load(SCRIPT)
+        if self._spec.name.startswith(("FCALL", "FUNCTION")):
+            count = self._shape.repeats if self._spec.name == "FUNCTION|DELETE" else 1
+            names = [b"old%d" % number for number in range(count)]
+            leader.load(("FUNCTIONLOAD", name, LIBRARY % (name, name), name, b"no-writes", b"") for name in names)
         leader.load(self.entries)
         leader.idle()
 
     def remove(self, leader: Leader) -> None:
         """Undo `prepare`. The requests must have been rolled back."""
         leader.load(("DEL", key) for key in self.keys)
+        leader.load([("FUNCTIONDELETE", name) for name in leader.keyspace.libraries])

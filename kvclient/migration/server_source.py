@@ -11,6 +11,7 @@ from typing import Any
 from kvclient.migration.checks import check_source
 from kvclient.migration.connection import ReplyTooLarge
 from kvclient.migration.field_expiry import FieldExpiry
+from kvclient.migration.libraries import list_libraries
 from kvclient.migration.paging import LENGTH, Pages, small_stream
 from kvclient.migration.pieces import (
     BATCH_BYTES,
@@ -25,6 +26,7 @@ from kvclient.migration.pieces import (
     ZSET,
     Batch,
     Large,
+    Libraries,
     MigrationError,
     Outcome,
     Report,
@@ -48,6 +50,7 @@ ASSUMED_ELEMENT_BYTES = 1000
 """The size of an element when sizes are guessed."""
 MGET_KEYS = 1000
 DATABASES_MAX = 10_000
+OF_A_MODULE = "belongs to a module and cannot be copied"
 RECEIPTS = b"kvnode:receipts"
 
 Unread = Callable[[bytes, str | None], None]
@@ -67,6 +70,8 @@ class ServerSource:
 
     def __init__(self, server: Server) -> None:
         self.server = server
+        self.has_skipped = False
+        """Whether `read` has left out temporary keys."""
         self._field_expiry = FieldExpiry(server)
 
     @cached_property
@@ -118,6 +123,7 @@ class ServerSource:
                 for keys in self.scan(db):
                     if b":kvclient-" in b"".join(keys) and any(map(is_temporary, keys)):
                         report.warn(f"{self.server.name} holds temporary keys of an interrupted copy; they are skipped")
+                        self.has_skipped = True
                         keys = [key for key in keys if not is_temporary(key)]
                     if self.server.is_kvnode and RECEIPTS in keys:
                         report.warn(
@@ -127,6 +133,9 @@ class ServerSource:
                     yield from self.fetch(db, keys, unread)
             except Uncopyable as error:
                 raise MigrationError(f"cannot list the keys of database {db}, because {error}") from None
+
+    def libraries(self, report: Report) -> Libraries | None:
+        return list_libraries(self.server, report)
 
     def scan(self, db: int, *options: bytes) -> Iterator[list[bytes]]:
         """Yield the names of the keys. Raises Uncopyable."""
@@ -153,7 +162,7 @@ class ServerSource:
             elif type == b"none" or expires_ms == -2:
                 unread(key, None)
             else:
-                unread(key, f"its type {type.decode(errors='replace')} belongs to a module and cannot be copied")
+                unread(key, f"its type {type.decode(errors='replace')} {OF_A_MODULE}")
         for type, expiries in by_type.items():
             if expiries:
                 yield from self._fetch_type(db, type, expiries, unread, in_pieces, self._guesses)

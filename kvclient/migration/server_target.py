@@ -10,22 +10,23 @@ Without --replace, a key that exists is compared and never written.
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import Any
 
 from kvclient.migration.building import STEP_ARGUMENTS, Builder, create_commands
 from kvclient.migration.checks import check_eviction, count_expired
 from kvclient.migration.comparing import MISSING, Difference, compare_large, compare_small
+from kvclient.migration.libraries import load_libraries
 from kvclient.migration.paging import Vanished
 from kvclient.migration.pieces import (
     NO_EXPIRY,
     STEP_SUFFIX,
-    STREAM,
     STRING,
     TEMPORARY_PATTERN,
     ZSET,
     Batch,
     Large,
+    Libraries,
     MigrationError,
     Outcome,
     Report,
@@ -42,7 +43,6 @@ from kvclient.wire import pack
 MSET_KEYS = 500
 CLUSTER_VERSION = 2
 _NEGATIVE_ZEROS = frozenset({b"-0", b"-0.0"})
-_HYPERLOGLOG = (b"HYLL\0\0\0\0", b"HYLL\1\0\0\0")
 
 
 class ServerTarget:
@@ -97,6 +97,13 @@ class ServerTarget:
             except NoDatabase as error:
                 for row in distinct:
                     report.problem(str(error), item.db, row[0])
+
+    def write_libraries(self, libraries: Libraries, report: Report) -> None:
+        load_libraries(self._server, libraries, report, self._send, replace=self._replace)
+
+    def _send(self, command: bytes) -> Any:
+        """Return the reply to a write that concerns no database."""
+        return self._each(min(self._databases or [0]), [command])[0]
 
     def finish(self, report: Report) -> None:
         """Remove leftovers from the databases that got no key. Every write has already been acknowledged."""
@@ -158,6 +165,12 @@ class ServerTarget:
                 return [error.reply]
         return self._each(db, commands[: len(commands) // 2]) + self._each(db, commands[len(commands) // 2 :])
 
+    def _transact(
+        self, db: int, watched: list[bytes], reads: list[bytes], plan: Callable[[list[Any]], list[bytes]]
+    ) -> list[Any]:
+        """Small keys are written only here and in `_each`. Mirror overrides both."""
+        return self._server.transact(db, watched, reads, plan)
+
     def _write_collections(self, db: int, keys: list[Small], report: Report) -> None:
         names = [row[0] for row in keys]
         existing: list[Small] = []
@@ -186,7 +199,7 @@ class ServerTarget:
 
         watched, reads = ([], []) if self._replace else (names, [pack((b"EXISTS", *names))])
         try:
-            results = self._server.transact(db, watched, reads, plan)
+            results = self._transact(db, watched, reads, plan)
         except NoDatabase:
             raise
         except Uncopyable as error:  # Nothing was written. Halving finds the keys that cause it.
@@ -201,7 +214,7 @@ class ServerTarget:
             if isinstance(result, ErrorReply):
                 failed.setdefault(key, result)
         if failed:  # Safety: a transaction continues after an error, so it has written the rest of a stream.
-            self._server.ask(db, b"DEL", *failed)
+            self._each(db, [pack((b"DEL", *failed))])
         for key, result in failed.items():
             report.problem(self._server.refusal(result), db, key)
         report.count(Outcome.COPIED, len(keys) - len(existing) - len(failed))
@@ -226,7 +239,7 @@ class ServerTarget:
         if item.expires_ms != NO_EXPIRY and item.expires_ms <= self._server.now_ms():
             count_expired(self._server, report)
             return
-        if self._server.is_kvnode and item.type != STREAM:
+        if self._server.is_kvnode and item.type == ZSET:
             item = item._replace(pieces=_with_warnings(item, report))
         try:
             if item.type == STRING and limit is not None and (item.length or 0) > limit:
@@ -279,10 +292,7 @@ def _transactions(keys: list[Small]) -> Iterator[list[Small]]:
 def _warn_of_differences(keys: list[Small], report: Report) -> None:
     """Tell the user about values that mean something else in kvnode."""
     for _, type, _, value in keys:
-        if type == STRING:
-            if value.startswith(_HYPERLOGLOG):
-                report.warn("HyperLogLog keys are copied as strings, but kvnode lacks PFADD, PFCOUNT and PFMERGE")
-        elif type == ZSET and not _NEGATIVE_ZEROS.isdisjoint(value[1::2]):
+        if type == ZSET and not _NEGATIVE_ZEROS.isdisjoint(value[1::2]):
             report.warn("kvnode stores a score of -0 as 0, which sorts the same")
 
 

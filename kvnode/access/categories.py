@@ -19,25 +19,23 @@ def _names(text: str) -> frozenset[str]:
 
 OTHER_REDIS_COMMANDS: Final = _names(
     """
-    asking bgrewriteaof client|caching client|capa client|getredir client|import-source client|pause client|tracking
-    client|trackinginfo client|unpause clusterscan cluster|addslots cluster|addslotsrange cluster|bumpepoch
+    asking bgrewriteaof client|capa client|import-source
+    clusterscan cluster|addslots cluster|addslotsrange cluster|bumpepoch
     cluster|cancelslotmigrations cluster|count-failure-reports cluster|countkeysinslot cluster|delslots
     cluster|delslotsrange cluster|failover cluster|flushslot cluster|flushslots cluster|forget cluster|getkeysinslot
     cluster|getslotmigrations cluster|help cluster|info cluster|keyslot cluster|links cluster|meet cluster|migrateslots
     cluster|migration cluster|myid cluster|myshardid cluster|nodes cluster|replicas cluster|replicate cluster|reset
     cluster|saveconfig cluster|set-config-epoch cluster|setslot cluster|shards cluster|slaves cluster|slot-stats
     cluster|slots cluster|syncslots commandlog commandlog|get commandlog|help commandlog|len commandlog|reset
-    config|rewrite digest fcall fcall_ro function function|delete function|dump function|flush function|help
-    function|kill function|list function|load function|restore function|stats geoadd geodist geohash geopos georadius
-    georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore hexpire hexpireat hexpiretime hgetdel
-    hgetex hotkeys hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl latency|graph lolwut memory|doctor
-    memory|malloc-stats memory|purge migrate module module|help module|list module|load module|loadex module|unload
-    msetex pfadd pfcount pfdebug pfmerge pfselftest psync replconf replicaof restore-asking save script|debug
-    script|kill script|show sentinel|config sentinel|debug sentinel|flushconfig sentinel|get-primary-addr-by-name
-    sentinel|info-cache sentinel|is-master-down-by-addr sentinel|is-primary-down-by-addr sentinel|monitor
-    sentinel|pending-scripts sentinel|primaries sentinel|primary sentinel|remove sentinel|reset sentinel|set
-    sentinel|simulate-failure sflush shutdown slaveof swapdb sync trimslots vadd vcard vdim vemb vgetattr vinfo
-    vismember vlinks vrandmember vrange vrem vsetattr vsim waitaof xackdel xcfgset xdelex
+    config|rewrite digest hexpire hexpireat hexpiretime hgetdel hgetex hotkeys hpersist hpexpire hpexpireat hpexpiretime
+    hpttl hsetex httl latency|graph lolwut memory|doctor memory|malloc-stats memory|purge migrate module module|help
+    module|list module|load module|loadex module|unload msetex pfdebug pfselftest psync replconf replicaof
+    restore-asking script|debug script|show sentinel|config sentinel|debug sentinel|flushconfig
+    sentinel|get-primary-addr-by-name sentinel|info-cache sentinel|is-master-down-by-addr
+    sentinel|is-primary-down-by-addr sentinel|monitor sentinel|pending-scripts sentinel|primaries sentinel|primary
+    sentinel|remove sentinel|reset sentinel|set sentinel|simulate-failure sflush shutdown slaveof swapdb sync trimslots
+    vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim waitaof xackdel xcfgset
+    xdelex
     """
 )
 """The commands of Redis and Valkey that kvnode lacks. An ACL file that was written for them may name these."""
@@ -47,16 +45,17 @@ _FAST: Final = _names(
     APPEND AUTH BITFIELD_RO BZPOPMAX BZPOPMIN DBSIZE DECR DECRBY DELEX DELIFEQ DISCARD ECHO EXISTS EXPIRE EXPIREAT
     EXPIRETIME GET GETBIT GETDEL GETEX GETSET HDEL HELLO HEXISTS HGET HINCRBY HINCRBYFLOAT HLEN HMGET HMSET HSET HSETNX
     HSTRLEN INCR INCRBY INCRBYFLOAT LASTSAVE LLEN LPOP LPUSH LPUSHX MGET MOVE MULTI PERSIST PEXPIRE PEXPIREAT
-    PEXPIRETIME PING PTTL PUBLISH QUIT READONLY READWRITE RENAMENX RESET ROLE RPOP RPUSH RPUSHX SADD SCARD SELECT SETNX
-    SISMEMBER SMISMEMBER SMOVE SPOP SPUBLISH SREM STRLEN TIME TOUCH TTL TYPE UNLINK UNWATCH WATCH XACK XADD XAUTOCLAIM
-    XCLAIM XDEL XLEN XSETID ZADD ZCARD ZCOUNT ZINCRBY ZLEXCOUNT ZMSCORE ZPOPMAX ZPOPMIN ZRANK ZREM ZREVRANK ZSCORE
+    PEXPIRETIME PFADD PING PTTL PUBLISH QUIT READONLY READWRITE RENAMENX RESET ROLE RPOP RPUSH RPUSHX SADD SCARD SELECT
+    SETNX SISMEMBER SMISMEMBER SMOVE SPOP SPUBLISH SREM STRLEN TIME TOUCH TTL TYPE UNLINK UNWATCH WATCH XACK XADD
+    XAUTOCLAIM XCLAIM XDEL XLEN XSETID ZADD ZCARD ZCOUNT ZINCRBY ZLEXCOUNT ZMSCORE ZPOPMAX ZPOPMIN ZRANK ZREM ZREVRANK
+    ZSCORE
     """
 )
 """Every other command is slow."""
 
 _ADMIN: Final = "admin dangerous"
 _BY_GROUP: Final = {
-    **{group: group for group in ("string", "bitmap", "hash", "list", "set", "stream")},
+    **{group: group for group in ("string", "bitmap", "hash", "list", "set", "stream", "hyperloglog", "geo")},
     **{group: group for group in ("pubsub", "scripting", "connection")},
     "sorted-set": "sortedset",
     "generic": "keyspace",
@@ -71,10 +70,11 @@ _INSTEAD_OF_GROUP: Final = {
     "connection": """COMMAND COMMAND|COUNT COMMAND|DOCS COMMAND|GETKEYS COMMAND|GETKEYSANDFLAGS COMMAND|HELP
     COMMAND|INFO COMMAND|LIST READONLY READWRITE SENTINEL|CKQUORUM SENTINEL|GET-MASTER-ADDR-BY-NAME SENTINEL|MASTER
     SENTINEL|MASTERS SENTINEL|MYID SENTINEL|REPLICAS SENTINEL|SENTINELS SENTINEL|SLAVES WAIT""",
-    f"connection {_ADMIN}": "CLIENT|KILL CLIENT|LIST CLIENT|NO-EVICT CLIENT|UNBLOCK",
+    f"connection {_ADMIN}": "CLIENT|KILL CLIENT|LIST CLIENT|NO-EVICT CLIENT|PAUSE CLIENT|UNBLOCK CLIENT|UNPAUSE",
     _ADMIN: "DEBUG",
     "dangerous": "INFO",
     "read blocking dangerous": "CHANGES",  # The history includes deleted values.
+    "scripting write": "FUNCTION|DELETE FUNCTION|FLUSH FUNCTION|LOAD FUNCTION|RESTORE",
     "keyspace": "DBSIZE",
     "keyspace dangerous": "FLUSHALL FLUSHDB KEYS RESTORE",
     "set sortedset list dangerous": "SORT SORT_RO",

@@ -123,6 +123,9 @@ CHANGEABLE: Final = (
     "partial_requests_bytes_max",
     "redeliver_keys",
     "retain_bytes",
+    "tcp_keepalive",
+    "timeout",
+    "tracking_table_max_keys",
     "unread_replies_bytes_max",
     *WORK_LIMITS,
 )

@@ -31,6 +31,7 @@ from kvnode.node.peers.wire import DATA
 from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.node.sessions.memory import Unsent, eviction_fields
 from kvnode.runtime.client_output import SMALL_BYTES, ClientOutput
+from kvnode.runtime.listening import set_keepalive
 from kvnode.runtime.loading import LoadingClient
 from kvnode.runtime.tls.connection import Connection
 from kvnode.runtime.tls.contexts import Tls
@@ -68,6 +69,7 @@ class Hub:
         self, config: Config, loop: asyncio.AbstractEventLoop, logger: Any, take_turn: Callable[[], None]
     ) -> None:
         self.config = config
+        self.inherited_keepalive_s = config.tcp_keepalive  # what the listeners were given at the start
         self.access = Access()
         self.timeline = Timeline(config.id, os.urandom(8).hex(), time.monotonic() * 1000)
         self.tls_guard = TlsGuard(loop, logger)
@@ -82,7 +84,8 @@ class Hub:
         self.input_bytes = 0  # what clients have sent since the last turn, or since `on_much_input`
         self.events: list[Event] = []
         self.is_turn_due = False
-        self.next_id: Callable[[], int] = count(1).__next__
+        # Safety: CLIENT TRACKING must not take an id from another node or an earlier run for one of these.
+        self.next_id: Callable[[], int] = count(1 + int.from_bytes(os.urandom(5))).__next__
         self._loop = loop
         self._logger = logger
         self._take_turn = take_turn
@@ -244,6 +247,9 @@ class ClientConnection(Connection):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.attach(transport)
         self.raw.set_write_buffer_limits(SMALL_BYTES, 0)
+        if self.hub.config.tcp_keepalive != self.hub.inherited_keepalive_s:
+            with suppress(OSError):  # The connection may already be closed.
+                set_keepalive(transport.get_extra_info("socket"), self.hub.config.tcp_keepalive)
         self.hub.clients[self.id] = self
         if self.hub.node is not None:
             self.is_known = True

@@ -209,8 +209,10 @@ class Conversation:
                 return len(command) > 1  # It names no member then. Leader changes belong to the fault schedule.
             if row.name == "CHANGES":
                 return Request(command).block_ms <= BLOCK_MS_MAX
-            if row.name == "MONITOR":
+            if row.name in ("MONITOR", "CLIENT|PAUSE", "CLIENT|UNPAUSE", "CLIENT|TRACKING"):
                 return False
+            if row.name in ("FUNCTION|DUMP", "FUNCTION|FLUSH", "FUNCTION|LIST", "FUNCTION|STATS"):
+                return False  # Other clients may have libraries.
             if row.name.endswith("SUBSCRIBE") or (row.name == "SELECT" and command[1].isdigit() and int(command[1])):
                 return False
             if (wait := row.wait_of(command)) is not None and not 0 < wait.timeout_ms <= BLOCK_MS_MAX:

@@ -20,7 +20,9 @@ SEEDS = range(6)
 CLOSING = ("QUIT", "CLIENT|KILL")
 NOT_ONE_REPLY = ("CLIENT|REPLY", "MONITOR", *(row.name for row in ROWS if row.name.endswith("SUBSCRIBE")))
 CREATE = {
+    "geo": [[b"GEOADD", b"5", b"5", b"5"]],
     "hash": [[b"HSET", b"5", b"5"]],
+    "hyperloglog": [[b"PFADD", b"5"]],
     "list": [[b"RPUSH", b"5"]],
     "set": [[b"SADD", b"5"]],
     "sorted-set": [[b"ZADD", b"5", b"5"]],
@@ -47,7 +49,12 @@ REFUSED = {
     "EVALSHA_RO": "NOSCRIPT",
     "EVAL_RO": "none",
     "EXEC": "without MULTI",
+    **dict.fromkeys(("FCALL", "FCALL_RO", "FUNCTION|DELETE"), "not found"),
+    **dict.fromkeys(("FUNCTION|KILL", "SCRIPT|KILL"), "NOTBUSY"),
+    "FUNCTION|LOAD": "metadata",
+    "FUNCTION|RESTORE": "payload",
     "FAILOVER": "not a member",
+    **{row.name: "-" for row in ROWS if row.name.startswith(("GEORADIUS", "GEOSEARCH"))},
     "HELLO": "WRONGPASS",
     "LCS": "just use IDX",
     **dict.fromkeys(("MEMBER|ADD", "MEMBER|REMOVE"), "not a member"),
@@ -106,7 +113,7 @@ def ask(cluster: Cluster, client: Client, row: CommandSpec, command: list[bytes]
         for key in keys:
             client.ask([*name.split(), key, *arguments])
     client.send(command)
-    cluster.run(250 if command[0].upper() in (b"MEMBER", b"CHANGES") else 50)  # These wait for a sweep.
+    cluster.run(250 if command[0].upper() in (b"MEMBER", b"CHANGES", b"SAVE") else 50)  # These wait for a sweep.
     replies = client.take()
     assert len(replies) == 1, f"{command}: {replies}"
     return replies[0]

@@ -45,6 +45,14 @@ def _is_unfinished_scan(command: list[bytes], ours: Typed, theirs: Typed) -> boo
     return ours[0] == "-" and b" cursor" in ours[1]
 
 
+def _has_equal_scores(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
+    def scored(reply: Typed) -> list[tuple[bytes, float]]:
+        items = [item for _, item in reply[1][1][1]]
+        return sorted(zip(items[::2], map(float, items[1::2]), strict=True))
+
+    return ours[0] == theirs[0] == "*" and "e+1" in str(theirs) and scored(ours) == scored(theirs)
+
+
 def _is_close(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
     return ours[0] == theirs[0] == "$" and isclose(float(ours[1]), float(theirs[1]), rel_tol=1e-15)
 
@@ -131,7 +139,7 @@ DIFFERENCES = (
     Difference(
         "MULTI",
         "A transaction has [size limits](../reference/LIMITS.md#transactions). "
-        "It cannot contain `WAIT`, `BGSAVE`, `FAILOVER`, `MEMBER`, `CHANGES`, "
+        "It cannot contain `WAIT`, `SAVE`, `BGSAVE`, `FAILOVER`, `MEMBER`, `CHANGES`, "
         "`DEBUG DIGEST`, `AUTH`, `HELLO`, `READONLY`, `READWRITE`, `CLIENT REPLY`, `CLIENT REPLYSEQ`, `MONITOR`, "
         "or an `ACL` subcommand other than `WHOAMI`, `CAT`, `DRYRUN` and `HELP`.",
         is_same=True,
@@ -144,11 +152,18 @@ DIFFERENCES = (
         is_same=True,
     ),
     Difference(
-        "EVAL EVALSHA EVAL_RO EVALSHA_RO",
+        "EVAL EVALSHA EVAL_RO EVALSHA_RO FCALL FCALL_RO",
         "Runs on the leader, even after `READONLY`. A script that exceeds its time or memory limit is aborted and "
         "rolled back. The Lua environment also differs; see [Scripts](../reference/LIMITS.md#scripts).",
         is_same=True,
     ),
+    Difference(
+        "FUNCTION|LOAD FUNCTION|DELETE FUNCTION|FLUSH",
+        "Changing a library needs [access to all keys](FUNCTIONS.md#permissions).",
+        is_same=True,
+    ),
+    Difference("FUNCTION|LIST", "Libraries are sorted by name. An empty description is null.", is_same=True),
+    Difference("FUNCTION|KILL SCRIPT|KILL", "Always `NOTBUSY`. The time limit stops a script instead.", is_same=True),
     Difference(
         "SCRIPT|LOAD",
         "A replicated, durable write. Loaded scripts are [limited](../reference/LIMITS.md#scripts).",
@@ -165,6 +180,23 @@ DIFFERENCES = (
         _is_reordered,
     ),
     Difference("ZADD ZINCRBY", "A score of -0 is stored as 0.", is_same=True),
+    Difference(
+        "PFCOUNT",
+        "Only reads. Redis also caches the estimate in bytes 8 to 15 of the counter, which aborts a `WATCH`.",
+        is_same=True,
+    ),
+    Difference("PFADD", "Detects more corrupt counters, and then adds none of its elements.", is_same=True),
+    Difference("PFCOUNT PFMERGE", "At most 10,000 keys.", is_same=True),
+    Difference(
+        "GEOSEARCH GEOSEARCHSTORE GEORADIUS GEORADIUS_RO GEORADIUSBYMEMBER GEORADIUSBYMEMBER_RO",
+        "With `COUNT`, the order of members at exactly the same distance can differ, and so can the choice among them.",
+        is_same=True,
+    ),
+    Difference(
+        "GEORADIUS GEORADIUSBYMEMBER",
+        "Runs on the leader as a write, even without `STORE`, so other commands wait for it. Prefer `GEOSEARCH`.",
+        is_same=True,
+    ),
     Difference("XADD XTRIM", "`~` trims in batches of up to 100 entries, so the counts can differ.", is_same=True),
     Difference(
         "XREADGROUP",
@@ -182,6 +214,7 @@ DIFFERENCES = (
     Difference("XINFO|CONSUMERS XPENDING", "", _is_same_without_times),
     Difference("SCAN", "A cursor is valid on every node and survives restarts.", _is_unfinished_scan),
     Difference("HSCAN SSCAN ZSCAN", "Cursor values and batch sizes differ.", _is_unfinished_scan),
+    Difference("ZSCAN", "A score of 1e17 or more can have another notation.", _has_equal_scores),
     Difference(
         "INCRBYFLOAT HINCRBYFLOAT",
         "Uses 34-digit decimal arithmetic: 1000.1 + 0.2 is 1000.3, while Redis on x86 returns 1000.29999999999999999. "
@@ -209,7 +242,7 @@ DIFFERENCES = (
         is_same=True,
     ),
     Difference("PUBSUB", "Covers the subscribers of all nodes. Not allowed in a script.", is_same=True),
-    Difference("DUMP RESTORE", "The format is incompatible with Redis's."),
+    Difference("DUMP RESTORE FUNCTION|DUMP FUNCTION|RESTORE", "The format is incompatible with Redis's."),
     Difference(
         "OBJECT|ENCODING",
         "Depends only on the current value. In Redis it also depends on earlier commands.",
@@ -229,8 +262,21 @@ DIFFERENCES = (
     Difference("READWRITE", "Makes the connection's reads linearizable again."),
     Difference("WAIT", "Counts the nodes that have fsynced the write, not only received it."),
     Difference("BGSAVE", "Starts a checkpoint (snapshot) on every node."),
+    Difference("SAVE", "Like `BGSAVE`, but waits for this node's checkpoint. Other clients are not blocked."),
+    Difference(
+        "CLIENT|PAUSE CLIENT|UNPAUSE",
+        "[Applies to the whole cluster](../operate/MEMBERS.md#pause-the-clients), and only to reads and writes. "
+        "Not allowed inside a transaction.",
+    ),
     Difference("FAILOVER", "[Transfers leadership](../operate/MEMBERS.md#transfer-leadership). Any node accepts it."),
     Difference("LASTSAVE", "Returns the time of this node's latest checkpoint."),
+    Difference(
+        "CLIENT|TRACKING",
+        "[Closes the connection](CLIENT_CACHING.md) instead of dropping an invalidation. `REDIRECT` stays within a "
+        "node. Not allowed inside a transaction.",
+    ),
+    Difference("CLIENT|TRACKINGINFO", "Not allowed inside a transaction."),
+    Difference("CLIENT|CACHING", "Inside a transaction, `YES` covers all of its commands, and `NO` is ignored."),
     Difference("CLIENT|NO-EVICT", "Has no effect."),
     Difference(
         "CONFIG|SET",

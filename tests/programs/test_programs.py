@@ -43,6 +43,8 @@ ALL = [
     "flask_sessions.py",
     "keyv.mjs",
     "limits_windows.py",
+    "pottery_counters.py",
+    "node-redis-cache.mjs",
     "rate-limit-redis.mjs",
     "rate-limiter-flexible.mjs",
     "redlock.mjs",

@@ -12,8 +12,10 @@ from kvnode.access.users import DEFAULT
 from kvnode.config.config import Config
 from kvnode.node.cluster.leader_transfer import LeaderTransfer
 from kvnode.node.cluster.member_requests import MemberRequests
+from kvnode.node.commands.saves import Saves
 from kvnode.node.feed.readers import Readers
 from kvnode.node.monitoring import info
+from kvnode.node.monitoring.counters import Baseline
 from kvnode.node.monitoring.slow_log import SlowLog
 from kvnode.node.monitoring.status import NodeStatus
 from kvnode.node.pubsub.subscriptions import Subscriptions
@@ -21,6 +23,7 @@ from kvnode.node.service.waiters import Waiters
 from kvnode.node.sessions.gate import Gate
 from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import NO_LEADER, Sessions
+from kvnode.node.tracking.tracking import Tracking
 from kvnode.reply import CommandError
 
 WORDS_MAX: Final = 256
@@ -43,6 +46,7 @@ class Host(ABC):
     runtime/loading.py implements it for the time in which there is no node."""
 
     gate: Gate
+    baseline: Baseline
 
     @abstractmethod
     def context(self) -> CommandContext: ...
@@ -90,7 +94,7 @@ class Host(ABC):
         return {}
 
     def unsubscribe_all(self, session: Session) -> None:  # noqa: B027 - Without a running node, there are none.
-        """End the connection's subscriptions and its MONITOR."""
+        """End the connection's subscriptions, its tracking and its MONITOR."""
 
     @abstractmethod
     def close_when_answered(self, session: Session) -> None: ...
@@ -133,17 +137,21 @@ class NodeHost(Host):
         waiters: Waiters,
         readers: Readers,
         subscriptions: Subscriptions,
+        tracking: Tracking,
     ) -> None:
         self.sessions = sessions
         self.gate = sessions.gate
+        self.baseline = Baseline()  # The runtime replaces it with that of the process.
         self.store = sessions.applier.evaluation
         self.slow_log = slow_log
         self.status = status
+        self.saves = Saves(sessions, status.checkpoints)
         self.transfer = transfer
         self.member_requests = member_requests
         self.waiters = waiters
         self.readers = readers
         self.subscriptions = subscriptions
+        self.tracking = tracking
 
     def context(self) -> CommandContext:
         turn = self.sessions.turn
@@ -158,7 +166,10 @@ class NodeHost(Host):
         errors = self.sessions.stats.errors
         channels = zip(names, map(len, self.subscriptions.by_name), strict=True)
         sections["Stats"] = chain(sections["Stats"], channels, [("total_error_replies", errors.total)])
+        sections["Stats"] = chain(sections["Stats"], self.tracking.totals())
+        sections["Clients"] = chain(sections["Clients"], [("tracking_clients", len(self.tracking.trackers))])
         sections["Errorstats"] = errors.fields()
+        sections["Cluster"] = info.CLUSTER
         sections["Keyspace"] = sections.pop("Keyspace")  # Keep Redis's order.
         return sections
 
@@ -171,6 +182,7 @@ class NodeHost(Host):
     def unsubscribe_all(self, session: Session) -> None:
         self.subscriptions.unsubscribe_all(session)
         self.sessions.monitors.stop(session)
+        self.tracking.stop(session)
 
     def topology(self) -> info.Topology:
         return self.status.topology()

@@ -18,6 +18,7 @@ from kvnode.node.commands import (
     scripts,
     sentinel,
     server,
+    tracking,
 )
 from kvnode.node.commands.host import WORDS_MAX, Host
 from kvnode.node.sessions.session import Command, Session
@@ -38,7 +39,7 @@ def _transaction(syntax: str, summary: str, **options: Any) -> CommandSpec:
 
 
 register(
-    *declared_in("connection", connection, clients, discovery),
+    *declared_in("connection", connection, clients, discovery, tracking),
     *declared_in("server", acl, server, diagnostics, command_docs, failover, members),
     *declared_in("generic", changes),
     *declared_in("scripting", scripts),
@@ -49,6 +50,7 @@ register(
     _container("CLIENT", "connection", "Inspect and manage this node's client connections"),
     _container("CONFIG", "server", "Read or change this node's settings"),
     _container("DEBUG", "server", "Inspect this node for testing and debugging"),
+    _container("FUNCTION", "scripting", "Manage libraries of Lua functions"),
     _container("LATENCY", "server", "Inspect slow commands and slow fsyncs on this node"),
     _container("MEMBER", "server", "Add or remove a member of the cluster"),
     _container("MEMORY", "server", "Inspect this node's memory usage"),

@@ -13,12 +13,13 @@ from kvnode.node.commands import server
 from kvnode.node.commands.connection import LATER, NOTHING
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.commands.pubsub import check_allowed
+from kvnode.node.commands.script_host import NodeScriptHost
 from kvnode.node.commands.scripts import replicated
 from kvnode.node.commands.sentinel import announce_switch, announce_voters, turns_away
 from kvnode.node.commands.table import answer
 from kvnode.node.service.reads import Reads
 from kvnode.node.sessions.session import RequestBatch, Session
-from kvnode.reply import CommandError, Reply
+from kvnode.reply import CommandError, Encoded, Reply
 from kvnode.scripting.scripts import Scripts
 from kvnode.store.command_table import resolve
 from kvnode.store.execution.slicing import LongCommand
@@ -50,7 +51,9 @@ class NodeCommands:
         self._announced_members_seq = -1
         config, evaluation = sessions.config, sessions.applier.evaluation
         clocks = sessions.stats.clock, evaluation.stopwatch, evaluation.pulse
-        evaluation.scripts = Scripts(config.script_time_max_ms, config.script_memory_bytes_max, *clocks)
+        evaluation.scripts = Scripts(
+            config.script_time_max_ms, config.script_memory_bytes_max, *clocks, host=NodeScriptHost(host)
+        )
         evaluation.keyspace.on_script_flush = evaluation.scripts.flush
         self.host.apply_settings()
 
@@ -121,6 +124,9 @@ class NodeCommands:
                 self._slow_log.note(session, command, stats.clock() - began)
         if reply is NOTHING:
             pending.replies, pending.conditions = [b""], 0
+            self._sessions.release(session)
+        elif isinstance(reply, Encoded) and spec.name.endswith("SUBSCRIBE") and session.drops_reply():
+            pending.replies, pending.conditions = [reply.data], 0  # As in Redis, CLIENT REPLY suppresses no push.
             self._sessions.release(session)
         elif isinstance(reply, Generator):
             self._reads.start_session_command(pending, reply, spec)

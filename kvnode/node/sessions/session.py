@@ -51,6 +51,9 @@ WORD_BYTES: Final = 48
 COMMAND_BYTES: Final = 96
 BATCH_BYTES: Final = 256
 
+NAME_BYTES_MAX: Final = 32
+"""The name of every command and subcommand is shorter."""
+
 
 def memory_of(commands: list[Command]) -> int:
     size: int = sum(map(len, chain.from_iterable(commands))) + WORD_BYTES * sum(map(len, commands))
@@ -103,6 +106,8 @@ class RequestBatch:
     `barrier` is what they wait for if the connection has subscriptions (see pubsub/barriers.py)."""
 
     _memory = 0
+    pause_mark: object = None
+    """Where and in which mode CLIENT PAUSE holds the batch. This saves examining a transaction at every sweep."""
 
     def __init__(self, commands: list[Command], deadline_ms: float, size: int) -> None:
         self.commands = commands
@@ -114,6 +119,13 @@ class RequestBatch:
     def memory(self) -> int:
         self._memory = self._memory or memory_of(self.commands)
         return self._memory
+
+    def split(self, at: int) -> RequestBatch:
+        """Remove the commands from position `at` on, and return them as a batch."""
+        rest = RequestBatch(self.commands[at:], self.deadline_ms, 0)
+        rest.barrier = self.barrier
+        self.commands, self._memory = self.commands[:at], 0
+        return rest
 
     def replace_next(self, command: Command) -> None:
         self.commands[self.position] = command
@@ -164,7 +176,11 @@ class PendingReply:
     is_joined = False
     """Whether `replies` holds the replies to several forwarded commands as one element."""
     read_seq = 0
-    """The newest seq whose changes a deferred read may have seen. The reply waits until that is committed."""
+    """The newest seq whose changes a deferred read may have seen. The reply waits until that is committed.
+
+    For a blocking or forwarded command of a tracking connection, it is a seq that the command has certainly seen."""
+    stamps: list[Any] | None = None
+    """One for each command that has run, if the session has a tracker (see tracking/stamps.py)."""
     _memory = 0
 
     def __init__(self, session: Session, commands: list[Command], deadline_ms: float) -> None:
@@ -206,6 +222,8 @@ class Session:
         self.is_sentinel = False  # the client connected to the Sentinel port
         self.requests = requests
         self.started_ms = self.heard_ms = now_ms  # when the client connected, and when it last sent data
+        self.served_ms = now_ms  # when a sweep last found that it had been answered, or was waiting for something
+        self.last_command: Command = []  # the last one that has started, for CLIENT LIST
         self.unparsed: Unparsed | None = None
         self.partial_bytes = 0  # the input that was parsed since a command was last completed
         self.registered_bytes = 0  # the memory of its subscriptions, and of the keys that it waits for
@@ -239,6 +257,7 @@ class Session:
         self.library: dict[bytes, bytes] = {}
         self.scripts = RecentScripts()
         self.subscriber: Subscriber | None = None  # set while the connection has subscriptions
+        self.tracker: Any = None  # set while CLIENT TRACKING is on (see tracking/)
         self.is_monitor = False
         self.receipt_id = b""  # the receipt that the next protected pop deletes
         self.patience_ms = 0.0  # how much longer than `request_timeout_ms` its commands may wait
@@ -293,6 +312,10 @@ class Session:
     def is_idle(self) -> bool:
         return not self.pending_replies and not self.batches and not self.unchecked and self.unparsed is None
 
+    def trim_last_command(self) -> None:
+        """Keep only the words that name it. This is left to the measurement of memory, to spare the hot path."""
+        self.last_command = [word[:NAME_BYTES_MAX] for word in self.last_command[:2]]
+
     def wait_of(self, spec: CommandSpec, command: Command) -> Wait | None:
         """Return what the command waits for, if it blocks at this node. Attempts and forwarded requests never block."""
         return spec.wait_of(command) if spec.blocks is not None and self.id > 0 else None
@@ -340,6 +363,7 @@ class Session:
     def free(self) -> None:
         """Drop what a closed connection holds. The queues that still refer to it no longer count toward the budget."""
         self.requests.fail("ERR the connection is closed")
+        self.last_command = []
         self.queue = None
         for pending in self.pending_replies:
             pending.replies = [reply if reply.startswith(b"-") else b"" for reply in pending.replies]
@@ -395,6 +419,8 @@ class Session:
         """Remove and return the replies that are ready, stopping at the first pending reply that is still waiting."""
         replies: list[bytes] | None = None
         while self.pending_replies and self.pending_replies[0].conditions == 0 and not self.is_turned_away:
+            if self.tracker is not None and self.tracker.holds(self.pending_replies[0]):
+                break
             pending: PendingReply = take_first(self.pending_replies)
             self.done += len(pending.commands)
             self.pending_bytes -= pending.reply_bytes
@@ -407,6 +433,8 @@ class Session:
                             self.has_lacked_space = True
                             self.errors.on_no_space(self.started_ms)
                         break
+            if self.tracker is not None and not self.is_turned_away:
+                self.tracker.on_reply(pending)
             if replies is None:
                 replies = pending.replies  # usually the only one, so avoid a copy
             else:

@@ -90,10 +90,10 @@ def losing_replies(port, pattern):
             proxy.shutdown()
 
 
-def start(*arguments, preexec_fn=None, **variables):
+def start(*arguments, preexec_fn=None, stdin=None, **variables):
     environment = {name: value for name, value in node_environment().items() if not name.startswith("KVCLIENT_")}
     command = [*program("kvclient"), *map(os.fspath, arguments)]
-    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    pipes = {"stdin": stdin, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     return subprocess.Popen(command, env=environment | variables, preexec_fn=preexec_fn, **pipes)
 
 
@@ -163,6 +163,16 @@ def snapshot(client_of):
             type = do("TYPE", key)
             found[db, key] = type, do("PEXPIRETIME", key), _value(do, key, type)
     return found
+
+
+def library(name, result):
+    """Return the code of a library with one function of the same name."""
+    return f"#!lua name={name}\nredis.register_function('{name}', function() return {result} end)".encode()
+
+
+def libraries(client):
+    listed = map(_pairs, client.execute_command("FUNCTION", "LIST", "WITHCODE"))
+    return {each[b"library_name"]: each[b"library_code"] for each in listed}
 
 
 def _pairs(flat):

@@ -33,9 +33,12 @@ def test_every_command_has_a_test() -> None:
         "CHANGES": "test_pages.py",
         "MEMBER": "test_member_changes.py",
         "MONITOR": "test_monitor.py",
+        "SAVE": "test_save.py",
     }
     elsewhere |= dict.fromkeys(("MULTI", "EXEC", "DISCARD", "WATCH", "UNWATCH"), "test_transactions.py")
-    compared = [row.name for row in rows_to_compare() if row.group in ("list", "set", "sorted-set", "stream", "pubsub")]
+    elsewhere |= dict.fromkeys(("FCALL", "FCALL_RO", "FUNCTION"), "test_functions.py")
+    groups = ("list", "set", "sorted-set", "stream", "hyperloglog", "geo", "pubsub")
+    compared = [row.name for row in rows_to_compare() if row.group in groups]
     elsewhere |= {name.partition("|")[0]: "test_against_redis.py" for name in (*compared, "SORT", "SORT_RO")}
     elsewhere |= {f"{kind}{verb}SUBSCRIBE": "test_pubsub.py" for kind in ("", "P", "S") for verb in ("", "UN")}
     names = {name.decode().upper() for name in led_by("A").client("A").ask("COMMAND LIST")}
