@@ -224,9 +224,10 @@ _RULES: Final = {
 
 
 def channel_of(message: PeerMessage | RecordsMessage) -> str:
-    if isinstance(message, (m.Append, Forward, ForwardReplies, ForwardScripts, ReplyPart, Fence, SubscriberCounts)):
-        return DATA
-    if isinstance(message, (StampsWanted, Stamps)):
+    if isinstance(
+        message,
+        (m.Append, Forward, ForwardReplies, ForwardScripts, ReplyPart, Fence, SubscriberCounts, StampsWanted, Stamps),
+    ):
         return DATA
     return RECORDS if isinstance(message, RECORDS_MESSAGES) else CONTROL
 
