@@ -112,7 +112,7 @@ class PendingRequest:
         """Whether -UNKNOWN is a valid reply. WATCH and EXEC count as writes, because they change the leader's state."""
         changes_scripts = [word.upper() for word in self.command[:2]] in ([b"SCRIPT", b"LOAD"], [b"SCRIPT", b"FLUSH"])
         is_logged = changes_scripts or [word.lower() for word in self.command[:3]] == [b"config", b"set", SETTING]
-        return self.is_exec or self.may_write or is_logged or self.command[0].upper() == b"WATCH"
+        return self.is_exec or self.may_write or is_logged or self.command[0].upper() in (b"WATCH", b"MEMBER")
 
 
 class Conversation:
