@@ -156,6 +156,21 @@ _TYPES: Final[tuple[type[Any], ...]] = (
 )
 _APPEND: Final = 0
 _APPEND_FIELDS: Final = 7
+_DATA: Final[tuple[type[Any], ...]] = (
+    m.Append,
+    Forward,
+    ForwardReplies,
+    ForwardScripts,
+    ReplyPart,
+    Fence,
+    SubscriberCounts,
+    StampsWanted,
+    Stamps,
+)
+_CHANNELS: Final[dict[type[Any], str]] = {
+    kind: DATA if issubclass(kind, _DATA) else RECORDS if issubclass(kind, RECORDS_MESSAGES) else CONTROL
+    for kind in _TYPES
+}
 _CODES: Final = {kind: code for code, kind in enumerate(_TYPES)}
 _FIELDS: Final = {kind: [field.name for field in fields(kind)] for kind in _TYPES}
 
@@ -224,12 +239,7 @@ _RULES: Final = {
 
 
 def channel_of(message: PeerMessage | RecordsMessage) -> str:
-    if isinstance(
-        message,
-        (m.Append, Forward, ForwardReplies, ForwardScripts, ReplyPart, Fence, SubscriberCounts, StampsWanted, Stamps),
-    ):
-        return DATA
-    return RECORDS if isinstance(message, RECORDS_MESSAGES) else CONTROL
+    return _CHANNELS[type(message)]
 
 
 def encode(message: PeerMessage | RecordsMessage) -> bytes:
