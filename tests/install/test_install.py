@@ -13,7 +13,7 @@ import pytest
 from tests.support.cluster.harness import HANG_S, ROOT, eventually, free_ports
 
 WHEELS = [*(Path(sys.prefix) / "wheel").glob("kvnode-*.whl")]
-ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("KV", "PYTHON"))}
+ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("KV", "PYTHON", "PYTEST"))}
 
 
 @pytest.mark.skipif(not WHEELS, reason="`make build` has made no wheel")
