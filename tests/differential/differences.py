@@ -262,7 +262,10 @@ DIFFERENCES = (
     Difference("READWRITE", "Makes the connection's reads linearizable again."),
     Difference("WAIT", "Counts the nodes that have fsynced the write, not only received it."),
     Difference("BGSAVE", "Starts a checkpoint (snapshot) on every node."),
-    Difference("SAVE", "Like `BGSAVE`, but waits for this node's checkpoint. Other clients are not blocked."),
+    Difference(
+        "SAVE",
+        "Like `BGSAVE`, but waits for this node's checkpoint, which can take minutes. Other clients are not blocked.",
+    ),
     Difference(
         "CLIENT|PAUSE CLIENT|UNPAUSE",
         "[Applies to the whole cluster](../operate/MEMBERS.md#pause-the-clients), and only to reads and writes. "

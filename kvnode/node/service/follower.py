@@ -124,7 +124,8 @@ class FollowerService:
                 return False
             if may_wait and spec.waits_for_election and host.status.expects_leader():
                 return False
-            if spec.subscribes and not host.subscriptions.is_current and (self._keeps_waiting(session) or may_wait):
+            is_subscription = spec.subscribes and spec.group == "pubsub"  # CLIENT TRACKING waits for its own probe.
+            if is_subscription and not host.subscriptions.is_current and (self._keeps_waiting(session) or may_wait):
                 return False
             return self._session_commands.run(session, batch, spec)
         if spec.kind is Kind.READ and not self._reads.is_for_leader(session, spec, command):

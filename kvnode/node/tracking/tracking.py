@@ -80,6 +80,8 @@ class Tracking:
         tracker = self.trackers.pop(session.id, None)
         if tracker is None:
             return
+        if tracker.redirect and session.is_ending and not tracker.is_closing:
+            tracker.invalidate(AT_ONCE, None)  # Safety: The client may not notice that an idle connection has closed.
         self._send(tracker)
         session.tracker = None
         session.registered_bytes -= sum([PREFIX_BYTES + len(prefix) for prefix in tracker.prefixes])

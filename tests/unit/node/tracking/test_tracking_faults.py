@@ -158,3 +158,21 @@ def test_a_connection_that_cannot_get_its_invalidations_closes():
     cluster.run(300)
     assert client.take() == []
     assert client.is_closed
+
+
+def test_the_target_learns_that_an_idle_connection_no_longer_tracks():
+    cluster = led_by("A", timeout=1)
+    target = cluster.client("B")
+    target.ask([b"SUBSCRIBE", CHANNEL])
+    client = tracking(cluster, "B", f"REDIRECT {target.id}", "k")
+    cluster.run_until(lambda: client.is_closed)
+    assert target.take() == [[b"message", CHANNEL, None]]
+
+
+def test_a_connection_that_starts_tracking_without_a_quorum_is_closed_in_time():
+    cluster = led_by("A", request_timeout_ms=300)
+    cluster.crash("A", "C")
+    cluster.run(2000)
+    client = cluster.client("B").send("HELLO 3", "CLIENT TRACKING ON")
+    cluster.run(400)
+    assert client.is_closed
