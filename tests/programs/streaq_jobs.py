@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
 from anyio.from_thread import start_blocking_portal
@@ -27,11 +28,16 @@ async def send(number: int) -> None:
     tasks[number] = await task
 
 
+async def check_result(number: int) -> None:
+    if (await tasks[number].result(30)).result == 2 * number:
+        report(f"result {number}")
+
+
 if ROLE == "work":
     worker.run_sync()
 else:
     tasks = {}
     with start_blocking_portal() as portal, portal.wrap_async_context_manager(worker):
-        for number in produce(lambda number: portal.call(send, number)):
-            if portal.call(tasks[number].result, 5).result == 2 * number:
-                report(f"result {number}")
+        numbers = produce(lambda number: portal.call(send, number))
+        with ThreadPoolExecutor(25) as pool:  # The library takes 0.1 s for each result, with Redis too.
+            list(pool.map(lambda number: portal.call(check_result, number), numbers))
