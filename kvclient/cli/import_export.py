@@ -27,7 +27,7 @@ from kvclient.migration.following import Follower
 from kvclient.migration.jsonl_reader import JsonLinesSource, is_pipe
 from kvclient.migration.jsonl_writer import JsonLinesTarget, is_stdout, is_stream
 from kvclient.migration.libraries import compare_libraries, list_libraries
-from kvclient.migration.mirror import how_to_empty
+from kvclient.migration.mirror import check_libraries, how_to_empty
 from kvclient.migration.pieces import MigrationError, Report, Source, Target, Uncopyable
 from kvclient.migration.read_ahead import read_ahead
 from kvclient.migration.readiness import Readiness
@@ -225,6 +225,7 @@ class _Run:
         display = self._display
         tracker = self._stack.enter_context(Tracker(source.server))
         follower = Follower(source, target, tracker, self._databases, self._report, display.foresee)
+        check_libraries(source.server, target, allows_extra=not self._job.verify or self._databases is not None)
         if self._job.verify:
             display.show("--verify runs after the last round, and adds about the first copy's time to the downtime")
         display.copy, display.target_keys_before = follower.attempts, 0

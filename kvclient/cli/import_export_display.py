@@ -103,7 +103,9 @@ class Display:
             file.write(f"The target already had {keys_text(self.target_keys_before)}, and a copy deletes none.\n")
         if self.copy is not None and self.copy.counts[Outcome.CONFLICT]:
             file.write(
-                "For an exact copy, use an empty target. --replace overwrites the keys that differ, but keeps those "
+                "Delete the libraries that differ with FUNCTION DELETE, and load the source's with FUNCTION LOAD.\n"
+                if self.follow
+                else "For an exact copy, use an empty target. --replace overwrites the keys that differ, but keeps those "
                 "that only the target has.\n"
             )
 

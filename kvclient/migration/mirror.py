@@ -25,7 +25,30 @@ MARKER = temporary_name(b"follow")
 def how_to_empty(target: Endpoint, databases: Collection[int] | None) -> str:
     """The command names a node, so that it cannot reach the default cluster by mistake."""
     flush = "flushall" if databases is None else f"--db {min(databases)} raw FLUSHDB"
-    return f"`kvclient --node {','.join(map(str, target.addresses))} {flush}`"
+    return f"{_command(target, flush)}. That keeps function libraries; {_how_to_delete_libraries(target)}"
+
+
+def _how_to_delete_libraries(target: Endpoint) -> str:
+    return f"delete one with {_command(target, 'raw FUNCTION DELETE NAME')}, or all with FUNCTION FLUSH"
+
+
+def _command(target: Endpoint, words: str) -> str:
+    return f"`kvclient --node {','.join(map(str, target.addresses))} {words}`"
+
+
+def check_libraries(source: Server, target: Server, *, allows_extra: bool) -> None:
+    """Raise MigrationError if a library in the target would fail the run after the downtime."""
+    silent = Report(lambda _: None)  # The copy reports libraries that cannot be listed.
+    if not (existing := list_libraries(target, silent)) or (wanted := list_libraries(source, silent)) is None:
+        return
+    names = [
+        name for name, code in existing.items() if wanted.get(name) != code and (name in wanted or not allows_extra)
+    ]
+    if names:
+        raise MigrationError(
+            f"{target.name} has function libraries that differ from the source's ({', '.join(sorted(names))}). "
+            f"If an unfinished import has left them, {_how_to_delete_libraries(target.endpoint)}"
+        )
 
 
 class Mirror(ServerTarget):

@@ -16,7 +16,7 @@ from threading import Event
 import pytest
 
 from tests.support.cluster.harness import HOST, ROOT, eventually, program
-from tests.support.cluster.migration import FAR_MS, fill, kvclient, nodes, raw, redis_server, snapshot, start
+from tests.support.cluster.migration import FAR_MS, fill, kvclient, library, nodes, raw, redis_server, snapshot, start
 
 
 @pytest.fixture
@@ -195,3 +195,16 @@ def test_a_replica_is_refused_with_the_address_of_its_primary(shared, old, tmp_p
 def test_invalid_combinations_are_usage_errors(shared, old):
     for arguments in (["dump.rdb"], [old.url, "--replace"], [old.url, "--verify-only"]):
         assert kvclient("import", *arguments, "--follow", *nodes(shared))[0] == 2
+
+
+@pytest.mark.parametrize(("name", "options"), [("changed", []), ("deleted", ["--verify"])])
+def test_a_leftover_library_is_refused_at_the_start_with_advice_that_works(single, old, name, options):
+    old.client().execute_command("FUNCTION", "LOAD", library("changed", 2))
+    raw(*single.address("A")).execute_command("FUNCTION", "LOAD", library(name, 1))
+    with following(old.url, *options, *nodes(single), stdin=subprocess.PIPE) as process:
+        errors = process.communicate(b"done")[1].decode()
+    assert (process.returncode, f"({name})" in errors, single.client("A").dbsize()) == (1, True, 0), errors
+    assert kvclient(*re.search("`kvclient (.*) NAME`", errors)[1].split(), name)[0] == 0
+    with following(old.url, *options, *nodes(single), stdin=subprocess.PIPE) as process:
+        _, errors = process.communicate(b"done")
+    assert process.returncode == 0, errors
