@@ -11,7 +11,11 @@ from typing import Any
 
 from kvclient.migration.activity import command_calls
 from kvclient.migration.capabilities import (
+    ALL_LIBRARIES_BYTES_MAX,
     DATABASES,
+    LIBRARIES_MAX,
+    LIBRARY_BYTES_MAX,
+    LIBRARY_NAME_BYTES_MAX,
     STREAM_FIELDS_MAX,
     STREAM_NAME_BYTES_MAX,
     of_cluster,
@@ -175,6 +179,16 @@ class Readiness:
         self.libraries = len(libraries or ())
         if libraries and "FUNCTION LOAD" not in self._target.commands:
             self._add("commands", "the source has function libraries, but the cluster cannot load them")
+        sizes = {name: len(code) for name, code in (libraries or {}).items()}
+        for name, size in sizes.items():
+            self._limit(f"library {name}: its code has", size, "bytes", LIBRARY_BYTES_MAX)
+            self._limit(f"library {name}: its name has", len(name), "bytes", LIBRARY_NAME_BYTES_MAX)
+        self._limit("the source has", len(sizes), "function libraries", LIBRARIES_MAX)
+        self._limit("the function libraries have", sum(sizes.values()), "bytes", ALL_LIBRARIES_BYTES_MAX)
+
+    def _limit(self, subject: str, amount: int, unit: str, limit: int) -> None:
+        if amount > limit:
+            self._add("limits", f"{subject} {amount:,} {unit}, but the limit is {limit:,}")
 
 
 def _stream_excess(piece: object) -> str:

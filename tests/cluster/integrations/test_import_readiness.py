@@ -16,9 +16,11 @@ from kvclient.migration.readiness import Readiness
 from kvclient.migration.server import Server
 from kvclient.migration.server_source import ServerSource
 from kvclient.nodes import Node
+from kvnode.scripting.source import CODE_BYTES_MAX, NAME_BYTES_MAX
+from kvnode.store.commands.functions import BYTES_MAX, LIBRARIES_MAX
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import HOST, eventually
-from tests.support.cluster.migration import FAR_MS, fill, kvclient, nodes, redis_server
+from tests.support.cluster.migration import FAR_MS, fill, kvclient, library, nodes, redis_server
 
 MODULE = """
 typedef long (*Call)(void *, ...);
@@ -180,3 +182,20 @@ def test_the_memory_estimate_agrees_with_a_real_import(shared, old, commands):
     assert kvclient("import", old.url, *nodes(shared))[0] == 0
     used = shared.info(shared.wait_for_leader(), "memory")["used_memory_dataset"]
     assert check(old.url)["dataset_bytes"] == pytest.approx(int(used), rel=0.01)
+
+
+def test_a_library_that_is_too_large_is_an_obstacle(old):
+    old.client().execute_command("FUNCTION", "LOAD", library("big", 1).ljust(1_100_000))
+    assert "library big: its code has 1,100,000 bytes" in check(old.url)["obstacles"]["limits"]["examples"][0]["reason"]
+
+
+@pytest.mark.parametrize("excess", [0, 1])
+def test_the_limits_of_libraries_are_those_of_kvnode(excess):
+    for libraries in (
+        {"a": bytes(CODE_BYTES_MAX + excess)},
+        {"a" * (NAME_BYTES_MAX + excess): b""},
+        dict.fromkeys(map(str, range(LIBRARIES_MAX + excess)), b""),
+        dict.fromkeys(map(str, range(32)), bytes(BYTES_MAX // 32 + excess)),
+    ):
+        (found := Readiness(None)).examine_libraries(libraries)
+        assert list(found.obstacles) == ["limits"] * excess
