@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import nullcontext
 from hashlib import sha256
 from typing import Any, NamedTuple
@@ -42,6 +42,9 @@ class Difference(NamedTuple):
 
 MISSING = Difference(Outcome.MISSING)
 _VALUES = Difference(Outcome.DIFFERENT, "the values differ")
+_HLL_DENSE, _HLL_SPARSE = b"HYLL\0\0\0\0", b"HYLL\1\0\0\0"
+_HLL_HEADER_BYTES, _HLL_REGISTERS = 16, 16384
+_HLL_BYTES_MAX = _HLL_HEADER_BYTES + 2 * _HLL_REGISTERS
 
 
 def compare_small(other: ServerSource, db: int, keys: list[Small]) -> dict[bytes, Difference]:
@@ -103,7 +106,34 @@ def _canonical(type: bytes, value: Any) -> Any:
     """Servers order members and format scores differently. The scores -0 and 0 are equal."""
     if type == ZSET:
         return dict(zip(value[::2], map(float, value[1::2]), strict=True))
+    if type == STRING and _is_hyperloglog(value):  # PFCOUNT in Redis rewrites the cached cardinality.
+        return value[:8] + bytes(8) + value[_HLL_HEADER_BYTES:]
     return set(value) if type == SET else fields(value) if type == HASH else value
+
+
+def _is_hyperloglog(value: bytes) -> bool:
+    if value.startswith(_HLL_DENSE):
+        return len(value) == _HLL_HEADER_BYTES + _HLL_REGISTERS * 6 // 8
+    if not value.startswith(_HLL_SPARSE) or len(value) > _HLL_BYTES_MAX:
+        return False
+    registers, opcodes = 0, iter(value[_HLL_HEADER_BYTES:])
+    for opcode in opcodes:
+        if opcode >> 6 == 1:  # XZERO has a second byte. Without it, the count becomes too large.
+            registers += 1 + (opcode & 0x3F) * 256 + next(opcodes, _HLL_REGISTERS)
+        else:
+            registers += 1 + (opcode & 3 if opcode & 0x80 else opcode)
+    return registers == _HLL_REGISTERS
+
+
+def _canonical_string(pieces: Iterator[bytes]) -> Iterator[bytes]:
+    """The first pieces are joined, because they may be one HyperLogLog."""
+    head = b""
+    for piece in pieces:
+        head += piece
+        if len(head) > _HLL_BYTES_MAX:
+            break
+    yield _canonical(STRING, head)
+    yield from pieces
 
 
 def _compare_pieces(other: ServerSource, ours: Large, theirs: Large) -> Difference | None:
@@ -151,6 +181,8 @@ def _has_same_members(other: ServerSource, ours: Large, length: int) -> bool:
 def _digests(type: bytes, pieces: Iterable[Any]) -> dict[tuple[str, bytes], bytes]:
     """Return a digest for each part of an ordered value. It does not depend on where the pieces end."""
     parts: dict[tuple[str, bytes], Any] = defaultdict(sha256)
+    if type == STRING:
+        pieces = _canonical_string(filter(None, pieces))
     for piece in filter(None, pieces):
         if type == STRING:
             parts["values", b""].update(piece)

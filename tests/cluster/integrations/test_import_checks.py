@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 
 from kvclient.migration.changes import was_written
+from kvclient.migration.comparing import compare_large
 from kvclient.migration.connection import Endpoint
 from kvclient.migration.field_expiry import COMMANDS
 from kvclient.migration.jsonl_writer import JsonLinesTarget
-from kvclient.migration.pieces import NO_EXPIRY, STRING, Batch, MigrationError, Report, Uncopyable
+from kvclient.migration.pieces import NO_EXPIRY, STRING, Batch, Large, MigrationError, Report, Uncopyable
 from kvclient.migration.server import Server
 from kvclient.migration.server_source import ServerSource
 from kvclient.nodes import Node
@@ -182,3 +183,22 @@ def test_an_incomplete_export_does_not_replace_a_file(tmp_path):
         with pytest.raises(MigrationError, match="was not replaced"):
             target.finish(report)
     assert [file.read_text() for file in tmp_path.iterdir()] == ["precious"]
+
+
+def test_verify_ignores_only_the_cached_count_of_a_hyperloglog(shared, tmp_path):
+    with redis_server(tmp_path) as old:
+        do = old.client().execute_command
+        for key, count in (("sparse", 100), ("dense", 5000), ("grown", 5000)):
+            do("PFADD", key, *range(count))
+        do("SET", "invalid", do("GET", "sparse") + b"x")
+        assert kvclient("import", old.url, *nodes(shared))[0] == 0
+        do("PFCOUNT", "sparse")
+        do("PFCOUNT", "dense")
+        do("PFADD", "grown", *range(-50, 0))
+        do("SETRANGE", "invalid", 8, "x")
+        _, output, errors = kvclient("import", old.url, "--verify-only", *nodes(shared))
+        value = do("GET", "dense")
+    assert (output, "grown" in errors, "invalid" in errors) == ("Verify: 2 equal, 2 different.\n", True, True)
+    with Server(Endpoint("the cluster", (Node(*shared.address("A")),), is_remote=False)) as cluster:
+        in_pieces = Large(0, b"dense", STRING, NO_EXPIRY, iter([value[:10], value[10:]]), None)
+        assert compare_large(ServerSource(cluster), in_pieces) is None
