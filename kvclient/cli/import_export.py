@@ -93,8 +93,12 @@ def run(job: Job, options: Options) -> int:
     except KeyboardInterrupt as interrupt:
         echo(f"(error) interrupted{'' if job.follow or job.check else '; repeat the command to continue'}", err=True)
         return 128 + int(interrupt.args[0] if interrupt.args else signal.SIGINT)
-    except Uncopyable as error:
-        raise MigrationError(str(error)) from None
+    except (MigrationError, Uncopyable) as error:
+        text = str(error)
+        if job.follow and display.copy:  # The same command would be refused, because the target is no longer empty.
+            advice = "compare with --verify-only" if display.follow else "delete the copy and start again"
+            text = text.replace("repeat the command", advice)
+        raise MigrationError(text) from None
     finally:
         if job.follow and display.copy and not display.follow:
             display.show(

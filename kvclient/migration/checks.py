@@ -6,7 +6,7 @@ Safety: a check that cannot run is reported as its failure would be, as an error
 from __future__ import annotations
 
 from kvclient.migration.pieces import MigrationError, Outcome, Report
-from kvclient.migration.server import Server
+from kvclient.migration.server import PATIENCE, Server
 
 SKEW_MS_MAX = 5000
 
@@ -68,6 +68,18 @@ def _check_freshness(server: Server, report: Report) -> None:
         )
     if link is None and server.info.get("role", server.hello.get("role")) != "master":
         report.cannot_check("replication", f"whether {server.name} is a replica that has lost its primary; allow INFO")
+
+
+def check_pause(target: Server, report: Report) -> None:
+    """Raise MigrationError if CLIENT PAUSE would outlast the retries of a write."""
+    if target.is_kvnode and target.info.get("paused_timeout_milliseconds"):
+        target.ask(0, b"DBSIZE")  # No pause delays this read, after which a follower's INFO is current.
+        target.refresh_info()
+    if left_s := target.info.get("paused_timeout_milliseconds", 0) / 1000:
+        text = f"{target.name} is paused by CLIENT PAUSE for another {left_s:,.1f} s"
+        if left_s > PATIENCE * target.endpoint.timeouts.call_s:
+            raise MigrationError(f"{text}; wait, or run CLIENT UNPAUSE there, and then repeat the command")
+        report.warn(f"{text}, so the copy waits")
 
 
 def check_eviction(target: Server, report: Report) -> None:

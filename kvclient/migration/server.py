@@ -230,7 +230,7 @@ class Server:
                 if time.monotonic() > deadline:
                     text = f"{self.name} has been unavailable for {patience_s:g} s ({error})"
                     advice = "when it is back" if self.endpoint.is_remote else "with a --node that is running"
-                    raise MigrationError(f"{text}; to continue, repeat the command {advice}") from None
+                    raise MigrationError(f"{text}; repeat the command {advice}") from None
                 time.sleep(PAUSE_S)
 
     def each(self, db: int, commands: Sequence[bytes]) -> list[Any]:

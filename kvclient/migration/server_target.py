@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Iterator
 from typing import Any
 
 from kvclient.migration.building import STEP_ARGUMENTS, Builder, create_commands
-from kvclient.migration.checks import check_eviction, count_expired
+from kvclient.migration.checks import check_eviction, check_pause, count_expired
 from kvclient.migration.comparing import MISSING, Difference, compare_large, compare_small
 from kvclient.migration.libraries import load_libraries
 from kvclient.migration.paging import Vanished
@@ -53,6 +53,7 @@ class ServerTarget:
         self._reader = ServerSource(server)
         self._swept: set[int] = set()
         self._value_bytes_max: int | None = None
+        check_pause(server, report)
         if server.is_kvnode:
             if server.info:  # Otherwise the cluster refuses each key that its version cannot hold.
                 self._await_cluster_version()

@@ -208,3 +208,20 @@ def test_a_leftover_library_is_refused_at_the_start_with_advice_that_works(singl
     with following(old.url, *options, *nodes(single), stdin=subprocess.PIPE) as process:
         _, errors = process.communicate(b"done")
     assert process.returncode == 0, errors
+
+
+@pytest.mark.parametrize(("mode", "options"), [("WRITE", ["--follow"]), ("ALL", [])])
+def test_a_paused_target_is_refused_at_the_start(single, old, mode, options):
+    raw(*single.address("A")).execute_command("CLIENT", "PAUSE", 3_600_000, mode)
+    code, _, errors = kvclient("import", old.url, *options, *nodes(single))
+    assert (code, "CLIENT UNPAUSE" in errors, "unfinished copy" in errors) == (1, True, False), errors
+
+
+def test_after_a_lost_target_the_advice_is_to_start_again(single, old):
+    with following(old.url, "--json", "--timeout", "2", *nodes(single)) as process:
+        await_event(process, "round")
+        single.kill("A")
+        old.client().execute_command("SET", "k", "w")
+        errors = process.communicate()[1].decode()
+    assert "delete the copy and start again" in errors
+    assert ("FUNCTION FLUSH" in errors, "repeat" in errors) == (True, False)
