@@ -61,8 +61,13 @@ class Confirmation:
             data = os.read(_STDIN, 4096)
         self._has_ended = not data and not os.isatty(_STDIN)
         *lines, self._line = (self._line[-4096:] + (data or b"\n")).split(b"\n")
-        if WORD in (line.decode(errors="replace").strip(" \t\r\"'`.\ufeff").lower() for line in lines):
+        words = [line.decode(errors="replace").strip(" \t\r\"'`.\ufeff").lower() for line in lines]
+        if any(word not in ("", WORD) for word in words):
+            echo(f'A line of input was ignored, because it is not "{WORD}".', err=True)
+        if WORD in words:
             self._is_given = True
+        elif self._has_ended and any(words):
+            echo(f"Still following. The input has ended, so {self.how} once the writers have stopped.", err=True)
         elif data and lines:
             echo(f'Still following. Enter "{WORD}" once the writers have stopped.', err=True)
 

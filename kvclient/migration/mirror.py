@@ -63,8 +63,11 @@ class Mirror(ServerTarget):
         if (count := self._reader.count(databases)) is None:
             raise MigrationError(f"--follow cannot check whether {server.name} is empty; allow SELECT and DBSIZE")
         if count:  # Safety: its keys would be overwritten or deleted.
+            markers = sum(server.ask(db, b"EXISTS", MARKER) == 1 for db in databases or self._reader.sizes())
+            origin = f", besides the marker {MARKER.decode()} of an interrupted or running --follow" if markers else ""
             raise MigrationError(
-                f"--follow overwrites and deletes keys, so it needs an empty target, but {server.name} has {count:,}. "
+                f"--follow overwrites and deletes keys, so it needs an empty target, but {server.name} has "
+                f"{count - markers:,}{origin}. "
                 f"If an unfinished import has left them all, run {how_to_empty(server.endpoint, databases)}"
             )
 

@@ -164,6 +164,7 @@ def test_the_end_of_the_input_does_not_confirm_and_ctrl_c_says_how_to_start_agai
         await_text(process, f"`kvclient --node {nodes(shared)[1]} flushall`")
     code, _, errors = kvclient("import", old.url, "--follow", *nodes(shared))
     assert (code, "needs an empty target" in errors, "unfinished copy" in errors) == (1, True, False)
+    assert "has 1, besides the marker follow:kvclient-partial-" in errors
 
 
 def test_the_documented_permissions_suffice_and_a_pipe_confirms(shared, old):
@@ -225,3 +226,12 @@ def test_after_a_lost_target_the_advice_is_to_start_again(single, old):
         errors = process.communicate()[1].decode()
     assert "delete the copy and start again" in errors
     assert ("FUNCTION FLUSH" in errors, "repeat" in errors) == (True, False)
+
+
+@pytest.mark.parametrize(("typed", "then"), [(b"doen", "input has ended"), (b"doen\ndone\n", "Running the last round")])
+def test_a_mistyped_word_in_a_pipe_gets_an_answer(shared, old, typed, then):
+    with following(old.url, *nodes(shared), stdin=subprocess.PIPE) as process:
+        process.stdin.write(typed)
+        process.stdin.close()
+        await_text(process, 'it is not "done"')
+        await_text(process, then)
