@@ -235,3 +235,12 @@ def test_a_mistyped_word_in_a_pipe_gets_an_answer(shared, old, typed, then):
         process.stdin.close()
         await_text(process, 'it is not "done"')
         await_text(process, then)
+
+
+def test_verify_notices_a_key_that_another_client_has_overwritten(shared, old):
+    with following(old.url, "--verify", "--json", *nodes(shared)) as process:
+        await_event(process, "round")
+        raw(*shared.address("A")).execute_command("SET", "k", "foreign")
+        process.send_signal(signal.SIGUSR1)
+        await_event(process, "verifying")
+        assert (await_event(process, None)["verify"]["different"], process.wait()) == (1, 1)
