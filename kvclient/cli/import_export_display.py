@@ -105,8 +105,8 @@ class Display:
             file.write(
                 "Delete the libraries that differ with FUNCTION DELETE, and load the source's with FUNCTION LOAD.\n"
                 if self.follow
-                else "For an exact copy, use an empty target. --replace overwrites the keys that differ, but keeps those "
-                "that only the target has.\n"
+                else "For an exact copy, use an empty target. --replace overwrites the keys that differ, but keeps "
+                "those that only the target has.\n"
             )
 
 
