@@ -90,8 +90,8 @@ class FakeRuntime:
         self.node = node
         self.clients: dict[int, ClientConnection] = {}
         self.loading: dict[int, object] = {}
-        self.output = self.tls_guard = self
-        self.input_bytes = 0
+        self.output = self.tls_guard = self.config = self
+        self.input_bytes = self.tcp_keepalive = self.inherited_keepalive_s = 0
         self.tls = None
         self.posted: list[str] = []
 

@@ -264,7 +264,7 @@ def no_endless_turn() -> Iterator[None]:
 @pytest.mark.parametrize(
     ("known", "unknown"),
     [
-        ("CLIENT ID", "CLIENT UNPAUSE"),
+        ("CLIENT ID", "CLIENT BOGUS"),
         ("CONFIG GET x", "CONFIG BOGUS x"),
         ("MEMORY USAGE x", "MEMORY BOGUS x"),
         ("PING", "PONG"),
