@@ -38,6 +38,7 @@ REFUSED = {
     "AUTH": "-",
     "BITOP": "a single source key",
     "CHANGES": "DIVERGED",
+    **dict.fromkeys(("CLIENT|CACHING", "CLIENT|TRACKING"), "-"),
     "CLUSTER": "disabled",
     "COMMAND|GETKEYS": "Invalid command",
     "COMMAND|GETKEYSANDFLAGS": "Invalid command",
