@@ -195,7 +195,7 @@ class ForwardSender:
 
     def on_stamps(self, peer: str, message: Stamps) -> None:
         request = self._requests.get(message.request_id)
-        if request is not None and request.leader == peer:
+        if request is not None and request.leader == peer and message.first == len(request.stamps or ()):
             request.stamps = (request.stamps or []) + message.stamps
 
     def on_replies(self, peer: str, replies: ForwardReplies) -> None:

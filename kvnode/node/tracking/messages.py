@@ -15,9 +15,10 @@ class StampsWanted:
 
 @dataclass(frozen=True, slots=True)
 class Stamps:
-    """Precedes a request's replies.
+    """Precedes a request's replies. `first` is the number of rows that earlier messages had for this request.
 
     Each row is [length of the reply, seq, wrote, whether the script keys are known, those keys] for one command."""
 
     request_id: int
+    first: int
     stamps: list[list[Any]]

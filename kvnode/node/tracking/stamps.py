@@ -64,6 +64,7 @@ class StampSender(Stamper):
         self._peers = peers
         self._peer = peer
         self._request_id = request_id
+        self._sent = 0
 
     def on_reply(self, pending: PendingReply) -> None:
         if pending.stamps is not None:
@@ -71,7 +72,8 @@ class StampSender(Stamper):
             for index, stamp in enumerate(pending.stamps):
                 keys = stamp.script_keys
                 rows.append([len(pending.replies[index]), stamp.seq, stamp.wrote, keys is not None, keys or []])
-            self._peers.send(self._peer, Stamps(self._request_id, rows))
+            self._peers.send(self._peer, Stamps(self._request_id, self._sent, rows))
+            self._sent += len(rows)
 
 
 def attach_stamps(pending: PendingReply, done: int, rows: list[list[Any]]) -> None:
