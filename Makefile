@@ -22,7 +22,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run example-celery build wheel lint types sim torture costs bench lock clean programs libraries
 .PHONY: test test-unit test-smoke test-crash test-compiled test-system test-integrations test-timing test-long
-.PHONY: test-tools test-fault-matrix test-programs test-mutants check-mutants test-root test-sample test-all
+.PHONY: test-tools test-fault-matrix test-programs test-mutants check-mutants test-root test-sample test-costs test-all
 .DEFAULT_GOAL := help
 
 help:            ## list the targets
@@ -161,8 +161,8 @@ check-mutants: $(READY)  ## check that every mutant still applies
 	$(BIN)/python -m tests.mutants --check
 
 test-all: $(READY)  ## every test; required before a release
-	@$(IN_ORDER) test check-mutants test-system test-tools test-integrations test-timing test-long test-fault-matrix \
-	  test-mutants
+	@$(IN_ORDER) test check-mutants test-costs test-system test-tools test-integrations test-timing test-long \
+	  test-fault-matrix test-mutants
 
 test-root: $(BUILT) $(READY)  ## the system tests that only root can run
 	$(PYTEST) --suite system -m root
@@ -186,8 +186,10 @@ MINUTES ?= 10
 torture: $(BUILT) $(READY)  ## real clusters under faults: make torture MINUTES=10 SEED=1
 	$(BIN)/python -m tests.torture --minutes $(MINUTES) --seed $(SEED)
 
-costs: $(BUILT) $(READY)  ## count CPU instructions per command with callgrind
-	$(BIN)/python -m tests.costs.virtual
+test-costs: $(BUILT) $(READY) $(NODE_LIBRARIES)  ## check the budgets of CPU instructions; options: COSTS=--help
+	$(BIN)/python -m tests.costs.virtual $(COSTS)
+
+costs: test-costs  ## the same, then count the instructions of a whole process
 	$(BIN)/python -m tests.costs.instructions
 
 bench: $(BUILT) $(READY) $(PROGRAMS)-queues/.python $(NODE_LIBRARIES)  ## benchmark against Valkey, Redis, etcd and PySyncObj for docs/reference/BENCHMARKS.md (over an hour)
