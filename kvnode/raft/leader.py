@@ -362,10 +362,10 @@ class Leader:
         beat = raft.now_ms >= self._heartbeat_due_ms
         if beat:
             self._heartbeat_due_ms = raft.now_ms + raft.options.heartbeat_ms
+            self.read_index.ask_all_next()
         self._advance_transfer()
         notice_due = raft.now_ms >= self._commit_notice_due_ms
         untold = False
-        asks = self.read_index.is_unsent
         for progress in self.progress.values():
             if progress.peer not in raft.links:
                 continue
@@ -373,7 +373,7 @@ class Leader:
             behind = progress.commit_sent < min(raft.commit_seq, progress.match_seq)
             is_small = raft.commit_seq - progress.commit_sent <= URGENT_NOTICE_ENTRIES_MAX
             tells = behind and (notice_due or (is_small and raft.now_ms < progress.wants_commits_until_ms))
-            if beat or (asks and not carried) or tells:
+            if beat or (self.read_index.asks(progress) and not carried) or tells:
                 self._heartbeat(progress)
             elif behind:
                 untold = True
@@ -448,7 +448,8 @@ class Leader:
 
     def deadline_ms(self) -> float:
         # mypyc inlines a two-argument `min`. With three arguments it makes a call, which is slow on this hot path.
-        return min(min(self._heartbeat_due_ms, self._quorum_due_ms), self._commit_notice_due_ms)
+        soon_ms = min(self._commit_notice_due_ms, self.read_index.late_ms)
+        return min(min(self._heartbeat_due_ms, self._quorum_due_ms), soon_ms)
 
     def tick(self) -> Follow | None:
         """Run the check-quorum test (dissertation 6.2).

@@ -3,22 +3,31 @@
 A confirmation is a numbered round. Every Append and heartbeat carries the latest round number, and a voter's reply to
 either counts. One round is in flight at a time, and reads that arrive meanwhile share the next one.
 
+The followers that a round did not need are *spare*. They get a heartbeat for a later round only if it is late. After
+each regular heartbeat, one round goes to all followers, so the fastest ones are chosen again.
+
 Safety: A read waits until a quorum, including this node, has answered a round that was sent after the read arrived.
 Otherwise a deposed leader could serve stale data.
 """
 
 from __future__ import annotations
 
+from math import inf
+from typing import Final
+
 from kvnode.raft import messages as m
 from kvnode.raft.progress import Progress
 from kvnode.raft.state import State
+
+LATE_MS: Final = 2.0
+"""A round that takes longer is late. This is the most that asking fewer followers can add to a read."""
 
 
 class ReadIndex:
     """Tracks the leader's read rounds and the followers' ReadIndex requests.
 
     `number` is the latest round. `is_unsent` means that this round will be sent at the end of the current turn.
-    `confirmed` is the latest round that a quorum has answered."""
+    `confirmed` is the latest round that a quorum has answered. The spare followers are asked at `late_ms`."""
 
     def __init__(self, raft: State, progress: dict[str, Progress], noop_seq: int) -> None:
         """`noop_seq` is the seq of the first entry in this leader's term."""
@@ -28,7 +37,8 @@ class ReadIndex:
         self.number = self.raft.next_ticket()
         self.confirmed = 0
         self.is_unsent = False
-        self._in_flight = self._is_wanted = False
+        self.late_ms = inf
+        self._in_flight = self._is_wanted = self._asks_all = False
         self._questions: dict[str, tuple[int, int, int]] = {}  # member -> (request, commit index on arrival, round)
         self._early_questions: dict[str, int] = {}
 
@@ -80,11 +90,27 @@ class ReadIndex:
         if round_number is not None:
             self._questions[peer] = (question, raft.commit_seq, round_number)
 
+    # Rounds
+
+    def asks(self, progress: Progress) -> bool:
+        """Whether this follower must get the latest round now."""
+        return self.raft.now_ms >= self.late_ms if progress.is_spare else self.is_unsent
+
+    def ask_all_next(self) -> None:
+        """Send the next round to every follower."""
+        self._asks_all = self._in_flight
+        if not self._in_flight:
+            for progress in self._progress.values():
+                progress.is_spare = False
+
     def sent(self) -> None:
-        """Record that the latest round has been sent to the followers."""
+        """Record that the latest round has been sent to the followers that `asks` named."""
         if self.is_unsent:
             self.is_unsent = False
+            self.late_ms = self.raft.now_ms + LATE_MS
             self.maybe_confirm()  # a single-node cluster needs no replies
+        elif self.raft.now_ms >= self.late_ms:
+            self.late_ms = inf
 
     def maybe_confirm(self) -> None:
         """Complete the round in flight if a quorum has answered it."""
@@ -98,9 +124,13 @@ class ReadIndex:
         if confirmed < raft.quorum:
             return
         self._in_flight = False
+        self.late_ms = inf
         self.confirmed = number
+        for progress in self._progress.values():
+            progress.is_spare = progress.round < number and not self._asks_all
+        self._asks_all = False
         raft.output.reads_ready.append((number, raft.commit_seq))
-        for peer, (question, seq, round_number) in list(self._questions.items()):
+        for peer, (question, seq, round_number) in list(self._questions.items()) if self._questions else ():
             if round_number <= number:
                 del self._questions[peer]
                 raft.emit(peer, m.ReadIndexReply(raft.term, question, seq))
