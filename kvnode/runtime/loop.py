@@ -11,6 +11,7 @@ import asyncio
 import threading
 import time
 from collections import deque
+from math import ceil
 from typing import Any, Final
 
 from kvnode import log_events
@@ -67,7 +68,7 @@ class Runtime:
         self._checkpoint_process: CheckpointProcess
         self._log: WriteAheadLog | DamagedLog
         self._timer: asyncio.TimerHandle | None = None
-        self._timer_ms = 0.0
+        self._timer_ms = self._deadline_ms = 0.0
         self._is_draining = False
         self._stop_deadline_s = 0.0
         self._affinity: Affinity | None = None
@@ -307,16 +308,23 @@ class Runtime:
         node.services.slow_log.event("fsync", took_ms)
 
     def _set_timer(self, deadline_ms: float) -> None:
+        self._deadline_ms = deadline_ms
         if self._timer is not None:
             if self._timer_ms <= deadline_ms:
-                return  # The existing timer fires first, and that turn sets the next one.
+                return  # The existing timer fires first, and then sets the next one.
             self._timer.cancel()
         self._timer_ms = deadline_ms
-        self._timer = self.loop.call_at(deadline_ms / 1000, self._on_timer)
+        # uvloop rounds to the nearest millisecond. An early timer would spin through turns until the deadline.
+        at_ms = ceil(deadline_ms) if deadline_ms > _monotonic() * 1000 else 0
+        self._timer = self.loop.call_at(at_ms / 1000, self._on_timer)
 
     def _on_timer(self) -> None:
         self._timer = None
-        if not self.hub.is_turn_due:
+        if self.hub.is_turn_due:
+            return
+        if self._deadline_ms > self._timer_ms:
+            self._set_timer(self._deadline_ms)
+        else:
             self._turn()
 
     # Stopping
