@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-BOUNDS_US: Final = tuple(step * 10**power for power in range(1, 7) for step in (10, 25, 50))[:-2]
+BOUNDS_US: Final[tuple[int, ...]] = tuple(step * 10**power for power in range(1, 7) for step in (10, 25, 50))[:-2]
 """The inclusive upper bounds of the buckets, from 100 microseconds to 10 seconds. One more bucket has no bound."""
 
 

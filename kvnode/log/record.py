@@ -160,7 +160,8 @@ def unframe(data: bytes, offset: int = 0) -> tuple[int, bytes]:
         if FRAME_START.startswith(data[offset : offset + 2]):
             raise BadRecord("truncated record header", offset, is_short=True)
         raise BadRecord("invalid record header", offset)
-    head, checksum, kind, length = _FRAME.unpack_from(data, offset)
+    header: tuple[int, int, int, int] = _FRAME.unpack_from(data, offset)
+    head, checksum, kind, length = header
     if head != _ARRAY2_UINT32 or kind != _BIN32:
         raise BadRecord("invalid record header", offset)
     if not 0 < length <= PAYLOAD_BYTES_MAX:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from operator import call
 from typing import Any, Final
 
 Rule = Callable[[Any], bool]
@@ -29,7 +28,13 @@ def some(rule: Rule, least: int = 0, most: int = 2**32) -> Rule:
 
 
 def row_of(*rules: Rule) -> Rule:
-    return lambda value: type(value) is list and len(value) == len(rules) and all(map(call, rules, value))
+    def fits(value: Any) -> bool:
+        if type(value) is not list:
+            return False
+        row: list[Any] = value
+        return len(row) == len(rules) and all(rules[at](row[at]) for at in range(len(row)))
+
+    return fits
 
 
 is_number: Final = number()

@@ -47,7 +47,8 @@ _LENGTH_BYTES: Final = {0xC4: 1, 0xC5: 2, 0xC6: 4, 0xD9: 1, 0xDA: 2, 0xDC: 2, 0x
 """The size of the length field that follows the first byte of a binary, string or array."""
 
 _BIN32: Final = b"\xc6"
-_LENGTH: Final = struct.Struct(">I")
+_pack_length: Final = struct.Struct(">I").pack
+_unpack: Final = msgpack.unpackb
 _packing: Final = Packing()
 
 
@@ -93,7 +94,7 @@ class Frames:
             data, self._held = bytes(self._held), bytearray()
         size, position, end = len(data), 0, 4
         while end <= size:
-            (length,) = _LENGTH.unpack_from(data, position)
+            length = data[position] << 24 | data[position + 1] << 16 | data[position + 2] << 8 | data[position + 3]
             if not 0 < length <= self.frame_bytes_max:
                 self.fault = f"invalid frame length {length} (must be 1 to {self.frame_bytes_max} bytes)"
                 return bodies
@@ -112,13 +113,14 @@ class Frames:
 def frame(message: Sequence[Any]) -> bytes:
     """Encode a message as a frame."""
     body = _packing.pack(message)
-    return b"".join((_LENGTH.pack(len(body)), body))
+    length = _pack_length(len(body))
+    return length + body if len(body) <= LARGE_FRAME_BYTES else b"".join((length, body))  # `join` releases the GIL.
 
 
 def frame_head(message: Sequence[Any], size: int) -> bytes:
     """Encode the start of a frame that has one more field, a binary value of `size` bytes, which the caller sends."""
-    head = _packing.pack([*message, None])[:-1] + _BIN32 + _LENGTH.pack(size)
-    return _LENGTH.pack(len(head) + size) + head
+    head = _packing.pack([*message, None])[:-1] + _BIN32 + _pack_length(size)
+    return _pack_length(len(head) + size) + head
 
 
 def unpack(body: bytes) -> list[Any]:
@@ -130,7 +132,7 @@ def unpack(body: bytes) -> list[Any]:
             raise FrameError("not a msgpack message: the data is truncated") from None
     try:
         # No length limits are needed, because by default msgpack rejects lengths that exceed the size of the body.
-        message = msgpack.unpackb(body, max_ext_len=0, ext_hook=_no_extension)
+        message = _unpack(body, max_ext_len=0, ext_hook=_no_extension)
     except Exception as error:  # msgpack raises many exception types, including ValueError and RecursionError.
         raise FrameError(f"not a msgpack message: {type(error).__name__}: {error}") from error
     if type(message) is not list:

@@ -217,7 +217,7 @@ class Node:
         waiters = self.services.waiters
         due_ms = min(self._sweep_due_ms, waiters.deadline_ms()) if waiters.count else self._sweep_due_ms
         sweep_ms = max(due_ms, self.long_turns.cooldown_until_ms)
-        return min(soon_ms, self.raft.deadline_ms(), self.cluster.admission.deadline_ms(), sweep_ms)
+        return min(min(soon_ms, sweep_ms), min(self.raft.deadline_ms(), self.cluster.admission.deadline_ms()))
 
     def _do_what_is_due(self) -> None:
         self.raft.tick(self.current_turn.now_ms)
@@ -374,7 +374,7 @@ class Node:
     # Peer events
 
     def _on_message(self, link: Link, message: Message) -> None:
-        if isinstance(message, wire.RECORDS_MESSAGES):
+        if link.channel == wire.RECORDS:
             self.repair.record_server.on_message(link, message)
         else:
             if not self.cluster.admission.is_done and isinstance(message, (m.Append, m.Heartbeat)):
@@ -382,7 +382,7 @@ class Node:
             if not self.compatibility.identity and isinstance(message, (m.Append, m.Heartbeat, Behind)):
                 # Safety: without the identity, this node could fetch a checkpoint from a node of another cluster.
                 self.cluster.admission.adopt_identity(link.info.identity)
-            self.on_peer_message(link.peer, message)
+            self.on_peer_message(link.peer, message)  # type: ignore[arg-type]
 
     def on_peer_message(self, peer: str, message: wire.PeerMessage) -> None:
         if self.restart.is_over:

@@ -2,7 +2,7 @@
 
 Every message carries a term. A receiver with a higher term rejects the message and may reply with its own term.
 
-Messages on the hot path are not frozen, because a frozen dataclass takes six times as long to construct.
+Messages on the hot path are not frozen and define `__init__`, because mypyc does not compile a generated one.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class VoteReply:
     granted: bool
 
 
-@dataclass(slots=True)
+@dataclass(init=False, slots=True)
 class Heartbeat:
     """Asserts leadership of `term`. The receiver must confirm the read round `round` immediately.
 
@@ -71,8 +71,15 @@ class Heartbeat:
     probe: bool
     checksum: int
 
+    def __init__(self, term: int, commit_seq: int, round: int, probe: bool, checksum: int) -> None:
+        self.term = term
+        self.commit_seq = commit_seq
+        self.round = round
+        self.probe = probe
+        self.checksum = checksum
 
-@dataclass(slots=True)
+
+@dataclass(init=False, slots=True)
 class HeartbeatReply:
     """Confirms that, at some point after `round` began, the sender knew of no newer term or leader. `has_disk_space`
     reports whether the sender has free disk space for more records."""
@@ -82,8 +89,14 @@ class HeartbeatReply:
     voting: bool
     has_disk_space: bool
 
+    def __init__(self, term: int, round: int, voting: bool, has_disk_space: bool) -> None:
+        self.term = term
+        self.round = round
+        self.voting = voting
+        self.has_disk_space = has_disk_space
 
-@dataclass(slots=True)
+
+@dataclass(init=False, slots=True)
 class Append:
     """Replicates the leader's records in (`prev_seq`, `last_seq`], which follow a record of `prev_term`.
 
@@ -102,14 +115,41 @@ class Append:
     records: Sequence[RecordHead] = ()
     damage: str | None = None
 
+    def __init__(
+        self,
+        term: int,
+        prev_seq: int,
+        prev_term: int,
+        commit_seq: int,
+        round: int,
+        catch_up_to: int,
+        last_seq: int,
+        records: Sequence[RecordHead] = (),
+        damage: str | None = None,
+    ) -> None:
+        self.term = term
+        self.prev_seq = prev_seq
+        self.prev_term = prev_term
+        self.commit_seq = commit_seq
+        self.round = round
+        self.catch_up_to = catch_up_to
+        self.last_seq = last_seq
+        self.records = records
+        self.damage = damage
 
-@dataclass(slots=True)
+
+@dataclass(init=False, slots=True)
 class AppendReply:
     """Acknowledges that the sender's log is durable and matches the leader's through `match_seq`, a record's end."""
 
     term: int
     match_seq: int
     voting: bool
+
+    def __init__(self, term: int, match_seq: int, voting: bool) -> None:
+        self.term = term
+        self.match_seq = match_seq
+        self.voting = voting
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,15 +185,19 @@ class Damaged:
     after_seq: int
 
 
-@dataclass(slots=True)
+@dataclass(init=False, slots=True)
 class ReadIndexRequest:
     """Asks the leader which seq the sender must apply before it serves the reads that have arrived so far."""
 
     term: int
     question: int
 
+    def __init__(self, term: int, question: int) -> None:
+        self.term = term
+        self.question = question
 
-@dataclass(slots=True)
+
+@dataclass(init=False, slots=True)
 class ReadIndexReply:
     """Confirms that the sender was the leader of `term` at some point after the request `question` was sent. `seq` is
     the sender's commit index when the request arrived."""
@@ -161,6 +205,11 @@ class ReadIndexReply:
     term: int
     question: int
     seq: int
+
+    def __init__(self, term: int, question: int, seq: int) -> None:
+        self.term = term
+        self.question = question
+        self.seq = seq
 
 
 @dataclass(frozen=True, slots=True)

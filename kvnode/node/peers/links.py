@@ -383,9 +383,11 @@ class Links:
             link.info = PeerInfo.parse([link.info.supported, link.info.origin, link.info.run_id, message.identity])
             self._close_if_incompatible(link)
             return
-        if wire.channel_of(message) != link.channel or isinstance(message, wire.ANSWERS) != link.is_dialed:
+        is_fetching = link.channel == wire.RECORDS
+        is_answer = is_fetching and isinstance(message, wire.ANSWERS)
+        if wire.channel_of(message) != link.channel or is_answer != link.is_dialed:
             raise FrameError(f"unexpected {type(message).__name__} on the {link.channel} channel")
-        if isinstance(message, wire.QUESTIONS):
+        if is_fetching and not is_answer:
             if link.is_reply_pending:
                 return  # Replies are large, so only one request may be in flight. The peer will retry.
             link.is_reply_pending = True
