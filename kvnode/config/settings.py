@@ -97,7 +97,7 @@ class Config:
     redeliver_keys: str = _setting(
         QUEUE_KEYS, "patterns of the keys whose blocking pops are delivered again if they may have been lost"
     )
-    cpu_stay_ms: int = _setting(50, "time for which busy threads stay pinned to one CPU; 0 disables pinning", 0, 1_000)
+    cpu_stay_ms: int = _setting(50, WITHOUT_EFFECT, 0, 1_000)
     huge_pages: int = _setting(1, "use transparent huge pages if the kernel allows it; 0 disables them", 0, 1)
     fsync_warn_ms: int = _setting(1_000, "log a warning if an fsync takes longer than this", 1, 600_000)
     maxmemory: int = _setting(0, "data size above which the leader refuses to add data; 0 disables it", 0, 2**30 * MIB)

@@ -11,8 +11,8 @@ from kvnode.config.config import Config, ConfigError, load
 from kvnode.config.members import MEMBERS_MAX
 from kvnode.config.settings import ACCESS_FILES, SETTINGS
 
-DEFAULTS = {"cpu_stay_ms": 0, "huge_pages": 0}
-"""These optimizations are for a node that has a machine to itself."""
+DEFAULTS = {"huge_pages": 0}
+"""This optimization is for a node that has a machine to itself."""
 UNSUPPORTED = {
     **dict.fromkeys(("id", "cluster", "join", "gone_members"), "a local cluster chooses its own members"),
     **dict.fromkeys(("password", "requirepass"), "a local cluster reads its password from password_file"),

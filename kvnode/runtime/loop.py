@@ -8,7 +8,6 @@ connections and threads, and the same process reopens the log for the next incar
 from __future__ import annotations
 
 import asyncio
-import threading
 import time
 from collections import deque
 from math import ceil
@@ -29,7 +28,6 @@ from kvnode.runtime.disk.log_writer import LogReader, LogWriter
 from kvnode.runtime.loading import BASELINE, PROGRESS, SET_ASIDE
 from kvnode.runtime.pulse import PulseThread
 from kvnode.runtime.server_log import TimelineLogger
-from kvnode.runtime.tuning.affinity import Affinity, can_bind_threads
 from kvnode.runtime.tuning.garbage import collect_garbage
 from kvnode.runtime.watchdog import Watchdog
 
@@ -71,7 +69,6 @@ class Runtime:
         self._timer_ms = self._deadline_ms = 0.0
         self._is_draining = False
         self._stop_deadline_s = 0.0
-        self._affinity: Affinity | None = None
 
     def begin(self, machine: Node | RepairMode, log: WriteAheadLog | DamagedLog) -> None:
         """Begin an incarnation on a log that has just been opened."""
@@ -95,11 +92,6 @@ class Runtime:
             log.directory, self.config.checkpoint_min_bytes, self._post_from_thread
         )
         self._checkpoint_worker = Worker("checkpoints", self._checkpoint_process, self._fail_from_thread)
-        stay_ms = self.config.cpu_stay_ms
-        if stay_ms and can_bind_threads():
-            self._affinity = Affinity(
-                threading.get_native_id(), self._writer.thread_id, self._reader.thread_id, stay_ms
-            )
         for client in list(self.hub.clients.values()) if self.hub.node else ():
             client.loaded()
         self.watchdog.wind_up()
@@ -112,9 +104,6 @@ class Runtime:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        if self._affinity is not None:
-            self._affinity.free()
-            self._affinity = None
         for client in list(self.hub.clients.values()):
             if client.is_known:
                 client.is_known = False
@@ -191,9 +180,6 @@ class Runtime:
             hub.input_bytes = 0
         try:
             now_ms = _monotonic() * 1000
-            affinity = self._affinity
-            if affinity is not None and now_ms >= affinity.leave_ms:
-                affinity.leave(now_ms)
             self._links_lock.release()
             try:
                 outputs = machine.turn(now_ms, _wall() * 1000, events)
@@ -201,8 +187,6 @@ class Runtime:
                 self._links_lock.acquire()
             if _monotonic() * 1000 - now_ms >= self.config.heartbeat_ms:
                 self._poll_before_next_turn()
-            if affinity is not None and outputs.disk:
-                affinity.stay(now_ms)
             self._perform_outputs(outputs)
         except BaseException as error:
             self.fail(error)

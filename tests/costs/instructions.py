@@ -30,7 +30,7 @@ from tests.costs.counting import get_pipeline, key, request, set_pipeline, value
 from tests.support.cluster.harness import Cluster, eventually
 from tests.support.cluster.wire import Wire
 
-OPTIONS = {"log_level": "warning", "huge_pages": 0, "cpu_stay_ms": 0}
+OPTIONS = {"log_level": "warning", "huge_pages": 0}
 """These disable the background threads and calls that depend only on the clock."""
 SLOW_TIMERS = {"heartbeat_ms": 1000, "election_timeout_ms": 5000, "election_timeout_max_ms": 8000}
 """For three nodes. With the default timers, heartbeats would dominate the counts under valgrind."""

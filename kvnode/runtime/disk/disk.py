@@ -50,7 +50,6 @@ class Worker:
         self.put: Callable[[Performable], None] = self._queue.put
         self._runner = threading.Thread(target=self._run, name=name, daemon=True)
         self._runner.start()
-        self.thread_id = self._runner.native_id or 0  # The kernel's thread id.
 
     def stop(self) -> None:
         """Finish the queued operations, then stop the thread.

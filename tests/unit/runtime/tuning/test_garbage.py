@@ -51,7 +51,7 @@ def test_garbage_is_collected_rather_than_frozen() -> None:
 
 @pytest.mark.system
 def test_the_old_data_is_freed_before_a_restart_loads_the_new(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    config = Config("A", tmp_path, (Member("A", "127.0.0.1", 1, "127.0.0.1", 2),), cpu_stay_ms=0)
+    config = Config("A", tmp_path, (Member("A", "127.0.0.1", 1, "127.0.0.1", 2),))
     markers: list[weakref.ref[Any]] = []
     alive_at_opening: list[bool] = []
 
