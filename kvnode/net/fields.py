@@ -32,7 +32,13 @@ def row_of(*rules: Rule) -> Rule:
         if type(value) is not list:
             return False
         row: list[Any] = value
-        return len(row) == len(rules) and all(rules[at](row[at]) for at in range(len(row)))
+        count = len(rules)
+        if len(row) != count:
+            return False
+        for at in range(count):  # noqa: SIM110 - a generator is slower in pure Python, and `map` when compiled
+            if not rules[at](row[at]):
+                return False
+        return True
 
     return fits
 

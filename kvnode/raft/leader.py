@@ -366,6 +366,7 @@ class Leader:
         self._advance_transfer()
         notice_due = raft.now_ms >= self._commit_notice_due_ms
         untold = False
+        is_new, is_late = self.read_index.is_unsent, raft.now_ms >= self.read_index.late_ms
         for progress in self.progress.values():
             if progress.peer not in raft.links:
                 continue
@@ -373,7 +374,8 @@ class Leader:
             behind = progress.commit_sent < min(raft.commit_seq, progress.match_seq)
             is_small = raft.commit_seq - progress.commit_sent <= URGENT_NOTICE_ENTRIES_MAX
             tells = behind and (notice_due or (is_small and raft.now_ms < progress.wants_commits_until_ms))
-            if beat or (self.read_index.asks(progress) and not carried) or tells:
+            asks = is_late if progress.is_spare else is_new
+            if beat or (asks and not carried) or tells:
                 self._heartbeat(progress)
             elif behind:
                 untold = True

@@ -92,10 +92,6 @@ class ReadIndex:
 
     # Rounds
 
-    def asks(self, progress: Progress) -> bool:
-        """Whether this follower must get the latest round now."""
-        return self.raft.now_ms >= self.late_ms if progress.is_spare else self.is_unsent
-
     def ask_all_next(self) -> None:
         """Send the next round to every follower."""
         self._asks_all = self._in_flight
@@ -104,7 +100,7 @@ class ReadIndex:
                 progress.is_spare = False
 
     def sent(self) -> None:
-        """Record that the latest round has been sent to the followers that `asks` named."""
+        """Record that the latest round has been sent, at first or to the spare followers."""
         if self.is_unsent:
             self.is_unsent = False
             self.late_ms = self.raft.now_ms + LATE_MS
@@ -130,7 +126,7 @@ class ReadIndex:
             progress.is_spare = progress.round < number and not self._asks_all
         self._asks_all = False
         raft.output.reads_ready.append((number, raft.commit_seq))
-        for peer, (question, seq, round_number) in list(self._questions.items()) if self._questions else ():
+        for peer, (question, seq, round_number) in list(self._questions.items()):
             if round_number <= number:
                 del self._questions[peer]
                 raft.emit(peer, m.ReadIndexReply(raft.term, question, seq))
