@@ -208,10 +208,11 @@ def follows(parts: Parts) -> Iterator[str]:
 
 def deliveries(parts: Parts) -> Iterator[str]:
     part = _part(parts, "waiters")
-    rows = [
-        [label, *(_latency(part, work, name) for name in ("kvnode", "valkey"))] for label, work in DELIVERIES.items()
-    ]
-    yield from table(["Delivery", "kvnode", "Valkey"], [row for row in rows if any(row[1:])])
+    rows = []
+    for label, work in DELIVERIES.items():
+        multiple = cell_text(part.median(work, "kvnode", "sets"), ".1f")
+        rows.append([label, _latency(part, work, "kvnode"), multiple, _latency(part, work, "valkey")])
+    yield from table(["Delivery", "kvnode", "Multiple of one SET", "Valkey"], [row for row in rows if any(row[1:])])
 
 
 def collection_growth(parts: Parts) -> Iterator[str]:

@@ -18,8 +18,8 @@ from benchmarks.systems.redis import Redis
 WAITERS = 5_000
 KEYS = 100_000
 TIMEOUT_S = 30.0
-PAUSE_S = 0.005
-"""The pause before each delivery, in which the waiter's BLPOP finds the list empty and blocks."""
+PAUSE_S = 0.01
+"""The pause before each request, in which a BLPOP blocks and the followers learn of the previous commit."""
 DELIVERIES_PER_SECOND = 50
 """The deliveries in one measurement, for each second of `Bench.seconds`."""
 
@@ -69,19 +69,30 @@ def _idle_waiters(system: System, count: int) -> Iterator[None]:
 
 
 def _deliveries(system: System, count: int, number: int) -> Iterator[Sample]:
-    """The sender is always at the leader. A Valkey replica refuses BLPOP, because it is a write."""
+    """The sender is always at the leader. A Valkey replica refuses BLPOP, because it is a write.
+
+    Each delivery follows a lone SET, and `sets` is the ratio of their median times."""
     leader = system.leader()
     follower = next(name for name in system.names if name != leader)
     for place, name in (("leader", leader), ("follower", follower)):
         system.settle()  # Otherwise a message of the previous measurement could reach the new subscriber.
         with connect(system, leader) as sender, connect(system, name) as receiver:
             if name == leader or isinstance(system, Kvnode):
-                times = [_time_pop(sender, receiver) for _ in range(count)]
-                yield Sample(f"pop at {place}", system.label, number, latencies(times))
+                times = [(_time_set(sender), _time_pop(sender, receiver)) for _ in range(count)]
+                yield Sample(f"pop at {place}", system.label, number, _figures(times))
             receiver.sendall(array(b"SUBSCRIBE", b"news"))
             expect(receiver, b"*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n")
-            times = [_time_message(sender, receiver) for _ in range(count)]
-            yield Sample(f"message at {place}", system.label, number, latencies(times))
+            times = [(_time_set(sender), _time_message(sender, receiver)) for _ in range(count)]
+            yield Sample(f"message at {place}", system.label, number, _figures(times))
+
+
+def _figures(times: list[tuple[float, float]]) -> dict[str, float]:
+    sets, deliveries = (latencies(list(each)) for each in zip(*times, strict=True))
+    return {**deliveries, "sets": deliveries["p50_ms"] / sets["p50_ms"]}
+
+
+def _time_set(sender: socket.socket) -> float:
+    return _time_reply(sender, array(b"SET", b"lone", b"text"), sender, b"+OK\r\n")
 
 
 def _time_pop(sender: socket.socket, waiter: socket.socket) -> float:
@@ -94,14 +105,18 @@ def _time_message(sender: socket.socket, subscriber: socket.socket) -> float:
 
 
 def _time_delivery(sender: socket.socket, request: bytes, receiver: socket.socket, delivery: bytes) -> float:
-    """Return the seconds from sending `request` until the receiver has read `delivery`."""
+    seconds = _time_reply(sender, request, receiver, delivery)
+    expect(sender, b":0\r\n", b":1\r\n")  # PUBLISH may not count a subscriber at another server.
+    return seconds
+
+
+def _time_reply(sender: socket.socket, request: bytes, receiver: socket.socket, reply: bytes) -> float:
+    """Return the seconds from sending `request` until the receiver has read `reply`."""
     time.sleep(PAUSE_S)
     begin = time.perf_counter()
     sender.sendall(request)
-    expect(receiver, delivery)
-    seconds = time.perf_counter() - begin
-    expect(sender, b":0\r\n", b":1\r\n")  # PUBLISH may not count a subscriber at another server.
-    return seconds
+    expect(receiver, reply)
+    return time.perf_counter() - begin
 
 
 def latencies(seconds: list[float]) -> dict[str, float]:

@@ -91,6 +91,7 @@ class Applier:
         self.checkpoint_seq = 0
         """The seq of the newest applied CHECKPOINT entry."""
         self.budget = 0
+        self.on_appended: Callable[[Record], None] = lambda record: None
         self.on_applied: Callable[[Record], None] = lambda record: None
         self._records: deque[Record] = deque()
         self._rest: Sequence[Entry] = ()  # the next step of `_records[0]`, if it is partly applied
@@ -105,6 +106,7 @@ class Applier:
 
     def append(self, record: Record) -> None:
         self._records.append(record)
+        self.on_appended(record)
 
     def begin_state(self, seq: int) -> Callable[[Sequence[Entry]], None]:
         """Reset the state to load the checkpoint at `seq`. Return the function that applies its entries."""

@@ -110,10 +110,10 @@ def test_a_join_shows_the_longest_wait_of_all_rounds() -> None:
 def test_waiters_are_compared_with_no_waiters_in_the_same_round() -> None:
     rates = {"set/0": [100, 200, 400], "set/5000": [90, 200, 200]}
     samples = [Sample(work, "kvnode", at, {"per_second": rates[work][at]}) for work in rates for at in range(3)]
-    samples.append(Sample("pop at follower", "kvnode", 0, {"p50_ms": 1, "p99_ms": 2}))
+    samples.append(Sample("pop at follower", "kvnode", 0, {"p50_ms": 1, "p99_ms": 2, "sets": 2.5}))
     parts = {"waiters": Part({}, samples)}
     assert list(page.waiters(parts))[2:] == ["| kvnode | 200 | 200 | 1.00 | 0.50–1.00 |"]
-    assert list(page.deliveries(parts))[2:] == ["| LPUSH to BLPOP at a follower | 1.00 / 2.00 |  |"]
+    assert list(page.deliveries(parts))[2:] == ["| LPUSH to BLPOP at a follower | 1.00 / 2.00 | 2.5 |  |"]
 
 
 def test_a_large_collection_is_compared_with_a_small_one() -> None:

@@ -14,15 +14,13 @@ from collections import deque
 from math import inf
 from typing import Any, Final
 
-from kvnode import versions
 from kvnode.log.record import Record
 from kvnode.node.feed.blocked import BlockedReaders
-from kvnode.node.feed.messages import CommitsWanted
 from kvnode.node.feed.page import Page
 from kvnode.node.feed.request import Cursor, Request
 from kvnode.node.feed.scope import Scope
 from kvnode.node.feed.source import Filling, NotReady, Source
-from kvnode.node.peers.peers import Peers
+from kvnode.node.peers.commit_notices import CommitNotices
 from kvnode.node.sessions.session import PendingReply, Session
 from kvnode.node.sessions.sessions import NO_LEADER, SHUTTING_DOWN, UNBLOCKED, Sessions
 from kvnode.reply import CommandError, Encoded, Reply
@@ -32,8 +30,6 @@ WORK_PER_TURN = 4_000
 CALL_WORK: Final = 20
 SKIPPED_BYTES_MAX: Final = 8 * 1024 * 1024
 """A blocked reader gets a new cursor once it has skipped this much of the log, or a CHECKPOINT entry."""
-COMMITS_WANTED_MS: Final = 1_000.0
-"""How long the leader acts on a CommitsWanted message."""
 UNKNOWN: Final = -1
 
 
@@ -73,21 +69,20 @@ class _Queue:
 class Readers:
     """`count` is the number of calls in progress. While it is 0, the node calls neither `run` nor `on_applied`."""
 
-    def __init__(self, sessions: Sessions, peers: Peers, source: Source) -> None:
+    def __init__(self, sessions: Sessions, notices: CommitNotices, source: Source) -> None:
         self.count = 0
         self._sessions = sessions
         self._turn = sessions.turn
         self._raft = sessions.raft
         self._applier = sessions.applier
-        self._peers = peers
+        self._notices = notices
         self._source = source
         self._readers: dict[int, Reader] = {}  # by session id
         self._confirming: list[Reader] = []
         self._near, self._far = _Queue(), _Queue()  # Readers that catch up do not delay those that are current.
         self._delayed: list[Reader] = []
         self._blocked = BlockedReaders()
-        self._turn_number = self._wanted_term = 0
-        self._wanted_ms = -inf
+        self._turn_number = 0
 
     def start(self, pending: PendingReply, request: Request) -> None:
         pending.is_waiter = True
@@ -209,7 +204,7 @@ class Readers:
             reader.blocked_seq = self._applier.applied_seq
             self._sessions.blocked += 1
         self._blocked.add(reader.session.id, scope.prefixes())
-        self.want_commits()
+        self._notices.ask()
 
     def on_applied(self, record: Record) -> None:
         if self._blocked.prefixes:
@@ -237,20 +232,6 @@ class Readers:
         """Make a blocked reader look again, because its permissions or its timeout have changed."""
         if session.id in self._blocked.prefixes:
             self._wake(self._readers[session.id], self._source.now())
-
-    def want_commits(self) -> None:
-        """Otherwise a follower would learn of a lone write's commit only after `Options.commit_notice_ms`."""
-        raft, now_ms = self._raft, self._turn.now_ms
-        if self._wanted_term == raft.term and now_ms < self._wanted_ms + COMMITS_WANTED_MS / 2:
-            return
-        if raft.leader is not None and not raft.leading and self._applier.keyspace.version >= versions.COMMITS_WANTED:
-            self._wanted_term, self._wanted_ms = raft.term, now_ms
-            self._peers.send(raft.leader, CommitsWanted(raft.term))
-
-    def on_commits_wanted(self, peer: str, message: CommitsWanted) -> None:
-        leader = self._raft.leading
-        if leader is not None and message.term == self._raft.term and peer in leader.progress:
-            leader.progress[peer].wants_commits_until_ms = self._turn.now_ms + COMMITS_WANTED_MS
 
     # Ending
 
@@ -306,7 +287,7 @@ class Readers:
             elif self._is_due(reader):
                 self.recheck(reader.session)
         if self._blocked.prefixes:
-            self.want_commits()
+            self._notices.ask()
         for reader in self._confirming:
             if reader.pending.deadline_ms <= now_ms:
                 self._answer(reader, CommandError(NO_LEADER))

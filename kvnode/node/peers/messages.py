@@ -1,4 +1,4 @@
-"""The peer messages for completing a handshake and announcing a long turn."""
+"""The peer messages for completing a handshake, announcing a long turn and asking for commit notices."""
 
 from __future__ import annotations
 
@@ -26,3 +26,10 @@ class Busy:
     It is sent only to members that support cluster version 3."""
 
     duration_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class CommitsWanted:
+    """A follower whose clients wait for commits asks to hear of each at once. It needs cluster version 3."""
+
+    term: int

@@ -33,10 +33,9 @@ from kvnode.node.cluster.messages import (
     TransferRequest,
 )
 from kvnode.node.disk.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
-from kvnode.node.feed.messages import CommitsWanted
 from kvnode.node.forwarding.messages import Fence, Forward, ForwardReplies, ForwardScripts, LoggedForward, ReplyPart
 from kvnode.node.monitoring.reports.messages import FIELD_RULES, StatusQuery, StatusReport
-from kvnode.node.peers.messages import Busy, IdentityAdopted, OriginAdopted
+from kvnode.node.peers.messages import Busy, CommitsWanted, IdentityAdopted, OriginAdopted
 from kvnode.node.peers.record_validation import find_damage
 from kvnode.node.pubsub.messages import KINDS, SubscriberCounts
 from kvnode.node.repair.messages import CompareAnswer, CompareQuestion, ComparingMessage, Fetch, Fetched, Resync

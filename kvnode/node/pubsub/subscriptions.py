@@ -164,6 +164,18 @@ class Subscriptions:
 
     # Delivering
 
+    def may_receive(self, entries: Sequence[Entry]) -> bool:
+        """Whether the entries may have a message for this node. Patterns are not matched, because that can be slow."""
+        for entry in entries:
+            verb: str = entry[0]
+            if verb == "PUBLISH" and (self.by_name[PATTERN] or entry[1] in self.by_name[CHANNEL]):
+                return True
+            if verb == "SPUBLISH" and entry[1] in self.by_name[SHARD_CHANNEL]:
+                return True
+            if verb == "TX" and self.may_receive(entry[1]):
+                return True
+        return False
+
     def on_applied(self, record: Record) -> None:
         self._collect(record.entries, record.last_seq)
         if self._backlog_bytes > min(BACKLOG_BYTES_MAX, self._sessions.memory.limit // 2):

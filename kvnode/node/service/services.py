@@ -12,7 +12,6 @@ from kvnode.node.cluster.member_changes import MemberChanges
 from kvnode.node.cluster.member_requests import MemberRequests
 from kvnode.node.commands.discovery import announce_members
 from kvnode.node.commands.host import NodeHost
-from kvnode.node.feed.messages import CommitsWanted
 from kvnode.node.feed.readers import Readers
 from kvnode.node.feed.source import Source
 from kvnode.node.forwarding import messages as forwarding
@@ -21,6 +20,8 @@ from kvnode.node.forwarding.scripts import ForwardedScripts
 from kvnode.node.forwarding.sender import WINDOW_BYTES, ForwardSender
 from kvnode.node.monitoring.slow_log import SlowLog
 from kvnode.node.monitoring.status import NodeStatus
+from kvnode.node.peers.commit_notices import CommitNotices
+from kvnode.node.peers.messages import CommitsWanted
 from kvnode.node.peers.peers import Peers
 from kvnode.node.pubsub.counts import ClusterCounts
 from kvnode.node.pubsub.messages import SubscriberCounts
@@ -39,6 +40,7 @@ from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.tracking.messages import Stamps, StampsWanted
 from kvnode.node.tracking.tracking import Tracking
+from kvnode.raft.leader import URGENT_NOTICE_ENTRIES_MAX
 
 
 class Services:
@@ -63,10 +65,11 @@ class Services:
         self.waits = Waits(sessions)
         self._receipts = Receipts(sessions, nonce)
         self.waiters = Waiters(sessions, self._receipts)
-        self.readers = Readers(sessions, peers, feed)
+        self._notices = CommitNotices(sessions.turn, peers, sessions.keyspace)
+        self.readers = Readers(sessions, self._notices, feed)
         self.counts = ClusterCounts(peers, sessions.applier.evaluation)
         self.subscriptions = Subscriptions(sessions, self.counts)
-        self.tracking = Tracking(sessions, self.readers.want_commits)
+        self.tracking = Tracking(sessions, self._notices.ask)
         self.transfer = LeaderTransfer(sessions, peers, status, nonce)
         changes = MemberChanges(sessions, peers, batches.propose_alone, self._can_propose)
         self.member_requests = MemberRequests(sessions, peers, status, changes, nonce)
@@ -89,6 +92,7 @@ class Services:
         self.receiver = ForwardReceiver(sessions, peers, scripts, batches, self.leader.can_serve)
         follower = FollowerService(sessions, peers, self.leader.free, self.sender, *shared)
         self.scheduler = Scheduler(sessions, self.leader, follower, peers)
+        sessions.applier.on_appended = self._on_appended
         sessions.applier.on_applied = self._on_applied
         sessions.on_input_end = self._on_input_end
 
@@ -98,7 +102,7 @@ class Services:
             forwarding.ForwardReplies: self.sender.on_replies,
             forwarding.ReplyPart: self.sender.on_reply_part,
             forwarding.ForwardScripts: self.sender.on_scripts,
-            CommitsWanted: self.readers.on_commits_wanted,
+            CommitsWanted: self._notices.on_wanted,
             StampsWanted: self.receiver.on_stamps_wanted,
             Stamps: self.sender.on_stamps,
             SubscriberCounts: self.counts.on_counts,
@@ -124,6 +128,9 @@ class Services:
         if self.waiters.count:
             self.waiters.run()
         self.scheduler.run()
+        while self.waiters.count and self.waiters.note_open_batch():
+            self.waiters.run()
+            self.scheduler.run()
         if self.readers.count:
             self.readers.run()
         if self.subscriptions.barriers.queue:
@@ -141,11 +148,20 @@ class Services:
             return self.sender.is_behind
         return self.batches.uncommitted_bytes >= WINDOW_BYTES or self._sessions.memory.is_congested
 
+    def _on_appended(self, record: Record) -> None:
+        """On a follower, ask for the commit of a record that clients wait for. Idle clients cost the leader nothing."""
+        if not (self.waiters.count or self.subscriptions.count) or not self._notices.may_ask:
+            return
+        entries = record.entries
+        is_urgent = len(entries) <= URGENT_NOTICE_ENTRIES_MAX
+        if is_urgent and (self.waiters.note_changes(entries) or self.subscriptions.may_receive(entries)):
+            self._notices.ask()
+
     def _on_applied(self, record: Record) -> None:
-        """Safety: Waiters, readers and subscribers hear of a record only when all of it is committed and applied."""
+        """Safety: Readers and subscribers hear of a record only when all of it is committed and applied."""
         self.sender.on_applied(record)
         if self.waiters.count:
-            self.waiters.on_applied(record)
+            self.waiters.note_changes(record.entries)
         if self.readers.count:
             self.readers.on_applied(record)
         if self.subscriptions.count:

@@ -1,8 +1,8 @@
 """Blocking commands. The client's own node keeps the waiter, so a failover loses no waiting state.
 
 A waiter runs its command as an *attempt*, which never blocks and takes the path of any other read or write. If the
-attempt finds nothing, the waiter stays queued under its keys. When an applied record changes one of them, the oldest
-waiters that its value can serve make another attempt. docs/internals/design/queues.md has the details.
+attempt finds nothing, the waiter stays queued under its keys. When an entry changes one of them, the oldest waiters
+that its value can serve make another attempt. docs/internals/design/queues.md has the details.
 
 Safety: A waiter is queued before its first attempt, and a wake-up during an attempt causes another one. Otherwise an
 element that arrives while the attempt's reply is in flight would wake nobody.
@@ -19,7 +19,6 @@ from heapq import heapify, heappop, heappush
 from math import inf
 from typing import Final
 
-from kvnode.log.record import Record
 from kvnode.net.replies import encode
 from kvnode.node.service.receipts import Receipts
 from kvnode.node.sessions.session import Attempt, PendingReply, RequestBatch, Session
@@ -59,6 +58,14 @@ class Waiter:
         self.seq_prefix = self.receipt_id = b""
         self.last_reply: bytes | None = None
 
+    @property
+    def is_served(self) -> bool:
+        """Whether its attempt has found something on this node as the leader, and only waits for the commit."""
+        if self.attempt is None or not self.attempt.pending_replies:
+            return False
+        replies = self.attempt.pending_replies[0].replies
+        return len(replies) > 0 and not replies[0].endswith(NULLS)
+
 
 class WaitQueue:
     """The waiters that compete for the same elements of one key, oldest first."""
@@ -70,7 +77,7 @@ class WaitQueue:
 
 
 class Waiters:
-    """`count` is the number of waiters. While it is 0, the node calls neither `run` nor `on_applied`."""
+    """`count` is the number of waiters. While it is 0, the node need not call `run` or report changes."""
 
     def __init__(self, sessions: Sessions, receipts: Receipts) -> None:
         self.count = 0
@@ -81,6 +88,7 @@ class Waiters:
         self._waiters: dict[int, Waiter] = {}  # by session id
         self._queues: dict[bytes, dict[tuple[int, object], WaitQueue]] = {}  # by key, then by database and queue
         self._changed: dict[bytes, None] = {}  # the keys whose queues must be checked
+        self._noted_seq = 0  # the last entry that `note_open_batch` has seen
         self._woken: deque[Waiter] = deque()
         self._refused: list[Waiter] = []
         self._timers: list[tuple[float, int]] = []  # a heap of (end, session id), which may be stale
@@ -131,26 +139,38 @@ class Waiters:
                 del queues[name]
             else:
                 del self._queues[demand.key]
+                self._changed.pop(demand.key, None)
 
-    def on_applied(self, record: Record) -> None:
-        self._note_changes(record.entries)
+    def note_open_batch(self) -> bool:
+        """Note the new entries of the leader's open batch, so that a pop joins the record of its push.
 
-    def _note_changes(self, entries: Sequence[Entry]) -> None:
-        """Note the keys that may have changed. A false positive, such as a key in another database, is harmless."""
+        This is only a hint. The attempt's reply waits for that record, whose keys are noted again once it commits."""
+        effects = self._applier.evaluation.effects
+        if not effects or self._applier.is_halfway:
+            return False
+        logged_seq = self._sessions.raft.index.last_seq
+        start, self._noted_seq = max(0, self._noted_seq - logged_seq), logged_seq + len(effects)
+        return start < len(effects) and self.note_changes(effects[start:])
+
+    def note_changes(self, entries: Sequence[Entry]) -> bool:
+        """Note the keys that may have changed, and return whether any are to be checked.
+
+        A false positive, such as a key in another database, is harmless."""
         for entry in entries:
             verb: str = entry[0]
             if verb == "TX":
-                self._note_changes(entry[1])
+                self.note_changes(entry[1])
             elif verb == "IN":
-                self._note_changes(entry[2:])
+                self.note_changes(entry[2:])
             elif len(entry) == 1:
                 if verb.startswith("FLUSH"):
                     self.check_all_keys()
             else:
                 if entry[1] in self._queues:
                     self._changed[entry[1]] = None
-                if verb == "RENAME":
+                if verb == "RENAME" and entry[2] in self._queues:
                     self._changed[entry[2]] = None
+        return len(self._changed) > 0
 
     def check_all_keys(self) -> None:
         self._changed.update(dict.fromkeys(self._queues))
@@ -177,7 +197,8 @@ class Waiters:
                 if supply <= 0:
                     break
                 self._wake(waiter)
-                supply -= not waiter.was_refused  # It may be refused again, while the next waiter's command is not.
+                # A refused waiter may be refused again, while the next waiter's command is not.
+                supply -= not (waiter.was_refused or waiter.is_served)
 
     def _wake(self, waiter: Waiter) -> None:
         if not waiter.is_woken:

@@ -3,7 +3,8 @@
 import pytest
 
 from kvnode.node.feed import blocked, readers
-from kvnode.node.feed.messages import CommitsWanted
+from kvnode.node.peers.commit_notices import COMMITS_WANTED_MS
+from kvnode.node.peers.messages import CommitsWanted
 from kvnode.store.commands.keys import keys
 from tests.support.node.clients import codes, info_fields
 from tests.support.node.feed import checkpoint, now, texts, write
@@ -47,7 +48,7 @@ def test_the_leader_hurries_only_while_a_follower_has_readers():
     cluster = led_by("A")
     client = block(cluster)
     for applied_seq in (2, 2):
-        cluster.run(readers.COMMITS_WANTED_MS + 25)
+        cluster.run(COMMITS_WANTED_MS + 25)
         write(cluster, "SET a 1")
         assert cluster["B"].applier.applied_seq == applied_seq
     assert len(client.take()) == 1
