@@ -34,6 +34,8 @@ def _run() -> None:
         signal.signal(signal.SIGINT, lambda number, frame: os._exit(128 + number))
     from kvnode import cli
 
+    if len(sys.argv) > 1:
+        cli.main.commands.get(sys.argv[1])  # Import the command while that handler is in place.
     try:
         signal.signal(signal.SIGINT, previous)
         cli.main(prog_name="kvnode")

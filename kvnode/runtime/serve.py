@@ -31,6 +31,7 @@ from kvnode.runtime.exit_codes import EXIT_STOPPED, log_fatal_error
 from kvnode.runtime.listening import BACKLOG, listen, set_keepalive
 from kvnode.runtime.loop import Runtime
 from kvnode.runtime.peers.address_book import AddressBook
+from kvnode.runtime.peers.dialing import Wakeup
 from kvnode.runtime.server_log import follow_level, make_logger
 from kvnode.runtime.tuning.garbage import release_memory
 from kvnode.runtime.tuning.huge_pages import HugePages
@@ -116,6 +117,7 @@ async def _serve(
     config = address_book.config
     follow_level(lambda: config.log_level)
     runtime = Runtime(config, loop, logger)
+    wakeup = Wakeup()
     access_files.attach(runtime.hub, logger)
     loop.set_exception_handler(lambda _, context: runtime.on_loop_error(context))
     runtime.every_second()
@@ -138,13 +140,17 @@ async def _serve(
         protocol = lambda: cast(asyncio.Protocol, make(runtime.hub))  # noqa: E731
         return [await loop.create_server(protocol, sock=each, backlog=BACKLOG) for each in listeners]
 
+    def accept_peer(hub: Hub) -> LinkConnection:
+        wakeup.wake()
+        return LinkConnection(hub)
+
     for listener in clients:
         address = Address(*listener.getsockname()[:2])
         is_sentinel = address.port != config.me.client_port
         runtime.client_servers += await serve_at([listener], partial(ClientConnection, is_sentinel=is_sentinel))
         if is_sentinel:
             logger.info(log_events.LISTENING_FOR_SENTINEL, address=str(address))
-    peer_servers = await serve_at(peers, LinkConnection)
+    peer_servers = await serve_at(peers, accept_peer)
     http_servers: list[asyncio.Server] = []  # They stay open during a graceful shutdown, so that /readyz reports it.
     if http:
         from kvnode.runtime.http.server import HttpServer
@@ -152,12 +158,12 @@ async def _serve(
         http_server = HttpServer(runtime.hub, loop, logger, HTTP_CONNECTIONS_MAX)
         http_servers = await serve_at(http, lambda _: http_server.make_protocol())
         logger.info(log_events.LISTENING_FOR_HTTP, address=config.http)
-    tasks = asyncio.gather(access_files.watch(), address_book.dial_all(runtime.hub))
+    tasks = asyncio.gather(access_files.watch(), address_book.dial_all(runtime.hub, wakeup))
     tasks.add_done_callback(runtime.on_tasks_done)
     if config.huge_pages:
         HugePages().start()
     try:
-        await _run_incarnations(config, runtime, logger)
+        await _run_incarnations(config, runtime, wakeup, logger)
         for server in (*runtime.client_servers, *peer_servers, *http_servers):
             server.close()
         tasks.cancel()
@@ -170,7 +176,7 @@ async def _serve(
     return EXIT_STOPPED
 
 
-async def _run_incarnations(config: Config, runtime: Runtime, logger: Any) -> None:
+async def _run_incarnations(config: Config, runtime: Runtime, wakeup: Wakeup, logger: Any) -> None:
     """Run one incarnation after another, until the process is asked to stop or fails."""
     incarnations_without_node = 0
     while True:
@@ -182,6 +188,7 @@ async def _run_incarnations(config: Config, runtime: Runtime, logger: Any) -> No
             runtime.stopped.result()  # Raises the fatal error, if any, such as an earlier disk failure.
             return
         runtime.begin(*opening.result())
+        wakeup.wake()
         incarnations_without_node = 0 if runtime.hub.node else incarnations_without_node + 1
         if incarnations_without_node > CONSECUTIVE_REPAIRS_MAX:
             raise DiskError(f"The log in {config.data} is still corrupt after repeated repairs. Replace the disk.")

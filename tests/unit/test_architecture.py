@@ -82,7 +82,8 @@ def imports(source: str) -> Iterator[str]:
         elif isinstance(statement, ast.Call):
             name = ast.unparse(statement.func)
             is_redirect = ast.unparse(statement).startswith("import_module(MOVED[")  # See kvclient/moved_modules.py.
-            assert is_redirect or not name.endswith(("__import__", "import_module")), (
+            is_command = ast.unparse(statement).startswith("import_module(f'kvnode.cli.")  # See kvnode/cli/__init__.py.
+            assert is_redirect or is_command or not name.endswith(("__import__", "import_module")), (
                 "a dynamic import cannot be checked"
             )
 

@@ -62,6 +62,7 @@ def _serve(config: Config, options: dict[str, str | None], file: Path | None) ->
         from kvnode.runtime.serve import serve
         from kvnode.runtime.server_log import close_log
 
+    gc.freeze()  # The modules stay loaded, so no collection needs to visit them.
     gc.enable()
     try:
         code = serve(config, Origin(os.environ, config_file(os.environ, file), lambda: load(options, os.environ, file)))

@@ -17,7 +17,7 @@ from kvnode.node.peers.wire import CHANNELS
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.disk.opening import StartError
 from kvnode.runtime.peers import addresses
-from kvnode.runtime.peers.dialing import keep_dialing
+from kvnode.runtime.peers.dialing import Wakeup, keep_dialing
 
 POLL_S: Final = 0.2
 """Interval at which the member list is checked for changes."""
@@ -55,7 +55,7 @@ class AddressBook:
                 "member, then delete this file."
             ) from error
 
-    async def dial_all(self, hub: Hub) -> None:
+    async def dial_all(self, hub: Hub, wakeup: Wakeup) -> None:
         """Keep all channels to all peers open, wherever they move. This runs until it is canceled."""
         wanted = {member.id: member for member in self.config.peers}
         dialing: dict[Member, asyncio.Future[Any]] = {}
@@ -63,7 +63,8 @@ class AddressBook:
             while True:
                 for member in wanted.values():
                     if member not in dialing and member.id != self.config.id:
-                        dialing[member] = asyncio.gather(*[keep_dialing(hub, member, each) for each in CHANNELS])
+                        dialers = [keep_dialing(hub, member, channel, wakeup) for channel in CHANNELS]
+                        dialing[member] = asyncio.gather(*dialers)
                 await asyncio.sleep(POLL_S)
                 if hub.machine is not None:
                     wanted = hub.machine.contacts.addresses()

@@ -84,14 +84,33 @@ class Name:
         return self._known
 
 
-async def keep_dialing(hub: Hub, member: Member, channel: str) -> None:
+class Wakeup:
+    """Ends the dialers' waits early: when the log is open, and when a peer connects, which may just have restarted."""
+
+    def __init__(self) -> None:
+        self._event = asyncio.Event()
+
+    def wake(self) -> None:
+        self._event.set()
+        self._event.clear()
+
+    async def wait(self, seconds: float) -> bool:
+        """Sleep, and return whether `wake` ended the sleep."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                return await self._event.wait()
+        return False
+
+
+async def keep_dialing(hub: Hub, member: Member, channel: str, wakeup: Wakeup) -> None:
     """Keep a connection to `member` open on `channel`, whenever the current state machine uses that channel."""
     loop = asyncio.get_running_loop()
     name = Name(member.peer_host)
     attempt = 0
+    was_woken = False
     while True:
-        while hub.machine is None or channel not in hub.machine.channels:  # noqa: ASYNC110 - rare and brief
-            await asyncio.sleep(DIAL_AGAIN_S[0])
+        while hub.machine is None or channel not in hub.machine.channels:
+            await wakeup.wait(DIAL_AGAIN_S[0])
         is_urgent = False
         for address in await name.addresses():
             connection = LinkConnection(hub, member, channel)
@@ -105,8 +124,15 @@ async def keep_dialing(hub: Hub, member: Member, channel: str) -> None:
             await connection.closed.wait()
             is_urgent = connection.is_redial_urgent
             if is_urgent or loop.time() - before > 1:
-                attempt = 0
+                attempt, was_woken = 0, False
                 break
-        if not is_urgent:  # After a change of the TLS settings, the member is there, and waits for heartbeats.
-            await asyncio.sleep(DIAL_AGAIN_S[min(attempt, len(DIAL_AGAIN_S) - 1)])
+        if is_urgent:  # After a change of the TLS settings, the member is there, and waits for heartbeats.
+            continue
+        delay_s = DIAL_AGAIN_S[min(attempt, len(DIAL_AGAIN_S) - 1)]
+        if was_woken:  # Otherwise two nodes that refuse each other would wake each other without a pause.
+            await asyncio.sleep(delay_s)
+            was_woken = False
+        else:
+            was_woken = await wakeup.wait(delay_s)
+        if not was_woken:
             attempt += 1

@@ -84,7 +84,10 @@ def test_an_unusable_data_directory_is_one_line_and_exit_code_2(tmp_path: Path) 
 
 @pytest.mark.system
 def test_the_command_line_imports_no_heavy_library() -> None:
-    code = "import kvnode.cli, sys; print(sorted({'rich', 'redis', 'msgpack', 'uvloop'} & set(sys.modules)))"
+    code = (
+        "import kvnode.cli, sys; list(kvnode.cli.main.commands.values());"
+        "print(sorted({'rich', 'redis', 'msgpack', 'uvloop'} & set(sys.modules)))"
+    )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert done.stdout == "[]\n"
 

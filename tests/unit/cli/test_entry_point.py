@@ -36,6 +36,22 @@ def test_ctrl_c_during_the_imports_of_start_exits_silently(module, code, tmp_pat
     assert (result.returncode, result.stdout, result.stderr) == (code, "", "")
 
 
+def test_ctrl_c_during_the_import_of_another_command_exits_silently():
+    result = run_after(interrupt_at("kvnode.admin.current_members"), "status", "--help")
+    assert (result.returncode, result.stdout, result.stderr) == (130, "", "")
+
+
+def test_start_imports_no_other_command_and_no_optional_library(tmp_path):
+    """Imports take most of an empty node's start time."""
+    report = "import os; os.write(1, ' '.join(sys.modules).encode()); os._exit(0)"
+    setup = f"sys.addaudithook(lambda event, args: event == 'socket.bind' and exec({report!r}))"
+    members = "A={}:{}/{}".format(HOST, *free_ports(2))
+    modules = set(run_after(setup, "start", "--id", "A", "--cluster", members, "--data", str(tmp_path)).stdout.split())
+    tools = {name for name in modules if name.startswith(("kvnode.cli.", "kvnode.admin.", "kvnode.local"))}
+    assert tools == {"kvnode.cli.common", "kvnode.cli.cluster", "kvnode.cli.cluster.start", "kvnode.admin.errors"}
+    assert not modules & {"cryptography", "prometheus_client", "prompt_toolkit", "rich", "kvclient.migration"}
+
+
 def test_a_command_handles_ctrl_c_itself_once_it_runs(tmp_path):
     result = run_after(interrupt_at("kvnode.admin.security.issuing"), "cert", "ca", str(tmp_path))
     assert (result.returncode, result.stderr) == (130, "kvnode: interrupted; nothing was written\n")

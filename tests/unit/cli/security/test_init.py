@@ -207,7 +207,7 @@ def test_the_copy_commands_are_quoted(tmp_path, monkeypatch):
 
 @pytest.mark.system
 def test_the_command_line_does_not_import_cryptography():
-    script = "import sys, kvnode.cli; print('cryptography' in sys.modules)"
+    script = "import sys, kvnode.cli; list(kvnode.cli.main.commands.values()); print('cryptography' in sys.modules)"
     assert subprocess.check_output([sys.executable, "-c", script], env=node_environment()) == b"False\n"
 
 

@@ -17,6 +17,7 @@ from kvnode.log.mark import RecordEnd
 from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.connections import ClientConnection
 from kvnode.runtime.loop import Runtime
+from kvnode.runtime.peers.dialing import Wakeup
 from tests.support.node.forged_records import forged
 from tests.support.node.scrubbing import (
     PAUSE_MS,
@@ -74,7 +75,7 @@ def test_fatal_error_while_reopening_the_log_is_not_a_clean_shutdown(
         opening = HangingOpen()
         monkeypatch.setattr(serve, "open_machine", opening)
         runtime = Runtime(Config("A", Path("data"), ()), asyncio.get_running_loop(), None)
-        running = asyncio.ensure_future(serve._run_incarnations(cast(Any, None), runtime, None))
+        running = asyncio.ensure_future(serve._run_incarnations(cast(Any, None), runtime, Wakeup(), None))
         await opening.has_begun.wait()
         runtime.fail(error)
         await asyncio.wait_for(running, 5)

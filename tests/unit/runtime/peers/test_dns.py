@@ -17,7 +17,7 @@ import uvloop
 
 from kvnode.config.config import Member
 from kvnode.runtime.peers import dialing as names_module
-from kvnode.runtime.peers.dialing import Name, keep_dialing, look_up
+from kvnode.runtime.peers.dialing import Name, Wakeup, keep_dialing, look_up
 from kvnode.runtime.tls.guard import TlsGuard
 from tests.support.fake_resolver import FakeResolver, fake_resolver
 
@@ -169,6 +169,7 @@ class FakeHub:
         self.tls_guard = TlsGuard(asyncio.get_running_loop(), None)
         self.pending_handshakes: dict[int, Any] = {}
         self.dialed: asyncio.Queue[str] = asyncio.Queue()
+        self.wakeup = Wakeup()
         self._ids = iter(range(1000))
 
     def next_id(self) -> int:
@@ -183,13 +184,35 @@ class FakeHub:
 async def dialing(host: str, port: int) -> AsyncIterator[FakeHub]:
     runtime = FakeHub()
     member = Member("B", host, 1, host, port)
-    task = asyncio.create_task(keep_dialing(cast(Any, runtime), member, "records"))
+    task = asyncio.create_task(keep_dialing(cast(Any, runtime), member, "records", runtime.wakeup))
     try:
         yield runtime
         assert not task.done()
     finally:
         task.cancel()
         await asyncio.wait([task])
+
+
+@pytest.mark.system
+def test_a_wakeup_ends_the_wait_between_attempts_but_not_twice_in_a_row(monkeypatch: pytest.MonkeyPatch) -> None:
+    attempts = []
+
+    async def no_addresses(name: Name) -> tuple[str, ...]:
+        attempts.append(name)
+        return ()
+
+    monkeypatch.setattr(Name, "addresses", no_addresses)
+    monkeypatch.setattr(names_module, "DIAL_AGAIN_S", (3600,))
+
+    async def main() -> None:
+        async with dialing("b.test", 1) as hub:
+            for expected in (1, 2, 2):
+                for _ in range(10):
+                    await asyncio.sleep(0)
+                assert len(attempts) == expected
+                hub.wakeup.wake()
+
+    uvloop.run(main())
 
 
 @pytest.mark.system

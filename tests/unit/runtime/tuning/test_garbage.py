@@ -17,6 +17,7 @@ import uvloop
 from kvnode.config.config import Config, Member
 from kvnode.runtime.disk.opening import open_machine
 from kvnode.runtime.loop import Runtime
+from kvnode.runtime.peers.dialing import Wakeup
 from kvnode.runtime.tuning.garbage import collect_garbage
 
 serve = importlib.import_module("kvnode.runtime.serve")
@@ -74,7 +75,7 @@ def test_the_old_data_is_freed_before_a_restart_loads_the_new(tmp_path: Path, mo
             return node, log
 
         monkeypatch.setattr(serve, "open_machine", open_and_restart)
-        await asyncio.wait_for(serve._run_incarnations(config, runtime, logger), 30)
+        await asyncio.wait_for(serve._run_incarnations(config, runtime, Wakeup(), logger), 30)
         await runtime.close()
 
     uvloop.run(run())
