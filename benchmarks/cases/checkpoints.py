@@ -2,7 +2,7 @@
 
 The benchmark first inserts and then overwrites keys, enough to trigger several automatic checkpoints, and compares
 their size with the growth of the log. Then 50 clients overwrite keys, alternately with and without a checkpoint in
-progress on all three nodes.
+progress on all three nodes. Each round begins with a checkpoint on the idle cluster, of the writes since the last one.
 """
 
 from __future__ import annotations
@@ -31,7 +31,9 @@ def measure(bench: Bench) -> Measured:
         for port in kvnode.ports.values():  # prevent further automatic checkpoints
             ask(port, "CONFIG SET checkpoint_min_bytes 4GiB")
         for number in range(bench.rounds):
+            begin = time.monotonic()
             kvnode.checkpoint()
+            yield Sample("idle", "kvnode", number, {"seconds": time.monotonic() - begin})
             kvnode.rest()
             seconds, writes = checkpoint_under_load(kvnode, bench.keys)
             yield Sample("meanwhile", "kvnode", number, {**writes, "seconds": seconds})

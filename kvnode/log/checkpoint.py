@@ -143,11 +143,15 @@ class _Writer:
     def add(self, entry: Sequence[Any]) -> None:
         """Add an entry to the current block. Its size is estimated, because the block is only packed when it ends."""
         self._block.append(entry)
-        if entry[0] == "IN":
+        fields = tuple(entry)  # Compiled code indexes a tuple directly.
+        verb: str = fields[0]
+        if verb == "IN":
             self._block_bytes += 5
-            entry = entry[2]
-        self._block_bytes += 2 + len(entry[0])
-        for each in entry[1:]:
+            fields = tuple(fields[2])
+            verb = fields[0]
+        self._block_bytes += 2 + len(verb)
+        for position in range(1, len(fields)):
+            each: object = fields[position]
             self._block_bytes += _packed_bytes(len(each)) if type(each) is bytes else 9
         if self._block_bytes >= BLOCK_BYTES:
             self.end_block()
@@ -357,8 +361,8 @@ def read_later_frame(files: Files, path: Path, offset: int, skipped: int) -> tup
         files.close(fd)
 
 
-def verify_checkpoint(files: Files, path: Path, rest: Callable[[], None]) -> None:
-    """Check the bytes on the disk against the digest, without decoding the entries. Raises BadRecord or OSError."""
+def verify_checkpoint(files: Files, path: Path, rest: Callable[[], None]) -> bytes:
+    """Check the bytes on the disk against the digest and return it. Decodes no entries. Raises BadRecord or OSError."""
     sync_and_evict(files, path)
     fd = files.open_read(path)
     try:
@@ -370,6 +374,7 @@ def verify_checkpoint(files: Files, path: Path, rest: Callable[[], None]) -> Non
             offset = end
         if _read_frame(files, fd, offset)[0][-1] != digest.digest():
             raise BadRecord("digest mismatch", offset)
+        return digest.digest()
     finally:
         files.close(fd)
 

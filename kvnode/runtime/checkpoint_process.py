@@ -1,7 +1,8 @@
 """Builds checkpoints in a child process, because a build takes seconds and would compete with the node for the GIL.
 
-The child is throttled to limit its effect on clients: it sleeps nine times as long as it works. It sleeps less as the
-log grows, and not at all if disk space is low or the log is about to reach twice the size that triggers a checkpoint.
+The child is throttled to limit its effect on clients: it works in short slices, and sleeps RESTS times the CPU time of
+each. It sleeps less as the log grows. It does not sleep if the node is idle, if disk space is low, or if the log is
+about to reach twice the size that triggers a checkpoint.
 
 The request and the result use a dedicated socket, because code such as `sitecustomize` may use the standard streams.
 The child exits when the node's end of that socket closes.
@@ -31,11 +32,16 @@ from kvnode.log.checkpoint import Checkpoint, checkpoint_path, checkpoint_seqs
 from kvnode.log.files import REAL, file_size
 from kvnode.log.mark import RecordEnd
 from kvnode.log.space import measure_space, segment_sizes
+from kvnode.log.viewing.listing import read_mark
 from kvnode.node.checkpoints.job import PACKAGE_REPLACED, failure, run_job
 from kvnode.node.disk.disk_ops import Event, MakeCheckpoint
 
-WORK_S: Final = 0.005
-RESTS: Final = 9.0
+WORK_S: Final = 0.001
+"""A request may have to wait for a slice of work, so this is short compared with the latency of a write."""
+RESTS: Final = 8.0
+IDLE_ENTRIES_PER_S: Final = 50
+IDLE_CPU_SHARE: Final = 0.3
+"""A node is idle below both limits. CPU time reveals reads, but background work alone can take a fifth of a core."""
 LOOK_S: Final = 0.25
 AHEAD_S: Final = 10.0
 """Approximate duration of an unthrottled build. Throttling is based on the log size projected this far ahead."""
@@ -58,9 +64,12 @@ def _fingerprint() -> int:
     """Return a checksum of the package's modules as they are on the disk now."""
     checksum = 0
     with suppress(OSError):  # The package is being replaced, and the checksum will differ.
-        for path in sorted(Path(__file__).parents[1].rglob("*")):
-            if path.suffix in (".py", ".so"):
-                checksum = zlib.crc32(path.read_bytes(), checksum)
+        for folder, folders, names in os.walk(Path(__file__).parents[1]):
+            folders[:] = sorted(set(folders) - {"__pycache__"})
+            for name in sorted(names):
+                if name.endswith((".py", ".so")):
+                    with open(f"{folder}/{name}", "rb", buffering=0) as file:  # noqa: PTH123 - pathlib slows the start
+                        checksum = zlib.crc32(file.read(), checksum)
     return checksum
 
 
@@ -149,19 +158,37 @@ class Throttle:
         self._rests = 0.0 if self._lacks_space() else RESTS
         self._first_bytes = self._bytes_since()
         self._began_s = self._since_s = self._looked_s = time.perf_counter()
+        self._cpu_s = time.thread_time()
+        self._node_cpu_s, self._durable_seq = _node_cpu_s(), self._read_durable_seq()
 
     def __call__(self) -> None:
         now_s = time.perf_counter()
-        worked_s = now_s - self._since_s
-        if worked_s < WORK_S:
+        if now_s - self._since_s < WORK_S:
             return
         if now_s - self._looked_s >= LOOK_S:
-            self._looked_s = now_s
+            self._adjust(now_s)
+        if self._rests:  # Waiting for a CPU or for the disk is not work.
+            time.sleep(self._rests * (time.thread_time() - self._cpu_s))
+        self._cpu_s = time.thread_time()
+        self._since_s = time.perf_counter()
+
+    def _adjust(self, now_s: float) -> None:
+        node_cpu_s, durable_seq, passed_s = _node_cpu_s(), self._read_durable_seq(), now_s - self._looked_s
+        is_idle = (
+            node_cpu_s - self._node_cpu_s < IDLE_CPU_SHARE * passed_s
+            and durable_seq - self._durable_seq < IDLE_ENTRIES_PER_S * passed_s
+        )
+        self._looked_s, self._node_cpu_s, self._durable_seq = now_s, node_cpu_s, durable_seq
+        if is_idle or self._lacks_space():
+            self._rests = 0.0
+        else:
             size = self._bytes_since()
             expected = size + AHEAD_S * max(0, size - self._first_bytes) / (now_s - self._began_s)
-            self._rests = 0.0 if self._lacks_space() else RESTS * min(1.0, max(0.0, 2 - expected / self._due_bytes))
-        time.sleep(self._rests * worked_s)
-        self._since_s = time.perf_counter()
+            self._rests = RESTS * min(1.0, max(0.0, 2 - expected / self._due_bytes))
+
+    def _read_durable_seq(self) -> int:
+        mark = read_mark(self._directory)
+        return 0 if mark is None else mark.seq
 
     def _bytes_since(self) -> int:
         return sum(size for seq, size in segment_sizes(REAL, self._directory) if seq > self._seq)
@@ -169,6 +196,14 @@ class Throttle:
     def _lacks_space(self) -> bool:
         space = measure_space(REAL, self._directory, segment_sizes(REAL, self._directory))
         return space.spare < space.margin or space.needs_checkpoint or space.history_to_delete > 0
+
+
+def _node_cpu_s() -> float:
+    """Return the CPU time of the parent process. If it is unavailable, the node appears to use a whole core."""
+    try:
+        return time.clock_gettime(~os.getppid() << 3 | 2)  # This is clock_getcpuclockid(3), which Python lacks.
+    except OSError:
+        return time.perf_counter()
 
 
 def _exit_with_node(fd: int) -> None:

@@ -264,7 +264,7 @@ DIFFERENCES = (
     Difference("BGSAVE", "Starts a checkpoint (snapshot) on every node."),
     Difference(
         "SAVE",
-        "Like `BGSAVE`, but waits for this node's checkpoint, which can take minutes. Other clients are not blocked.",
+        "Like `BGSAVE`, but waits for this node's checkpoint, which is slow under load. Other clients are not blocked.",
     ),
     Difference(
         "CLIENT|PAUSE CLIENT|UNPAUSE",

@@ -26,6 +26,7 @@ from kvnode.log.checkpoint import (
     checkpoint_path,
     checkpoint_seqs,
     read_checkpoint,
+    verify_checkpoint,
     write_checkpoint,
     write_state,
 )
@@ -110,7 +111,7 @@ class _Fold:
                 if name.endswith(".tmp"):
                     files.unlink(self._directory / DIRECTORY / name)
         # The log before this checkpoint will be deleted, so verify that it is intact on disk.
-        if read_from_disk(files, made.path, self._rest) != made:
+        if verify_checkpoint(files, made.path, self._rest) != made.digest:
             raise BadRecord("the checkpoint read back from disk differs from what was written")
         return made
 
