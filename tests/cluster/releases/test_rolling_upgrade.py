@@ -5,10 +5,12 @@ import subprocess
 import pytest
 import redis
 
+from kvnode import __version__
 from kvnode.versions import SUPPORTED
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import eventually, node_environment, program
 from tests.support.cluster.load import load
+from tests.support.cluster.varied_load import varied_load
 from tests.support.releases import release_environment
 
 SCRIPT = "return redis.call('INCR', 'calls')"
@@ -28,9 +30,14 @@ def replace(cluster, member, writers, release=None, **settings):
     writers.wait_for(10)
 
 
+def tool(cluster, *arguments, release=None):
+    command = [*program("kvnode"), *arguments, "--cluster", cluster.spec]
+    environment = node_environment() | (release_environment(release) if release else {})
+    return subprocess.run(command, env=environment, stdout=subprocess.PIPE, text=True, check=True).stdout
+
+
 def status(cluster):
-    command = [*program("kvnode"), "status", "--cluster", cluster.spec, "--timeout", "10"]
-    return subprocess.run(command, env=node_environment(), capture_output=True, text=True, check=True).stdout
+    return tool(cluster, "status", "--timeout", "10")
 
 
 def check_checkpoints_match(cluster):
@@ -121,6 +128,43 @@ def test_rollback_while_the_version_is_held(make_cluster, release, version):
             replace(cluster, member, writers, release)
         outcomes = writers.stop()
     outcomes.check(cluster.client("C"))
+    cluster.wait_until_equal()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("rolls_back", [True, False], ids=["rollback", "version rises"])
+def test_upgrade_from_the_last_release_under_varied_load(make_cluster, tmp_path, rolls_back):
+    """Both releases lead each mixed cluster, and each loads the checkpoints and the log that the other has written."""
+    cluster = start_release(make_cluster, "0.3.0")
+
+    def roll(release=None, **settings):
+        for member in cluster.ids:
+            check_checkpoints_match(cluster)
+            replace(cluster, member, clients, release, **settings)
+            eventually(lambda: all(cluster.info(id)["state"] in ("", "ok") for id in "ABC"), "every member is ok")
+            for leader in "CA":
+                tool(cluster, "transfer-leader", leader)
+                clients.wait_for(10)
+
+    with load(cluster, "k", clients=1, pipeline=8, pause_ms=20) as writers, varied_load(cluster) as clients:
+        clients.wait_for(10)
+        tool(cluster, "backup", tmp_path / "backup", release="0.3.0")
+        roll(cluster_version_max=2)
+        assert status(cluster).count("(holds version 2)") == 3
+        if rolls_back:
+            roll("0.3.0")
+        else:
+            for member in cluster.ids:
+                replace(cluster, member, clients)
+            eventually(lambda: cluster.info("A")["cluster_version"] == SUPPORTED, "it rises", 200, 0.5)
+            clients.wait_for(10)
+        check_checkpoints_match(cluster)
+        outcomes = writers.stop()
+    for member in cluster.ids:
+        assert cluster.info(member)["kvnode_version"] == ("0.3.0" if rolls_back else __version__)
+        outcomes.check(cluster.client(member))
+        clients.check(member)
+        assert "level=error" not in cluster.log_text(member)
     cluster.wait_until_equal()
 
 
