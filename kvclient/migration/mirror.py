@@ -118,15 +118,8 @@ class Mirror(ServerTarget):
         while self._marked:
             self._server.check([self._server.ask(self._marked.pop(), b"DEL", MARKER)])
 
-    def _each(self, db: int, commands: list[bytes]) -> list[Any]:
-        try:
-            return self._transact(db, [], [], lambda _: commands) if commands else []
-        except NoDatabase:
-            raise
-        except Rejected as error:
-            if len(commands) == 1:
-                return [error.reply]
-        return self._each(db, commands[: len(commands) // 2]) + self._each(db, commands[len(commands) // 2 :])
+    def _send_batch(self, db: int, commands: list[bytes]) -> list[Any]:
+        return self._transact(db, [], [], lambda _: commands) if commands else []
 
     def _transact(
         self, db: int, watched: list[bytes], reads: list[bytes], plan: Callable[[list[Any]], list[bytes]]

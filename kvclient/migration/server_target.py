@@ -35,7 +35,7 @@ from kvclient.migration.pieces import (
     is_temporary,
     weight,
 )
-from kvclient.migration.server import NoDatabase, RequestTooLarge, Server, fields
+from kvclient.migration.server import NoDatabase, Rejected, Server, fields
 from kvclient.migration.server_source import ServerSource, for_each
 from kvclient.replies import ErrorReply
 from kvclient.wire import pack
@@ -158,18 +158,23 @@ class ServerTarget:
             singles = self._compare(db, existing, report)
 
     def _each(self, db: int, commands: list[bytes]) -> list[Any]:
-        """Like Server.each, but a command for which the server closes the connection gets an ErrorReply."""
+        """Like Server.each, but a command that makes the server reject the whole batch gets an ErrorReply."""
         try:
-            return self._server.each(db, commands)
-        except RequestTooLarge as error:
+            return self._send_batch(db, commands)
+        except NoDatabase:
+            raise
+        except Rejected as error:
             if len(commands) == 1:
                 return [error.reply]
         return self._each(db, commands[: len(commands) // 2]) + self._each(db, commands[len(commands) // 2 :])
 
+    def _send_batch(self, db: int, commands: list[bytes]) -> list[Any]:
+        return self._server.each(db, commands)
+
     def _transact(
         self, db: int, watched: list[bytes], reads: list[bytes], plan: Callable[[list[Any]], list[bytes]]
     ) -> list[Any]:
-        """Small keys are written only here and in `_each`. Mirror overrides both."""
+        """Small keys are written only here and in `_send_batch`. Mirror overrides both."""
         return self._server.transact(db, watched, reads, plan)
 
     def _write_collections(self, db: int, keys: list[Small], report: Report) -> None:
