@@ -31,6 +31,7 @@ from kvnode.cli.common import REFUSED, cluster_option, config_option, warn
 from kvnode.cli.connecting import Connect, connection_options
 from kvnode.cli.node_addresses import node_option, nodes_in_environment, parse_addresses, refuse_node_and_cluster
 from kvnode.config.config import ConfigError, load_members, parse_members
+from kvnode.reply import transferring
 
 COLUMNS = ("term", "last_seq", "durable_seq", "commit_seq", "applied_seq")
 TEXTS = (0, 1, 2, 9)
@@ -290,7 +291,8 @@ def summary(statuses: Sequence[Status], leader: str | None, warnings: Sequence[s
     removed = view.removed if (view := _view(statuses)) else ()
     lines += why_no_leader([member for member in alive if member["id"] not in removed], has_leader=leader is not None)
     if leader and (why := _why_no_writes(statuses, leader)):
-        lines.append(f"Writes are refused: {why}")
+        are_waiting = why.startswith("CLIENT PAUSE") or why == transferring(leader)
+        lines.append(f"Writes are {'waiting' if are_waiting else 'refused'}: {why}")
     lines += _problems(statuses)
     silent = [member["id"] for member in statuses if "node" not in member and "denied" not in member]
     if not alive:

@@ -174,6 +174,14 @@ def test_the_summary_shows_disk_space_restorable_time_clock_skew_and_versions():
     ]
 
 
+@pytest.mark.parametrize(
+    ("why", "verb"),
+    [("CLIENT PAUSE delays writes", "waiting"), ("B is transferring leadership", "waiting"), ("disk full", "refused")],
+)
+def test_the_summary_tells_waiting_writes_from_refused_ones(why, verb):
+    assert f"Writes are {verb}: {why}" in summary([member("B", "leader") | {"why_no_writes": why}], "B")
+
+
 def test_problems_come_before_the_routine_lines():
     usage = {"keys": 1, "log_bytes": 1, "dataset_bytes": 1, "maxmemory_bytes": 1024, "redeliver_keys": "b"}
     statuses = [member("A", "follower") | {"redeliver_keys": "a"}, member("B", "leader") | usage, silent("C")]
