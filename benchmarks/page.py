@@ -303,6 +303,8 @@ def checkpoint_cost(parts: Parts) -> Iterator[str]:
             f"and {overwrites[0].figures['bytes_per_byte']:.2f} for overwrites. "
             f"The checkpoint process used at most {peak:,.0f} MiB of memory."
         )
+    if (idle := part.median("idle", "kvnode", "seconds")) is not None:
+        yield f"On an idle cluster, a checkpoint took {idle:.1f} s."
 
 
 def by_size(name: str, head: str, columns: Mapping[str, tuple[str, str, str]], spec: str = ".2f") -> Block:
