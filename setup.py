@@ -54,8 +54,8 @@ COMPILED = {
     "kvnode/runtime/http": "stream",
     "kvnode/runtime/tls": "connection transport",
     "kvnode/scripting": "clock machine memory scripts source values",
-    "kvnode/store": "command_table contents database effects evaluation events expiries journal key_batches keyspace "
-    "libraries limits memory_limit nested_calls running scan_order script_sources sequence table view watches",
+    "kvnode/store": "command_table contents database digits effects evaluation events expiries journal key_batches "
+    "keyspace libraries limits memory_limit nested_calls running scan_order script_sources sequence table view watches",
     "kvnode/store/commands": "functions hashes lists receipts scripts transactions",
     "kvnode/store/commands/keys": "expiry",
     "kvnode/store/commands/sets": "sets",
@@ -63,8 +63,8 @@ COMPILED = {
     "kvnode/store/commands/streams": "arguments streams",
     "kvnode/store/commands/strings": "strings",
     "kvnode/store/execution": "arguments spec",
-    "kvnode/store/types": "hashes interface lists registry sets sorted_sets sorted_table stream_dumps stream_value "
-    "streams strings tables",
+    "kvnode/store/types": "hashes interface lists ranking registry sets sorted_sets sorted_table stream_blocks "
+    "stream_dumps stream_entries stream_value streams strings tables",
 }
 """The modules on the hot path, and those that subclass their classes. Compiling more would only slow down the build.
 

@@ -52,6 +52,10 @@ class Collection:
         """Return the bytes that the value counts for, in constant time and from the contents alone."""
         raise NotImplementedError
 
+    def unpacked_bytes(self) -> int:
+        """Estimate the memory of the objects that a read of all elements creates, because they are stored packed."""
+        return 0
+
     def copy(self) -> Collection:
         """Return a value with the same contents that later changes do not affect."""
         raise NotImplementedError
@@ -261,6 +265,11 @@ def memory_of(value: Any) -> int:
     if isinstance(value, Collection):
         return value.footprint()
     return len(value) if isinstance(value, bytearray) else 0
+
+
+def memory_to_read(value: Any) -> int:
+    """Estimate the memory that it takes to copy and return a whole value."""
+    return 2 * memory_of(value) + (value.unpacked_bytes() if isinstance(value, Collection) else 0)
 
 
 def _is_last_in_use(garbage: Garbage) -> bool:

@@ -40,7 +40,7 @@ from kvnode.store.execution.databases import in_database
 from kvnode.store.execution.slicing import LongCommand
 from kvnode.store.execution.spec import CommandSpec, is_scalar
 from kvnode.store.journal import OPEN
-from kvnode.store.table import memory_of
+from kvnode.store.table import memory_to_read
 from kvnode.store.view import DETACHED, Snapshot, View
 
 EXPIRY_PENDING: Final = "CLUSTERDOWN timed out waiting for expired keys to be deleted; the command was not applied"
@@ -324,7 +324,7 @@ class Reads:
             return self._keyspace.db.memory
         keys = spec.keys_of(command)
         sample = keys[:: len(keys) // KEYS_SAMPLED + 1]
-        return 2 * sum([memory_of(self._keyspace.lookup(key)) for key in sample]) * len(keys) // max(1, len(sample))
+        return sum([memory_to_read(self._keyspace.lookup(key)) for key in sample]) * len(keys) // max(1, len(sample))
 
     def _queue_for(self, pending: PendingReply, spec: CommandSpec, reply: Reply) -> ReadQueue | None:
         """Return the queue in which a read must wait because there is no room for its reply, if any."""

@@ -6,6 +6,7 @@ from collections.abc import Container, Iterator
 from typing import Final
 
 from kvnode.reply import CommandError
+from kvnode.store.digits import ZERO, short_number
 
 INT64_MIN: Final = -(2**63)
 INT64_MAX: Final = 2**63 - 1
@@ -49,8 +50,9 @@ def each_option(
 
 def parse_int64(data: bytes, error: str = NOT_AN_INTEGER) -> int:
     """Parse a signed 64-bit integer in canonical form: no whitespace, plus sign or leading zero."""
-    if data.isdigit() and len(data) < INT64_DIGITS_MAX - 1 and not data.startswith(b"0"):
-        return int(data)  # fast path for positive numbers that cannot overflow
+    short = short_number(data, 0, len(data))
+    if short >= 0 and (data[0] != ZERO or len(data) == 1):
+        return short
     try:
         number = int(data) if len(data) <= INT64_DIGITS_MAX else None
     except ValueError:

@@ -9,14 +9,14 @@ from operator import itemgetter
 from random import Random
 from typing import Any, Final
 
-from sortedcontainers import SortedList
-
 from kvnode import versions
 from kvnode.reply import CommandError
 from kvnode.store.contents import Contents
 from kvnode.store.effects import Effect, Entry, existing, split
 from kvnode.store.table import SPREAD_MIN, Garbage, Table
 from kvnode.store.types.interface import WRONG_TYPE, ValueType
+from kvnode.store.types.ranking import Ranking
+from kvnode.store.types.ranking import Scored as Scored
 
 SORTED_SET_BYTES: Final = 1_000
 MEMBER_BYTES: Final = 195
@@ -28,9 +28,6 @@ CUT_SINGLY_MAX: Final = 64
 LISTPACK_MEMBERS_MAX: Final = 128
 LISTPACK_BYTES_MAX: Final = 64
 
-Scored = list[Any]
-"""Tuples of score and member. A precise type would make mypyc copy each tuple that it handles."""
-
 _member_of: Final[Any] = itemgetter(1)
 
 
@@ -38,21 +35,21 @@ class SortedSet(Table):
     """Maps members to scores, which are floats other than NaN. `order` holds the tuples (score, member).
 
     Copying a million references would stall the node, so copies share their parts: the table's dicts and the lists
-    inside the SortedList. `_sharers` maps the id of each shared part to the number of its owners less one.
+    of the order. `_sharers` maps the id of each shared part to the number of its owners less one.
 
     Safety: an owner copies a shared part before it changes it."""
 
     def __init__(self, garbage: Garbage) -> None:
         super().__init__(garbage)
-        self.order: Any = SortedList()
+        self.order = Ranking()
         self._sharers: dict[int, int] | None = None
 
     def __del__(self) -> None:
-        lists = self.order._lists
+        lists = self.order.lists
         if self._sharers:
             lists = [part for part in lists if not self._release(part)]
             self.dicts = [dict_ for dict_ in self.dicts if not self._release(dict_)]
-        if len(self.order) > SPREAD_MIN // 4:
+        if self.order.count > SPREAD_MIN // 4:
             self.garbage += lists
         super().__del__()
 
@@ -97,8 +94,8 @@ class SortedSet(Table):
     def _cut_order(self, scored: Scored) -> None:
         """Remove consecutive members from `order`. Their lists are replaced and not changed, so they may be shared."""
         order = self.order
-        lists, maxes = order._lists, order._maxes
-        # The neighbors are replaced too, because SortedList expects its lists to be at least half full.
+        lists, maxes = order.lists, order.maxes
+        # The neighbors are replaced too, so that no short list remains.
         first: int = max(0, bisect_left(maxes, scored[0]) - 1)
         end: int = bisect_left(maxes, scored[-1]) + 2
         kept: Scored = []
@@ -107,13 +104,7 @@ class SortedSet(Table):
             self._release(part)
         at: int = bisect_left(kept, scored[0])
         del kept[at : at + len(scored)]
-        size = len(kept)
-        pieces: int = (size + order._load - 1) // order._load
-        parts = [kept[size * i // pieces : size * (i + 1) // pieces] for i in range(pieces)]
-        lists[first:end] = parts
-        maxes[first:end] = [part[-1] for part in parts]
-        order._len -= len(scored)
-        order._index.clear()
+        order.replace(first, end, kept)
 
     # Copies
 
@@ -124,15 +115,15 @@ class SortedSet(Table):
         return copy
 
     def _copy_order(self) -> SortedSet:
-        """Return a copy of which only `order` may be read. SortedList's own copy would sort it again."""
+        """Return a copy of which only `order` may be read."""
         copy = SortedSet(self.garbage)
-        copy.order._lists = self._share(copy, self.order._lists)
-        copy.order._maxes = self.order._maxes.copy()
-        copy.order._len = self.order._len
+        copy.order.lists = self._share(copy, self.order.lists)
+        copy.order.maxes = self.order.maxes.copy()
+        copy.order.count = self.order.count
         return copy
 
     def _share(self, copy: SortedSet, parts: list[Any]) -> list[Any]:
-        if len(self.order) <= SPREAD_MIN:
+        if self.order.count <= SPREAD_MIN:
             return [part.copy() for part in parts]
         sharers = {} if self._sharers is None else self._sharers
         self._sharers = copy._sharers = sharers
@@ -158,9 +149,9 @@ class SortedSet(Table):
         self.dicts = [own if dict_ is shared else dict_ for dict_ in self.dicts]
 
     def _own_lists(self, score: Any, name: bytes) -> None:
-        """Prepare to add or remove a member. That changes its list, which may also be merged with a neighbor."""
-        lists = self.order._lists
-        at: int = bisect_left(self.order._maxes, (score, name))
+        """Adding or removing a member changes its list, and may replace a neighbor without releasing it."""
+        lists = self.order.lists
+        at = self.order.list_of((score, name))
         for i in range(max(0, at - 1), min(len(lists), at + 2)):
             if self._release(lists[i]):
                 lists[i] = lists[i].copy()
@@ -171,22 +162,21 @@ class SortedSet(Table):
         """Return the number of members with a lower score. If `is_after` is set, those with this score count too."""
         if is_after and score == inf:
             return self.count
-        rank: int = self.order.bisect_left((nextafter(score, inf) if is_after else score,))
-        return rank
+        return self.order.rank_of((nextafter(score, inf) if is_after else score,))
 
     def rank_of_name(self, name: bytes, is_after: bool) -> int:
         """Like `rank_of_score` for a member's name. As in Redis, the members must be in the order of their names."""
         search: Any = bisect_right if is_after else bisect_left
         order = self.order
-        number: int = search(order._maxes, name, key=_member_of)
-        if number == len(order._maxes):
+        number: int = search(order.maxes, name, key=_member_of)
+        if number == len(order.maxes):
             return self.count
-        rank: int = order._loc(number, search(order._lists[number], name, key=_member_of))
-        return rank
+        at: int = search(order.lists[number], name, key=_member_of)
+        return order.count_before(number) + at
 
     def between(self, start: int, stop: int, is_reversed: bool = False) -> Scored:
         """Return the members with ranks in [start, stop)."""
-        scored: Scored = self.order[start:stop] if start < stop else []
+        scored = self.order.between(start, stop)
         if is_reversed:
             scored.reverse()
         return scored
@@ -208,7 +198,7 @@ class SortedSet(Table):
             scored: Scored = []
             for i in range(begin, min(begin + RANK_SLICE, total)):
                 at = random.randrange(i if count > 0 else 0, size)
-                scored.append(source.order[moved.get(at, at)])
+                scored.append(source.order.at(moved.get(at, at)))
                 if count > 0:
                     moved[at] = moved.pop(i, i)
             yield scored

@@ -9,23 +9,24 @@ from typing import Any, Final
 from kvnode.store.table import Garbage, Table
 
 CHUNK_MAX = 512
-"""The most elements in a chunk, and in a page. It is not Final, so that tests can lower it."""
+"""The most rows in a chunk, and elements in a page. It is not Final, so that tests can lower it."""
 FREED_AT_ONCE_MAX: Final = 16
 
 SORTED_TABLE_BYTES: Final = 650
 ROW_BYTES: Final = 105
-"""The memory that a sorted table, and each of its elements, takes in addition to the names and values."""
+"""The memory that a sorted table, and each of its rows, takes in addition to the names and values."""
 
 
 class Chunk:
-    """Consecutive elements. Copies of a table share their chunks, and only the table with this `owner` changes one."""
+    """Consecutive rows. Copies of a table share their chunks, and only the table with this `owner` changes one."""
 
-    def __init__(self, garbage: Garbage, owner: object, names: list[bytes], values: list[bytes], size: int) -> None:
+    def __init__(self, garbage: Garbage, owner: object, names: list[bytes], values: list[bytes]) -> None:
         self.garbage = garbage
         self.owner = owner
         self.names = names
         self.values = values
-        self.size = size
+        self.count = 0
+        self.size = 0
 
     def __del__(self) -> None:
         if len(self.names) > FREED_AT_ONCE_MAX:
@@ -33,38 +34,37 @@ class Chunk:
 
 
 class SortedTable(Table):
-    """Maps names to bytes. It does not use `dicts`, so it cannot be scanned or sampled. Ranges exclude their end."""
+    """Maps names to bytes. It does not use `dicts`, so it cannot be scanned or sampled. Ranges exclude their end.
+
+    Each element is one row. A subclass may pack several elements into a row."""
 
     def __init__(self, garbage: Garbage) -> None:
         super().__init__(garbage)
         self._owner = object()
-        self._chunks = [Chunk(garbage, self._owner, [], [], 0)]
+        self._chunks = [Chunk(garbage, self._owner, [], [])]
         self._starts = [b""]  # Each chunk holds the names from its start up to the next start.
 
     def footprint(self) -> int:
         return SORTED_TABLE_BYTES + ROW_BYTES * self.count + self.size
 
+    def _count_of(self, value: bytes) -> int:
+        """Return the number of elements in a row."""
+        return 1
+
+    def _size_of(self, name: bytes, value: bytes) -> int:
+        """Return the bytes of the elements in a row."""
+        return len(name) + len(value)
+
     def copy(self) -> SortedTable:
-        """Safety: both tables give up the shared chunks, so each copies a chunk before it changes it."""
         copy = SortedTable(self.garbage)
+        self._share_with(copy)
+        return copy
+
+    def _share_with(self, copy: SortedTable) -> None:
+        """Safety: both tables give up the shared chunks, so each copies a chunk before it changes it."""
         copy._chunks, copy._starts = self._chunks.copy(), self._starts.copy()
         copy.count, copy.size = self.count, self.size
         self._owner = object()
-        return copy
-
-    def without_first(self, count: int) -> SortedTable:
-        """Return a copy that lacks the first `count` elements. Whole chunks are skipped in constant time each."""
-        copy = self.copy()
-        skipped = 0
-        while skipped + 1 < len(self._chunks) and len(self._chunks[skipped].names) <= count:
-            chunk = self._chunks[skipped]
-            count -= len(chunk.names)
-            copy.count -= len(chunk.names)
-            copy.size -= chunk.size
-            skipped += 1
-        copy._chunks, copy._starts = self._chunks[skipped:], [b"", *self._starts[skipped + 1 :]]
-        copy.cut(b"", count)
-        return copy
 
     def first(self) -> bytes:
         """Return the lowest name. The table must not be empty."""
@@ -96,21 +96,30 @@ class SortedTable(Table):
             if value is not None:
                 chunk.names.insert(at, name)
                 chunk.values.insert(at, value)
-                self._grew(chunk, 1, len(name) + len(value))
+                self._grew(chunk, self._count_of(value), self._size_of(name, value))
                 if len(chunk.names) > CHUNK_MAX:
                     self._split(number)
             return None
         old = chunk.values[at]
-        if value is not None:
-            chunk.values[at] = value
-            self._grew(chunk, 0, len(value) - len(old))
-            return old
-        chunk.names.pop(at)
-        chunk.values.pop(at)
-        self._grew(chunk, -1, -len(name) - len(old))
+        if value is None:
+            self._pop(number, at)
+        else:
+            self._replace(number, at, value)
+        return old
+
+    def _replace(self, number: int, at: int, value: bytes) -> None:
+        chunk = self._own(number)
+        name, old = chunk.names[at], chunk.values[at]
+        chunk.values[at] = value
+        count = self._count_of(value) - self._count_of(old)
+        self._grew(chunk, count, self._size_of(name, value) - self._size_of(name, old))
+
+    def _pop(self, number: int, at: int) -> None:
+        chunk = self._own(number)
+        name, old = chunk.names.pop(at), chunk.values.pop(at)
+        self._grew(chunk, -self._count_of(old), -self._size_of(name, old))
         if not self._merge(number):
             self._merge(number - 1)
-        return old
 
     def cut(self, start: Any, count: int) -> list[Any]:
         removed: list[Any] = []
@@ -131,23 +140,28 @@ class SortedTable(Table):
     def _grew(self, chunk: Chunk, count: int, size: int) -> None:
         self.count += count
         self.size += size
+        chunk.count += count
         chunk.size += size
 
     def _own(self, number: int) -> Chunk:
         chunk = self._chunks[number]
-        if chunk.owner is not self._owner:
-            chunk = Chunk(self.garbage, self._owner, chunk.names.copy(), chunk.values.copy(), chunk.size)
-            self._chunks[number] = chunk
-        return chunk
+        if chunk.owner is self._owner:
+            return chunk
+        own = self._chunks[number] = Chunk(self.garbage, self._owner, chunk.names.copy(), chunk.values.copy())
+        own.count, own.size = chunk.count, chunk.size
+        return own
 
     def _split(self, number: int) -> None:
         chunk = self._chunks[number]
         half = len(chunk.names) // 2
-        names, values = chunk.names[half:], chunk.values[half:]
-        size = sum(map(len, names)) + sum(map(len, values))
-        self._chunks.insert(number + 1, Chunk(self.garbage, self._owner, names, values, size))
-        self._starts.insert(number + 1, names[0])
-        chunk.size -= size
+        following = Chunk(self.garbage, self._owner, chunk.names[half:], chunk.values[half:])
+        for at, value in enumerate(following.values):
+            following.count += self._count_of(value)
+            following.size += self._size_of(following.names[at], value)
+        self._chunks.insert(number + 1, following)
+        self._starts.insert(number + 1, following.names[0])
+        chunk.count -= following.count
+        chunk.size -= following.size
         chunk.names, chunk.values = chunk.names[:half], chunk.values[:half]
 
     def _merge(self, number: int) -> bool:
@@ -160,6 +174,7 @@ class SortedTable(Table):
         chunk, following = self._own(number), self._own(number + 1)
         chunk.names, following.names = chunk.names + following.names, []
         chunk.values, following.values = chunk.values + following.values, []
+        chunk.count += following.count
         chunk.size += following.size
         self._chunks.pop(number + 1)
         self._starts.pop(number + 1)

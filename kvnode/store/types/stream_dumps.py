@@ -34,7 +34,8 @@ COUNTS: Final = Struct(">4Q")
 def dump_stream(value: Stream) -> Iterator[list[bytes]]:
     stream = value.copy()
     tables = stream.dumped_tables()
-    yield [stream.header, COUNTS.pack(*[table.count for table in tables])]
+    header = HEADER.pack(stream.last_id(), stream.deleted_id(), stream.added())
+    yield [header, COUNTS.pack(*[table.count for table in tables])]
     for table in tables:
         yield from table.pages(b"", END, table.count)
 

@@ -14,14 +14,20 @@ An id is two big-endian 8-byte numbers, so ids sort as bytes. Other numbers also
 from __future__ import annotations
 
 from struct import Struct
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
 
+from kvnode.store.digits import short_number
 from kvnode.store.table import Garbage, Table
 from kvnode.store.types.sorted_table import SortedTable
+from kvnode.store.types.stream_blocks import ID_BYTES as ID_BYTES
+from kvnode.store.types.stream_entries import Entries
 
-ID_BYTES: Final = 16
+if TYPE_CHECKING:
+    from mypy_extensions import i64
+
+DASH: Final = 0x2D
 ZERO_ID: Final = bytes(ID_BYTES)
 MAX_ID: Final = b"\xff" * ID_BYTES
 NUMBER_MAX: Final = 2**63 - 1
@@ -36,13 +42,11 @@ FIELDS_MAX: Final = 20_000
 END: Final = b"\xff" * (NAME_BYTES_MAX + 1)
 """Sorts after all names in a table, and after all names in a scope if it is appended to the scope."""
 
-ID: Final = Struct(">QQ")
 HEADER: Final = Struct(">16s16sq")
 GROUP: Final = Struct(">16sq")
 SEEN: Final = Struct(">q")
 DELIVERY: Final = Struct(">qq")
 DELIVERY_BYTES: Final = 16
-EMPTY_HEADER: Final = HEADER.pack(ZERO_ID, ZERO_ID, 0)
 
 HEADER_PART: Final = b"header"
 ENTRIES_PART: Final = b"entries"
@@ -52,8 +56,38 @@ pack_fields: Final = msgpack.Packer().pack
 unpack_fields: Final = msgpack.unpackb
 
 
+def pack_id(ms: int, seq: int) -> bytes:
+    return ms.to_bytes(8, "big") + seq.to_bytes(8, "big")
+
+
+def short_id(text: bytes) -> bytes | None:
+    """Parse `ms-seq` in its usual form, which is two short numbers. Return None for any other text."""
+    dash = len(text) - 2
+    while dash > 0 and text[dash] != DASH:
+        dash -= 1
+    if dash <= 0:
+        return None
+    ms, seq = short_number(text, 0, dash), short_number(text, dash + 1, len(text))
+    return None if ms < 0 or seq < 0 else pack_id(ms, seq)
+
+
+def split_id(id_: bytes) -> tuple[int, int]:
+    return _number_at(id_, 0), _number_at(id_, 8)
+
+
+def _number_at(id_: bytes, at: i64) -> int:
+    """Once compiled, this is faster than `struct`. The first byte is added last, because a machine word has a sign."""
+    highest = id_[at]
+    number: i64 = 0
+    for each in range(at + 1, at + 8):
+        number = number << 8 | id_[each]
+    rest: int = number
+    return (highest << 56) + rest if highest else rest
+
+
 def format_id(id_: bytes) -> bytes:
-    return b"%d-%d" % ID.unpack(id_)
+    ms, seq = split_id(id_)
+    return b"%d-%d" % (ms, seq)
 
 
 def scope(name: bytes) -> bytes:
@@ -66,13 +100,25 @@ def owned_name(pending_name: bytes, delivery: bytes) -> bytes:
     return pending_name[:-ID_BYTES] + scope(delivery[DELIVERY_BYTES:]) + pending_name[-ID_BYTES:]
 
 
+class Header:
+    """It is replaced and never changed, because the journal and the copies of a stream share it."""
+
+    def __init__(self, last_id: bytes, deleted_id: bytes, added: int) -> None:
+        self.last_id = last_id
+        self.deleted_id = deleted_id
+        self.added = added
+
+
+EMPTY_HEADER: Final = Header(ZERO_ID, ZERO_ID, 0)
+
+
 class Stream(Table):
     """The stream is a Table only so that `Contents.put_element` can replace its header, or all its entries at once."""
 
     def __init__(self, garbage: Garbage) -> None:
         super().__init__(garbage)
         self.header = EMPTY_HEADER
-        self.entries = SortedTable(garbage)
+        self.entries = Entries(garbage)
         self.groups = SortedTable(garbage)
         self.consumers = SortedTable(garbage)
         self.pending = SortedTable(garbage)
@@ -93,23 +139,26 @@ class Stream(Table):
         size = STREAM_BYTES + self.entries.footprint() + self.groups.footprint() + self.consumers.footprint()
         return size + self.pending.footprint() + self.owned.footprint()
 
+    def unpacked_bytes(self) -> int:
+        return self.entries.unpacked_bytes()
+
     def copy(self) -> Stream:
         """This takes microseconds, because the tables share their chunks with the copy."""
         copy = Stream(self.garbage)
-        copy.header, copy.owned = self.header, self.owned.copy()
-        copy.entries, copy.groups, copy.consumers, copy.pending = [table.copy() for table in self.dumped_tables()]
+        copy.header, copy.entries, copy.groups = self.header, self.entries.copy(), self.groups.copy()
+        copy.consumers, copy.pending, copy.owned = self.consumers.copy(), self.pending.copy(), self.owned.copy()
         return copy
 
     def last_id(self) -> bytes:
-        return self.header[:ID_BYTES]
+        return self.header.last_id
 
     def deleted_id(self) -> bytes:
         """Return the highest id that XDEL has deleted."""
-        return self.header[ID_BYTES : 2 * ID_BYTES]
+        return self.header.deleted_id
 
     def added(self) -> int:
         """Return the number of entries that were ever added."""
-        return int.from_bytes(self.header[2 * ID_BYTES :], "big")
+        return self.header.added
 
     def first_id(self) -> bytes:
         return self.entries.first() if self.entries.count else ZERO_ID
@@ -124,7 +173,7 @@ class Stream(Table):
 
     def has_gap_from(self, id_: bytes) -> bool:
         """Whether XDEL may have deleted an entry at or after `id_` that was not at the front of the stream."""
-        return self.entries.count > 0 and self.deleted_id() >= max(id_, self.entries.first())
+        return self.entries.count > 0 and self.deleted_id() >= id_ and self.deleted_id() >= self.entries.first()
 
     def added_up_to(self, id_: bytes) -> int:
         """Return how many entries were ever added up to and including `id_`, or UNKNOWN. Only the ends are known."""

@@ -15,16 +15,17 @@ from kvnode.store.types.stream_value import (
     END,
     ENTRIES_PART,
     GROUP,
-    HEADER,
     HEADER_PART,
-    ID,
     ID_BYTES,
     NUMBER_MAX,
     SEEN,
+    Header,
     Stream,
     owned_name,
     pack_fields,
+    pack_id,
     scope,
+    short_id,
 )
 
 TRIMMED_SINGLY_MAX = 128
@@ -34,8 +35,11 @@ COPY_COST_SHIFT: Final = 8
 
 
 def _id(text: bytes) -> bytes:
+    id_ = short_id(text)
+    if id_ is not None:
+        return id_
     ms, _, seq = text.partition(b"-")
-    return ID.pack(int(ms), int(seq))
+    return pack_id(int(ms), int(seq))
 
 
 def _stream(contents: Contents, entry: Entry) -> Stream:
@@ -46,18 +50,21 @@ def _stream(contents: Contents, entry: Entry) -> Stream:
 
 
 def _created(contents: Contents, entry: Entry) -> Stream:
-    if contents.lookup(entry[1]) is None:
+    value = contents.lookup(entry[1])
+    if isinstance(value, Stream):
+        return value
+    if value is None:
         contents.create(entry[1], Stream(contents.garbage))
     return _stream(contents, entry)
 
 
 def _xadd(contents: Contents, entry: Entry) -> None:
     stream, key, id_ = _created(contents, entry), entry[1], _id(entry[2])
-    last_id, deleted_id, added = HEADER.unpack(stream.header)
-    if id_ <= last_id:
+    if id_ <= stream.last_id():
         raise ValueError("the id is not above the stream's last id")
     contents.put_element(key, stream.entries, id_, pack_fields(entry[3:]))
-    contents.put_element(key, stream, HEADER_PART, HEADER.pack(id_, deleted_id, min(added + 1, NUMBER_MAX)))
+    added = stream.added() + int(stream.added() != NUMBER_MAX)
+    contents.put_element(key, stream, HEADER_PART, Header(id_, stream.deleted_id(), added))
 
 
 def _xtrim(contents: Contents, entry: Entry) -> None:
@@ -67,25 +74,25 @@ def _xtrim(contents: Contents, entry: Entry) -> None:
     entries = stream.entries
     if count > TRIMMED_SINGLY_MAX + (entries.count >> COPY_COST_SHIFT):
         contents.put_element(key, stream, ENTRIES_PART, entries.without_first(count))
-    elif count == 1:  # the hot path of a capped stream
-        contents.put_element(key, entries, entries.first(), None)
     else:
         contents.cut(key, entries, b"", count)
 
 
 def _xdel(contents: Contents, entry: Entry) -> None:
     stream, key = _stream(contents, entry), entry[1]
-    last_id, deleted_id, added = HEADER.unpack(stream.header)
+    deleted_id = stream.deleted_id()
     for text in entry[2:]:
         id_ = _id(text)
         contents.put_element(key, stream.entries, id_, None)
         deleted_id = max(deleted_id, id_)
-    contents.put_element(key, stream, HEADER_PART, HEADER.pack(last_id, deleted_id, added))
+    contents.put_element(key, stream, HEADER_PART, Header(stream.last_id(), deleted_id, stream.added()))
 
 
 def _xsetid(contents: Contents, entry: Entry) -> None:
     _, key, last_id, added, deleted_id = entry
-    contents.put_element(key, _created(contents, entry), HEADER_PART, HEADER.pack(_id(last_id), _id(deleted_id), added))
+    if not 0 <= added <= NUMBER_MAX:
+        raise ValueError("the number of added entries is out of range")
+    contents.put_element(key, _created(contents, entry), HEADER_PART, Header(_id(last_id), _id(deleted_id), added))
 
 
 def _xgroup(contents: Contents, entry: Entry) -> None:

@@ -35,7 +35,7 @@ def _pop_one(store: Evaluation, key: bytes, is_max: bool) -> list[Reply]:
     zset = sorted_set(store, key)
     if not zset.count:
         return []
-    pair = zset.order[-1 if is_max else 0]
+    pair = zset.order.at(-1 if is_max else 0)
     store.apply(("ZREM", key, pair[1]))
     store.notify(events.SORTED_SET, b"zpopmax" if is_max else b"zpopmin", key)
     return [pair[1], score_reply(pair[0])]

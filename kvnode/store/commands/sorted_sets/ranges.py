@@ -83,7 +83,7 @@ class Range:
             if not (_is_name_bound(low) and _is_name_bound(high)):
                 raise CommandError("ERR min or max not valid string range item")
             zset = sorted_set(view, self.key)
-            if 1 < zset.count <= LISTPACK_MEMBERS_MAX and zset.order[0][0] != zset.order[-1][0]:
+            if 1 < zset.count <= LISTPACK_MEMBERS_MAX and zset.order.at(0)[0] != zset.order.at(-1)[0]:
                 start, stop = self._walk(zset, low, high)
             else:
                 start, stop = _rank_of_bound(zset, low, b"("), _rank_of_bound(zset, high, b"[")

@@ -214,7 +214,7 @@ def _rank(view: View, args: list[bytes], is_reversed: bool) -> int | None:
     score = zset.get(args[2])
     if score is None:
         return None
-    rank: int = zset.order.bisect_left((score, args[2]))
+    rank = zset.order.rank_of((score, args[2]))
     return zset.count - 1 - rank if is_reversed else rank
 
 
@@ -227,7 +227,7 @@ def _rank(view: View, args: list[bytes], is_reversed: bool) -> int | None:
 def zrandmember(view: View, args: list[bytes]) -> Reply | LongCommand:
     if len(args) == 2:
         zset = sorted_set(view, args[1])
-        return zset.order[view.keyspace.random.randrange(zset.count)][1] if zset.count else None
+        return zset.order.at(view.keyspace.random.randrange(zset.count))[1] if zset.count else None
     count = parse_random_count(args, b"WITHSCORES")
     size = sorted_set(view, args[1]).count
     return run_read(view, args, _random_members, LIVE, is_short=max(-count, min(count, size)) <= QUICK_MEMBERS_MAX)

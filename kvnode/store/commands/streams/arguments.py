@@ -9,7 +9,7 @@ from kvnode.reply import CommandError
 from kvnode.store.execution.arguments import printable
 from kvnode.store.types.interface import WRONG_TYPE
 from kvnode.store.types.sorted_table import after
-from kvnode.store.types.stream_value import ID, MAX_ID, NAME_BYTES_MAX, ZERO_ID, Stream
+from kvnode.store.types.stream_value import MAX_ID, NAME_BYTES_MAX, ZERO_ID, Stream, pack_id, short_id
 
 UINT64_MAX: Final = 2**64 - 1
 ID_TEXT_BYTES_MAX: Final = 127
@@ -27,9 +27,12 @@ def id_or_none(text: bytes, default_seq: int = 0) -> bytes | None:
     """Parse `ms-seq` or `ms`."""
     if len(text) > ID_TEXT_BYTES_MAX:
         return None
+    id_ = short_id(text)
+    if id_ is not None:
+        return id_
     ms_text, dash, seq_text = text.partition(b"-")
     ms, seq = _number(ms_text), _number(seq_text) if dash else default_seq
-    return None if ms < 0 or seq < 0 else ID.pack(ms, seq)
+    return None if ms < 0 or seq < 0 else pack_id(ms, seq)
 
 
 def parse_id(text: bytes, default_seq: int = 0) -> bytes:

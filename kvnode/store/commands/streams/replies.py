@@ -7,6 +7,7 @@ from math import inf
 from typing import Any, Final
 
 from kvnode.reply import NullArray, Reply, Rows
+from kvnode.store.execution.slicing import LongList
 from kvnode.store.types.stream_value import format_id, unpack_fields
 from kvnode.store.view import View
 
@@ -25,6 +26,7 @@ class Meter:
 
     def __init__(self, view: View) -> None:
         self._limits = view.limits
+        self._view = view
         self._rows = 0
         self._reply_bytes = 0
 
@@ -46,10 +48,18 @@ class Meter:
     def collect(
         self, pages: Iterable[list[bytes]], decode: Callable[[bytes, bytes], Reply]
     ) -> Generator[Any, None, Rows]:
+        """Reading an entry copies it out of its block, so a long reply is freed in slices."""
         rows = Rows([], decode)
         for page in pages:
-            rows.flat += page
+            if type(rows.flat) is LongList:
+                rows.flat.add(list(page))
+            else:
+                rows.flat += page
             if self.is_due_after(page):
+                if type(rows.flat) is not LongList:
+                    flat = LongList(self._view.keyspace.garbage)
+                    flat.add(rows.flat)
+                    rows.flat = flat
                 yield
         return rows
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from kvnode.reply import OK, CommandError, NullArray, Reply
 from kvnode.store import events
@@ -12,7 +12,7 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, OPTIONS_MAX, each_option, keyword, parse_int64, syntax_error
 from kvnode.store.execution.slicing import COPIES, LongCommand, run_read
 from kvnode.store.execution.spec import READ, WRITE, command
-from kvnode.store.types.stream_value import FIELDS_MAX, ID, ID_BYTES, MAX_ID, ZERO_ID, Stream, format_id
+from kvnode.store.types.stream_value import FIELDS_MAX, ID_BYTES, MAX_ID, ZERO_ID, Stream, format_id, split_id
 from kvnode.store.view import View
 
 BATCH_ENTRIES: Final = 100
@@ -120,10 +120,12 @@ def xadd(store: Evaluation, args: list[bytes]) -> Reply:
     if stream is None and not options.creates:
         return None
     id_ = _next_id(options, ZERO_ID if stream is None else stream.last_id(), store.now_ms)
-    store.apply(("XADD", args[1], id_, *args[options.end + 1 :]))
+    effect: list[Any] = args[options.end - 2 :]
+    effect[0], effect[1], effect[2] = "XADD", args[1], id_
+    store.apply(tuple(effect))
     store.notify(events.STREAM, b"xadd", args[1])
     if options.trims:
-        _trim(store, args[1], options)
+        _trim(store, args[1], stream_of(store.lookup(args[1])) if stream is None else stream, options)
     return id_
 
 
@@ -131,14 +133,14 @@ def _next_id(options: Options, last_id: bytes, now_ms: int) -> bytes:
     """Return the new entry's id as text. Safety: it is above the last id, even if time has gone back."""
     if last_id == MAX_ID:
         raise CommandError("ERR The stream has exhausted the last possible ID, unable to add more items")
-    ms, seq = ID.unpack(last_id)
+    ms, seq = split_id(last_id)
     if not options.id:
         if now_ms > ms:
             return b"%d-0" % now_ms
         return b"%d-%d" % (ms, seq + 1) if seq < UINT64_MAX else b"%d-0" % (ms + 1)
     if options.id > last_id:
         return format_id(options.id)
-    if options.has_seq or ID.unpack(options.id)[0] != ms or seq == UINT64_MAX:
+    if options.has_seq or split_id(options.id)[0] != ms or seq == UINT64_MAX:
         raise CommandError(NOT_ABOVE_LAST)
     return b"%d-%d" % (ms, seq + 1)
 
@@ -151,11 +153,11 @@ def _next_id(options: Options, last_id: bytes, now_ms: int) -> bytes:
     complexity="O(N) for N entries removed",
 )
 def xtrim(store: Evaluation, args: list[bytes]) -> Reply:
-    return _trim(store, args[1], Options(args, False))
+    options = Options(args, False)
+    return _trim(store, args[1], stream_of(store.lookup(args[1])), options)
 
 
-def _trim(store: Evaluation, key: bytes, options: Options) -> int:
-    stream = stream_of(store.lookup(key))
+def _trim(store: Evaluation, key: bytes, stream: Stream | None, options: Options) -> int:
     excess = 0 if stream is None else options.excess(stream)
     if excess:
         store.apply(("XTRIM", key, excess))

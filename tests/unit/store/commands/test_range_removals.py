@@ -161,7 +161,7 @@ def test_random_ranges_leave_a_sorted_set_and_its_copies_intact(seed):
         start = random.choice((0, len(model) - length, random.randint(0, len(model) - length)))
         assert leader.ask("ZREMRANGEBYRANK", "z", start, start + length - 1) == length
         del model[start : start + length]
-        zset.order._check()
+        assert (zset.order.count, zset.order.maxes) == (len(model), [pairs[-1] for pairs in zset.order.lists])
         assert list(zset.order) == model
         free_some(leader.keyspace.garbage)
     leader.roll_back()

@@ -50,7 +50,8 @@ def free_all(garbage):
 def assert_holds(zset, model):
     assert list(zset.order) == sorted((score, name) for name, score in model.items())
     assert {name: score for dict_ in zset.dicts for name, score in dict_.items()} == model
-    zset.order._check()
+    assert zset.between(0, zset.count) == list(zset.order)
+    assert zset.order.maxes == [pairs[-1] for pairs in zset.order.lists]
 
 
 def test_the_log_has_final_scores_as_short_text():
@@ -133,7 +134,7 @@ def test_a_large_set_is_copied_by_reference_and_freed_in_slices():
     for name in members(LARGE):
         zset.put(name, 0.0)
     copy = zset.copy()
-    assert all(a is b for a, b in zip(copy.dicts + copy.order._lists, zset.dicts + zset.order._lists, strict=True))
+    assert all(a is b for a, b in zip(copy.dicts + copy.order.lists, zset.dicts + zset.order.lists, strict=True))
     del zset
     assert not garbage
     del copy

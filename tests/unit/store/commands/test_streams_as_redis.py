@@ -9,7 +9,7 @@ import pytest
 
 from kvnode.net.replies import encode
 from kvnode.store.commands.streams import replies
-from kvnode.store.types import sorted_table, streams
+from kvnode.store.types import sorted_table, stream_blocks, streams
 from kvnode.versions import SUPPORTED
 from tests.support.comparison import NOW_MS, Comparison
 from tests.support.leader import Leader
@@ -126,6 +126,7 @@ def create_consumers(server, args, reply):
 def test_random_commands_reply_as_in_redis(live_redis, monkeypatch, seed):
     if seed >= 2:
         monkeypatch.setattr(sorted_table, "CHUNK_MAX", 4)
+        monkeypatch.setattr(stream_blocks, "BLOCK_BYTES_MAX", 25 * seed)
         monkeypatch.setattr(replies, "SLICE_ROWS", 5)
         monkeypatch.setattr(streams, "TRIMMED_SINGLY_MAX", 1)
     random, leader, protocol = Random(seed), Leader(version=SUPPORTED), 2 + seed % 2

@@ -32,8 +32,7 @@ def test_a_table_and_its_copies_change_independently(monkeypatch, seed):
         table, model = random.choice(tables)
         name = bytes([random.randrange(64)])
         if random.random() < 0.02:
-            count = random.choice([0, random.randrange(len(model) + 1)])
-            tables = [*tables[-2:], (table.without_first(count), dict(sorted(model.items())[count:]))]
+            tables = [*tables[-2:], (table.copy(), model.copy())]
         elif random.random() < 0.03:
             cut = [(value, each) for each, value in sorted(model.items()) if each >= name][: random.randrange(15)]
             assert table.cut(name, len(cut)) == cut
