@@ -34,7 +34,7 @@ COMPILED = {
     "kvnode/log": "checkpoint files mark metadata operations record recovery segment stored timed_files wal window",
     "kvnode/log/repair": "runs",
     "kvnode/net": "fields frames replies requests",
-    "kvnode/node": "applying long_turns node turn",
+    "kvnode/node": "applying long_turns node restart turn",
     "kvnode/node/checkpoints": "changes fold messages renames runs",
     "kvnode/node/cluster": "clocks cluster cluster_time messages voter_admission",
     "kvnode/node/disk": "disk_health disk_ops storage",

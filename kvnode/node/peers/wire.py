@@ -94,8 +94,7 @@ PeerMessage = (
     | Stamps
 )
 RecordsMessage = Fetch | Fetched | FetchCheckpoint | CheckpointPiece
-RECORDS_MESSAGES: Final = (Fetch, FetchCheckpoint, Fetched, CheckpointPiece)
-QUESTIONS: Final = (Fetch, FetchCheckpoint)
+_RECORDS: Final = (Fetch, FetchCheckpoint, Fetched, CheckpointPiece)
 ANSWERS: Final = (Fetched, CheckpointPiece)
 
 # A type's position is its code on the wire, so only append to this list.
@@ -167,8 +166,7 @@ _DATA: Final[tuple[type[Any], ...]] = (
     Stamps,
 )
 _CHANNELS: Final[dict[type[Any], str]] = {
-    kind: DATA if issubclass(kind, _DATA) else RECORDS if issubclass(kind, RECORDS_MESSAGES) else CONTROL
-    for kind in _TYPES
+    kind: DATA if issubclass(kind, _DATA) else RECORDS if issubclass(kind, _RECORDS) else CONTROL for kind in _TYPES
 }
 _CODES: Final = {kind: code for code, kind in enumerate(_TYPES)}
 _FIELDS: Final = {kind: [field.name for field in fields(kind)] for kind in _TYPES}
@@ -244,7 +242,10 @@ def channel_of(message: PeerMessage | RecordsMessage) -> str:
 def encode(message: PeerMessage | RecordsMessage) -> bytes:
     """Encode any message except an Append as a frame."""
     kind = type(message)
-    return frame([_CODES[kind], *[getattr(message, name) for name in _FIELDS[kind]]])
+    values: list[Any] = [_CODES[kind]]
+    for name in _FIELDS[kind]:
+        values.append(getattr(message, name))
+    return frame(values)
 
 
 def encode_append(append: m.Append, raw: bytes) -> bytes:
@@ -266,9 +267,10 @@ def _append_fields(a: m.Append) -> list[Any]:
 def decode(body: bytes) -> PeerMessage | RecordsMessage:
     """Decode the body of a frame. Raises FrameError if it is invalid."""
     array = unpack(body)
-    code = array[0] if array else None
-    if type(code) is not int or not 0 <= code < len(_TYPES):
-        raise FrameError(f"unknown message type {code!r:.50}")
+    first: Any = array[0] if array else None
+    code: int = first if type(first) is int else -1
+    if not 0 <= code < len(_TYPES):
+        raise FrameError(f"unknown message type {first!r:.50}")
     if code == _APPEND:
         return _decode_append(array)
     kind = _TYPES[code]

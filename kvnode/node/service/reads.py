@@ -381,6 +381,8 @@ class Reads:
         """Run slices of the long reads in round-robin order, at least one slice even if the budget is spent.
 
         A read that is blocked, for example until expired keys are deleted, does not request another turn."""
+        if not self._long:
+            return
         turn = self._turn
         blocked: list[PendingReply] = []
         while self._long:
