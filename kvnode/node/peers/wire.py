@@ -242,10 +242,7 @@ def channel_of(message: PeerMessage | RecordsMessage) -> str:
 def encode(message: PeerMessage | RecordsMessage) -> bytes:
     """Encode any message except an Append as a frame."""
     kind = type(message)
-    values: list[Any] = [_CODES[kind]]
-    for name in _FIELDS[kind]:
-        values.append(getattr(message, name))
-    return frame(values)
+    return frame([_CODES[kind], *[getattr(message, name) for name in _FIELDS[kind]]])
 
 
 def encode_append(append: m.Append, raw: bytes) -> bytes:
