@@ -43,6 +43,7 @@ def measure(bench: Bench) -> Measured:
             for system in systems:
                 for count in in_turn((0, WAITERS), number):
                     with _idle_waiters(system, count) if count else nullcontext():
+                        system.rest()
                         answer = system.run(Load(system.write, 50, seconds=bench.seconds, keys=KEYS))
                     yield Sample(f"set/{count}", system.label, number, answer.figures)
         yield kvnode.prove()
@@ -62,7 +63,6 @@ def _idle_waiters(system: System, count: int) -> Iterator[None]:
         for number in range(count):
             stack.enter_context(connect(system, leader)).sendall(array(b"BLPOP", b"idle:%d" % number, b"0"))
         wait_until_blocked(count)
-        system.rest()
         yield
         wait_until_blocked(count)
     wait_until_blocked(0)
