@@ -150,7 +150,11 @@ class Waiters:
             return False
         logged_seq = self._sessions.raft.index.last_seq
         start, self._noted_seq = max(0, self._noted_seq - logged_seq), logged_seq + len(effects)
-        return start < len(effects) and self.note_changes(effects[start:])
+        for at in range(start, len(effects)):
+            verb: str = effects[at][0]
+            if verb != "SET":  # The hot path, which supplies no element.
+                return self.note_changes(effects[at:])
+        return False
 
     def note_changes(self, entries: Sequence[Entry]) -> bool:
         """Note the keys that may have changed, and return whether any are to be checked.
