@@ -41,7 +41,7 @@ COMPILED = {
     "kvnode/node/feed": "blocked page readers request scope source",
     "kvnode/node/forwarding": "messages outcomes receiver scripts sender",
     "kvnode/node/monitoring": "command_stats error_stats",
-    "kvnode/node/peers": "catch_up links messages peers record_validation tail wire",
+    "kvnode/node/peers": "catch_up commit_notices links messages peers record_validation tail wire",
     "kvnode/node/pubsub": "barriers counts subscriptions",
     "kvnode/node/repair": "messages",
     "kvnode/node/service": "batches executor follower leader read_queues reads receipts scheduler services "
