@@ -89,6 +89,7 @@ class Waiters:
         self._queues: dict[bytes, dict[tuple[int, object], WaitQueue]] = {}  # by key, then by database and queue
         self._changed: dict[bytes, None] = {}  # the keys whose queues must be checked
         self._noted_seq = 0  # the last entry that `note_open_batch` has seen
+        self._tracked_reads: set[int] = set()  # the sessions that wait in XREAD with CLIENT TRACKING
         self._woken: deque[Waiter] = deque()
         self._refused: list[Waiter] = []
         self._timers: list[tuple[float, int]] = []  # a heap of (end, session id), which may be stale
@@ -100,6 +101,8 @@ class Waiters:
         self._waiters[session.id] = waiter
         waiter.pending.is_waiter = True
         self.count += 1
+        if session.tracker is not None and not may_write(wait.attempt):
+            self._tracked_reads.add(session.id)
         session.registered_bytes += waiter.memory
         self._turn.budget -= len(wait.demands)
         if session.is_ending or self._sessions.is_draining:
@@ -144,9 +147,10 @@ class Waiters:
     def note_open_batch(self) -> bool:
         """Note the new entries of the leader's open batch, so that a pop joins the record of its push.
 
-        This is only a hint. The attempt's reply waits for that record, whose keys are noted again once it commits."""
+        This is only a hint. The attempt's reply waits for that record, whose keys are noted again once it commits.
+        It is not given while a tracked read waits, which the record would invalidate right after its reply."""
         effects = self._applier.evaluation.effects
-        if not effects or self._applier.is_halfway:
+        if not effects or self._applier.is_halfway or self._tracked_reads:
             return False
         logged_seq = self._sessions.raft.index.last_seq
         start, self._noted_seq = max(0, self._noted_seq - logged_seq), logged_seq + len(effects)
@@ -313,6 +317,7 @@ class Waiters:
         waiter.is_over = True
         del self._waiters[session.id]
         self.count -= 1
+        self._tracked_reads.discard(session.id)
         session.registered_bytes -= waiter.memory
         self._sessions.blocked -= waiter.is_blocked
         self._leave_queues(waiter)
