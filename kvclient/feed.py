@@ -89,7 +89,7 @@ class _Round(Attempts):
         if isinstance(error, Compacted):
             self.lacking.append(Compacted(text, address=str(node)))
         elif text.startswith("ERR unknown command"):
-            text = "ERR unknown command 'CHANGES'; the server must be a kvnode release after 0.3.0"
+            text = "ERR unknown command 'CHANGES'; the server must be kvnode 0.4.0 or newer"
             self.lacking.append(CommandError(text, address=str(node)))
         elif type(error) in (NotApplied, Unknown):
             self.has_found_cluster = True

@@ -118,7 +118,7 @@ def test_the_feed_finds_the_only_upgraded_node(make_cluster):
     cluster = make_cluster()
     cluster.environments = dict.fromkeys("ABC", release_environment("0.3.0"))
     with KVClient(addresses(started(cluster))) as client:
-        with pytest.raises(CommandError, match="release after"):
+        with pytest.raises(CommandError, match="or newer"):
             client.changes()
         upgraded = cluster.followers()[-1]
         del cluster.environments[upgraded]

@@ -170,6 +170,11 @@ def test_docs_of_one_command() -> None:
     }
 
 
+def test_docs_give_the_release_that_added_a_command() -> None:
+    docs = ask(b"COMMAND", b"DOCS", b"hset", b"xinfo|stream", b"client|pause")
+    assert [each["since"] for each in docs.values()] == ["0.2.0", "0.3.0", "0.4.0"]
+
+
 def test_docs_of_everything() -> None:
     docs = ask(b"COMMAND", b"DOCS")
     assert isinstance(docs, dict)
