@@ -7,7 +7,7 @@ local python, kinds = ...
 local now, tail_call_line, TIME, MEMORY = python.now, python.tail_call_line, kinds.TIME, kinds.MEMORY
 local error, type, pcall, rawget, next = error, type, pcall, rawget, next
 local find, gsub, sub = string.find, string.gsub, string.sub
-local sethook, getinfo, collectgarbage = debug.sethook, debug.getinfo, collectgarbage
+local sethook, getinfo, collectgarbage, gcinfo = debug.sethook, debug.getinfo, collectgarbage, gcinfo
 local resume, create = coroutine.resume, coroutine.create
 local newproxy, load, loadstring, floor = newproxy, load, loadstring, math.floor
 
@@ -59,23 +59,23 @@ local function arm()
   newproxy(sentinel)
 end
 
--- Safety: the finalizer can run while Python pushes a value, and an error must not unwind Python's frames. Call this
--- first, so that a nearly full stack overflows here instead.
-local function descend() type(nil) end
-local probe = setmetatable({}, {__index = function() descend() end})
-local function check_stack() return probe.depth end
-guard.check_stack = check_stack
+-- Safety: the finalizer can run while Python pushes a value, and an error must not unwind Python's frames. Call
+-- `check_stack` first, so that a nearly full stack overflows here instead. Reading `probe.used_kib` does the same.
+local function descend() return (gcinfo()) end
+local probe = setmetatable({}, {__index = function() return (descend()) end})
+local function check_stack() return probe.used_kib end
+guard.probe, guard.check_stack = probe, check_stack
 
 function hook()
   if deadline == NEVER then return end
   if abort_reason then abort(abort_reason) end
-  local used = collectgarbage("count")
+  local used = gcinfo()
   since_clock, since_memory = since_clock + interval, since_memory + interval
   if since_memory >= INSTRUCTIONS then
     since_memory = 0
     if used > memory_limit then
       collectgarbage()
-      used, since_clock = collectgarbage("count"), CLOCK_INSTRUCTIONS
+      used, since_clock = gcinfo(), CLOCK_INSTRUCTIONS
       if used > memory_limit then abort(MEMORY) end
     end
   end

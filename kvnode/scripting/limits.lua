@@ -39,6 +39,7 @@ function limited.concat(...) return checked(concat(...)) end
 function limited.unpack(...)
   local list, first, last = ...
   if type(list) == "table" then
+    if first == nil and last == nil and #list <= RESULTS_MAX then return unpack(list) end
     first, last = int(first, 2, "unpack", 1), int(last, 3, "unpack", #list)
     if not (last - first < RESULTS_MAX) then error("too many results to unpack") end
     return unpack(list, first, last)

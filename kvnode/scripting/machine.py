@@ -15,7 +15,7 @@ from typing import Any, Final
 import msgpack
 from lupa import lua51  # lupa's default may be LuaJIT, whose compiled loops never call the hook.
 
-from kvnode.reply import CommandAborted, CommandError, Reply, Status, over_limit
+from kvnode.reply import OK, CommandAborted, CommandError, Reply, Status, over_limit
 from kvnode.scripting import functions, values
 from kvnode.scripting.clock import ScriptClock
 from kvnode.scripting.host import ScriptHost
@@ -64,8 +64,8 @@ class _Runtime:
         load = lua.eval(b"function(text) return assert(loadstring(text, '=kvnode')) end")
         sandbox = load(_SOURCES[b"sandbox.lua"])
         exported = sandbox(lua.table_from(callbacks), memory_max, lua.table_from(values.KINDS), NAME_BYTES_MAX)
-        self.compile, self.reset_arguments, self.add_arguments, self.run = exported[:4]
-        self._evict, self.stop, self._set_baseline, self.register, self.select_function = exported[4:]
+        self.compile, self.reset_arguments, self.add_arguments, self.run, self.items_of = exported[:5]
+        self._evict, self.stop, self._set_baseline, self.register, self.select_function = exported[5:]
         self.table_from = lua.table_from
         self.compiled: dict[bytes, tuple[int, int]] = {}
         """Each compiled script's number in Lua and its size in bytes, by SHA1, oldest first."""
@@ -216,6 +216,8 @@ class Machine:
                 self._pass_in_pieces(runtime, keys, args, size)
                 self._deadline = self._clock.start(self.time_max_ms)
                 result = runtime.run(number, self._deadline, size)
+            if isinstance(result, tuple) and result[0] == LIST:  # This releases nested tables before the clean-up.
+                result = values.list_to_reply(result, runtime.items_of)
         except lua51.LuaError:  # A limit was hit just before or after the script, outside Lua's protected call.
             reason = self._discard_runtime(runtime)
             result = (FAILED, b"ERR " + reason, None, None) if isinstance(reason, bytes) else (ABORTED, reason)
@@ -255,8 +257,6 @@ class Machine:
 
     def _to_reply(self, result: tuple[Any, ...], pieces: list[bytes]) -> Reply:
         kind: int = result[0]
-        if kind == LIST:
-            return [values.scalar_to_reply(result[index]) for index in range(1, len(result))]
         if kind == STATUS:
             return Status(values.to_line(result[1]))
         if kind == PACKED:
@@ -330,7 +330,9 @@ class Machine:
 
     def _command(self, *arguments: object) -> object:
         try:
-            command = [each if isinstance(each, bytes) else values.to_argument(each) for each in arguments]
+            command = values.to_command(arguments)
+            if not command:
+                return None, ERROR, values.BAD_ARGUMENT if command is None else values.NO_ARGUMENTS
             try:
                 reply = self._call(command)
             except Exception as failure:
@@ -352,10 +354,17 @@ class Machine:
             self._check_limits(0)
             return None if self._is_resp3 else False
         if isinstance(reply, (Status, CommandError)):
-            text = values.to_bytes(reply.text)
+            text = b"OK" if reply is OK else values.to_bytes(reply.text)
             self._check_limits(len(text) + STRING_OVERHEAD_BYTES)
             return None, STATUS if isinstance(reply, Status) else ERROR, text
         runtime = self._get_runtime()
+        items = None if self._is_resp3 else values.short_array(reply)
+        if items is not None and runtime.memory.may_double():  # Safety: Lua's stack may double to take the items.
+            self._check_limits(0)
+            results: list[object] = [None, LIST]
+            for item in items:
+                results.append(runtime.memory.prepare(item) if isinstance(item, bytes) else False)
+            return tuple(results)
         return values.TableBuilder(runtime.table_from, runtime.memory, self._check_limits, self._is_resp3).convert(
             reply
         )

@@ -45,6 +45,10 @@ class LuaMemory:
         self.collect()
         return self._fits(size)
 
+    def may_double(self) -> bool:
+        """Return whether the memory in use can double and still leave half of the hard limit free."""
+        return 2 * self.used() < self._limit
+
     def _fits(self, size: int) -> bool:
         """A new string may double Lua's string table, which adds up to 60% to the memory in use. 5% of the
         hard limit stays free for small allocations."""

@@ -118,38 +118,53 @@ end
 local INTEGER_BYTES = {[0xCC] = 1, [0xCD] = 2, [0xCE] = 4, [0xCF] = 8, [0xD0] = 1, [0xD1] = 2, [0xD2] = 4, [0xD3] = 8,
   [0xD9] = 1, [0xDA] = 2, [0xDB] = 4, [0xDC] = 2, [0xDD] = 4, [0xDE] = 2, [0xDF] = 4}
 
-local function read(data, at)
-  local code = byte(data, at) or error(TRUNCATED)
-  at = at + 1
-  if code < 0x80 then return code, at end
-  local kind, size
-  if code < 0x90 then kind, size = "map", code - 0x80
-  elseif code < 0xA0 then kind, size = "array", code - 0x90
-  elseif code < 0xC0 then kind, size = "string", code - 0xA0
-  elseif code >= 0xE0 then return code - 256, at
-  elseif INTEGER_BYTES[code] then
-    size, at = read_integer(data, at, INTEGER_BYTES[code], code >= 0xD0 and code <= 0xD3)
-    if code <= 0xD3 then return size, at end
-    kind = code <= 0xDB and "string" or code <= 0xDD and "array" or "map"
-  elseif code == 0xCA or code == 0xCB then kind, size = "float", code == 0xCA and 4 or 8
-  elseif code == 0xC2 or code == 0xC3 then return code == 0xC3, at
-  elseif code == 0xC0 then return nil, at
-  else error(INVALID) end
+local read
 
-  if kind == "string" or kind == "float" then
-    if at + size - 1 > #data then error(TRUNCATED) end
-    local bytes = sub(data, at, at + size - 1)
-    return kind == "float" and unpack_float(bytes) or bytes, at + size
-  end
+local function read_array(data, at, size)
   local items = {}
-  for key = 1, size do
-    if kind == "map" then
-      key, at = read(data, at)
-      if key == nil or key ~= key then error(INVALID) end
-    end
+  for i = 1, size do items[i], at = read(data, at) end
+  return items, at
+end
+
+local function read_map(data, at, size)
+  local items, key = {}, nil
+  for _ = 1, size do
+    key, at = read(data, at)
+    if key == nil or key ~= key then error(INVALID) end
     items[key], at = read(data, at)
   end
   return items, at
+end
+
+-- The most common codes come first. Containers are not tail calls, so that an error can find the script's line.
+function read(data, at)
+  local code = byte(data, at) or error(TRUNCATED)
+  if code < 0xC0 then
+    if code >= 0xA0 then
+      local last = at + code - 0xA0
+      if last > #data then error(TRUNCATED) end
+      return sub(data, at + 1, last), last + 1
+    end
+    if code < 0x80 then return code, at + 1 end
+    local items, after = (code < 0x90 and read_map or read_array)(data, at + 1, code % 16)
+    return items, after
+  end
+  if code == 0xC0 then return nil, at + 1 end
+  if code == 0xC2 or code == 0xC3 then return code == 0xC3, at + 1 end
+  if code >= 0xE0 then return code - 256, at + 1 end
+  if code == 0xCA or code == 0xCB then
+    local last = at + (code == 0xCA and 4 or 8)
+    if last > #data then error(TRUNCATED) end
+    return unpack_float(sub(data, at + 1, last)), last + 1
+  end
+  local size, first = read_integer(data, at + 1, INTEGER_BYTES[code] or error(INVALID), code >= 0xD0 and code <= 0xD3)
+  if code <= 0xD3 then return size, first end
+  if code <= 0xDB then
+    if first + size - 1 > #data then error(TRUNCATED) end
+    return sub(data, first, first + size - 1), first + size
+  end
+  local items, after = (code <= 0xDD and read_array or read_map)(data, first, size)
+  return items, after
 end
 
 -- Reads up to `limit` values, or all if limit and offset are 0. Returns them, their count and the next offset or -1.
@@ -170,8 +185,12 @@ end
 local cmsgpack = {
   pack = guard.codec(pack),
   unpack = guard.codec(function(data)
-    local values, count = read_values("unpack", data, 0, 0)
-    return unpack(values, 1, count)
+    if type(data) ~= "string" then data = arguments.string(data, 1, "unpack") end
+    if data == "" then return end
+    local first, at = read(data, 1)
+    if at > #data then return first end
+    local values, count = read_values("unpack", data, #data, at - 1)
+    return first, unpack(values, 1, count)
   end),
   unpack_limit = guard.codec(function(data, limit, offset)
     limit, offset = arguments.int(limit, 2, "unpack_limit"), arguments.int(offset, 3, "unpack_limit", 0)

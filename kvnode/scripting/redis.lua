@@ -1,19 +1,22 @@
 -- The `redis` library, and the conversion of a script's result to a reply. values.py describes both formats.
 local python, guard, kinds, writer, copied_bytes_max, sha1hex = ...
-local command, wide_command, check_stack = python.command, python.wide_command, guard.check_stack
+local command, wide_command, check_stack, probe = python.command, python.wide_command, guard.check_stack, guard.probe
 local error, type, select, rawget, next, unpack = error, type, select, rawget, next, unpack
 local format, match, find, sub = string.format, string.match, string.find, string.sub
-local modf, concat, tonumber = math.modf, table.concat, tonumber
+local modf, concat, tonumber, getmetatable, gcinfo = math.modf, table.concat, tonumber, getmetatable, gcinfo
 local STATUS, ERROR, LIST, PACKED, ABORTED = kinds.STATUS, kinds.ERROR, kinds.LIST, kinds.PACKED, kinds.ABORTED
 
 local ARGUMENTS_MAX = 30          -- The most arguments of one call into Python. lupa's cost grows with their square.
-local ITEMS_MAX = 200             -- The longest array that is returned to Python as separate values.
-local FLAT_BYTES_MAX = 16777216   -- The most bytes in such an array. Python copies a repeated string each time.
+local ITEMS_MAX = 200             -- The most items of a result that is returned to Python as separate values.
+local NESTED_ITEMS = 2            -- What a nested array adds to them. This keeps the depth below DEPTH_MAX.
+local FLAT_BYTES_MAX = 16777216   -- The most bytes in such a result. Python copies a repeated string each time.
 local PIECE_BYTES = 262144        -- A longer reply is handed to Python in pieces, so that Lua never holds a copy of it.
 local LOG_BYTES_MAX = 1024        -- A longer message is truncated, as in Redis.
 local DEPTH_MAX = 100
-local BAD_ARGUMENT = "ERR Lua redis lib command arguments must be strings or integers"
-local NO_ARGUMENTS = "ERR Please specify at least one argument for this redis lib call"
+local BAD_ARGUMENT, NO_ARGUMENTS = kinds.BAD_ARGUMENT, kinds.NO_ARGUMENTS
+-- Safety: with less memory in use, any values may be passed to Python unchecked. ARGUMENTS_MAX strings then cannot
+-- exceed copied_bytes_max, and Lua has space for the reference that lupa creates to a value such as a table.
+local SMALL_HEAP_KIB = copied_bytes_max / ARGUMENTS_MAX / 1024 - 1
 local is_resp3 = false
 
 -- Passes any number of arguments to a Python callback, as one string and a list of their lengths.
@@ -34,28 +37,33 @@ local function call_wide(callback, ...)
   return callback(concat(arguments), concat(sizes, " "))
 end
 
+-- Runs a command if there are many arguments or they may be large.
+local function checked_command(...)
+  local count, size = select("#", ...), 0
+  if count > ARGUMENTS_MAX then return call_wide(wide_command, ...) end
+  local arguments = {...}
+  for i = 1, count do
+    local kind = type(arguments[i])
+    if kind == "string" then size = size + #arguments[i]
+    elseif kind ~= "number" then return nil, ERROR, BAD_ARGUMENT end
+  end
+  if size > copied_bytes_max then guard.abort(kinds.MEMORY) end
+  check_stack()
+  return command(...)
+end
+
 -- Returns redis.call or redis.pcall, which differ in what they do with an error reply. This is the hot path.
 local function command_runner(on_error)
-  return function(...)
-    local count, size = select("#", ...), 0
-    local value, kind, detail
-    if count > ARGUMENTS_MAX then value, kind, detail = call_wide(wide_command, ...)
-    elseif count == 0 then kind, detail = ERROR, NO_ARGUMENTS
-    else
-      for i = 1, count do
-        local argument = select(i, ...)
-        local argument_type = type(argument)
-        if argument_type == "string" then size = size + #argument
-        elseif argument_type ~= "number" then return (on_error({err = BAD_ARGUMENT})) end
-      end
-      if size > copied_bytes_max then guard.abort(kinds.MEMORY) end
-      check_stack()
-      value, kind, detail = command(...)
-    end
+  local function convert(value, kind, ...)
     if not kind then return value end
-    if kind == STATUS then return {ok = detail} end
-    if kind == ABORTED then guard.abort(detail) end
-    return (on_error({err = detail}))
+    if kind == LIST then return {...} end
+    if kind == STATUS then return {ok = ...} end
+    if kind == ABORTED then guard.abort(...) end
+    return (on_error({err = ...}))
+  end
+  return function(...)
+    if select("#", ...) <= ARGUMENTS_MAX and probe.used_kib < SMALL_HEAP_KIB then return (convert(command(...))) end
+    return (convert(checked_command(...)))
   end
 end
 
@@ -220,22 +228,35 @@ local pack_reply = guard.codec(function(value)
   return PACKED, concat(parts, "", first)
 end)
 
--- Converts a result that is not a string or a number. A status, an error and a short flat array need no encoding.
-local function convert_result(value)
-  local count, size = 0, 0
-  if type(value) ~= "table" then return pack_reply(value) end
-  for key, item in next, value do
+-- Subtracts a table's items and bytes from the given allowances, and returns the rest. Returns nothing unless they
+-- suffice and the table is an array of strings, numbers, RESP2 booleans and such arrays.
+local function measure_array(array, items, bytes)
+  if getmetatable(array) ~= nil then return end   -- Safety: indexing must not run the script's code.
+  items = items - #array
+  if items < 0 or array.ok or array.err or array.map or array.set then return end
+  if array.double or array.big_number or array.verbatim_string then return end
+  for i = 1, #array do
+    local item = array[i]
     local kind = type(item)
-    count = count + 1
-    if kind == "string" then
-      if key == "err" then return ERROR, item end
-      if key == "ok" and rawget(value, "err") == nil then return STATUS, item end
-      size = size + #item
-    elseif kind ~= "number" then return pack_reply(value) end
-    if key ~= count or count > ITEMS_MAX or size > FLAT_BYTES_MAX then return pack_reply(value) end
+    if kind == "string" then bytes = bytes - #item
+    elseif kind ~= "number" and (kind ~= "boolean" or is_resp3) then
+      if kind ~= "table" or gcinfo() >= SMALL_HEAP_KIB then return end
+      items, bytes = measure_array(item, items - NESTED_ITEMS, bytes)
+      if not items then return end
+    end
   end
-  if count == 0 then return pack_reply(value) end
-  return LIST, unpack(value, 1, count)
+  if bytes >= 0 then return items, bytes end
 end
 
-return redis, convert_result
+-- Python calls this for each nested array of a LIST.
+local function items_of(array) return LIST, #array, unpack(array) end
+
+-- A status, an error and a small array need no encoding.
+local function convert_table(value)
+  if measure_array(value, ITEMS_MAX, FLAT_BYTES_MAX) then return LIST, #value, unpack(value) end
+  local kind, text = as_scalar(value)
+  if kind == STATUS or kind == ERROR then return kind, text end
+  return pack_reply(value)
+end
+
+return redis, {table = convert_table, boolean = pack_reply}, items_of

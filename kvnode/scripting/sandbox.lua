@@ -64,7 +64,7 @@ local struct = python_library("pack unpack size")
 
 local cjson = import("json.lua", guard, arguments)
 local cmsgpack, writer = import("msgpack.lua", python, guard, arguments)
-local redis, convert_result =
+local redis, converters, items_of =
   import("redis.lua", python, guard, kinds, writer, COPIED_BYTES_MAX, python_function("sha1hex"))
 
 local function merge(library, overrides)
@@ -186,12 +186,8 @@ local function evict(number) compiled[number] = nil end
 -- Returns KEYS and ARGV, given the number of keys and all the strings.
 local function split_arguments(key_count, first, ...)
   if key_count == 1 then return {first}, {...} end
-  local keys, argv = {}, {first, ...}
-  if key_count > 0 then
-    for i = 1, key_count do keys[i] = argv[i] end
-    for i = 1, #argv do argv[i] = argv[i + key_count] end
-  end
-  return keys, argv
+  if key_count == 0 then return {}, {first, ...} end
+  return {unpack({first, ...}, 1, key_count)}, {select(key_count, ...)}
 end
 
 local error_line, error_chunk
@@ -265,7 +261,8 @@ local function run(number, deadline, size, key_count, ...)
   globals.KEYS, globals.ARGV = false, false   -- Unlike nil, false keeps their slots in the table.
   if not ok then return failure(value) end
   local kind = type(value)
-  if kind == "table" or kind == "boolean" then return finish(pcall(convert_result, value)) end
+  local convert = converters[kind]
+  if convert then return finish(pcall(convert, value)) end
   stop()
   if kind == "string" or kind == "number" then return value end
   return nil
@@ -273,4 +270,5 @@ end
 
 -- C functions use the real globals as their environment, so those are removed.
 for name in pairs(_G) do if name ~= "_G" then _G[name] = nil end end
-return compile, reset_arguments, add_arguments, run, evict, stop, guard.set_baseline, register, select_function
+return compile, reset_arguments, add_arguments, run, items_of,
+  evict, stop, guard.set_baseline, register, select_function

@@ -1,11 +1,12 @@
 """Converts command replies to Lua values, and a script's result to a reply.
 
 A command's reply reaches redis.lua as one Lua value, or as `(None, kind, detail)` for STATUS, ERROR and ABORTED.
+A short flat array is `(None, LIST, *items)`.
 
 A script's result is one string, number or None, or a tuple of a kind and its details. Python never reads a script's
-tables, because indexing could run metamethods and shared tables can expand exponentially. Lua encodes them instead,
-under the script's limits. In that MessagePack, an extension's type is the kind of its reply, and a set is a map whose
-only key is a SET extension.
+tables, because indexing could run metamethods and shared tables can expand exponentially. Lua unpacks a small array,
+and encodes anything else under the script's limits. In that MessagePack, an extension's type is the kind of its reply,
+and a set is a map whose only key is a SET extension.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from kvnode.scripting.memory import STRING_OVERHEAD_BYTES, LuaMemory
 
 STATUS: Final = 1
 ERROR: Final = 2
-LIST: Final = 3  # The array's strings and numbers follow.
+LIST: Final = 3  # In a script's result, the array's length and its items follow.
 PACKED: Final = 4  # The reply follows as MessagePack, except for the pieces that Python has already received.
 ABORTED: Final = 5  # One of the reasons below follows.
 FAILED: Final = 6  # The script raised an error. Its message, line and chunk name follow.
@@ -36,15 +37,19 @@ TIME: Final = 1
 MEMORY: Final = 2
 EXCEPTION: Final = 3  # A Python callback raised an exception that is not meant for the script.
 
+BAD_ARGUMENT: Final = b"ERR Lua redis lib command arguments must be strings or integers"
+NO_ARGUMENTS: Final = b"ERR Please specify at least one argument for this redis lib call"
+
 KINDS: Final = {
     b"STATUS": STATUS, b"ERROR": ERROR, b"LIST": LIST, b"PACKED": PACKED, b"ABORTED": ABORTED, b"FAILED": FAILED,
     b"DOUBLE": DOUBLE, b"BOOLEAN": BOOLEAN, b"BIG_NUMBER": BIG_NUMBER, b"VERBATIM": VERBATIM, b"SET": SET,
-    b"TIME": TIME, b"MEMORY": MEMORY,
+    b"TIME": TIME, b"MEMORY": MEMORY, b"BAD_ARGUMENT": BAD_ARGUMENT, b"NO_ARGUMENTS": NO_ARGUMENTS,
 }  # fmt: skip
 """The constants that the Lua side uses."""
 
 ESCAPED_BYTES_MAX: Final = 256  # Escaping invalid UTF-8 is too slow for longer messages.
 INT64_MIN: Final = -(2**63)
+PLAIN_INTEGER_MAX: Final = 10**17 - 1  # Redis formats a larger argument with an exponent.
 UNPACKED_BYTES_AT_ONCE: Final = 1024 * 1024
 CHECK_BYTES: Final = 16 * 1024  # Bytes of a reply that are converted between two checks of the limits.
 ARRAY_SLOT_BYTES: Final = 32  # Lua doubles a full array, so an item can take two slots.
@@ -171,13 +176,61 @@ def to_bytes(text: str) -> bytes:
     return text.encode("utf-8", "surrogateescape")
 
 
-def to_argument(number: Any) -> bytes:
-    """Format a Lua number as a command argument, as Redis does."""
-    return b"%.17g" % number
+def short_array(reply: Reply) -> list[Reply] | None:
+    """Return a reply's RESP2 items if they are strings and nulls that take at most CHECK_BYTES in Lua."""
+    if isinstance(reply, list):
+        items = reply
+    elif isinstance(reply, Members):
+        items = reply.items
+    elif isinstance(reply, Pairs) and not reply.is_nested and not isinstance(reply, Rows):
+        items = reply.flat
+    else:
+        return None
+    size = TABLE_BYTES + (STRING_OVERHEAD_BYTES + ARRAY_SLOT_BYTES) * len(items)
+    if size > CHECK_BYTES:
+        return None
+    for item in items:
+        if isinstance(item, bytes):
+            size += len(item)
+        elif item is not None:
+            return None
+    return items if size <= CHECK_BYTES else None
+
+
+def to_command(arguments: tuple[object, ...]) -> list[bytes] | None:
+    """Format the numbers among a command's arguments as Redis does. Return None if one has another type."""
+    command: list[Any] = list(arguments)
+    for index in range(len(command)):
+        argument = command[index]
+        if isinstance(argument, bytes):
+            continue
+        if isinstance(argument, bool) or not isinstance(argument, (int, float)):
+            return None
+        if isinstance(argument, int) and -PLAIN_INTEGER_MAX <= argument <= PLAIN_INTEGER_MAX:
+            command[index] = b"%d" % argument
+        else:
+            command[index] = b"%.17g" % argument
+    return command
+
+
+def list_to_reply(result: tuple[Any, ...], items_of: Callable[[Any], tuple[Any, ...]]) -> list[Reply]:
+    """Convert a result of the kind LIST. `items_of` returns such a result for a nested array."""
+    replies: list[Reply] = []
+    for index in range(2, len(result)):
+        item = result[index]
+        if isinstance(item, bool):
+            replies.append(1 if item else None)
+        elif isinstance(item, (bytes, int)):
+            replies.append(item)
+        elif isinstance(item, float):
+            replies.append(scalar_to_reply(item))
+        else:
+            replies.append(list_to_reply(items_of(item), items_of))
+    return replies
 
 
 def scalar_to_reply(result: Any) -> Reply:
-    """Convert a string, a number or None that a script returned. lupa passes whole 64-bit numbers as int."""
+    """Truncate a float that a script returned, and keep any other value. lupa passes whole 64-bit numbers as int."""
     if isinstance(result, float):
         return int(result) if abs(result) < 2.0**63 else INT64_MIN  # As in C on x86-64, also for NaN.
     reply: Reply = result

@@ -69,6 +69,14 @@ return redis.call('get')
 return redis.call('get', {})
 return redis.call('get', true)
 return redis.call('get', nil)
+return {redis.pcall('echo', type), redis.pcall('echo', cjson.null), redis.pcall('echo', false), redis.pcall()}
+return {redis.call('echo', 1e17 - 16), redis.call('echo', 1e17), redis.call('echo', -1e17), redis.call('echo', -2^63)}
+return {redis.call('mget', 'none', 'k', 'none'), redis.call('lrange', 'none', 0, -1), redis.call('hgetall', 'h')}
+return {{}, {true, false, {1.5, 'a'}}, {1, ok = false, other = 2}}
+return {{1, nil, 3}, {1, ok = 'A'}, {1, err = 'B c'}, {1, ok = 5}, {1, double = 2}}
+return {setmetatable({1}, {__index = function() error('called') end})}
+return {cmsgpack.unpack('\1\145\2\161a')}
+return {select('#', cmsgpack.unpack('')), select('#', cmsgpack.unpack('\192\192')), cmsgpack.unpack(12)}
 return redis.call('set','k','v').ok
 return redis.call('hset','h','f','v','g',2)
 return redis.call('hgetall','h')

@@ -222,6 +222,13 @@ def test_replies_and_arguments_either_fit_or_abort_the_script(megabytes: int) ->
     assert next_script_works(scripts)
 
 
+@pytest.mark.parametrize("use", ["redis.call('X', unpack(t))", "{t, t}"])
+def test_the_copies_of_a_repeated_string_count_toward_the_limit(use: str) -> None:
+    source = f"local t, s = {{}}, ('x'):rep(4e5) for i = 1, 29 do t[i] = s end return {use}"
+    with pytest.raises(CommandError, match="bytes of memory"):
+        run(source, scripts=Scripts(40, 4 * MIB, lambda: 0.0))
+
+
 def test_ordinary_use_of_limited_functions_works() -> None:
     text = """
         local function log(level, text, ...) return select('#', ...) end

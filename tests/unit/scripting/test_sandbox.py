@@ -156,6 +156,30 @@ def test_line_breaks_in_statuses_and_errors_become_spaces() -> None:
     assert caught.value.text == "A b c"
 
 
+@pytest.mark.parametrize("heap_bytes", [0, 2 * MIB, 9 * MIB])
+def test_conversions_do_not_depend_on_the_memory_in_use(heap_bytes: int) -> None:
+    source = b"""
+        local refused = 0
+        for _ = 1, 50 do
+          coroutine.wrap(function()
+            for _, bad in ipairs({{}, true, type, cjson.null, coroutine.create(function() end), coroutine.running()}) do
+              if redis.pcall('X', bad).err then refused = refused + 1 end
+            end
+          end)()
+        end
+        return {refused, redis.pcall().err:sub(1, 10), {redis.call('X', 1, 0.5), true, {}}}
+    """
+    scripts = scripts_with(16 * MIB)
+    reply = scripts.run(scripts.load(source), [], [bytes(heap_bytes)], lambda command: [*command, None])
+    assert reply == [300, b"ERR Please", [[b"X", b"1", b"0.5", None], 1, []]]
+
+
+def test_converting_a_result_calls_no_metamethod() -> None:
+    call = Commands()
+    assert run("return {setmetatable({1}, {__index = function() redis.call('DEL', 'k') end})}", call=call) == [[1]]
+    assert not call.received
+
+
 def test_command_arguments_arrive_unchanged() -> None:
     call = Commands()
     arguments = [b"%d" % number * (number % 7) for number in range(3_000)]
