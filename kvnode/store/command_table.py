@@ -18,6 +18,8 @@ from kvnode.store.execution.arguments import printable
 from kvnode.store.execution.spec import CommandSpec, declared_in
 
 _ROWS: Final[dict[bytes, CommandSpec]] = {}
+_COMMANDS: Final[dict[bytes, CommandSpec]] = {}
+"""The rows that are not subcommands, in both upper and lower case, so that most requests need only one lookup."""
 _BAR: Final = ord("|")  # `b"|" in name` is slow, because it raises and catches an exception internally
 _NAME_BYTES_MAX: Final = 64  # longer than any name, so longer input is not converted to upper case
 
@@ -30,6 +32,9 @@ def register(*specs: CommandSpec) -> None:
     for command in all_commands():
         if subcommands := tuple([spec for spec in nested if spec.name.startswith(f"{command.name}|")]):
             _ROWS[command.name.encode()] = replace(command, subcommands=subcommands)
+    for name, row in _ROWS.items():
+        if _BAR not in name:
+            _COMMANDS[name] = _COMMANDS[name.lower()] = row
 
 
 def all_commands() -> list[CommandSpec]:
@@ -45,7 +50,8 @@ def find_full(name: bytes) -> CommandSpec | None:
 
 def find(name: bytes) -> CommandSpec | None:
     """Look up the first argument of a request, which cannot name a subcommand."""
-    return None if _BAR in name else find_full(name)
+    command = _COMMANDS.get(name)
+    return _COMMANDS.get(name.upper()) if command is None and len(name) <= _NAME_BYTES_MAX else command
 
 
 register(

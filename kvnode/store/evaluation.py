@@ -7,7 +7,7 @@ Safety: nothing reads or changes the keyspace while a rollback is in progress (`
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Any, Final
 
 from kvnode import versions
@@ -178,7 +178,7 @@ class Evaluation(View):
         if self.journal.open is not None:
             self.journal.open.padding += size
 
-    def expire(self, keys: Iterable[bytes]) -> None:
+    def expire(self, keys: list[bytes]) -> None:
         """Safety: an expired key is deleted by a logged effect before any command accesses it."""
         for key in keys:
             if self.keyspace.is_expired(key):
@@ -186,7 +186,7 @@ class Evaluation(View):
                 self.notify(events.EXPIRED, b"expired", key)
                 self.expired_keys += 1
 
-    def expire_in(self, number: int, keys: Iterable[bytes]) -> None:
+    def expire_in(self, number: int, keys: list[bytes]) -> None:
         """Like `expire`, in any database."""
         selected = self.keyspace.number
         self.keyspace.select(number)

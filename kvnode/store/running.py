@@ -83,8 +83,8 @@ def _counted(store: Evaluation, spec: CommandSpec, long_command: LongCommand, ga
 
 def _run(store: Evaluation, spec: CommandSpec, command: list[bytes], is_script: bool) -> Reply | LongCommand:
     try:
-        evaluate = spec.evaluate or SIMPLE.get(spec.name)
-        if evaluate is None or (evaluate is _select and not is_script):
+        evaluate = SIMPLE.get(spec.name) if spec.evaluate is None else spec.evaluate
+        if evaluate is None or (not is_script and spec.name == "SELECT"):
             raise CommandError(f"ERR {spec.name.lower()} is not allowed in a transaction or script")
         if store.memory_limit.bytes_max and is_script and spec.kind is WRITE:
             store.memory_limit.admit_script_write(spec.grows)
@@ -228,7 +228,7 @@ def _resolve_for_script(store: Evaluation, command: list[bytes], may_write: bool
     except CommandError:
         known = "Wrong number of args calling Redis command from script"
         raise CommandError(f"ERR {known if find(command[0]) else 'Unknown Redis command called from script'}") from None
-    if spec.name not in SIMPLE and (spec.evaluate is None or spec.internal_name or spec.group == "scripting"):
+    if (spec.evaluate is None or len(spec.internal_name) or spec.group == "scripting") and spec.name not in SIMPLE:
         raise CommandError("ERR This Redis command is not allowed from script")
     store.check_script_call(spec, command)
     if spec.kind is WRITE and not may_write:

@@ -27,7 +27,7 @@ from kvnode.store.commands.scripts import FLUSH, as_eval, find_source, sha_in
 from kvnode.store.commands.transactions import ANSWERED, WATCH, pack, remember_scripts
 from kvnode.store.execution.databases import parse_database
 from kvnode.store.execution.slicing import finish
-from kvnode.store.execution.spec import CommandSpec, Kind
+from kvnode.store.execution.spec import SESSION, CommandSpec
 
 QUEUED: Final = Encoded(b"+QUEUED\r\n")
 ABORTED: Final = "EXECABORT Transaction discarded because of previous errors."
@@ -70,7 +70,7 @@ class Queue:
             spec = resolve(command)
             if spec.sets_mode or spec.no_multi:
                 self._check_mode(spec, command)
-            if spec.kind is Kind.SESSION or spec.group == "scripting":
+            if spec.kind is SESSION or spec.group == "scripting":
                 self.needs_node = True
             self.words += len(command) + 1
             for word in command:  # under mypyc, this loop is much faster than `sum(map(...))`
@@ -215,13 +215,13 @@ class Transactions:
         deadline_s = clock() + LOCAL_SECONDS_MAX
         for command in commands:
             spec = resolve(command)
-            if spec.kind is Kind.SESSION and clock() > deadline_s:
+            if spec.kind is SESSION and clock() > deadline_s:
                 raise CommandError(TAKES_TOO_LONG)
             if spec.name == "SCRIPT|FLUSH":
                 # The earlier commands may run after the flush: below version 2, or when the transaction is restarted.
                 prepared[inlined:] = [self._with_source(session, earlier) for earlier in prepared[inlined:]]
                 inlined = len(prepared)
-            if spec.kind is Kind.SESSION:
+            if spec.kind is SESSION:
                 command = self._run_locally(session, spec, command, follows_flush)
                 follows_flush |= command[0] == FLUSH
             prepared.append(command)
@@ -256,4 +256,5 @@ class Transactions:
 
 def _find(command: Command) -> CommandSpec | None:
     """Return the command's spec, ignoring any subcommand, or None if it is unknown."""
-    return None if isinstance(command, Refused) else find(command[0])
+    # The first test saves the slow isinstance for all but refused commands.
+    return None if type(command) is not list and isinstance(command, Refused) else find(command[0])

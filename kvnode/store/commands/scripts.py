@@ -67,13 +67,14 @@ INTERNAL_COMMANDS: Final[tuple[bytes, ...]] = (LOAD, FLUSH, EXISTS)
 )
 def eval_(store: Evaluation, args: list[bytes]) -> Reply:
     """Run EVAL, EVAL_RO, EVALSHA or EVALSHA_RO."""
-    is_by_sha = args[0].upper() in BY_SHA
+    name = args[0].upper()
+    is_by_sha = name.startswith(b"EVALSHA")
     if is_by_sha and len(args[1]) != SHA_BYTES:
         raise CommandError(NO_SCRIPT)
     count = key_count(args)
     scripts = store.scripts
-    sha = _compile_by_sha(store, args[1].lower()) if is_by_sha else remember(store, store.caller_scripts, args[1])
-    may_write = not args[0].upper().endswith(b"_RO") and NO_WRITES not in scripts.flags_of(sha)
+    sha = _compile_by_sha(store, args[1]) if is_by_sha else remember(store, store.caller_scripts, args[1])
+    may_write = not name.endswith(b"_RO") and NO_WRITES not in scripts.flags_of(sha)
     if store.memory_limit.bytes_max:
         check_memory(store, scripts.flags_of(sha), has_shebang=scripts.source_of(sha).startswith(b"#!"))
     return run_script(store, sha, None, args, count, may_write)
@@ -132,10 +133,12 @@ def _compile_by_sha(store: Evaluation, sha: bytes) -> bytes:
     source = find_source(store, store.caller_scripts, sha)
     if source is None:
         source = store.loaded_scripts().get(sha)
-    if source is None:
+    if source is not None:
+        known: bytes = store.scripts.load(source)
+        return known
+    if sha == sha.lower():
         raise CommandError(NO_SCRIPT)
-    store.scripts.load(source)
-    return sha
+    return _compile_by_sha(store, sha.lower())
 
 
 def remember(store: Evaluation, used: RecentScripts, source: bytes) -> bytes:

@@ -9,7 +9,7 @@ As in Redis, a command that fails does not keep the others from taking effect.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Generator, Iterator
 from contextlib import suppress
 from itertools import islice
 from typing import Final
@@ -40,12 +40,15 @@ ANSWERED: Final = b"\0ANSWERED"
 """Stands for a command that the client's node has answered itself, and carries the encoded reply."""
 QUEUEABLE: Final = frozenset(scripts.INTERNAL_COMMANDS + settings.INTERNAL_COMMANDS)
 SLICE_S: Final = 0.01
+_COUNTS: Final = [b"%d" % count for count in range(32)]
+_COUNT_OF: Final = {word: count for count, word in enumerate(_COUNTS)}
+"""Looking up the usual argument counts is several times faster than formatting and parsing them."""
 
 
-def pack(watch: bytes, commands: Iterable[list[bytes]]) -> list[bytes]:
+def pack(watch: bytes, commands: list[list[bytes]]) -> list[bytes]:
     words = [EXEC, watch]
     for queued in commands:
-        words.append(b"%d" % len(queued))
+        words.append(_COUNTS[len(queued)] if len(queued) < len(_COUNTS) else b"%d" % len(queued))
         words += queued
     return words
 
@@ -53,7 +56,7 @@ def pack(watch: bytes, commands: Iterable[list[bytes]]) -> list[bytes]:
 def _unpack(words: list[bytes]) -> Iterator[list[bytes]]:
     at = 2
     while at < len(words):
-        count = int(words[at]) if len(words[at]) < 10 and words[at].isdigit() else 0
+        count = _COUNT_OF.get(words[at]) or (int(words[at]) if len(words[at]) < 10 and words[at].isdigit() else 0)
         command = words[at + 1 : at + 1 + count]
         if not command or len(command) != count or (command[0].startswith(b"\0") and not _may_be_queued(command)):
             raise CommandError("ERR EXEC without MULTI")  # `pack` did not produce this.
@@ -98,16 +101,29 @@ def remember_scripts(store: Evaluation, used: RecentScripts, command: list[bytes
 
 def execute_in_slices(store: Evaluation, args: list[bytes]) -> LongCommand:
     """Nothing else runs between the slices. If this raises CommandError, the caller must roll back."""
+    if not _may_execute(store, args):
+        return NullArray()
+    replies: list[Reply] = []
+    yield from _run_queued(store, args, replies)
+    return replies
+
+
+def _may_execute(store: Evaluation, args: list[bytes]) -> bool:
+    """Return False if a watched key has changed. Raises CommandError if the transaction exceeds `maxmemory`."""
     if args[1]:
         for number, key in store.watches.keys_of(args[1]):
             store.expire_in(number, [key])  # Expiry counts as a change.
         if not store.watches.take(args[1]):
             remember_scripts(store, store.caller_scripts, args)
-            return NullArray()
+            return False
     limit = store.memory_limit
     if limit.bytes_max and limit.was_exceeded and any(map(store.grows, _unpack(args))):
         raise CommandError(f"EXECABORT Transaction discarded because of: {OOM}")
-    replies: list[Reply] = []
+    return True
+
+
+def _run_queued(store: Evaluation, args: list[bytes], replies: list[Reply]) -> Generator[None, None, None]:
+    """Append the replies to `replies`. Returning them would cost `execute` an exception."""
     size = 0
     pace = Pace(store, "transaction")
     for queued in _unpack(args):
@@ -120,7 +136,6 @@ def execute_in_slices(store: Evaluation, args: list[bytes]) -> LongCommand:
         if size > store.limits.reply_bytes_max:
             store.limits.check_reply_bytes(size)  # raises
         replies.append(reply)
-    return replies
 
 
 @command(
@@ -135,14 +150,14 @@ def execute(store: Evaluation, args: list[bytes]) -> Reply:
     """Run the transaction within the open batch. Raises TakesLong if it needs more than one slice."""
     watched = store.watches.keys_of(args[1])
     savepoint = store.savepoint()
-    slices = execute_in_slices(store, args)
+    replies: list[Reply] = []
     try:
-        next(slices)
-        slices.close()
-        raise TakesLong("ERR transaction needs more than one time slice")
-    except StopIteration as stop:
-        reply: Reply = stop.value
-        return reply
+        if not _may_execute(store, args):
+            return NullArray()
+        slices = _run_queued(store, args, replies)
+        for _ in slices:
+            slices.close()
+            raise TakesLong("ERR transaction needs more than one time slice")
     except CommandError as error:
         store.roll_back_to(savepoint)
         if not isinstance(error, (NotYet, TakesLong)):
@@ -150,6 +165,7 @@ def execute(store: Evaluation, args: list[bytes]) -> Reply:
         elif args[1]:
             store.watches.add(args[1], watched, is_first=True)  # The transaction will run again.
         raise
+    return replies
 
 
 class Pace:

@@ -10,7 +10,7 @@ from itertools import pairwise
 from types import ModuleType
 from typing import Any, Final, TypeVar
 
-from kvnode.reply import OK, CommandError, Reply
+from kvnode.reply import OK, CommandError, Members, NullArray, Pairs, Reply, Resp3Value
 from kvnode.store.execution.blocking import Wait
 from kvnode.store.execution.slicing import LongCommand
 from kvnode.store.execution.syntax import Arg, count, key_positions, parse, without_types
@@ -25,7 +25,9 @@ ARGUMENTS_PER_SLICE: Final = 2_000
 
 def is_scalar(reply: object) -> bool:
     """Recognize the most common replies. On the hot path, this avoids the slow check for a Generator."""
-    return reply is OK or reply is None or isinstance(reply, (bytes, int))
+    if reply is OK or reply is None or isinstance(reply, (bytes, int, list)):
+        return True
+    return isinstance(reply, (Pairs, Members, Resp3Value, NullArray))  # mypyc is slow if one tuple has both kinds.
 
 
 class Kind(Enum):
@@ -95,7 +97,10 @@ class CommandSpec:
 
     def keys_of(self, args: list[bytes]) -> list[bytes]:
         first, last, step = self.keys
-        keys = args[first : last + 1 or None : step] if first else []
+        if first and first == last and first < len(args):
+            keys = [args[first]]  # A slice with a step is several times slower.
+        else:
+            keys = args[first : last + 1 or None : step] if first else []
         return keys if self.more_keys is None else keys + self.more_keys(args)
 
     def wait_of(self, args: list[bytes]) -> Wait | None:

@@ -18,7 +18,8 @@ from kvnode.store.execution.slicing import LongCommand, LongList
 from kvnode.store.types.sorted_sets import RANK_SLICE, SORTED_SET, Scored, SortedSet
 from kvnode.store.view import DETACHED, View
 
-EXACT_DIGITS_MAX: Final = 15
+PLAIN_DIGITS_MAX: Final = 300  # So many digits cannot overflow.
+INFINITIES: Final = (b"-inf", b"+inf")
 INVALID_BOUND: Final = "ERR min or max is not a float"
 
 _NUMBER: Final = re.compile(
@@ -38,7 +39,9 @@ QUICK_MEMBERS_MAX: Final = 1_000
 
 def parse_score(data: bytes, error: str = NOT_A_FLOAT, allows_overflow: bool = False) -> float:
     """Parse a number or an infinity. Unless overflow is allowed, a number must not round to infinity or to zero."""
-    if len(data) <= EXACT_DIGITS_MAX and data.isdigit():
+    if len(data) <= PLAIN_DIGITS_MAX and data.isdigit():
+        return float(data)
+    if data in INFINITIES:
         return float(data)
     match = _NUMBER.fullmatch(data) if len(data) <= FLOAT_BYTES_MAX else None
     if match is None:
