@@ -14,7 +14,7 @@ from kvnode.store.commands.transactions import Pace
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.databases import parse_database
 from kvnode.store.execution.slicing import LongCommand, Slices
-from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, WRITE, CommandSpec, is_scalar
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, WRITE, CommandSpec, is_common_reply
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.table import SPREAD_MIN, free_some
 
@@ -55,7 +55,7 @@ def run(store: Evaluation, command: list[bytes], is_script: bool, may_write: boo
         return error
     garbage = len(store.keyspace.garbage)
     reply: Any = _run(store, spec, command, is_script)
-    if not is_scalar(reply) and isinstance(reply, Generator):
+    if not is_common_reply(reply) and isinstance(reply, Generator):
         return _counted(store, spec, reply, garbage)
     while _free_after(store, garbage):
         store.pulse()
@@ -95,7 +95,7 @@ def _run(store: Evaluation, spec: CommandSpec, command: list[bytes], is_script: 
         if spec.whole:
             store.see_all()
         reply = evaluate(store, command)
-        if not is_scalar(reply) and isinstance(reply, Generator):
+        if not is_common_reply(reply) and isinstance(reply, Generator):
             long_command = _expire_all_and_read(store, reply) if spec.lists_keys else reply
             return _all_or_nothing(store, _checked(store, spec, long_command) if spec.kind is WRITE else long_command)
         _check_changes(store)

@@ -27,7 +27,7 @@ from kvnode.store.commands.strings.strings import set_
 from kvnode.store.commands.transactions import size_of
 from kvnode.store.evaluation import NotYet, Savepoint, TakesLong
 from kvnode.store.execution.slicing import finish
-from kvnode.store.execution.spec import READ, SESSION, WRITE, CommandSpec, is_scalar
+from kvnode.store.execution.spec import READ, SESSION, WRITE, CommandSpec, is_common_reply
 from kvnode.store.journal import OPEN
 from kvnode.store.running import check_collection_changes
 
@@ -189,7 +189,7 @@ class Executor:
         if spec.kind is WRITE:
             return self._write(spec, command)
         reply: Any = spec.evaluate(evaluation, command)  # type: ignore[misc]
-        if not is_scalar(reply) and isinstance(reply, Generator):
+        if not is_common_reply(reply) and isinstance(reply, Generator):
             raise TakesLong("ERR the read needs more than one time slice")
         if spec.name == "MGET":
             self._stats.looked_up(reply)
@@ -218,7 +218,7 @@ class Executor:
         evaluation = self._evaluation
         if evaluation.nested.calls:
             self._stats.take_nested(evaluation.nested)
-        if not is_scalar(reply) and isinstance(reply, Generator):
+        if not is_common_reply(reply) and isinstance(reply, Generator):
             raise TakesLong("ERR the write needs more than one time slice")
         try:
             check_collection_changes(evaluation, spec)

@@ -38,7 +38,7 @@ from kvnode.store.command_table import GET, resolve
 from kvnode.store.commands.transactions import size_of
 from kvnode.store.execution.databases import in_database
 from kvnode.store.execution.slicing import LongCommand
-from kvnode.store.execution.spec import CommandSpec, is_scalar
+from kvnode.store.execution.spec import CommandSpec, is_common_reply
 from kvnode.store.journal import OPEN
 from kvnode.store.table import memory_to_read
 from kvnode.store.view import DETACHED, Snapshot, View
@@ -289,7 +289,7 @@ class Reads:
             if times_all:
                 began_s = self._stats.clock()
             reply = self._read(view, spec, command)
-            if not is_scalar(reply) and isinstance(reply, Generator):
+            if not is_common_reply(reply) and isinstance(reply, Generator):
                 queue = self._queues.admit(pending, spec.name, self._memory_for(spec, command))
                 break
             if self._memory.is_tight and (queue := self._queue_for(pending, spec, reply)) is not None:
@@ -356,7 +356,7 @@ class Reads:
                 if spec.whole:
                     view.see_all()
                 reply = spec.evaluate(view, command)  # type: ignore[misc]
-                if not is_scalar(reply) and isinstance(reply, Generator):
+                if not is_common_reply(reply) and isinstance(reply, Generator):
                     return reply
                 if spec.name == "MGET":
                     stats.looked_up(reply)

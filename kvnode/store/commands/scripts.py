@@ -18,7 +18,7 @@ from kvnode.reply import OK, CommandAborted, CommandError, Reply
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import parse_int64
 from kvnode.store.execution.slicing import finish
-from kvnode.store.execution.spec import READ, WRITE, command, is_scalar
+from kvnode.store.execution.spec import READ, WRITE, command, is_common_reply
 from kvnode.store.libraries import Library
 from kvnode.store.memory_limit import OOM
 from kvnode.store.script_sources import RecentScripts, sha_of
@@ -88,7 +88,7 @@ def run_script(
 
     def call(command: list[bytes]) -> Reply:
         found: Any = store.run(store, command, True, may_write)
-        if not is_scalar(found) and isinstance(found, Generator):
+        if not is_common_reply(found) and isinstance(found, Generator):
             return finish(found, scripts.check_time)
         return found  # type: ignore[no-any-return]
 

@@ -30,7 +30,7 @@ from kvnode.store.commands import scripts, settings
 from kvnode.store.commands.functions import uses_functions
 from kvnode.store.evaluation import Evaluation, NotYet, TakesLong
 from kvnode.store.execution.slicing import LongCommand, Slices
-from kvnode.store.execution.spec import WRITE, command, is_scalar
+from kvnode.store.execution.spec import WRITE, command, is_common_reply
 from kvnode.store.memory_limit import OOM
 from kvnode.store.script_sources import RecentScripts, sha_of
 
@@ -130,7 +130,7 @@ def _run_queued(store: Evaluation, args: list[bytes], replies: list[Reply]) -> G
         if pace.is_due():
             yield from pace.pause()
         reply = Encoded(queued[1]) if queued[0] == ANSWERED else store.run(store, queued, False, True)
-        if not is_scalar(reply) and isinstance(reply, Generator):
+        if not is_common_reply(reply) and isinstance(reply, Generator):
             reply = yield from pace.through(reply)
         size += size_of(reply)
         if size > store.limits.reply_bytes_max:

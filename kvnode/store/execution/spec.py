@@ -23,7 +23,7 @@ ARGUMENTS_PER_SLICE: Final = 2_000
 """Arguments in one slice of a wide command, which takes 1 to 2 ms."""
 
 
-def is_scalar(reply: object) -> bool:
+def is_common_reply(reply: object) -> bool:
     """Recognize the most common replies. On the hot path, this avoids the slow check for a Generator."""
     if reply is OK or reply is None or isinstance(reply, (bytes, int, list)):
         return True
