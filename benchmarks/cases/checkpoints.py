@@ -2,7 +2,7 @@
 
 The benchmark first inserts and then overwrites keys, enough to trigger several automatic checkpoints, and compares
 their size with the growth of the log. Then 50 clients overwrite keys, alternately with and without a checkpoint in
-progress on all three nodes. Each round begins with a checkpoint on the idle cluster, of the writes since the last one.
+progress on all three nodes. Each round ends with a checkpoint on the idle cluster, of the writes since the last one.
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ def measure(bench: Bench) -> Measured:
         for port in kvnode.ports.values():  # prevent further automatic checkpoints
             ask(port, "CONFIG SET checkpoint_min_bytes 4GiB")
         for number in range(bench.rounds):
-            begin = time.monotonic()
-            kvnode.checkpoint()
-            yield Sample("idle", "kvnode", number, {"seconds": time.monotonic() - begin})
             kvnode.rest()
             seconds, writes = checkpoint_under_load(kvnode, bench.keys)
             yield Sample("meanwhile", "kvnode", number, {**writes, "seconds": seconds})
             quiet = kvnode.run(Load("set", clients=50, seconds=max(bench.seconds, seconds), keys=bench.keys))
             yield Sample("without", "kvnode", number, quiet.figures)
+            begin = time.monotonic()
+            kvnode.checkpoint()
+            yield Sample("idle", "kvnode", number, {"seconds": time.monotonic() - begin})
         yield kvnode.prove()
 
 

@@ -65,6 +65,8 @@ def measure(bench: Bench) -> Measured:
         for number in range(bench.rounds):
             for command in ("set", "get"):
                 for name, cluster, arguments in in_turn(setups, number):
+                    plain.finish_checkpoints()
+                    tls.finish_checkpoints()
                     figures = {"per_second": _rate(cluster, command, count, *arguments)}
                     yield Sample(f"{command} {name}", "kvnode", number, figures)
         for number in range(bench.rounds):

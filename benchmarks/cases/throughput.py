@@ -143,6 +143,8 @@ def compare(bench: Bench, works: Sequence[Work], made: Sequence[Servers | None])
                     systems[label].fill(KEYS)
                     for source in SCRIPTS.values():
                         ask(systems[label].ports[systems[label].leader()], "SCRIPT LOAD", source)
+            if number == 0:
+                systems["kvnode"].rest()  # It indexes new keys while it is idle, which would slow the other systems.
             for work in works:
                 yield from one_round(bench, work, systems, number)
         kvnode = systems["kvnode"]
@@ -154,5 +156,8 @@ def one_round(bench: Bench, work: Work, systems: dict[str, Servers], number: int
     for label in in_turn([label for label in work.systems if label in systems], number):
         system = systems[label]
         names = work.at(system) if work.at and isinstance(system, Kvnode) else []
+        for other in systems.values():
+            if isinstance(other, Kvnode) and other is not system:
+                other.finish_checkpoints()
         answer = system.run(work.load(system, label, bench.seconds), *names)
         yield Sample(work.name, label, number, answer.figures, answer.percentiles_ms)

@@ -43,6 +43,7 @@ def measure(bench: Bench) -> Measured:
             for system in systems:
                 for count in in_turn((0, WAITERS), number):
                     with _idle_waiters(system, count) if count else nullcontext():
+                        kvnode.finish_checkpoints()
                         system.rest()
                         answer = system.run(Load(system.write, 50, seconds=bench.seconds, keys=KEYS))
                     yield Sample(f"set/{count}", system.label, number, answer.figures)

@@ -93,6 +93,16 @@ class Kvnode(Servers):
         ask(self.ports[self.leader()], "BGSAVE")
         self.wait_for("a checkpoint", lambda: self._is_made(wanted), CHECKPOINT_POLL_SECONDS, CHECKPOINT_SECONDS_MAX)
 
+    def finish_checkpoints(self) -> None:
+        """Wait for the checkpoints in progress. On an idle cluster they run at full speed, and slow other systems."""
+        self.wait_for("the checkpoints", self._has_no_checkpoint_process, seconds_max=CHECKPOINT_SECONDS_MAX)
+
+    def _has_no_checkpoint_process(self) -> bool:
+        return all(self.info(name, "persistence").get("checkpoint_in_progress") != "1" for name in self.processes)
+
+    def _is_at_rest(self) -> bool:
+        return super()._is_at_rest() and self._has_no_checkpoint_process()
+
     def _is_made(self, seq: int) -> bool:
         infos = [self.info(name, "persistence") for name in self.processes]
         return all(int(fields.get("checkpoint_seq", 0)) >= seq for fields in infos)
