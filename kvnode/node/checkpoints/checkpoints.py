@@ -160,6 +160,11 @@ class Checkpoints:
         self._peers.send(self._raft.leader, CheckpointWanted(self._raft.term))
         return None
 
+    def renew(self) -> None:
+        """Count the newest checkpoint as made now if it covers the whole log. Backup scripts wait for LASTSAVE."""
+        if 0 < self.seq == self._raft.index.last_seq and not self.is_corrupt:
+            self.folded_wall_ms = self._turn.wall_ms
+
     def on_wanted(self, peer: str, message: CheckpointWanted) -> None:
         self._is_wanted = self._raft.leading is not None
 

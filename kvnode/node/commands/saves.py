@@ -10,7 +10,7 @@ from typing import Final
 from kvnode.net.requests import Requests
 from kvnode.node.checkpoints.checkpoints import Checkpoints
 from kvnode.node.sessions.session import Attempt, PendingReply, RequestBatch, Session
-from kvnode.node.sessions.sessions import SHUTTING_DOWN, Sessions
+from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import OK, CommandError, Reply
 
 ASK_AGAIN_MS: Final = 1_000.0
@@ -58,9 +58,10 @@ class Saves:
         """Return the reply, or None if the client keeps waiting. The time for writing a checkpoint is not limited."""
         sessions, now_ms, pending = self._sessions, self._turn.now_ms, save.pending
         if 0 < save.seq <= self._checkpoints.seq:
+            self._checkpoints.renew()
             return OK
         if sessions.is_draining:
-            return CommandError(SHUTTING_DOWN)
+            return CommandError("CLUSTERDOWN this node is shutting down; the checkpoint may still be created")
         if self._turn.incidents.checkpoints_failed > save.failures:
             return CommandError("ERR the checkpoint failed; this node's server log has the reason")
         if sessions.applier.checkpoint_seq < save.seq and now_ms >= save.asked_ms + ASK_AGAIN_MS:

@@ -201,6 +201,7 @@ def bgsave(host: NodeHost, session: Session, args: Command) -> Reply:
     reason = host.status.checkpoints.want()
     if reason is not None:
         raise CommandError(f"CLUSTERDOWN {reason}; no checkpoint was created")
+    host.status.checkpoints.renew()
     return Status("Background saving started")
 
 

@@ -59,3 +59,15 @@ def test_save_reports_a_failed_checkpoint():
     cluster.hosts["A"].post("on_no_checkpoint", cluster["A"].applier.checkpoint_seq, "full", job.NO_SPACE, 100)
     cluster.run(100)
     assert client.take() == ["-ERR the checkpoint failed; this node's server log has the reason"]
+
+
+@pytest.mark.parametrize(("node", "command"), [("A", "SAVE"), ("A", "BGSAVE"), ("B", "BGSAVE")])
+def test_lastsave_advances_although_nothing_has_changed(node, command):
+    cluster = led_by("A")
+    client = cluster.client(node)
+    assert client.wait_for("SAVE") == b"OK"
+    before = client.ask("LASTSAVE")
+    cluster.run(1000)
+    assert client.ask("LASTSAVE") == before
+    client.wait_for(command)
+    assert client.ask("LASTSAVE") > before
