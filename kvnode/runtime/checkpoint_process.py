@@ -198,6 +198,16 @@ class Throttle:
         return space.spare < space.margin or space.needs_checkpoint or space.history_to_delete > 0
 
 
+def make_throttle(directory: Path, due_bytes: int) -> Callable[[], None]:
+    """If a file cannot be examined, the job runs at full speed, and repairs or reports that file."""
+    try:
+        seq = max(checkpoint_seqs(REAL, directory), default=0)
+        size = file_size(REAL, checkpoint_path(directory, seq)) if seq else 0
+        return Throttle(directory, seq, max(due_bytes, size))
+    except OSError:
+        return lambda: None
+
+
 def _node_cpu_s() -> float:
     """Return the CPU time of the parent process. If it is unavailable, the node appears to use a whole core."""
     try:
@@ -214,12 +224,9 @@ def _exit_with_node(fd: int) -> None:
 
 def build_checkpoint(node_fd: int, directory: Path, seq: int, due_bytes: int) -> str:
     """Run the job and return its result as JSON. The process exits as soon as `node_fd` reaches end of file."""
-    seqs = checkpoint_seqs(REAL, directory)
-    if seqs:
-        due_bytes = max(due_bytes, file_size(REAL, checkpoint_path(directory, seqs[-1])))
     gc.disable()  # The job creates no reference cycles.
     threading.Thread(target=_exit_with_node, args=(node_fd,), daemon=True).start()
-    event, arguments = run_job(REAL, directory, seq, Throttle(directory, max(seqs, default=0), due_bytes))
+    event, arguments = run_job(REAL, directory, seq, make_throttle(directory, due_bytes))
     if event == "on_no_checkpoint":
         _, reason, cause, size = arguments
         return json.dumps({"failed": reason, "cause": cause, "size": size})

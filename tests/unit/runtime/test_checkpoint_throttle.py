@@ -2,9 +2,10 @@
 
 import pytest
 
+from kvnode.log.checkpoint import checkpoint_path
 from kvnode.log.mark import NAME, RecordEnd, encode_mark
 from kvnode.runtime import checkpoint_process
-from kvnode.runtime.checkpoint_process import RESTS, Throttle
+from kvnode.runtime.checkpoint_process import RESTS, Throttle, make_throttle
 
 
 class Clock:
@@ -54,3 +55,12 @@ def test_sleep_per_cpu_time(tmp_path, monkeypatch, entries_per_s, node_share, lo
         (tmp_path / NAME).write_bytes(encode_mark(RecordEnd(int(entries_per_s * clock.now_s), 1, 1)))
         throttle()
         assert clock.now_s - before_s == pytest.approx(rests * 0.01)
+
+
+def test_a_checkpoint_that_cannot_be_opened_does_not_prevent_the_job(tmp_path):
+    path = checkpoint_path(tmp_path, 7)
+    path.parent.mkdir()
+    path.symlink_to("missing")
+    rest = make_throttle(tmp_path, 1000)
+    rest()
+    assert not isinstance(rest, Throttle)
