@@ -6,20 +6,19 @@ from kvnode.reply import CommandError
 
 
 class NestedCalls:
-    """`calls` has the name of each command that ran, and `failed` of each that failed. `misses` counts the keys that
-    GET and MGET did not find.
+    """`calls` and `failed` map command names to counts. `misses` counts the keys that GET and MGET did not find.
 
     The node takes the counts when the outer command has its reply, and clears them if that command is restarted."""
 
     def __init__(self) -> None:
-        self.calls: list[str] = []
-        self.failed: list[str] = []
+        self.calls: dict[str, int] = {}
+        self.failed: dict[str, int] = {}
         self.misses = self.mget_keys = 0
 
     def add(self, name: str, reply: object) -> None:
-        self.calls.append(name)
+        self.calls[name] = self.calls.get(name, 0) + 1
         if isinstance(reply, CommandError):
-            self.failed.append(name)
+            self.failed[name] = self.failed.get(name, 0) + 1
         elif reply is None and name == "GET":
             self.misses += 1
         elif isinstance(reply, list) and name == "MGET":

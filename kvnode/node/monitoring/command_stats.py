@@ -89,10 +89,10 @@ class CommandStats:
 
     def take_nested(self, nested: NestedCalls) -> None:
         """Count the commands of a transaction or script that has ended."""
-        for name in nested.calls:
-            self.of(name).calls += 1
-        for name in nested.failed:
-            self.of(name).failed += 1
+        for name, count in nested.calls.items():
+            self.of(name).calls += count
+        for name, count in nested.failed.items():
+            self.of(name).failed += count
         self.misses += nested.misses
         self._mget_keys += nested.mget_keys
         nested.clear()
