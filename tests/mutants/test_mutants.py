@@ -12,6 +12,7 @@ from tests.mutants import __main__ as command
 from tests.mutants.patch import Hunk, Patch, PatchError, read_patch, read_patches, resolve_test
 from tests.mutants.tree import Children
 from tests.mutants.trial import FIRST_SEED, SEEDS_MAX, Verdict, seeds_to_try, try_mutant
+from tests.simulation.options import VARIANT_STEP
 
 SOURCE = "kvnode/raft/core.py"
 LINE = "class Role(StrEnum):\n"
@@ -55,9 +56,9 @@ def test_recording_changes_only_the_seed(tmp_path: Path) -> None:
         assert file.read_text().replace(f"Seed: {seed}\n", "") == TEXT
 
 
-def test_known_seed_is_tried_first_and_only_once() -> None:
-    assert seeds_to_try(FIRST_SEED + 1, 3) == [FIRST_SEED + 1, FIRST_SEED, FIRST_SEED + 2]
-    assert seeds_to_try(7, 3) == [7, FIRST_SEED, FIRST_SEED + 1]
+def test_known_seed_is_tried_first_and_then_its_variants() -> None:
+    variants = [FIRST_SEED + number * VARIANT_STEP for number in range(5)]
+    assert seeds_to_try(variants[1], 6) == [variants[1], variants[0], *variants[2:4], FIRST_SEED + 1, variants[4]]
 
 
 def test_hunk_matches_whole_lines(tmp_path: Path) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import re
 import time
@@ -11,6 +12,7 @@ from pathlib import Path
 
 from tests.mutants.patch import Patch, PatchError
 from tests.mutants.tree import ROOT, Children, Finished, copied_tree
+from tests.simulation.options import VARIANT_STEP
 
 PYTEST = ("-m", "pytest", "--full", "--hypothesis-seed=0", "-rfEs", "--tb=no", "--maxfail=1", "-pno:cacheprovider")
 FAILED = 1
@@ -82,8 +84,17 @@ def try_mutant(
 
 
 def seeds_to_try(known: int, count: int) -> list[int]:
-    """Return `count` different seeds. The known one is first, but a change to the simulator can make it useless."""
-    return [known, *(seed for seed in range(FIRST_SEED, FIRST_SEED + count) if seed != known)][:count]
+    """Return `count` different seeds. The known one is first.
+
+    A change to the nodes can make the known seed miss, but its options and faults still suit the mutant. Three in four
+    seeds are therefore its variants.
+    """
+    variants = itertools.count(known % VARIANT_STEP, VARIANT_STEP)
+    others = itertools.count(FIRST_SEED)
+    seeds = dict.fromkeys([known])
+    while len(seeds) < count:
+        seeds.setdefault(next(variants if len(seeds) % 4 else others))
+    return list(seeds)
 
 
 def _run_tests(children: Children, root: Path, patch: Patch) -> Verdict:

@@ -37,7 +37,7 @@ def main(seed: int, runs: int, jobs: int, trace: bool, brief: bool, **workloads:
         for result in _results(range(seed, seed + runs), jobs if runs > 1 else 1, workloads):
             totals.add(result)
             if result.violation is not None:
-                click.echo(f"seed {result.options.seed}: {result.violation!r:.300}" if brief else describe(result))
+                click.echo(f"seed {result.options.full_seed}: {result.violation!r:.300}" if brief else describe(result))
             if runs == 1:
                 click.echo(f"{result.options}\n{len(result.faults)} faults")
                 click.echo("\n".join(result.trace) if trace else "")

@@ -12,6 +12,7 @@ A request to change the members and its reply are never duplicated, because no n
 from __future__ import annotations
 
 from collections import deque
+from random import Random
 from typing import TYPE_CHECKING, Any, Protocol
 
 from kvnode.node.cluster.messages import MemberReply, MemberRequest
@@ -87,7 +88,7 @@ class Network:
     def __init__(self, world: World) -> None:
         self.world = world
         self.options = world.options
-        self.random = world.random("network")
+        self.random = Random(f"network {world.options.full_seed}")
         self.blocked: set[tuple[str, str]] = set()
         self.connections: list[Connection] = []
         self.hosts: dict[str, Host] = {}

@@ -30,6 +30,8 @@ from kvnode.store.commands.keys import keys
 NEVER = 1e18
 """A mean time between faults that disables the fault."""
 QUEUES_SHARE = 0.25
+VARIANT_STEP = 10**10
+"""Seeds that differ by a multiple of this have the same options and faults, but different network delays."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +39,7 @@ class Options:
     """Times in virtual milliseconds; `…_every_ms` is the mean time between two faults of a kind."""
 
     seed: int
+    """The remainder of `full_seed` after division by VARIANT_STEP."""
     members: int
     # the environment
     network_ms: float
@@ -139,6 +142,11 @@ class Options:
     invalidation_wait_ms: float = tracking.WAIT_MS_MAX
     recent_bytes_max: int = recent_changes.RECENT_BYTES_MAX
     tracking_table_max_keys: int = 0
+    variant: int = 0
+
+    @property
+    def full_seed(self) -> int:
+        return self.variant * VARIANT_STEP + self.seed
 
     @property
     def changes_members(self) -> bool:
@@ -202,7 +210,8 @@ class Options:
 
 def draw(seed: int, changes: bool | None = None, feed: bool | None = None, caches: bool | None = None) -> Options:
     """By default, every fifth seed changes the members, every fourth has readers and every seventh has caches."""
-    options = _with_queues(_draw(seed))
+    variant, seed = divmod(seed, VARIANT_STEP)
+    options = replace(_with_queues(_draw(seed)), variant=variant)
     if changes or (changes is None and seed % 5 == 3):
         options = _with_changes(options)
     if feed or (feed is None and seed % 4 == 2):

@@ -14,7 +14,7 @@ def describe(result: Result) -> str:
     """Return the report for a failed run. This reruns the seed to shrink its fault list."""
     shorter = shrink(result.options, result.faults)
     lines = [
-        f"\nseed {result.options.seed} of {revision()}: {result.violation}",
+        f"\nseed {result.options.full_seed} of {revision()}: {result.violation}",
         f"  options: {result.options}",
         f"  faults ({len(result.faults)}, shrunk to {len(shorter)}): {', '.join(map(str, shorter))}",
         *(f"  {line}" for line in rerun(result.options, shorter).trace[-TRACE_LINES_SHOWN:]),
@@ -26,7 +26,7 @@ def describe(result: Result) -> str:
 def how_to_reproduce(options: Options) -> str:
     flags = f"--{'' if options.changes_members else 'no-'}changes --{'' if options.readers else 'no-'}feed"
     flags += f" --{'' if options.caches else 'no-'}caches"
-    return f"to reproduce: python -m tests.simulation --seed {options.seed} {flags} --trace"
+    return f"to reproduce: python -m tests.simulation --seed {options.full_seed} {flags} --trace"
 
 
 def revision() -> str:

@@ -243,7 +243,7 @@ def run(
 def rerun(options: Options, faults: list[Fault]) -> Result:
     """Run the same seed and workloads with other faults."""
     changes, feed, caches = options.changes_members, options.readers > 0, options.caches > 0
-    return run(options.seed, faults, changes=changes, feed=feed, caches=caches)
+    return run(options.full_seed, faults, changes=changes, feed=feed, caches=caches)
 
 
 def shrink(options: Options, faults: list[Fault], rounds_max: int = 60) -> list[Fault]:

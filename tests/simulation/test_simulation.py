@@ -18,10 +18,10 @@ from kvnode.node.service import batches
 from kvnode.versions import SUPPORTED
 from tests.simulation.faults import KINDS, Fault, plan
 from tests.simulation.model import Model
-from tests.simulation.options import NEVER, draw
+from tests.simulation.options import NEVER, VARIANT_STEP, draw
 from tests.simulation.queue_checks import check_calls
 from tests.simulation.report import how_to_reproduce
-from tests.simulation.run import Simulation, run
+from tests.simulation.run import Simulation, rerun, run
 from tests.simulation.subscribers import check_subscribers
 from tests.simulation.world import Violation
 from tests.support.forms import size
@@ -49,6 +49,13 @@ def test_regression_seed(seed: int) -> None:
 @pytest.mark.parametrize("seed", size((2148,), (960, 2148, 3688)))
 def test_regression_seed_with_changes(seed: int) -> None:
     check_seed(seed, changes=True, feed=False, caches=False)
+
+
+def test_a_variant_has_the_same_faults_and_other_events() -> None:
+    original, variant = run(7), run(7 + VARIANT_STEP)
+    assert (replace(variant.options, variant=0), variant.faults) == (original.options, original.faults)
+    assert variant.trace != original.trace
+    assert rerun(variant.options, variant.faults).trace == variant.trace
 
 
 def _quiet_simulation(faults: list[Fault], **options: object) -> Simulation:
