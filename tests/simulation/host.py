@@ -30,6 +30,8 @@ UNTRACED_EVENTS = ("log read again", "link dropped")
 KEY_BYTES_MAX, VALUE_BYTES_MAX, REQUEST_BYTES_MAX = 200, 16_384, 4096
 BUSY_TURNS_MAX = 10_000
 """The limit on consecutive turns that each request another turn immediately. No legitimate work needs this many."""
+CHECKPOINT_MS_MAX = 20_000.0
+"""A client may wait in SAVE, so a stalled checkpoint must end before the cluster has to converge."""
 RESTART_DELAYS_MS = (20.0, 100.0, 500.0)
 CONTACTS_POLL_MS = 200.0
 """The runtime notices a new peer within this time."""
@@ -368,7 +370,7 @@ class Host(Machine):
             self._reads += outputs.reads
             self._schedule_read()
         for job in outputs.checkpoint_jobs:
-            self.world.after(10 * self._delay_ms(), self._run_checkpoint_job, self.life, job)
+            self.world.after(min(10 * self._delay_ms(), CHECKPOINT_MS_MAX), self._run_checkpoint_job, self.life, job)
         for session_id in outputs.client_reading or ():
             if session_id in self.clients:
                 self.clients[session_id].was_held = True
