@@ -10,7 +10,9 @@ import os
 import shutil
 import subprocess
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 
 import pytest
 
@@ -46,6 +48,16 @@ def repeat_during(process: subprocess.Popen, cluster: Cluster, id: str, command:
         time.sleep(0.1)
 
 
+@contextmanager
+def long_request_timeout(cluster: Cluster) -> Iterator[None]:
+    name = "request_timeout_ms"
+    with ExitStack() as undo:
+        for client in map(cluster.client, cluster.ids):
+            undo.callback(client.config_set, name, client.config_get(name)[name])
+            client.config_set(name, 60_000)
+        yield
+
+
 @pytest.mark.parametrize(
     ("program", "step"), [pytest.param(program, step, id=step) for program in STEPS for step in STEPS[program].split()]
 )
@@ -66,5 +78,6 @@ def test_a_backlog_shrinks_while_other_clients_wait(cluster: Cluster, program: s
     print(*(f"{entry['duration'] // 1000} ms: {entry['command'][:60]}" for entry in slowest[:2]), sep="\n")
     for other in others:
         other.result()
-    cluster.wait_until_equal()
+    with long_request_timeout(cluster):  # The digest of a backlog takes seconds.
+        cluster.wait_until_equal()
     assert [cluster.info(id)["term"] for id in cluster.ids] == [term] * len(cluster.ids)
