@@ -15,6 +15,8 @@ from tests.mutants.tree import ROOT, Children, Finished, copied_tree
 from tests.simulation.options import VARIANT_STEP
 
 PYTEST = ("-m", "pytest", "--full", "--hypothesis-seed=0", "-rfEs", "--tb=no", "--maxfail=1", "-pno:cacheprovider")
+FULL_MESSAGES = "-vvv"
+UNKNOWN_NAME = re.compile(r"(?:NameError|ImportError|ModuleNotFoundError|AttributeError): (?!'NoneType').*")
 FAILED = 1
 """The exit code of pytest when tests fail. Any other nonzero code means a bad test selection or a broken patch."""
 TESTS_S_MAX = 300.0
@@ -108,6 +110,7 @@ def _run_tests(children: Children, root: Path, patch: Patch) -> Verdict:
 def _search_seeds(children: Children, root: Path, verdict: Verdict, seeds: list[int]) -> Verdict:
     began = time.monotonic()
     count, violation = _run_seeds(children, root, seeds)
+    _check_names(violation or "")
     return replace(verdict, seeds=count, seed=seeds[count - 1], violation=violation, seeds_s=time.monotonic() - began)
 
 
@@ -140,12 +143,19 @@ def _run_pytest(
     children: Children, root: Path, tests: Iterable[str], timeout_s: float
 ) -> tuple[str | None, str | None]:
     """Return the first failing test and the first reason for a skip, each None if there is none. Raises TrialError."""
-    finished = children.run([*PYTEST, *tests], root, timeout_s)
+    finished = children.run([*PYTEST, FULL_MESSAGES, *tests], root, timeout_s)
     failed = re.search(r"^(?:FAILED|ERROR) (\S+::\S.*?)(?: - .*)?$", finished.output, re.MULTILINE)
     skipped = re.search(r"^SKIPPED \[\d+\] (.*)$", finished.output, re.MULTILINE)
     if finished.code != (FAILED if failed else 0):
         raise TrialError(_why("pytest", finished, timeout_s))
+    _check_names(failed[0] if failed else "")
     return failed[1] if failed else None, skipped[1] if skipped else None
+
+
+def _check_names(failure: str) -> None:
+    """A patch can still apply after a name in its added lines has changed. Every test would then catch it."""
+    if found := UNKNOWN_NAME.search(failure):
+        raise TrialError(f"the code uses a name that does not exist: {found[0]}")
 
 
 def _why(program: str, finished: Finished, timeout_s: float) -> str:
