@@ -136,8 +136,9 @@ def test_mutant_survives_if_a_complete_search_misses_it() -> None:
         (a_patch(new=f"raise SystemError\n{LINE}"), "pytest exited"),
         (a_patch(new=f"import pytest\npytest.skip('no tool', allow_module_level=True)\n{LINE}"), "no tool"),
         (a_patch(new=f"import pytest\nState.__new__ = lambda *_, **__: pytest.skip()\n{LINE}"), "was skipped"),
+        (a_patch(new=f"State.__new__ = lambda *_, **__: State.renamed\n{LINE}"), "a name that does not exist"),
     ],
-    ids=["does not apply", "import error", "skipped module", "skipped test"],
+    ids=["does not apply", "import error", "skipped module", "skipped test", "unknown name"],
 )
 def test_mutant_that_cannot_be_run_is_not_caught(patch: Patch, reason: str) -> None:
     verdict = try_mutant(Children(), patch, 0)
