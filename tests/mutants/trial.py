@@ -15,8 +15,9 @@ from tests.mutants.tree import ROOT, Children, Finished, copied_tree
 from tests.simulation.options import VARIANT_STEP
 
 PYTEST = ("-m", "pytest", "--full", "--hypothesis-seed=0", "-rfEs", "--tb=no", "--maxfail=1", "-pno:cacheprovider")
-FULL_MESSAGES = "-vvv"
-UNKNOWN_NAME = re.compile(r"(?:NameError|ImportError|ModuleNotFoundError|AttributeError): (?!'NoneType').*")
+FULL_MESSAGES = ("-vvv", "-overbosity_assertions=0")
+UNKNOWN_NAME = re.compile(r"(?:NameError|ImportError|ModuleNotFoundError|AttributeError): (?!'NoneType'|'[a-z]+' ).*")
+"""A missing attribute of a built-in type does not match, because that is how a test fails on a wrong reply."""
 FAILED = 1
 """The exit code of pytest when tests fail. Any other nonzero code means a bad test selection or a broken patch."""
 TESTS_S_MAX = 300.0
@@ -143,7 +144,7 @@ def _run_pytest(
     children: Children, root: Path, tests: Iterable[str], timeout_s: float
 ) -> tuple[str | None, str | None]:
     """Return the first failing test and the first reason for a skip, each None if there is none. Raises TrialError."""
-    finished = children.run([*PYTEST, FULL_MESSAGES, *tests], root, timeout_s)
+    finished = children.run([*PYTEST, *FULL_MESSAGES, *tests], root, timeout_s)
     failed = re.search(r"^(?:FAILED|ERROR) (\S+::\S.*?)(?: - .*)?$", finished.output, re.MULTILINE)
     skipped = re.search(r"^SKIPPED \[\d+\] (.*)$", finished.output, re.MULTILINE)
     if finished.code != (FAILED if failed else 0):
