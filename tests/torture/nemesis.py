@@ -327,8 +327,12 @@ class Nemesis:
         for id, pid in self._terminated.items():
             eventually(lambda id=id, pid=pid: self._has_exited(id, pid), f"{id} ends after SIGTERM", EXIT_S)  # type: ignore[misc]
         self._terminated.clear()
-        # Each poll visits every node, because one with a damaged log answers only after a peer has repaired it.
-        eventually(lambda: min(map(self._ensure_running, self.cluster.ids)), "all nodes answer", LIVE_S)
+        eventually(self._ensure_all_running, "all nodes answer", LIVE_S)
+
+    def _ensure_all_running(self) -> bool:
+        """Visit every node, because one with a damaged log answers only after a peer has repaired it."""
+        answers = [self._ensure_running(id) for id in self.cluster.ids]
+        return all(answers)
 
     def _has_exited(self, id: str, pid: int) -> bool:
         return id not in self.cluster.running or self.cluster.pid(id) != pid
