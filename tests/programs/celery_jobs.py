@@ -10,6 +10,8 @@ from job_driver import NODES, ROLE, produce, report
 if len(NODES) == 1:
     URL = "redis://{}:{}/1".format(*NODES[0])
     app = Celery("jobs", broker=URL, backend=URL)
+    if timeout_s := os.environ.get("VISIBILITY_TIMEOUT"):
+        app.conf.broker_transport_options = {"visibility_timeout": int(timeout_s)}
 else:
     URL = ";".join(f"sentinel://{host}:{port}/1" for host, port in NODES)
     app = Celery("jobs", broker=URL, backend=URL)

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.programs.job_application import FAULTS, Application, Counts, kill_leader, lose_quorum
-from tests.programs.launching import SERVER, leader_other_than
+from tests.programs.launching import ENVIRONMENT, SERVER, leader_other_than
 from tests.programs.sentinel_control import SentinelCluster
 from tests.support.cluster.harness import PRODUCT_TIMEOUTS, Cluster
 from tests.support.redis_server import require_redis
@@ -81,8 +81,9 @@ def test_redis_with_sentinel_under_the_same_faults(library: str, tmp_path: Path)
 @pytest.mark.parametrize("is_busy", [False, True], ids=["idle", "busy"])
 @pytest.mark.parametrize("library", ["celery", "bullmq", "rq"])
 def test_workers_outlive_a_minute_without_a_quorum(
-    library: str, is_busy: bool, deployed: Cluster, tmp_path: Path
+    library: str, is_busy: bool, deployed: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setitem(ENVIRONMENT, "VISIBILITY_TIMEOUT", "30")  # Celery would keep a reserved job for an hour.
     leader = deployed.wait_for_leader()
     with closing(Application(PROGRAMS[library], [deployed.address(leader)], tmp_path)) as application:
         application.run_some(300)
