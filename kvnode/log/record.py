@@ -45,7 +45,7 @@ import msgpack
 
 from kvnode.invariant import InvariantError
 from kvnode.membership import VERB, Membership
-from kvnode.packing import Packing
+from kvnode.packing import Packing, pack_in_slices, unpack_in_slices
 from kvnode.record_head import RecordHead
 
 FORMAT_VERSION: Final = 1
@@ -53,6 +53,8 @@ MAGIC: Final = "kvnode log"
 HEADER_BYTES: Final = 11
 PAYLOAD_BYTES_MAX: Final = 256 * 1024 * 1024
 """The largest length field that a reader accepts. It is part of the format and well above what a node writes."""
+LARGE_RECORD_BYTES: Final = 2 * 1024 * 1024
+"""A larger record is encoded, decoded and freed in slices. A batch of ordinary writes is smaller."""
 SEQ_MAX: Final = 2**63 - 1
 
 FRAME_START: Final = b"\x92\xce"
@@ -182,16 +184,17 @@ def encode(
     commit_seq: int,
     entries: Sequence[Any],
     outcomes: bytes | None = None,
+    expected_bytes: int = 0,
 ) -> Record:
-    """Encode a batch of entries as one record. The module docstring describes the fields."""
+    """Encode a batch of entries as one record of about `expected_bytes`. The module docstring describes the fields."""
     if not entries:
         raise InvariantError("a record needs at least one entry")
     if not 0 <= commit_seq < first_seq:
         raise InvariantError(f"a record that starts at seq {first_seq} cannot have commit index {commit_seq}")
-    if outcomes is None:
-        payload = _packing.pack((prev_checksum, first_seq, term, time_ms, commit_seq, entries, None))
-    else:
-        payload = _packing.pack((prev_checksum, first_seq, term, time_ms, commit_seq, entries, None, outcomes))
+    fields: list[Any] = [prev_checksum, first_seq, term, time_ms, commit_seq, entries, None]
+    if outcomes is not None:
+        fields.append(outcomes)
+    payload = pack_in_slices(fields) if expected_bytes > LARGE_RECORD_BYTES else _packing.pack(fields)
     raw, checksum = frame(payload)
     return Record(raw, checksum, prev_checksum, first_seq, term, time_ms, commit_seq, entries, outcomes)
 
@@ -318,7 +321,10 @@ def _fields(payload: bytes, offset: int) -> tuple[Any, ...]:
     tracking tuples that contain only bytes.
     """
     try:
-        fields = _unpack(payload, use_list=False, raw=False, strict_map_key=True)
+        if len(payload) > LARGE_RECORD_BYTES:
+            fields = unpack_in_slices(payload)
+        else:
+            fields = _unpack(payload, use_list=False, raw=False, strict_map_key=True)
     except (ValueError, TypeError, OverflowError) as error:
         reason = f"the payload is not valid msgpack ({str(error) or type(error).__name__})"
         raise BadRecord(reason, offset, may_be_torn=False) from None

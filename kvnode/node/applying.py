@@ -9,7 +9,7 @@ from typing import Final
 
 from kvnode import versions
 from kvnode.invariant import InvariantError, invariant
-from kvnode.log.record import Record
+from kvnode.log.record import LARGE_RECORD_BYTES, Record
 from kvnode.membership import Membership
 from kvnode.node.turn import Turn
 from kvnode.raft import Raft
@@ -177,6 +177,8 @@ class Applier:
     def _has_applied(self, record: Record) -> None:
         self.applied_seq = record.last_seq
         self.on_applied(record)
+        if record.size > LARGE_RECORD_BYTES:  # The copies outlive the record, and are freed over several turns.
+            self.keyspace.garbage += [list(entry[1]) for entry in record.entries if entry[0] == "TX"]
         if is_checkpoint(record):
             self.checkpoint_seq = record.last_seq
         elif record.entries[0][0] in ("LEVEL", "VERSION", "IDENTITY", "MEMBERS"):

@@ -1,8 +1,9 @@
 """A thread that keeps the heartbeats going while a script is busy inside Lua and cannot check its clock.
 
 One Lua instruction can be slow: comparing two strings takes a C call for each NUL byte. lupa releases the GIL while
-Lua runs, so this thread can call the node's pulse (node/long_turns.py) meanwhile. It also covers a follower
-that checks or applies a large record, which is slow only in the pure-Python build, where threads take turns.
+Lua runs, so this thread can call the node's pulse (node/long_turns.py) meanwhile. It also covers a large
+record: kvnode/packing.py releases the GIL while it encodes or decodes one. Checking or applying it is slow only in the
+pure-Python build, where threads take turns.
 """
 
 from __future__ import annotations

@@ -40,8 +40,9 @@ def install():
 def _recorded(function, name):
     @wraps(function)
     def recorded(*args, **kwargs):
+        only_releases_gil = name == "time.sleep" and args == (0,)
         # A thread that an earlier test has left behind is not the fault of this test.
-        if threading.current_thread() is threading.main_thread():
+        if threading.current_thread() is threading.main_thread() and not only_releases_gil:
             _called.add(name)
         return function(*args, **kwargs)
 

@@ -91,11 +91,11 @@ def test_only_deterministic_tests_fail_if_they_use_real_time_or_processes(tmp_pa
     (tmp_path / "tests" / "unit" / "test_a.py").write_text(
         "import pytest, subprocess\n"
         "from time import sleep\n"
-        "def test_sleep(): sleep(0)\n"
+        "def test_sleep(): sleep(0.001)\n"
         "def test_process(): subprocess.run('true')\n"
         "def test_nothing(): pass\n"
         "@pytest.mark.system\n"
-        "def test_system(): sleep(0)\n"
+        "def test_system(): sleep(0.001)\n"
     )
     output = Children().run(["-m", "pytest", "-rf", "tests/unit"], tmp_path, 120).output
     assert re.findall(r"^FAILED \S+::(\w+)", output, re.MULTILINE) == ["test_sleep", "test_process"], output

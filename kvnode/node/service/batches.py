@@ -139,11 +139,12 @@ class Batches:
         waiters.last_seq = raft.index.last_seq + len(evaluation.effects)
         waiters.term = raft.term
         waiters.proposed_ms = self._turn.now_ms
-        if evaluation.bytes > LARGE_FRAME_BYTES:
+        size, outcomes = evaluation.bytes, self.outcomes.take()
+        if size > LARGE_FRAME_BYTES:
             evaluation.pulse()
         entries = evaluation.mark_logged(waiters.last_seq)
         previous, time_ms = raft.index.last_checksum, self._time.timestamp()
-        record = encode_record(previous, first_seq, raft.term, time_ms, raft.commit_seq, entries, self.outcomes.take())
+        record = encode_record(previous, first_seq, raft.term, time_ms, raft.commit_seq, entries, outcomes, size)
         self.open_bytes = 0
         self._logged.append(waiters)
         raft.propose(record)

@@ -11,9 +11,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvnode import packing
 from kvnode.invariant import InvariantError
 from kvnode.log.record import (
     HEADER_BYTES,
+    LARGE_RECORD_BYTES,
     PAYLOAD_BYTES_MAX,
     BadRecord,
     Record,
@@ -211,3 +213,39 @@ def test_encode_rejects_an_empty_or_self_committing_record() -> None:
         encode(0, 1, 1, 0, 0, [])
     with pytest.raises(InvariantError):
         encode(0, 1, 1, 0, 1, [["NOOP"]])
+
+
+# Large records
+
+LARGE_ENTRIES = {
+    "wide effects": [("NOOP",), ("TX", [("IN", 1, ("RPUSH", b"k", *[b"element"] * 5_000))] * 60), ("TX", [])],
+    "small effects": [("TX", [("DEL", b"%020d" % number) for number in range(100_000)])],
+    "small entries": [("SET", b"%d" % number, bytes(300)) for number in range(9_000)],
+}
+
+
+@pytest.mark.parametrize("outcomes", [None, b"+OK\r\n" * 100_000], ids=["no outcomes", "outcomes"])
+@pytest.mark.parametrize("kind", LARGE_ENTRIES)
+def test_a_large_record_has_the_same_encoding_and_lets_other_threads_run(kind, outcomes, monkeypatch):
+    pauses = []
+    monkeypatch.setattr(packing, "_release_gil", lambda: pauses.append(1))
+    fields = (7, 2, 1, 99, 1, LARGE_ENTRIES[kind], outcomes)
+    raw = encode(*fields).raw
+    assert encode(*fields, expected_bytes=len(raw)).raw == raw
+    assert len(pauses) >= LARGE_RECORD_BYTES // packing.SLICE_BYTES
+    pauses.clear()
+    record = decode(raw)
+    assert len(pauses) >= len(raw) // packing.SLICE_BYTES
+    assert record.entries == msgpack.unpackb(raw[HEADER_BYTES:], use_list=False)[5]
+    assert record.outcomes == outcomes
+
+
+@pytest.mark.parametrize(
+    "end",
+    [b"", b"\xc0\xc0", b"\xc1", b"\xdd\xff\xff\xff\xff", b"\xc6\xff\xff\xff\xff", b"\xa1\xff", b"\x91" * 5_000],
+    ids=["short", "extra", "reserved", "long array", "long value", "not UTF-8", "nested"],
+)
+def test_a_large_payload_with_an_invalid_end_is_rejected(end):
+    payload = encode(0, 1, 1, 0, 0, [("SET", b"k", bytes(LARGE_RECORD_BYTES))]).raw[HEADER_BYTES:]
+    with pytest.raises(BadRecord, match="not valid msgpack"):
+        decode(frame(payload[:-1] + end)[0])

@@ -2,6 +2,7 @@
 
 import pytest
 
+from kvnode.log.record import encode
 from kvnode.node.applying import Applier
 from kvnode.store.keyspace import KeySpace
 from tests.support.key_space import content
@@ -139,3 +140,13 @@ def test_a_replay_frees_deleted_values_as_it_goes():
         applier.recover(record)
     assert applier.keyspace.lookup(b"k") == b"1"
     assert applier.keyspace.garbage == []
+
+
+def test_the_effects_of_a_large_record_are_freed_in_slices():
+    effects = [("SADD", b"s", *[bytes(50)] * 1_000)] * 50
+    applier = Applier(KeySpace())
+    applier.append(encode(0, 1, 1, 0, 0, [("TX", effects)]))
+    while applier.applied_seq < 1:
+        applier.budget = 1
+        applier.apply(1)
+    assert len(list(iter(applier.keyspace.free_some, False))) >= 4
