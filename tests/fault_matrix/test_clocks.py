@@ -225,6 +225,7 @@ def test_c04_wall_clocks_run_slow_or_fast(make_cluster: MakeFaulty) -> None:
         for name, rate in (("slow", 0.5), ("fast", 2.0)):
             for id in (leader, other):
                 set_clock(cluster, id, f"rate={rate}")
+            hold_for(4 * ROUND_INTERVAL_MS / 1000)  # A new rate starts from the true time, so the clocks have jumped.
             times.write(f"{name}, first", right)
             hold_for(scaled(3, 30))
             times.write(f"{name}, last", right)
