@@ -41,12 +41,14 @@
 #include <fcntl.h>
 #include <limits.h>
 #include <netinet/in.h>
+#include <poll.h>
 #include <pthread.h>
 #include <signal.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/signalfd.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/uio.h>
@@ -336,25 +338,30 @@ static void crash(const struct rule *fault)
     kill(getpid(), SIGKILL);
 }
 
-static void *wait_for_power_failure(void *signals)
+static void *wait_for_power_failure(void *descriptor)
 {
-    int number;
-    sigwait(signals, &number);
+    /* The signal stays pending. Otherwise it would be lost if the launcher's exec ended this thread just now. */
+    struct pollfd pending = {.fd = (int)(long)descriptor, .events = POLLIN};
+    while (poll(&pending, 1, -1) < 1)
+        continue;
     crash(&(struct rule){.lose = 1});
     return NULL;
 }
 
 __attribute__((constructor)) static void begin(void)
 {
-    static sigset_t signals;
+    sigset_t signals;
     pthread_t thread;
     root = getenv("SHIM_ROOT");
     rules_path = getenv("SHIM_RULES");
     client_port = getenv("SHIM_CLIENT_PORT") ? atoi(getenv("SHIM_CLIENT_PORT")) : 0;
     sigemptyset(&signals);
     sigaddset(&signals, SIGUSR2);
-    if (root && (pthread_sigmask(SIG_BLOCK, &signals, NULL) /* Later threads inherit this mask. */
-                 || pthread_create(&thread, NULL, wait_for_power_failure, &signals)))
+    if (!root)
+        return;
+    long descriptor = signalfd(-1, &signals, SFD_CLOEXEC);
+    if (descriptor < 0 || pthread_sigmask(SIG_BLOCK, &signals, NULL) /* Later threads inherit this mask. */
+        || pthread_create(&thread, NULL, wait_for_power_failure, (void *)descriptor))
         abort();
 }
 
