@@ -29,6 +29,11 @@ PENDING_MAX = 40
 READ_PAUSE_S_MAX = 0.5
 
 
+def _extends_deadlines(name: bytes) -> bool:
+    """The node does not time the commands that wait behind a login, or behind the checkpoint of a SAVE."""
+    return changes_user(name) or name.upper() == b"SAVE"
+
+
 class FuzzerConnection(asyncio.Protocol):
     """A fuzzer's connection. `is_done` is set once either side has closed it."""
 
@@ -38,7 +43,7 @@ class FuzzerConnection(asyncio.Protocol):
         self.is_done = False
         self._shared = shared
         self._sends: deque[tuple[int, float, int]] = deque()
-        """For each write: the command count, the time, and the allowed timeouts. AUTH, HELLO and RESET each add one."""
+        """For each write: the command count, the time, and the allowed timeouts."""
         self.transport: asyncio.Transport
 
     def __repr__(self) -> str:
@@ -50,7 +55,7 @@ class FuzzerConnection(asyncio.Protocol):
     def send(self, data: bytes) -> None:
         before = self.conversation.count
         self.conversation.sent(data)
-        timeouts = 1 + sum(changes_user(asked.command[0]) for asked in self.conversation.asked)
+        timeouts = 1 + sum(_extends_deadlines(asked.command[0]) for asked in self.conversation.asked)
         self._sends.append((self.conversation.count, time.monotonic(), timeouts))
         self._shared.counts["fuzzed"] += self.conversation.count - before
         self.transport.write(data)
