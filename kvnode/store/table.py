@@ -292,6 +292,8 @@ def free_some(garbage: Garbage, budget: int = FREE_SLICE) -> bool:
         container = garbage.pop()
         while container and budget > 0:
             freed = container.popitem()[1] if type(container) is dict else container.pop()
+            if type(freed) is tuple and len(freed) == 3 and freed[0] == "IN":  # An effect outside database 0.
+                freed = freed[2]
             if type(freed) is list or (type(freed) is tuple and len(freed) > 8):  # An effect may have many fields.
                 budget -= len(freed)
             elif not isinstance(freed, Collection):

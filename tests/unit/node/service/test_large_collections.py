@@ -4,6 +4,7 @@ import pytest
 
 from kvnode.log.record import encode
 from kvnode.node.applying import Applier
+from kvnode.store.effects import wrap
 from kvnode.store.keyspace import KeySpace
 from tests.support.key_space import content
 from tests.support.small_cluster import led_by
@@ -142,8 +143,9 @@ def test_a_replay_frees_deleted_values_as_it_goes():
     assert applier.keyspace.garbage == []
 
 
-def test_the_effects_of_a_large_record_are_freed_in_slices():
-    effects = [("SADD", b"s", *[bytes(50)] * 1_000)] * 50
+@pytest.mark.parametrize("database", [0, 3])
+def test_the_effects_of_a_large_record_are_freed_in_slices(database):
+    effects = [wrap(database, ("SADD", b"s", *[bytes(50)] * 1_000))] * 50
     applier = Applier(KeySpace())
     applier.append(encode(0, 1, 1, 0, 0, [("TX", effects)]))
     while applier.applied_seq < 1:
