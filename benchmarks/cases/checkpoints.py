@@ -112,12 +112,16 @@ class Watch:
 
 
 def children(pid: int) -> list[int]:
-    """Return the IDs of the child processes of `pid`."""
+    """Return the IDs of the children of `pid` that have called exec. Until then, they report the parent's memory."""
     found: list[int] = []
     for path in Path(f"/proc/{pid}/task").glob("*/children"):
-        with suppress(OSError):  # the thread has exited
-            found += map(int, path.read_text().split())
+        with suppress(OSError):  # the thread or the child has exited
+            found += (child for child in map(int, path.read_text().split()) if command_line(child) != command_line(pid))
     return found
+
+
+def command_line(pid: int) -> bytes:
+    return Path(f"/proc/{pid}/cmdline").read_bytes()
 
 
 def peak_bytes(pid: int) -> float:
