@@ -101,6 +101,7 @@ def _collection_entries(type_: str, size: int, is_unread: bool) -> list[Entry]:
             "list": (b"RPUSH", b"key", element),
             "set": (b"SADD", b"key", element),
             "zset": (b"ZADD", b"key", element, element),
+            "lex": (b"ZADD", b"key", b"0", element),  # A range by name is only defined among equal scores.
             "geo": (b"GEOADD", b"key", b"%f" % (number % 1000 / 10), b"%f" % (number // 1000 / 10), element),
             COUNTER: (b"PFADD", b"key", element),
             "stream": (b"XADD", b"key", b"%d" % (number + 1), b"field", element),
@@ -145,7 +146,7 @@ class Workload:
         if shape.shares_keys and (USES_UP_ELEMENTS.search(spec.name) or spec.group == "geo"):
             size = max(size, shape.repeats)
         is_unread = spec.name == "XREADGROUP"
-        values = "geo" if spec.group == "geo" else type_
+        values = "geo" if spec.group == "geo" else "lex" if type_ == "zset" and "LEX" in spec.name else type_
         self.entries = [entry for key in self.keys for entry in value_entries(values, key, size, is_unread)]
 
     def _generate(self, arguments: tuple[Arg, ...], repeat: int, position: int) -> Iterator[bytes]:

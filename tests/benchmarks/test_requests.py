@@ -34,10 +34,10 @@ def test_the_generated_requests_succeed_in_every_mode(spec: CommandSpec) -> None
     "spec", [spec for spec in DATA_COMMANDS if USES_UP_ELEMENTS.search(spec.name)], ids=lambda spec: spec.name
 )
 def test_repeated_removals_from_one_key_each_find_an_element(spec: CommandSpec) -> None:
-    leader, workload = Leader(), Workload(spec, types_for(spec)[0], Shape(repeats=3, shares_keys=True))
+    leader, workload = Leader(), Workload(spec, types_for(spec)[0], Shape(repeats=30, shares_keys=True))
     workload.prepare(leader)
     leader.run_alone(workload.requests)
-    assert len(leader.store.effects) == 3
+    assert len(leader.store.effects) == 30
 
 
 @pytest.mark.parametrize(
