@@ -16,7 +16,7 @@ Empty lines and arrays of length <= 0 are skipped. Lengths are decimal, with no 
 There are two parsers. The fast path reads complete, valid arrays and stops at anything else. The incremental parser
 handles any input and reports all errors. It buffers only the bytes received and never allocates for a declared length.
 
-Limits: A header or inline line may have 64 KiB, a request 1,048,576 arguments, and a bulk string 512 MiB. Beyond these
+Limits: A header or inline line may have 64 KiB, a request 2**31 - 1 arguments, and a bulk string 512 MiB. Beyond these
 limits the framing cannot be trusted, so the connection is closed with a protocol error. A request that exceeds
 `request_bytes_max` (encoded size) or `arguments_max` is read to its end, discarded, and returned as `Refused`.
 Source: https://redis.io/docs/latest/develop/reference/protocol-spec/ and Redis 7.0, networking.c, for the error texts.
@@ -34,7 +34,8 @@ if TYPE_CHECKING:
     from mypy_extensions import i64
 
 LINE_BYTES_MAX: Final = 64 * 1024
-ARGUMENTS_MAX: Final = 1024 * 1024
+ARRAY_LENGTH_MAX: Final = 2**31 - 1
+ARGUMENTS_MAX: Final = 1024 * 1024  # the highest value of the setting `arguments_max`
 BULK_BYTES_MAX: Final = 512 * 1024 * 1024
 REQUEST_BYTES_MAX: Final = 32 * 1024 * 1024
 
@@ -170,13 +171,12 @@ class Requests:
         end = self._end_of_line(data, position, "mbulk count string" if is_array else "inline request")
         if is_array and end <= len(data):
             count = _decimal(data[position + 1 : end])
-            if count is None or count > ARGUMENTS_MAX:
+            if count is None or count > ARRAY_LENGTH_MAX:
                 raise _FaultError("invalid multibulk length")
             if count > 0:
                 self._arguments, self._arguments_missing, self._request_bytes = [], count, end - position
                 if count > self._arguments_max:
-                    text = f"ERR request has too many arguments ({count}, the limit is {self._arguments_max})"
-                    self._arguments = Refused(over_limit(text, "arguments_max"))
+                    self._arguments = _too_many_arguments(count, self._arguments_max)
         elif end <= len(data) and (words := _read_inline(data[position:end])):
             commands.append(words)
         return end
@@ -228,6 +228,13 @@ class Requests:
 
 class _FaultError(Exception):
     """The input is not valid RESP. The message becomes part of `fault`."""
+
+
+def _too_many_arguments(count: int, limit: int) -> Refused:
+    text = f"ERR request has too many arguments ({count}, the limit is {limit})"
+    if count > ARGUMENTS_MAX:
+        return Refused(f"{text}; split it, because arguments_max cannot exceed {ARGUMENTS_MAX}")
+    return Refused(over_limit(text, "arguments_max"))
 
 
 def _read_arrays(data: bytes, position: i64, bytes_max: i64, commands: list[list[bytes]]) -> i64:

@@ -85,7 +85,7 @@ PROTOCOL_ERRORS = (
     b"*1\r\n$4 \r\nPING\r\n",
     b"*1\r\n$536870913\r\n",
     b"*1\r\n$4\r\nPINGPONG\r\n",
-    b"*1048577\r\n",
+    b"*2147483648\r\n",
     b"$4\r\nPING\r\n",
     b'GET "k\r\n',
     b"POST / HTTP/1.1\r\n",

@@ -24,12 +24,11 @@ PROTOCOL_ERROR = b"-ERR Protocol error: "
 
 BROKEN = {
     "multibulk over 2**31": (b"*3000000000\r\n", b"invalid multibulk length"),
-    "multibulk of a billion": (b"*1000000000\r\n", b"invalid multibulk length"),
     "multibulk of 2**63": (b"*9223372036854775808\r\n", b"invalid multibulk length"),
     "multibulk of 2**64+1": (b"*18446744073709551617\r\n", b"invalid multibulk length"),
     "multibulk below -2**63": (b"*-9223372036854775809\r\n", b"invalid multibulk length"),
     "multibulk of letters": (b"*blabla\r\n", b"invalid multibulk length"),
-    "multibulk over the limit": (b"*1048577\r\n", b"invalid multibulk length"),
+    "multibulk over the limit": (b"*2147483648\r\n", b"invalid multibulk length"),
     "no bulk": (b"*1\r\nfoo\r\n", b"expected '$', got 'f'"),
     "no second bulk": (b"*3\r\n$3\r\nSET\r\n$1\r\nx\r\nfooz\r\n", b"expected '$', got 'f'"),
     "nested arrays": (b"*1\r\n" * 100_000, b"expected '$', got '*'"),
@@ -148,6 +147,7 @@ def test_declared_request_size_allocates_no_memory(shared: Cluster, node: str) -
     before = shared.resident_bytes(node)
     announced = [
         b"*1048576\r\n",
+        b"*2147483647\r\n",
         b"*1\r\n$536870912\r\n",
         b"*2\r\n$3\r\nGET\r\n$33554432\r\n",
         b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$16777216\r\n" + b"x" * 1000,

@@ -97,8 +97,7 @@ INVALID_MULTIBULK_LENGTH = "ERR Protocol error: invalid multibulk length"
 
 FAULTS = {
     b"*3000000000\r\n": INVALID_MULTIBULK_LENGTH,
-    b"*2147483647\r\n": INVALID_MULTIBULK_LENGTH,
-    b"*%d\r\n" % (ARGUMENTS_MAX + 1): INVALID_MULTIBULK_LENGTH,
+    b"*2147483648\r\n": INVALID_MULTIBULK_LENGTH,
     b"*9223372036854775807\r\n": INVALID_MULTIBULK_LENGTH,
     b"*18446744073709551617\r\n": INVALID_MULTIBULK_LENGTH,
     b"*-9223372036854775809\r\n": INVALID_MULTIBULK_LENGTH,
@@ -193,12 +192,14 @@ def test_the_longest_line_is_accepted() -> None:
 
 
 @pytest.mark.system
-def test_maximum_argument_count_is_accepted() -> None:
+def test_maximum_argument_count_is_accepted_and_one_more_is_refused() -> None:
     bulks = b"$0\r\n\r\n" * ARGUMENTS_MAX
     commands, fault = parse(b"*%d\r\n" % ARGUMENTS_MAX + bulks)
     assert fault is None
     assert [len(command) for command in commands] == [ARGUMENTS_MAX]
-    assert parse(b"*%d\r\n" % (ARGUMENTS_MAX + 1) + bulks + bulks[:6]) == ([], INVALID_MULTIBULK_LENGTH)
+    refused, ping = Requests().feed(b"*%d\r\n" % (ARGUMENTS_MAX + 1) + bulks + bulks[:6] + PING)
+    assert refused.text.endswith("; split it, because arguments_max cannot exceed 1048576")
+    assert ping == [b"PING"]
 
 
 # Oversized requests
