@@ -113,7 +113,8 @@ def test_a_field_of_a_wrong_type_or_out_of_range_is_refused(kind: type[Any], dat
     good, hints = array(data.draw(message_of(kind))), get_type_hints(kind)
     for position, field in enumerate(fields(kind), start=1):
         for junk in (value for value in JUNK if not _fits(value, hints[field.name])):
-            with pytest.raises(FrameError, match=kind.__name__):
+            # A long message is scanned for maps before its kind is read.
+            with pytest.raises(FrameError, match=f"{kind.__name__}|contains a map"):
                 wire.decode(msgpack.packb([*good[:position], junk, *good[position + 1 :]]))
 
 
