@@ -26,12 +26,25 @@ PIECE_BYTES: Final = 64 * 1024
 FAVOR_MS: Final = 200.0
 """While memory is tight, one client at a time may finish a large request or transaction. If it has not been a piece
 ahead of the node for this long, twice as many take over, so that slow or stalled clients delay others only briefly."""
+BACKLOG_SHARE: Final = 16
+"""Nobody is favored while the finished requests of earlier favorites hold one part in this many of the budget. Clients
+may send faster than the cluster commits, and those requests would otherwise fill the budget."""
 UNREAD_MS: Final = 1_000.0
 """A client that stays backed up for this long is taken to be still writing. This is well below clients' timeouts."""
 
 
 def _waits_for_node(session: Session) -> bool:
     return session.unparsed is not None and not session.is_backed_up and not session.is_blocked
+
+
+def _backlog(session: Session) -> int:
+    """Return the memory of the session's requests that wait only for the cluster."""
+    if session.is_gone or session.is_backed_up:
+        return 0
+    size = session.memory_in_flight()
+    if session.batches and not session.is_blocked:
+        size += session.transaction_memory() + sum([batch.memory() for batch in session.batches])
+    return size
 
 
 class Intake:
@@ -53,6 +66,9 @@ class Intake:
         self._favored: set[Session] = set()
         self._favored_max = 1
         self._favored_until_ms = 0.0
+        self._earlier_favored: set[Session] = set()  # those that may still have a backlog
+        self._backlogged_turn = -1
+        self._leader_ms = self._turn.now_ms  # when the node last knew a leader
         sessions.on_unparsed_ready = self.wake
 
     def add(self, session: Session, data: bytes) -> None:
@@ -141,24 +157,39 @@ class Intake:
             self._sessions.close_when_answered(session)
         if session in self._favored and session.unfinished_memory() <= SMALL_BYTES:
             self._favored.remove(session)
-            self._choose_favored()
+            if not self._favored:
+                self._choose_favored()
 
     def _choose_favored(self) -> None:
         now_ms = self._turn.now_ms
         if not self._memory.is_tight:
             self._favored.clear()
+            self._earlier_favored.clear()
             while self._large:
                 self._ready[self._large.popitem(last=False)[0]] = None
             return
+        # The end of a request may have been short input, and a transaction ends only when EXEC runs.
+        self._favored = {session for session in self._favored if session.unfinished_memory() > SMALL_BYTES}
         if self._favored and (now_ms < self._favored_until_ms or any(map(_waits_for_node, self._favored))):
             return
         self._favored_max = 2 * self._favored_max if self._favored else 1
         self._favored.clear()
+        if not self._large or self._is_backlogged():
+            return
         self._favored_until_ms = now_ms + FAVOR_MS
         while self._large and len(self._favored) < self._favored_max:
             session = self._large.popitem(last=False)[0]
             self._favored.add(session)
+            self._earlier_favored.add(session)
             self._ready[session] = None
+
+    def _is_backlogged(self) -> bool:
+        if self._backlogged_turn != self._turn.number:
+            sizes = {session: size for session in self._earlier_favored if (size := _backlog(session)) > SMALL_BYTES}
+            self._earlier_favored = set(sizes)
+            if sum(sizes.values()) >= self._memory.limit // BACKLOG_SHARE:
+                self._backlogged_turn = self._turn.number
+        return self._backlogged_turn == self._turn.number
 
     @property
     def waiting_for_memory(self) -> int:
@@ -178,3 +209,14 @@ class Intake:
                 self._ready.pop(session, None)
             else:
                 self.wake(session)
+        self._expire_backlog()
+
+    def _expire_backlog(self) -> None:
+        """Without a leader, each favorite would otherwise wait for its own timeout before the next one is read."""
+        now_ms = self._turn.now_ms
+        if self._sessions.raft.leader is not None:
+            self._leader_ms = now_ms
+        elif self._large and now_ms - self._leader_ms >= self._sessions.config.request_timeout_ms:
+            for session in self._earlier_favored:
+                for batch in session.batches:
+                    batch.deadline_ms = min(batch.deadline_ms, now_ms)

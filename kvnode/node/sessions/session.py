@@ -334,7 +334,8 @@ class Session:
 
     def unfinished_memory(self) -> int:
         """Return the memory that only more input can free."""
-        return self.requests.buffered_bytes + self.transaction_memory()
+        size: int = self.requests.buffered_bytes
+        return size if self.queue is None else size + self.transaction_memory() + self.queued_bytes
 
     def own_memory(self) -> int:
         """Return the memory that a disconnect would free, apart from unsent output."""

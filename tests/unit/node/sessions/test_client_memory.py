@@ -146,16 +146,53 @@ def test_a_job_returns_if_its_client_is_disconnected_for_memory(cluster):
     assert cluster.client("A").ask("LLEN queue:q") == 1
 
 
-@anywhere
-def test_uploads_that_do_not_fit_together_take_turns(cluster, at):
-    data = _encode([b"SET", b"k", bytes(MIB)])
-    sent = {cluster.client(at): 0 for _ in range(16)}
-    for _ in step_slowly(cluster, 1, lambda: all(client.replies or client.is_closed for client in sent)):
+def upload_together(cluster, at, data, count, replies=1):
+    """Let `count` clients each send `data` as fast as the node reads it. Return them when they have their replies."""
+    sent = {cluster.client(at): 0 for _ in range(count)}
+    for _ in range(20_000):
+        if all(len(client.replies) == replies or client.is_closed for client in sent):
+            return list(sent)
         for client, start in sent.items():
-            if start < len(data) and client.id not in client.host._held:
+            if start < len(data) and client.id not in client.host._held and not client.is_closed:
                 sent[client] += 32 * KIB
                 client.send_bytes(data[start : sent[client]])
-    assert [client.take() for client in sent] == [[b"OK"]] * 16
+        cluster.run(1)
+    raise AssertionError("the uploads do not end")
+
+
+UPLOAD = _encode([b"SET", b"k", bytes(MIB // 2)])
+
+
+@anywhere
+@pytest.mark.parametrize("fsync_ms", [0, 300])
+@pytest.mark.parametrize("is_transaction", [False, True])
+def test_uploads_that_do_not_fit_together_take_turns(cluster, monkeypatch, at, fsync_ms, is_transaction):
+    """With slow disks, a node that went on reading would fill its budget with complete requests."""
+    monkeypatch.setattr(sender, "WINDOW_BYTES", MIB)
+    if fsync_ms:
+        cluster.slow_disk(fsync_ms, "A", "B", "C")
+    data = _encode("MULTI") + UPLOAD * 2 + _encode("EXEC") if is_transaction else UPLOAD
+    replies = [b"OK", b"QUEUED", b"QUEUED", [b"OK"] * 2] if is_transaction else [b"OK"]
+    assert [client.take() for client in upload_together(cluster, at, data, 30, len(replies))] == [replies] * 30
+
+
+@anywhere
+def test_an_upload_behind_a_blocking_command_delays_no_other(cluster, at):
+    for _ in range(2):
+        hold(cluster, at, 2_200_000)
+    blocked = cluster.client(at)
+    blocked.send_bytes(_encode("BLPOP none 0") + _encode([b"SET", b"k", bytes(MIB)]))
+    cluster.run(500)
+    assert [client.take() for client in upload_together(cluster, at, UPLOAD, 2)] == [[b"OK"]] * 2
+    assert not blocked.replies
+
+
+@anywhere
+def test_uploads_that_take_turns_are_refused_without_a_quorum(cluster, at):
+    for id in "AB":
+        cluster.hold(id)
+    clients = upload_together(cluster, at, UPLOAD, 30)
+    assert {client.take()[0].split()[0] for client in clients} <= {"-CLUSTERDOWN", "-UNKNOWN"}
 
 
 @anywhere
