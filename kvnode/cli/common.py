@@ -74,6 +74,32 @@ cluster_option = click.option(
 )
 
 
+PLACEHOLDERS = {
+    "cluster_name": "NAME",
+    "gone_members": "IDS",
+    "http": "HOST:PORT",
+    "join": "ID",
+    "listen": "HOST",
+    "log_format": "FORMAT",
+    "log_level": "LEVEL",
+    "maxmemory": "BYTES",
+    "maxmemory_policy": "POLICY",
+    "redeliver_keys": "PATTERNS",
+    "sentinel_service_name": "NAME",
+    "tcp_keepalive": "SECONDS",
+    "timeout": "SECONDS",
+}
+
+
+def _placeholder(name: str) -> str:
+    """Return the word that stands for a setting's value in the help."""
+    if name in PLACEHOLDERS:
+        return PLACEHOLDERS[name]
+    if isinstance(SETTINGS[name].default, int):
+        return "BYTES" if "bytes" in name else "MS" if name.endswith("_ms") else "N"
+    return "FILE" if name.endswith("_file") else "MODE" if name.startswith("tls_") else "TEXT"
+
+
 def setting_options(command: FC) -> FC:
     """Add an option for each setting that has a default. Values stay strings, because `load` validates them."""
     for name, key in reversed(SETTINGS.items()):
@@ -81,11 +107,7 @@ def setting_options(command: FC) -> FC:
         text = f"{summary[0].upper()}{summary[1:]}."
         if key.default != "":
             text += f" [default: {describe_default(name, key.default)}]"
-        kind = "BYTES" if "bytes" in name else "MS" if name.endswith("_ms") else "N" if key.default else "TEXT"
-        kind = {"maxmemory": "BYTES", "maxmemory_policy": "POLICY"}.get(name, kind)
-        kind = {"log_level": "LEVEL", "log_format": "FORMAT", "listen": "HOST", "cluster_name": "NAME"}.get(name, kind)
-        kind = "FILE" if name.endswith("_file") else "MODE" if name.startswith("tls_") else kind
-        kind = {"protected": "N", "http": "HOST:PORT"}.get(name, kind)
+        kind = _placeholder(name)
         is_hidden = summary == WITHOUT_EFFECT
         command = click.option("--" + name.replace("_", "-"), name, metavar=kind, help=text, hidden=is_hidden)(command)
     return command

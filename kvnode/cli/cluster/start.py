@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import gc
 import os
 import signal
@@ -68,7 +69,7 @@ def _serve(config: Config, options: dict[str, str | None], file: Path | None) ->
         code = serve(config, Origin(os.environ, config_file(os.environ, file), lambda: load(options, os.environ, file)))
     except StartError as error:
         code = error.exit_code
-        echo(f"kvnode: {error}", err=True)
+        echo(f"kvnode: {_explain(error, config)}", err=True)
     except (MemoryError, OSError, RuntimeError) as error:  # The server log is not set up yet.
         advice = resource_limit_advice(error)
         if not advice:
@@ -77,3 +78,14 @@ def _serve(config: Config, options: dict[str, str | None], file: Path | None) ->
         echo(f"kvnode: {advice}", err=True)
     close_log()
     os._exit(code)  # See `serve`.
+
+
+def _explain(error: Exception, config: Config) -> str:
+    """A node binds its ports before it locks its directory, so starting it twice fails as a port conflict."""
+    from kvnode.admin.directory_info import find_holder  # These imports would slow down every start.
+    from kvnode.log.directory import LOCK
+
+    is_conflict = isinstance(error.__cause__, OSError) and error.__cause__.errno == errno.EADDRINUSE
+    if is_conflict and (holder := find_holder(config.data / LOCK)) is not None:
+        return f"a node is already running on {config.data} (process id {holder}); {error}"
+    return str(error)
