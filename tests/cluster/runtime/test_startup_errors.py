@@ -85,7 +85,7 @@ def test_locked_data_directory_is_refused(cluster: Cluster) -> None:
     cluster.wait_until_equal()
 
 
-def test_starting_a_node_twice_names_the_running_process(cluster: Cluster) -> None:
+def test_starting_a_node_twice_reports_the_port_conflict(cluster: Cluster) -> None:
     """The node binds its ports before it opens the data directory."""
     node = cluster.followers()[0]
     code, text = cluster.refused_start(node)
