@@ -10,6 +10,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
+from kvnode.log.directory import read_mark
+from kvnode.log.files import REAL
 from kvnode.log.identity import decode_identity
 from kvnode.log.record import SegmentHeader, decode_header, encode, encode_header
 from kvnode.log.segment import segment_name
@@ -39,6 +41,12 @@ def middle(directory: Path) -> Path:
 
 def last(directory: Path) -> Path:
     return corruption.segments(directory)[-1]
+
+
+def remove_unused_segment(directory: Path) -> None:
+    """A kill may leave a new segment that holds nothing durable. Losing that one would be no fault."""
+    if last(directory).name == segment_name(read_mark(REAL, directory).seq + 1):
+        last(directory).unlink()
 
 
 def replace(path: Path, make: Callable[[Path], object]) -> None:
@@ -112,6 +120,7 @@ def test_d15_d16_missing_foreign_and_unexpected_files(make_cluster: MakeFaulty) 
         for case in CASES:
             traffic.wait_for(20)
             cluster.kill(id)
+            remove_unused_segment(cluster.data(id))
             with copied(cluster, id) as restore:
                 case.alter(cluster.data(id))
                 if case.refusal:
