@@ -10,6 +10,7 @@ import os
 import re
 import shutil
 import subprocess
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -20,6 +21,8 @@ from tests.support.faults.cluster import FaultyCluster
 from tests.support.faults.fixtures import MakeFaulty
 
 LOST_PERCENT = 30
+ROUND_REPLIES, ROUND_S, BAD_LUCK_S = 60, 60, 120
+"""The loss is random, and TCP doubles its delay after each one. The rate is therefore an average over all rounds."""
 OUTSIDE, INSIDE, NET_BITS = "198.18.77.1", "198.18.77.2", 30
 """Addresses from the range that RFC 2544 reserves for network tests."""
 
@@ -100,8 +103,10 @@ def test_n09_lost_packets(make_cluster: MakeFaulty, namespace: Namespace) -> Non
         traffic.wait_for(100)
         namespace.drop_packets(LOST_PERCENT, list(cluster.peer_ports.values()))
         try:
-            for _ in range(scaled(1, 15)):
-                traffic.wait_for(60, 60)
+            rounds, began_s = scaled(1, 15), time.monotonic()
+            for _ in range(rounds):
+                traffic.wait_for(ROUND_REPLIES, ROUND_S + BAD_LUCK_S)
+            assert time.monotonic() - began_s < rounds * ROUND_S + BAD_LUCK_S
             assert namespace.dropped_packets() > scaled(20, 1000)
         finally:
             namespace.heal()
