@@ -177,6 +177,12 @@ def test_uploads_that_do_not_fit_together_take_turns(cluster, monkeypatch, at, f
 
 
 @anywhere
+def test_larger_uploads_take_turns_with_the_default_forwarding_window(cluster, at):
+    clients = upload_together(cluster, at, _encode([b"SET", b"k", bytes(MIB)]), 16)
+    assert [client.take() for client in clients] == [[b"OK"]] * 16
+
+
+@anywhere
 def test_an_upload_behind_a_blocking_command_delays_no_other(cluster, at):
     for _ in range(2):
         hold(cluster, at, 2_200_000)
