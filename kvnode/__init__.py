@@ -5,7 +5,7 @@ The names in `__all__` are the public interface; see docs/use/LOCAL_CLUSTER.md. 
 PYTEST_DONT_REWRITE keeps pytest from warning if a program imports this package first.
 """
 
-__version__ = "0.4.0"
+__version__ = "0.5.0"
 __all__ = ["LocalCluster", "LocalClusterError", "local_cluster"]
 
 TYPE_CHECKING = False  # Importing it from `typing` would take longer than the rest of this file.

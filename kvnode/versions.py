@@ -33,5 +33,7 @@ RECEIPTS: Final = 3
 SETTINGS: Final = 3
 STAMPS: Final = 3
 
-SUPPORTED: Final = 3
+SCRIPT_KILL: Final = 4
+
+SUPPORTED: Final = 4
 """The highest cluster version that this release supports."""

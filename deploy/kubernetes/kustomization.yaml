@@ -9,7 +9,7 @@ resources:
 images:
   - name: kvnode
     newName: registry.example.com/kvnode
-    newTag: 0.4.0
+    newTag: 0.5.0
 # The CA's key and the admin password stay out of Kubernetes.
 secretGenerator:
   - name: kvnode

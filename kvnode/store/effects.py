@@ -22,17 +22,24 @@ FIELD_BYTES: Final = 5  # the most that msgpack adds to a field
 class Effect:
     """One kind of entry. `operands` names the fields after the verb, as `inspect-log --json` does: `name` for bytes and
     `name:int` for a number. If `repeated` is set, the last name stands for one or more groups of that many binary
-    fields. `version` is the cluster version that the entry needs."""
+    fields. The last `optional` fields may be absent. `version` is the cluster version that the entry needs."""
 
     def __init__(
-        self, apply: Callable[[Any, Entry], Any], operands: str = "", *, repeated: int = 0, version: int = 0
+        self,
+        apply: Callable[[Any, Entry], Any],
+        operands: str = "",
+        *,
+        repeated: int = 0,
+        optional: int = 0,
+        version: int = 0,
     ) -> None:
         self.apply = apply
         self.repeated = repeated
+        self.optional = optional
         self.version = version
         self.names = operands.replace(":int", "").split()
         self.form = "".join(["n" if name.endswith(":int") else "b" for name in operands.split()]) + "b" * (repeated - 1)
-        """A letter for each required field: "b" for bytes and "n" for a number."""
+        """A letter for each field: "b" for bytes and "n" for a number."""
 
 
 def wrap(number: int, effect: Entry) -> Entry:

@@ -134,7 +134,9 @@ def _version(keyspace: KeySpace, entry: Entry) -> None:
 
 def _identity(keyspace: KeySpace, entry: Entry) -> None:
     """Safety: the first identity stays. A leader may log another one before it has applied the first."""
-    _, identity = entry
+    _, identity, *version = entry
+    if version:
+        _version(keyspace, ("VERSION", *version))
     keyspace.identity = keyspace.identity or str(identity, "ascii", "replace")
 
 
@@ -185,7 +187,7 @@ MARKERS: Final[dict[str, Effect]] = {
     "CHECKPOINT": Effect(_nothing, version=versions.CHECKPOINTS),
     "LEVEL": Effect(_version, "level:int", version=1),
     "VERSION": Effect(_version, "version:int"),
-    "IDENTITY": Effect(_identity, "identity", version=versions.IDENTITIES),
+    "IDENTITY": Effect(_identity, "identity version:int", optional=1, version=versions.IDENTITIES),
     "MEMBERS": Effect(_members, "members_seq:int voters learner removed", version=versions.MEMBERSHIP),
 }
 """These change no key and are never part of a TX."""

@@ -209,7 +209,7 @@ def changes_of(entry: Sequence[Any], read: Read) -> Changes:
             ["NOOP" | "CHECKPOINT"]
             | ["MEMBERS", _, _, _, _]
             | ["LEVEL" | "VERSION" | "IDENTITY" | "PERSIST", _]
-            | ["EXPIREAT", _, _]
+            | ["EXPIREAT" | "IDENTITY", _, _]
         ):
             return {}
         case ["PUBLISH" | "SPUBLISH", _, _] | ["IN", _, _]:  # The string workloads use only database 0.

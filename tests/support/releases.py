@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-COMMITS = {"0.1.0": "d21d7f7", "0.2.0": "b43ca40", "0.3.0": "b9d7545f"}
+COMMITS = {"0.1.0": "d21d7f7", "0.2.0": "b43ca40", "0.3.0": "b9d7545f", "0.4.0": "2df83929"}
 
 
 @cache

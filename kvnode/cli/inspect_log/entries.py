@@ -210,7 +210,7 @@ def named_operands(verb: Any, operands: Sequence[Any]) -> dict[str, Any] | None:
         rest = operands[len(names) - 1 :]
         groups = rest if size == 1 else [rest[at : at + size] for at in range(0, len(rest), size)]
         operands = [*operands[: len(names) - 1], groups]
-    return dict(zip(names, operands, strict=True)) if len(names) == len(operands) else None
+    return dict(zip(names, operands, strict=False)) if 0 <= len(names) - len(operands) <= effect.optional else None
 
 
 def plain(value: Any) -> Any:

@@ -55,7 +55,7 @@ class Preamble:
         if entry[0] == "VERSION":
             self._version = max(self._version, entry[1])
         elif entry[0] == "IDENTITY":
-            self._version = max(self._version, versions.IDENTITIES)
+            self._version = max(self._version, versions.IDENTITIES, *entry[2:])
             self._identity = self._identity or entry[1]
         elif entry[0] == "MEMBERS":
             self._members = entry

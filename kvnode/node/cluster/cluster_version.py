@@ -84,6 +84,8 @@ class ClusterVersion:
         It has no data to roll back, so a member that has disconnected since its handshake still counts."""
         allowed = [self._peers.links.versions.get(peer, 0) for peer in self._raft.peers]
         version = 0 if self._raft.index.last_seq else min([self._config.cluster_version_max, *allowed])
+        if version > versions.IDENTITIES:
+            return (*self._identity_entry(), version)  # No write can commit with only one of the two.
         if version == versions.IDENTITIES or self._lacks_identity():
             return self._identity_entry()  # It implies its version.
         return _entry(version) if version else ("NOOP",)

@@ -30,6 +30,7 @@ _TOP_LEVEL_ONLY: Final = frozenset(map(packb, MARKERS))
 _FORMS: Final[dict[bytes, str]] = {packb(verb): each.form for verb, each in EFFECTS.items() if verb not in ("TX", "IN")}
 """The field types of each entry, by its msgpack-encoded verb. TX and IN are omitted because they contain effects."""
 _REPEATED: Final[dict[bytes, int]] = {packb(verb): each.repeated for verb, each in EFFECTS.items() if each.repeated}
+_OPTIONAL: Final[dict[bytes, int]] = {packb(verb): each.optional for verb, each in EFFECTS.items() if each.optional}
 _NUMBERS: Final = frozenset([*range(0x80), 0xCC, 0xCD, 0xCE, 0xCF])
 """The possible first bytes of a non-negative msgpack integer."""
 
@@ -147,6 +148,8 @@ class _Walk:
             self._changes_members = True
         form = _FORMS.get(verb)
         more = fields - 1 - len(form or "")  # Extra fields are valid only as complete repeated groups.
+        if more < 0 and more + _OPTIONAL.get(verb, 0) >= 0:
+            more = 0
         if form is None or (is_within and verb in _TOP_LEVEL_ONLY) or more < 0 or more % _REPEATED.get(verb, fields):
             raise FrameError(f"unsupported entry {verb[1:]!r:.20} with {fields} fields")
         for number in range(fields - 1):

@@ -150,7 +150,7 @@ def test_an_upgraded_cluster_gets_an_identity_at_version_3(version):
     cluster.start(*"ABC")
     cluster.run(3_000)
     (identity,) = identities(cluster)
-    assert cluster.log("A")[-2:] == [("VERSION", 3), ("IDENTITY", identity.encode())]
+    assert cluster.log("A")[-2:] == [("VERSION", 4), ("IDENTITY", identity.encode())]
 
 
 @pytest.mark.parametrize("with_log", [False, True])

@@ -116,7 +116,7 @@ def test_a_failed_update_is_not_logged_and_waits_for_the_deletion_that_it_saw() 
     cluster.start_disk("B", "C")
     cluster.settle()
     assert other.take() == ["-ERR no such key"]
-    assert cluster.log("A") == [("IDENTITY", ANY), ("SET", b"k", b"1"), ("DEL", b"k")]
+    assert cluster.log("A") == [("IDENTITY", ANY, ANY), ("SET", b"k", b"1"), ("DEL", b"k")]
 
 
 def test_read_needs_a_quorum_confirmation_that_starts_after_it() -> None:

@@ -55,7 +55,7 @@ def test_truncated_write_stays_pending_until_a_newer_term_commits() -> None:
     cluster.lose("A")
     cluster.release("A-B")
     cluster.run(150)
-    assert cluster.log("A") == [("IDENTITY", ANY), ("NOOP",)]
+    assert cluster.log("A") == [("IDENTITY", ANY, ANY), ("NOOP",)]
     cluster.run(100)
     assert len(cluster["B"].sessions.waiting) == 0  # Nothing has been forwarded.
     assert client.replies == []
@@ -162,7 +162,7 @@ def test_write_of_a_disconnected_client_is_not_retried() -> None:
     cluster.lose("A")
     cluster.heal()
     cluster.run(200)
-    assert cluster.log("B") == [("IDENTITY", ANY), ("NOOP",)]
+    assert cluster.log("B") == [("IDENTITY", ANY, ANY), ("NOOP",)]
 
 
 # Pipelines of a single client. After any leader change, the replies must be those of running each command once, in

@@ -124,7 +124,7 @@ def test_script_that_exceeds_its_time_limit_is_rolled_back(at: str) -> None:
     script = b"redis.call('SET', KEYS[1], 'half') while true do end"
     assert client.ask([b"EVAL", script, b"1", b"k"]).startswith("-ERR script aborted: it ran for more than")
     assert client.ask("GET k") is None
-    assert cluster.log("A") == [("IDENTITY", ANY)]
+    assert cluster.log("A") == [("IDENTITY", ANY, ANY)]
 
 
 # MULTI to EXEC in one write, as pipelines of client libraries send it
