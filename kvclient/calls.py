@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import ssl
+import warnings
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field
@@ -381,6 +382,34 @@ class Calls:
             return NodeStatus(str(node), fields, None)
         except KVError as error:
             return NodeStatus(str(node), None, error.text, error.reason, error.advice)
+
+    # Releases 0.2.0 and 0.3.0 made these helpers public.
+
+    def forget_login(self) -> None:
+        """Deprecated. Undo every AUTH: go back to the credentials that the client was created with."""
+        _warn_deprecated("forget_login", 'send command("RESET")')
+        self._forget_login()
+
+    def hold(self) -> Link:
+        """Deprecated. Take the last command's connection out of the pool. The caller must return or close it."""
+        _warn_deprecated("hold")
+        return self._hold_link()
+
+    def release_link(self, link: Link, *, is_open: bool = True) -> None:
+        """Deprecated. Return a connection from `hold` to the pool."""
+        _warn_deprecated("release_link")
+        self._release_link(link, is_open=is_open)
+
+    give_back = release_link
+
+    def track_state(self, link: Link, request: Request[Any], reply: Any) -> None:
+        """Deprecated. Record how a command changed the database or user of a connection from `hold`."""
+        _warn_deprecated("track_state")
+        self._track_state(link, request, reply)
+
+
+def _warn_deprecated(method: str, advice: str = "use pipeline(), or redis-py for a dedicated connection") -> None:
+    warnings.warn(f"{method}() is deprecated; {advice}", DeprecationWarning, stacklevel=3)
 
 
 def _frame(request: Request[Any]) -> tuple[list[bytes], list[bytes]]:

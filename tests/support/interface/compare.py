@@ -6,13 +6,6 @@ from pathlib import Path
 
 from tests.support.releases import COMMITS
 
-MADE_PRIVATE = {
-    f"{client}.{method}"
-    for client in ("KVClient", "AsyncKVClient")
-    for method in ("forget_login", "give_back", "hold", "release_link", "track_state")
-}
-"""Helpers for the shell's connection handling. No release documented them."""
-
 
 def recording(version):
     return Path(__file__).with_name(f"{version}.jsonl")
@@ -47,7 +40,7 @@ def breaks(current):
     """Return {message: first release affected} for the kinds that `current` describes."""
     found = {}
     for version, kind, name, properties in released():
-        if kind not in current or name in MADE_PRIVATE:
+        if kind not in current:
             continue
         now = current[kind].get(name)
         changes = (
