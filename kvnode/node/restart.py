@@ -61,7 +61,7 @@ class Restart:
         leader's log or checkpoint, and otherwise the logs have diverged."""
         raft = self._raft
         if peer == raft.leader and behind.term == raft.term and raft.commit_seq < behind.seq:
-            self._checkpoint_receiver.begin(behind.seq, "the logs of others begin later")
+            self._checkpoint_receiver.begin(behind.seq, "the logs of others begin later", leader=peer)
 
     def on_received(self, seq: int) -> None:
         """Restart the node. Startup installs the received checkpoint."""

@@ -131,7 +131,10 @@ class Operator:
             self._switch_on(self.network.hosts[self.random.choice(ids)])
 
     def _edit_settings(self) -> None:
-        self._configure(self.random.choice(self.hosts))
+        """The tools set `join` only in a cluster that has run. Founders that get it earlier never found one."""
+        host = self.random.choice(self.hosts)
+        if self.world.records:
+            self._configure(host)
 
     # Machines
 

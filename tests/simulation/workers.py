@@ -354,10 +354,23 @@ class Worker:
             wait_ms = ANSWER_MS_MAX if call.timeout_ms is None else 2 * (call.timeout_ms + ANSWER_MS_MAX)
             after_timeout(self.connection, wait_ms, self._check_answered, call)
 
-    def _check_answered(self, call: Call) -> None:
+    def _check_answered(self, call: Call, settled_term: int = 0) -> None:
+        """A pop in flight waits for its outcome. It hangs only if two checks find the same working leader."""
         connection = self.connection
-        if call in self.pending and connection is not None and connection.ends[1].must_answer(connection):
+        if call not in self.pending or connection is None or not connection.ends[1].must_answer(connection):
+            return
+        node = connection.ends[1].node
+        raft, waiter = node.raft, node.services.waiters._waiters.get(connection.ids[1])
+        is_in_flight = (
+            waiter and waiter.attempt and any(map(node.sessions.awaits_outcome, waiter.attempt.pending_replies))
+        )
+        is_settled = (
+            raft.leader and raft.index.term_at(raft.commit_seq) == raft.term and raft.commit_seq == raft.index.last_seq
+        )
+        if not is_in_flight or (is_settled and raft.term == settled_term):
             raise Violation(f"S22 a command hangs: {call} [{connection.ends[1]!r}]")
+        self.world.count("pops that outlast their timeout")
+        after_timeout(connection, ANSWER_MS_MAX, self._check_answered, call, raft.term if is_settled else 0)
 
 
 def _normalized(name: bytes, reply: Any) -> Any:

@@ -37,11 +37,14 @@ class CheckpointReceiver:
         self._senders: set[str] = set()
         self._ask_due_ms = inf
 
-    def begin(self, least_seq: int, reason: str) -> None:
-        """Start fetching a checkpoint at `least_seq` or later. A transfer that is already running continues."""
+    def begin(self, least_seq: int, reason: str, leader: str = "") -> None:
+        """Start fetching a checkpoint at `least_seq` or later. A transfer that is already running continues.
+
+        The `leader` is asked first. Commits may be waiting for this node just because another follower has stalled."""
         self._least_seq = least_seq
         if not self.is_active:
             self.is_active = True
+            self.fetcher.prefer(leader)
             self._turn.log_event("warning", f"{log_events.FETCHING_CHECKPOINT}: {reason}", {"seq": least_seq})
             self._turn.outputs.disk.append(FindPart())
 

@@ -70,6 +70,10 @@ class RecordFetcher:
         self._question = question
         self._begin_round(without)
 
+    def prefer(self, peer: str) -> None:
+        """Ask this peer first, until another one supplies data."""
+        self._preferred_peer = peer
+
     def skip_member(self) -> str:
         """Move the peer that supplied the last data, which proved invalid, to the end of the order. Return its id."""
         peer, self._preferred_peer = self._preferred_peer, ""

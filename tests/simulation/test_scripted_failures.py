@@ -1,0 +1,53 @@
+"""Scripted forms of the seeds that have failed. Unlike a seed, a script keeps its meaning when the node changes."""
+
+from __future__ import annotations
+
+from tests.support.small_cluster import Cluster, led_by
+
+
+def test_a_stalled_follower_does_not_delay_the_checkpoint_of_a_voter_that_the_quorum_needs() -> None:
+    cluster = led_by("B", checkpoint_min_bytes=500, retain_bytes=0, segment_bytes=4096)
+    cluster.crash("C")
+    client = cluster.client("B")
+    while cluster["B"].raft.index.base_seq < 5:
+        client.ask(f"SET key {'x' * 2000}")
+        cluster.run(100)
+    cluster.stop_disk("A")
+    cluster.hosts["A"].reader_is_stopped = True
+    cluster.start("C")
+    client.send("SET key last")
+    cluster.run(1000)
+    assert client.take() == [b"OK"]
+
+
+def test_a_forwarded_pop_outlasts_its_timeout_until_a_leader_settles_it() -> None:
+    """Any earlier reply would lose the element, which the dead leader has popped."""
+    cluster = led_by("A")
+    cluster.client("A").ask("RPUSH list element")
+    cluster.run(10)
+    cluster.hold("A>C")
+    client = cluster.client("C").send("BLMPOP 0.001 1 list LEFT")
+    cluster.settle()
+    cluster.crash("A", "B")
+    cluster.run(10_000)
+    assert (client.replies, client.is_closed) == ([], False)
+    cluster.start("B")
+    cluster.run_until(lambda: client.replies)
+    assert client.take() == [[b"list", [b"element"]]]
+
+
+def test_a_founder_that_gets_join_before_its_first_vote_waits_and_says_how_to_go_on() -> None:
+    """Its directory looks like that of a founder that has lost its disk after the cluster grew."""
+    cluster = Cluster("A", may_vote=False, down="A")
+    host = cluster.hosts["A"]
+    cluster.stop_disk("A")
+    cluster.start("A")
+    cluster.crash("A")
+    host.join = cluster.cluster_id
+    cluster.start("A")
+    assert "delete the empty data directory of A and start it once without join" in cluster.ask_to_add("B", at="A")
+    cluster.crash("A")
+    cluster.wipe("A")
+    host.join = ""
+    cluster.start("A")
+    assert cluster.client("A").wait_for("SET key value") == b"OK"
