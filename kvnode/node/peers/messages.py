@@ -1,4 +1,4 @@
-"""The peer messages for completing a handshake, announcing a long turn and asking for commit notices."""
+"""The peer messages for completing a handshake, announcing delays and asking for commit notices."""
 
 from __future__ import annotations
 
@@ -33,3 +33,14 @@ class CommitsWanted:
     """A follower whose clients wait for commits asks to hear of each at once. It needs cluster version 3."""
 
     term: int
+
+
+@dataclass(frozen=True, slots=True)
+class ClientsDelayed:
+    """The sender's clients wait for it, have given up, or wait no more. It needs cluster version 4.
+
+    The fields say how long ago its oldest and its newest delayed request arrived, and the newest one that failed."""
+
+    oldest_age_ms: int
+    newest_age_ms: int
+    failed_age_ms: int
