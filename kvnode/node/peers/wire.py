@@ -35,7 +35,7 @@ from kvnode.node.cluster.messages import (
 from kvnode.node.disk.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
 from kvnode.node.forwarding.messages import Fence, Forward, ForwardReplies, ForwardScripts, LoggedForward, ReplyPart
 from kvnode.node.monitoring.reports.messages import FIELD_RULES, StatusQuery, StatusReport
-from kvnode.node.peers.messages import Busy, CommitsWanted, IdentityAdopted, OriginAdopted
+from kvnode.node.peers.messages import Busy, ClientsDelayed, CommitsWanted, IdentityAdopted, OriginAdopted
 from kvnode.node.peers.record_validation import find_damage
 from kvnode.node.pubsub.messages import KINDS, SubscriberCounts
 from kvnode.node.repair.messages import CompareAnswer, CompareQuestion, ComparingMessage, Fetch, Fetched, Resync
@@ -92,6 +92,7 @@ PeerMessage = (
     | CommitsWanted
     | StampsWanted
     | Stamps
+    | ClientsDelayed
 )
 RecordsMessage = Fetch | Fetched | FetchCheckpoint | CheckpointPiece
 _RECORDS: Final = (Fetch, FetchCheckpoint, Fetched, CheckpointPiece)
@@ -151,6 +152,7 @@ _TYPES: Final[tuple[type[Any], ...]] = (
     CommitsWanted,
     StampsWanted,
     Stamps,
+    ClientsDelayed,
 )
 _APPEND: Final = 0
 _APPEND_FIELDS: Final = 7
