@@ -28,6 +28,7 @@ PROGRESS_INTERVAL_S = 10.0
 )
 @click.option("--feed/--no-feed", default=None, help="Add readers of CHANGES in all seeds or none, not every fourth.")
 @click.option("--caches/--no-caches", default=None, help="Add caching clients in all seeds or none, not every seventh.")
+@click.option("--mixed/--no-mixed", help="Add jobs, CLIENT PAUSE and stale settings, and turn the three above on.")
 @click.option("--brief", is_flag=True, help="Print one line for a failure, without shrinking its faults.")
 def main(seed: int, runs: int, jobs: int, trace: bool, brief: bool, **workloads: bool | None) -> None:
     """Run simulated clusters, each reproducible from its seed."""
@@ -53,7 +54,7 @@ class Totals:
     """Statistics of the runs so far."""
 
     def __init__(self, runs: int) -> None:
-        self.failed = 0
+        self.failed: list[int] = []
         self._runs = runs
         self._done = 0
         self._counts: Counter[str] = Counter()
@@ -61,7 +62,8 @@ class Totals:
 
     def add(self, result: Result) -> None:
         self._done += 1
-        self.failed += result.violation is not None
+        if result.violation is not None:
+            self.failed.append(result.options.full_seed)
         self._counts += Counter(result.counts, events=result.events, requests=result.requests, answered=result.answered)
         if time.monotonic() - self._reported_s > PROGRESS_INTERVAL_S:
             self._reported_s = time.monotonic()
@@ -70,12 +72,14 @@ class Totals:
     def print_summary(self) -> None:
         click.echo(self._progress())
         click.echo(", ".join(f"{name} {count:,}" for name, count in sorted(self._counts.items())))
+        if self.failed:
+            click.echo(f"failed seeds: {' '.join(map(str, sorted(self.failed)))}")
 
     def _progress(self) -> str:
         seconds = time.monotonic() - self._began_s
         events = self._counts["events"]
         return (
-            f"{self._done:,} of {self._runs:,} seeds, {self.failed} failed, "
+            f"{self._done:,} of {self._runs:,} seeds, {len(self.failed)} failed, "
             f"{events:,} events, {events / seconds:,.0f} events/s, {seconds:,.0f} s"
         )
 

@@ -33,6 +33,8 @@ Other modules check the remaining invariants:
     S26  Readers of CHANGES get exactly the committed changes, once and in order (feed_checks.py, feed.py).
     S27  All nodes follow the log's notify-keyspace-events, which is linearizable (feed.py, feed_clients.py).
     S28  A client-side cache is never stale while its connection is open (caches.py).
+    S29  Every pushed job is recorded by a worker or still queued (jobs.py).
+    S30  CLIENT PAUSE holds writes back, and ends on time (jobs.py).
 """
 
 from __future__ import annotations
@@ -232,7 +234,7 @@ class Checks:
         has_work = (
             raft.commit_seq < raft.index.last_seq
             or node.services.leader.evaluation.effects
-            or (len(node.sessions.waiting) and not self._may_wait_for_version(node))
+            or (len(node.sessions.waiting) and not self._may_wait_for_version(node) and not node.sessions.are_paused)
         )
         if position != self._position or not has_work:
             self._position, self._stalled_since_ms = position, now_ms

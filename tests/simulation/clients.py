@@ -85,7 +85,9 @@ def answer_ms(commands: Iterable[list[bytes]]) -> float:
 
 
 def after_timeout(connection: Connection, ms: float, check: Callable[..., None], *arguments: object) -> None:
-    """Call `check` after `ms`, plus the time by which the connection's node extends its deadlines while it works."""
+    """Call `check` after `ms`, plus the time by which the connection's node extends its deadlines while it works.
+
+    The time starts again after a CLIENT PAUSE."""
     host: Host = connection.ends[1]
     node = host.node
 
@@ -93,11 +95,13 @@ def after_timeout(connection: Connection, ms: float, check: Callable[..., None],
         session = node.sessions.clients.get(connection.ids[1]) if node else None
         return (node.sessions.extended_ms if node else 0.0) + (session.postponed_ms if session else 0.0)
 
-    before_ms = extended_ms()
+    before_ms, began_ms = extended_ms(), host.world.now_ms
 
     def on_time() -> None:
         more_ms = extended_ms() - before_ms
-        if more_ms > 0:
+        if host.client_pause_ms >= began_ms:
+            after_timeout(connection, max(ms, ANSWER_MS_MAX), check, *arguments)
+        elif more_ms > 0:
             after_timeout(connection, more_ms * (1 + host.world.options.clock_drift), check, *arguments)
         else:
             check(*arguments)

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from tests.simulation.checks import Checks
-from tests.simulation.feed_checks import FeedChecks
-from tests.simulation.feed_clients import SETTING, Reader, Writer, committed_end
+from tests.simulation.feed_checks import SETTING, FeedChecks
+from tests.simulation.feed_clients import Reader, Writer, committed_end
 from tests.simulation.host import Host
 from tests.simulation.model import EVENT_CHANNELS, EVENTS_DROPPED, effects_of
 from tests.simulation.network import Connection

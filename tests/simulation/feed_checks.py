@@ -25,6 +25,7 @@ Row = list[Any]
 """A change: [seq, time_ms, database, verb, key, argument, …]."""
 End = tuple[int, int]
 """The last seq and the checksum of a record, which identify the whole log up to it."""
+SETTING = b"notify-keyspace-events"
 START, NOW = b"0", b"$"
 FOREIGN: End = (-1, 0)
 """A record that no log has."""
@@ -88,7 +89,7 @@ class Log:
         del self.records[end[0] + 1 :], self.settings[end[0] + 1 :]
         for record in reversed(added):
             for entry in record.entries:
-                values = [effect[2] for _, effect in effects_of(entry) if effect[0] == "SETTING"]
+                values = [effect[2] for _, effect in effects_of(entry) if tuple(effect[:2]) == ("SETTING", SETTING)]
                 self.records.append(record)
                 self.settings.append((values or self.settings)[-1])
 

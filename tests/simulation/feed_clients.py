@@ -13,7 +13,7 @@ from kvnode.log.checkpoint import WHOLE
 from tests.simulation.checks import Checks
 from tests.simulation.clients import ANSWER_MS_MAX, after_timeout, pick_node
 from tests.simulation.corruption import intact_restore_points
-from tests.simulation.feed_checks import FOREIGN, NOW, START, Call, End, Facts, FeedChecks, Position
+from tests.simulation.feed_checks import FOREIGN, NOW, SETTING, START, Call, End, Facts, FeedChecks, Position
 from tests.simulation.host import Host
 from tests.simulation.network import Connection
 from tests.simulation.world import Violation
@@ -21,7 +21,6 @@ from tests.simulation.world import Violation
 PREFIXES = (b"", b"", b"", b"r", b"r1", b"m", b"d", b"q:", b"w:", b"w:a", b"w:a", b"w:b", b"quiet")
 COUNT_DEFAULT = 1000
 UNAVAILABLE = ("CLUSTERDOWN", "LOADING")
-SETTING = b"notify-keyspace-events"
 CLASSES = (b"", b"", b"AKE", b"AnKE", b"gxE")
 """Values of SETTING, in the form in which a node reports them."""
 OWN_DATABASE = b"7"

@@ -58,6 +58,8 @@ class Host(Machine):
         self.wall_clock_drifts = False
         self.version_max = world.options.first_version
         self.is_paused = False
+        self.client_pause_ms = 0.0
+        """The last time at which the node had a CLIENT PAUSE in effect."""
         self.stopping_since_ms: float | None = None
         self.watch: Callable[[Host], None] = lambda host: None
         """Called after each turn."""
@@ -185,6 +187,7 @@ class Host(Machine):
             checkpoint_min_bytes=options.checkpoint_min_bytes,
             retain_bytes=options.retain_bytes,
             tracking_table_max_keys=options.tracking_table_max_keys,
+            close_when_unavailable=options.close_when_unavailable,
             script_time_max_ms=800,  # Some clients send endless scripts.
             cluster_version_max=self.version_max,
         )
@@ -327,6 +330,8 @@ class Host(Machine):
             self.on_removed(self)
             return
         self._note_records(outputs)
+        if self.node is not None and self.node.sessions.client_pause.is_active():
+            self.client_pause_ms = self.world.now_ms
         self.watch(self)
         self.perform_outputs(outputs)
         if outputs.restart:

@@ -142,6 +142,10 @@ class Options:
     invalidation_wait_ms: float = tracking.WAIT_MS_MAX
     recent_bytes_max: int = recent_changes.RECENT_BYTES_MAX
     tracking_table_max_keys: int = 0
+    # jobs, pauses and stale settings, which only mixed seeds have
+    job_workers: int = 0
+    client_pause_every_ms: float = NEVER
+    close_when_unavailable: bool = False
     variant: int = 0
 
     @property
@@ -151,6 +155,12 @@ class Options:
     @property
     def changes_members(self) -> bool:
         return self.change_every_ms != NEVER
+
+    @property
+    def workloads(self) -> dict[str, bool]:
+        """The arguments of `draw`, and the flags, that give these options."""
+        counts = {"feed": self.readers, "caches": self.caches, "mixed": self.job_workers}
+        return {"changes": self.changes_members} | {name: count > 0 for name, count in counts.items()}
 
     def __str__(self) -> str:
         return " ".join(f"{field.name}={getattr(self, field.name)}" for field in fields(self))
@@ -208,16 +218,22 @@ class Options:
         return replace(options, chunk_bytes=self.chunk_bytes)
 
 
-def draw(seed: int, changes: bool | None = None, feed: bool | None = None, caches: bool | None = None) -> Options:
-    """By default, every fifth seed changes the members, every fourth has readers and every seventh has caches."""
+def draw(
+    seed: int, changes: bool | None = None, feed: bool | None = None, caches: bool | None = None, mixed: bool = False
+) -> Options:
+    """By default, every fifth seed changes the members, every fourth has readers and every seventh has caches.
+
+    A mixed seed has all three by default, and adds jobs, pauses and stale settings."""
     variant, seed = divmod(seed, VARIANT_STEP)
     options = replace(_with_queues(_draw(seed)), variant=variant)
-    if changes or (changes is None and seed % 5 == 3):
+    if changes or (changes is None and (mixed or seed % 5 == 3)):
         options = _with_changes(options)
-    if feed or (feed is None and seed % 4 == 2):
+    if feed or (feed is None and (mixed or seed % 4 == 2)):
         options = _with_feed(options)
-    if caches or (caches is None and seed % 7 == 4):
+    if caches or (caches is None and (mixed or seed % 7 == 4)):
         options = _with_caches(options)
+    if mixed:
+        options = _with_jobs(options)
     if options.set_back_every_ms != NEVER:
         return replace(options, wipe_every_ms=NEVER, rot_every_ms=NEVER, forge_every_ms=NEVER)
     return options
@@ -305,6 +321,21 @@ def _with_caches(options: Options) -> Options:
         invalidation_wait_ms=pick((0.0, options.invalidation_wait_ms)),
         recent_bytes_max=pick((500, options.recent_bytes_max, options.recent_bytes_max)),
         tracking_table_max_keys=pick((0, 0, 3)),
+    )
+
+
+def _with_jobs(options: Options) -> Options:
+    """A flush would delete jobs, and fuzzers expect errors where `close_when_unavailable` closes connections."""
+    pick = Random(f"jobs {options.seed}").choice
+    return replace(
+        options,
+        flushes=False,
+        first_version=pick((options.first_version, *[versions.SUPPORTED] * 3)),
+        readers=min(options.readers, 2),
+        caches=min(options.caches, 2),
+        job_workers=pick((2, 3, 5)),
+        client_pause_every_ms=pick((NEVER, 1500, 4000, 4000)),
+        close_when_unavailable=pick((False, not options.fuzzers)),
     )
 
 

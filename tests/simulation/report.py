@@ -24,8 +24,7 @@ def describe(result: Result) -> str:
 
 
 def how_to_reproduce(options: Options) -> str:
-    flags = f"--{'' if options.changes_members else 'no-'}changes --{'' if options.readers else 'no-'}feed"
-    flags += f" --{'' if options.caches else 'no-'}caches"
+    flags = " ".join(f"--{'' if is_on else 'no-'}{name}" for name, is_on in options.workloads.items())
     return f"to reproduce: python -m tests.simulation --seed {options.full_seed} {flags} --trace"
 
 

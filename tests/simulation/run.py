@@ -5,6 +5,7 @@ python -m tests.simulation --runs 1000      run many seeds, starting at --seed
 python -m tests.simulation --changes        change the members, whatever the seed
 python -m tests.simulation --feed           add readers of CHANGES, whatever the seed
 python -m tests.simulation --caches         add client-side caches, whatever the seed
+python -m tests.simulation --mixed          all three, and jobs, CLIENT PAUSE and stale settings
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from tests.simulation.feed import Feed
 from tests.simulation.fuzzers import Fuzzer
 from tests.simulation.history_checks import History, check_history
 from tests.simulation.host import Host
+from tests.simulation.jobs import Jobs
 from tests.simulation.member_operator import Operator, member_at
 from tests.simulation.network import Network
 from tests.simulation.options import Options, draw
@@ -78,6 +80,7 @@ class Simulation:
         self.queues = Queues(*context, self.checks) if options.workers else None
         self.feed = Feed(self.checks) if options.readers else None
         self.caches = Caches(self.checks) if options.caches else None
+        self.jobs = Jobs(self.checks) if options.job_workers else None
 
     def _make_host(self) -> Host:
         founders = tuple(map(member_at, range(self.options.members)))
@@ -105,14 +108,9 @@ class Simulation:
             world.after(random.choice((0, 10, 300)), host.start)
         for client in self.clients:
             world.after(random.random() * 1500, client.connect)
-        if self.queues:
-            self.queues.start()
-        if self.feed:
-            self.feed.start()
-        if self.caches:
-            self.caches.start()
-        if self.operator:
-            self.operator.start()
+        for part in (self.queues, self.feed, self.caches, self.jobs, self.operator):
+            if part:
+                part.start()
         world.run_until(1000 + self.options.safety_ms)
         self._clear_faults()
         world.run_until(world.now_ms + FINAL_LOAD_MS, self._is_all_done)
@@ -128,6 +126,9 @@ class Simulation:
             self.feed.finish(self._has_converged)
         if self.queues:
             self.queues.finish(self._has_converged)
+        if self.jobs:
+            self.jobs.finish(self._has_converged)
+            self.jobs.check(self._committed_records())
         check_history(self._committed_records(), self.history, world.rolled_back_at)
         version = max(host.node.applier.keyspace.version for host in self.hosts if host.node)
         world.count(f"runs from version {self.options.first_version} to {version}")
@@ -156,6 +157,8 @@ class Simulation:
             world.after(1000, host.start)
         if self.operator:
             self.operator.settle()
+        if self.jobs:
+            self.jobs.wait_for_pause()
         for client in self.clients:
             client.set_remaining(FINAL_REQUESTS)
 
@@ -212,9 +215,10 @@ def run(
     changes: bool | None = None,
     feed: bool | None = None,
     caches: bool | None = None,
+    mixed: bool = False,
 ) -> Result:
     """Run a seed with its own fault schedule, or with `faults` if given."""
-    options = draw(seed, changes, feed, caches)
+    options = draw(seed, changes, feed, caches, mixed)
     if faults is None:
         faults = plan(options)
     simulation = Simulation(options, faults)
@@ -242,8 +246,7 @@ def run(
 
 def rerun(options: Options, faults: list[Fault]) -> Result:
     """Run the same seed and workloads with other faults."""
-    changes, feed, caches = options.changes_members, options.readers > 0, options.caches > 0
-    return run(options.full_seed, faults, changes=changes, feed=feed, caches=caches)
+    return run(options.full_seed, faults, **options.workloads)
 
 
 def shrink(options: Options, faults: list[Fault], rounds_max: int = 60) -> list[Fault]:

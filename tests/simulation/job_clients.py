@@ -1,0 +1,183 @@
+"""The clients of the job workload: a producer, workers that behave like Celery's, and an administrator who pauses."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import hiredis
+
+from kvnode import versions
+from tests.simulation.checks import Checks
+from tests.simulation.clients import pick_node
+from tests.simulation.host import Host
+from tests.simulation.network import Connection
+from tests.simulation.world import Violation
+
+LIST, SORTED_SET = "queue:list", "queue:sorted"
+"""The default of `redeliver_keys` matches both."""
+RECORDED = "jobs:recorded"
+POPS = (
+    f"BRPOP {LIST} {{seconds}}",
+    f"BLPOP jobs:none {LIST} {{seconds}}",
+    f"BLMPOP {{seconds}} 1 {LIST} LEFT COUNT 2",
+    f"BZPOPMIN {SORTED_SET} {{seconds}}",
+)
+SOCKET_TIMEOUT_MS = 5000.0
+PAUSES_MS = (20, 300, 1500, 8000)
+TEMPORARY = ("CLUSTERDOWN", "LOADING", "MISCONF", "UNKNOWN", "UNBLOCKED")
+
+
+class _SynchronousClient:
+    """Sends one command at a time to one node. After an error or a timeout, it closes all its connections."""
+
+    def __init__(self, id: str, checks: Checks, think_ms: float) -> None:
+        self.id = id
+        self.world = checks.world
+        self.checks = checks
+        self.random = self.world.random(id)
+        self.is_busy = False
+        self._think_ms = think_ms
+        self._host: Host
+        self._life = 0
+        self._connections: dict[str, Connection] = {}  # by purpose
+        self._parser = hiredis.Reader()
+        self._request: tuple[Connection, Callable[[Any], None]] | None = None
+
+    def rest(self, reply: Any = None) -> None:
+        self.is_busy = False
+        self.world.after(self.random.expovariate(1 / self._think_ms), self._step)
+
+    def _step(self) -> None:
+        if self.is_busy:
+            return
+        if not self.world.is_faulty:
+            self._leave()
+        elif self._find_node():
+            self._act()
+        else:
+            self.world.after(100, self._step)
+
+    def _act(self) -> None:
+        raise NotImplementedError
+
+    def _find_node(self) -> bool:
+        if not self._connections:
+            host = pick_node(self.checks.hosts, self.random)
+            if host is None or host.node.applier.keyspace.version < versions.RECEIPTS:
+                return False
+            self._host, self._life = host, host.life
+        return True
+
+    def _ask(self, text: str, on_reply: Callable[[Any], None], purpose: str = "") -> None:
+        host, network = self._host, self.checks.network
+        if purpose not in self._connections:
+            if host.node is None or host.life != self._life:
+                self._fail("cannot connect")
+                return
+            self._connections[purpose] = Connection(network, (self, host), (0, host.next_id()), "")
+            host.on_client(self._connections[purpose])
+        self.world.log(f"{self.id} at {host.id}: {text}")
+        self.is_busy, self._parser = True, hiredis.Reader()
+        self._request = self._connections[purpose], on_reply
+        network.write(self._connections[purpose], 0, hiredis.pack_command(tuple(text.split())))
+        self.world.after(SOCKET_TIMEOUT_MS, self._on_timeout, self._request)
+
+    def on_data(self, connection: Connection, data: bytes) -> None:
+        if self._request is None or connection is not self._request[0]:
+            return
+        self._parser.feed(data)
+        if isinstance(reply := self._parser.gets(), hiredis.ReplyError):
+            if not str(reply).startswith(TEMPORARY):
+                raise Violation(f"S29 an unexpected error: {self.id}: {reply} [{self._host!r}]")
+            self._fail(f"gets {reply!s:.60}")
+        elif reply is not False:
+            (_, on_reply), self._request = self._request, None
+            on_reply(reply)
+
+    def on_closed(self, connection: Connection) -> None:
+        self._connections = {purpose: each for purpose, each in self._connections.items() if each is not connection}
+        if self._request is not None and connection is self._request[0]:
+            self._fail("is disconnected")
+
+    def _on_timeout(self, request: object) -> None:
+        if request is self._request:
+            self._fail("times out")
+
+    def _fail(self, how: str) -> None:
+        self.world.log(f"{self.id} {how}")
+        self._leave()
+        self.rest()
+
+    def _leave(self) -> None:
+        for connection in self._connections.values():
+            self.checks.network.close(connection, 0)
+        self._connections, self._request = {}, None
+
+
+class Producer(_SynchronousClient):
+    """`pushed` maps each acknowledged job to the `World.order` at which it was sent."""
+
+    def __init__(self, checks: Checks) -> None:
+        super().__init__("producer", checks, checks.world.options.safety_ms / 25)
+        self.pushed: dict[bytes, int] = {}
+
+    def _act(self) -> None:
+        orders = [self.world.tick() for _ in range(self.random.choice((1, 3, 6)))]
+        command, form = self.random.choice([(f"LPUSH {LIST}", " job{}")] * 3 + [(f"ZADD {SORTED_SET}", " 1 job{}")])
+        self._ask(command + "".join(map(form.format, orders)), partial(self._on_pushed, orders))
+
+    def _on_pushed(self, orders: list[int], reply: Any) -> None:
+        self.pushed |= {b"job%d" % order: order for order in orders}
+        self.rest()
+
+
+class JobWorker(_SynchronousClient):
+    """Pops a job and records it, on another connection as Celery does or on the same one as RQ does.
+
+    It never retries: if that write fails, it drops the job, and only the receipt can bring it back."""
+
+    def __init__(self, number: int, checks: Checks) -> None:
+        super().__init__(f"job worker {number}", checks, (5, 150, 600)[number % 3])
+        self._purpose = self.random.choice(("", "recording", "recording"))
+        self._jobs: list[str] = []
+
+    def _act(self) -> None:
+        self._ask(self.random.choice(POPS).format(seconds=self.random.choice((0.2, 1, 1))), self._on_popped)
+
+    def _on_popped(self, reply: Any) -> None:
+        if reply is None:
+            self.rest()
+            return
+        self._jobs = [job.decode() for job in (reply[1] if isinstance(reply[1], list) else reply[1:2])]
+        self.world.log(f"{self.id} gets {self._jobs}")
+        record = f"SADD {RECORDED} {' '.join(self._jobs)}"
+        self.world.after(self.random.choice((0, 5, 50, 300)), self._ask, record, self._on_recorded, self._purpose)
+
+    def _on_recorded(self, added: int) -> None:
+        self.world.count("jobs repeated", len(self._jobs) - added)
+        self._jobs = []
+        self.rest()
+
+    def _fail(self, how: str) -> None:
+        self.world.count("jobs dropped by workers", len(self._jobs))
+        self._jobs = []
+        super()._fail(how)
+
+
+class Pauser(_SynchronousClient):
+    """Pauses the clients, sometimes for longer than their socket timeout."""
+
+    def __init__(self, checks: Checks) -> None:
+        super().__init__("pauser", checks, checks.world.options.client_pause_every_ms)
+
+    def _act(self) -> None:
+        pause = f"CLIENT PAUSE {self.random.choice(PAUSES_MS)} {self.random.choice(('WRITE', 'WRITE', 'ALL'))}"
+        self._ask("CLIENT UNPAUSE" if self.random.random() < 0.2 else pause, self.rest)
+
+    def unpause(self) -> None:
+        if not self.is_busy:
+            self._leave()
+            if self._find_node():
+                self._ask("CLIENT UNPAUSE", self.rest)
