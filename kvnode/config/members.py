@@ -7,6 +7,7 @@ plus 10000.
 from __future__ import annotations
 
 import re
+import secrets
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -46,6 +47,15 @@ class Address(NamedTuple):
 
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+
+def generate_name() -> str:
+    """Return a cluster name that no other cluster has."""
+    return f"kvnode-{secrets.token_hex(6)}"
+
+
+def is_generated_name(cluster_name: str) -> bool:
+    return re.fullmatch(r"kvnode-[0-9a-f]{12}", cluster_name) is not None
 
 
 def is_loopback(host: str) -> bool:

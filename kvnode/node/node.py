@@ -220,6 +220,8 @@ class Node:
         return min(min(soon_ms, sweep_ms), min(self.raft.deadline_ms(), self.cluster.admission.deadline_ms()))
 
     def _do_what_is_due(self) -> None:
+        if self.peers.links.has_handshakes:
+            self.cluster.split_guard.check()
         self.raft.tick(self.current_turn.now_ms)
         if not self.cluster.admission.is_done:
             self.cluster.admission.tick()
@@ -346,6 +348,7 @@ class Node:
         self._sweep_due_ms = self.current_turn.now_ms + SWEEP_INTERVAL_MS
         self._check_disk()
         self.long_turns.sweep()
+        self.cluster.split_guard.check()
         self.cluster.time.sweep()
         self.status.sweep()
         self.services.sweep()
@@ -421,6 +424,7 @@ class Node:
         self._check_disk()
 
     def _resync(self, after_seq: int, reason: str) -> None:
+        self.cluster.split_guard.check_resync(after_seq)
         self.restart.resync(after_seq, reason)
 
     def _stop_serving(self) -> None:

@@ -178,6 +178,8 @@ class State:
         """The peers that have announced a shutdown since their link last opened. The node adds them."""
         self.has_unrepairable_record = False
         """Set by the node if its log has a corrupt record that no peer can supply. Such a node does not campaign."""
+        self.may_be_outdated = False
+        """Set by the node while the cluster may have voters that this log lacks. Such a node does not campaign."""
         self.is_disk_stalled = False
         """Set by the node while a log write has been in progress for longer than an election timeout."""
         self.divergence: Divergence | None = None
@@ -201,7 +203,8 @@ class State:
 
     @property
     def may_campaign(self) -> bool:
-        return self.counts(self.id, self.may_vote) and not (self.is_shutting_down or self.has_unrepairable_record)
+        is_unfit = self.is_shutting_down or self.has_unrepairable_record or self.may_be_outdated
+        return self.counts(self.id, self.may_vote) and not is_unfit
 
     def counts(self, member: str, may_vote: bool = True) -> bool:
         """Whether `member` counts toward a quorum. `may_vote` is what it says about its own right to vote.

@@ -8,6 +8,7 @@ from typing import Any, Final
 from kvnode import log_events
 from kvnode.invariant import InvariantError
 from kvnode.log.errors import DiskError, LogError
+from kvnode.node.cluster.split_guard import SecondCluster
 from kvnode.node.peers.links import Removed
 from kvnode.node.repair.repair_mode import EntriesLost
 from kvnode.runtime.server_log import log_traceback
@@ -15,6 +16,8 @@ from kvnode.runtime.server_log import log_traceback
 EXIT_STOPPED: Final = 0
 EXIT_FAILED: Final = 1
 """A bug, such as a violated invariant, or a resource limit. Codes 2 and 5 are startup errors; see StartError."""
+EXIT_WRONG_DIRECTORY: Final = 2
+"""The code of a wrong directory at startup, which service managers do not retry."""
 EXIT_DISK_FAILED: Final = 3
 EXIT_ENTRIES_LOST: Final = 4
 EXIT_REMOVED: Final = 6
@@ -58,6 +61,9 @@ def log_fatal_error(logger: Any, error: BaseException) -> int:
     if isinstance(error, Removed):
         logger.warning(log_events.REMOVED, reason=str(error))
         return EXIT_REMOVED
+    if isinstance(error, SecondCluster):
+        logger.error(log_events.FATAL_ERROR, reason=str(error))
+        return EXIT_WRONG_DIRECTORY
     advice = resource_limit_advice(error)
     is_known = isinstance(error, (LogError, InvariantError, EntriesLost))
     if advice or is_known:

@@ -44,6 +44,7 @@ from kvnode.log.record import BadRecord, Record, split
 from kvnode.log.recovery import open_log
 from kvnode.log.wal import LogOptions, WriteAheadLog
 from kvnode.net.frames import Frames, unpack
+from kvnode.node.cluster.split_guard import SecondCluster
 from kvnode.node.disk.disk_ops import Outputs
 from kvnode.node.node import Node
 from kvnode.node.peers import wire
@@ -104,6 +105,7 @@ class Host(Machine):
         self.monotonic_offset_ms = 0.0
         self.settings: dict[str, Any] = {}  # These override the cluster's.
         self.is_removed = False  # whether the last process stopped because it was removed from the cluster
+        self.why_stopped = ""  # the message with which the last process refused to be a second cluster
         self._peers: tuple[str, ...] = ()
         if cluster.data is not None:
             super().__init__(id, cluster.members, REAL, cluster.data / id)
@@ -150,7 +152,7 @@ class Host(Machine):
         self.life += 1
         self.cluster.needs_redial = True
         self._reset_process()
-        self.is_removed = False
+        self.is_removed, self.why_stopped = False, ""
         settings = {"join": self.join, **self.cluster.settings, **self.settings}
         config = Config(self.id, self.directory, self.members, **settings)
         self.open(config, self.cluster.log_options, Random(f"{self.id} {self.life}"), self.now_ms, self.wall_ms)
@@ -181,6 +183,10 @@ class Host(Machine):
             outputs = self.outputs = self.up.turn(self.now_ms, self.wall_ms, events)
         except Removed:
             self.is_removed = True
+            self.crash()
+            return
+        except SecondCluster as error:
+            self.why_stopped = str(error)
             self.crash()
             return
         if self.up.contacts.peers != self._peers:

@@ -17,7 +17,7 @@ from kvnode.admin.errors import Refusal
 from kvnode.admin.security.issuing import CA_CERT, CA_KEY, member_hosts
 from kvnode.admin.security.secret_files import refuse_existing, write_files
 from kvnode.config.config import Config, load, load_members
-from kvnode.config.members import PEER_PORT_OFFSET, Address, Member, is_loopback, parse_address
+from kvnode.config.members import PEER_PORT_OFFSET, Address, Member, generate_name, is_loopback, parse_address
 from kvnode.config.parsing import clean
 from kvnode.log.identity import NAME as IDENTITY
 from kvnode.log.identity import cluster_id, decode_identity
@@ -70,7 +70,7 @@ def configure(cluster: str, data: str, listen: str, cluster_name: str, http: str
     """Validate the options as a node would, and return each member's settings. Raises ConfigError or Refusal."""
     members = load_members({"cluster": cluster}, {})
     # A node refuses a data directory of another name, such as that of an earlier `init`.
-    cluster_name = cluster_name if clean(cluster_name) else f"kvnode-{secrets.token_hex(6)}"
+    cluster_name = cluster_name if clean(cluster_name) else generate_name()
     options = {"cluster": cluster, "listen": listen, "cluster_name": cluster_name}
     first_http = load(options | {"id": members[0].id, "http": http}, {}).http
     data = clean(data)

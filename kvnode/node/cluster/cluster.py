@@ -1,4 +1,4 @@
-"""Tracks the members, and builds the components for cluster time, the cluster version and voter admission."""
+"""Tracks the members, and builds the components for cluster time, the cluster version and who may vote or lead."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from kvnode import log_events
 from kvnode.log.recovery import Recovered
 from kvnode.node.cluster.cluster_time import ClusterTime
 from kvnode.node.cluster.cluster_version import ClusterVersion
+from kvnode.node.cluster.split_guard import SplitGuard
 from kvnode.node.cluster.voter_admission import VoterAdmission
 from kvnode.node.disk.disk_ops import SaveJoined
 from kvnode.node.nonces import Nonces
@@ -21,7 +22,8 @@ class Cluster:
         self.time = ClusterTime(
             turn, peers, peers.clocks, applier.keyspace, recovered.time_ms, nonces.request, sessions.retry_waiting
         )
-        self.admission = VoterAdmission(config, turn, peers, recovered.identity, nonces.admission)
+        self.split_guard = SplitGuard(config, turn, peers)
+        self.admission = VoterAdmission(config, turn, peers, self.split_guard, recovered.identity, nonces.admission)
         self.version = ClusterVersion(config, turn, peers, applier, nonces.cluster_identity)
         self._config, self._turn, self._peers = config, turn, peers
         self._has_joined = recovered.identity.has_joined

@@ -33,6 +33,7 @@ Safety: "every other member" means the voters that the leader names, which it do
 open. A membership that this node meets while it catches up may be long out of date.
 
 Safety: a node that joins a cluster never counts as empty or as newly restored, so it never helps to found another one.
+The same holds while it listens for members that it does not know, and once one has found it (split_guard.py).
 
 The operator may declare members gone for good (`gone_members`). Only a newly restored node stops waiting for them, so
 that a forgotten setting does not weaken the admission of a member that loses its disk later.
@@ -50,6 +51,7 @@ from kvnode import log_events, versions
 from kvnode.config.config import Config
 from kvnode.log.identity import EMPTY_ORIGIN, Identity, is_restored_at
 from kvnode.node.cluster.messages import AdmissionAnswer, AdmissionQuestion, AdmissionTarget, MembersTarget
+from kvnode.node.cluster.split_guard import SplitGuard
 from kvnode.node.disk.disk_ops import SaveJoined, SaveOrigin
 from kvnode.node.peers.peers import Peers
 from kvnode.node.turn import Turn
@@ -62,7 +64,10 @@ class VoterAdmission:
 
     `should_persist` tells the node to persist its voter status, after the hard state that Raft has queued."""
 
-    def __init__(self, config: Config, turn: Turn, peers: Peers, identity: Identity, nonce: int) -> None:
+    def __init__(
+        self, config: Config, turn: Turn, peers: Peers, guard: SplitGuard, identity: Identity, nonce: int
+    ) -> None:
+        self._guard = guard
         self.raft = peers.raft
         self.is_done = peers.links.has_vote = peers.raft.may_vote
         self.is_joining = bool(config.join) or identity.has_joined
@@ -106,12 +111,20 @@ class VoterAdmission:
         """Poll the peers and check the admission conditions. Call this until `is_done` is set."""
         if self._is_saving:
             return
+        if self._guard.was_found:
+            self._join()
         if self._turn.now_ms >= self._ask_due_ms:
             self._ask_due_ms = self._turn.now_ms + ASK_INTERVAL_MS
             for peer in self._peers.contacts.peers:
                 if self._peers.is_up(peer):
                     self._peers.send(peer, AdmissionQuestion(self._nonce))
         self._maybe_admit()
+
+    def _join(self) -> None:
+        self._restored_term, self._gone = None, set()
+        if not self.is_joining:
+            self.is_joining = True
+            self._turn.outputs.disk.append(SaveJoined())
 
     def deadline_ms(self) -> float:
         return inf if self.is_done or self._is_saving else self._ask_due_ms
@@ -155,8 +168,12 @@ class VoterAdmission:
         """Whether this node has never taken part in a cluster. An empty log does not prove that after data loss."""
         return self.raft.index.last_seq == 0 and self.raft.term == 0 and not (self._was_set_aside or self.is_joining)
 
+    def _is_undecided(self) -> bool:
+        """Whether this node would help to found a cluster, but is still listening for an existing one."""
+        return self._guard.is_listening and not self.is_done and (self._is_empty() or self.is_newly_restored())
+
     def _maybe_admit(self) -> None:
-        if self.missing():
+        if self.missing() or self._is_undecided():
             return
         is_new_cluster = self._is_empty() and all(self._empty.values())
         target = self._target
@@ -195,6 +212,8 @@ class VoterAdmission:
 
         Safety: the leader stops counting the acknowledgments that the peer sent before it lost its data. The target
         covers only the entries committed so far, so a later commit that relied on them could be lost."""
+        if self._is_undecided():
+            return
         self._peers.send(peer, AdmissionAnswer(question.nonce, self._is_empty(), self.raft.term_for(peer)))
         raft, membership = self.raft, self.raft.membership
         if raft.leading is None or peer not in raft.peers:

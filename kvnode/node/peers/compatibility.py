@@ -30,12 +30,14 @@ ORIGIN_CHARS_MAX: Final = 100
 class PeerInfo:
     """What a handshake says about a member: the highest cluster version that it supports, and its origin.
 
-    `run_id` is a random name for its process, and `identity` is its cluster identity. Both may be empty."""
+    `run_id` is a random name for its process, and `identity` is its cluster identity. Both may be empty.
+    `members_seq` is the seq of its last committed change of members. Releases before 0.5.0 do not send it."""
 
     supported: int = 1
     origin: str = ""
     run_id: str = ""
     identity: str = ""
+    members_seq: int = 0
 
     @classmethod
     def parse(cls, fields: list[Any]) -> PeerInfo:
@@ -44,7 +46,8 @@ class PeerInfo:
             return cls()
         run_id = fields[2] if len(fields) > 2 and type(fields[2]) is str else ""
         identity = fields[3] if len(fields) > 3 and type(fields[3]) is str and fields[3].isprintable() else ""
-        return cls(fields[0], fields[1][:ORIGIN_CHARS_MAX], run_id, identity[:ORIGIN_CHARS_MAX])
+        members_seq = fields[5] if len(fields) > 5 and type(fields[5]) is int else 0
+        return cls(fields[0], fields[1][:ORIGIN_CHARS_MAX], run_id, identity[:ORIGIN_CHARS_MAX], members_seq)
 
     def is_other_process(self, other: PeerInfo) -> bool:
         """Whether two handshakes are known to come from different processes."""

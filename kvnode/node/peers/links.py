@@ -6,12 +6,14 @@ requests and receives the replies on the same connection.
 
     dialing side    ["kvnode peer", version, cluster id, sender id, receiver id, channel, [member ids], cluster name,
                      highest allowed cluster version, wall clock, highest supported cluster version, origin, run id,
-                     cluster identity, "ID=address"]
-    accepting side  ["welcome", version, highest supported cluster version, origin, run id, cluster identity]
+                     cluster identity, "ID=address", members seq]
+    accepting side  ["welcome", version, highest supported cluster version, origin, run id, cluster identity,
+                     "ID=address", members seq]
                     or ["refused", reason] and close
 
-Both sides check the last four fields of a welcome (compatibility.py). It has them only if the dialing side sent a
-version. The sender's address follows only a cluster identity. It lets the other side dial a visitor (contacts.py).
+Both sides check the fields from the supported version on (compatibility.py). A welcome has them only if the dialing
+side sent them. The last two follow only a cluster identity. The address lets the other side dial a visitor
+(contacts.py), and the seq shows whether it has missed a change of members (node/cluster/split_guard.py).
 
 Safety: a member is the process that answers at its address. Another process with the same id, such as a replaced
 machine that has come back, has another run id. It is refused, so that its messages are not taken for the member's.
@@ -39,12 +41,13 @@ member or host is logged at most once per REPEAT_MS, with a count of its repetit
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from math import inf
 from typing import Any, Final
 
 from kvnode import log_events, versions
 from kvnode.config.config import Config
-from kvnode.config.members import BACKUP_URI, MEMBER_URI, ConfigError, parse_member
+from kvnode.config.members import BACKUP_URI, MEMBER_URI, ConfigError, Member, is_generated_name, parse_member
 from kvnode.membership import Membership
 from kvnode.net.frames import LARGE_FRAME_BYTES, FrameError, Frames, frame, unpack
 from kvnode.node.checkpoints.messages import CheckpointPiece
@@ -90,6 +93,16 @@ class Removed(Exception):
             f"{node_id} was removed from the cluster, so it stops. Its files are kept, and you may delete them. To use "
             "this machine again, add it with a new id and an empty data directory."
         )
+
+
+@dataclass(frozen=True, slots=True)
+class Outsider:
+    """An unlisted node that has dialed this one with the same cluster id, and an identity that this one lacks.
+
+    `is_trusted`: it has proved that it was set up for this cluster."""
+
+    member: Member
+    is_trusted: bool
 
 
 class Link:
@@ -154,6 +167,10 @@ class Links:
         self.has_vote = True  # The node clears it while it is not admitted.
         self.unlisted = ""
         """The last node, as ID=address, that was refused because this one cannot tell whether it is of its cluster."""
+        self.has_handshakes = False  # whether there was one since the last call of `take_outsiders`
+        self._outsiders: dict[bool, Outsider] = {}  # the latest trusted and untrusted one
+        self._members_seq = 0
+        self._config = config
         self.dialed: dict[tuple[str, str], Link] = {}
         self.accepted: dict[tuple[str, str], Link] = {}
         self.refuses: dict[str, str] = {}
@@ -213,9 +230,14 @@ class Links:
     def follow(self, memberships: list[Membership]) -> None:
         """Take the committed membership and those after it. Raises Removed."""
         self.contacts.follow(memberships)
+        self._members_seq = memberships[0].seq
         if self._node_id in self.contacts.removed:
             raise Removed(self._node_id)
         self._close_former_peers()
+
+    def take_outsiders(self) -> list[Outsider]:
+        outsiders, self._outsiders, self.has_handshakes = self._outsiders, {}, False
+        return list(outsiders.values())
 
     def _close_former_peers(self) -> None:
         peers = self.contacts.peers
@@ -275,10 +297,11 @@ class Links:
         hello = [wire.MAGIC, wire.VERSION, *who, *self._told, self._version, int(self._turn.wall_ms)]
         self._links[link_id].sent_origin = self.compatibility.origin
         self._links[link_id].sent_identity = self.compatibility.identity
-        hello += self.compatibility.fields()
-        if self.compatibility.identity:
-            hello.append(self._address)
-        self._turn.outputs.link_writes.append((link_id, frame(hello)))
+        self._turn.outputs.link_writes.append((link_id, frame(hello + self._own_fields())))
+
+    def _own_fields(self) -> list[Any]:
+        fields = self.compatibility.fields()
+        return [*fields, self._address, self._members_seq] if self.compatibility.identity else fields
 
     def on_accepted(self, link_id: int, address: str, uris: tuple[str, ...] | None = None) -> None:
         self._links[link_id] = Link(link_id, address, "", "", is_dialed=False, now_ms=self._turn.now_ms)
@@ -394,6 +417,7 @@ class Links:
         self._on_message(link, message)
 
     def _shake_hands(self, link: Link, hello: list[Any]) -> None:
+        self.has_handshakes = True
         if link.is_dialed:
             self._on_answer(link, hello)
             return
@@ -417,7 +441,7 @@ class Links:
         if older is not None:
             self.close(older, "replaced by a newer connection", "debug")
         self.accepted[link.peer, link.channel] = link
-        fields = self.compatibility.fields() if link.info.supported >= versions.ORIGINS else []
+        fields = self._own_fields() if link.info.supported >= versions.ORIGINS else []
         self._turn.outputs.link_writes.append((link.id, frame(["welcome", wire.VERSION, *fields])))
         self._open(link)
 
@@ -490,32 +514,40 @@ class Links:
             return self.refuses.get(channel)
         if channel not in wire.CHANNELS:
             return f"{channel!r:.20} is not a known channel"
-        if sender not in self.contacts.peers and (reason := self._why_no_visitor(sender, hello)):
+        if sender not in self.contacts.peers and (reason := self._why_no_visitor(sender, hello, uris)):
             return reason
         return self.refuses.get(channel)
 
-    def _why_no_visitor(self, sender: object, hello: list[Any]) -> str:
+    def _why_no_visitor(self, sender: object, hello: list[Any], uris: tuple[str, ...] | None) -> str:
         """Make an unknown sender a visitor, or return why it is refused."""
         info = PeerInfo.parse(hello[10:])
+        member = _declared_member(hello) if info.identity and sender != self._node_id else None
+        is_trusted = self._is_trusted(uris)
+        if member is not None and info.identity != self.compatibility.identity:
+            self._outsiders[is_trusted] = Outsider(member, is_trusted)
         if self.compatibility.has_other_identity(info):
             return ANOTHER_IDENTITY  # Safety: this comes first, because the next refusal stops the sender.
         if sender in self.contacts.removed:
             return REMOVED
-        try:
-            member = parse_member(hello[14] if len(hello) > 14 and type(hello[14]) is str else "")
-        except ConfigError:
-            return NOT_A_MEMBER
-        if member.id != sender or sender == self._node_id or not info.identity:
+        if member is None:
             return NOT_A_MEMBER
         # Safety: reaching a node at the address that it has declared proves nothing. Without a cluster identity of its
-        # own, this node relies on that of a member which it has reached at a configured address.
+        # own, this node relies on that of a member which it has reached at a configured address. If there is none,
+        # only a non-voter accepts a trusted sender. A voter may have got its vote by founding a second cluster.
         listed = [link.info.identity for link in self.dialed.values() if not self.contacts.is_visitor(link.peer)]
-        if info.identity != self.compatibility.identity and info.identity not in listed:
+        may_join = is_trusted and not self.has_vote and not any(listed)
+        if info.identity != self.compatibility.identity and info.identity not in listed and not may_join:
             self.unlisted = str(member)
             return f"the cluster setting of {self._node_id} lists no running member; update it and restart that node"
         self.unlisted = ""
         self.contacts.add_visitor(member, self._turn.now_ms)
         return "" if sender in self.contacts.peers else NOT_A_MEMBER
+
+    def _is_trusted(self, uris: tuple[str, ...] | None) -> bool:
+        """Safety: anyone can compute the id of a cluster whose name was not generated, or read it on a plain link."""
+        if uris is not None:
+            return bool(self._cluster_name)
+        return is_generated_name(self._cluster_name) and not self._config.tls_cert_file
 
     def _is_certified(self, uris: tuple[str, ...], sender: object, channel: object) -> bool:
         if sender != "":
@@ -570,6 +602,15 @@ class Links:
         brings_records = link.channel == (wire.RECORDS if link.is_dialed else wire.DATA)
         link.frames.frame_bytes_max = self._frame_bytes_max if brings_records else wire.CONTROL_BYTES_MAX
         self._on_open(link)
+
+
+def _declared_member(hello: list[Any]) -> Member | None:
+    """Return the sender at the address that its handshake declares, if that is valid."""
+    try:
+        member = parse_member(hello[14] if len(hello) > 14 and type(hello[14]) is str else "")
+    except ConfigError:
+        return None
+    return member if member.id == hello[3] else None
 
 
 def _describe_uris(uris: tuple[str, ...]) -> str:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from kvnode import versions
+from kvnode.config.members import MEMBER_URI
+from kvnode.net.frames import frame, unpack
 from kvnode.node.peers import wire
 from tests.support.small_cluster import Client, Cluster, led_by
 
@@ -40,6 +42,22 @@ def begin(cluster: Cluster, at: str, request: str) -> Client:
     client = cluster.client(at).send(request)
     cluster.run(120)
     return client
+
+
+def handshake(cluster, sender, *, at="A", certificate="", **changes):
+    """Open a records connection to a node. Return the link's id, and "welcome" or the reason for the refusal."""
+    host, ours = cluster.hosts[at], cluster["A"].compatibility
+    last = {"identity": ours.identity, "address": f"{sender}=elsewhere:4000"} | changes
+    newest = versions.SUPPORTED
+    hello = [wire.MAGIC, wire.VERSION, cluster.cluster_id, sender, at, wire.RECORDS, None, None, newest, None]
+    link_id = host.next_id()
+    host.post("on_accepted", link_id, "elsewhere:1", (MEMBER_URI + certificate,) if certificate else None)
+    host.post("on_link_bytes", link_id, frame([*hello, newest, ours.origin, "run", *last.values()]))
+    host.turn()
+    if host.why_stopped:
+        return link_id, host.why_stopped
+    answer = unpack(dict(host.outputs.link_writes)[link_id][4:])
+    return link_id, answer[1] if answer[0] == "refused" else answer[0]
 
 
 def between(some: str, others: str) -> str:

@@ -6,7 +6,9 @@ import pytest
 
 from kvnode.log import hard_state, identity
 from kvnode.log.errors import ForeignLogError
+from kvnode.node.cluster import split_guard
 from kvnode.node.disk.disk_ops import AppendRecords, SaveJoined
+from kvnode.node.peers.links import Links
 from kvnode.node.repair.repair_mode import LOST_AFTER_ELECTION_TIMEOUTS
 from tests.support.node.clients import check_converged, info
 from tests.support.node.members import begin, hold_records, restart, voters
@@ -36,7 +38,7 @@ def test_sole_founder_needs_join_before_it_grows():
     cluster = led_by("A", "A")
     assert f'join = "{cluster.cluster_id}"' in str(cluster.ask_to_add("B"))
     restart(cluster, "A", join=cluster.cluster_id)
-    assert cluster.ask_to_add("B") == b"OK"
+    assert cluster.ask_to_add("B", at="A") == b"OK"
 
 
 def test_wiped_founder_with_join_does_not_found_a_second_cluster():
@@ -198,7 +200,10 @@ def test_leader_forgets_what_a_learner_acknowledged_before_it_was_wiped():
 
 @pytest.mark.parametrize("own_writes", [0, 20])
 @pytest.mark.parametrize(("own_terms", "their_terms"), [(1, 1), (1, 2), (3, 1)])
-def test_founder_with_an_old_directory_does_not_stay_a_second_leader(own_terms, their_terms, own_writes):
+def test_founder_with_an_old_directory_does_not_stay_a_second_leader(own_terms, their_terms, own_writes, monkeypatch):
+    """The others run release 0.4.0, whose handshake does not show that the directory is old."""
+    monkeypatch.setattr(split_guard, "LISTEN_MS", 0)
+    monkeypatch.setattr(Links, "_own_fields", lambda links, fields=Links._own_fields: fields(links)[:5])
     cluster = led_by("A", "A")
     old_copy = cluster.hosts["A"].disk.after_crash("synced")
     cluster.add_member("B")

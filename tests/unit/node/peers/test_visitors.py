@@ -4,28 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.config.members import MEMBER_URI
-from kvnode.net.frames import frame, unpack
+from kvnode.net.frames import frame
 from kvnode.node.peers import contacts, links, wire
-from kvnode.versions import SUPPORTED
 from tests.support.node.clients import check_converged
-from tests.support.node.members import restart, voters
+from tests.support.node.members import handshake, restart, voters
 from tests.support.small_cluster import Cluster, led_by
 
 OTHER_IDENTITY = "f" * 32
-
-
-def handshake(cluster, sender, *, at="A", certificate="", **changes):
-    """Open a records connection to a node. Return the link's id, and "welcome" or the reason for the refusal."""
-    host, ours = cluster.hosts[at], cluster["A"].compatibility
-    last = {"identity": ours.identity, "address": f"{sender}=elsewhere:4000"} | changes
-    hello = [wire.MAGIC, wire.VERSION, cluster.cluster_id, sender, at, wire.RECORDS, None, None, SUPPORTED, None]
-    link_id = host.next_id()
-    host.post("on_accepted", link_id, "elsewhere:1", (MEMBER_URI + certificate,) if certificate else None)
-    host.post("on_link_bytes", link_id, frame([*hello, SUPPORTED, ours.origin, "run", *last.values()]))
-    host.turn()
-    answer = unpack(dict(host.outputs.link_writes)[link_id][4:])
-    return link_id, answer[1] if answer[0] == "refused" else answer[0]
 
 
 def answer_to(cluster, sender, **options):

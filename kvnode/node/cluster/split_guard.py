@@ -1,0 +1,133 @@
+"""Keeps a node with an empty or outdated data directory from running a second cluster beside its own.
+
+Such a node cannot know that the cluster has gained members, but those members keep dialing it. Their handshakes carry
+the cluster identity and the seq of their last committed change of members (node/peers/links.py).
+
+Safety: a node that may be outdated *listens* for those handshakes before it founds a cluster or campaigns.
+
+Safety: a node does not lead while a peer reports a committed change of members that its log lacks. Only voters that
+have all lost that entry could elect it.
+
+Safety: if a network fault hid the others, the node may have acknowledged writes that they lack. It stops when it meets
+them, because rejoining would erase those writes.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvnode.config.config import Config
+from kvnode.config.members import is_generated_name
+from kvnode.node.peers.links import Outsider
+from kvnode.node.peers.peers import Peers
+from kvnode.node.peers.wire import RECORDS
+from kvnode.node.turn import Turn
+from kvnode.raft.core import Role
+
+LISTEN_MS: Final = 3000.0
+"""A member dials again 0.4 seconds after a failure, and one attempt can take 2 seconds."""
+STEP_MS_MAX: Final = 500.0
+"""The most that one check counts as listening, because a process that was frozen has heard nothing."""
+
+
+class SecondCluster(Exception):
+    """This node's log is not part of its cluster's history, so it must stop. The message is for the operator."""
+
+    def __init__(self, config: Config, cause: str) -> None:
+        super().__init__(
+            f"{cause}. {config.id} stops so that only one cluster serves. Its files are kept, with any writes that it "
+            f"has accepted on its own; `kvnode inspect-log` shows them. To rejoin, move {config.data} away and start "
+            f"{config.id} with the cluster's current settings."
+        )
+
+
+class SplitGuard:
+    """`was_found` is set once a member of an existing cluster has dialed this new node."""
+
+    def __init__(self, config: Config, turn: Turn, peers: Peers) -> None:
+        self.was_found = False
+        self._config, self._turn, self._raft, self._links = config, turn, peers.raft, peers.links
+        self._checked_ms = turn.now_ms
+        self._listen_ms = LISTEN_MS if config.cluster_name or self._has_newer_settings() else 0.0
+        self._raft.may_be_outdated = self.is_listening
+
+    def _has_newer_settings(self) -> bool:
+        """Whether the settings suggest more voters than the log has. A single node gets `join` in order to grow."""
+        config, membership = self._config, self._raft.membership
+        is_longer = not {*config.member_ids} <= {*membership.voters, *membership.removed}
+        return is_longer or (bool(config.join) and membership.voters == (config.id,))
+
+    @property
+    def is_listening(self) -> bool:
+        return self._listen_ms > 0
+
+    def check(self) -> None:
+        """Call this periodically, and when the links have new handshakes. Raises SecondCluster."""
+        raft, now_ms = self._raft, self._turn.now_ms
+        self._listen_ms = 0.0 if raft.leader else self._listen_ms - min(now_ms - self._checked_ms, STEP_MS_MAX)
+        self._checked_ms = now_ms
+        for outsider in self._links.take_outsiders():
+            self._on_outsider(outsider)
+        newer = self._peer_with_newer_members()
+        if newer and self._is_sole_voter():  # No change could have been committed without it.
+            raise self._outdated(newer)
+        was_held, raft.may_be_outdated = raft.may_be_outdated, self.is_listening or bool(newer)
+        if raft.may_be_outdated:
+            if raft.role != Role.FOLLOWER:
+                raft.become_follower(raft.term)
+        elif was_held and self._is_sole_voter() and not raft.leader:
+            raft.become_follower(raft.term)  # It campaigns at once.
+
+    def _on_outsider(self, outsider: Outsider) -> None:
+        raft, has_identity = self._raft, bool(self._links.compatibility.identity)
+        if not (raft.may_vote or has_identity):
+            self._listen_ms = LISTEN_MS
+            self.was_found |= outsider.is_trusted
+        # Safety: a chosen name can be shared by unrelated clusters, so it must not let one stop the other.
+        if not (outsider.is_trusted and is_generated_name(self._config.cluster_name)):
+            return
+        # Only the first cluster can have a member that is no founder, unless this one has changed its members too.
+        if raft.may_vote and not raft.membership.seq and (has_identity or self._is_sole_voter()):
+            raise SecondCluster(
+                self._config,
+                f"{outsider.member} belongs to an earlier cluster with the same name, which has {raft.id} as a member. "
+                f"{raft.id} has started on an empty or outdated data directory while it could not be reached (if the "
+                f"earlier cluster is obsolete, stop its nodes and restart {raft.id} instead)",
+            )
+
+    def check_resync(self, after_seq: int) -> None:
+        """Raise SecondCluster if truncating the log would erase what an outdated quorum has committed."""
+        if after_seq < self._raft.commit_seq and (newer := self._peer_with_newer_members()):
+            raise self._outdated(newer)
+
+    def _is_sole_voter(self) -> bool:
+        return self._raft.may_vote and self._raft.membership.voters == (self._raft.id,)
+
+    def _peer_with_newer_members(self) -> str:
+        """The records channel does not count, because it opens before the peer is known to be of this cluster."""
+        for link in (*self._links.accepted.values(), *self._links.dialed.values()):
+            if link.info.members_seq > self._raft.membership.seq and link.channel != RECORDS:
+                return link.peer
+        return ""
+
+    def _outdated(self, peer: str) -> SecondCluster:
+        cause = f"The data directory of {self._raft.id} is an old copy: it lacks a change of members that {peer} has"
+        return SecondCluster(self._config, cause)
+
+    def why_waiting(self) -> str:
+        """Explain why this node neither founds a cluster nor campaigns, or return ""."""
+        me, links = self._raft.id, self._links
+        if self._raft.may_vote and (newer := self._peer_with_newer_members()):
+            return (
+                f"{me} cannot lead, because its log lacks a change of members that {newer} has: start all members. If "
+                f"most of them run on old copies of their data, create a new cluster with `kvnode restore` on {newer}"
+            )
+        if not self.is_listening:
+            return ""
+        if links.unlisted:
+            return (
+                f"{me} founds no cluster, because {links.unlisted} has tried to connect to it as a member: add that "
+                f"node to the cluster setting of {me} and restart it with --join {links.cluster_id}, or stop that "
+                "node if it is obsolete"
+            )
+        return f"{me} has just started, and listens for {LISTEN_MS / 1000:g} seconds for members that it does not know"

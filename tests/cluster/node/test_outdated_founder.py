@@ -1,0 +1,75 @@
+"""A cluster from `kvnode init` grows from one node to three, and its founder returns with its first files."""
+
+import shutil
+
+from tests.support.cluster.harness import Cluster, program
+from tests.support.cluster.restoring import kvnode_output
+
+
+class Grown(Cluster):
+    def __init__(self, directory):
+        super().__init__(directory / "nodes", "A")
+        self.out = directory / "folders"
+        self.old_disk = directory / "old"
+
+    def command(self, id, **options):
+        return [*program("kvnode"), "start", "--config", str(self.out / f"node-{id}/kvnode.toml")]
+
+    def grow(self):
+        kvnode_output("init", "--cluster", self.spec, "--out", self.out, "--data", self.directory)
+        password, ca, config = (
+            self.out / name for name in ("operator/admin.password", "operator/ca.crt", "node-A/kvnode.toml")
+        )
+        self.credentials = {
+            "username": "admin",
+            "password": password.read_text().strip(),
+            "ssl": True,
+            "ssl_ca_certs": ca,
+        }
+        where = ["--cluster", self.spec, "--user", "admin", "--password-file", password, "--tls-ca-file", ca]
+        first_settings = config.read_text()
+        self.start("A")
+        self.wait_for_leader()
+        self.admin("A").set("key", "old")
+        shutil.copytree(self.data("A"), self.old_disk)
+        for id in "BC":
+            kvnode_output("member", "add", self.reserve(id), "--prepare", *where)
+            self.start(id)
+            kvnode_output("member", "add", self.reserve(id), *where)
+        self.admin("B").set("key", "new")
+        self.stop("A")
+        config.write_text(first_settings)
+
+    def admin(self, id):
+        return self.client(id, **self.credentials)
+
+    def check_rejoins_empty(self):
+        self.wipe("A")
+        self.start("A")
+        self.wait_until_all_vote()
+        assert self.admin("A").get("key") == b"new"
+        assert self.admin("A").incr("writes") == int(self.admin("B").get("writes"))
+        self.stop("A")
+
+
+def test_founder_with_its_first_files_rejoins_or_stops(tmp_path, clusters):
+    clusters.append(cluster := Grown(tmp_path))
+    cluster.grow()
+    cluster.check_rejoins_empty()
+
+    cluster.wipe("A")
+    shutil.copytree(cluster.old_disk, cluster.data("A"), dirs_exist_ok=True)
+    cluster.launch("A")
+    assert cluster.wait_for_exit("A") == 2
+    assert "is an old copy" in cluster.output("A")
+
+    cluster.kill("B", "C")
+    cluster.wipe("A")
+    cluster.start("A")
+    cluster.wait_for_leader()
+    cluster.admin("A").set("key", "stray")
+    cluster.start("B", "C")
+    assert cluster.wait_for_exit("A") == 2
+    assert "belongs to an earlier cluster" in cluster.output("A")
+    assert "stray" in kvnode_output("inspect-log", cluster.data("A"))
+    cluster.check_rejoins_empty()

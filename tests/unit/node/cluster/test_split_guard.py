@@ -1,0 +1,256 @@
+"""Tests that a node with an empty or outdated data directory does not run a second cluster."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvnode.admin.backup.build import write_initial_checkpoint
+from kvnode.admin.backup.data_dir import read_copy
+from kvnode.admin.restore.bootstrap import create_member
+from kvnode.config.members import generate_name
+from kvnode.log.identity import Identity
+from kvnode.node.cluster.split_guard import LISTEN_MS
+from tests.support.node.members import between, handshake, restart, voters
+from tests.support.small_cluster import DIRECTORY, Cluster, led_by
+
+NAME = generate_name()
+SLOW_DIAL_MS = 2400
+OTHER_IDENTITY = "f" * 32
+
+
+def grown(founders, added, name=NAME, cluster=None):
+    """Return a grown cluster whose founders are down and have their first settings, and their first disks."""
+    cluster = cluster or led_by("A", founders)
+    cluster.run(200)
+    disks = {id: cluster.hosts[id].disk.after_crash("synced") for id in founders}
+    for id in added:
+        cluster.add_member(id)
+    cluster.elect(added[0])
+    assert cluster.client(added[0]).wait_for("SET k v") == b"OK"
+    cluster.crash(*founders)
+    cluster.partition(between(founders, added))
+    cluster.settings["cluster_name"] = name
+    for id in founders:
+        cluster.hosts[id].join = ""
+    return cluster, disks
+
+
+def start_on(cluster, ids, disks=None):
+    for id in ids:
+        cluster.wipe(id)
+        if disks:
+            cluster.hosts[id].disk = disks[id]
+    cluster.start(*ids)
+
+
+def check_rejoins(cluster, id):
+    cluster.run_until(lambda: cluster[id].raft.may_vote, 5000)
+    assert voters(cluster, id) == "".join(cluster.hosts)
+    assert cluster.client(id).wait_for("GET k") == b"v"
+
+
+def write_in_second_cluster(cluster):
+    cluster.run_until(lambda: cluster["A"].raft.leader)
+    assert cluster.client("A").wait_for("SET k stray") == b"OK"
+    cluster.run(200)
+
+
+def has_stray_write(cluster, id):
+    with cluster.hosts[id].open_log():
+        return any(b"stray" in entry for entry in cluster.log(id))
+
+
+# An empty directory
+
+
+@pytest.mark.parametrize("ids", ["A", "ABC"])
+def test_only_a_cluster_with_a_name_listens_before_it_forms(ids):
+    unnamed, named = Cluster(ids, may_vote=False), Cluster(ids, may_vote=False, cluster_name="shop")
+    unnamed.run_until(lambda: unnamed.leaders, 1500)
+    named.run(LISTEN_MS - 100)
+    assert not named["A"].raft.may_vote
+    assert "listens for 3 seconds" in named["A"].cluster.split_guard.why_waiting()
+    named.run_until(lambda: named.leaders, 200 if ids == "A" else 1500)
+
+
+def test_wiped_founder_with_its_first_settings_rejoins():
+    cluster, _ = grown("A", "BC")
+    start_on(cluster, "A")
+    client = cluster.client("A").send("SET early yes")
+    cluster.run(SLOW_DIAL_MS)
+    cluster.heal()
+    check_rejoins(cluster, "A")
+    assert (client.take(), cluster.client("B").ask("GET early")) == ([b"OK"], b"yes")
+
+
+def test_frozen_time_does_not_count_as_listening():
+    cluster = Cluster("A", may_vote=False, cluster_name=NAME)
+    cluster.now_ms += 10 * LISTEN_MS
+    cluster.run(100)
+    assert not cluster.leaders
+
+
+def test_founder_that_was_found_once_never_founds_a_cluster():
+    cluster, _ = grown("A", "BC")
+    start_on(cluster, "A")
+    cluster.reconnect("C>A")
+    cluster.crash("B", "C")
+    restart(cluster, "A")
+    cluster.run(LISTEN_MS + 200)
+    assert not cluster.leaders
+
+
+@pytest.mark.parametrize("reached", ["ABC", "C"])
+def test_three_wiped_founders_of_five_found_no_cluster(reached):
+    cluster, _ = grown("ABC", "DE")
+    start_on(cluster, "AB")
+    cluster.run(1000)
+    start_on(cluster, "C")
+    cluster.run(SLOW_DIAL_MS)
+    cluster.reconnect(between(reached, "DE"))
+    cluster.run(LISTEN_MS + 500)
+    assert not any(cluster[id].raft.may_vote for id in "ABC")
+
+
+def test_founder_that_cannot_trust_the_others_waits_and_says_how_to_join():
+    cluster, _ = grown("A", "BC", name="shop")
+    start_on(cluster, "A")
+    for _ in range(2):
+        cluster.heal()
+        cluster.partition("A")
+        cluster.run(SLOW_DIAL_MS)
+    assert not cluster["A"].raft.term
+    assert f"--join {cluster.cluster_id}" in cluster["A"].cluster.split_guard.why_waiting()
+    restart(cluster, "A", knows="AC", join=cluster.cluster_id)
+    cluster.heal()
+    check_rejoins(cluster, "A")
+
+
+def test_founder_that_is_restored_again_rejoins():
+    source = read_copy(led_by("A").hosts["A"].disk, DIRECTORY).source
+    cluster = Cluster("A", down="A", may_vote=False)
+    disk, id = cluster.hosts["A"].disk, cluster.cluster_id
+    owner = Identity(id, "A", ("A",), may_vote=False)
+    create_member(disk, DIRECTORY, owner, lambda: write_initial_checkpoint(disk, DIRECTORY, id, source, 1))
+    restored = {"A": disk.after_crash("synced")}
+    cluster.start("A")
+    grown("A", "BC", cluster=cluster)
+    start_on(cluster, "A", restored)
+    cluster.run(SLOW_DIAL_MS)
+    cluster.heal()
+    check_rejoins(cluster, "A")
+
+
+# An old directory
+
+
+@pytest.mark.parametrize(
+    ("name", "knows", "joins", "links"),
+    [(NAME, "A", False, "B>A"), ("", "A", True, "B>A"), ("", "ABC", True, "A>B")],
+    ids=["first settings", "join", "current settings"],
+)
+def test_founder_on_a_disk_from_before_the_growth_stops_before_it_serves(name, knows, joins, links):
+    cluster, disks = grown("A", "BC", name)
+    cluster.hosts["A"].disk = disks["A"]
+    restart(cluster, "A", knows=knows, join=cluster.cluster_id * joins)
+    client = cluster.client("A").send("SET k stray")
+    cluster.run(SLOW_DIAL_MS)
+    cluster.reconnect(links)
+    assert client.take() == []
+    assert "is an old copy" in cluster.hosts["A"].why_stopped
+    restart(cluster, "A", wiped=True, knows="ABC", join=cluster.cluster_id)
+    cluster.heal()
+    check_rejoins(cluster, "A")
+
+
+@pytest.mark.parametrize("name", [NAME, ""], ids=["first settings", "current settings"])
+def test_three_outdated_founders_of_five_elect_a_current_member(name):
+    cluster, disks = grown("ABC", "DE", name)
+    for id in "" if name else "ABC":
+        cluster.hosts[id].members, cluster.hosts[id].join = tuple(map(cluster.member, "ABCDE")), cluster.cluster_id
+    start_on(cluster, "ABC", disks)
+    cluster.run(SLOW_DIAL_MS)
+    assert not cluster.leaders
+    cluster.heal()
+    cluster.run_until(lambda: voters(cluster, "A") == "ABCDE")
+    check_rejoins(cluster, "A")
+
+
+def test_restarted_member_campaigns_once_it_has_heard_a_leader():
+    cluster = led_by("A")
+    cluster.settings["cluster_name"] = NAME
+    for id in "BC":
+        restart(cluster, id)
+    cluster.run(200)
+    cluster.crash("A")
+    cluster.run_until(lambda: cluster.leaders, 2000)
+
+
+# A network fault hides the others
+
+
+@pytest.mark.parametrize(
+    ("founders", "added", "is_wiped"), [("A", "BC", True), ("A", "BC", False), ("ABC", "DE", True)]
+)
+def test_second_cluster_stops_when_it_meets_the_first_and_keeps_its_writes(founders, added, is_wiped):
+    cluster, disks = grown(founders, added)
+    start_on(cluster, founders, None if is_wiped else disks)
+    write_in_second_cluster(cluster)
+    cluster.heal()
+    for id in founders:
+        assert f"move {DIRECTORY} away" in cluster.hosts[id].why_stopped
+        assert has_stray_write(cluster, id)
+    assert all(cluster.local(id, "k") == b"v" for id in added)
+
+
+def test_outdated_quorum_stops_leading_when_it_meets_the_others():
+    cluster, disks = grown("ABC", "DE")
+    start_on(cluster, "ABC", disks)
+    for id in "ABA":  # Their terms are then too high for the others to win.
+        cluster.run_until(lambda: cluster.leaders and cluster["A"].raft.leader)
+        cluster.run(100)
+        cluster.elect(id)
+    write_in_second_cluster(cluster)
+    cluster.heal()
+    cluster.run(2000)
+    assert not cluster.leaders
+    assert "lacks a change of members" in cluster["A"].cluster.split_guard.why_waiting()
+
+
+def test_outdated_quorum_is_not_erased_by_the_current_leader():
+    cluster, disks = grown("AB", "CDE")
+    start_on(cluster, "AB", disks)
+    write_in_second_cluster(cluster)
+    cluster.heal()
+    cluster.run_until(lambda: all(cluster.hosts[id].why_stopped for id in "AB"), 10_000)
+    assert has_stray_write(cluster, "A")
+
+
+# Strangers
+
+
+@pytest.mark.parametrize(
+    ("name", "tls_file", "certificate", "stops"),
+    [
+        ("", "", "", False),
+        ("shop", "", "", False),
+        ("shop", "node.crt", "D", False),
+        (NAME, "node.crt", "", False),
+        (NAME, "node.crt", "E", False),
+        (NAME, "node.crt", "D", True),
+    ],
+    ids=range(6),
+)
+def test_only_the_generated_name_and_a_certificate_stop_a_node(name, tls_file, certificate, stops):
+    cluster = Cluster("A", cluster_name=name, tls_cert_file=tls_file)
+    cluster.run_until(lambda: cluster["A"].compatibility.identity)
+    handshake(cluster, "D", identity=OTHER_IDENTITY, certificate=certificate)
+    assert cluster.leaders == ([] if stops else ["A"])
+
+
+def test_second_cluster_cannot_stop_the_grown_one():
+    cluster, _ = grown("A", "BC")
+    restart(cluster, "C")
+    cluster.start("A")
+    handshake(cluster, "D", at="C", identity=OTHER_IDENTITY)
+    assert cluster.hosts["C"].node
