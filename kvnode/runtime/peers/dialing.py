@@ -102,6 +102,21 @@ class Wakeup:
         return False
 
 
+async def _connect(connection: LinkConnection, address: str, port: int) -> None:
+    """Connect, or raise OSError.
+
+    A timeout or cancellation can arrive just after `connection_made`, typically after a long turn. uvloop then closes
+    the transport without calling `connection_lost` or marking it as closing, and any write to it would raise."""
+    loop = asyncio.get_running_loop()
+    try:
+        async with asyncio.timeout(DIAL_TIMEOUT_S):
+            await loop.create_connection(lambda: cast(asyncio.Protocol, connection), address, port)
+    except (OSError, asyncio.CancelledError):
+        if not connection.closed.is_set():
+            (connection.secure or connection).connection_lost(None)
+        raise
+
+
 async def keep_dialing(hub: Hub, member: Member, channel: str, wakeup: Wakeup) -> None:
     """Keep a connection to `member` open on `channel`, whenever the current state machine uses that channel."""
     loop = asyncio.get_running_loop()
@@ -114,10 +129,8 @@ async def keep_dialing(hub: Hub, member: Member, channel: str, wakeup: Wakeup) -
         is_urgent = False
         for address in await name.addresses():
             connection = LinkConnection(hub, member, channel)
-            protocol = cast(asyncio.Protocol, connection)
             try:
-                async with asyncio.timeout(DIAL_TIMEOUT_S):
-                    await loop.create_connection(lambda: protocol, address, member.peer_port)  # noqa: B023 - called now
+                await _connect(connection, address, member.peer_port)
             except OSError:  # Includes TimeoutError. The node logs peer connects and disconnects.
                 continue
             before = loop.time()
