@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 
 from celery import Celery
@@ -21,6 +22,7 @@ else:
         result_backend_always_retry=True,
         task_acks_late=True,
     )
+app.conf.broker_transport_options |= json.loads(os.environ.get("TRANSPORT_OPTIONS", "{}"))
 
 
 @app.task

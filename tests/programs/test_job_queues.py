@@ -5,13 +5,16 @@
 
 from __future__ import annotations
 
+import json
 import os
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from itertools import cycle, islice
 from pathlib import Path
 
 import pytest
+import redis
 
 from tests.programs.job_application import FAULTS, Application, Counts, kill_leader, lose_quorum
 from tests.programs.launching import ENVIRONMENT, SERVER, leader_other_than
@@ -45,16 +48,18 @@ def deployed(tmp_path: Path) -> Iterator[Cluster]:
         yield cluster
 
 
-def run_jobs(library: str, cluster, ids: Sequence[str], faults: Sequence[Callable], directory: Path) -> Counts:
+def run_jobs(
+    library: str, cluster, ids: Sequence[str], faults: Sequence[Callable], directory: Path, count: int = FAULT_COUNT
+) -> Counts:
     """Submit the jobs in one batch per fault. Each fault comes when a tenth of its batch has run."""
     with closing(Application(ALL_PROGRAMS[library], [cluster.address(id) for id in ids], directory)) as application:
-        for fault in islice(cycle(faults), FAULT_COUNT):
+        for fault in islice(cycle(faults), count):
             leader = cluster.wait_for_leader() if len(ids) > 1 else leader_other_than(ids[0], cluster)
             application.run_some(JOBS // FAULT_COUNT)
             fault(cluster, leader)
         application.wait_for_all_jobs()
         counts = application.finish()
-    print(f"{library}: {JOBS} jobs, {FAULT_COUNT} faults: {counts}")
+    print(f"{library}: {JOBS // FAULT_COUNT * count} jobs, {count} faults: {counts}")
     return counts
 
 
@@ -78,6 +83,24 @@ def test_redis_with_sentinel_under_the_same_faults(library: str, tmp_path: Path)
     with closing(SentinelCluster(tmp_path / "redis")) as cluster:
         cluster.start(*cluster.ids)
         assert run_jobs(library, cluster, cluster.ids, FAULTS, tmp_path).lost_jobs < JOBS // 2
+
+
+def pause_writes(cluster: Cluster, leader: str) -> None:
+    with redis.Redis(*cluster.address(leader)) as client:
+        client.client_pause(8_000, all=False)
+    time.sleep(8)
+
+
+@pytest.mark.parametrize(
+    ("options", "faults"),
+    [({"socket_timeout": 5}, [pause_writes] * 4), ({"sep": ":", "global_keyprefix": "shop:"}, [kill_leader] * 6)],
+    ids=["pauses", "separator"],
+)
+def test_celery_loses_no_job_with_transport_options(
+    options: dict, faults: list[Callable], deployed: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(ENVIRONMENT, "TRANSPORT_OPTIONS", json.dumps(options))
+    assert run_jobs("celery", deployed, deployed.ids, faults, tmp_path, len(faults)).lost_jobs == 0
 
 
 @pytest.mark.parametrize("is_busy", [False, True], ids=["idle", "busy"])

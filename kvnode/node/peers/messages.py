@@ -1,8 +1,9 @@
-"""The peer messages for completing a handshake, announcing delays and asking for commit notices."""
+"""The peer messages that complete a handshake, or tell of long turns and of the sender's clients."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Any
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,3 +45,12 @@ class ClientsDelayed:
     oldest_age_ms: int
     newest_age_ms: int
     failed_age_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class UnprotectedQueues:
+    """The keys from which the sender's clients pop without receipts. It needs cluster version 4.
+
+    `queues` has rows of [database, key, whether it is a sorted set]."""
+
+    queues: list[list[Any]]

@@ -21,12 +21,13 @@ from kvnode.node.forwarding.sender import WINDOW_BYTES, ForwardSender
 from kvnode.node.monitoring.slow_log import SlowLog
 from kvnode.node.monitoring.status import NodeStatus
 from kvnode.node.peers.commit_notices import CommitNotices
-from kvnode.node.peers.messages import CommitsWanted
+from kvnode.node.peers.messages import ClientsDelayed, CommitsWanted
 from kvnode.node.peers.peers import Peers
 from kvnode.node.pubsub.counts import ClusterCounts
 from kvnode.node.pubsub.messages import SubscriberCounts
 from kvnode.node.pubsub.subscriptions import Subscriptions
 from kvnode.node.service.batches import Batches
+from kvnode.node.service.delays import Delays
 from kvnode.node.service.follower import FollowerService
 from kvnode.node.service.leader import LeaderService
 from kvnode.node.service.node_commands import NodeCommands
@@ -63,7 +64,8 @@ class Services:
         self.batches = batches = Batches(sessions, time, status.commit_latencies)
         self.reads = Reads(sessions, batches, deferred_applier, slow_log, time)
         self.waits = Waits(sessions)
-        self._receipts = Receipts(sessions, nonce)
+        self._delays = Delays(sessions, peers)
+        self._receipts = Receipts(sessions, self._delays, nonce)
         self.waiters = Waiters(sessions, self._receipts)
         self._notices = CommitNotices(sessions.turn, peers, sessions.keyspace)
         self.readers = Readers(sessions, self._notices, feed)
@@ -102,6 +104,7 @@ class Services:
             forwarding.ForwardReplies: self.sender.on_replies,
             forwarding.ReplyPart: self.sender.on_reply_part,
             forwarding.ForwardScripts: self.sender.on_scripts,
+            ClientsDelayed: self._delays.on_report,
             CommitsWanted: self._notices.on_wanted,
             StampsWanted: self.receiver.on_stamps_wanted,
             Stamps: self.sender.on_stamps,
@@ -170,6 +173,7 @@ class Services:
             self.tracking.on_applied(record)
 
     def _on_input_end(self, session: Session) -> None:
+        self._delays.on_input_end(session)
         self.waiters.disconnect(session)
         self.readers.disconnect(session)
         if session.is_gone:
@@ -202,6 +206,7 @@ class Services:
             self._sessions.had_leader_ms = self._sessions.turn.now_ms
         self.waiters.sweep()
         self.readers.sweep()
+        self._delays.sweep()
         self._receipts.sweep()
         if self.tracking.is_active:
             self.tracking.sweep()

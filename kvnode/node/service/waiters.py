@@ -266,6 +266,8 @@ class Waiters:
                 waiter.is_woken = True
                 self._refused.append(waiter)
         elif reply in NULLS:
+            if waiter.receipt_id:
+                self._receipts.on_blocked(session)
             self._sessions.blocked += not waiter.is_blocked
             waiter.is_blocked, waiter.seq_prefix = True, attempt.reply[:start]
             if not self._end_if_due(waiter, self._null(waiter)) and waiter.is_woken:

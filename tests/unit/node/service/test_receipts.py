@@ -120,6 +120,23 @@ def test_the_next_pop_of_a_connection_confirms_the_last_one_without_a_commit():
     assert queue(cluster) == "bc"
 
 
+@any_node
+@pytest.mark.parametrize("delay_ms", [0, 300])
+def test_a_waiting_pop_confirms_the_last_one_before_the_node_stops(node, delay_ms):
+    cluster = led_by("A")
+    ask(cluster, "RPUSH queue:q 0 1 2 3 4 5 6 7 8 9")
+    workers = [cluster.client(node) for _ in range(10)]
+    for worker in workers:
+        worker.ask("BLPOP queue:q 0")
+    for worker in workers:
+        worker.send("BLPOP queue:q 0")
+    cluster.run(delay_ms)
+    cluster.hosts[node].post("on_shutdown")
+    cluster.run_until(lambda: cluster[node].is_drained)
+    cluster.crash(node)
+    assert ask(cluster, "KEYS *", "C") == []
+
+
 def test_pipelined_pops_do_not_confirm_each_other_and_return_in_their_order():
     cluster = with_jobs()
     client = cluster.client("B").send(*["BLPOP queue:q 0"] * 3)
