@@ -3,7 +3,7 @@
 import shutil
 
 from tests.support.cluster.harness import Cluster, program
-from tests.support.cluster.restoring import kvnode_output
+from tests.support.cluster.restoring import kvnode, kvnode_output
 
 
 class Grown(Cluster):
@@ -35,7 +35,7 @@ class Grown(Cluster):
         for id in "BC":
             kvnode_output("member", "add", self.reserve(id), "--prepare", *where)
             self.start(id)
-            kvnode_output("member", "add", self.reserve(id), *where)
+            assert kvnode("member", "add", self.reserve(id), *where).returncode == 0
         self.admin("B").set("key", "new")
         self.stop("A")
         config.write_text(first_settings)
@@ -61,7 +61,7 @@ def test_founder_with_its_first_files_rejoins_or_stops(tmp_path, clusters):
     shutil.copytree(cluster.old_disk, cluster.data("A"), dirs_exist_ok=True)
     cluster.launch("A")
     assert cluster.wait_for_exit("A") == 2
-    assert "is an old copy" in cluster.output("A")
+    assert "is an old copy" in cluster.output("A").read_text()
 
     cluster.kill("B", "C")
     cluster.wipe("A")
@@ -70,6 +70,6 @@ def test_founder_with_its_first_files_rejoins_or_stops(tmp_path, clusters):
     cluster.admin("A").set("key", "stray")
     cluster.start("B", "C")
     assert cluster.wait_for_exit("A") == 2
-    assert "belongs to an earlier cluster" in cluster.output("A")
+    assert "belongs to an earlier cluster" in cluster.output("A").read_text()
     assert "stray" in kvnode_output("inspect-log", cluster.data("A"))
     cluster.check_rejoins_empty()
