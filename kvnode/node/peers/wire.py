@@ -35,7 +35,14 @@ from kvnode.node.cluster.messages import (
 from kvnode.node.disk.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
 from kvnode.node.forwarding.messages import Fence, Forward, ForwardReplies, ForwardScripts, LoggedForward, ReplyPart
 from kvnode.node.monitoring.reports.messages import FIELD_RULES, StatusQuery, StatusReport
-from kvnode.node.peers.messages import Busy, ClientsDelayed, CommitsWanted, IdentityAdopted, OriginAdopted
+from kvnode.node.peers.messages import (
+    Busy,
+    ClientsDelayed,
+    CommitsWanted,
+    IdentityAdopted,
+    OriginAdopted,
+    UnprotectedQueues,
+)
 from kvnode.node.peers.record_validation import find_damage
 from kvnode.node.pubsub.messages import KINDS, SubscriberCounts
 from kvnode.node.repair.messages import CompareAnswer, CompareQuestion, ComparingMessage, Fetch, Fetched, Resync
@@ -93,6 +100,7 @@ PeerMessage = (
     | StampsWanted
     | Stamps
     | ClientsDelayed
+    | UnprotectedQueues
 )
 RecordsMessage = Fetch | Fetched | FetchCheckpoint | CheckpointPiece
 _RECORDS: Final = (Fetch, FetchCheckpoint, Fetched, CheckpointPiece)
@@ -153,6 +161,7 @@ _TYPES: Final[tuple[type[Any], ...]] = (
     StampsWanted,
     Stamps,
     ClientsDelayed,
+    UnprotectedQueues,
 )
 _APPEND: Final = 0
 _APPEND_FIELDS: Final = 7
@@ -166,6 +175,7 @@ _DATA: Final[tuple[type[Any], ...]] = (
     SubscriberCounts,
     StampsWanted,
     Stamps,
+    UnprotectedQueues,
 )
 _CHANNELS: Final[dict[type[Any], str]] = {
     kind: DATA if issubclass(kind, _DATA) else RECORDS if issubclass(kind, _RECORDS) else CONTROL for kind in _TYPES
@@ -212,6 +222,7 @@ _BY_NAME: Final[dict[str, Rule]] = {
     ),
     "counts": some(row_of(lambda value: type(value) is int and value in KINDS, is_a(bytes), number(bits=32))),
     "voters": some(lambda value: type(value) is str and not why_invalid_id(value), 1),
+    "queues": some(row_of(lambda n: type(n) is int and 0 <= n < DATABASES, is_a(bytes), is_a(bool)), most=64),
     "sources": some(is_a(bytes)),
     "outcomes": some(row_of(is_number, is_number, is_a(bytes), is_number)),
     "request_ids": some(is_number, 1, REQUESTS_MAX),
