@@ -34,6 +34,7 @@ SETTINGS: Final = 3
 STAMPS: Final = 3
 
 DELAY_REPORTS: Final = 4
+QUEUE_REPORTS: Final = 4
 SCRIPT_KILL: Final = 4
 
 SUPPORTED: Final = 4
