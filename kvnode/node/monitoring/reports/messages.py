@@ -64,6 +64,15 @@ class StatusReport:
     has_more_events: bool
 
 
+@dataclass(frozen=True, slots=True)
+class AbsentMembers:
+    """The ids of the members that the leader finds unreachable or unavailable. It needs cluster version 4."""
+
+    term: int
+    unreachable: list[str]
+    unavailable: list[str]
+
+
 def _text(chars_max: int) -> Rule:
     return lambda value: type(value) is str and len(value) <= chars_max and value.isprintable()
 
@@ -74,6 +83,7 @@ _is_name: Final = _text(NAME_CHARS_MAX)
 _is_event: Final = row_of(number(1), number(bits=48), _is_name, _text(TEXT_CHARS_MAX), is_number, is_number)
 FIELD_RULES: Final[dict[str, Rule]] = {
     **dict.fromkeys(("run_id", "version", "role", "state"), _is_name),
+    **dict.fromkeys(("unreachable", "unavailable"), some(_is_name)),
     "match_seqs": some(is_number),
     "responsive": some(is_a(bool)),
     "events": some(lambda row: type(row) is list and _is_event(row[:EVENT_FIELDS]), most=EVENTS_MAX),
