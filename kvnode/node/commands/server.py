@@ -171,7 +171,8 @@ def info_(host: Host, session: Session, args: Command) -> Reply:
     sections = {**host.sections(wanted), "Security": host.security_fields()}
     sections = {title: host.baseline.subtract_from(fields) for title, fields in sections.items()}
     sections["Replication"] = info.replication(host.reported_role(session))
-    if "sentinel" in wanted:  # INFO ALL omits it, or monitoring tools would take the node for a Sentinel.
+    # Ray and monitoring tools take any server with this section for a Sentinel, which has no data.
+    if "sentinel" in wanted and session.uses_sentinel:
         sections["Sentinel"] = sentinel.info_fields(host, session)
     return Verbatim(info.text(sections, wanted))
 

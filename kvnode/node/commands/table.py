@@ -85,5 +85,7 @@ def answer(host: Host, session: Session, spec: CommandSpec, command: Command) ->
     if len(command) > WORDS_MAX and not spec.name.endswith("SUBSCRIBE"):
         name = spec.name.lower()
         raise CommandError(f"ERR too many arguments for '{name}' command ({len(command)}, the limit is {WORDS_MAX})")
+    if spec.group == "sentinel":
+        session.uses_sentinel = True
     reply: Reply | LongCommand = spec.answer(host, session, command)
     return reply

@@ -272,6 +272,7 @@ class Session:
         self.is_readonly = self.tells_seq = False
         self.is_silent = self.skips_reply = False
         self.follows_members = False  # the client has sent CLIENT MEMBERS
+        self.uses_sentinel = False  # the client has sent a SENTINEL command
         self.queue: Any = None  # the commands queued since MULTI, or None
         self.watch = b""  # the id of the active WATCH, if any
 

@@ -161,3 +161,24 @@ def test_subscribers_hear_of_added_and_removed_voters_but_not_of_a_learner() -> 
         b"+sdown slave host:3002 host 3002 @ mymaster host 3000",
         b"+sdown sentinel C host 3002 @ mymaster host 3000",
     ]
+
+
+@pytest.mark.parametrize("at_sentinel", [False, True])
+def test_ray_finds_a_server_that_is_not_a_sentinel(at_sentinel: bool) -> None:
+    """Ray takes any text in INFO SENTINEL for a Sentinel, and then starts over at the master."""
+    cluster = led_by("A")
+    client = at_sentinel_port(cluster, "B") if at_sentinel else cluster.client("B")
+    if at_sentinel:
+        assert client.ask("INFO SENTINEL") != b""
+        (master,) = client.ask("SENTINEL MASTERS")
+        assert master[master.index(b"port") + 1] == b"3000"
+        client = cluster.client("A")
+    replies = pipeline(client, "INFO SENTINEL", "INFO CLUSTER", "DEL DUMMY")
+    assert replies == [b"", b"# Cluster\r\ncluster_enabled:0\r\n", 0]
+
+
+def test_the_client_port_has_a_sentinel_section_between_a_sentinel_command_and_reset() -> None:
+    cluster = led_by("A")
+    client = cluster.client("B")
+    assert b"sentinel_masters:1" in pipeline(client, "SENTINEL MYID", "INFO sentinel")[1]
+    assert cluster.client("B").ask("INFO sentinel") == pipeline(client, "RESET", "INFO sentinel")[1] == b""
