@@ -35,6 +35,7 @@ from kvclient.migration.pieces import (
     is_temporary,
     size_of,
 )
+from kvclient.migration.receipts import RECEIPTS, has_receipts, warn_if_unreadable
 from kvclient.migration.server import Interrupted, NoDatabase, Server
 from kvclient.replies import ErrorReply
 from kvclient.wire import pack
@@ -51,7 +52,6 @@ ASSUMED_ELEMENT_BYTES = 1000
 MGET_KEYS = 1000
 DATABASES_MAX = 10_000
 OF_A_MODULE = "belongs to a module and cannot be copied"
-RECEIPTS = b"kvnode:receipts"
 
 Unread = Callable[[bytes, str | None], None]
 """Called with a key that cannot be read and the reason, or with None if the key does not exist."""
@@ -94,7 +94,7 @@ class ServerSource:
         sizes = {}
         for db in count():
             try:
-                size = server.ask(db, b"DBSIZE")
+                size = server.ask(db, b"DBSIZE") or int(has_receipts(server, db) or 0)
             except NoDatabase as error:
                 if "out of range" not in error.reply and report is not None:
                     report.cannot_check("databases", f"for more databases, because {error}; allow SELECT, or pass --db")
@@ -107,6 +107,7 @@ class ServerSource:
 
     def read(self, databases: Collection[int] | None, report: Report) -> Iterator[Batch | Large]:
         check_source(self.server, report)
+        warn_if_unreadable(self.server, min(databases or [0]), report)
         sizes = self.sizes(report if databases is None else None)
         for db in sorted(sizes.keys() - databases) if databases is not None else ():
             holds = "may have" if sizes[db] is None else f"has {sizes[db]:,}"
@@ -139,12 +140,16 @@ class ServerSource:
 
     def scan(self, db: int, *options: bytes) -> Iterator[list[bytes]]:
         """Yield the names of the keys. Raises Uncopyable."""
+        if not options and has_receipts(self.server, db):
+            yield [RECEIPTS]  # They come first, so that a job which returns meanwhile is found in its queue.
         cursor, wanted = b"0", 100
         while True:
             reply = self.server.ask(db, b"SCAN", cursor, b"COUNT", wanted, *options)
             self.server.check([reply])
             cursor, keys = reply
             wanted = max(10, min(BATCH_KEYS, 8 * wanted, PIECE_BYTES * wanted // (size_of(keys) + 1)))
+            if self.server.is_kvnode and RECEIPTS in keys:  # Releases before 0.5.0 list them.
+                keys.remove(RECEIPTS)
             if keys:
                 yield keys
             if cursor == b"0":

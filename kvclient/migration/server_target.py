@@ -35,6 +35,7 @@ from kvclient.migration.pieces import (
     is_temporary,
     weight,
 )
+from kvclient.migration.receipts import without_denied_receipts
 from kvclient.migration.server import NoDatabase, Rejected, Server, fields
 from kvclient.migration.server_source import ServerSource, for_each
 from kvclient.replies import ErrorReply
@@ -80,6 +81,7 @@ class ServerTarget:
             server.refresh_info()
 
     def write(self, item: Batch | Large, report: Report) -> None:
+        item = without_denied_receipts(item, self._server, report)
         if item.db not in self._swept:
             self._sweep(item.db, report)
         if isinstance(item, Large):

@@ -8,6 +8,7 @@ from kvclient.migration.checks import count_expired
 from kvclient.migration.comparing import Difference, compare_large, compare_small
 from kvclient.migration.name_set import NameSet, name_set
 from kvclient.migration.pieces import Batch, Large, Outcome, Report, Uncopyable, is_temporary
+from kvclient.migration.receipts import without_denied_receipts
 from kvclient.migration.server_source import ServerSource
 
 
@@ -28,6 +29,7 @@ class Verification:
 
     def compare(self, item: Batch | Large) -> dict[bytes, int]:
         """Report each key's outcome, and return the keys with their expiry times."""
+        item = without_denied_receipts(item, self._other.server, self._report)
         expiries = {row[0]: row[2] for row in item.keys} if isinstance(item, Batch) else {item.key: item.expires_ms}
         try:
             if isinstance(item, Batch):

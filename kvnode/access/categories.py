@@ -73,13 +73,16 @@ _INSTEAD_OF_GROUP: Final = {
     f"connection {_ADMIN}": "CLIENT|KILL CLIENT|LIST CLIENT|NO-EVICT CLIENT|PAUSE CLIENT|UNBLOCK CLIENT|UNPAUSE",
     _ADMIN: "DEBUG",
     "dangerous": "INFO",
-    "read blocking dangerous": "CHANGES",  # The history includes deleted values.
+    "read dangerous": "CHANGES",  # The history includes deleted values.
     "scripting write": "FUNCTION|DELETE FUNCTION|FLUSH FUNCTION|LOAD FUNCTION|RESTORE",
     "keyspace": "DBSIZE",
     "keyspace dangerous": "FLUSHALL FLUSHDB KEYS RESTORE",
     "set sortedset list dangerous": "SORT SORT_RO",
 }
 _BY_NAME: Final = {name: categories for categories, names in _INSTEAD_OF_GROUP.items() for name in names.split()}
+
+ONLY_DENIED_BY: Final = {"CHANGES": b"-@blocking"}
+"""Safety: CHANGES can block, so this rule denies it. `+@blocking` is meant for queues, and must not reveal all data."""
 
 
 def categories_of(spec: CommandSpec) -> frozenset[str]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from kvnode.access.categories import categories_of
+from kvnode.access.categories import ONLY_DENIED_BY, categories_of
 from kvnode.access.denials import CHANNEL, COMMAND, KEY, Denial
 from kvnode.access.patterns import PatternSet
 from kvnode.access.targets import (
@@ -16,7 +16,7 @@ from kvnode.access.targets import (
     keys_by_access,
     sole_key_access,
 )
-from kvnode.store.command_table import find
+from kvnode.store.command_table import find, resolve
 from kvnode.store.commands.receipts import RECEIPTS
 from kvnode.store.execution.spec import CommandSpec
 
@@ -29,6 +29,7 @@ WORD_BYTES_MAX: Final = 1024
 """The longest pattern or command rule. A pattern of this size takes up to 6 ms to compile."""
 _NAME_BYTES_MAX: Final = 32  # longer than any command's name, so longer input is not searched
 _BUCKETS: Final = 64
+_ADMIN_REQUEST: Final = [b"CONFIG", b"SET", b"redeliver_keys", b""]
 _KEY_MARKERS: Final = {READS: b"%R~", WRITES: b"%W~", READS_AND_WRITES: b"~"}
 
 
@@ -101,6 +102,9 @@ class Selector:
             name = spec.name.lower()
             names = [name, name.partition("|")[0], *[f"@{category}" for category in categories_of(spec)]]
             position = max([self._positions.get(each.encode(), 0) for each in names])
+            denying = ONLY_DENIED_BY.get(spec.name, b"")
+            if denying in self._commands:
+                position = max(position, self._commands.index(denying))
             self._last_rules[spec.name] = position
         return position
 
@@ -108,16 +112,21 @@ class Selector:
         """Return the index of the first key that is denied, or -1. The need for all keys counts as one last key."""
         before = 0
         for keys, access in runs:
-            patterns = self.keys_for(access)
-            index = patterns.first_mismatch(keys)
-            # Safety: The receipts hold other users' jobs, and a forged one writes to any key.
-            if index < 0 and not patterns.matches_all and RECEIPTS in keys:
+            index = self.keys_for(access).first_mismatch(keys)
+            if index < 0 and RECEIPTS in keys and not self.allows_key(RECEIPTS, access):
                 index = keys.index(RECEIPTS)
             if index >= 0:
                 return before + index
             before += len(keys)
         # Safety: A command such as KEYS names no key, so only the pattern `*` can allow it.
         return -1 if all_keys == NO_ACCESS or self.keys_for(all_keys).matches_all else before
+
+    def allows_key(self, key: bytes, access: int) -> bool:
+        """Safety: The receipts need an admin. They hold other users' jobs, and a forged one pushes to any key."""
+        patterns = self.keys_for(access)
+        if key == RECEIPTS:
+            return patterns.matches_all and self.allows_command(resolve(_ADMIN_REQUEST), _ADMIN_REQUEST)
+        return patterns.matches(key)
 
     def is_too_costly(self, runs: list[tuple[list[bytes], int]]) -> bool:
         return any(self.keys_for(access).is_too_costly(keys) for keys, access in runs)
@@ -220,13 +229,17 @@ class Permissions:
             self._shared_patterns[patterns] = PatternSet(patterns)
         return _Shortcut(name, self._shared_patterns[patterns], is_variadic)
 
+    def selectors_for(self, spec: CommandSpec, args: list[bytes]) -> list[Selector]:
+        """Return the selectors that allow a command. Safety: Only their keys and channels count for it."""
+        return [selector for selector in self.selectors if selector.allows_command(spec, args)]
+
     def check(self, spec: CommandSpec, args: list[bytes]) -> Denial | None:
         """Return why a request is denied, or None if it is allowed. `spec` is `resolve(args)`.
 
         As in Redis, the denial comes from the selector that got furthest: the command, then keys, then channels."""
         if self.is_unrestricted or spec.name in ALWAYS_ALLOWED:
             return None
-        allowing = [selector for selector in self.selectors if selector.allows_command(spec, args)]
+        allowing = self.selectors_for(spec, args)
         if not allowing:
             return Denial(COMMAND, spec.name.lower().encode())
         runs = keys_by_access(spec, args)

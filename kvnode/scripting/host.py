@@ -10,8 +10,8 @@ class ScriptHost:
         """Whether the calling user may run a command. Raises CommandError for an unknown one."""
         return True
 
-    def may_use_all_keys(self) -> bool:
-        """Whether the calling user may read and write every key."""
+    def may_use_all_keys(self, command: list[bytes]) -> bool:
+        """Whether the calling user may read and write every key with this command."""
         return True
 
     def log(self, level: int, script: bytes, message: bytes) -> None:

@@ -31,7 +31,7 @@ def flags_of(spec: CommandSpec) -> list[str]:
         "admin": "admin" in categories and name not in ("LASTSAVE", "ROLE"),  # These have only the category.
         "pubsub": "pubsub" in categories,
         "noscript": name not in SIMPLE and (spec.evaluate is None or spec.group == "scripting"),
-        "blocking": "blocking" in categories,
+        "blocking": "blocking" in categories or name == "CHANGES",
         "loading": spec.loading,
         "stale": spec.loading,
         "fast": "fast" in categories,

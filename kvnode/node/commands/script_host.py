@@ -10,7 +10,7 @@ from kvnode.config.settings import LOG_LEVELS
 from kvnode.node.commands.host import NodeHost
 from kvnode.reply import CommandError
 from kvnode.scripting.host import ScriptHost
-from kvnode.store.command_table import find, find_full
+from kvnode.store.command_table import find, find_full, resolve
 
 LEVELS: Final = ("debug", "debug", "info", "warning")
 LINES_PER_SECOND: Final = 100
@@ -35,9 +35,9 @@ class NodeScriptHost(ScriptHost):
         denial = permissions.check(spec, command + missing)
         return denial is None or (denial.name == b"" and b"" not in command)
 
-    def may_use_all_keys(self) -> bool:
+    def may_use_all_keys(self, command: list[bytes]) -> bool:
         permissions = self._host.sessions.caller.permissions
-        selectors = [] if permissions is None else permissions.selectors
+        selectors = [] if permissions is None else permissions.selectors_for(resolve(command), command)
         return any(selector.keys_for(READS | WRITES).matches_all for selector in selectors)
 
     def log(self, level: int, script: bytes, message: bytes) -> None:

@@ -14,9 +14,7 @@ class Scope:
     """`steps` estimates the work that matching patterns has taken so far."""
 
     def __init__(self, prefix: bytes, permissions: Permissions | None, command: list[bytes]) -> None:
-        """Safety: As for any command, only the key patterns of the selectors that allow CHANGES count."""
-        selectors = [] if permissions is None else permissions.selectors
-        self._selectors = [selector for selector in selectors if selector.allows_command(resolve(command), command)]
+        self._selectors = [] if permissions is None else permissions.selectors_for(resolve(command), command)
         if permissions is None or not self._selectors:
             raise CommandError("NOPERM this user may no longer run CHANGES")
         self.steps = 0
@@ -24,17 +22,20 @@ class Scope:
         self.permissions = permissions
         self._patterns: list[PatternSet] = [selector.keys_for(READS) for selector in self._selectors]
         self._sees_all_keys = any(patterns.matches_all for patterns in self._patterns)
+        self._sees_receipts = any(selector.allows_key(RECEIPTS, READS) for selector in self._selectors)
         self._databases: dict[int, bool] = {}
 
     def has(self, database: int, key: bytes) -> bool:
         if not key.startswith(self._prefix) or (database and not self._may_select(database)):
             return False
+        if key == RECEIPTS:
+            return self._sees_receipts
         if self._sees_all_keys:
             return True
         for patterns in self._patterns:
             self.steps += patterns.steps(key)
             if patterns.matches(key):
-                return key != RECEIPTS  # Safety: The receipts hold other users' jobs.
+                return True
         return False
 
     def _may_select(self, database: int) -> bool:

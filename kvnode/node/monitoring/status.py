@@ -27,6 +27,8 @@ from kvnode.node.sessions.clients import Clients
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import transferring
 from kvnode.store.commands.scripts import source_bytes
+from kvnode.store.events import RECEIPTS
+from kvnode.store.types.hashes import HASH
 
 ALIVE_WITHIN_HEARTBEATS: Final = 5
 UNREACHABLE_AFTER_TIMEOUTS: Final = 2
@@ -164,6 +166,8 @@ class NodeStatus:
         yield "rejected_connections", clients.connections_rejected
         yield "expired_keys", self._applier.evaluation.expired_keys
         yield "redelivered_elements", self._sessions.redelivered
+        receipts = [db.get(RECEIPTS) for db in self._applier.keyspace.databases.values()]
+        yield "receipts", sum(HASH.read(each).count for each in receipts if type(each) in HASH.classes)
         yield "evicted_keys", 0
         yield "evicted_clients", self._sessions.memory.evicted
         yield "keyspace_hits", self._stats.hits

@@ -24,7 +24,6 @@ from kvnode.node.tracking.stamps import Stamp, Stamper
 from kvnode.node.tracking.tables import KeyTable, ReadSet
 from kvnode.reply import CommandError
 from kvnode.store.command_table import resolve
-from kvnode.store.commands.receipts import RECEIPTS
 from kvnode.store.commands.transactions import commands_in, has_script
 from kvnode.store.execution.arguments import keyword
 from kvnode.store.execution.spec import READ, SESSION, WRITE, CommandSpec
@@ -100,11 +99,7 @@ class Tracker(Stamper):
         select = [b"SELECT", b"%d" % database]
         if database and permissions.check(resolve(select), select) is not None:
             return False
-        for selector in permissions.selectors:
-            patterns = selector.keys_for(READS)
-            if patterns.matches_all or (key != RECEIPTS and patterns.matches(key)):
-                return True
-        return False
+        return any(selector.allows_key(key, READS) for selector in permissions.selectors)
 
     def invalidate(self, seq: int, key: bytes | None) -> None:
         if not self.is_new:

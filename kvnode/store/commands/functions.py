@@ -85,16 +85,16 @@ def _load(store: Evaluation, args: list[bytes]) -> Reply:
     if old is not None and len(args) == 3:
         raise CommandError(f"ERR Library '{printable(name, QUOTED_BYTES_MAX)}' already exists")
     if old is None or old.source != args[-1]:
-        _admit_change(store)
+        _admit_change(store, args)
         _replace(store, [], _compile(store, args[-1:]))
-    elif store.scripts.host.may_use_all_keys():  # Applications load the same source at every start. That logs nothing.
+    elif store.scripts.host.may_use_all_keys(args):  # Applications load the same source at each start. It logs nothing.
         store.scripts.reset_library(name)
     return name
 
 
 @command("FUNCTION|DELETE library-name", WRITE, "Remove a library and its functions", frees=True)
 def _delete(store: Evaluation, args: list[bytes]) -> Reply:
-    _admit_change(store)
+    _admit_change(store, args)
     if args[2] not in store.libraries():
         raise CommandError("ERR Library not found")
     _remove(store, args[2:])
@@ -105,7 +105,7 @@ def _delete(store: Evaluation, args: list[bytes]) -> Reply:
 def _flush(store: Evaluation, args: list[bytes]) -> Reply:
     if _last_option(args, 2, b"SYNC") not in (b"SYNC", b"ASYNC"):
         raise CommandError("ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
-    _admit_change(store)
+    _admit_change(store, args)
     _remove(store, sorted(store.libraries()))
     return OK
 
@@ -121,7 +121,7 @@ def _restore(store: Evaluation, args: list[bytes]) -> Reply:
     policy = _last_option(args, 3, b"APPEND")
     if policy not in (b"FLUSH", b"APPEND", b"REPLACE"):
         raise CommandError("ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.")
-    _admit_change(store)
+    _admit_change(store, args)
     if args[2].startswith(b"\xf5"):
         raise CommandError(f"{BAD_PAYLOAD}. It looks like Redis's; use FUNCTION LOAD or `kvclient import` instead")
     type_, sources = decode_payload(args[2], LIBRARIES_MAX)
@@ -144,10 +144,10 @@ def _last_option(args: list[bytes], at: int, default: bytes) -> bytes:
     return keyword(args[at]) if len(args) > at else default
 
 
-def _admit_change(store: Evaluation) -> None:
+def _admit_change(store: Evaluation, args: list[bytes]) -> None:
     """Safety: A function runs with its caller's permissions, so its author can reach the keys of every caller."""
     store.require_version(versions.FUNCTIONS)
-    if not store.scripts.host.may_use_all_keys():
+    if not store.scripts.host.may_use_all_keys(args):
         raise CommandError(NEEDS_ALL_KEYS)
 
 

@@ -51,7 +51,7 @@ def test_categories_equal_those_of_redis(redis):
         for name in redis.observe("COMMAND", command_names)
     }
     expected = {name: redis_categories.get(RELATIVES.get(name, name)) for name in SPECS}
-    expected["changes"] = redis_categories["xread"] - {"stream"} | {"dangerous"}
+    expected["changes"] = redis_categories["xread"] - {"stream", "blocking"} | {"dangerous"}
     assert {name: categories_of(spec) for name, spec in SPECS.items()} == expected
 
 

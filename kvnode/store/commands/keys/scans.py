@@ -1,6 +1,8 @@
 """Reads of the whole keyspace. They run in slices, so they block neither the node nor writes.
 
 KEYS and RANGE read a snapshot in key order. SCAN reads the live keys, in the order of store/scan_order.py.
+
+They all leave out the receipts. An application that reads or deletes each key that it finds would be denied that one.
 """
 
 from __future__ import annotations
@@ -8,6 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.reply import CommandError, Reply
+from kvnode.store.events import RECEIPTS
 from kvnode.store.execution.arguments import INT64_MAX, keyword, parse_int64, syntax_error
 from kvnode.store.execution.scanning import Page, parse_cursor, parse_scan_options, scan_pages
 from kvnode.store.execution.slicing import LongCommand
@@ -20,9 +23,14 @@ from kvnode.store.view import DETACHED, READ_SLICE, View, indexed
 DRAWS_MAX: Final = 100
 
 
+def _listed(keys: list[bytes]) -> list[bytes]:
+    return [key for key in keys if key != RECEIPTS] if RECEIPTS in keys else keys
+
+
 @command("DBSIZE", READ, "Count the keys in the selected database", whole=True, group="server")
 def dbsize(view: View, args: list[bytes]) -> Reply:
-    return view.keyspace.db.count
+    db = view.keyspace.db
+    return db.count - (db.get(RECEIPTS) is not None)
 
 
 @command(
@@ -44,7 +52,7 @@ def _keys(view: View, pattern: Pattern) -> LongCommand:
     with (yield from indexed(view, copied=())) as snapshot:
         for part in snapshot.slices():
             yield DETACHED
-            matching = yield from pattern.select(part)
+            matching = _listed((yield from pattern.select(part)))
             size += sum(map(len, matching))
             view.limits.check_reply_bytes(size)
             found += matching
@@ -78,7 +86,7 @@ def _range(view: View, start: bytes | None, end: bytes | None, limit: int) -> Lo
     size = 0
     with (yield from indexed(view, copied=(bytearray,))) as snapshot:
         for part in snapshot.slices(start, end, count=min(limit, READ_SLICE)):
-            for key in part[: limit - len(pairs) // 2]:
+            for key in _listed(part)[: limit - len(pairs) // 2]:
                 value = snapshot.lookup(key)
                 value = string_of(value) if type_name(value) == "string" else None
                 size += len(key) + len(value or b"")
@@ -95,7 +103,7 @@ def randomkey(view: View, args: list[bytes]) -> LongCommand:
     db = view.keyspace.db
     for _ in range(DRAWS_MAX if db.count else 0):  # A READONLY view hides expired keys.
         key = db.pick(view.keyspace.random)
-        if view.lookup(key) is not None:
+        if key != RECEIPTS and view.lookup(key) is not None:
             return key
     first = yield from _range(view, None, None, 1 if db.count else 0)
     return first[0] if isinstance(first, list) and first else None
@@ -118,7 +126,7 @@ def scan(view: View, args: list[bytes]) -> LongCommand:
         page = view.keyspace.db.page(place, count, bytes_max)
         if page is None:
             return None
-        keys = page[0]
+        keys = _listed(page[0])
         if type_ or view.hides_expired:
             keys = [key for key in keys if type_name(view.lookup(key)) in types]
         return Page(keys, None, len(page[0]), page[1])

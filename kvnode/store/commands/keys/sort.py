@@ -16,6 +16,7 @@ from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.sets.sets import dicts_of
 from kvnode.store.commands.sorted_sets.scores import parse_score
 from kvnode.store.evaluation import Evaluation
+from kvnode.store.events import RECEIPTS
 from kvnode.store.execution.arguments import keyword, parse_int64, syntax_error
 from kvnode.store.execution.elements import is_quick_result, store_result
 from kvnode.store.execution.slicing import (
@@ -226,6 +227,8 @@ class Sorter:
         if not pattern.names_keys:
             return element if pattern.is_element else None
         key = pattern.prefix + element + pattern.suffix
+        if key == RECEIPTS:  # Safety: They need an admin, and the gate cannot know which keys a pattern names.
+            return None
         if self._store is not None:
             self._store.expire([key])
         value = self._view.lookup(key)
