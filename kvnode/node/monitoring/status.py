@@ -69,6 +69,7 @@ class NodeStatus:
         self._sessions, self._clients = sessions, clients
         self._peers, self._catch_up = peers, peers.catch_up
         self._admission, self._time = cluster.admission, cluster.time
+        self._split_guard = cluster.split_guard
         self._scrubber, self._divergence_detector = repair.scrubber, repair.divergence_detector
         self._checkpoint_receiver = repair.checkpoint_receiver
         self.turn, self._raft, self._applier = sessions.turn, sessions.raft, sessions.applier
@@ -444,6 +445,8 @@ class NodeStatus:
                 "check the network, and that no member list has an outdated address or a node of another cluster"
             )
         if self._admission.is_joining and (reason := why_not_joined(self.config, self._peers)):
+            return reason
+        if reason := self._split_guard.why_waiting():
             return reason
         away = self._unreachable_voters()
         if self._lacks_quorum(away):
