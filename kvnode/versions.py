@@ -35,6 +35,7 @@ STAMPS: Final = 3
 
 DELAY_REPORTS: Final = 4
 QUEUE_REPORTS: Final = 4
+ABSENT_MEMBERS: Final = 4
 SCRIPT_KILL: Final = 4
 
 SUPPORTED: Final = 4
