@@ -34,7 +34,7 @@ from kvnode.node.cluster.messages import (
 )
 from kvnode.node.disk.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
 from kvnode.node.forwarding.messages import Fence, Forward, ForwardReplies, ForwardScripts, LoggedForward, ReplyPart
-from kvnode.node.monitoring.reports.messages import FIELD_RULES, StatusQuery, StatusReport
+from kvnode.node.monitoring.reports.messages import FIELD_RULES, AbsentMembers, StatusQuery, StatusReport
 from kvnode.node.peers.messages import (
     Busy,
     ClientsDelayed,
@@ -101,6 +101,7 @@ PeerMessage = (
     | Stamps
     | ClientsDelayed
     | UnprotectedQueues
+    | AbsentMembers
 )
 RecordsMessage = Fetch | Fetched | FetchCheckpoint | CheckpointPiece
 _RECORDS: Final = (Fetch, FetchCheckpoint, Fetched, CheckpointPiece)
@@ -162,6 +163,7 @@ _TYPES: Final[tuple[type[Any], ...]] = (
     Stamps,
     ClientsDelayed,
     UnprotectedQueues,
+    AbsentMembers,
 )
 _APPEND: Final = 0
 _APPEND_FIELDS: Final = 7
