@@ -44,8 +44,8 @@ COMPILED = {
     "kvnode/node/peers": "catch_up commit_notices links messages peers record_validation tail wire",
     "kvnode/node/pubsub": "barriers counts subscriptions",
     "kvnode/node/repair": "messages",
-    "kvnode/node/service": "batches delays executor follower leader read_queues reads receipts scheduler services "
-    "transactions wait_command waiters",
+    "kvnode/node/service": "batches delays executor follower leader queues read_queues reads receipts scheduler "
+    "services transactions wait_command waiters",
     "kvnode/node/sessions": "client_pause clients gate intake memory session sessions",
     "kvnode/node/tracking": "changes inbox probes stamps tables tracker tracking",
     "kvnode/raft": "candidate core follower index leader messages progress read_index state",

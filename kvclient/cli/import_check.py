@@ -38,6 +38,8 @@ def _summary(found: Readiness) -> dict[str, object]:
         "node_bytes": found.node_bytes,
         "uptime_seconds": found.uptime_s,
         "missing_commands": found.missing_commands,
+        "unprotected_queues": sorted(found.queues.popped),
+        "possible_queues": sorted(found.queues.possible),
         "obstacles": obstacles,
         "warnings": found.warnings,
         "unchecked": sorted(found.report.unchecked),
@@ -61,7 +63,9 @@ def _lines(found: Readiness) -> Iterator[str]:
         yield from (f"  {described(each)}" for each in obstacle.examples)
         if more := obstacle.count - len(obstacle.examples):
             yield f"  and {more:,} more"
-    if not found.obstacles:
+    if not found.obstacles and found.queues.popped:
+        yield "No obstacle was found, but protect or exempt the popped keys above."
+    elif not found.obstacles:
         yield "No obstacle was found."
     elif found.obstacles.keys() == {"unreadable"}:
         yield "The check is incomplete."

@@ -9,6 +9,7 @@ from __future__ import annotations
 import select
 import socket
 import ssl
+import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
@@ -115,6 +116,15 @@ class Connection:
         if unsent or len(replies) > count:
             raise ConnectionError("the server replied before it had the whole request")
         return replies
+
+    def stream(self, request: bytes, end_s: float, bytes_max: int) -> Iterator[Any]:
+        """Send a short command, and yield its replies until a monotonic time or a size is reached."""
+        self._socket.sendall(request if self._cipher is None else b"".join(self._cipher.encrypt(request)))
+        poller = select.poll()
+        poller.register(self._socket, select.POLLIN)
+        while bytes_max > 0 and (left_s := end_s - time.monotonic()) > 0 and poller.poll(1000 * left_s):
+            bytes_max -= self._receive()
+            yield from iter(self._reader.gets, INCOMPLETE)
 
     def _receive(self) -> int:
         if not (data := self._socket.recv(RECEIVED_MAX)):

@@ -38,6 +38,7 @@ from kvclient.migration.pieces import (
     Report,
     Uncopyable,
 )
+from kvclient.migration.queues import QueueFinder
 from kvclient.migration.server import Server
 from kvclient.migration.server_source import OF_A_MODULE
 
@@ -76,6 +77,7 @@ class Readiness:
         self.keys: Counter[int] = Counter()
         self.libraries = self.dataset_bytes = 0
         self.report = Report(self._note)
+        self.queues = QueueFinder({} if cluster is None else cluster.info)
         self._lock = Lock()  # The source is read in another thread.
         self._target = of_this_release() if cluster is None else of_cluster(cluster, self.report)
 
@@ -104,6 +106,7 @@ class Readiness:
         info, warn = server.info, self.report.warn
         self.uptime_s = info.get("uptime_in_seconds")
         self._examine_commands(server)
+        self.queues.watch(server)
         if info.get("role") == "slave":
             self.report.cannot_check("commands", "which commands the application sends to the primary; name that")
         if "maxmemory_policy" not in info:
@@ -147,6 +150,7 @@ class Readiness:
                 continue
             for key, type, expires_ms, value in item.keys:
                 self._examine_key(item.db, key, type, expires_ms, value if type == STREAM else (value,), None)
+        self.warnings += self.queues.warnings()
         for db in sorted(db for db in self.keys if db >= DATABASES):
             self._add("limits", f"it has keys, but kvnode has only the databases 0 to {DATABASES - 1}", db)
         if 0 < (limit := self._target.settings["maxmemory"]) < self.dataset_bytes + self._target.used_bytes:
@@ -167,6 +171,7 @@ class Readiness:
         except Uncopyable as error:
             self.report.problem(str(error), db, key)
         self.keys[db] += 1
+        self.queues.examine_key(key, type)
         self.dataset_bytes += footprint.total(key, expires_ms, length)
         if len(key) > (limit := self._target.settings["key_bytes_max"]):
             excess = f"its name has {len(key):,} bytes, but key_bytes_max is {limit:,}"

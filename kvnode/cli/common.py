@@ -85,6 +85,8 @@ PLACEHOLDERS = {
     "maxmemory": "BYTES",
     "maxmemory_policy": "POLICY",
     "redeliver_keys": "PATTERNS",
+    "redeliver_extra_keys": "PATTERNS",
+    "redeliver_exempt_keys": "PATTERNS",
     "sentinel_service_name": "NAME",
     "tcp_keepalive": "SECONDS",
     "timeout": "SECONDS",

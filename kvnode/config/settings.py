@@ -26,8 +26,8 @@ TRANSACTION_BYTES_MAX = RECORD_BYTES_MAX - 24 * MIB
 SLOW_US = 10_000
 """The default threshold for a SLOWLOG entry, which is the same as Redis's."""
 
-QUEUE_KEYS = r"*\x06\x16* queue:* rq:queue:* huey.redis.*"
-"""The queues of Celery, Sidekiq, RQ and huey. Celery's BRPOP always names keys that contain these two bytes."""
+QUEUE_KEYS = r"@celery *\x06\x16* queue:* *rq:queue:* *huey.redis.*"
+"""The queues of Celery, Sidekiq, RQ and huey. The two bytes are Celery's default separator."""
 
 WITHOUT_EFFECT = "ignored; accepted for compatibility with earlier versions"
 
@@ -97,6 +97,8 @@ class Config:
     redeliver_keys: str = _setting(
         QUEUE_KEYS, "patterns of the keys whose blocking pops are delivered again if they may have been lost"
     )
+    redeliver_extra_keys: str = _setting("", "patterns to add to redeliver_keys")
+    redeliver_exempt_keys: str = _setting("", "patterns of the keys whose pops are never delivered again")
     cpu_stay_ms: int = _setting(50, WITHOUT_EFFECT, 0, 1_000)
     huge_pages: int = _setting(1, "use transparent huge pages if the kernel allows it; 0 disables them", 0, 1)
     fsync_warn_ms: int = _setting(1_000, "log a warning if an fsync takes longer than this", 1, 600_000)

@@ -1,6 +1,6 @@
 """Redelivery of blocking pops: a node confirms the pops that it has delivered, and the leader returns the others.
 
-A pop on a key that matches `redeliver_keys` leaves a receipt (store/commands/receipts.py). The client's node *confirms*
+A pop that queues.py protects leaves a receipt (store/commands/receipts.py). The client's node *confirms*
 the pop by deleting the receipt. docs/internals/design/queues.md has the details.
 
 Safety: A receipt is deleted only if its reply was written to an open connection. A departed client, an unknown outcome
@@ -14,15 +14,12 @@ from itertools import chain, islice, takewhile
 from typing import Final
 
 from kvnode import log_events, versions
-from kvnode.access.patterns import PatternSet
-from kvnode.config.parsing import key_patterns
 from kvnode.net.requests import Requests
 from kvnode.node.service.delays import Delays
 from kvnode.node.sessions.session import Attempt, Command, RequestBatch, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import CommandError
 from kvnode.store.commands.receipts import RECEIPTS, RETURN, protected
-from kvnode.store.execution.blocking import AnyElement, Wait
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE
 from kvnode.store.types.hashes import HASH
 
@@ -66,7 +63,6 @@ class Receipts:
         self._turn = sessions.turn
         self._prefix = b"%b-%x-" % (sessions.config.id.encode(), nonce)
         self._last_number = 0
-        self._setting, self._patterns = "", PatternSet(())
         self._delivered: dict[bytes, Delivery] = {}  # by receipt id, oldest first
         self._finished: list[bytes] = []  # the deliveries whose workers wait for another job
         self._paused_ms = 0.0  # the total time of CLIENT PAUSE
@@ -82,16 +78,6 @@ class Receipts:
         return self._turn.now_ms - self._sessions.extended_ms - self._paused_ms
 
     # At the client's node
-
-    def protects(self, wait: Wait) -> bool:
-        """Whether a blocking command may pop from a matching key. A rotation removes nothing from its list."""
-        setting = self._sessions.config.redeliver_keys
-        if setting != self._setting:
-            self._setting, self._patterns = setting, PatternSet(key_patterns(setting))
-        first = wait.demands[0] if wait.demands else None
-        if not setting or not isinstance(first, AnyElement) or wait.destination == first.key:
-            return False
-        return any(self._patterns.matches(demand.key) for demand in wait.demands)
 
     def new_id(self) -> bytes:
         """Return the id for an attempt's receipt, or b"" if the cluster version has no receipts."""

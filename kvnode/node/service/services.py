@@ -21,7 +21,7 @@ from kvnode.node.forwarding.sender import WINDOW_BYTES, ForwardSender
 from kvnode.node.monitoring.slow_log import SlowLog
 from kvnode.node.monitoring.status import NodeStatus
 from kvnode.node.peers.commit_notices import CommitNotices
-from kvnode.node.peers.messages import ClientsDelayed, CommitsWanted
+from kvnode.node.peers.messages import ClientsDelayed, CommitsWanted, UnprotectedQueues
 from kvnode.node.peers.peers import Peers
 from kvnode.node.pubsub.counts import ClusterCounts
 from kvnode.node.pubsub.messages import SubscriberCounts
@@ -31,6 +31,7 @@ from kvnode.node.service.delays import Delays
 from kvnode.node.service.follower import FollowerService
 from kvnode.node.service.leader import LeaderService
 from kvnode.node.service.node_commands import NodeCommands
+from kvnode.node.service.queues import Queues
 from kvnode.node.service.reads import Reads
 from kvnode.node.service.receipts import Receipts
 from kvnode.node.service.scheduler import Scheduler
@@ -66,7 +67,8 @@ class Services:
         self.waits = Waits(sessions)
         self._delays = Delays(sessions, peers)
         self._receipts = Receipts(sessions, self._delays, nonce)
-        self.waiters = Waiters(sessions, self._receipts)
+        self.queues = Queues(sessions, peers)
+        self.waiters = Waiters(sessions, self.queues, self._receipts)
         self._notices = CommitNotices(sessions.turn, peers, sessions.keyspace)
         self.readers = Readers(sessions, self._notices, feed)
         self.counts = ClusterCounts(peers, sessions.applier.evaluation)
@@ -105,6 +107,7 @@ class Services:
             forwarding.ReplyPart: self.sender.on_reply_part,
             forwarding.ForwardScripts: self.sender.on_scripts,
             ClientsDelayed: self._delays.on_report,
+            UnprotectedQueues: self.queues.on_report,
             CommitsWanted: self._notices.on_wanted,
             StampsWanted: self.receiver.on_stamps_wanted,
             Stamps: self.sender.on_stamps,
@@ -206,6 +209,7 @@ class Services:
             self._sessions.had_leader_ms = self._sessions.turn.now_ms
         self.waiters.sweep()
         self.readers.sweep()
+        self.queues.sweep()
         self._delays.sweep()
         self._receipts.sweep()
         if self.tracking.is_active:

@@ -20,6 +20,7 @@ from math import inf
 from typing import Final
 
 from kvnode.net.replies import encode
+from kvnode.node.service.queues import Queues
 from kvnode.node.service.receipts import Receipts
 from kvnode.node.sessions.session import Attempt, PendingReply, RequestBatch, Session
 from kvnode.node.sessions.sessions import NO_LEADER, UNBLOCKED, Sessions, may_write
@@ -43,9 +44,9 @@ class Waiter:
 
     `is_woken`: it needs a new attempt. `is_blocked`: an attempt has found nothing, at `seq_prefix` if the client uses
     CLIENT REPLYSEQ. `last_reply` is set once it must stop waiting. It is sent unless the attempt in flight succeeds.
-    `is_protected`: its pops leave receipts, and `receipt_id` names that of the last attempt."""
+    `receipt_id` names the receipt of the last attempt, if that leaves one."""
 
-    def __init__(self, pending: PendingReply, wait: Wait, end_ms: float, is_protected: bool) -> None:
+    def __init__(self, pending: PendingReply, wait: Wait, end_ms: float) -> None:
         self.pending = pending
         self.session = pending.session
         self.database = pending.session.database
@@ -54,7 +55,6 @@ class Waiter:
         self.end_ms = end_ms
         self.attempt: Attempt | None = None
         self.is_woken = self.is_blocked = self.is_over = self.was_refused = False
-        self.is_protected = is_protected
         self.seq_prefix = self.receipt_id = b""
         self.last_reply: bytes | None = None
 
@@ -79,8 +79,9 @@ class WaitQueue:
 class Waiters:
     """`count` is the number of waiters. While it is 0, the node need not call `run` or report changes."""
 
-    def __init__(self, sessions: Sessions, receipts: Receipts) -> None:
+    def __init__(self, sessions: Sessions, protection: Queues, receipts: Receipts) -> None:
         self.count = 0
+        self.protection = protection
         self._receipts = receipts
         self._sessions = sessions
         self._turn = sessions.turn
@@ -97,7 +98,7 @@ class Waiters:
     def start(self, session: Session, batch: RequestBatch, wait: Wait) -> None:
         """Start the batch's next command, which blocks. All of the session's earlier commands must be answered."""
         end_ms = self._turn.now_ms + wait.timeout_ms if wait.timeout_ms else inf
-        waiter = Waiter(self._sessions.start(session, batch), wait, end_ms, self._receipts.protects(wait))
+        waiter = Waiter(self._sessions.start(session, batch), wait, end_ms)
         self._waiters[session.id] = waiter
         waiter.pending.is_waiter = True
         self.count += 1
@@ -236,11 +237,12 @@ class Waiters:
         attempt.on_done = self._on_attempt_done
         waiter.pending.read_seq = self._applier.applied_seq
         command = waiter.wait.question or waiter.wait.attempt
-        if waiter.is_protected and not self._applier.applied_seq:
+        is_protected = self.protection.protects(waiter.database, waiter.wait)
+        if is_protected and not self._applier.applied_seq:
             attempt.reply = attempt.encode(CommandError(NO_LEADER), 0)  # The cluster version is not known yet.
             self._on_attempt_done(attempt)
             return
-        waiter.receipt_id = self._receipts.new_id() if waiter.is_protected else b""
+        waiter.receipt_id = self._receipts.new_id() if is_protected else b""
         if waiter.receipt_id:
             command = self._receipts.wrap(waiter.session, command, waiter.receipt_id)
         may_leave = waiter.receipt_id != b"" and self._sessions.config.close_when_unavailable != 0

@@ -43,7 +43,7 @@ class ClientPause:
         return self.end_ms - self._keyspace.now_ms if self.is_active() else 0
 
     def holds(self, session: Session, command: Command) -> bool:
-        """The nodes' own commands go on. A delivered job would run twice if its receipt could not be deleted."""
+        """The nodes' own commands go on. A confirmation from just before the pause would otherwise time out."""
         is_own = isinstance(session, Attempt) and not session.client.id
         if is_own or (session.id < 0 and command[:2] == [b"HDEL", RECEIPTS]):
             return False

@@ -36,8 +36,8 @@ FOREIGN_HOST: Final = error_response(
 )
 
 
-def refusal(request: Request, access: Access, config: Config) -> Response | None:
-    """Return the response that refuses the request, or None if it is allowed."""
+def admit(request: Request, access: Access, config: Config) -> User | Response:
+    """Return the user of an allowed request, or the response that refuses it."""
     scheme, _, encoded = request.headers.get(b"authorization", b"").partition(b" ")
     if scheme.lower() == b"basic":
         user = _log_in(request, access, encoded.strip())
@@ -51,7 +51,7 @@ def refusal(request: Request, access: Access, config: Config) -> Response | None
         if anonymous is None or _check_info(anonymous) is not None:
             return NO_LOGIN
         user = anonymous
-    return FOREIGN_HOST if not user.needs_password and _may_be_rebound(request, config) else None
+    return FOREIGN_HOST if not user.needs_password and _may_be_rebound(request, config) else user
 
 
 def _log_in(request: Request, access: Access, encoded: bytes) -> User | Response:

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from functools import partial
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final
 
 from kvnode import log_events
+from kvnode.access.users import User
 from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.connections import Hub
-from kvnode.runtime.http.login import refusal
+from kvnode.runtime.http.login import admit
 from kvnode.runtime.http.messages import Deferred, Request, Response, error_response, json_response
 from kvnode.runtime.http.metrics import Metrics
 from kvnode.runtime.http.status import ClusterStatus
@@ -38,7 +40,7 @@ class Routes:
         self._reused: dict[tuple[str, str], tuple[float, Response]] = {}
         self._next_error_s: dict[str, float] = {}
         self._probes: dict[str, Handler] = {"/healthz": self._health, "/readyz": self._readiness}
-        self._pages: dict[str, Handler] = {"/metrics": self._get_metrics, "/status": self._get_status, **_read_files()}
+        self._pages: dict[str, Handler] = {"/metrics": self._get_metrics, **_read_files()}
         self._metrics = Metrics(hub)
         self._status = ClusterStatus(hub)
 
@@ -47,9 +49,12 @@ class Routes:
         try:
             if path in self._probes:
                 return self._probes[path](request)
-            if path not in self._pages:
+            if path not in self._pages and path != "/status":
                 return NOT_FOUND
-            return refusal(request, self._hub.access, self._hub.config) or self._pages[path](request)
+            user = admit(request, self._hub.access, self._hub.config)
+            if isinstance(user, Response):
+                return user
+            return self._get_status(user) if path == "/status" else self._pages[path](request)
         except Exception as error:  # A handler only reads the node's state, so the node can go on.
             return self._failed(path, error)
 
@@ -72,13 +77,18 @@ class Routes:
         accept = request.headers.get(b"accept", b"").decode("latin-1")
         return self._reuse(request.path, accept, lambda: Response(HTTPStatus.OK, *self._metrics.render(accept)))
 
-    def _get_status(self, request: Request) -> Response | Deferred:
+    def _get_status(self, user: User) -> Response | Deferred:
         answered = self._status.refresh()
-        return self._render_status() if answered is None else Deferred(answered, self._render_status)
+        return self._render_status(user) if answered is None else Deferred(answered, partial(self._render_status, user))
 
-    def _render_status(self) -> Response:
+    def _render_status(self, user: User) -> Response:
+        """Safety: A body is reused only for users who may see the same keys."""
         try:
-            return self._reuse("/status", "", lambda: json_response(HTTPStatus.OK, self._status.document()))
+            node = self._hub.running_node()
+            keys = {"unprotected_queues": node.services.queues.unprotected(user.permissions) if node else []}
+            return self._reuse(
+                "/status", str(keys), lambda: json_response(HTTPStatus.OK, self._status.document() | keys)
+            )
         except Exception as error:  # A deferred response is rendered outside `respond`.
             return self._failed("/status", error)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shutil
 import subprocess
+from contextlib import closing
 
 import pytest
 import redis
@@ -82,6 +83,30 @@ def test_missing_commands_are_obstacles_unless_they_are_for_administration(make_
     assert "lacks ACL SETUSER, MEMORY DOCTOR," in found["warnings"][0]
     held_back = started(make_cluster("A", {"cluster_version_max": 2}))
     assert check(old.url, *nodes(held_back))["missing_commands"] == {"SWAPDB": 2, "PFADD": 1}
+
+
+def test_unprotected_queues_are_named_even_if_they_are_empty(make_cluster, old):
+    for key in ("celery", "queue:default", "backlog"):
+        old.client().execute_command("RPUSH", key, *range(2_000))
+    assert check(old.url)["warnings"] == []
+    pops = [
+        ("BRPOP", "myapp:queue:default", 0.1),
+        ("bzmpop", 0.1, 1, b'a "\xff', "MIN"),
+        ("BRPOP", "celery", "celery:3", "celery:6", "celery:9", 0.1),
+    ]
+    settings = {"redeliver_extra_keys": "myapp:* backlog", "redeliver_exempt_keys": r"a\x20\x22\xff"}
+    prepared = started(make_cluster("A", settings))
+    with closing(redis.Redis.from_url(old.url)) as client:
+        worker = client.connection_pool.get_connection()
+        worker.send_packed_command(worker.pack_commands(pops * 1_000))
+        worker.read_response()
+        found = check(old.url)
+        assert found["unprotected_queues"] == [r"a\x20\x22\xff", "myapp:queue:default"]
+        assert (found["ok"], found["possible_queues"]) == (True, ["backlog"])
+        assert "myapp:queue:default. On every member, add job queues to redeliver_extra_keys" in found["warnings"][0]
+        assert check(old.url, *nodes(prepared))["warnings"] == []
+        old.client().execute_command("ACL", "SETUSER", "default", "-monitor")
+        assert "MONITOR is denied" in check(old.url)["warnings"][-1]
 
 
 def test_eviction_is_an_obstacle_once_it_has_happened(old):

@@ -128,6 +128,16 @@ def style(page, selector, name):
     return page.run("return getComputedStyle(document.querySelector(arguments[0]))[arguments[1]]", selector, name)
 
 
+def test_a_queue_is_named_until_it_is_protected_at_its_workers_node(page, make):
+    cluster = started(make())
+    page.open(cluster.url("A"))
+    cluster.client("B").brpop("myapp:queue:default", 0.01)
+    eventually(lambda: page.text("#queue-names") == "myapp:queue:default", "the page names the queue")
+    assert style(page, "#queues", "display") != "none"
+    cluster.client("B").config_set("redeliver_extra_keys", "myapp:queue:*")
+    eventually(lambda: style(page, "#queues", "display") == "none", "the warning ends")
+
+
 def test_a_killed_member_falls_behind_and_then_fetches_exactly_what_it_missed(page, make):
     cluster = started(make())
     leader = cluster.wait_for_leader()

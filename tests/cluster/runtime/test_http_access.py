@@ -66,6 +66,13 @@ def statuses(cluster, headers=None, tls=None):
     return {fetch(cluster, "A", path, headers, tls).status for path in PAGES}
 
 
+def test_status_names_unprotected_queues_only_to_users_who_may_read_them(node):
+    admin(node).brpop("secret-jobs", 0.01)
+    for _ in range(5):  # A body is reused for a short time.
+        assert b"secret-jobs" in fetch(node, "A", "/status", basic("admin", "admin-pw")).body
+        assert b"secret-jobs" not in fetch(node, "A", "/status", SCRAPER).body
+
+
 def test_only_the_probes_answer_without_a_login(node):
     assert statuses(node, SCRAPER) == {200}  # A body that is kept for reuse needs a login too.
     assert statuses(node) == {401}

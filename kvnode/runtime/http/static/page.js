@@ -10,6 +10,7 @@ const POLL_MS = 500;
 const SLOW_POLL_MS = 2000;
 const TIMEOUT_MS = 4000;
 const SIGN_IN_TIMEOUT_MS = 120_000;
+const QUEUES_MAX = 10;
 const IDLE_RATE = 2; // Someone who types commands stays below this many entries per second.
 
 // The URL is relative for the sake of reverse proxies. fetch() refuses credentials in it, but the browser has them.
@@ -29,12 +30,19 @@ function showHint(parts) {
   byId("hint").querySelectorAll("span, code").forEach((element, index) => setText(element, parts[index] ?? ""));
 }
 
+function showQueues(keys) {
+  const more = keys.length > QUEUES_MAX ? ` and ${keys.length - QUEUES_MAX} more` : "";
+  byId("queues").hidden = keys.length === 0;
+  setText(byId("queue-names"), keys.slice(0, QUEUES_MAX).join(", ") + more);
+}
+
 function show(status) {
   const now = performance.now();
   byId("data").hidden = false;
   setText(byId("cluster-name"), status.cluster_name ?? "");
   setText(byId("source"), `Live from ${status.node}, version ${status.version}`);
   showSummary(...summarize(status));
+  showQueues(status.unprotected_queues ?? []);
   const rate = drawCharts(status, now);
   drawMembers(status, rate, now);
   showHint(hint(status, rate < IDLE_RATE));

@@ -106,7 +106,7 @@ def test_a_delivered_pop_does_not_return_although_its_client_has_left(node):
     assert client.ask("BLPOP queue:q 0") == [b"queue:q", b"a"]
     client.close()
     cluster.run(HOLD_MS + 100)
-    assert ask(cluster, "KEYS *") == [b"queue:q"]
+    assert ask(cluster, "EXISTS kvnode:receipts") == 0
     cluster.run(RETURN_MS)
     assert (queue(cluster), redelivered(cluster)) == ("bc", 0)
 
@@ -134,7 +134,7 @@ def test_a_waiting_pop_confirms_the_last_one_before_the_node_stops(node, delay_m
     cluster.hosts[node].post("on_shutdown")
     cluster.run_until(lambda: cluster[node].is_drained)
     cluster.crash(node)
-    assert ask(cluster, "KEYS *", "C") == []
+    assert ask(cluster, "EXISTS queue:q kvnode:receipts", "C") == 0
 
 
 def test_pipelined_pops_do_not_confirm_each_other_and_return_in_their_order():

@@ -1,0 +1,76 @@
+"""Finds the keys from which a source's clients pop, and which a cluster would not redeliver.
+
+A queue that its workers keep empty is not a key, so only MONITOR shows its name. Lists that exist are candidates too,
+because their workers may be stopped or busy.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import closing, suppress
+
+from kvclient.migration.activity import command_calls
+from kvclient.migration.pieces import LIST, ZSET
+from kvclient.migration.server import Server
+from kvclient.redelivery import ADVICE, Rules, named, pattern_of
+from kvclient.wire import FAILURES, pack
+
+POPS = {"BLPOP": LIST, "BRPOP": LIST, "BLMPOP": LIST, "BZPOPMIN": ZSET, "BZPOPMAX": ZSET, "BZMPOP": ZSET}
+WATCH_S = 3.0
+"""Most idle workers repeat their pop within this time."""
+WATCHED_BYTES_MAX = 32 * 1024 * 1024
+"""MONITOR slows a busy server down, and makes it buffer what this process has not read."""
+KEYS_MAX = 1000
+_POP = re.compile(rb'[\d.]+ \[\d+ (?!lua])\S+] "(%b)" (.*)' % "|".join(POPS).encode(), re.IGNORECASE)
+_ARGUMENT = re.compile(rb'"((?:\\.|[^"\\])*)"')
+
+
+class QueueFinder:
+    """`popped` has patterns for the unprotected keys that clients were seen to pop, and `possible` for candidates."""
+
+    def __init__(self, cluster_info: Mapping[str, object]) -> None:
+        self.popped: set[str] = set()
+        self.possible: set[str] = set()
+        self._rules = Rules(cluster_info)
+        self._seen: set[bytes] = set()
+        self._types: set[bytes] = set()  # those that the application pops
+
+    def watch(self, server: Server) -> None:
+        self._types = {POPS[name] for name, count in command_calls(server).items() if count and name in POPS}
+        for name, keys in _pops(server) if self._types else ():
+            if len(self._seen) < KEYS_MAX:
+                self._seen.update(keys)
+                self.popped.update(map(pattern_of, self._rules.unprotected(name, keys)))
+
+    def examine_key(self, key: bytes, type: bytes) -> None:
+        if type in self._types and key not in self._seen and len(self.possible) < KEYS_MAX:
+            self.possible.update(map(pattern_of, self._rules.unprotected(b"", [key])))
+
+    def warnings(self) -> Iterator[str]:
+        risk = "a node's crash can lose an element that a client pops from"
+        if self.popped:
+            yield f"{risk} {named(sorted(self.popped))}. {ADVICE}"
+        if self.possible:
+            yield f"if they are queues, {risk} {named(sorted(self.possible))}. {ADVICE}"
+        if self._types and not self._seen:
+            yield (
+                "the application uses blocking pops, but MONITOR is denied or showed none, so empty queues are "
+                "unknown; after the move, `kvnode status` names the unprotected ones"
+            )
+
+
+def _pops(server: Server) -> Iterator[tuple[bytes, list[bytes]]]:
+    """Yield the name and the keys of each blocking pop that the server runs in the next seconds."""
+    with closing(server.detach()) as connection, suppress(*FAILURES):
+        for line in connection.stream(pack((b"MONITOR",)), time.monotonic() + WATCH_S, WATCHED_BYTES_MAX):
+            if not isinstance(line, bytes):
+                return
+            if found := _POP.match(line):
+                name = found[1].upper()
+                words = [word.decode("unicode_escape").encode("latin-1") for word in _ARGUMENT.findall(found[2])]
+                if not name.endswith(b"MPOP"):
+                    yield name, words[:-1]
+                elif words[1:] and words[1].isdigit():
+                    yield name, words[2 : 2 + int(words[1][:9])]
