@@ -35,6 +35,7 @@ Other modules check the remaining invariants:
     S28  A client-side cache is never stale while its connection is open (caches.py).
     S29  Every pushed job is recorded by a worker or still queued (jobs.py).
     S30  CLIENT PAUSE holds writes back, and ends on time (jobs.py).
+    S31  A founder with stale settings runs no second cluster beside members that reach it (stale_founders.py).
 """
 
 from __future__ import annotations

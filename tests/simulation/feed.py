@@ -12,7 +12,7 @@ from tests.simulation.checks import Checks
 from tests.simulation.feed_checks import SETTING, FeedChecks
 from tests.simulation.feed_clients import Reader, Writer, committed_end
 from tests.simulation.host import Host
-from tests.simulation.model import EVENT_CHANNELS, EVENTS_DROPPED, effects_of
+from tests.simulation.model import EVENT_CHANNELS, EVENTS_DROPPED, RECEIPTS, effects_of
 from tests.simulation.network import Connection
 from tests.simulation.world import Violation
 
@@ -92,7 +92,7 @@ class Feed:
                 raise Violation(f"S27 seq {seq} has notifications although they are off: {effects!r:.300}")
             if classes.startswith(b"A") and b"K" in classes and record is not dropped_in:
                 for database, effect in effects:
-                    if effect[0] in NOTIFIED_VERBS and effect[1] != b"kvnode:receipts":
+                    if effect[0] in NOTIFIED_VERBS and effect[1] != RECEIPTS:
                         if b"__keyspace@%d__:%b" % (database, effect[1]) not in channels:
                             raise Violation(f"S27 seq {seq} lacks a notification: {effects!r:.300}")
                         self.world.count("notifications checked")

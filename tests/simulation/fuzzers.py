@@ -144,7 +144,10 @@ class Fuzzer:
     def on_closed(self, connection: Connection) -> None:
         if connection is not self._connection:
             return
-        if connection.ends[1].must_serve(connection) and not self.world.options.kills:
+        host = connection.ends[1]
+        # A pause drops the delayed commands of a client whose input has ended.
+        may_drop = self._conversation.is_over and host.client_pause_ms >= connection.since_ms
+        if host.must_serve(connection) and not (self.world.options.kills or may_drop):
             try:
                 self._conversation.closed()
             except UnexpectedReply as error:

@@ -21,7 +21,7 @@ from kvnode.log.record import Record
 from tests.checker.models import KINDS
 from tests.simulation.bank_clients import amount
 from tests.simulation.clients import ACCOUNTS, ANY, COUNTERS, Request
-from tests.simulation.model import FLUSHES, Model, effects_of
+from tests.simulation.model import FLUSHES, RECEIPTS, Model, effects_of
 from tests.simulation.world import Violation
 
 NOT_APPLIED = ("CLUSTERDOWN", "LOADING", "MISCONF", "ERR max number")
@@ -56,7 +56,7 @@ class History:
                     self.unique[value].append(self.last_seq)
                 if sum(amount(self._now.get(key)) for key in ACCOUNTS):
                     raise Violation(f"S18 a partial transfer, at seq {self.last_seq}: {entry}")
-                keys = frozenset(self._now)
+                keys = frozenset(self._now) - {RECEIPTS}  # KEYS and DBSIZE skip it.
                 if keys != self._key_sets[1][-1]:
                     self._key_sets[0].append(self.last_seq)
                     self._key_sets[1].append(keys)

@@ -15,6 +15,7 @@ from kvnode.config.config import Config, Member
 from kvnode.log.errors import DamageError, DiskError, LogError
 from kvnode.log.record import Record
 from kvnode.log.wal import LogOptions
+from kvnode.node.cluster.split_guard import SecondCluster
 from kvnode.node.disk.disk_ops import AppendRecords, Event, Outputs
 from kvnode.node.peers.links import Removed
 from kvnode.node.repair.repair_mode import RepairMode
@@ -41,13 +42,17 @@ def _never_removed(host: Host) -> None:
     raise Violation(f"S25 {host.id} exits as removed, but the members never change")
 
 
+def _never_second(host: Host, reason: str) -> None:
+    raise Violation(f"S31 {host.id} stops without cause: {reason}")
+
+
 class Host(Machine):
     """A machine in the simulation. `node` is None while it is down or in repair mode."""
 
     def __init__(self, world: World, network: Network, member: Member, members: tuple[Member, ...]) -> None:
         self.world = world
         self.network = network
-        super().__init__(member.id, members, MemoryDisk(), DIRECTORY)
+        super().__init__(member.id, members, MemoryDisk(), DIRECTORY, world.options.cluster_name)
         self.member = member
         self.is_in_service = True
         """Whether the process is restarted after it exits."""
@@ -68,6 +73,7 @@ class Host(Machine):
         """Called for a record that no node has written before."""
         self.on_reply: Callable[[Connection], None] = lambda connection: None
         self.on_removed: Callable[[Host], None] = _never_removed
+        self.on_second_cluster: Callable[[Host, str], None] = _never_second
         self.retired: list[MemoryDisk] = []
         """Disks that were wiped."""
         self.forged: set[int] = set()  # the checksums of the records that were forged into this log
@@ -78,6 +84,7 @@ class Host(Machine):
 
     def _reset_process(self) -> None:
         super()._reset_process()
+        self.started_ms = self.world.now_ms
         self._is_turn_due = False
         self._timer_ms: float | None = None
         self._ops: list[Any] = []
@@ -174,6 +181,7 @@ class Host(Machine):
             DIRECTORY,
             self.members,
             join=self.join,
+            cluster_name=self.cluster_name,
             key_bytes_max=KEY_BYTES_MAX,
             value_bytes_max=VALUE_BYTES_MAX,
             request_bytes_max=REQUEST_BYTES_MAX,
@@ -328,6 +336,11 @@ class Host(Machine):
             self.world.log(f"{self.id} learns that it was removed")
             self.crash(loses_power=False)
             self.on_removed(self)
+            return
+        except SecondCluster as error:
+            self.world.log(f"{self.id} stops as a second cluster")
+            self.crash(loses_power=False)
+            self.on_second_cluster(self, str(error))
             return
         self._note_records(outputs)
         if self.node is not None and self.node.sessions.client_pause.is_active():

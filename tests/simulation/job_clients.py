@@ -73,7 +73,7 @@ class _SynchronousClient:
     def _ask(self, text: str, on_reply: Callable[[Any], None], purpose: str = "") -> None:
         host, network = self._host, self.checks.network
         if purpose not in self._connections:
-            if host.node is None or host.life != self._life:
+            if host.node is None or host.life != self._life or host not in self.checks.hosts:
                 self._fail("cannot connect")
                 return
             self._connections[purpose] = Connection(network, (self, host), (0, host.next_id()), "")

@@ -11,10 +11,9 @@ from collections.abc import Callable
 from kvnode.log.record import Record
 from tests.simulation.checks import Checks
 from tests.simulation.job_clients import LIST, RECORDED, SORTED_SET, JobWorker, Pauser, Producer
-from tests.simulation.model import Model, effects_of
+from tests.simulation.model import RECEIPTS, Model, effects_of
 from tests.simulation.world import Violation
 
-RECEIPTS = b"kvnode:receipts"
 KEYS = (LIST.encode(), SORTED_SET.encode(), RECORDED.encode())
 WAIT_MS_MAX = 40_000.0
 """Allows for the cluster to recover, and then for the longest pause or two scans of the receipts."""

@@ -42,10 +42,11 @@ class Machine:
     `connections` holds the peer connections and `clients` the client connections, by their local IDs.
     """
 
-    def __init__(self, id: str, members: Sequence[Member], disk: Files, directory: Path) -> None:
+    def __init__(self, id: str, members: Sequence[Member], disk: Files, directory: Path, name: str = "") -> None:
         self.id = id
         self.members = tuple(members)
-        self.cluster_id = cluster_id(each.id for each in members)
+        self.cluster_name = name
+        self.cluster_id = cluster_id((each.id for each in members), name)
         self.disk: Any = disk
         self.directory = directory
         self.life = 0
@@ -85,7 +86,8 @@ class Machine:
 
     @property
     def owner(self) -> dict[str, Any]:
-        owner = owner_of(self.disk, self.directory, self.id, [each.id for each in self.members], "", self.join)
+        ids = [each.id for each in self.members]
+        owner = owner_of(self.disk, self.directory, self.id, ids, self.cluster_name, self.join)
         return {
             "cluster_id": owner.cluster_id,
             "node_id": self.id,

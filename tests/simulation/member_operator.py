@@ -46,12 +46,12 @@ class Operator:
         self._members = model.members
         self._make_host = make_host
         self._cluster_id = hosts[0].cluster_id
-        self._wanted_voters = len(hosts)
+        self._wanted_voters = max(len(hosts), 3 if world.options.cluster_name else 1)  # See stale_founders.py.
         self._newcomers: list[Host] = []
         self._pending: dict[Connection, Change] = {}
         self._unrefused: Counter[Change] = Counter()
         for host in hosts:
-            host.on_removed = self._on_removed
+            host.on_removed = self.on_removed
 
     def start(self) -> None:
         self.world.after(self.random.uniform(300, 1500), self._act)
@@ -94,8 +94,8 @@ class Operator:
         self._newcomers = [host for host in self._newcomers if host.id not in members.ids | members.removed]
         if len(self._newcomers) < random.choice((1, 1, 1, 2)) and len(self.network.hosts) < len(IDS):
             host = self._make_host()
-            host.on_removed, host.is_in_service = self._on_removed, False
-            self._configure(host)
+            host.on_removed, host.is_in_service = self.on_removed, False
+            self.configure(host)
             self._newcomers.append(host)
             if random.random() < 0.2:
                 self._switch_on(host)
@@ -134,11 +134,11 @@ class Operator:
         """The tools set `join` only in a cluster that has run. Founders that get it earlier never found one."""
         host = self.random.choice(self.hosts)
         if self.world.records:
-            self._configure(host)
+            self.configure(host)
 
     # Machines
 
-    def _configure(self, host: Host) -> None:
+    def configure(self, host: Host) -> None:
         """Give the host `join` and the current members for its next start. Its list then goes out of date."""
         host.join = self._cluster_id
         host.members = tuple(self.network.hosts[id].member for id in sorted(self._members.committed.ids | {host.id}))
@@ -156,7 +156,7 @@ class Operator:
         host.is_in_service = False
         self.hosts.remove(host)
 
-    def _on_removed(self, host: Host) -> None:
+    def on_removed(self, host: Host) -> None:
         if host.id not in self._members.committed.removed:
             raise Violation(f"S25 {host.id} exits as removed, but the members are {self._members.committed}")
         self.world.count("exits after a removal")
@@ -259,7 +259,7 @@ class Operator:
         for host in members:
             if host.id not in informed and links[host.id].unlisted and informed.isdisjoint(host.dialed_ids):
                 self.world.count("member lists corrected")
-                self._configure(host)
+                self.configure(host)
                 host.crash(loses_power=False)
                 host.start()
 

@@ -30,6 +30,8 @@ from kvnode.store.commands.keys import keys
 NEVER = 1e18
 """A mean time between faults that disables the fault."""
 QUEUES_SHARE = 0.25
+LISTEN_MS = 3000.0
+"""The time for which the node of a named cluster listens for other members before it may lead."""
 VARIANT_STEP = 10**10
 """Seeds that differ by a multiple of this have the same options and faults, but different network delays."""
 
@@ -146,6 +148,8 @@ class Options:
     job_workers: int = 0
     client_pause_every_ms: float = NEVER
     close_when_unavailable: bool = False
+    stale_every_ms: float = NEVER
+    """A founder restarts with its first settings."""
     variant: int = 0
 
     @property
@@ -155,6 +159,16 @@ class Options:
     @property
     def changes_members(self) -> bool:
         return self.change_every_ms != NEVER
+
+    @property
+    def cluster_name(self) -> str:
+        """Only a name in the form that `kvnode init` generates protects a node with stale settings."""
+        return "" if self.stale_every_ms == NEVER else "kvnode-0123456789ab"
+
+    @property
+    def begin_ms(self) -> float:
+        """The time at which the load and `safety_ms` begin."""
+        return 1000.0 + (LISTEN_MS if self.cluster_name else 0)
 
     @property
     def workloads(self) -> dict[str, bool]:
@@ -233,7 +247,7 @@ def draw(
     if caches or (caches is None and (mixed or seed % 7 == 4)):
         options = _with_caches(options)
     if mixed:
-        options = _with_jobs(options)
+        options = _with_stale_settings(_with_jobs(options))
     if options.set_back_every_ms != NEVER:
         return replace(options, wipe_every_ms=NEVER, rot_every_ms=NEVER, forge_every_ms=NEVER)
     return options
@@ -336,6 +350,23 @@ def _with_jobs(options: Options) -> Options:
         job_workers=pick((2, 3, 5)),
         client_pause_every_ms=pick((NEVER, 1500, 4000, 4000)),
         close_when_unavailable=pick((False, not options.fuzzers)),
+    )
+
+
+def _with_stale_settings(options: Options) -> Options:
+    """A sole founder is most at risk. A quarter of the seeds stay without a name, because they recover sooner."""
+    random = Random(f"stale {options.seed}")
+    if not options.changes_members or random.random() < 0.25:
+        return options
+    options = replace(options, stale_every_ms=random.choice((2000, 5000)))
+    if random.random() < 0.5:
+        return options
+    return replace(  # The sole founder needs time to gain two voters, and its disk is the one that may be lost.
+        options,
+        members=1,
+        change_every_ms=150,
+        safety_ms=max(options.safety_ms, 9000),
+        **dict.fromkeys(("wipe_every_ms", "forge_every_ms", "clock_every_ms", "set_back_every_ms"), NEVER),
     )
 
 

@@ -32,6 +32,7 @@ from tests.simulation.member_operator import Operator, member_at
 from tests.simulation.network import Network
 from tests.simulation.options import Options, draw
 from tests.simulation.queues import Queues
+from tests.simulation.stale_founders import StaleFounders
 from tests.simulation.time_checks import SETTLE_MS, check_settled_time, check_timestamps
 from tests.simulation.world import Violation, World
 
@@ -81,6 +82,7 @@ class Simulation:
         self.feed = Feed(self.checks) if options.readers else None
         self.caches = Caches(self.checks) if options.caches else None
         self.jobs = Jobs(self.checks) if options.job_workers else None
+        self.stale_founders = StaleFounders(self.operator, model) if self.operator and options.cluster_name else None
 
     def _make_host(self) -> Host:
         founders = tuple(map(member_at, range(self.options.members)))
@@ -106,12 +108,14 @@ class Simulation:
         random = world.random("beginning")
         for host in self.hosts:
             world.after(random.choice((0, 10, 300)), host.start)
+        if self.options.begin_ms > world.now_ms:
+            world.run_until(self.options.begin_ms)
         for client in self.clients:
             world.after(random.random() * 1500, client.connect)
-        for part in (self.queues, self.feed, self.caches, self.jobs, self.operator):
+        for part in (self.queues, self.feed, self.caches, self.jobs, self.operator, self.stale_founders):
             if part:
                 part.start()
-        world.run_until(1000 + self.options.safety_ms)
+        world.run_until(self.options.begin_ms + self.options.safety_ms)
         self._clear_faults()
         world.run_until(world.now_ms + FINAL_LOAD_MS, self._is_all_done)
         for client in self.clients:
@@ -155,6 +159,8 @@ class Simulation:
             host.disk.capacity = None
             host.resume(host.life)
             world.after(1000, host.start)
+        if self.stale_founders:
+            self.stale_founders.settle()
         if self.operator:
             self.operator.settle()
         if self.jobs:
