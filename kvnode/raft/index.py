@@ -198,6 +198,10 @@ class LogIndex:
         end = bisect_right(self._bytes, start + bytes_max, row) - 1
         return self._ends[max(end, row)]
 
+    def count_after(self, seq: int) -> int:
+        """Return the number of records that end after `seq`."""
+        return len(self._ends) - bisect_right(self._ends, seq)
+
     def records_after(self, after_seq: int, bytes_max: int) -> list[tuple[int, int]]:
         """Return (last seq, checksum) for each record in a chunk (see `end_of_chunk`), or [] at the end of the log."""
         first = self._row(after_seq) + 1

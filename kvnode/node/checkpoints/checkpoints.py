@@ -223,7 +223,7 @@ class Checkpoints:
         if self._verified:
             self._is_retained_log_busy = self._is_compacting = True
             verified, self._verified = self._verified, []
-            kept = verified, self._config.retain_bytes, self._records.pins.seqs(verified[-1])
+            kept = verified, self._config.retain_bytes, self._records.pins.seqs(verified[-1], raft.index)
             turn.outputs.disk.append(CompactLog(*kept, self._may_free_space, self._is_out_of_space()))
         elif not self.has_read_history:
             self._is_retained_log_busy = True
@@ -391,7 +391,7 @@ class Checkpoints:
             self._free_space_due_ms = -inf  # If nothing has changed, another attempt would be useless for now.
             if self._unfit_bytes is not None:
                 self._fold_due_ms = -inf
-        self._records.pins.keep_only([point.seq for point in points])
+        self._records.pins.forget_before(base.seq)
         self._free_space_due_ms = min(self._free_space_due_ms, self._turn.now_ms + FOLD_AGAIN_MS)
         self._restore_points = points
         if base.seq > self._raft.index.base_seq:

@@ -247,7 +247,7 @@ class MakeCheckpoint:
 
 @dataclass(frozen=True, slots=True)
 class CompactLog:
-    """Apply retention. `pinned` has the checkpoints that are being fetched."""
+    """Apply retention. `pinned` has the seqs whose checkpoint or following log is being fetched."""
 
     verified: list[int]
     retain_bytes: int

@@ -1,4 +1,4 @@
-"""Takes each call of CHANGES from its arrival to its reply. The node keeps nothing about a reader between calls.
+"""Takes each call of CHANGES from its arrival to its reply. Between calls, only its cursor may stay pinned.
 
 1. The call waits like a linearizable read, until this node has applied what was committed before it.
 2. It waits in a queue, and its page is filled (source.py).

@@ -95,6 +95,8 @@ class Source:
                 page.add(0, 0, ("READY",))
                 page.cursor = Cursor(0, 0)
             yield from self._read_log(page)
+            if page.cursor.seq < self._applier.applied_seq:
+                self._repair.record_server.pins.use_log(cursor.seq)  # The reader may have to repeat this call.
 
     def _token(self) -> int:
         self._last_token += 1
@@ -183,7 +185,7 @@ class Source:
             self._snapshots[seq] = snapshot
         if cursor is not START and cursor.checksum != snapshot.header_checksum:
             raise _diverged(f"the snapshot at seq {seq} is another one than the cursor names")
-        self._repair.record_server.pins.use(seq)
+        self._repair.record_server.pins.use(seq, cursor.frame, cursor.entries)
         checksum, time_ms = snapshot.header[5], snapshot.header[6]
         if cursor is START:
             page.add(seq, time_ms, ("FLUSHALL",))

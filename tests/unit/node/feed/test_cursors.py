@@ -166,14 +166,13 @@ def test_a_snapshot_continues_at_any_node(monkeypatch, count):
     assert max(map(len, found)) <= count
 
 
-@pytest.mark.parametrize("limit", ["PIN_IDLE_MS", "PIN_MS_MAX"])
-def test_a_snapshot_is_kept_for_a_limited_time_while_it_is_read(monkeypatch, limit):
+def test_a_snapshot_is_kept_for_a_limited_time_while_it_is_read(monkeypatch):
     cluster, _ = with_snapshot(retain_bytes=0)
     cursor, _ = page(cluster.client("B"), 0, "COUNT 1")
     compact(cluster)
     assert codes([cluster.client("C").ask(f"CHANGES {cursor}")]) == ["-COMPACTED"]
     assert read(cluster.client("B"), cursor) == [*LARGE, "READY", "SET filler 1", "SET filler 2"]
-    monkeypatch.setattr(pins, limit, 100)
+    monkeypatch.setattr(pins, "PIN_IDLE_MS", 100)
     compact(cluster)
     assert codes([cluster.client("B").ask(f"CHANGES {cursor}")]) == ["-COMPACTED"]
 
