@@ -232,7 +232,7 @@ class Leader:
         """Return those of the members that could not help to commit a record now, each with the reason."""
         reasons = {}
         for progress in [self.progress[member] for member in members if member != self.raft.id]:
-            if reason := self._why_unavailable(progress):
+            if reason := self.why_unavailable(progress):
                 reasons[progress.peer] = reason
             elif progress.match_seq < self.noop_seq:
                 reasons[progress.peer] = f"{progress.peer} has not caught up with the leader"
@@ -280,7 +280,7 @@ class Leader:
         invariant(not self.is_transferring, "a leadership transfer is already in progress")
         if not raft.peers:
             return f"{raft.id} is the only member of the cluster"
-        absent = [p.peer for p in self.progress.values() if not (p.voting and self._is_responsive(p))]
+        absent = [p.peer for p in self.progress.values() if not (p.voting and self.is_responsive(p))]
         if len(raft.members) - len(absent) < raft.quorum:
             return f"there is no quorum: {'; '.join(self._why_cannot_lead(self.progress[peer]) for peer in absent)}"
         candidates = [self.progress[peer] for peer in raft.peers if member in (None, peer)]
@@ -290,15 +290,15 @@ class Leader:
         self._start_transfer(able, for_room=False, is_requested=True)
         return ""
 
-    def _is_responsive(self, progress: Progress) -> bool:
+    def is_responsive(self, progress: Progress) -> bool:
         raft = self.raft
         return progress.peer in raft.links and raft.now_ms - progress.heard_ms < raft.options.election_timeout_ms
 
     def _why_cannot_lead(self, progress: Progress) -> str:
-        return self._why_unavailable(progress) if self.raft.counts(progress.peer) else f"{progress.peer} is a learner"
+        return self.why_unavailable(progress) if self.raft.counts(progress.peer) else f"{progress.peer} is a learner"
 
-    def _why_unavailable(self, progress: Progress) -> str:
-        if not self._is_responsive(progress):
+    def why_unavailable(self, progress: Progress) -> str:
+        if not self.is_responsive(progress):
             return f"{progress.peer} is down or unreachable"
         if progress.peer in self.raft.peers_shutting_down:
             return f"{progress.peer} is shutting down"

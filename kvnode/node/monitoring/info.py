@@ -123,7 +123,7 @@ class ReplicationInfo:
     """The node's role as Redis clients and load balancers see it. INFO replication, ROLE and HELLO all report this.
 
     is_master      the node is the leader and is ready to serve requests
-    slaves         on a master: (member, match seq, ms since its last message) for each reachable voter
+    slaves         on a master: (member, match seq, ms since its last message) for each available follower
     master         on a slave: the leader, if known
     is_linked      on a slave: commands can be forwarded to the leader, and the logs have not diverged
     is_syncing     on a slave: it is catching up with the leader, so reads would have to wait

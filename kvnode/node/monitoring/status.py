@@ -19,6 +19,7 @@ from kvnode.node.cluster.cluster import Cluster
 from kvnode.node.cluster.member_changes import why_not_promoted
 from kvnode.node.disk.disk_health import reason_of
 from kvnode.node.monitoring import info
+from kvnode.node.monitoring.health import Health
 from kvnode.node.monitoring.info import Fields, ReplicationInfo, Topology
 from kvnode.node.monitoring.joining import is_restored_with_join, may_be_new_cluster, why_not_joined
 from kvnode.node.peers.peers import Peers
@@ -30,9 +31,6 @@ from kvnode.store.commands.scripts import source_bytes
 from kvnode.store.events import RECEIPTS
 from kvnode.store.types.hashes import HASH
 
-ALIVE_WITHIN_HEARTBEATS: Final = 5
-UNREACHABLE_AFTER_TIMEOUTS: Final = 2
-"""A peer counts as unreachable after this many maximum election timeouts without a message."""
 ELECTION_TIMEOUTS: Final = 2
 """An election is expected to end within this many maximum election timeouts, which allows for one split vote."""
 
@@ -69,6 +67,7 @@ class NodeStatus:
         self._sessions, self._clients = sessions, clients
         self._peers, self._catch_up = peers, peers.catch_up
         self._admission, self._time = cluster.admission, cluster.time
+        self.health = Health(sessions, peers)
         self._split_guard = cluster.split_guard
         self._scrubber, self._divergence_detector = repair.scrubber, repair.divergence_detector
         self._checkpoint_receiver = repair.checkpoint_receiver
@@ -240,9 +239,6 @@ class NodeStatus:
             return False
         return not raft.counts(raft.leader) or any(contacts.is_visitor(peer) for peer in contacts.peers)
 
-    def _other_voters(self) -> list[str]:
-        return [peer for peer in self._raft.peers if self._raft.counts(peer)]
-
     def _lacks_quorum(self, absent_voters: list[str]) -> bool:
         present = len(self._raft.membership.voters) - len(absent_voters)
         return present < self._raft.quorum and not self.has_outdated_members()
@@ -272,22 +268,18 @@ class NodeStatus:
         """
         raft = self._raft
         leader = raft.leading
+        is_alive = self.health.is_reachable(member)
+        yield "alive", int(is_alive)
         if member == raft.id:
-            yield "alive", 1
             if leader is not None:
                 yield "lag", raft.index.last_seq - raft.durable_seq
             yield "room", int(raft.has_disk_space)
         elif leader is not None:
             progress = leader.progress[member]
-            silence_ms = self.turn.now_ms - progress.heard_ms
-            is_alive = silence_ms < max(ALIVE_WITHIN_HEARTBEATS * self.config.heartbeat_ms, 1) and member in raft.links
-            yield "alive", int(is_alive)
             if is_alive or progress.match_seq:  # Otherwise it has not replied in this term.
                 yield "lag", raft.index.last_seq - progress.match_seq
             if progress.has_disk_space is not None:
                 yield "room", int(progress.has_disk_space)
-        else:
-            yield "alive", int(member in raft.links)
 
     def _keyspace(self) -> Fields:
         for number, db in sorted(self._applier.keyspace.databases.items()):
@@ -317,34 +309,25 @@ class NodeStatus:
             )
         if not leader.has_committed or seq < leader.noop_seq or leader.is_transferring or not self._time.is_confirmed:
             return ReplicationInfo(is_shutting_down=raft.is_shutting_down, seq=seq)
-        reached = [leader.progress[peer] for peer in self._other_voters() if peer in raft.links and peer in members]
-        slaves = tuple((members[each.peer], each.match_seq, self.turn.now_ms - each.heard_ms) for each in reached)
+        available = [leader.progress[peer] for peer in raft.peers if self.health.is_available(peer) and peer in members]
+        slaves = tuple((members[each.peer], each.match_seq, self.turn.now_ms - each.heard_ms) for each in available)
         return ReplicationInfo(is_master=True, slaves=slaves, is_shutting_down=raft.is_shutting_down, seq=seq)
 
     def topology(self) -> Topology:
-        """Return the cluster as this node sees it.
-
-        A member that should be sending heartbeats or replies counts as down after an election timeout of silence.
-        Followers do not exchange heartbeats, so they do not notice that about each other."""
+        """Return the cluster as this node sees it."""
         raft, here = self._raft, self.replication_info()
-        reachable = set(raft.membership.voters).difference(self._unreachable_voters())
+        reachable = set(filter(self.health.is_reachable, raft.membership.voters))
         seqs = {raft.id: here.seq}
-        oldest_ms, heard_ms = self.turn.now_ms - raft.options.election_timeout_ms, self._peers.links.heard_ms
         if raft.leading is not None:
-            for peer, progress in raft.leading.progress.items():
-                seqs[peer] = progress.match_seq
-                if progress.heard_ms < oldest_ms:
-                    reachable.discard(peer)
-        elif raft.leader is None and self._sessions.lost_leadership_ms >= self._leader_ms:  # It was the last leader.
-            reachable.difference_update(peer for peer in raft.peers if heard_ms(peer) < oldest_ms)
+            seqs |= {peer: progress.match_seq for peer, progress in raft.leading.progress.items()}
         voters = tuple(member for member in self.members() if raft.counts(member.id))
         known = Topology(reachable=frozenset(reachable), seqs=seqs, term=raft.term, voters=voters, quorum=raft.quorum)
         if len(reachable) < raft.quorum and not self.has_outdated_members():
             return known
-        is_following = here.is_linked and heard_ms(raft.leader or "") >= oldest_ms
+        is_following = here.is_linked and self.health.is_reachable(raft.leader or "")
         master = self.config.me if here.is_master else here.master if is_following else None
         is_serving = not (here.is_syncing or here.is_shutting_down) and raft.divergence is None
-        serving = reachable if is_serving else reachable - {raft.id}
+        serving = [id for id in reachable if (is_serving if id == raft.id else self.health.is_available(id))]
         return replace(known, master=master, serving=frozenset(serving))
 
     def expects_leader(self) -> bool:
@@ -385,6 +368,7 @@ class NodeStatus:
             turn.log_event("warning", log_events.LOG_TIME_AHEAD, {"days": round(-skew_ms / 86_400_000)})
         self._check_checkpoint_overdue()
         self._warn_of_limits()
+        self.health.sweep()
 
     def _warn_of_limits(self) -> None:
         """A queue library may hide such an error and retry forever, so the operator must hear of it."""
@@ -482,7 +466,7 @@ class NodeStatus:
 
     def why_no_writes(self) -> str:
         """Explain why writes cannot succeed. Return "" if this node accepts them or can forward them to a leader."""
-        raft, leader, disk, now_ms = self._raft, self._raft.leading, self._disk, self.turn.now_ms
+        raft, leader, disk = self._raft, self._raft.leading, self._disk
         if leader is None:
             if raft.leader is None:
                 return self.why_no_leader()
@@ -499,12 +483,11 @@ class NodeStatus:
             return f"the leader {raft.id} has not committed its first entry yet"
         if not self._time.is_confirmed:
             return f"the leader {raft.id} is waiting for clock readings from a quorum"
-        oldest_ms = now_ms - raft.options.election_timeout_max_ms
         lacking = [
             each.peer
             for each in leader.progress.values()
             if raft.counts(each.peer)
-            and (not each.voting or each.heard_ms < oldest_ms or each.match_seq < leader.noop_seq)
+            and (not each.voting or not self.health.is_reachable(each.peer) or each.match_seq < leader.noop_seq)
         ]
         if self._lacks_quorum(lacking):
             return f"the leader {raft.id} has no quorum: {', '.join(lacking)} may be unreachable, behind or non-voting"
@@ -520,16 +503,4 @@ class NodeStatus:
         return " ".join(reason for _, reason in sorted(self._peers.links.compatibility.conflicts.items()))
 
     def _unreachable_voters(self) -> list[str]:
-        """Return the unreachable voters.
-
-        While there is no leader, this includes peers that are connected but silent, because a working peer would have
-        sent or answered a vote request."""
-        raft, links = self._raft, self._peers.links
-        since_ms = (
-            -inf
-            if raft.leader
-            else self.turn.now_ms - UNREACHABLE_AFTER_TIMEOUTS * raft.options.election_timeout_max_ms
-        )
-        is_long = self._disk.changed_ms < since_ms
-        voters = self._other_voters()
-        return [peer for peer in voters if peer not in raft.links or (is_long and links.heard_ms(peer) < since_ms)]
+        return [peer for peer in self._raft.peers if self._raft.counts(peer) and not self.health.is_reachable(peer)]

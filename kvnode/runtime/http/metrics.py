@@ -173,8 +173,7 @@ def _replication(node: Node) -> Values:
     yield "peer_reachable", {peer: fields["alive"] for peer, fields in peers.items()}
     if leader is not None:
         yield "peer_lag_entries", {peer: fields["lag"] for peer, fields in peers.items() if "lag" in fields}
-        usable = (each["alive"] and each.get("room", 1) and leader.progress[id].voting for id, each in peers.items())
-        yield "members_available", raft.has_disk_space + sum(usable)
+        yield "members_available", raft.has_disk_space + sum(map(node.status.health.is_available, peers))
 
 
 def _storage(node: Node) -> Values:

@@ -160,7 +160,7 @@ class ClusterStatus:
     def _peer(self, member: str, at_leader: tuple[int, bool] | None, now_ms: float) -> dict[str, object]:
         """Describe a peer by its last report. If that is not recent, add what the leader knows."""
         node, peer = self._hub.running_node(), self._peers[member]
-        is_reachable = self._is_reachable(member, at_leader, now_ms)
+        is_reachable = self._is_reachable(member, at_leader)
         if is_reachable and node is not None and not node.reporter.can_exchange(member):
             peer.report, peer.reported_ms = None, -inf  # It came from the process before a downgrade.
         report, age_ms = peer.report, now_ms - peer.reported_ms
@@ -179,20 +179,12 @@ class ClusterStatus:
                 described["last_seq"] = max(report.last_seq, peer.match_seq)
         return described
 
-    def _is_reachable(self, member: str, at_leader: tuple[int, bool] | None, now_ms: float) -> bool:
-        """Whether this node is connected to the member, and the member is not known to be silent.
-
-        A suspended process keeps its connections. Followers exchange no heartbeats, so one follower learns about
-        another only from its reports or from the leader."""
+    def _is_reachable(self, member: str, at_leader: tuple[int, bool] | None) -> bool:
+        """Below cluster version 4, a follower learns of a silent follower only from the leader's report."""
         node = self._hub.running_node()
-        if node is None or not node.peers.is_up(member):
+        if node is None or not node.status.health.is_reachable(member):
             return False
-        heard_ms = max(self._peers[member].reported_ms, node.peers.links.heard_ms(member))
-        if now_ms - heard_ms < node.reporter.silence_ms:
-            return True
-        if at_leader is not None:
-            return at_leader[1]
-        return not node.reporter.can_exchange(member) and node.raft.leader not in (None, member)
+        return at_leader is None or at_leader[1]
 
     def _events(self) -> list[dict[str, object]]:
         peers = self._former | self._peers

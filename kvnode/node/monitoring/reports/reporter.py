@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from kvnode import __version__, versions
-from kvnode.node.monitoring.reports.messages import EVENTS_MAX, NAME_CHARS_MAX, StatusQuery, StatusReport
+from kvnode.node.monitoring.reports.messages import EVENTS_MAX, NAME_CHARS_MAX, AbsentMembers, StatusQuery, StatusReport
 from kvnode.node.monitoring.reports.timeline import Timeline
 from kvnode.node.monitoring.status import NodeStatus
 from kvnode.node.peers.peers import Peers
@@ -21,7 +21,7 @@ EVENT_BYTES_MAX: Final = 2500
 EVENT_OVERHEAD_BYTES: Final = 61
 """An upper bound on the encoded size of an event without its text."""
 SILENCE_MS: Final = 1000.0
-"""A member that should reply counts as unresponsive after this long, or after an election timeout if that is longer."""
+"""A member's report counts as outdated after this long, or after an election timeout if that is longer."""
 
 _INFO_FIELDS: Final = (
     "term",
@@ -53,7 +53,11 @@ class Reporter:
         self._turn = status.turn
 
     def message_handlers(self) -> dict[type, Callable[..., object]]:
-        return {StatusQuery: self.queries.__setitem__, StatusReport: lambda peer, report: self.on_report(peer, report)}
+        return {
+            StatusQuery: self.queries.__setitem__,
+            StatusReport: lambda peer, report: self.on_report(peer, report),
+            AbsentMembers: self._status.health.on_absent_members,
+        }
 
     def can_exchange(self, peer: str) -> bool:
         """Whether there is a link to the peer on which both sides allow these messages.
@@ -99,13 +103,13 @@ class Reporter:
         )
 
     def _followers(self) -> tuple[list[int], list[bool]]:
-        raft, oldest_ms = self._peers.raft, self._turn.now_ms - self.silence_ms
+        raft = self._peers.raft
         if raft.leading is None:
             return [], []
         members = [raft.leading.progress.get(member) for member in sorted(raft.members)]  # None is this node.
         return (
             [raft.durable_seq if each is None else each.match_seq for each in members],
-            [each is None or (each.peer in raft.links and each.heard_ms >= oldest_ms) for each in members],
+            [each is None or self._status.health.is_reachable(each.peer) for each in members],
         )
 
     def _events_after(self, number: int) -> tuple[list[list[Any]], bool]:

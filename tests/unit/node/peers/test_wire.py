@@ -14,7 +14,6 @@ from hypothesis import strategies as st
 from kvnode.log.record import encode as encode_record
 from kvnode.net.frames import FrameError, Frames
 from kvnode.node.disk.disk_ops import DAMAGED, DIFFERS, ENDS
-from kvnode.node.monitoring.reports.messages import AbsentMembers
 from kvnode.node.peers import wire
 from kvnode.raft import messages as m
 
@@ -41,7 +40,7 @@ LISTS = {
     wire.ForwardScripts: st.lists(st.binary(max_size=8), max_size=3),
     wire.SubscriberCounts: st.lists(st.tuples(st.integers(0, 2), VALUES[bytes], CHECKSUMS).map(list), max_size=3),
     wire.MembersTarget: st.lists(st.sampled_from("ABC"), min_size=1, max_size=3),
-    AbsentMembers: st.lists(st.sampled_from("ABC"), max_size=3),
+    wire.AbsentMembers: st.lists(st.sampled_from("ABC"), max_size=3),
     wire.StampsWanted: st.lists(NUMBERS, min_size=1, max_size=3),
     wire.Stamps: st.lists(st.tuples(NUMBERS, NUMBERS, VALUES[bool], VALUES[bool], st.lists(VALUES[bytes])).map(list)),
     wire.CompareQuestion: st.lists(NUMBERS, min_size=1, max_size=64),
