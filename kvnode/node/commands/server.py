@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from itertools import chain
 from typing import Final
 
 from kvnode import versions
@@ -114,7 +115,7 @@ def config_set(host: Host, session: Session, args: Command) -> Reply:
         if key.encode() not in settings:
             raise CommandError(f"ERR Unknown option or number of arguments for CONFIG SET - '{key}'")
         if setting in (*CHANGEABLE, "cluster"):  # Redis spells its settings with hyphens.
-            is_long = setting in ("cluster", "redeliver_keys")
+            is_long = setting == "cluster" or setting.startswith("redeliver_")
             wanted[setting] = value.decode(errors="replace") if is_long else printable(value)
         elif value != settings[key.encode()]:
             hint = "; change the node's config file, which it reloads" if key in ACCESS_SETTINGS else ""
@@ -147,6 +148,7 @@ def _why_not_replicated(host: Host, args: Command) -> CommandError:
 @command("CONFIG|RESETSTAT", SESSION, "Reset the counters in this node's INFO")
 def config_resetstat(host: NodeHost, session: Session, args: Command) -> Reply:
     host.sessions.stats.reset()
+    host.waiters.protection.clear()
     host.status.reset_fsync_max()
     host.baseline.reset([*host.sections(set()).values(), host.security_fields()])
     return OK
@@ -171,6 +173,8 @@ def info_(host: Host, session: Session, args: Command) -> Reply:
     sections = {**host.sections(wanted), "Security": host.security_fields()}
     sections = {title: host.baseline.subtract_from(fields) for title, fields in sections.items()}
     sections["Replication"] = info.replication(host.reported_role(session))
+    if isinstance(host, NodeHost):
+        sections["Raft"] = chain(sections["Raft"], host.waiters.protection.info_fields(session.permissions))
     # Ray and monitoring tools take any server with this section for a Sentinel, which has no data.
     if "sentinel" in wanted and session.uses_sentinel:
         sections["Sentinel"] = sentinel.info_fields(host, session)

@@ -40,6 +40,7 @@ LISTS = {
     wire.ForwardScripts: st.lists(st.binary(max_size=8), max_size=3),
     wire.SubscriberCounts: st.lists(st.tuples(st.integers(0, 2), VALUES[bytes], CHECKSUMS).map(list), max_size=3),
     wire.MembersTarget: st.lists(st.sampled_from("ABC"), min_size=1, max_size=3),
+    wire.UnprotectedQueues: st.lists(st.tuples(st.integers(0, 15), VALUES[bytes], VALUES[bool]).map(list), max_size=3),
     wire.AbsentMembers: st.lists(st.sampled_from("ABC"), max_size=3),
     wire.StampsWanted: st.lists(NUMBERS, min_size=1, max_size=3),
     wire.Stamps: st.lists(st.tuples(NUMBERS, NUMBERS, VALUES[bool], VALUES[bool], st.lists(VALUES[bytes])).map(list)),
@@ -281,7 +282,7 @@ def test_a_malformed_append_is_refused(position: int, junk: Any) -> None:
 def test_every_message_type_uses_the_expected_channel() -> None:
     forwarding = wire.Forward, wire.LoggedForward, wire.ForwardReplies, wire.ForwardScripts, wire.Fence
     channels = dict.fromkeys((m.Append, *forwarding, wire.ReplyPart, wire.SubscriberCounts), "data")
-    channels |= dict.fromkeys((wire.StampsWanted, wire.Stamps), "data")
+    channels |= dict.fromkeys((wire.StampsWanted, wire.Stamps, wire.UnprotectedQueues), "data")
     channels |= dict.fromkeys((wire.Fetch, wire.Fetched, wire.FetchCheckpoint, wire.CheckpointPiece), "records")
     for kind in wire._TYPES:
         assert wire.channel_of(object.__new__(kind)) == channels.get(kind, "control")
