@@ -25,6 +25,7 @@ from kvclient.errors import (
     SubscriptionLost,
     TLSError,
     Unknown,
+    WrongCluster,
 )
 from kvclient.feed import AsyncChangeFeed, Change, ChangeFeed, ChangePage
 from kvclient.subscription import AsyncSubscription, Message, Subscription
@@ -55,4 +56,5 @@ __all__ = [
     "TLSError",
     "Timeouts",
     "Unknown",
+    "WrongCluster",
 ]

@@ -5,7 +5,7 @@ A call tries each node at most once, starting with the node that replied last.
 Safety: a call moves on to another node only if that cannot apply a write twice.
 
     failure                                command            action
-    connection failed                      not sent           try the next node
+    connection failed, or another cluster  not sent           try the next node
     not connected after HEAD_START_S       not sent           also try the next node; use the first to connect
     TLS failure, -NOAUTH, -WRONGPASS,      not applied        try the next node, because each has its own certificate
     -NOPERM                                                   and users; wait at most REFUSED_WAIT_S to connect
@@ -31,6 +31,7 @@ from kvclient.errors import (
     PermissionDenied,
     Refusal,
     Unknown,
+    WrongCluster,
     from_reply,
 )
 from kvclient.nodes import Node
@@ -97,7 +98,7 @@ class Attempts:
         return not self._left and not is_denied
 
     def _connect_by(self) -> float:
-        is_refused = any(isinstance(reason, Refusal) for _, reason in self._failures)
+        is_refused = any(isinstance(why, Refusal) and why.error is not WrongCluster for _, why in self._failures)
         return min(self._deadline, self._started_at + REFUSED_WAIT_S) if is_refused else self._deadline
 
     def _error(self) -> NotApplied:
@@ -113,6 +114,8 @@ class Attempts:
         refusals.sort(key=lambda each: each[1].error is not AuthenticationError)
         node, cause = refusals[0] if refusals else self._failures[-1]
         kind = cause.error if isinstance(cause, Refusal) and not self._is_admitted else NotApplied
+        if kind is WrongCluster and len(refusals) < len(self._failures):  # The right cluster may only be down.
+            kind = NotApplied
         text = "no node accepted the command: " + "; ".join(parts)
         return kind(text, address=str(node), reason=cause.reason, advice=cause.advice)
 

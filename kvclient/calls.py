@@ -22,6 +22,7 @@ from kvclient.attempts import Attempts
 from kvclient.credentials import ANONYMOUS, Credentials, choose_credentials, credentials_in
 from kvclient.discovery import Discovery
 from kvclient.errors import KVError, NotApplied, PermissionDenied, from_ambiguous_reply, from_reply, from_result
+from kvclient.identity import choose_identity
 from kvclient.nodes import Node, choose_database, default_nodes, parse_nodes
 from kvclient.redaction import is_secret_command, without_echo
 from kvclient.replies import ErrorReply
@@ -73,6 +74,7 @@ class Calls:
         password: str | bytes | None = None,
         tls: bool | TLS | ssl.SSLContext | None = None,
         discover: bool = True,
+        cluster_identity: str | None = None,
         parser: object = None,
     ) -> None:
         """Create a client without connecting. `parser` is ignored; it is accepted for backward compatibility."""
@@ -81,6 +83,7 @@ class Calls:
         self.timeouts = timeouts or Timeouts()
         self._configured = self._credentials = choose_credentials(username, password, self._nodes[0], os.environ)
         self._tls = choose_tls(tls, self._nodes[0], os.environ)
+        self._pinned = choose_identity(cluster_identity, os.environ)
         self._denied_multi: Credentials | None = None
         """The credentials of a user who turned out to lack permission for MULTI."""
         self._discovery = Discovery(self._nodes, is_on=discover)
@@ -298,12 +301,12 @@ class Calls:
         """Create a connection, and close the idle ones to removed members."""
         discovery, credentials = self._discovery, login or self._credentials
         if is_fixed and not discovery.is_trusted(node):  # Any server may answer, so the link stays out of the pool.
-            return Link(node, self.timeouts, credentials, self._tls)
+            return Link(node, self.timeouts, credentials, self._tls, None, self._pinned)
         for removed in self._idle.copy().keys() - {*discovery.order, *discovery.witnesses}:
             while link := self._take_idle(removed):
                 link.close()
         self._idle.setdefault(node, [])
-        return Link(node, self.timeouts, credentials, self._tls, discovery)
+        return Link(node, self.timeouts, credentials, self._tls, discovery, self._pinned)
 
     async def _refresh_members(self, timeout_s: float) -> None:
         """Read the member lists that idle connections hold, and ask the witnesses whether the only node was removed."""

@@ -56,6 +56,9 @@ class KVClient(Calls):
     The client learns the cluster's current members and fails over to them, unless `discover` is false or it connects
     through a proxy. Given a single address, it uses only that node until the node is removed from the cluster.
 
+    `cluster_identity` pins the cluster: only nodes with that `cluster_identity` in INFO raft get commands. It defaults
+    to KVCLIENT_CLUSTER_IDENTITY, and "" pins nothing.
+
     Keys and values can be bytes, str (encoded as UTF-8) or int, and other types raise TypeError. They are returned as
     bytes. A failed command raises CommandError, NotApplied or Unknown (see `kvclient.errors`).
     """
@@ -250,9 +253,17 @@ class AsyncKVClient(Calls):
         password: str | bytes | None = None,
         tls: bool | TLS | ssl.SSLContext | None = None,
         discover: bool = True,
+        cluster_identity: str | None = None,
     ) -> None:
         super().__init__(
-            nodes, db=db, timeouts=timeouts, username=username, password=password, tls=tls, discover=discover
+            nodes,
+            db=db,
+            timeouts=timeouts,
+            username=username,
+            password=password,
+            tls=tls,
+            discover=discover,
+            cluster_identity=cluster_identity,
         )
         self._pid = os.getpid()
         self._slots = asyncio.Semaphore(LINKS_MAX)

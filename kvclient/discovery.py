@@ -14,8 +14,6 @@ from typing import Any
 
 from kvclient.nodes import Node, parse_node
 
-NOT_A_MEMBER = "it belongs to another cluster; after a restore, start the client again with the new cluster's addresses"
-
 
 @dataclass(frozen=True, slots=True)
 class Route:
@@ -96,6 +94,12 @@ class Discovery:
         """The announced address of each member, if known."""
         newest = self._newest
         return newest.addresses if newest else {}
+
+    @property
+    def identity(self) -> str:
+        """The cluster's identity, or "" if it is not known."""
+        newest = self._newest
+        return newest.identity.decode(errors="replace") if newest else ""
 
     def prefer(self, node: Node) -> None:
         """Make the next call start at this node."""

@@ -8,7 +8,8 @@ KVError
 ├── NotApplied       No node accepted the command. It will never be applied, so it is safe to retry.
 │   ├── AuthenticationError  The password is missing or wrong.
 │   ├── PermissionDenied     The user may not run the command. This is also a CommandError.
-│   └── TLSError             A certificate was rejected, or only one side uses TLS.
+│   ├── TLSError             A certificate was rejected, or only one side uses TLS.
+│   └── WrongCluster         Every node belongs to another cluster than the client's.
 ├── Unknown          The command may have been applied, or may be applied later. Read the data to find out.
 └── SubscriptionLost A subscription's connection ended. Messages published since then are not delivered.
 """
@@ -89,6 +90,10 @@ class PermissionDenied(CommandError, NotApplied):
 
 class TLSError(NotApplied):
     """No TLS connection could be set up, or the node requires one. The client never falls back to plain text."""
+
+
+class WrongCluster(NotApplied):
+    """Every node has another cluster identity than the one that the client has pinned or learned."""
 
 
 class Unknown(KVError):

@@ -302,7 +302,16 @@ def info(*sections: Argument) -> Request[Fields]:
     return build(lambda reply: parse_info(bytes(reply)), "INFO", *sections)
 
 
-_TEXT_FIELDS = {"log_checksum", "cluster_id", "join", "voters", "learner", "removed_members", "admission_waits_for"}
+_TEXT_FIELDS = {
+    "log_checksum",
+    "cluster_id",
+    "cluster_identity",
+    "join",
+    "voters",
+    "learner",
+    "removed_members",
+    "admission_waits_for",
+}
 
 
 def parse_info(data: bytes) -> Fields:

@@ -26,11 +26,13 @@ from hiredis import ProtocolError
 
 from kvclient.advice import OMIT_TLS, USE_TLS, WRONG_PORT_REPLIES, Problem
 from kvclient.credentials import ANONYMOUS, Credentials
-from kvclient.discovery import NOT_A_MEMBER, Discovery, Route
-from kvclient.errors import AuthenticationError, Refusal, TLSError, from_reply
+from kvclient.discovery import Discovery, Route
+from kvclient.errors import AuthenticationError, Refusal, TLSError, WrongCluster, from_reply
+from kvclient.identity import wrong_cluster
 from kvclient.nodes import Node
 from kvclient.redaction import without_echo
 from kvclient.replies import INCOMPLETE, ErrorReply, Reader
+from kvclient.requests import parse_info
 from kvclient.tls import Cipher, explain
 
 T = TypeVar("T")
@@ -41,6 +43,8 @@ pack: Any = hiredis.pack_command
 INTRODUCTION: bytes = pack((b"CLIENT", b"SETINFO", b"LIB-NAME", b"kvclient"))
 """After this command, a node that cannot serve answers with an error instead of closing the connection."""
 _MEMBERS: bytes = pack((b"CLIENT", b"MEMBERS"))
+_INFO: bytes = pack((b"INFO", b"raft"))
+_START_AGAIN = "after a restore, start the client again with the new cluster's addresses"
 RECEIVED_MAX = 65_536
 FAILURES = (OSError, UnicodeError, ProtocolError)
 """The exceptions that a connection can raise. UnicodeError means that a hostname label is empty or too long."""
@@ -134,6 +138,7 @@ class Link:
     `db` is the database that the connection has selected, and `credentials` are those that it has authenticated with.
     Each is None if it is not known. `why_late` is the reason to report if a call stops waiting for `open`.
     `discovery` gets the node's member lists, and `follows_members` says whether the node has agreed to send them.
+    With a `cluster_identity`, the connection opens only if the node reports that identity.
     """
 
     def __init__(
@@ -143,8 +148,10 @@ class Link:
         credentials: Credentials = ANONYMOUS,
         tls: ssl.SSLContext | None = None,
         discovery: Discovery | None = None,
+        cluster_identity: str = "",
     ) -> None:
         self.node = node
+        self._pinned = cluster_identity
         self.discovery = discovery
         self.follows_members = False
         self.db: int | None = 0
@@ -217,19 +224,12 @@ class Link:
         credentials = self.credentials = self.credentials or ANONYMOUS
         discovery = self.discovery if self.discovery and self.discovery.is_on else None
         # A node does not count a greeting as a pipeline if it ends with the introduction.
-        commands = pack(credentials.hello()) + (_MEMBERS if discovery else b"") + INTRODUCTION
+        commands = pack(credentials.hello()) + (_MEMBERS if discovery or self._pinned else b"") + INTRODUCTION
         greeting = self.ask(commands, self._timeouts.node_s)
         if not isinstance(greeting, ErrorReply):
-            if discovery:
-                members = self._wait_for_reply()
-                self.follows_members = not isinstance(members, ErrorReply)
-                if not discovery.admit(route, members):
-                    if not self.follows_members:
-                        return f"cannot identify its cluster: {members}"
-                    return "it is still starting" if members is None else NOT_A_MEMBER
+            if discovery or self._pinned:
+                return self._identify(route, discovery)
             self._wait_for_reply()  # Older releases may deny the introduction.
-            if self.follows_members and self._reader.has_data():
-                self._skip_members(self._timeouts.node_s)
             return ""
         if isinstance(from_reply(greeting), AuthenticationError):
             return credentials.explain(greeting)
@@ -237,6 +237,29 @@ class Link:
         if self._tls is None and "TLS" in reason:
             return Refusal("the node requires TLS", TLSError, USE_TLS)
         return WRONG_PORT_REPLIES.get(reason, reason)
+
+    def _identify(self, route: Route, discovery: Discovery | None) -> str:
+        """Read the replies to CLIENT MEMBERS and the introduction. Return why the node must not be used, or ""."""
+        members, _ = self._wait_for_reply(), self._wait_for_reply()
+        self.follows_members = not isinstance(members, ErrorReply)
+        found = bytes(members.get(b"identity", b"")).decode(errors="replace") if isinstance(members, dict) else ""
+        if self._pinned and not self.follows_members:
+            info = self.ask(_INFO, self._timeouts.node_s)
+            if not isinstance(info, bytes):
+                advice = "the user needs +client|members or +info" if str(info).startswith("NOPERM") else ""
+                return Problem(f"cannot check the pinned cluster identity: {info}", advice)
+            found = str(parse_info(info).get("cluster_identity", ""))
+        # Safety: a node without an identity is refused too, because it may be about to found a second cluster.
+        if self._pinned and found != self._pinned:
+            return wrong_cluster(found, self._pinned) if found else "it is still starting, or has no cluster identity"
+        if discovery and not discovery.admit(route, members):
+            if found:
+                reason = wrong_cluster(found, discovery.identity, "the client's cluster").reason
+                return Refusal(reason, WrongCluster, _START_AGAIN)
+            return "it is still starting" if members is None else f"cannot identify its cluster: {members}"
+        if self.follows_members and self._reader.has_data():
+            self._skip_members(self._timeouts.node_s)
+        return ""
 
     def _wait_for_reply(self) -> Any:
         while (reply := self.next_reply()) is INCOMPLETE:

@@ -465,16 +465,19 @@ def status(options: Options, writes: bool) -> None:
     """Show each node's role, log position and problems.
 
     Given a single node, the command discovers the others from it. The exit code is 1 unless one of the given nodes is
-    the leader. Once the cluster has changed its members, several addresses stand for all current members.
+    the leader, and none belongs to another cluster. Once the cluster has changed its members, several addresses stand
+    for all current members.
     """
-    from kvclient.cli.status import current_members, is_leader, others, show
+    from kvclient.cli.status import current_members, is_leader, others, refuse_strangers, show
 
-    with options.client() as client:
+    pinned = options.security.pinned_identity()
+    with options.client(pins=False) as client:
         statuses = current_members(client, client.status())
         is_good = any(is_leader(status, and_writes=writes) for status in statuses)
         if addresses := others(client, statuses):
             statuses += client.status(addresses)
-    show(statuses, options.output())
+    show(statuses, options.output(), pinned)
+    refuse_strangers(statuses, pinned)
     raise SystemExit(0 if is_good else 1)
 
 

@@ -13,13 +13,15 @@ from typing import Any
 
 import click
 
+from kvclient.calls import access_of
 from kvclient.cli.output import Form, Output
 from kvclient.cli.security_options import OPTIONS, SecurityOptions
 from kvclient.cli.streams import standard_streams
 from kvclient.cli.terminal import echo, styled
 from kvclient.cli.words import did_you_mean
 from kvclient.client import KVClient
-from kvclient.errors import KVError
+from kvclient.errors import KVError, WrongCluster
+from kvclient.identity import compare_identities, describe_strangers
 from kvclient.nodes import CLUSTER_VARIABLE, DB_VARIABLE, NODES_VARIABLE, clean
 from kvclient.redaction import HIDDEN, is_secret, without_urls
 from kvclient.wire import TIMEOUT_S_MAX, Timeouts
@@ -39,8 +41,18 @@ class Options:
     db: int | None = None
     security: SecurityOptions = field(default_factory=SecurityOptions)
 
-    def client(self) -> KVClient:
-        return self.security.client(self.nodes or None, db=self.db, timeouts=self.timeouts)
+    def client(self, *, pins: bool = True) -> KVClient:
+        return self.security.client(self.nodes or None, db=self.db, timeouts=self.timeouts, pins=pins)
+
+    def cluster_identity(self) -> str:
+        """Return the identity that the addresses share, or "" if it is unknown. Raises WrongCluster if they differ."""
+        with self.client(pins=False) as client:
+            statuses = client.status() if len(access_of(client)[0]) > 1 else []
+        nodes = {status.node: status.fields or {} for status in statuses}
+        identity, foreign = compare_identities(nodes, self.security.pinned_identity())
+        if foreign:
+            raise WrongCluster(describe_strangers(foreign))
+        return identity
 
     def output(self) -> Output:
         """Return an Output in the chosen format. The default is pretty on a terminal and raw otherwise."""

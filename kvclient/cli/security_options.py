@@ -1,4 +1,4 @@
-"""The options for credentials and TLS, which `kvclient` and the `kvnode` tools share.
+"""The options for credentials, TLS and the cluster identity, which `kvclient` and the `kvnode` tools share.
 
     @click.command()
     @security_options
@@ -31,6 +31,7 @@ from kvclient.credentials import (
     parse_password,
     read_password_file,
 )
+from kvclient.identity import IDENTITY_VARIABLE, choose_identity
 from kvclient.tls import CA_VARIABLE, CERT_VARIABLE, KEY_VARIABLE, TLS, TLS_VARIABLE
 from kvclient.wire import Timeouts
 
@@ -49,6 +50,10 @@ OPTIONS: dict[str, dict[str, Any]] = {
     "--tls-cert-file": {**_FILE, "help": f"Client certificate. Default: ${CERT_VARIABLE}."},
     "--tls-key-file": {**_FILE, "help": f"Private key of the client certificate. Default: ${KEY_VARIABLE}."},
     "--tls-insecure": {**_FLAG, "help": "Accept any certificate. Whoever intercepts the connection gets the password."},
+    "--cluster-identity": {
+        "metavar": "HEX",
+        "help": f"Use only the cluster with this identity; '' allows any. Default: ${IDENTITY_VARIABLE}.",
+    },
 }
 """The click settings of each option. Its value goes to the field of SecurityOptions with the same name."""
 
@@ -65,15 +70,39 @@ class SecurityOptions:
     tls_cert_file: str | None = None
     tls_key_file: str | None = None
     tls_insecure: bool = False
+    cluster_identity: str | None = None
     _password: bytes | None = field(default=None, repr=False)
 
     def client(
-        self, nodes: str | Sequence[str] | None = None, *, db: int | None = None, timeouts: Timeouts | None = None
+        self,
+        nodes: str | Sequence[str] | None = None,
+        *,
+        db: int | None = None,
+        timeouts: Timeouts | None = None,
+        pins: bool = True,
     ) -> KVClient:
-        """Create a client. Raises click.UsageError if an option, a variable, a file or an address is invalid."""
+        """Create a client. Raises click.UsageError if an option, a variable, a file or an address is invalid.
+
+        Without `pins`, the client reaches any cluster, and the caller compares the identities.
+        """
         try:
             tls = self.tls_files() if self.asks_for_tls() else None
-            return KVClient(nodes, db=db, timeouts=timeouts, username=self.user, password=self.password(), tls=tls)
+            return KVClient(
+                nodes,
+                db=db,
+                timeouts=timeouts,
+                username=self.user,
+                password=self.password(),
+                tls=tls,
+                cluster_identity=self.cluster_identity if pins else "",
+            )
+        except ValueError as error:
+            raise click.UsageError(str(error)) from None
+
+    def pinned_identity(self) -> str:
+        """Return the identity in --cluster-identity or its variable, or "". Raises click.UsageError."""
+        try:
+            return choose_identity(self.cluster_identity, os.environ)
         except ValueError as error:
             raise click.UsageError(str(error)) from None
 

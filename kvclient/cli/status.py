@@ -11,7 +11,8 @@ from kvclient.calls import NodeStatus
 from kvclient.cli.output import Form, Output
 from kvclient.cli.render import printable
 from kvclient.client import KVClient
-from kvclient.errors import KVError, code_of
+from kvclient.errors import KVError, WrongCluster, code_of
+from kvclient.identity import compare_identities, describe_strangers, wrong_cluster
 from kvclient.requests import Fields
 
 _COLUMNS = ("node", "role", "leader", "term", "last_seq", "durable_seq", "commit_seq", "applied_seq", "state")
@@ -37,22 +38,32 @@ def is_leader(status: NodeStatus, *, and_writes: bool) -> bool:
     return fields.get("role") == "leader" and not (and_writes and fields.get("why_no_writes"))
 
 
-def strangers(nodes: Mapping[str, Fields]) -> dict[str, str]:
+def strangers(nodes: Mapping[str, Fields], pinned: str = "") -> dict[str, str]:
     """Given INFO raft by address, return the addresses of nodes that belong to another cluster, with an explanation.
 
-    The intended cluster is that of the node whose member list has the most of these addresses, or else the largest."""
+    Unless an identity is pinned, the intended cluster is that of the node whose member list has the most of these
+    addresses, or else the largest."""
+    if pinned:
+        return compare_identities(nodes, pinned)[1]
     identities = [fields.get("cluster_identity", "") for fields in nodes.values()]
 
     def rank(fields: Fields) -> tuple[int, int, bool]:
         listed = nodes.keys() & _client_addresses(fields).values()
         return len(listed), identities.count(fields.get("cluster_identity", "")), fields.get("role") == "leader"
 
-    main = max(nodes.values(), key=rank, default={})
-    return {
-        address: f"belongs to another cluster than {main['node']}; check the member lists and its data directory"
+    ranked = dict(sorted(nodes.items(), key=lambda item: rank(item[1]), reverse=True))
+    at, main = next(iter(ranked.items()), ("", {}))
+    return compare_identities(ranked)[1] | {
+        address: wrong_cluster(fields.get("cluster_identity"), main.get("cluster_identity"), at)
         for address, fields in nodes.items()
         if _is_stranger(fields, main)
     }
+
+
+def refuse_strangers(statuses: Sequence[NodeStatus], pinned: str) -> None:
+    """Raise WrongCluster if a node belongs to another cluster."""
+    if foreign := strangers({status.node: status.fields for status in statuses if status.fields}, pinned):
+        raise WrongCluster(describe_strangers(foreign))
 
 
 def _is_stranger(fields: Fields, main: Fields) -> bool:
@@ -82,14 +93,14 @@ def checked_state(fields: Fields, leader: Fields | None) -> Fields:
     return fields if is_following and not _is_unheard(fields, leader) else {**fields, "state": "not following"}
 
 
-def _cross_checked(statuses: Sequence[NodeStatus]) -> list[NodeStatus]:
+def _cross_checked(statuses: Sequence[NodeStatus], pinned: str) -> list[NodeStatus]:
     """Add the states that no node can see by itself, and an error for each server that is not a node."""
     statuses = [
         status if status.fields is None or "node" in status.fields else NodeStatus(status.node, None, _NOT_A_NODE)
         for status in statuses
     ]
     nodes = {status.node: status.fields for status in statuses if status.fields is not None}
-    foreign = strangers(nodes)
+    foreign = strangers(nodes, pinned)
     leaders = [fields for address, fields in nodes.items() if address not in foreign and fields.get("role") == "leader"]
     leader = max(leaders, key=lambda fields: int(fields.get("term", 0)), default=None)
     for address, fields in nodes.items():
@@ -271,9 +282,9 @@ def size(count: int) -> str:
     return f"{count / 2**20:,.1f} MiB" if count >= 2**20 else f"{-(-count // 1024)} KiB"
 
 
-def show(statuses: Sequence[NodeStatus], output: Output) -> None:
+def show(statuses: Sequence[NodeStatus], output: Output, pinned: str = "") -> None:
     """Print the statuses as an aligned table, as tab-separated values, or as JSON."""
-    statuses = _cross_checked(statuses)
+    statuses = _cross_checked(statuses, pinned)
     if output.form is Form.JSON:
         output.reply([{"address": s.node, "error": s.error, **(s.fields or {})} for s in statuses])
         return

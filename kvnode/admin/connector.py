@@ -6,16 +6,17 @@ Safety: Only local settings decide whether TLS is used. No reply or failure make
 from __future__ import annotations
 
 import ssl
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TypeVar
 
 from kvclient import TLS, AuthenticationError, KVClient, KVError, PermissionDenied, Timeouts, TLSError, advice, requests
 from kvclient.advice import Problem
 from kvclient.credentials import ANONYMOUS, PASSWORD_VARIABLE, Credentials
+from kvclient.identity import breaks_pin, wrong_cluster
 from kvclient.request_base import Request
 from kvclient.tls import CA_VARIABLE
-from kvnode.admin.errors import Denied, NoAnswer, Refusal
+from kvnode.admin.errors import Denied, NoAnswer, OtherCluster, Refusal
 from kvnode.admin.reporter import Reporter
 
 T = TypeVar("T")
@@ -37,11 +38,18 @@ SENTINEL_PORT = Problem("is a Sentinel port", advice.USE_CLIENT_PORT)
 
 @dataclass(frozen=True, slots=True)
 class Connector:
-    """Sends each request on a new connection. `context` is made from `tls`; without TLS, both are None."""
+    """Sends each request on a new connection. `context` is made from `tls`; without TLS, both are None.
+
+    `cluster_identity` is the pinned identity, or "". Only `info` checks it: the tools call that before they use a node,
+    and must also reach nodes that have no identity yet."""
 
     credentials: Credentials = ANONYMOUS
     tls: TLS | None = None
     context: ssl.SSLContext | None = None
+    cluster_identity: str = ""
+
+    def pinned_to(self, identity: str) -> Connector:
+        return replace(self, cluster_identity=identity)
 
     @property
     def is_anonymous(self) -> bool:
@@ -61,6 +69,7 @@ class Connector:
             address,
             db=0,
             discover=False,
+            cluster_identity="",
             timeouts=Timeouts(timeout, timeout, timeout),
             username=self.credentials.username,
             password=self.credentials.password,
@@ -78,7 +87,7 @@ class Connector:
     def info(self, address: str, sections: str, timeout: float) -> dict[str, str | int]:
         """Return the fields of the given INFO sections, with node ids as strings.
 
-        Raises Denied, or NoAnswer, also if the address is not the client port of a kvnode.
+        Raises Denied, OtherCluster or NoAnswer, also if the address is not the client port of a kvnode.
         """
         try:
             fields = self.execute(address, requests.info(*sections.split()), timeout)
@@ -88,6 +97,8 @@ class Connector:
             raise NoAnswer(SENTINEL_PORT)
         if "node" not in fields:
             raise NoAnswer(NOT_A_KVNODE)
+        if breaks_pin(fields, self.cluster_identity):
+            raise OtherCluster(f"{address}: {wrong_cluster(fields.get('cluster_identity'), self.cluster_identity)}")
         return fields | {name: str(fields[name]) for name in ("node", "leader") if name in fields}
 
     def _is_sentinel(self, address: str, timeout: float) -> bool:

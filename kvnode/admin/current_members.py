@@ -7,9 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
+from kvclient.identity import compare_identities, describe_strangers
 from kvclient.requests import Fields
 from kvnode.admin.connector import Connector
-from kvnode.admin.errors import Denied, NoAnswer
+from kvnode.admin.errors import Denied, NoAnswer, OtherCluster
 from kvnode.config.members import ConfigError, Member, parse_address, parse_members
 
 
@@ -26,43 +27,59 @@ class MembersView:
     seq: int
     is_committed: bool
     cluster_id: str
+    cluster_identity: str = ""
 
 
 def current_members(connector: Connector, given: Sequence[Member | str], timeout: float) -> MembersView | None:
     """Ask the given members or client addresses, and then the members that they name. Return None if none answers.
 
     A given address overrides the reported one, because it may be a tunnel or a proxy. Raises Denied if a node denies
-    access and no other answers."""
-    return survey(connector, given, timeout)[0]
+    access and no other answers, and OtherCluster."""
+    view, answers = survey(connector, given, timeout)
+    pin_common_identity(connector, answers)
+    return view
+
+
+def pin_common_identity(connector: Connector, answers: Mapping[str, Fields]) -> Connector:
+    """Given INFO raft by address, return a connector that is pinned to their cluster. Raises OtherCluster."""
+    identity, foreign = compare_identities(answers, connector.cluster_identity)
+    # Safety: A tool must not use whichever cluster answers first, or has the most addresses in an outdated list.
+    if foreign:
+        raise OtherCluster(describe_strangers(foreign))
+    return connector.pinned_to(identity)
+
+
+def ask_each(connector: Connector, addresses: Sequence[str], timeout: float) -> dict[str, Fields]:
+    """Return INFO raft by address, from any cluster. A silent node has only the fields `problem` and `denied`."""
+
+    def ask(address: str) -> Fields:
+        try:
+            return connector.pinned_to("").info(address, "raft", timeout)
+        except Denied as error:
+            return {"problem": error.reason, "denied": True}
+        except NoAnswer as error:
+            return {"problem": str(error), "denied": False}
+
+    with ThreadPoolExecutor(len(addresses)) as pool:
+        return dict(zip(addresses, pool.map(ask, addresses), strict=True))
 
 
 def survey(
     connector: Connector, given: Sequence[Member | str], timeout: float
 ) -> tuple[MembersView | None, dict[str, Fields]]:
-    """Like `current_members`, but also return INFO raft by address. A silent node has only the field `problem`."""
-    denials: list[Denied] = []
-
-    def ask(address: str) -> Fields:
-        try:
-            return connector.info(address, "raft", timeout)
-        except Denied as error:
-            denials.append(error)
-            return {"problem": error.reason}
-        except NoAnswer as error:
-            return {"problem": str(error)}
-
+    """Like `current_members`, but also return the answers. The caller must report those of other clusters."""
     answers: dict[str, Fields] = {}
     view = None
     addresses = [each if isinstance(each, str) else each.client_address for each in given]
     while addresses:
-        with ThreadPoolExecutor(len(addresses)) as pool:
-            answers.update(zip(addresses, pool.map(ask, addresses), strict=True))
-        if (view := newest_view(list(answers.values()))) is None:
+        answers |= ask_each(connector, addresses, timeout)
+        _, foreign = compare_identities(answers, connector.cluster_identity)
+        if (view := newest_view([fields for at, fields in answers.items() if at not in foreign])) is None:
             break
         view = replace(view, members=tuple(_as_given(member, given, answers) for member in view.members))
         addresses = [member.client_address for member in view.members if member.client_address not in answers]
-    if view is None and denials:
-        raise denials[0]
+    if view is None and (denied := [at for at, fields in answers.items() if fields.get("denied")]):
+        raise Denied(denied[0], str(answers[denied[0]]["problem"]))
     return view, answers
 
 
@@ -77,13 +94,10 @@ def _as_given(member: Member, given: Sequence[Member | str], answers: Mapping[st
 
 
 def newest_view(answers: Sequence[Fields]) -> MembersView | None:
-    """Given each node's INFO raft, return the newest committed view, or else the newest.
-
-    If the nodes belong to different clusters, only the cluster with the most answers counts, or else the first."""
-    identities = [identity for fields in answers if (identity := fields.get("cluster_identity"))]
-    main, views = max(identities, key=identities.count, default=""), []
+    """Given INFO raft from the nodes of one cluster, return the newest committed view, or else the newest."""
+    views = []
     for fields in answers:
-        if "members" in fields and fields.get("cluster_identity", "") in (main, ""):
+        if "members" in fields:
             with suppress(ConfigError, ValueError):
                 views.append(_view(fields))
     return max(views, key=lambda view: (bool(view.voters), view.is_committed, view.seq), default=None)
@@ -103,6 +117,7 @@ def _view(fields: Fields) -> MembersView:
         seq=seq,
         is_committed=seq <= int(fields.get("commit_seq", 0)),
         cluster_id=str(fields.get("cluster_id", "")),
+        cluster_identity=str(fields.get("cluster_identity", "")),
     )
 
 

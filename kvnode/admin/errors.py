@@ -3,6 +3,7 @@
 - Failure
     - Refusal
         - Denied
+        - OtherCluster
 - NoAnswer, which a tool handles or turns into one of the above
 """
 
@@ -23,6 +24,10 @@ class Denied(Refusal):
     def __init__(self, address: str, reason: str) -> None:
         super().__init__(f"{address}: {reason}")
         self.reason = reason
+
+
+class OtherCluster(Refusal):
+    """An address leads to another cluster than the pinned one, or than the other addresses."""
 
 
 class NoAnswer(Exception):

@@ -75,7 +75,7 @@ def _connect(
             files = {}
         tls = _choose_tls(security, no_tls, url, files, as_member)
         credentials = or_node_password(credentials, files.get("password_file", ""))
-        return Connector(credentials, tls, None if tls is None else tls.context())
+        return Connector(credentials, tls, None if tls is None else tls.context(), security.pinned_identity())
     except ValueError as error:
         raise Refusal(Problem.of(error).reworded(TOOL_ADVICE)) from None
 

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from kvclient import KVError
 from kvclient.requests import command, dbsize
 from kvnode.admin.connector import Connector, explain
+from kvnode.admin.current_members import pin_common_identity
 from kvnode.admin.errors import Denied, NoAnswer, Refusal
 from kvnode.admin.records_client import HandshakeRefused, RecordsClient, RecordsError
 from kvnode.admin.reporter import Reporter
@@ -127,7 +128,9 @@ def _lists(ids: str | int, member: str | int) -> bool:
 def _other_nodes(
     connector: Connector, address: Address, given: Sequence[Address], asked: dict[str, str | int], cluster: str
 ) -> Iterator[tuple[Address, dict[str, str | int]]]:
-    """Yield the address and INFO of each other node of the cluster that responds, and follow their member lists."""
+    """Yield the address and INFO of each other node of the cluster that responds, and follow their member lists.
+
+    Raises OtherCluster."""
 
     def listed(fields: dict[str, str | int]) -> list[Address]:
         members = parse_members(str(fields["members"]))
@@ -140,6 +143,7 @@ def _other_nodes(
         tried.add(other)
         with suppress(NoAnswer, Denied, KVError):
             fields = connector.info(str(other), "server raft", REQUEST_TIMEOUT_S)
+            pin_common_identity(connector, {str(address): asked, str(other): fields})
             if "members" in fields and _is_same_cluster(connector, other, fields, asked, cluster):
                 queue += listed(fields)
                 yield other, fields

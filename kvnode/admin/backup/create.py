@@ -10,14 +10,15 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvnode.admin.backup.build import Summary, summarize, write_backup
-from kvnode.admin.backup.choose_node import CERTIFICATE, Node, choose_node
+from kvnode.admin.backup.choose_node import CERTIFICATE, REQUEST_TIMEOUT_S, Node, choose_node
 from kvnode.admin.backup.data_dir import read_copy
 from kvnode.admin.backup.download import Members, fetch_backup
 from kvnode.admin.backup.file import BackupWriter, read_backup
 from kvnode.admin.backup.replacing import publish, refuse_bad_target
 from kvnode.admin.connector import Connector
+from kvnode.admin.current_members import ask_each, pin_common_identity
 from kvnode.admin.directory_info import require_data_directory
-from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.errors import Failure, OtherCluster, Refusal
 from kvnode.admin.logged_members import why_no_voter
 from kvnode.admin.records_client import RecordsError, TlsRefused
 from kvnode.admin.reporter import Reporter
@@ -54,10 +55,14 @@ def back_up_cluster(
 ) -> Backup:
     """Back up through the first of `addresses` that can provide a backup. Raises Refusal or Failure."""
     refuse_bad_target(file)
+    if len(addresses) > 1:
+        connector = pin_common_identity(connector, ask_each(connector, list(map(str, addresses)), REQUEST_TIMEOUT_S))
     problems = []
     for address in addresses:
         try:
             node = choose_node(connector, address, addresses, reporter)
+        except OtherCluster:
+            raise
         except Refusal as error:
             problems.append(str(error))
         else:

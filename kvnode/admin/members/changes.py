@@ -14,6 +14,7 @@ from kvnode.admin.connector import Connector
 from kvnode.admin.errors import Denied, Failure, NoAnswer, Refusal
 from kvnode.admin.members import checks
 from kvnode.admin.members.folders import Folders
+from kvnode.admin.members.history import ended_history
 from kvnode.admin.members.instructions import settings_to_keep, start_steps
 from kvnode.admin.members.live_cluster import INFO_TIMEOUT_S, PATIENCE_S, LiveCluster, State
 from kvnode.admin.reporter import Progress, Reporter
@@ -93,6 +94,7 @@ class Changes:
         state = self._cluster.state()
         if id in state.view.removed:
             self._say(f"{id} is already removed.")
+            self._say(ended_history(state.infos, id))
         elif id not in state.members and self._folders and self._folders.has(id):
             self._say(f"{id} is not a member, so only the files change.")
             self._folders.update(state.view, state.down, abandoned=id)
@@ -115,8 +117,18 @@ class Changes:
             self._reporter.warn("the cluster has two voters, so it stops if either fails; add a third")
 
     def _remove(self, id: str) -> None:
+        before = self._cluster.state()
         self._cluster.change("REMOVE", id)
+        self._report_removal(before, id)
+
+    def _report_removal(self, before: State, id: str) -> None:
         self._say(f"Removed {id}.")
+        self._say(ended_history(before.infos, id))
+        if not self._folders and not self._cluster.connector.is_anonymous:
+            self._say(
+                f"Any password on the machine of {id}, such as admin.password, still works. Erase the machine, or see "
+                '"Rotate passwords and certificates" in docs/operate/SECURITY.md.'
+            )
 
     def _wait_for_node(self, new: Member) -> None:
         state = self._cluster.state()
@@ -158,7 +170,7 @@ class Changes:
                 elif old in state.down:
                     self._hide_bar()
                     if not (refusal := self._cluster.try_change(state, "REMOVE", old)):
-                        self._say(f"Removed {old}.")
+                        self._report_removal(state, old)
                     reason = refusal or reason
                 elif dead and time.monotonic() > give_up_s:
                     self._hide_bar()

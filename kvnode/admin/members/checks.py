@@ -98,7 +98,7 @@ def check_resolves(new: Member) -> None:
 def why_absent(connector: Connector, state: State, new: Member) -> str:
     """Return "" if the new node answers at its address, or why nothing does. Raises Refusal if something else does."""
     try:
-        fields = connector.info(new.client_address, "raft", INFO_TIMEOUT_S)
+        fields = connector.pinned_to("").info(new.client_address, "raft", INFO_TIMEOUT_S)
     except Denied as error:
         raise Refusal(
             f"the server at {new.client_address} does not have this cluster's users and TLS settings, so check the "
@@ -120,9 +120,10 @@ def _why_wrong_node(fields: Fields, state: State, new: Member) -> str:
         return "runs an earlier release; upgrade it first"
     is_foreign = fields["cluster_identity"] not in ("", state.leader["cluster_identity"])
     if is_foreign or str(fields["cluster_id"]) != state.view.cluster_id:
+        name = "cluster_identity" if is_foreign else "cluster_id"
         return (
-            "belongs to another cluster. Check the address, or restart that node with an empty data directory and "
-            f"--join {state.view.cluster_id}"
+            f"belongs to another cluster: its {name} is {fields[name]}, not {state.leader[name]}. Check the address, "
+            f"or restart that node with an empty data directory and --join {state.view.cluster_id}"
         )
     if int(fields["cluster_version_max"]) < versions.MEMBERSHIP:
         return f"does not allow cluster version {versions.MEMBERSHIP}; remove its cluster_version_max"

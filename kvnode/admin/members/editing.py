@@ -11,6 +11,8 @@ import shlex
 import tomllib
 from collections.abc import Collection, Mapping, Sequence
 
+from kvclient.identity import IDENTITY_VARIABLE
+from kvclient.nodes import clean
 from kvnode.admin.security.init_folders import folder_name, member_text
 from kvnode.config.members import Member, parse_members
 
@@ -70,6 +72,18 @@ def with_nodes(text: str, current: Sequence[str], former: Collection[str]) -> st
     if after == before or not {*before} & {*current, *former}:
         return text
     return text[: found.start(1)] + shlex.quote(",".join(after)) + text[found.end(1) :]
+
+
+def with_identity(text: str, identity: str) -> str:
+    """Pin the cluster identity in env.sh."""
+    line = f"export {IDENTITY_VARIABLE}={shlex.quote(identity)}"
+    found = re.search(rf"(?m)^(?:export )?{IDENTITY_VARIABLE}=(\S*)", text)
+    if found is None:
+        return f"{text.rstrip()}\n{line}\n"
+    # Safety: A shell without the pin may have reached a second cluster, which must not become the pinned one.
+    if clean(found[1]).lower() not in ("", identity):
+        raise ValueError(f"it pins the cluster identity {found[1]}")
+    return text[: found.start()] + line + text[found.end() :]
 
 
 def _word(text: str) -> str:

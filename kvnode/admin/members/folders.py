@@ -10,6 +10,7 @@ from functools import partial
 from itertools import count
 from pathlib import Path
 
+from kvclient.identity import IDENTITY_VARIABLE
 from kvnode.admin.current_members import MembersView
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.members import editing
@@ -24,6 +25,7 @@ from kvnode.log.identity import cluster_id
 
 _CONFIG = "kvnode.toml"
 _USERS = "users.acl"
+_PASSWORD = "admin.password"
 _WILDCARDS = "0.0.0.0", "::"
 
 
@@ -88,7 +90,7 @@ class Folders:
     def start_steps(self, new: Member) -> str:
         folder, script = self._folder(new.id), self.root / "push.sh"
         if script.exists() and editing.is_pushed(os.fsdecode(_read(script)), new.id):
-            push = "sh push.sh" if self.root == Path() else f"(cd {shell_path(self.root)} && sh push.sh)"
+            push = self._push_command()
             return f"Copy the files and start {new.id}:\n  {push}\n  ssh root@{new.host} systemctl enable --now kvnode"
         if is_loopback(new.host):
             return f"Start {new.id} in its own terminal:\n  kvnode start --config {shell_path(folder / _CONFIG)}"
@@ -111,6 +113,10 @@ class Folders:
         ]
         nodes = partial(editing.with_nodes, current=current, former=[member.client_address for member in gone])
         changed += self._edit(self.root / OPERATOR / "env.sh", nodes, f"set KVCLIENT_NODES={','.join(current)}")
+        if identity := view.cluster_identity:
+            pin = partial(editing.with_identity, identity=identity)
+            advice = f"if this is the right cluster, set {IDENTITY_VARIABLE}={identity}"
+            changed += self._edit(self.root / OPERATOR / "env.sh", pin, advice)
         for config in own:
             changed += self._set_members(config, view.members, view)
             resume = partial(editing.with_push_resumed, id=config.id, is_down=config.id in down)
@@ -127,6 +133,31 @@ class Folders:
             )
             copy = ", and run push.sh" if (self.root / "push.sh").exists() else copy
             self.say(f"Source {self.root / OPERATOR / 'env.sh'} again{copy}. No restart is needed.")
+        if former:
+            self.say(self._rotation_steps(own, ", ".join(config.id for config in former)))
+
+    def _rotation_steps(self, own: Sequence[Config], removed: str) -> str:
+        """The machine may have the password even if the folder here has not, because push.sh deletes nothing."""
+        master = self.root / OPERATOR / _USERS
+        users, password = shell_path(master), shell_path(self.root / OPERATOR / _PASSWORD)
+        folders = [self._folder(config.id) for config in own]
+        copies = [f"cp {users} {shell_path(folder)}" for folder in folders]
+        if (self.root / "push.sh").exists():
+            copies.append(self._push_command())
+        elif not all(is_loopback(config.me.host) for config in own):
+            copies.append("# Now copy these folders to their machines.")
+        rotate = f"kvnode user rotate admin --acl-file {users}"
+        first = [f"{rotate} --save-password {password}"]
+        first += [f"cp {password} {shell_path(folder)}" for folder in folders if (folder / _PASSWORD).exists()]
+        files = self._users_files(own)
+        if files and (master not in files or _read(master) != _read(files[0])):
+            first.insert(0, f"cp {shell_path(files[0])} {users}  # This copy has the newest users.")
+        why = f"Any {_PASSWORD} in the folder or on the machine of {removed} still works until you rotate it:"
+        then = "Once every client of the user admin has the new password, revoke the old one:"
+        return "\n  ".join([why, *first, *copies]) + "\n" + "\n  ".join([then, f"{rotate} --finish", *copies])
+
+    def _push_command(self) -> str:
+        return "sh push.sh" if self.root == Path() else f"(cd {shell_path(self.root)} && sh push.sh)"
 
     def _folder(self, id: str) -> Path:
         return self.root / folder_name(id)
@@ -155,18 +186,21 @@ class Folders:
             text = editing.with_settings(editing.with_members(text, members), settings)
         except (ValueError, ConfigError) as error:
             raise Refusal(f"cannot adapt {source / _CONFIG}: {error}; write its `cluster` as one string") from None
-        shared = ["admin.password", others[0].tls_ca_file, others[0].password_file, others[0].acl_file]
+        shared = [_PASSWORD, others[0].tls_ca_file, others[0].password_file, others[0].acl_file]
         names = [Path(path).name for path in shared if (source / Path(path).name).is_file()]
         files = {folder / name: _read(source / name) for name in names if not (folder / name).exists()}
         return files | {folder / _CONFIG: text.encode()}
 
-    def _current_users(self, own: Sequence[Config]) -> bytes | None:
-        """The operator's copy is the one to edit, but the owner of a single node may well have edited the node's."""
+    def _users_files(self, own: Sequence[Config]) -> list[Path]:
+        """Return the ACL files, newest first. The operator's is the one to edit, but a node's may have been edited."""
         master = self.root / OPERATOR / _USERS
         files = [path for path in (master, *(self._folder(config.id) / _USERS for config in own)) if path.exists()]
-        if not files:
+        return sorted(files, key=lambda path: path.stat().st_mtime_ns, reverse=True)
+
+    def _current_users(self, own: Sequence[Config]) -> bytes | None:
+        if not (files := self._users_files(own)):
             return None
-        newest = max(files, key=lambda path: path.stat().st_mtime_ns)
+        newest = files[0]
         if len(set(map(_read, files))) > 1:
             self.reporter.warn(f"the copies of {_USERS} differ, so the new node gets the newest, {newest}")
         return _read(newest)

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from kvclient import KVError, Unknown
 from kvclient.errors import code_of
+from kvclient.identity import compare_identities, describe_strangers
 from kvclient.requests import Fields, command
 from kvnode.admin.connector import Connector
 from kvnode.admin.current_members import MembersView, newest_view, survey
-from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.errors import Failure, OtherCluster, Refusal
 from kvnode.config.members import Member
 
 INFO_TIMEOUT_S = 2.0
@@ -57,33 +58,50 @@ class State:
 
 
 class LiveCluster:
-    """`timeout` is in seconds, and covers all waiting."""
+    """`timeout` is in seconds, and covers all waiting. `leaving` is the id of the member to remove, if any."""
 
-    def __init__(self, connector: Connector, given: Sequence[Member | str], timeout: float) -> None:
+    def __init__(
+        self,
+        connector: Connector,
+        given: Sequence[Member | str],
+        timeout: float,
+        warn: Callable[[str], None],
+        leaving: str = "",
+    ) -> None:
         self.connector = connector
         self._addresses = [each if isinstance(each, str) else each.client_address for each in given]
         self._deadline_s = time.monotonic() + timeout
-        self._identity: str | int = ""
+        self._warn, self._leaving = warn, leaving
+        self._has_answered = False
+        self._reported: set[str] = set()
 
     def look(self) -> tuple[MembersView, dict[str, Fields]]:
         """Return the newest view, and INFO raft by address for its members that answer. Raises Failure."""
         view, answers = survey(self.connector, self._addresses, INFO_TIMEOUT_S)
+        identity, foreign = compare_identities(answers, self.connector.cluster_identity)
+        self._report_strangers(view, foreign)
         if view is None or not view.voters:
             problems = (f"{address}: {_why_no_view(fields)}" for address, fields in answers.items())
             raise Failure(f"no member is available: {'; '.join(problems)}")
         found = {each.client_address: answers[each.client_address] for each in view.members}
         ids = {member.client_address: member.id for member in view.members}
-        found = {address: fields for address, fields in found.items() if fields.get("node") == ids[address]}
-        if not self._identity:
-            identities = {answers[address].get("cluster_identity", "") for address in self._addresses} - {""}
-            # Safety: A change must not go to whichever cluster has the most addresses in an outdated list.
-            if len(identities) > 1:
-                raise Refusal("the given addresses belong to different clusters; name one member with --node")
-            self._identity = identities.pop() if identities else ""
-        if self._identity:
-            found = {at: each for at, each in found.items() if each.get("cluster_identity") in (self._identity, "")}
+        found = {at: fields for at, fields in found.items() if fields.get("node") == ids[at] and at not in foreign}
+        self.connector, self._has_answered = self.connector.pinned_to(identity), True
         self._addresses = list(ids) if found else self._addresses  # The given nodes may be about to be removed.
         return view, found
+
+    def _report_strangers(self, view: MembersView | None, foreign: Mapping[str, str]) -> None:
+        """Raise OtherCluster. Only the removal of a member whose address another cluster has taken may continue."""
+        if foreign.keys() <= self._reported:
+            return
+        text = describe_strangers(foreign)
+        # Safety: A change must not go to whichever cluster comes first in an outdated list.
+        if not self.connector.cluster_identity and not foreign.keys().isdisjoint(self._addresses):
+            raise OtherCluster(f"the given addresses belong to different clusters; name one member with --node. {text}")
+        if not (view and any(each.id == self._leaving and each.client_address in foreign for each in view.members)):
+            raise OtherCluster(text)
+        self._reported.update(foreign)
+        self._warn(text)
 
     def state(self) -> State:
         """Wait for a leader whose members are committed. Raises Failure."""
@@ -91,7 +109,7 @@ class LiveCluster:
             try:
                 _, answers = self.look()
             except Failure as error:
-                if not self._identity or isinstance(error, Refusal):
+                if not self._has_answered or isinstance(error, Refusal):
                     raise
                 reason = str(error)
                 continue

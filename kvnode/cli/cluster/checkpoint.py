@@ -16,7 +16,7 @@ from kvclient.cli.terminal import echo
 from kvclient.requests import command
 from kvnode.admin.connector import Connector
 from kvnode.admin.errors import Failure, NoAnswer
-from kvnode.cli.cluster.status import ask_members, members_option, refuse_if_denied
+from kvnode.cli.cluster.status import ask_members, check_usable, members_option
 from kvnode.cli.common import INTERRUPTED, cluster_option, config_option
 from kvnode.cli.connecting import Connect, connection_options
 from kvnode.cli.progress import StatusLine
@@ -46,7 +46,7 @@ def checkpoint(connect: Connect, cluster: str | None, file: Path | None, nodes: 
       130  interrupted by Ctrl-C
     """
     connector, statuses, _ = ask_members(connect, cluster, file, nodes, REQUEST_TIMEOUT_S)
-    refuse_if_denied(statuses)
+    check_usable(statuses)
     alive = {member["id"]: member["address"] for member in statuses if member["alive"]}
     silent = [member for member in statuses if not member["alive"]]
     for member in silent:

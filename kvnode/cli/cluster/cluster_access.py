@@ -15,6 +15,7 @@ import click
 
 from kvclient import credentials
 from kvclient.cli.security_options import SecurityOptions, security_options
+from kvclient.identity import IDENTITY_VARIABLE
 from kvclient.tls import TLS_VARIABLE
 from kvnode.admin.connector import Connector
 from kvnode.admin.errors import Refusal
@@ -35,8 +36,8 @@ class ClusterAccess:
 
     @property
     def shell_environment(self) -> dict[str, str]:
-        """The nodes have no TLS, so the variables that turn it on are left out."""
-        ignored = (*_LOGIN_VARIABLES, TLS_VARIABLE)
+        """The nodes have no TLS, so the variables that turn it on are left out. So is another cluster's pin."""
+        ignored = (*_LOGIN_VARIABLES, TLS_VARIABLE, IDENTITY_VARIABLE)
         environment = {name: value for name, value in os.environ.items() if not name.startswith(ignored)}
         login = self.connector.credentials
         environment[credentials.USER_VARIABLE] = os.fsdecode(login.username)
@@ -46,10 +47,10 @@ class ClusterAccess:
 
 
 def access_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add --acl-file and the client's options. The TLS options are hidden, because they only lead to an explanation."""
+    """Add --acl-file and the client's options. Those that only lead to an explanation are hidden."""
     command = security_options(command)
     for option in command.__click_params__:  # type: ignore[attr-defined]
-        option.hidden = option.name.startswith("tls")
+        option.hidden = option.name.startswith(("tls", "cluster_identity"))
     text = "File with users and their permissions, in Redis's ACL syntax."
     return click.option("--acl-file", metavar="FILE", help=text)(command)
 
@@ -62,6 +63,8 @@ def choose_access(security: SecurityOptions, acl_file: str | None, file: Path | 
             "`kvnode cluster` does not support TLS, because each member needs its own certificate. Create the nodes' "
             "files with `kvnode init`, and run `kvnode start --config` for each"
         )
+    if security.cluster_identity:
+        raise Refusal("`kvnode cluster` takes the cluster's identity from its data, so omit --cluster-identity")
     if acl_file is not None and is_stream(acl_file):
         raise Refusal("--acl-file must be a regular file, because every node reads it")
     has_users = bool(acl_file or files["acl_file"])

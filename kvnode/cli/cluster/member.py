@@ -65,7 +65,7 @@ def member() -> None:
     Exit codes:
       0    success
       1    the change is not possible now or is not finished; repeat it later
-      2    invalid usage, id or address, or access was denied
+      2    invalid usage, id or address, a node of another cluster, or access was denied
       130  interrupted by Ctrl-C (143: by SIGTERM)
     """
 
@@ -105,7 +105,7 @@ def replace(old: str, new: str, prepare: bool, **options: Any) -> None:
     needs a new id. It may have a dead member's address; that member is then removed as soon as the new node answers.
     """
     old, parsed = _parse_id(old), _parse_new(new)
-    with _changing(**options) as changes:
+    with _changing(leaving=old, **options) as changes:
         changes.prepare(parsed, old)
         if prepare:
             echo(_PREPARED)
@@ -121,10 +121,11 @@ def remove(id: str, **options: Any) -> None:
     """Remove a voter or the learner. Its id can never be used again.
 
     A leader first transfers its leadership. The removed node exits with code 6 and keeps its files. A running voter
-    cannot be removed while another is down.
+    cannot be removed while another is down. The command says which restore points and CHANGES cursors end with the
+    member, and how to rotate the password that its machine may still have.
     """
     id = _parse_id(id)
-    with _changing(**options) as changes:
+    with _changing(leaving=id, **options) as changes:
         changes.remove(id)
         changes.finish()
 
@@ -150,7 +151,11 @@ def list_members(as_json: bool, **options: Any) -> None:
         warn("there is no leader, so this list may be out of date")
     if as_json:
         about = {"cluster_id": view.cluster_id, "members_seq": view.seq, "committed": view.is_committed}
-        echo(json.dumps(about | {"members": rows, "removed": view.removed}, indent=2))
+        echo(
+            json.dumps(
+                about | {"cluster_identity": view.cluster_identity, "members": rows, "removed": view.removed}, indent=2
+            )
+        )
         return
     table = [["id", "address", "peer address", "role", "answers"]]
     table += [[*map(str, list(row.values())[:-1]), "yes" if row["alive"] else "no"] for row in rows]
@@ -158,6 +163,8 @@ def list_members(as_json: bool, **options: Any) -> None:
     for cells in table:
         echo("  ".join(map(str.ljust, cells, widths)).rstrip())
     echo(f"\nCluster id: {view.cluster_id or 'not reported by this release'}")
+    if view.cluster_identity:
+        echo(f"Cluster identity: {view.cluster_identity}")
     if view.removed:
         echo(f"Removed ids: {', '.join(view.removed)}")
     if not view.is_committed:
@@ -178,15 +185,15 @@ def _parse_id(text: str) -> str:
 
 
 def _find_cluster(
-    connect: Connect, cluster: str | None, file: Path | None, nodes: Sequence[str], timeout: float
+    connect: Connect, cluster: str | None, file: Path | None, nodes: Sequence[str], timeout: float, leaving: str = ""
 ) -> LiveCluster:
     from kvnode.admin.members.live_cluster import LiveCluster
 
     refuse_node_and_cluster(nodes, cluster)
     if seeds := nodes or nodes_in_environment(cluster, file):
         addresses = parse_addresses("--node" if nodes else NODES_VARIABLE, seeds)
-        return LiveCluster(connect(seeds), list(map(str, addresses)), timeout)
-    return LiveCluster(connect(()), load_members({"cluster": cluster}, os.environ, file, warn), timeout)
+        return LiveCluster(connect(seeds), list(map(str, addresses)), timeout, warn, leaving)
+    return LiveCluster(connect(()), load_members({"cluster": cluster}, os.environ, file, warn), timeout, warn, leaving)
 
 
 @contextmanager

@@ -21,10 +21,11 @@ from kvclient.advice import HTTP_PORT, PEER_PORT
 from kvclient.cli.status import OTHER_CLUSTER, checked_state, details, state_label, strangers, why_no_leader
 from kvclient.cli.terminal import echo, joined, styled
 from kvclient.errors import code_of
+from kvclient.identity import describe_strangers
 from kvclient.nodes import NODES_VARIABLE
 from kvnode.admin.connector import SENTINEL_PORT, Connector
 from kvnode.admin.current_members import MembersView, newest_view
-from kvnode.admin.errors import Denied, NoAnswer, Refusal
+from kvnode.admin.errors import Denied, Failure, NoAnswer, Refusal
 from kvnode.cli.cluster.members_status import member_warnings
 from kvnode.cli.cluster.security_status import compare_users, security_warnings, without_own_connection
 from kvnode.cli.common import REFUSED, cluster_option, config_option, warn
@@ -101,7 +102,7 @@ def status(
         echo(joined([table(statuses, leader), "", summary(statuses, leader, member_warnings(statuses) + security)]))
     if _is_denied(statuses):
         sys.exit(REFUSED)
-    is_mixed = any(member.get("state") == OTHER_CLUSTER for member in statuses)
+    is_mixed = any(map(_is_foreign, statuses))
     sys.exit(0 if leader and not is_mixed and not (wants_writes and why_no_writes) else 1)
 
 
@@ -123,27 +124,37 @@ def ask_members(
         members = load_members({"cluster": cluster}, os.environ, file, warn)
         targets = [(member.id, member.client_address) for member in members]
     statuses = _ask_all(connector, targets, timeout)
+    _mark_strangers(connector, statuses)
     if not nodes:
         statuses = _follow_moves(connector, statuses, timeout)
     found = _ask_all(connector, _others(statuses[0]), timeout) if len(nodes) == len(targets) == 1 else []
     given = {member["id"] for member in statuses}
     statuses = sorted(statuses + found, key=lambda member: str(member["id"])) if found else statuses
+    _mark_strangers(connector, statuses)
     if not nodes or len(targets) == 1:
         statuses = _follow_changes(connector, statuses, timeout)
-    foreign = strangers({member["address"]: member for member in statuses if member["alive"]})
     view = _view(statuses)
     for member in statuses:
-        if problem := foreign.get(member["address"]):
-            member.update(alive=False, state=OTHER_CLUSTER, problem=problem)
         if view and member["id"] == view.learner:
             member["is_learner"] = True
     return connector, statuses, [member["id"] for member in statuses if member["id"] not in given]
 
 
+def _mark_strangers(connector: Connector, statuses: Sequence[Status]) -> None:
+    """Mark the nodes of other clusters. Safety: Their rows are never dropped, and their member lists never used."""
+    known = [each for each in statuses if (each["alive"] or "cluster_identity" in each) and not _is_foreign(each)]
+    foreign = strangers({member["address"]: member for member in known}, connector.cluster_identity)
+    for member in known:
+        if problem := foreign.get(member["address"]):
+            member.update(alive=False, state=OTHER_CLUSTER, problem=problem)
+
+
+def _is_foreign(member: Status) -> bool:
+    return member.get("state") == OTHER_CLUSTER
+
+
 def _view(statuses: Sequence[Status]) -> MembersView | None:
-    alive = {member["address"]: member for member in statuses if member["alive"]}
-    foreign = strangers(alive)
-    return newest_view([member for address, member in alive.items() if address not in foreign])
+    return newest_view([member for member in statuses if member["alive"]])
 
 
 def _follow_changes(connector: Connector, statuses: list[Status], timeout: float) -> list[Status]:
@@ -152,21 +163,24 @@ def _follow_changes(connector: Connector, statuses: list[Status], timeout: float
         asked = {member["id"] for member in statuses}
         added = [(member.id, member.client_address) for member in view.members if member.id not in asked]
         if not added:
-            return [member for member in statuses if not (view.is_committed and member["id"] in view.removed)]
+            removed = view.removed if view.is_committed else ()
+            return [member for member in statuses if member["id"] not in removed or _is_foreign(member)]
         statuses = sorted(statuses + _ask_all(connector, added, timeout), key=lambda member: str(member["id"]))
+        _mark_strangers(connector, statuses)
     return statuses
 
 
 def _discover(connector: Connector, addresses: Sequence[str], timeout: float) -> list[Target]:
-    """Return the newest member list in the cluster of the first node that answers, or else the given addresses."""
+    """Return the newest member list and the addresses of other clusters, or else the given addresses."""
     targets = [("", address) for address in addresses]
     answers = [member for member in _ask_all(connector, targets, timeout) if "members" in member]
-    if not answers:
+    _mark_strangers(connector, answers)
+    if not (own := [member for member in answers if not _is_foreign(member)]):
         return targets
-    identity = next((member["cluster_identity"] for member in answers if member.get("cluster_identity")), "")
-    own = [member for member in answers if member.get("cluster_identity", "") in (identity, "")]
     newest = max(own, key=lambda member: member.get("members_seq", 0))
-    return sorted([(newest["id"], newest["address"]), *_others(newest)])
+    members = sorted([(newest["id"], newest["address"]), *_others(newest)])
+    listed = {address for _, address in members}
+    return members + [("", each["address"]) for each in answers if _is_foreign(each) and each["address"] not in listed]
 
 
 def _is_denied(statuses: Sequence[Status]) -> bool:
@@ -175,35 +189,36 @@ def _is_denied(statuses: Sequence[Status]) -> bool:
 
 
 def _is_silent(statuses: Sequence[Status]) -> bool:
-    return not any("node" in member or "denied" in member for member in statuses)
+    return not any("node" in member or "denied" in member or _is_foreign(member) for member in statuses)
 
 
-def refuse_if_denied(statuses: Sequence[Status]) -> None:
-    """Raise Refusal if every member that answered denied access."""
+def check_usable(statuses: Sequence[Status]) -> None:
+    """Raise Failure if a node belongs to another cluster, and Refusal if every member that answered denied access."""
+    if foreign := {member["address"]: member["problem"] for member in statuses if _is_foreign(member)}:
+        raise Failure(describe_strangers(foreign))
     if _is_denied(statuses):
         raise Refusal("\nkvnode: ".join(_problems(statuses)))
 
 
 def _problems(statuses: Sequence[Status]) -> list[str]:
-    """Return a line for each member that is not up. Members that denied access for the same reason share one."""
+    """Return a line for each member that is not up. Denials and strangers with the same reason share one."""
     groups: dict[tuple[str, str], list[str]] = {}
     for member in statuses:
         if not member["alive"]:
-            key = member["problem"], "" if "denied" in member else member["address"]
+            key = member["problem"], "" if "denied" in member or _is_foreign(member) else member["address"]
             groups.setdefault(key, []).append(f"{member['id']} at {member['address']}")
     return [f"{', '.join(names)}: {problem}" for (problem, _), names in groups.items()]
 
 
 def _follow_moves(connector: Connector, statuses: list[Status], timeout: float) -> list[Status]:
     """Ask each silent member again if the others list it at another address, as they do after `replace-member`."""
-    silent = {member["id"]: member["address"] for member in statuses if "node" not in member}
-    foreign = strangers({member["address"]: member for member in statuses if member["alive"]})
-    listed = sorted({target for member in statuses if member["address"] not in foreign for target in _others(member)})
+    silent = {each["id"]: each["address"] for each in statuses if "node" not in each and not _is_foreign(each)}
+    listed = sorted({target for member in statuses for target in _others(member)})
     targets = [(id, address) for id, address in listed if silent.get(id, address) != address]
     moved = {member["id"]: member for member in _ask_all(connector, targets, timeout) if "node" in member}
     for id, member in moved.items():
         warn(f"{id} answers at {member['address']}, not at {silent[id]}; update the member list")
-    return [moved.get(member["id"], member) for member in statuses]
+    return [member if _is_foreign(member) else moved.get(member["id"], member) for member in statuses]
 
 
 def find_leader(statuses: Sequence[Status], found: Collection[str] = ()) -> str | None:
@@ -220,9 +235,9 @@ def find_leader(statuses: Sequence[Status], found: Collection[str] = ()) -> str 
     accepted = [member for member in alive if member.get("leader") or not member.get("incompatible_members")]
     newest = max(accepted or alive, key=lambda member: (member["term"], member["role"] == "leader"))
     leader: str = newest["id"] if newest["role"] == "leader" else newest.get("leader", "")
-    asked = next((member for member in statuses if member["id"] == leader), None)
+    asked = next((member for member in statuses if member["id"] == leader and not _is_foreign(member)), None)
     if asked is None:
-        return leader or None
+        return leader if leader and all(member["id"] != leader for member in statuses) else None
     is_plausible = asked["role"] == "leader" if asked["alive"] else leader in found or "denied" in asked
     return leader if is_plausible else None
 
@@ -254,7 +269,9 @@ def table(statuses: Sequence[Status], leader: str | None) -> str:
             role, numbers = member["role"], [member[name] for name in COLUMNS]
             numbers.append("-" if member["lag"] is None else member["lag"])
         else:
-            role = "no access" if "denied" in member else "-" if "node" in member else "no answer"
+            role = (
+                "no access" if "denied" in member else "-" if "node" in member or _is_foreign(member) else "no answer"
+            )
             numbers = [""] * (len(COLUMNS) + 1)
         state = state_label(member.get("state", "-"))
         if member.get("is_learner"):
@@ -308,7 +325,7 @@ def _count_up(statuses: Sequence[Status]) -> str:
     voters = [
         member
         for member in statuses
-        if not (view and view.voters) or member["id"] in (*view.voters, "?") or member.get("state") == OTHER_CLUSTER
+        if not (view and view.voters) or member["id"] in (*view.voters, "?") or _is_foreign(member)
     ] or statuses
     noun = "member" if len(voters) == len(statuses) else "voter"
     return f"{sum(member['alive'] for member in voters)} of {len(voters)} {noun}{'s' if len(voters) != 1 else ''} up"
@@ -318,6 +335,8 @@ def _why_unknown(statuses: Sequence[Status]) -> str:
     """Return why nothing is known about a cluster whose nodes are running, or ""."""
     if _is_denied(statuses):
         return "no member granted access"
+    if any(map(_is_foreign, statuses)) and all(_is_foreign(each) or "node" not in each for each in statuses):
+        return "only nodes of another cluster answered"
     if all(member.get("problem") in (PEER_PORT, HTTP_PORT, SENTINEL_PORT) for member in statuses):
         return "no address is a client port"
     return ""
@@ -338,6 +357,8 @@ def _ask_all(connector: Connector, targets: Sequence[Target], timeout: float) ->
 
 def _others(member: Status) -> list[Target]:
     """Return the other members that a node lists in its INFO."""
+    if _is_foreign(member):
+        return []
     try:
         members = parse_members(member.get("members", ""))
     except ConfigError:
@@ -350,9 +371,10 @@ def _ask(connector: Connector, target: Target, timeout: float) -> Status:
     fields: Status = {}
     problem = ""
     try:
-        fields = connector.info(address, "raft security", timeout)
+        fields = connector.pinned_to("").info(address, "raft security", timeout)
         if id and fields["node"] != id:
-            fields, problem = {}, f"is {fields['node']}, not {id}"
+            problem = f"is {fields['node']}, not {id}"
+            fields = {name: value for name, value in fields.items() if name == "cluster_identity"}
         elif "role" not in fields or not all(isinstance(fields.get(name), int) for name in COLUMNS):
             fields, problem = {}, "is not a kvnode"
     except Denied as error:

@@ -14,7 +14,7 @@ from kvclient.cli.terminal import echo
 from kvclient.requests import command
 from kvnode.admin.connector import Connector
 from kvnode.admin.errors import Denied, Failure, NoAnswer, Refusal
-from kvnode.cli.cluster.status import Status, ask_members, find_leader, members_option, refuse_if_denied
+from kvnode.cli.cluster.status import Status, ask_members, check_usable, find_leader, members_option
 from kvnode.cli.common import cluster_option, config_option, interruptible
 from kvnode.cli.connecting import Connect, connection_options
 from kvnode.config.config import parse_members
@@ -48,7 +48,7 @@ def transfer_leader(
     """
     with interruptible("a transfer that has started continues; check `kvnode status`"):
         connector, statuses, found = ask_members(connect, cluster, file, nodes, INFO_TIMEOUT_S)
-        refuse_if_denied(statuses)
+        check_usable(statuses)
         alive = [member for member in statuses if member["alive"]]
         if not alive:
             problems = "; ".join(f"{member['address']}: {member['problem']}" for member in statuses)

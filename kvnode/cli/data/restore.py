@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from kvclient.cli.terminal import echo
+from kvclient.identity import IDENTITY_VARIABLE
 from kvnode.admin.errors import Refusal
 from kvnode.admin.formatting import count, moment
 from kvnode.cli.common import cluster_option, config_option, interruptible, path_of, warn, warn_if_not_owner
@@ -141,6 +142,7 @@ def _next_steps(config: Config, cluster_id: str, again: Sequence[str], *, has_co
     """`again` holds the arguments that restore the other members from the same sources."""
     name, members = shlex.quote(config.cluster_name), config.member_ids
     yield ""
+    yield f"The cluster gets a new identity. Clear {IDENTITY_VARIABLE} wherever it is set, such as in env.sh."
     if len(members) > 1:
         yield f"Restore a quorum of the members ({len(members) // 2 + 1} of {', '.join(members)}) in the same way:"
         yield f"  kvnode restore {shlex.join(again)} {'--config FILE' if has_config_file else '--id ID --data DIR'}"

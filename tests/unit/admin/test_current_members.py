@@ -18,12 +18,17 @@ pytestmark = pytest.mark.system  # The nodes are asked in threads.
 class Snapshot:
     """Answers with each running node's INFO raft. The port alone selects the node."""
 
+    cluster_identity = ""
+
     def __init__(self, cluster: Cluster) -> None:
         self.infos = {
             str(cluster.member(id).client_port): parse_info(cluster.client(id).ask("INFO raft"))
             for id, host in cluster.hosts.items()
             if host.node
         }
+
+    def pinned_to(self, identity: str) -> Snapshot:
+        return self
 
     def info(self, address: str, sections: str, timeout: float) -> Fields:
         if fields := self.infos.get(address.partition(":")[2]):

@@ -1,0 +1,56 @@
+"""Tells clusters apart by their identity, a random value that each new or restored cluster draws.
+
+A client or tool that pins an identity uses no other cluster, whatever answers at its addresses.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+
+from kvclient.errors import Refusal, WrongCluster
+from kvclient.nodes import clean
+from kvclient.requests import Fields
+
+IDENTITY_VARIABLE = "KVCLIENT_CLUSTER_IDENTITY"
+_CHECK = "correct the address, or stop that node and check its data directory"
+
+
+def choose_identity(given: str | None, environment: Mapping[str, str]) -> str:
+    """Return the pinned identity, or "" if there is none. Raises ValueError."""
+    identity = clean(environment.get(IDENTITY_VARIABLE, "") if given is None else given).lower()
+    if identity and not re.fullmatch(r"[0-9a-f]{32}", identity):
+        source = IDENTITY_VARIABLE if given is None else "the cluster identity"
+        raise ValueError(f"{source}: expected the 32 hexadecimal digits of cluster_identity in INFO raft")
+    return identity
+
+
+def wrong_cluster(found: object, expected: object, at: str = "") -> Refusal:
+    """Describe a node of another cluster. The `expected` identity was seen `at` another node, or else is pinned."""
+    reason = f"belongs to another cluster: its identity is {found or 'not set'}, but "
+    if at:
+        return Refusal(f"{reason}that of {at} is {expected or 'not set'}", WrongCluster, _CHECK)
+    advice = f"{_CHECK}. If you have restored the cluster, clear {IDENTITY_VARIABLE}, also in env.sh"
+    return Refusal(f"{reason}{expected} is pinned", WrongCluster, advice)
+
+
+def breaks_pin(fields: Fields, pinned: str) -> bool:
+    """Whether INFO raft shows another cluster. A member may lack the identity only until it votes and has a leader."""
+    if found := fields.get("cluster_identity"):
+        return pinned not in ("", found)
+    return bool(pinned and fields.get("leader") and fields.get("may_vote"))
+
+
+def compare_identities(nodes: Mapping[str, Fields], pinned: str = "") -> tuple[str, dict[str, str]]:
+    """Given INFO raft by address, return the pinned or else the first identity, and why each other node is foreign."""
+    found = {at: str(fields["cluster_identity"]) for at, fields in nodes.items() if fields.get("cluster_identity")}
+    if pinned:
+        return pinned, {at: wrong_cluster(found.get(at), pinned) for at in nodes if breaks_pin(nodes[at], pinned)}
+    first, identity = next(iter(found.items()), ("", ""))
+    return identity, {at: wrong_cluster(other, identity, first) for at, other in found.items() if other != identity}
+
+
+def describe_strangers(reasons: Mapping[str, str]) -> str:
+    """Join the reasons by address into one message. The addresses of one cluster are listed together."""
+    groups = {why: [at for at in reasons if reasons[at] == why] for why in reasons.values()}
+    return ". ".join(f"{', '.join(addresses)}: {why}" for why, addresses in groups.items())
