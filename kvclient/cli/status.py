@@ -9,6 +9,7 @@ from dataclasses import replace
 from kvclient.advice import Problem
 from kvclient.calls import NodeStatus
 from kvclient.cli.output import Form, Output
+from kvclient.cli.queue_status import queue_warnings
 from kvclient.cli.render import printable
 from kvclient.client import KVClient
 from kvclient.errors import KVError, WrongCluster, code_of
@@ -209,7 +210,7 @@ def details(members: Sequence[Fields], main: Fields) -> list[str]:
     for fields in members:
         if needed := int(fields.get("disk_bytes_needed", 0)):
             lines.append(f"{fields['node']} needs {size(needed)} more disk space.")
-    lines += _differing_limits(members) + _redelivery(members)
+    lines += _differing_limits(members) + queue_warnings(members)
     lines += usage_lines(main) + _memory_usage(main)
     return lines + _restorable(main) + _clock_skew(members) + _versions(members)
 
@@ -228,15 +229,6 @@ def _differing_limits(members: Sequence[Fields]) -> list[str]:
         return []
     each = ", ".join(f"{node} {size(limit) if limit else 'none'}" for node, limit in limits.items())
     return [f"maxmemory differs between members, and only the leader's applies: {each}."]
-
-
-def _redelivery(members: Sequence[Fields]) -> list[str]:
-    """Return a warning if a job's protection depends on the node at which its worker pops it."""
-    patterns = {fields["node"]: str(fields["redeliver_keys"]) for fields in members if "redeliver_keys" in fields}
-    if len(set(patterns.values())) <= 1:
-        return []
-    each = ", ".join(f"{node} '{text}'" for node, text in patterns.items())
-    return [f"redeliver_keys differs between members, and each applies its own to its clients: {each}."]
 
 
 def _restorable(fields: Fields) -> list[str]:
