@@ -1,19 +1,55 @@
-"""Explains why a node that was started with `join` finds no leader."""
+"""Explains why a node that was restored, or started with `join`, finds no leader."""
 
 from __future__ import annotations
 
 from kvnode import versions
 from kvnode.config.config import Config
-from kvnode.log.identity import is_restored_at
+from kvnode.log.identity import EMPTY_ORIGIN, is_restored_at
+from kvnode.node.cluster.voter_admission import VoterAdmission
 from kvnode.node.peers.links import NOT_A_MEMBER
 from kvnode.node.peers.peers import Peers
 
 
 def may_be_new_cluster(peers: Peers) -> bool:
     """Whether neither this node nor any that it has reached shows that the cluster was founded."""
-    if peers.raft.term or peers.links.compatibility.origin:
+    if peers.raft.term or peers.links.compatibility.origin or _knows_identity(peers):
         return False
     return all(link.info.supported >= versions.ORIGINS and not link.info.origin for link in peers.links.dialed.values())
+
+
+def _knows_identity(peers: Peers) -> bool:
+    """An identity shows that the cluster has had a leader since it was founded or restored."""
+    return bool(peers.links.compatibility.identity) or any(link.info.identity for link in peers.links.dialed.values())
+
+
+def _drop_join(member: str) -> str:
+    return f"delete the empty data directory of {member} and start it once without join"
+
+
+def why_restore_waits(peers: Peers, admission: VoterAdmission) -> str:
+    """Return which members keep this restored node from founding its cluster and what to do, or ""."""
+    raft, links, missing = peers.raft, peers.links, admission.missing()
+    if raft.may_vote or not is_restored_at(links.compatibility.origin, raft.index.last_seq, raft.term):
+        return ""
+    text = f"{raft.id} was restored and is a non-voter"
+    if not admission.is_newly_restored():
+        empty = ", ".join(sorted({link.peer for link in links.dialed.values() if not link.info.origin}))
+        if not empty or _knows_identity(peers):
+            return ""
+        return f"{text} while an empty member has run with join: follow the advice of {empty}"
+    differing = [peer for peer in missing if links.differs(peer)]
+    if not missing or len(raft.membership.voters) - len(differing) < raft.quorum:  # This node may be the wrong one.
+        return ""
+    if differing:
+        return (
+            f"{text}, and the cluster id is different on {', '.join(differing)}: move the data directory there away, "
+            f"and start with the cluster and cluster_name of {raft.id}, without join"
+        )
+    return (
+        f"{text} until it gets a reply from {', '.join(missing)}: start all members. Before the first election, at "
+        f"least {raft.quorum} must be restored, and the rest may be empty. If one is gone for good by then, restore "
+        "all the others and start them with --gone-members ID; any writes that only that member has are then lost"
+    )
 
 
 def is_restored_with_join(config: Config, peers: Peers) -> bool:
@@ -45,11 +81,15 @@ def why_not_joined(config: Config, peers: Peers) -> str:
     text = f"{me} is waiting to join cluster {links.cluster_id}, but "
     differing = ", ".join(peer for peer in others if links.differs(peer))
     if differing and not reached and not raft.index.last_seq:
-        text += (
-            f"the cluster id is different on {differing}: set join to the cluster_id in their INFO raft, delete the "
-            f"empty data directory of {me} and restart it"
+        return (
+            f"{text}the cluster id is different on {differing}. If their cluster is new or restored and has had no "
+            f"leader since, copy their cluster and cluster_name, {_drop_join(me)}. Otherwise set join to the "
+            f"cluster_id in their INFO raft, delete the empty data directory of {me} and restart it"
         )
-    elif reached:
+    is_restored = any(link.info.origin not in ("", EMPTY_ORIGIN) for link in links.dialed.values())
+    if is_restored and not (raft.term or _knows_identity(peers)):
+        return f"{text}that cluster was restored: if it has had no leader since, {_drop_join(me)}"
+    if reached:
         text += f"no leader has contacted it: check that {me} was added, and run `kvnode status` on {reached}"
     elif others:
         text += f"cannot reach {', '.join(others)}: list a running member in its cluster setting, "
@@ -58,7 +98,4 @@ def why_not_joined(config: Config, peers: Peers) -> str:
         text += "its cluster setting lists no other member: add a running member to it"
     if not may_be_new_cluster(peers):
         return text
-    return (
-        f"{text}. A node with join never founds a cluster: only if this cluster has never run, delete the empty data "
-        f"directory of {me} and start it once without join"
-    )
+    return f"{text}. A node with join never founds a cluster: only if this cluster has never run, {_drop_join(me)}"

@@ -116,7 +116,7 @@ def test_a_node_with_the_wrong_cluster_id_says_so() -> None:
     cluster.ask_to_add("D")
     cluster.cluster_id = cluster.cluster_id[::-1]
     cluster.start_joiner("D")
-    assert "the cluster id is different on A, B, C: set join to" in advice(cluster, "D")
+    assert "the cluster id is different on A, B, C. If their" in advice(cluster, "D")
 
 
 def test_a_node_that_lists_no_running_member_names_one() -> None:
