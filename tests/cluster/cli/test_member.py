@@ -12,7 +12,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 import pytest
 
 from tests.support.cluster.fixtures import started
-from tests.support.cluster.harness import HANG_S, STABLE_VARIABLES, Cluster, node_environment, program
+from tests.support.cluster.harness import HANG_S, STABLE_VARIABLES, Cluster, eventually, node_environment, program
 from tests.support.cluster.preloaded_resolver import PreloadedResolver
 from tests.support.cluster.restoring import kvnode, kvnode_output
 
@@ -85,13 +85,44 @@ def test_a_single_node_from_init_grows_without_a_restart_and_is_removed(operated
     cluster.client("A", **cluster.credentials).set("key", "value")
     assert "two voters" in cluster.join("add", "B")
     assert "two voters" not in cluster.join("add", "C")
-    assert "two voters" in cluster.member("remove", "A")
+    assert f"_IDENTITY={cluster.info('A')['cluster_identity']}\n" in (out / "operator/env.sh").read_text()
+    output = cluster.member("remove", "A")
+    assert "two voters" in output
+    assert "ends no restore points" in output
     assert cluster.wait_for_exit("A") == 6
     assert sorted(path.name for path in out.glob("*node-*")) == ["node-B", "node-C", "removed-node-A"]
     addresses = ",".join("{}:{}".format(*cluster.address(id)) for id in "BC")
     assert f"KVCLIENT_NODES={addresses}\n" in (out / "operator/env.sh").read_text()
     cluster.restart("B", "C")
     assert cluster.client("C", **cluster.credentials).get("key") == b"value"
+
+    def logins(folder):
+        options = "--user", "admin", "--password-file", out / folder / "admin.password", "--tls-ca-file", ca
+        report = json.loads(kvnode("status", "--json", "--node", addresses, "--timeout", 30, *options).stdout)
+        return sum("denied" not in member for member in report["members"])
+
+    rotation = re.findall(r"(?m)(?:^  .*\n)+", output.partition("still works until you rotate it")[2])
+    for steps, old_logins in zip(rotation, (2, 0), strict=True):
+        script = f'kvnode() {{ {shlex.join(program("kvnode"))} "$@"; }}\n{steps}'
+        subprocess.run(["sh", "-ec", script], env=node_environment(), check=True)
+        expected = {"operator": 2, "node-B": 2, "removed-node-A": old_logins}
+        eventually(lambda want=expected: {name: logins(name) for name in want} == want, "the nodes reload the users")
+
+
+def test_a_replacement_names_the_history_that_only_the_old_directory_has(operated, tmp_path):
+    cluster = operated("A")
+    cluster.options["retain_bytes"] = 0
+    client = started(cluster).client("A")
+    for _ in range(4):
+        client.incr("n")
+        kvnode_output("checkpoint", *cluster.where)
+    cluster.let_grow()
+    eventually(lambda: cluster.info("A")["earliest_restorable_seq"] < cluster.info("A")["oldest_seq"], "A has its log")
+    output = cluster.join("replace", "A", "B")
+    seq = re.search(r"Restore points from seq (\d+)", output)[1]
+    assert cluster.wait_for_exit("A") == 6
+    options = "--until-seq", seq, "--id", "A", "--cluster-name", "new", "--data", tmp_path / "new"
+    assert [kvnode("restore", cluster.data(id), *options).returncode for id in "BA"] == [2, 0]
 
 
 def test_a_running_leader_is_replaced_and_the_tools_follow_an_outdated_list(operated):

@@ -136,5 +136,26 @@ def test_each_form_of_the_member_list_is_edited(text):
     assert (editing.listed_members(edited), "# mine" in edited) == ({"A": A, "D": D}, True)
 
 
+def test_the_identity_is_pinned_and_replaced_only_after_it_was_cleared(folders, tmp_path, capsys):
+    file, line = tmp_path / "operator/env.sh", "export KVCLIENT_CLUSTER_IDENTITY="
+    for identity in "a" * 32, "b" * 32:
+        folders.update(replace(BEFORE, cluster_identity=identity))
+        assert f"{line}{'a' * 32}\n" in file.read_text()
+    assert f"pins the cluster identity {'a' * 32}" in capsys.readouterr().err
+    file.write_text(file.read_text().replace("a" * 32, ""))
+    folders.update(replace(BEFORE, cluster_identity="b" * 32))
+    assert (file.read_text().count(line), f"{line}{'b' * 32}\n" in file.read_text()) == (1, True)
+
+
+def test_the_printed_rotation_keeps_newer_users_and_spreads_no_deleted_password(folders, tmp_path, capsys):
+    (tmp_path / "node-A/admin.password").unlink()
+    (users := tmp_path / "node-A/users.acl").write_text(users.read_text() + "user app off\n")
+    os.utime(users, (2**32, 2**32))
+    folders.update(AFTER)
+    steps = capsys.readouterr().out.partition("on the machine of B still works until you rotate it:\n")[2]
+    assert steps.startswith(f"  cp {users} {tmp_path}/operator/users.acl")
+    assert (steps.count("admin.password"), steps.count("sh push.sh")) == (1, 2)
+
+
 def test_a_proxy_in_the_environment_stays():
     assert editing.with_nodes(text := "export KVCLIENT_NODES=lb:1\n", ["a:1"], ["b:1"]) == text
