@@ -57,6 +57,8 @@ if [ -n "${{BASH_VERSION:-}}${{ZSH_VERSION:-}}" ]; then
   kvnode_folder=$(CDPATH= cd -- "$(dirname -- "${{BASH_SOURCE:-$0}}")" >/dev/null && pwd)
 fi
 export KVCLIENT_NODES={nodes}
+# `kvnode member` pins the cluster's identity here. Clear the value after a restore.
+export KVCLIENT_CLUSTER_IDENTITY=
 export KVCLIENT_USER=admin
 export KVCLIENT_PASSWORD_FILE="$kvnode_folder/admin.password"
 export KVCLIENT_TLS_CA_FILE="$kvnode_folder/ca.crt"
