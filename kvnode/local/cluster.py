@@ -25,7 +25,7 @@ from kvnode.admin.connector import Connector
 from kvnode.admin.errors import Denied, NoAnswer
 from kvnode.config.config import ENVIRONMENT_PREFIX
 from kvnode.config.members import Member
-from kvnode.local import checks
+from kvnode.local import checks, processes
 from kvnode.local.nodes import NodeProcess, stop_all
 from kvnode.local.ports import HOST, reserve_port
 from kvnode.local.relay import Relay
@@ -107,6 +107,7 @@ class LocalCluster:
         self._isolated: frozenset[str] = frozenset()
         self._is_closed = False
         with ExitStack() as resources:
+            resources.callback(processes.close_lifelines)
             self._directory = _prepare_directory(data, ids, resources)
             self._members = {
                 id: Member(id, HOST, reserve_port(resources, self._sentinel_offset), HOST, reserve_port(resources))

@@ -1,6 +1,8 @@
-"""Starts child processes that the kernel kills when this process exits, however it exits.
+"""Starts child processes that the kernel kills when this process exits in any way, or executes another program.
 
-A child cannot do this by watching a pipe: it may be paused, and a forked copy of the parent would keep the pipe open.
+A child cannot watch for this itself, because it may be paused. PR_SET_PDEATHSIG covers an exit. For exec, each child
+has a lifeline: a pipe that makes the kernel send it SIGKILL when this process's end is closed. The lifeline alone would
+not suffice, because a fork that bypasses Python keeps it open.
 """
 
 from __future__ import annotations
@@ -10,31 +12,70 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
 
 _LAUNCHER = """
-import _signal as signal, ctypes, os, sys
+import _signal as signal, ctypes, fcntl, os, sys
 PR_SET_PDEATHSIG = 1
 if ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL)):
     sys.exit("this system does not allow prctl(PR_SET_PDEATHSIG)")
-for ignored_by_python in (signal.SIGPIPE, signal.SIGXFSZ):
-    signal.signal(ignored_by_python, signal.SIG_DFL)
-if os.getppid() == int(sys.argv[1]):  # Otherwise the parent has already exited.
-    os.execvp(sys.argv[2], sys.argv[2:])
+parent, lifeline = map(int, sys.argv[1:3])
+fcntl.fcntl(lifeline, fcntl.F_SETOWN, os.getpid())
+fcntl.fcntl(lifeline, fcntl.F_SETSIG, signal.SIGKILL)
+fcntl.fcntl(lifeline, fcntl.F_SETFL, os.O_ASYNC | os.O_NONBLOCK)
+for number in (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGTERM):  # Python ignores the first two.
+    signal.signal(number, signal.SIG_DFL)
+signal.pthread_sigmask(signal.SIG_SETMASK, ())
+try:
+    os.read(lifeline, 1)  # This returns if the other end is already closed.
+except BlockingIOError:
+    if os.getppid() == parent:  # Otherwise the parent has already exited.
+        os.execvp(sys.argv[3], sys.argv[3:])
 """
 """Runs in the child, and then becomes the command. Popen's `preexec_fn` can deadlock in a program with threads."""
 
 SIGNAL_SECONDS_MAX = 10.0
 """How long to wait for a process to stop or exit. Only a stalled disk should make it take that long."""
 
+_lifelines: dict[subprocess.Popen[bytes], int] = {}
+"""This process's end of each child's lifeline."""
 
-def spawn(command: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
+
+def spawn(command: Sequence[str], pass_fds: Iterable[int] = (), **options: Any) -> subprocess.Popen[bytes]:
     """Start a child that cannot outlive this process. `options` are those of Popen."""
-    arguments = [sys.executable, "-P", "-S", "-c", _LAUNCHER, str(os.getpid()), *command]
+    close_lifelines()
+    readable, writable = os.pipe()
+    with ExitStack() as on_failure, ExitStack() as always:
+        on_failure.callback(os.close, writable)
+        always.callback(os.close, readable)
+        theirs = fcntl.fcntl(readable, fcntl.F_DUPFD_CLOEXEC, 3)  # The child's standard streams replace lower ones.
+        always.callback(os.close, theirs)
+        arguments = [sys.executable, "-P", "-S", "-c", _LAUNCHER, str(os.getpid()), str(theirs), *command]
+        process = _start(arguments, pass_fds=(theirs, *pass_fds), **options)
+        on_failure.pop_all()
+        _lifelines[process] = writable
+    return process
+
+
+def close_lifelines(*, is_fork: bool = False) -> None:
+    """Close those of the children that have exited. A forked process closes all its copies."""
+    for process in list(_lifelines):
+        if is_fork or process.returncode is not None:
+            with suppress(KeyError):  # Another thread was faster.
+                os.close(_lifelines.pop(process))
+
+
+if sys.platform == "linux":  # Elsewhere, this module must load so that `local_cluster` can refuse to run.
+    import fcntl
+
+    os.register_at_fork(after_in_child=lambda: close_lifelines(is_fork=True))
+
+
+def _start(arguments: list[str], **options: Any) -> subprocess.Popen[bytes]:
     if threading.get_native_id() == os.getpid():
         return subprocess.Popen(arguments, **options)
     results: SimpleQueue[subprocess.Popen[bytes] | Exception] = SimpleQueue()

@@ -5,8 +5,8 @@ pytest loads this module wherever kvnode is installed, so it imports the rest on
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
 from typing import Any
 
 import pytest
@@ -14,7 +14,6 @@ import pytest
 import kvnode
 
 LOG_LINES_SHOWN = 30
-FLUSH_SECONDS_MAX = 60.0
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -39,16 +38,14 @@ def kvnode_cluster(request: pytest.FixtureRequest) -> Iterator[kvnode.LocalClust
 
 
 @pytest.fixture(scope="session")
-def _kvnode_shared_url() -> Iterator[str]:
-    with kvnode.local_cluster(nodes=1) as cluster:
-        yield cluster.url
+def _kvnode_fresh_url() -> Iterator[Callable[[], str]]:
+    from kvnode.local.shared_node import SharedNode
+
+    with closing(SharedNode()) as node:
+        yield node.fresh_url
 
 
 @pytest.fixture
-def kvnode_url(_kvnode_shared_url: str) -> str:
-    """The URL of a single kvnode node that all tests share. Its keys are deleted before each test."""
-    from kvclient.requests import command
-    from kvnode.admin.connector import Connector
-
-    Connector().execute(_kvnode_shared_url, command("FLUSHALL"), FLUSH_SECONDS_MAX)
-    return _kvnode_shared_url
+def kvnode_url(_kvnode_fresh_url: Callable[[], str]) -> str:
+    """The URL of a single kvnode node that all tests share. It is reset before each test."""
+    return _kvnode_fresh_url()

@@ -48,6 +48,38 @@ def test_sigkill_with_a_paused_node_and_a_forked_worker_that_survives(tmp_path, 
         kill(process, tmp_path, [worker])
 
 
+@pytest.mark.parametrize("start", ["start()", "pool.submit(start).result()"], ids=["main", "thread"])
+def test_execv_with_a_paused_node_and_a_forked_worker_that_survives(tmp_path, start):
+    source = f"""
+        import concurrent.futures, os, signal, kvnode
+        start = lambda: kvnode.local_cluster(2, partitions=True)
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            cluster = {start}
+        with cluster.pause("A"):
+            if worker := os.fork():
+                print(worker, flush=True)
+                os.execvp("sleep", ["sleep", "1000"])
+            signal.pause()
+    """
+    with application(tmp_path, "-c", source) as process:
+        survivors = {process.pid, int(process.stdout.readline())}
+        eventually(lambda: set(processes_of(tmp_path)) == survivors, "the cluster's processes exit", 20)
+
+
+def test_a_program_that_executes_itself_can_reopen_its_data(tmp_path):
+    source = """
+        import os, sys, kvnode, redis
+        if redis.from_url(kvnode.local_cluster(1, "data").url).incr("runs") < 2:
+            os.execv(sys.executable, sys.orig_argv)
+    """
+    run_application(tmp_path, "-c", source)
+
+
+@pytest.mark.parametrize("call", ["pthread_sigmask(SIG_BLOCK, [SIGTERM])", "signal(SIGTERM, SIG_IGN)"])
+def test_a_node_stops_although_the_program_blocks_or_ignores_sigterm(tmp_path, call):
+    run_application(tmp_path, "-c", f"from signal import *; import kvnode; {call}; kvnode.local_cluster(1).stop('A')")
+
+
 def test_sigkill_before_a_child_has_asked_to_die_with_its_parent(tmp_path):
     source = "import os; from kvnode.local.processes import spawn; spawn(['sleep', '1000']); os.kill(os.getpid(), 9)"
     run_application(tmp_path, "-c", source, code=-signal.SIGKILL)

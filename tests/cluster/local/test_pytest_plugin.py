@@ -40,6 +40,46 @@ def test_positional(kvnode_cluster):
     pass
 """
 
+RESET_TESTS = """
+import os, time, pytest, redis
+
+connections, first = [], {}
+
+def send(client, line):
+    connections.append(client.connection_pool.make_connection())
+    connections[-1].send_command(*line.split())
+
+@pytest.mark.parametrize("last", ["CLIENT PAUSE 999999 ALL", "CLIENT PAUSE 999999 WRITE", "kill", "PING"])
+def test_state(kvnode_url, last):
+    client = redis.from_url(kvnode_url, socket_timeout=60)
+    assert (client.acl_log(), client.slowlog_len() < 5) == ([], True)
+    assert "cmdstat_rpush" not in client.info("commandstats")
+    assert (client.keys(), client.function_list(), client.publish("news", "v")) == ([], [], 0)
+    assert (client.rpush("jobs", "job"), client.llen("jobs"), client.delete("jobs")) == (1, 1, 1)
+    assert client.config_get() == first.setdefault(kvnode_url, client.config_get())
+    assert len(first) == 1 + (last == "PING")
+    assert client.script_exists("e0e1f9fabfc9d4800c877a703b823ac0578ff8db") == [False]
+    assert client.script_load("return 1") == "e0e1f9fabfc9d4800c877a703b823ac0578ff8db"
+    client.function_load("#!lua name=mine\\nredis.register_function('one', function() return 1 end)")
+    client.config_set("notify-keyspace-events", "KEA")
+    client.config_set("slowlog-log-slower-than", 0, "loglevel", "debug", "redeliver_keys", "x*", "timeout", 500)
+    for line in ("AUTH nobody wrong", "SUBSCRIBE news", "BRPOP jobs 0"):
+        send(client, line)
+    while not client.info()["blocked_clients"]:
+        time.sleep(0.01)
+    if last == "kill":
+        os.kill(client.info()["process_id"], 9)
+        return
+    client.config_set("maxmemory", 1)
+    client.execute_command(*last.split())
+    send(client, "SET held v")
+"""
+
+
+def test_nothing_that_a_test_has_done_reaches_the_next_one(tmp_path):
+    (tmp_path / "test_reset.py").write_text(RESET_TESTS)
+    assert " 4 passed" in run_application(tmp_path, *PYTEST)
+
 
 def test_the_examples_pass_in_parallel(tmp_path):
     (tmp_path / "test_page.py").write_text(TESTS)

@@ -1,0 +1,73 @@
+"""The node behind the fixture `kvnode_url`. It is reset with commands, because a restart would slow every test."""
+
+from __future__ import annotations
+
+import re
+from contextlib import closing, suppress
+from typing import Any
+
+from kvclient.migration.connection import Connection, Endpoint
+from kvclient.nodes import parse_nodes
+from kvclient.replies import ErrorReply
+from kvclient.requests import parse_info
+from kvclient.wire import FAILURES, Timeouts, pack
+from kvnode.local.cluster import LocalClusterError, local_cluster
+
+TIMEOUTS = Timeouts(60, 60, 60)
+DATA_RESETS = ("FLUSHALL", "FUNCTION FLUSH", "SCRIPT FLUSH")
+STATISTICS_RESETS = ("ACL LOG RESET", "LATENCY RESET", "SLOWLOG RESET", "CONFIG RESETSTAT")
+
+
+class SharedNode:
+    def __init__(self) -> None:
+        self._start()
+
+    def _start(self) -> None:
+        self._cluster = local_cluster(nodes=1)
+        with closing(self._connect()) as node:
+            self._settings = _settings(node)
+
+    def close(self) -> None:
+        self._cluster.close()
+
+    def fresh_url(self) -> str:
+        """Undo what earlier tests have done. A node that has exited or cannot be reset is replaced."""
+        try:
+            with closing(self._connect()) as node:
+                self._reset(node)
+        except (*FAILURES, LocalClusterError):
+            self.close()
+            self._start()
+        return self._cluster.url
+
+    def _connect(self) -> Connection:
+        """Unlike a KVClient, this ignores the variables that are meant for a real cluster."""
+        return Connection(parse_nodes(self._cluster.url)[0], Endpoint("the node", (), timeouts=TIMEOUTS))
+
+    def _reset(self, node: Connection) -> None:
+        # A client that waits would take the next test's jobs or messages, or write after the flush. Idle ones may
+        # belong to a pool, and stay. During a pause, CLIENT LIST does not show which ones wait.
+        is_paused = parse_info(_ask(node, "INFO", "clients"))["paused_timeout_milliseconds"]
+        for id, flags in re.findall(rb"(?m)^id=(\d+) .*? flags=(\w+)", _ask(node, "CLIENT", "LIST")):
+            if is_paused or set(flags) & set(b"bPOx"):
+                _ask(node, "CLIENT", "KILL", "ID", id, "SKIPME", "YES")
+        for kind in ("SCRIPT", "FUNCTION"):
+            with suppress(LocalClusterError):  # Usually none is running.
+                _ask(node, kind, "KILL")
+        _ask(node, "CLIENT", "UNPAUSE")
+        for name, value in sorted(self._settings - _settings(node)):
+            _ask(node, "CONFIG", "SET", name, value)
+        for line in (*DATA_RESETS, *STATISTICS_RESETS):
+            _ask(node, *line.split())
+
+
+def _settings(node: Connection) -> set[tuple[bytes, bytes]]:
+    flat = _ask(node, "CONFIG", "GET", "*")
+    return set(zip(flat[::2], flat[1::2], strict=True))
+
+
+def _ask(node: Connection, *words: str | bytes) -> Any:
+    [reply] = node.exchange(pack(words), 1)
+    if isinstance(reply, ErrorReply):
+        raise LocalClusterError(reply)
+    return reply
