@@ -1,7 +1,7 @@
 """Everything that a release offered to programs is still there. Additions pass.
 
 tests/support/interface/record.py makes the recordings from the releases' commits. If a test here fails, restore the old
-name or form, for example as an alias. Do not edit a recording.
+name or form, for example as an alias. Do not edit a recording, and do not exempt a name because it is undocumented.
 """
 
 from copy import deepcopy
@@ -85,6 +85,11 @@ def test_a_removed_method_command_or_option_is_reported(monkeypatch):
     assert found["library `KVClient.upd` was removed"] == "0.1.0"
     assert found["command `kvclient ttl` was removed"] == "0.2.0"
     assert found["command `kvclient set` lost --nx from its options"] == "0.1.0"
+
+
+def test_no_released_name_is_exempt():
+    found = breaks({kind: {} for _, kind, _, _ in released()})
+    assert found.keys() == {f"{kind} `{name}` was removed" for _, kind, name, _ in released()}
 
 
 def test_only_a_narrower_range_is_reported(source):

@@ -58,7 +58,7 @@ def describe_function(function, *, is_method=False):
 
 def describe_class(name, class_):
     yield name, {"bases": [base.__name__ for base in class_.__mro__[1:] if issubclass(base, BaseException | tuple)]}
-    own = {key for base in class_.__mro__ if base.__module__.startswith("kvclient") for key in vars(base)}
+    own = {key for base in class_.__mro__ if base.__module__.startswith("kv") for key in vars(base)}
     if issubclass(class_, Exception) or name.endswith("Client"):
         own |= vars(class_("localhost:1")).keys()  # Neither kind of constructor connects.
     for key in own:
@@ -71,9 +71,13 @@ def describe_class(name, class_):
 
 def library():
     found = {}
-    for name in kvclient.__all__:
-        export = getattr(kvclient, name)
-        found.update(describe_class(name, export) if inspect.isclass(export) else [(name, {})])
+    for package in (kvclient, kvnode):
+        for name in getattr(package, "__all__", ()):
+            if inspect.isclass(export := getattr(package, name)):
+                found.update(describe_class(name, export))
+            else:
+                found[name] = describe_function(export) if inspect.isfunction(export) else {}
+    found.pop("LocalCluster.__init__", None)  # Its docstring says that only `local_cluster` may call it.
     for module in filter(None, map(first_module, ("kvclient.requests", "kvclient.collection_requests"))):
         for name, function in inspect.getmembers(module, inspect.isfunction):
             if not name.startswith("_") and str(function.__annotations__.get("return")).startswith("Request["):
@@ -82,6 +86,10 @@ def library():
         pipeline = kvclient.KVClient("localhost:1").pipeline()
         methods = [name for name in dir(kvclient.KVClient) if not name.startswith("_") and hasattr(pipeline, name)]
         found["Pipeline"] = {"methods": methods}
+        for client in (kvclient.KVClient, kvclient.AsyncKVClient):
+            name = f"{client.__name__}.pipeline()"
+            found.update(describe_class(name, type(client("localhost:1").pipeline())))
+            found.pop(f"{name}.__init__", None)
     return found
 
 
@@ -150,6 +158,26 @@ def metrics():
     return found | {name: {} for name in table.HISTOGRAMS}
 
 
+def fixtures():
+    plugin = first_module("kvnode.local.pytest_plugin")
+    return {name: {} for name in dir(plugin) if name.startswith("kvnode_")}
+
+
+def exit_codes():
+    texts = (path.read_text(encoding="utf-8") for path in ROOT.glob("kvnode/runtime/*.py"))
+    found = (pair for text in texts for pair in re.findall(r"(?m)^(EXIT_\w+)(?:: Final)? = (\d+)$", text))
+    return {name: {"code": int(code)} for name, code in found}
+
+
+def log_events():
+    """Releases before 0.4.0 have their texts at the calls."""
+    if module := first_module("kvnode.log_events"):
+        return {text: {} for name, text in vars(module).items() if name.isupper()}
+    texts = (path.read_text(encoding="utf-8") for path in ROOT.glob("kvnode/**/*.py"))
+    call = r'(?:\.(?:info|warning|error)\(|\(\s*"(?:info|warning|error)",)\s*"([^"]+ [^"]+)"[,)]'
+    return {event: {} for text in texts for event in re.findall(call, text)}
+
+
 def describe_source():
     return {
         "module": modules(),
@@ -158,6 +186,9 @@ def describe_source():
         "parameter": {name: describe_parameter(each) for name, each in command_parameters().items()},
         "setting": settings(),
         "variable": literals("kv*/**/*.py", r"KV(?:NODE|CLIENT)_(?!TEST_)[A-Z_]+|NO_COLOR|XDG_\w+"),
+        "fixture": fixtures(),
+        "exit code": exit_codes(),
+        "server log event": log_events(),
         "metric": metrics(),
         "route": literals("kvnode/runtime/http/routes.py", r'/[a-z]+(?=":)'),
     }

@@ -47,7 +47,7 @@ def run_with_wrong_c(staging, production, ms):
         production.run(100)
 
 
-@pytest.mark.parametrize("production_version", [2, 3])
+@pytest.mark.parametrize("production_version", [2, 3, 4])
 @pytest.mark.parametrize("staging_version", [2, 3])
 def test_a_node_of_another_cluster_cannot_stand_in_for_a_stopped_member(staging_version, production_version):
     production = led_by("B", cluster_version_max=production_version)
@@ -60,7 +60,7 @@ def test_a_node_of_another_cluster_cannot_stand_in_for_a_stopped_member(staging_
     assert production["C"].raft.term == 1
     assert production.client("C").ask("SET k v") == staging.client("B").ask("SET k w") == b"OK"
     assert not production["C"].compatibility.conflicts
-    if staging_version == production_version == 3:
+    if min(staging_version, production_version) >= 3:
         assert b"lists as C belongs to another cluster" in staging.client("A").ask("INFO raft")
         assert "the cluster identity differs" in str(production.hosts["C"].log_events)
 
