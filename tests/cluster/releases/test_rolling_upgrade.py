@@ -58,7 +58,7 @@ def check_scripts_work(cluster):
         assert client.pipeline().set("calls", 0).evalsha(sha, 0).evalsha(sha, 0).execute() == [True, 1, 2]
 
 
-@pytest.mark.parametrize(("release", "version"), [("0.3.0", 2), ("0.2.0", 1)])
+@pytest.mark.parametrize(("release", "version"), [("0.4.0", 3), ("0.3.0", 2), ("0.2.0", 1)])
 def test_rolling_upgrade_under_load(make_cluster, release, version):
     cluster = start_release(make_cluster, release)
     cluster.client("A").set("expiring", "v", ex=3600)
@@ -113,7 +113,7 @@ def test_an_upgraded_cluster_grows_once_its_version_has_risen(make_cluster, reta
 
 
 @pytest.mark.parametrize(
-    ("release", "version"), [("0.3.0", 2), ("0.2.0", 1), pytest.param("0.1.0", 0, marks=pytest.mark.long)]
+    ("release", "version"), [("0.4.0", 3), ("0.3.0", 2), ("0.2.0", 1), pytest.param("0.1.0", 0, marks=pytest.mark.long)]
 )
 def test_rollback_while_the_version_is_held(make_cluster, release, version):
     cluster = start_release(make_cluster, release)
@@ -133,14 +133,15 @@ def test_rollback_while_the_version_is_held(make_cluster, release, version):
 
 @pytest.mark.long
 @pytest.mark.parametrize("rolls_back", [True, False], ids=["rollback", "version rises"])
-def test_upgrade_from_the_last_release_under_varied_load(make_cluster, tmp_path, rolls_back):
+@pytest.mark.parametrize(("release", "version"), [("0.4.0", 3), ("0.3.0", 2)])
+def test_upgrade_under_varied_load(make_cluster, tmp_path, rolls_back, release, version):
     """Both releases lead each mixed cluster, and each loads the checkpoints and the log that the other has written."""
-    cluster = start_release(make_cluster, "0.3.0")
+    cluster = start_release(make_cluster, release)
 
-    def roll(release=None, **settings):
+    def roll(to=None, **settings):
         for member in cluster.ids:
             check_checkpoints_match(cluster)
-            replace(cluster, member, clients, release, **settings)
+            replace(cluster, member, clients, to, **settings)
             eventually(lambda: all(cluster.info(id)["state"] in ("", "ok") for id in "ABC"), "every member is ok")
             for leader in "CA":
                 tool(cluster, "transfer-leader", leader)
@@ -148,11 +149,11 @@ def test_upgrade_from_the_last_release_under_varied_load(make_cluster, tmp_path,
 
     with load(cluster, "k", clients=1, pipeline=8, pause_ms=20) as writers, varied_load(cluster) as clients:
         clients.wait_for(10)
-        tool(cluster, "backup", tmp_path / "backup", release="0.3.0")
-        roll(cluster_version_max=2)
-        assert status(cluster).count("(holds version 2)") == 3
+        tool(cluster, "backup", tmp_path / "backup", release=release)
+        roll(cluster_version_max=version)
+        assert status(cluster).count(f"(holds version {version})") == 3
         if rolls_back:
-            roll("0.3.0")
+            roll(release)
         else:
             for member in cluster.ids:
                 replace(cluster, member, clients)
@@ -161,14 +162,14 @@ def test_upgrade_from_the_last_release_under_varied_load(make_cluster, tmp_path,
         check_checkpoints_match(cluster)
         outcomes = writers.stop()
     for member in cluster.ids:
-        assert cluster.info(member)["kvnode_version"] == ("0.3.0" if rolls_back else __version__)
+        assert cluster.info(member)["kvnode_version"] == (release if rolls_back else __version__)
         outcomes.check(cluster.client(member))
         clients.check(member)
         assert "level=error" not in cluster.log_text(member)
     cluster.wait_until_equal()
 
 
-@pytest.mark.parametrize("release", ["0.3.0", "0.2.0"])
+@pytest.mark.parametrize("release", ["0.4.0", "0.3.0", "0.2.0"])
 def test_an_older_release_does_not_start_at_the_current_version(make_cluster, release):
     cluster = started(make_cluster("A"))
     cluster.client("A").set("k", "v")

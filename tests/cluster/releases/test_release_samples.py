@@ -1,0 +1,75 @@
+"""Everything that a release wrote in tests/support/cluster/release_samples.py still means the same."""
+
+import json
+import shutil
+
+import pytest
+from click.testing import CliRunner
+
+from kvnode.cli import main
+from tests.support.cluster.fixtures import started
+from tests.support.cluster.harness import ROOT, eventually
+from tests.support.cluster.migration import kvclient, nodes, raw
+from tests.support.cluster.release_samples import changes_after
+
+pytestmark = pytest.mark.parametrize("samples", sorted(ROOT.glob("tests/formats/release-*")), ids=lambda it: it.name)
+
+
+@pytest.fixture
+def contents(samples):
+    return json.loads((samples / "contents.json").read_text())
+
+
+def kvnode(*words):
+    result = CliRunner().invoke(main, [*map(str, words)])
+    assert result.exit_code == 0, result.output
+    return result.stdout
+
+
+def asker(cluster):
+    return raw(*cluster.address("A")).execute_command
+
+
+def restored(make_cluster, backup, *options):
+    cluster = make_cluster("A", {"cluster_name": "new"})
+    member = ["--cluster", cluster.spec, "--cluster-name", "new", "--id", "A", "--data", cluster.data("A")]
+    kvnode("restore", backup, *member, *options)
+    return started(cluster)
+
+
+def check_replies(cluster, contents):
+    assert {line: repr(asker(cluster)(*line.split())) for line in contents["replies"]} == contents["replies"]
+
+
+def test_the_tools_read_the_data_directory(samples, contents, tmp_path):
+    kvnode("verify", data := shutil.copytree(samples / "A", tmp_path / "A"))
+    assert set(kvnode("inspect-log", data, "--json").splitlines()) >= set(contents["short_entries"])
+
+
+def test_a_node_runs_on_the_data_directory_and_continues_its_cursors(samples, contents, make_cluster):
+    cluster = make_cluster("A", {"join": contents["cluster_id"]})
+    shutil.copytree(samples / "A", cluster.data("A"))
+    check_replies(started(cluster), contents)
+    assert {cursor: changes_after(asker(cluster), cursor) for cursor in contents["cursors"]} == contents["cursors"]
+    asker(cluster)("SAVE")
+    cluster.restart("A")
+    cluster.wait_for_leader()
+    check_replies(cluster, contents)
+    assert cluster.info("A")["cluster_identity"] == contents["cluster_identity"]
+
+
+def test_the_backup_the_export_and_the_dumps_hold_the_same_data(samples, contents, make_cluster):
+    cluster = restored(make_cluster, samples / "state.backup")
+    check_replies(cluster, contents)
+    assert kvclient("import", samples / "export.jsonl", "--verify-only", *nodes(cluster))[0] == 0
+    ask = asker(cluster)
+    ask("FUNCTION", "RESTORE", bytes.fromhex(contents["function_dump"]), "FLUSH")
+    for key, payload in contents["dumps"].items():
+        ask("RESTORE", key, max(0, ask("PEXPIRETIME", key)), bytes.fromhex(payload), "REPLACE", "ABSTTL")
+    check_replies(cluster, contents)
+
+
+def test_the_receipt_in_a_backup_returns_its_job(samples, contents, make_cluster):
+    cluster = restored(make_cluster, samples / "with-log.backup", "--until-seq", contents["pop_seq"])
+    assert eventually(lambda: asker(cluster)("LPOP", "queue:default"), "the job returns") == b"job"
+    check_replies(cluster, contents)
