@@ -28,6 +28,7 @@ from kvclient.migration.jsonl_reader import JsonLinesSource, is_pipe
 from kvclient.migration.jsonl_writer import JsonLinesTarget, is_stdout, is_stream
 from kvclient.migration.libraries import compare_libraries, list_libraries
 from kvclient.migration.mirror import check_libraries, how_to_empty
+from kvclient.migration.other_writers import other_writers
 from kvclient.migration.pieces import MigrationError, Report, Source, Target, Uncopyable
 from kvclient.migration.read_ahead import read_ahead
 from kvclient.migration.readiness import Readiness
@@ -228,7 +229,8 @@ class _Run:
     def _follow(self, source: ServerSource, target: Server, cutover: Cutover) -> None:
         display = self._display
         tracker = self._stack.enter_context(Tracker(source.server))
-        follower = Follower(source, target, tracker, self._databases, self._report, display.foresee)
+        others = self._stack.enter_context(other_writers(target, self._databases, self._report))
+        follower = Follower(source, target, tracker, others, self._databases, self._report, display.foresee)
         check_libraries(source.server, target, allows_extra=not self._job.verify or self._databases is not None)
         if self._job.verify:
             display.show("--verify runs after the last round, and adds about the first copy's time to the downtime")

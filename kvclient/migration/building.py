@@ -7,6 +7,7 @@ key shows whether the step was applied, so no list element is appended twice and
 from __future__ import annotations
 
 import secrets
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
@@ -108,9 +109,12 @@ class _StreamCommands:
 
 
 class Builder:
-    """Writes one Large."""
+    """Writes one Large. `transact` takes the place of Server.transact."""
 
-    def __init__(self, server: Server, item: Large, *, replace: bool) -> None:
+    def __init__(
+        self, server: Server, item: Large, *, replace: bool, transact: Callable[..., list[Any]] | None = None
+    ) -> None:
+        self._transact = transact or server.transact
         self._server, self._item, self._replace = server, item, replace
         self._name = temporary_name(item.key)
         self._step_key = self._name + STEP_SUFFIX
@@ -177,8 +181,7 @@ class Builder:
                 raise Uncopyable(_DISTURBED)
             return [*self._commands, pack((b"SET", self._step_key, after))]
 
-        server = self._server
-        server.check(server.transact(self._item.db, [self._step_key], [pack((b"GET", self._step_key))], plan))
+        self._server.check(self._transact(self._item.db, [self._step_key], [pack((b"GET", self._step_key))], plan))
         self._steps += 1
         self._commands, self._bytes, self._arguments = [], 0, 0
 
@@ -202,5 +205,5 @@ class Builder:
             return [pack((b"RENAME", self._name, key)), *expire, pack((b"SET", self._step_key, renamed))]
 
         reads = [(b"GET", self._step_key), (b"EXISTS", self._name), (LENGTH[type], self._name), (b"EXISTS", key)]
-        self._server.check(self._server.transact(db, [self._step_key, self._name, key], [*map(pack, reads)], plan))
+        self._server.check(self._transact(db, [self._step_key, self._name, key], [*map(pack, reads)], plan))
         return not is_taken

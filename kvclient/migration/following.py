@@ -15,6 +15,7 @@ from typing import NamedTuple
 from kvclient.migration.activity import Activity, active_clients
 from kvclient.migration.changes import is_race
 from kvclient.migration.mirror import Mirror
+from kvclient.migration.other_writers import OtherWriters
 from kvclient.migration.pieces import (
     BATCH_KEYS,
     NO_EXPIRY,
@@ -76,6 +77,7 @@ class Follower:
         source: ServerSource,
         target: Server,
         tracker: Tracker,
+        others: OtherWriters,
         databases: Collection[int] | None,
         report: Report,
         foresee: Callable[[Problem], None],
@@ -83,8 +85,8 @@ class Follower:
         """`foresee` gets each failure at once. `report` gets only those that remain after the last round."""
         self._source, self._tracker, self._databases = source, tracker, databases
         self._report, self._foresee = report, foresee
-        self._activity = Activity(source.server)
-        self._mirror, self._target = Mirror(target, databases, report), ServerSource(target)
+        self._activity, self._others = Activity(source.server), others
+        self._mirror, self._target = Mirror(target, others, databases, report), ServerSource(target)
         self.attempts = Report(self._note)
         self.rounds = 0
         self._pending: set[bytes] = set()
@@ -115,6 +117,7 @@ class Follower:
 
     def round(self) -> Round:
         begin = time.monotonic()
+        self._others.check_if_available()
         changed = self._tracker.take()
         self._activity.check()
         names, self._pending = changed | self._pending, set()

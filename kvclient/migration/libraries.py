@@ -8,8 +8,8 @@ from typing import Any
 from kvclient.migration.pieces import Libraries, Outcome, Report
 from kvclient.migration.server import Server, fields
 from kvclient.replies import ErrorReply
-from kvclient.wire import pack
 
+LIST_LIBRARIES = (b"FUNCTION", b"LIST", b"WITHCODE")
 FUNCTIONS_VERSION = 3
 """The cluster version from which kvnode has functions."""
 
@@ -27,13 +27,17 @@ def _refresh_info(server: Server) -> None:
     server.refresh_info()
 
 
+def parse_libraries(reply: list[Any]) -> Libraries:
+    return {each[b"library_name"].decode(errors="replace"): each[b"library_code"] for each in map(fields, reply)}
+
+
 def list_libraries(server: Server, report: Report) -> Libraries | None:
     """Return None, and report why, if the server may have libraries that it does not list."""
     if lacks_functions(server):
         return {}
-    reply = server.ask(0, b"FUNCTION", b"LIST", b"WITHCODE")
+    reply = server.ask(0, *LIST_LIBRARIES)
     if isinstance(reply, list):
-        return {each[b"library_name"].decode(errors="replace"): each[b"library_code"] for each in map(fields, reply)}
+        return parse_libraries(reply)
     _refresh_info(server)
     count = server.info.get("number_of_libraries")
     if count == 0 or (server.is_kvnode and reply.startswith("ERR unknown command")):
@@ -46,9 +50,9 @@ def list_libraries(server: Server, report: Report) -> Libraries | None:
 
 
 def load_libraries(
-    server: Server, libraries: Libraries, report: Report, send: Callable[[bytes], Any], *, replace: bool
+    server: Server, libraries: Libraries, report: Report, send: Callable[[tuple[bytes, ...]], Any], *, replace: bool
 ) -> None:
-    """Load those that the server lacks. `send` returns the reply to a packed write."""
+    """Load those that the server lacks. `send` returns the reply to a write."""
     if lacks_functions(server):
         for name in libraries:
             report.problem(f"library {name}: functions need cluster version {FUNCTIONS_VERSION} in {server.name}")
@@ -59,7 +63,7 @@ def load_libraries(
     left: dict[str, Any] = {name: None for name, code in libraries.items() if existing.get(name) != code}
     # A function that has moved to another library can be loaded only after its old library was replaced.
     while left:
-        replies = {name: send(pack((*command, libraries[name]))) for name in left}
+        replies = {name: send((*command, libraries[name])) for name in left}
         left = {name: reply for name, reply in replies.items() if isinstance(reply, ErrorReply)}
         if len(left) == len(replies):
             existing = list_libraries(server, silent) or {}  # An attempt whose reply was lost may have loaded one.

@@ -2,30 +2,46 @@
 
 Safety: a write that timed out can be applied much later, for example when a frozen node resumes, and would bring an old
 value back. Each write is therefore a transaction that watches and sets a marker key, so its retry cancels it. The
-marker holds the ID of the run, and so also reveals a flush of the target or a second copy.
+marker holds the ID of the run, and so also reveals a second copy.
+
+Safety: no write of another client is overwritten. Each transaction watches its keys and then checks the change feed, so
+such a write is either found or aborts it. The marker also holds the checked cursor, from which a later run continues.
 """
 
 from __future__ import annotations
 
+import re
 import secrets
 from collections.abc import Callable, Collection
 from typing import Any
 
+from kvclient.migration.building import Command
 from kvclient.migration.connection import Endpoint
-from kvclient.migration.libraries import list_libraries, load_libraries
-from kvclient.migration.pieces import Batch, Large, Libraries, MigrationError, Report, temporary_name
+from kvclient.migration.libraries import LIST_LIBRARIES, list_libraries, load_libraries, parse_libraries
+from kvclient.migration.other_writers import MARKER, Disturbed, OtherWriters, seq_of, written_by_another
+from kvclient.migration.pieces import Batch, Large, Libraries, MigrationError, Report
 from kvclient.migration.server import NoDatabase, Rejected, Server
 from kvclient.migration.server_target import MSET_KEYS, ServerTarget
 from kvclient.replies import ErrorReply
 from kvclient.wire import pack
 
-MARKER = temporary_name(b"follow")
+_KEYS: dict[object, slice] = {
+    b"MSET": slice(1, None, 2),
+    b"SET": slice(1, 2),
+    b"DEL": slice(1, None),
+    b"EXISTS": slice(0),
+    b"FUNCTION": slice(0),
+}
+"""Which arguments of a command are keys that it changes."""
 
 
 def how_to_empty(target: Endpoint, databases: Collection[int] | None) -> str:
     """The command names a node, so that it cannot reach the default cluster by mistake."""
     flush = "flushall" if databases is None else f"--db {min(databases)} raw FLUSHDB"
-    return f"{_command(target, flush)}. That keeps function libraries; {_how_to_delete_libraries(target)}"
+    return (
+        f"{_command(target, flush)}. That also deletes whatever other clients have written. "
+        f"It keeps function libraries; {_how_to_delete_libraries(target)}"
+    )
 
 
 def _how_to_delete_libraries(target: Endpoint) -> str:
@@ -54,22 +70,35 @@ def check_libraries(source: Server, target: Server, *, allows_extra: bool) -> No
 class Mirror(ServerTarget):
     """Creating it raises MigrationError unless the target is empty. `used` holds the databases that it has written."""
 
-    def __init__(self, server: Server, databases: Collection[int] | None, report: Report) -> None:
+    def __init__(self, server: Server, others: OtherWriters, databases: Collection[int] | None, report: Report) -> None:
         super().__init__(server, databases, report, replace=True)
         self.used: set[int] = set()
         self._marked: set[int] = set()
         self._run = secrets.token_hex(8).encode()
         self._libraries: Libraries = {}
+        self._others = others
+        cursor = server.retry(others.current_cursor)  # Safety: a write is either counted below or follows the cursor.
         if (count := self._reader.count(databases)) is None:
             raise MigrationError(f"--follow cannot check whether {server.name} is empty; allow SELECT and DBSIZE")
         if count:  # Safety: its keys would be overwritten or deleted.
-            markers = sum(server.ask(db, b"EXISTS", MARKER) == 1 for db in databases or self._reader.sizes())
-            origin = f", besides the marker {MARKER.decode()} of an interrupted or running --follow" if markers else ""
-            raise MigrationError(
-                f"--follow overwrites and deletes keys, so it needs an empty target, but {server.name} has "
-                f"{count - markers:,}{origin}. "
-                f"If an unfinished import has left them all, run {how_to_empty(server.endpoint, databases)}"
-            )
+            raise MigrationError(self._why_not_empty(count))
+        others.cursor = cursor
+
+    def _why_not_empty(self, count: int) -> str:
+        server = self._server
+        replies = (server.ask(db, b"GET", MARKER) for db in self._databases or self._reader.sizes())
+        markers = [reply for reply in replies if isinstance(reply, bytes)]
+        origin = f", besides the marker {MARKER.decode()} of an interrupted or running --follow" if markers else ""
+        advice = "If an unfinished import has left them all,"
+        if cursors := [found[1] for marker in markers if (found := re.fullmatch(rb"\w+ (\d{1,20}-.*)", marker))]:
+            try:
+                self._others.check_earlier_run(max(cursors, key=seq_of))
+            except Disturbed as error:
+                advice = f"Caution: {error}. Only then"
+        return (
+            f"--follow overwrites and deletes keys, so it needs an empty target, but {server.name} has "
+            f"{count - len(markers):,}{origin}. {advice} run {how_to_empty(server.endpoint, self._databases)}"
+        )
 
     def _sweep(self, db: int, report: Report) -> None:
         """The target was empty, and the marker must stay."""
@@ -77,6 +106,8 @@ class Mirror(ServerTarget):
     def write(self, item: Batch | Large, report: Report) -> None:
         if item.db not in self._marked:
             self._mark(item.db)
+        expiries = [(row[0], row[2]) for row in item.keys] if isinstance(item, Batch) else [(item.key, item.expires_ms)]
+        self._others.note_expiries(item.db, expiries)
         super().write(item, report)
 
     def _mark(self, db: int) -> None:
@@ -90,47 +121,71 @@ class Mirror(ServerTarget):
     def delete(self, db: int, keys: list[bytes]) -> None:
         """Raises MigrationError, unless the keys are gone."""
         parts = [keys[start : start + MSET_KEYS] for start in range(0, len(keys), MSET_KEYS)]
-        for part, reply in zip(parts, self._each(db, [pack((b"DEL", *part)) for part in parts]), strict=True):
+        for part, reply in zip(parts, self._each(db, [(b"DEL", *part) for part in parts]), strict=True):
             if not isinstance(reply, ErrorReply):
                 continue
             if len(part) > 1:
                 self.delete(db, part[: len(part) // 2])
                 self.delete(db, part[len(part) // 2 :])
-            elif self._each(db, [pack((b"EXISTS", *part))]) == [1]:  # A name that is too long fails both commands.
+            elif self._each(db, [(b"EXISTS", *part)]) == [1]:  # A name that is too long fails both commands.
                 raise MigrationError(f"--follow needs to delete keys, but {self._server.refusal(reply)}")
+        self._others.forget_expiries(db, keys)
 
     def write_libraries(self, libraries: Libraries, report: Report) -> None:
         """Libraries that have never been equal to the source's belong to someone else, and stay."""
-        for name, code in self._libraries.items():
-            if libraries.get(name) != code:
-                reply = self._send(pack((b"FUNCTION", b"DELETE", name)))
-                if isinstance(reply, ErrorReply) and "not found" not in reply:
-                    raise MigrationError(f"cannot delete the library {name}, because {self._server.refusal(reply)}")
+        if self._libraries:
+            self._delete_libraries([name for name, code in self._libraries.items() if libraries.get(name) != code])
         self._libraries = {}
         if libraries:
             load_libraries(self._server, libraries, report, self._send, replace=False)
             self._libraries = dict(libraries.items() & (list_libraries(self._server, report) or {}).items())
 
+    def _delete_libraries(self, names: list[str]) -> None:
+        """Safety: neither WATCH nor the feed covers libraries. The transaction therefore returns what it deletes."""
+        listing = pack(LIST_LIBRARIES)
+
+        def check(found: Libraries) -> None:
+            if changed := [name for name, code in self._libraries.items() if found.get(name) != code]:
+                raise written_by_another(self._server, f"the library {changed[0]} has changed or is gone")
+
+        def plan(replies: list[Any]) -> list[bytes]:
+            check(parse_libraries(replies[0]))
+            return [listing, *(pack((b"FUNCTION", b"DELETE", name)) for name in names)]
+
+        listed, *results = self._transact(min(self._databases or [0]), [], [listing], plan)
+        self._server.check([listed])
+        before = parse_libraries(listed)
+        for name in before.keys() & names:
+            if before[name] != self._libraries[name]:
+                self._server.check([self._server.ask(0, b"FUNCTION", b"LOAD", before[name])])
+        check(before)
+        self._server.check(results)
+
     def finish(self, report: Report) -> None:
         """Remove the markers. A later write sets them again."""
+        self._server.retry(self._others.check)
         for db in sorted(self._marked):
-            self._mark(db)  # Safety: the database may have been flushed since its last write.
+            self._mark(db)  # Safety: a second copy may have taken the database since its last write.
         while self._marked:
             self._server.check([self._server.ask(self._marked.pop(), b"DEL", MARKER)])
 
-    def _send_batch(self, db: int, commands: list[bytes]) -> list[Any]:
-        return self._transact(db, [], [], lambda _: commands) if commands else []
+    def _send_batch(self, db: int, commands: list[Command]) -> list[Any]:
+        keys: list[Any] = [key for command in commands for key in command[_KEYS[command[0]]]]
+        packed = [*map(pack, commands)]
+        return self._transact(db, keys, [], lambda _: packed) if commands else []
 
     def _transact(
-        self, db: int, watched: list[bytes], reads: list[bytes], plan: Callable[[list[Any]], list[bytes]]
+        self, db: int, keys: list[bytes], reads: list[bytes], plan: Callable[[list[Any]], list[bytes]]
     ) -> list[Any]:
         def marking(replies: list[Any]) -> list[bytes]:
-            if replies[0] != self._run and (replies[0] is not None or db in self._marked):
+            if not (replies[0] or b"").startswith(self._run) and (replies[0] is not None or db in self._marked):
                 raise MigrationError(f"database {db} of {self._server.name} was flushed, or a second copy is running")
-            return [pack((b"SET", MARKER, self._run)), *plan(replies[1:])]
+            self._others.check()
+            return [pack((b"SET", MARKER, b"%b %b" % (self._run, self._others.cursor))), *plan(replies[1:])]
 
-        marked, *results = self._server.transact(db, [MARKER, *watched], [pack((b"GET", MARKER)), *reads], marking)
+        marked, *results = self._server.transact(db, [MARKER, *keys], [pack((b"GET", MARKER)), *reads], marking)
         self._server.check([marked])
+        self._others.own_entries += 1
         self._marked.add(db)
         self.used.add(db)
         return results

@@ -37,15 +37,21 @@ class NameSet:
 
 @contextmanager
 def name_set() -> Iterator[NameSet]:
-    """Yield an empty set in a temporary SQLite database, which moves to disk beyond 32 MiB. Raises MigrationError."""
+    with temporary_table("seen (name BLOB PRIMARY KEY)", "compared names") as table:
+        yield NameSet(table)
+
+
+@contextmanager
+def temporary_table(definition: str, content: str) -> Iterator[sqlite3.Connection]:
+    """Yield an SQLite database with one empty table, which moves to disk beyond 32 MiB. Raises MigrationError."""
     try:
         with closing(sqlite3.connect("")) as table:
             table.execute("PRAGMA cache_size = -32768")
             table.execute("PRAGMA journal_mode = OFF")
-            table.execute("CREATE TABLE seen (name BLOB PRIMARY KEY) WITHOUT ROWID")
-            yield NameSet(table)
+            table.execute(f"CREATE TABLE {definition} WITHOUT ROWID")
+            yield table
     except sqlite3.Error as error:
-        raise MigrationError(f"cannot keep the list of compared names in $TMPDIR: {error}") from None
+        raise MigrationError(f"cannot keep the list of {content} in $TMPDIR: {error}") from None
 
 
 def _digest(db: int, name: bytes) -> bytes:

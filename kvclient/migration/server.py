@@ -141,6 +141,10 @@ class Server:
         return connection
 
     @property
+    def selected_db(self) -> int:
+        return 0 if self._connection is None else self._connection.db
+
+    @property
     def is_kvnode(self) -> bool:
         return "kvnode_version" in self.info or self._has_kvnode_commands
 

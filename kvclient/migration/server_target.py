@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Collection, Iterator
 from typing import Any
 
-from kvclient.migration.building import STEP_ARGUMENTS, Builder, create_commands
+from kvclient.migration.building import STEP_ARGUMENTS, Builder, Command, create_commands
 from kvclient.migration.checks import check_eviction, check_pause, count_expired
 from kvclient.migration.comparing import MISSING, Difference, compare_large, compare_small
 from kvclient.migration.libraries import load_libraries
@@ -104,7 +104,7 @@ class ServerTarget:
     def write_libraries(self, libraries: Libraries, report: Report) -> None:
         load_libraries(self._server, libraries, report, self._send, replace=self._replace)
 
-    def _send(self, command: bytes) -> Any:
+    def _send(self, command: Command) -> Any:
         """Return the reply to a write that concerns no database."""
         return self._each(min(self._databases or [0]), [command])[0]
 
@@ -132,7 +132,7 @@ class ServerTarget:
         plain = [row for row in keys if row[2] == NO_EXPIRY] if singles else keys
         parts = [plain[start : start + MSET_KEYS] for start in range(0, len(plain), MSET_KEYS)]
         name = b"MSET" if self._replace else b"MSETNX"
-        commands = [pack((name, *[word for row in part for word in (row[0], row[3])])) for part in parts]
+        commands = [(name, *[word for row in part for word in (row[0], row[3])]) for part in parts]
         existing: list[Small] = []
         for part, reply in zip(parts, self._each(db, commands), strict=True):
             if isinstance(reply, ErrorReply):
@@ -145,7 +145,7 @@ class ServerTarget:
         while singles:
             only_new = () if self._replace else (b"NX",)
             commands = [
-                pack((b"SET", key, value, *only_new, *(() if expires_ms == NO_EXPIRY else (b"PXAT", expires_ms))))
+                (b"SET", key, value, *only_new, *(() if expires_ms == NO_EXPIRY else (b"PXAT", expires_ms)))
                 for key, _, expires_ms, value in singles
             ]
             existing = []
@@ -159,7 +159,7 @@ class ServerTarget:
             report.count(Outcome.COPIED, len(singles) - len(existing) - failed)
             singles = self._compare(db, existing, report)
 
-    def _each(self, db: int, commands: list[bytes]) -> list[Any]:
+    def _each(self, db: int, commands: list[Command]) -> list[Any]:
         """Like Server.each, but a command that makes the server reject the whole batch gets an ErrorReply."""
         try:
             return self._send_batch(db, commands)
@@ -170,14 +170,14 @@ class ServerTarget:
                 return [error.reply]
         return self._each(db, commands[: len(commands) // 2]) + self._each(db, commands[len(commands) // 2 :])
 
-    def _send_batch(self, db: int, commands: list[bytes]) -> list[Any]:
-        return self._server.each(db, commands)
+    def _send_batch(self, db: int, commands: list[Command]) -> list[Any]:
+        return self._server.each(db, [*map(pack, commands)])
 
     def _transact(
-        self, db: int, watched: list[bytes], reads: list[bytes], plan: Callable[[list[Any]], list[bytes]]
+        self, db: int, keys: list[bytes], reads: list[bytes], plan: Callable[[list[Any]], list[bytes]]
     ) -> list[Any]:
-        """Small keys are written only here and in `_send_batch`. Mirror overrides both."""
-        return self._server.transact(db, watched, reads, plan)
+        """Keys are written only here and in `_send_batch`. Mirror overrides both. `keys` are those that may change."""
+        return self._server.transact(db, keys if reads else [], reads, plan)
 
     def _write_collections(self, db: int, keys: list[Small], report: Report) -> None:
         names = [row[0] for row in keys]
@@ -205,9 +205,9 @@ class ServerTarget:
                 owners.extend([key] * len(own))
             return commands
 
-        watched, reads = ([], []) if self._replace else (names, [pack((b"EXISTS", *names))])
+        reads = [] if self._replace else [pack((b"EXISTS", *names))]
         try:
-            results = self._transact(db, watched, reads, plan)
+            results = self._transact(db, names, reads, plan)
         except NoDatabase:
             raise
         except Uncopyable as error:  # Nothing was written. Halving finds the keys that cause it.
@@ -222,7 +222,7 @@ class ServerTarget:
             if isinstance(result, ErrorReply):
                 failed.setdefault(key, result)
         if failed:  # Safety: a transaction continues after an error, so it has written the rest of a stream.
-            self._each(db, [pack((b"DEL", *failed))])
+            self._each(db, [(b"DEL", *failed)])
         for key, result in failed.items():
             report.problem(self._server.refusal(result), db, key)
         report.count(Outcome.COPIED, len(keys) - len(existing) - len(failed))
@@ -257,7 +257,7 @@ class ServerTarget:
                 report.count(Outcome.ALREADY_COPIED)
             elif difference is not MISSING:
                 _report_conflict(difference, db, key, report)
-            elif Builder(self._server, item, replace=self._replace).write():
+            elif Builder(self._server, item, replace=self._replace, transact=self._transact).write():
                 report.count(Outcome.COPIED)
             else:
                 _report_conflict(Difference(Outcome.DIFFERENT, "it was created during the copy"), db, key, report)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import pty
 import random
@@ -15,8 +14,9 @@ from threading import Event
 
 import pytest
 
+from tests.support.cluster.following import await_event, following
 from tests.support.cluster.harness import HOST, ROOT, eventually, program
-from tests.support.cluster.migration import FAR_MS, fill, kvclient, library, nodes, raw, redis_server, snapshot, start
+from tests.support.cluster.migration import FAR_MS, fill, kvclient, library, nodes, raw, redis_server, snapshot
 
 
 @pytest.fixture
@@ -24,24 +24,6 @@ def old(tmp_path):
     with redis_server(tmp_path) as server:
         server.client().execute_command("SET", "k", "v")
         yield server
-
-
-@contextmanager
-def following(url, *options, stdin=subprocess.DEVNULL):
-    with start("import", url, "--follow", *options, stdin=stdin) as process:
-        try:
-            yield process
-        finally:
-            process.kill()
-
-
-def await_event(process, name):
-    """The summary's name is None. Only rounds may come before the event."""
-    for line in process.stdout:
-        if (event := json.loads(line)).get("event") == name:
-            return event
-        assert event.get("event") == "round", event
-    pytest.fail(process.stderr.read().decode())
 
 
 def await_text(process, text):
@@ -237,10 +219,10 @@ def test_a_mistyped_word_in_a_pipe_gets_an_answer(shared, old, typed, then):
         await_text(process, then)
 
 
-def test_verify_notices_a_key_that_another_client_has_overwritten(shared, old):
+def test_a_key_that_another_client_has_overwritten_fails_the_run_before_the_comparison(shared, old):
     with following(old.url, "--verify", "--json", *nodes(shared)) as process:
         await_event(process, "round")
         raw(*shared.address("A")).execute_command("SET", "k", "foreign")
         process.send_signal(signal.SIGUSR1)
-        await_event(process, "verifying")
-        assert (await_event(process, None)["verify"]["different"], process.wait()) == (1, 1)
+        assert (await_event(process, None)["ok"], process.wait()) == (False, 1)
+        await_text(process, '"k" in database 0')

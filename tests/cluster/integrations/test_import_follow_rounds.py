@@ -8,46 +8,13 @@ from contextlib import ExitStack
 import pytest
 
 from kvclient.migration import following, tracking
-from kvclient.migration.connection import Connection, Endpoint
-from kvclient.migration.following import Follower, Round, is_falling_behind
-from kvclient.migration.pieces import Large, MigrationError, Report
-from kvclient.migration.server import Server
-from kvclient.migration.server_source import ServerSource
-from kvclient.migration.tracking import Tracker
-from kvclient.nodes import Node
+from kvclient.migration.connection import Connection
+from kvclient.migration.following import Round, is_falling_behind
+from kvclient.migration.other_writers import MARKER
+from kvclient.migration.pieces import Large, MigrationError
+from tests.support.cluster.following import Move
 from tests.support.cluster.harness import HOST, eventually
-from tests.support.cluster.migration import FAR_MS, fill, libraries, library, raw, redis_server, snapshot
-
-
-class Move:
-    """`old` and `new` run a command in the source and in the target."""
-
-    def __init__(self, redis, address, stack):
-        self.redis, self._address, self._stack = redis, address, stack
-        self.old, self.new = redis.client().execute_command, self.client().execute_command
-        self.source = ServerSource(stack.enter_context(Server(Endpoint("Redis", (Node(HOST, redis.port),)))))
-        self.target = stack.enter_context(Server(Endpoint("the cluster", (Node(*address),), is_remote=False)))
-        self.foreseen = []
-
-    def client(self, db=0):
-        return raw(*self._address, db=db)
-
-    def start(self, databases=None, through=iter):
-        tracker = self._stack.enter_context(Tracker(self.source.server))
-        self.follower = Follower(self.source, self.target, tracker, databases, Report(print), self.foreseen.append)
-        self.follower.copy(through(self.source.read(databases, self.follower.attempts)))
-        return self.follower
-
-    def finish(self):
-        """Return the problems."""
-        self.follower.last_round()
-        assert self.follower.writes() is None
-        self.follower.finish(Report((problems := []).append))
-        return problems
-
-    def assert_finishes_equal(self):
-        assert self.finish() == []
-        assert snapshot(self.client) == snapshot(self.redis.client)
+from tests.support.cluster.migration import FAR_MS, fill, libraries, library, redis_server
 
 
 @pytest.fixture
@@ -243,14 +210,39 @@ def test_a_flush_of_the_target_fails_the_run(move):
     move.old("SET", "k", "v")
     move.start()
     move.new("FLUSHALL")
-    with pytest.raises(MigrationError, match="was flushed, or a second copy"):
+    with pytest.raises(MigrationError, match="was flushed"):
+        move.finish()
+
+
+def test_a_flush_during_the_comparison_fails_the_run_if_it_resumes(move):
+    move.old("SET", "k", "v")
+    move.start()
+    move.finish()
+    move.new("FLUSHDB")
+    with pytest.raises(MigrationError, match="was flushed"):
+        move.follower.round()
+
+
+def test_a_second_copy_fails_the_run(move):
+    move.old("SET", "k", "v")
+    move.start()
+    move.new("DEL", MARKER)  # Any import removes temporary keys first.
+    with pytest.raises(MigrationError, match="a second copy"):
         move.finish()
 
 
 def test_a_key_that_another_client_has_added_to_the_target_is_noticed(move):
     move.start()
     move.new("SET", "early", "v")
-    assert "0 keys without a TTL in the source, but 1 in the target" in move.finish()[0].reason
+    with pytest.raises(MigrationError, match='"early" in database 0'):
+        move.finish()
+
+
+def test_a_key_that_tracking_has_missed_is_noticed(move):
+    move.start()
+    move.old("SET", "missed", "v")
+    move.tracker.take()
+    assert "1 keys without a TTL in the source, but 0 in the target" in move.finish()[0].reason
 
 
 def test_the_last_round_copies_libraries(move):

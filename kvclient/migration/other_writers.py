@@ -1,0 +1,122 @@
+"""Finds what other clients have written to the target of --follow, in the cluster's change feed.
+
+The import's own log entries set the marker key, or change only temporary keys. The feed shows an expiry as a DEL, so
+the expiry times of the copied keys are kept in a table.
+"""
+
+from __future__ import annotations
+
+import json
+import sqlite3
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
+
+from kvclient.migration.name_set import temporary_table
+from kvclient.migration.pieces import NO_EXPIRY, MigrationError, Report, is_temporary, temporary_name
+from kvclient.migration.server import Interrupted, Server
+from kvclient.replies import ErrorReply
+from kvclient.wire import pack
+
+MARKER = temporary_name(b"follow")
+EXAMPLES = 5
+KEY_BYTES_SHOWN = 100
+
+
+class Disturbed(MigrationError):
+    """Another client has changed the target, or that cannot be ruled out."""
+
+
+def written_by_another(server: Server, what: str) -> Disturbed:
+    return Disturbed(
+        f"another client has written to {server.name} ({what}). Point that client at the source, and save its writes "
+        "before you delete the copy, for example with `kvclient export FILE`"
+    )
+
+
+def seq_of(cursor: bytes) -> int:
+    return int(cursor.partition(b"-")[0])
+
+
+class OtherWriters:
+    """No other client has written up to `cursor`, which is empty until the run starts.
+
+    `own_entries` counts the import's acknowledged transactions after it. Each has logged one entry.
+    """
+
+    def __init__(self, server: Server, databases: Collection[int] | None, table: sqlite3.Connection) -> None:
+        self._server, self._databases, self._table = server, databases, table
+        self.cursor = b""
+        self.own_entries = 0
+
+    def note_expiries(self, db: int, keys: Iterable[tuple[bytes, int]]) -> None:
+        """Call this before the keys are written. SCAN can return a key twice, and either copy may expire."""
+        rows = sorted((db, key, expires_ms) for key, expires_ms in keys if expires_ms != NO_EXPIRY)
+        self._table.executemany("INSERT OR IGNORE INTO expiries VALUES (?, ?, ?)", rows)
+
+    def forget_expiries(self, db: int, keys: list[bytes]) -> None:
+        self._table.executemany("DELETE FROM expiries WHERE db = ? AND key = ?", ((db, key) for key in keys))
+
+    def _has_expired(self, db: int, key: bytes, time_ms: int) -> bool:
+        query = "SELECT 1 FROM expiries WHERE db = ? AND key = ? AND ms <= ?"
+        return self._table.execute(query, (db, key, time_ms)).fetchone() is not None
+
+    def current_cursor(self) -> bytes:
+        return self._read(b"$")[0]
+
+    def check(self) -> None:
+        """Raise Disturbed if another client has written. Raises Interrupted, and can be called under WATCH."""
+        end = self.current_cursor()
+        if seq_of(end) != seq_of(self.cursor) + self.own_entries:  # Safety: otherwise all entries are the import's.
+            self._examine(self.cursor, end, self._has_expired)
+        self.cursor, self.own_entries = end, 0
+
+    def check_if_available(self) -> None:
+        with suppress(Interrupted):
+            self.check()
+
+    def check_earlier_run(self, cursor: bytes) -> None:
+        """Continue the check of a run that has ended. Its expiry times are unknown, so deletions are ignored."""
+        self._server.retry(lambda: self._examine(cursor, self.current_cursor(), lambda *_: True))
+
+    def _examine(self, cursor: bytes, end: bytes, has_expired: Callable[[int, bytes, int], bool]) -> None:
+        while seq_of(cursor) < seq_of(end):
+            cursor, changes = self._read(cursor)
+            own = {change[0] for change in changes if change[4] == MARKER and change[3] == b"SET"}
+            found = []
+            for seq, time_ms, db, verb, key, *_ in changes:
+                if seq in own or (self._databases and db not in self._databases and verb != b"FLUSHALL"):
+                    continue
+                if key is None:
+                    raise Disturbed(f"{self._server.name} was flushed")
+                if not (verb == b"DEL" and has_expired(db, key, time_ms)) and not is_temporary(key):
+                    found.append(f"{json.dumps(key[:KEY_BYTES_SHOWN].decode(errors='replace'))} in database {db}")
+            if found:
+                raise written_by_another(self._server, "including " + ", ".join([*dict.fromkeys(found)][:EXAMPLES]))
+
+    def _read(self, cursor: bytes) -> tuple[bytes, list[Any]]:
+        server = self._server
+        [reply] = server.exchange(server.selected_db, [pack((b"CHANGES", cursor, b"KEYSONLY"))])
+        if isinstance(reply, ErrorReply):
+            needs = "--follow needs kvnode 0.4.0 or newer, and a user with +changes"
+            advice = needs if cursor == b"$" else "Save any such writes before you delete the copy"
+            reason = server.refusal(reply).partition(";")[0]
+            raise Disturbed(f"cannot check whether other clients have written, because {reason}. {advice}")
+        return reply[0], reply[1]
+
+
+@contextmanager
+def other_writers(server: Server, databases: Collection[int] | None, report: Report) -> Iterator[OtherWriters]:
+    """Safety: a run that fails for another reason warns of such writes, because its operator will flush the target."""
+    with temporary_table("expiries (db, key, ms, PRIMARY KEY (db, key, ms))", "expiry times") as table:
+        writers = OtherWriters(server, databases, table)
+        try:
+            yield writers
+        except BaseException as error:
+            if writers.cursor and not isinstance(error, Disturbed):
+                server.close()  # The run may have ended in the middle of an exchange.
+                try:
+                    writers.check_if_available()
+                except MigrationError as found:
+                    report.warn(str(found))
+            raise
