@@ -86,10 +86,11 @@ def run(job: Job, options: Options) -> int:
             phases = _Run(job, databases, display, stack, cutover)
             if job.check:
                 is_named = options.nodes or address_variables(os.environ)
-                found = phases.check(cluster if is_named else None, remote, options.timeouts)
+                identity = options.cluster_identity() if is_named else ""
+                found = phases.check(cluster if is_named else None, remote, options.timeouts, identity)
                 show_readiness(found, as_json=options.form is Form.JSON)
                 return FAILED if found.obstacles else DONE
-            phases.run(cluster, remote)
+            phases.run(cluster, remote, options.cluster_identity())
         is_complete = True
     except KeyboardInterrupt as interrupt:
         echo(f"(error) interrupted{'' if job.follow or job.check else '; repeat the command to continue'}", err=True)
@@ -156,9 +157,9 @@ class _Run:
         """The report of the first phase."""
         self._source_name = self._target_name = ""
 
-    def run(self, cluster_endpoint: Endpoint, remote_endpoint: Endpoint | None) -> None:
+    def run(self, cluster_endpoint: Endpoint, remote_endpoint: Endpoint | None, identity: str) -> None:
         job = self._job
-        cluster = self._stack.enter_context(Server(cluster_endpoint))
+        cluster = self._stack.enter_context(Server(cluster_endpoint, identity))
         other = remote_endpoint.name if remote_endpoint else "the pipe" if job.place == "-" else job.place
         ours = f"the cluster at {', '.join(map(str, cluster_endpoint.addresses))}"
         self._source_name, self._target_name = (other, ours) if job.is_import else (ours, other)
@@ -184,8 +185,10 @@ class _Run:
             question = "whether the nodes that were used belong to one cluster; allow INFO, or repeat the command"
             (self._display.copy or self._report).cannot_check("failover", question)
 
-    def check(self, cluster_endpoint: Endpoint | None, remote: Endpoint | None, timeouts: Timeouts) -> Readiness:
-        cluster = self._stack.enter_context(Server(cluster_endpoint)) if cluster_endpoint else None
+    def check(
+        self, cluster_endpoint: Endpoint | None, remote: Endpoint | None, timeouts: Timeouts, identity: str
+    ) -> Readiness:
+        cluster = self._stack.enter_context(Server(cluster_endpoint, identity)) if cluster_endpoint else None
         found = Readiness(cluster)
         report = self._report = found.report
         if remote is None:

@@ -23,6 +23,8 @@ from kvclient.advice import (
 )
 from kvclient.credentials import ANONYMOUS
 from kvclient.discovery import Discovery
+from kvclient.errors import Refusal, WrongCluster
+from kvclient.identity import wrong_cluster
 from kvclient.migration.connection import Connection, Endpoint, ReplyTooLarge
 from kvclient.migration.pieces import MigrationError, Uncopyable
 from kvclient.nodes import Node, parse_nodes
@@ -87,10 +89,11 @@ class Server:
     """A connection that moves to another address when it fails. Creating it raises MigrationError.
 
     `info` holds the fields of INFO, and is empty if the user may not run that command. `hello` then holds those
-    of HELLO. `logins` counts the connections so far.
+    of HELLO. `logins` counts the connections so far. With a `cluster_identity`, no other cluster is used.
     """
 
-    def __init__(self, endpoint: Endpoint) -> None:
+    def __init__(self, endpoint: Endpoint, cluster_identity: str = "") -> None:
+        self._pinned = cluster_identity
         self.name = endpoint.name
         self.endpoint = endpoint
         self.info: dict[str, Any] = {}
@@ -318,7 +321,7 @@ class Server:
             if isinstance(text, ErrorReply) and text.startswith(_TRANSIENT):
                 raise Interrupted(text)
             info = {} if isinstance(text, ErrorReply) else parse_info(text)
-            self._check_identity(info)
+            self._check_identity(address, info)
             if "kvnode_version" in info:
                 connection.exchange(INTRODUCTION, 1)
         except BaseException as error:
@@ -334,18 +337,23 @@ class Server:
         return connection
 
     def _follow_members(self, address: Node | str) -> None:
-        """Ask a node for its member lists. Raises Interrupted, also if a learned address leads to another cluster."""
-        if self._discovery is not None and isinstance(address, Node):
+        """Ask a node for its member lists. Raises Interrupted, or MigrationError if it is in another cluster."""
+        if (self._discovery is not None or self._pinned) and isinstance(address, Node):
             endpoint = self.endpoint
             timeouts = replace(endpoint.timeouts, connect_s=endpoint.timeouts.node_s)
-            self._member_link = Link(address, timeouts, endpoint.credentials, endpoint.tls, self._discovery)
+            self._member_link = Link(
+                address, timeouts, endpoint.credentials, endpoint.tls, self._discovery, self._pinned
+            )
             if problem := self._member_link.open().result():
+                if isinstance(problem, Refusal) and problem.error is WrongCluster:
+                    raise _other_cluster(address, problem.reason if self.logins else problem)
                 raise Interrupted(problem)
 
-    def _check_identity(self, info: dict[str, Any]) -> None:
+    def _check_identity(self, address: Node | str, info: dict[str, Any]) -> None:
         """Ensure that a new connection reaches the same data as the first one."""
-        if _are_other_clusters(self.info, info):
-            raise Interrupted("it belongs to another cluster")
+        expected, found = self._pinned or self.info.get("cluster_identity"), info.get("cluster_identity")
+        if expected and found and found != expected:
+            raise _other_cluster(address, wrong_cluster(found, expected, self.name).reason)
         name = "members" if self.is_kvnode else "run_id"
         if self.info.get(name) in (None, info.get(name)) or _have_changed_members(self.info, info):
             return
@@ -463,6 +471,10 @@ class Server:
 
 
 _UNWATCH, _MULTI, _EXEC = (pack((name,)) for name in (b"UNWATCH", b"MULTI", b"EXEC"))
+
+
+def _other_cluster(address: Node | str, why: str) -> MigrationError:
+    return MigrationError(f"{address}: {why}. Once that is corrected, repeat the command")
 
 
 def _are_other_clusters(*infos: dict[str, Any]) -> bool:
