@@ -21,10 +21,12 @@ from kvclient.migration.libraries import LIST_LIBRARIES, list_libraries, load_li
 from kvclient.migration.other_writers import MARKER, Disturbed, OtherWriters, seq_of, written_by_another
 from kvclient.migration.pieces import Batch, Large, Libraries, MigrationError, Report
 from kvclient.migration.server import NoDatabase, Rejected, Server
-from kvclient.migration.server_target import MSET_KEYS, ServerTarget
+from kvclient.migration.server_target import ServerTarget
 from kvclient.replies import ErrorReply
 from kvclient.wire import pack
 
+DELETED_KEYS_MAX = 500
+"""The expiry of a watched key aborts a transaction, so a much larger one might never succeed."""
 _KEYS: dict[object, slice] = {
     b"MSET": slice(1, None, 2),
     b"SET": slice(1, 2),
@@ -120,8 +122,9 @@ class Mirror(ServerTarget):
 
     def delete(self, db: int, keys: list[bytes]) -> None:
         """Raises MigrationError, unless the keys are gone."""
-        parts = [keys[start : start + MSET_KEYS] for start in range(0, len(keys), MSET_KEYS)]
-        for part, reply in zip(parts, self._each(db, [(b"DEL", *part) for part in parts]), strict=True):
+        for start in range(0, len(keys), DELETED_KEYS_MAX):
+            part = keys[start : start + DELETED_KEYS_MAX]
+            [reply] = self._each(db, [(b"DEL", *part)])
             if not isinstance(reply, ErrorReply):
                 continue
             if len(part) > 1:

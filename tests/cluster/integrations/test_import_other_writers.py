@@ -157,6 +157,15 @@ def test_a_deletion_is_no_expiry_once_the_source_has_removed_the_ttl(move):
         follower.round()
 
 
+def test_a_round_ends_although_its_watched_keys_keep_expiring(move):
+    renew = "for n = 1, 5000 do redis.call('SET', n, 'v', 'PX', ARGV[1] + 8 * n) end"
+    move.old("EVAL", renew, 0, 0)
+    follower = move.start()
+    move.old("EVAL", renew, 0, 3_600_000)
+    follower.round()
+    assert (move.finish(), move.new("DBSIZE")) == ([], 5001)
+
+
 def test_reads_messages_checkpoints_and_other_databases_do_not_stop_the_run(move):
     move.start([0])
     for command in ("LLEN jobs", "PUBLISH news hello", "SAVE"):
