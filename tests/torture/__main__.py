@@ -9,6 +9,7 @@ import click
 
 from tests.support.faults.cluster import build_shim
 from tests.torture.faults import FAULTS
+from tests.torture.mixed.run import MixedRun
 from tests.torture.run import Run
 
 
@@ -22,6 +23,7 @@ from tests.torture.run import Run
     "--fault", multiple=True, type=click.Choice(sorted(FAULTS)), help="Inject only this fault. May be repeated."
 )
 @click.option("--directory", type=click.Path(path_type=Path), help="Working directory. Temporary by default.")
+@click.option("--mixed", is_flag=True, help="Mix jobs, caches, the feed, pauses and member changes, with TLS.")
 def main(
     minutes: float | None,
     rounds: int | None,
@@ -30,15 +32,19 @@ def main(
     members: int | None,
     fault: tuple[str, ...],
     directory: Path | None,
+    mixed: bool,
 ) -> None:
     """Inject random faults into real clusters and check every reply that the clients receive."""
+    run = MixedRun if mixed else Run
+    if excluded := sorted(set(fault) - set(run.all_kinds)):
+        raise click.UsageError(f"a mixed run cannot inject: {', '.join(excluded)}")
     if minutes is None and rounds is None:
         minutes = 1.0
     directory = (directory or Path(tempfile.mkdtemp(prefix="kvnode-torture-"))).resolve()
     directory.mkdir(parents=True, exist_ok=True)
     library = build_shim(directory)
     options = {"minutes": minutes, "rounds": rounds, "members": members, "kinds": fault}
-    totals = Run(directory, library, seed, **options, log=click.echo).run(cluster)
+    totals = run(directory, library, seed, **options, log=click.echo).run(cluster)
     click.echo(str(totals))
     if not totals.violations:
         library.unlink()

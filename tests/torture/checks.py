@@ -184,13 +184,13 @@ def _is_foreign(entry: Sequence[Any]) -> bool:
     """Whether an entry, which holds one command or transaction, is from outside the string workloads."""
     if entry[0] == "TX":
         return all(map(_is_foreign, entry[1]))
-    if entry[0].startswith("SCRIPT") or entry[0] in ("IN", "MEMBERS"):
+    if entry[0].startswith("SCRIPT") or entry[0] in ("IN", "MEMBERS", "SETTING"):
         return True
     return len(entry) > 1 and isinstance(entry[1], bytes) and not WORKLOAD_KEY.fullmatch(entry[1])
 
 
 def _keys_of(entry: Sequence[Any]) -> set[bytes]:
-    if entry[0].startswith("SCRIPT") or entry[0] in ("IN", "MEMBERS", "PUBLISH", "SPUBLISH"):
+    if entry[0].startswith("SCRIPT") or entry[0] in ("IN", "MEMBERS", "SETTING", "PUBLISH", "SPUBLISH"):
         return set()
     return set().union(*map(_keys_of, entry[1])) if entry[0] == "TX" else {entry[1]}
 

@@ -42,6 +42,7 @@ CLIENTS = 8
 THREAD_STOP_S = 30.0
 DISCONNECT_CHANCE = 0.002
 """The chance that a client disconnects right after sending, without reading the replies."""
+CLOSED = "the connection was closed"
 
 Address = tuple[str, int]
 
@@ -385,7 +386,7 @@ class BalancedClient(Client):
         await super()._use(connection)
         if not connection.is_open:
             closed_s = connection.closed_s
-            self._shared.overdue.append(Overdue(connection.node, "the connection was closed", closed_s, closed_s))
+            self._shared.overdue.append(Overdue(connection.node, CLOSED, closed_s, closed_s))
 
 
 class Runnable(Protocol):

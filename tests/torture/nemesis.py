@@ -15,7 +15,7 @@ from __future__ import annotations
 import shutil
 import signal
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from heapq import heappop, heappush
 from itertools import count
@@ -76,6 +76,7 @@ class Nemesis:
 
     def __init__(self, cluster: ProxiedCluster, seed: object) -> None:
         self.cluster = cluster
+        self.faults = FAULTS
         self.events: list[str] = []
         self.counts: Counter[str] = Counter()
         self.exits: Counter[str] = Counter()
@@ -97,13 +98,13 @@ class Nemesis:
         self._down: dict[str, float] = {}
         self._exiting: dict[str, float] = {}
         """When each exiting node was signaled. From then on, it may close connections."""
-        self._allowed_exit_codes: dict[str, set[int]] = {id: set() for id in cluster.ids}
+        self._allowed_exit_codes: dict[str, set[int]] = defaultdict(set)
         """The exit codes that the faults can explain, for each node's current process."""
         self._disk_since: dict[str, float] = {}
         self._started_s: dict[str, float] = {}
         self.diverged_s = 0.0
         """When a node last found committed entries that the leader lacks. Earlier replies may reflect lost writes."""
-        self._log_positions: dict[str, tuple[int, float]] = dict.fromkeys(cluster.ids, (0, self._began_s))
+        self._log_positions: dict[str, tuple[int, float]] = {}
         """How far each node's server log has been read, and when."""
         self._terminated: dict[str, int] = {}
         """The process ID of each node that was sent SIGTERM."""
@@ -136,7 +137,7 @@ class Nemesis:
     def _inject(self, fault: Fault) -> None:
         random = Random(f"fault {self._seed} {fault}")
         self.log(f"-- {fault.kind}")
-        FAULTS[fault.kind](self, random, fault.duration_s)
+        self.faults[fault.kind](self, random, fault.duration_s)
         self.counts[fault.kind] += 1
 
     def log(self, text: str) -> None:
@@ -166,7 +167,8 @@ class Nemesis:
 
     def read_server_logs(self) -> None:
         """Scan the server logs for events that explain disconnects and lost writes."""
-        for id, (offset, read_s) in self._log_positions.items():
+        for id in self.cluster.ids:
+            offset, read_s = self._log_positions.get(id, (0, self._began_s))
             now_s = time.monotonic()
             with self.cluster.output(id).open("rb") as file:
                 file.seek(offset)
@@ -193,12 +195,12 @@ class Nemesis:
         end = self.cluster.log_text(id)[-2000:]
         require(code in self._allowed_exit_codes[id], f"{id} exited unexpectedly with {code}:\n{end}")
 
-    def start(self, id: str) -> None:
+    def start(self, id: str, **options: object) -> None:
         if id in self.cluster.running:
             return
         has_disk_fault = id in self._disk_since
         self._allowed_exit_codes[id] = {KILLED, EXIT_DISK_FAILED, EXIT_REFUSED} if has_disk_fault else set()
-        self.cluster.launch(id)
+        self.cluster.launch(id, **options)
         self._started_s[id] = time.monotonic()
         self.log(f"{id} starts")
         self.outages.append(Outage(id, self._down.pop(id, time.monotonic()), time.monotonic() + AFTER_S))

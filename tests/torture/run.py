@@ -12,6 +12,7 @@ from __future__ import annotations
 import shutil
 import time
 import traceback
+from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -29,7 +30,7 @@ from tests.checker.workloads import Workload
 from tests.support.cluster.harness import eventually
 from tests.torture import checks, collection_checks
 from tests.torture.checks import Violation
-from tests.torture.clients import all_workloads
+from tests.torture.clients import Shared, all_workloads
 from tests.torture.cluster import ProxiedCluster
 from tests.torture.collection_clients import Collected
 from tests.torture.faults import FAULTS
@@ -66,6 +67,8 @@ class Totals:
     messages: int = 0
     """Received by subscribers."""
     fuzzer_commands: int = 0
+    application: Counter[str] = field(default_factory=Counter)
+    """What the application of a mixed run has done."""
     seconds: float = 0.0
     outcomes: Counter[str] = field(default_factory=Counter)
     faults: Counter[str] = field(default_factory=Counter)
@@ -78,6 +81,14 @@ class Totals:
     slow_recoveries: int = 0
     violations: list[str] = field(default_factory=list)
 
+    def add_round(self, recent: History, faults_s: float, healed_s: float, recovery_s: float) -> None:
+        self.operations += len(recent)
+        self.outcomes += Counter(operation.status.value for operation in recent)
+        self.longest_gap_s = max(self.longest_gap_s, _longest_gap_s(recent, faults_s, healed_s))
+        self.longest_recovery_s = max(self.longest_recovery_s, recovery_s)
+        self.slow_recoveries += recovery_s > SLOW_S
+        self.rounds += 1
+
     def __str__(self) -> str:
         def format_counts(counts: Counter[str]) -> str:
             return ", ".join(f"{name} {number:,}" for name, number in sorted(counts.items())) or "none"
@@ -89,6 +100,7 @@ class Totals:
                 f"fuzzer commands {self.fuzzer_commands:,}",
                 f"collection operations: {format_counts(self.collection_operations)}; "
                 f"messages received: {self.messages:,}",
+                *([f"application: {format_counts(self.application)}"] if self.application else []),
                 f"faults {sum(self.faults.values())}: {format_counts(self.faults)}",
                 f"process exits: {format_counts(self.exits)}",
                 f"frames and connections: {format_counts(self.links)}",
@@ -101,14 +113,74 @@ class Totals:
         )
 
 
-class ClusterRun:
-    """One cluster, its clients and its nemesis."""
+class Rounds(ABC):
+    """One cluster, its clients and its nemesis. Each step raises Violation, or any error from the harness."""
 
-    def __init__(self, directory: Path, library: Path, seed: int, options: Options) -> None:
+    cluster: ProxiedCluster
+    nemesis: Nemesis
+    shared: Shared
+
+    def __init__(self, directory: Path, seed: int, options: Options) -> None:
         self.directory = directory
         self.options = options
         self.seed = seed
         self.rounds = 0
+        self.faults: list[str] = []
+        """The faults of the current round."""
+        self.entries: checks.Entries = []
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__} seed={self.seed} {self.options} rounds={self.rounds}"
+
+    @abstractmethod
+    def start(self) -> None: ...
+
+    @abstractmethod
+    def run_round(self, totals: Totals) -> None: ...
+
+    @abstractmethod
+    def finish(self, totals: Totals) -> None: ...
+
+    def close(self, totals: Totals) -> None:
+        totals.links += Counter(self.cluster.links.counts())
+        totals.exits += self.nemesis.exits
+        self.cluster.close()
+
+    def _wait_for_writes(self, healed_s: float) -> float:
+        """Wait until every node has acknowledged a write, and return the time since `healed_s`."""
+        written_s = self.shared.written_s
+
+        def all_write() -> bool:
+            self.nemesis.check_exits()
+            return all(written_s.get(id, 0.0) > healed_s for id in self.cluster.ids)
+
+        try:
+            eventually(all_write, "every node acknowledges a write after the faults", WRITES_S)
+        except AssertionError as error:
+            states = {id: self.cluster.maybe_info(id) for id in self.cluster.running}
+            raise Violation(f"{error}: {states}") from error
+        return max(written_s[id] for id in self.cluster.ids) - healed_s
+
+    def save(self, error: BaseException) -> None:
+        """Save the histories and faults of a failed run next to the data directories and server logs."""
+        with (self.directory / "history.jsonl").open("w") as file:
+            histories.write(self.shared.recorder.history(), file)
+        with (self.directory / "log.txt").open("w") as file:
+            file.writelines(f"{seq} {entry}\n" for seq, entry in self.entries)
+        events = [
+            f"seed {self.seed}, {self.options}, round {self.rounds}",
+            *self.faults,
+            *self.nemesis.events,
+            repr(error),
+        ]
+        (self.directory / "what.txt").write_text("\n".join(events) + "\n")
+
+
+class ClusterRun(Rounds):
+    """A cluster with fixed members, under all kinds of fault."""
+
+    def __init__(self, directory: Path, library: Path, seed: int, options: Options) -> None:
+        super().__init__(directory, seed, options)
         self.cluster = ProxiedCluster(directory, options.ids, options.node, library, seed)
         self.nemesis = Nemesis(self.cluster, f"{seed} {options.number}")
         addresses = {id: self.cluster.address(id) for id in self.cluster.ids}
@@ -123,12 +195,7 @@ class ClusterRun:
             transaction_clients=TRANSACTION_CLIENTS,
             collected=self.collected,
         )
-        self.faults: list[str] = []
-        """The faults of the current round."""
-        self.entries: checks.Entries = []
-
-    def __repr__(self) -> str:
-        return f"ClusterRun seed={self.seed} {self.options} rounds={self.rounds}"
+        self.shared = self.fleet.shared
 
     def start(self) -> None:
         self.cluster.start()
@@ -137,9 +204,11 @@ class ClusterRun:
         self.fleet.shared.is_paused = True
         self.fleet.__enter__()
 
-    def close(self) -> None:
+    def close(self, totals: Totals) -> None:
+        totals.fuzzer_commands += self.shared.counts["fuzzed"]
+        totals.messages += sum(len(each.messages) for each in self.collected.subscriptions)
         try:
-            self.cluster.close()  # Close it first, so that no client keeps waiting for a reply.
+            super().close(totals)  # Close the cluster first, so that no client keeps waiting for a reply.
         finally:
             self.fleet.__exit__(None, None, None)
 
@@ -153,7 +222,6 @@ class ClusterRun:
         ]
 
     def run_round(self, totals: Totals) -> None:
-        """Run one round. Raise Violation, or any error from the harness."""
         self.rounds += 1
         random = Random(f"round {self.seed} {self.options.number} {self.rounds}")
         faults = plan(random, self.options.kinds, PLAN_S)
@@ -175,15 +243,9 @@ class ClusterRun:
         checks.converge(self.cluster)
         self._check(new_from, workloads)
         self._check_collections(collections_from, totals)
-        recent = self.fleet.history[new_from:]
-        totals.operations += len(recent)
-        totals.outcomes += Counter(operation.status.value for operation in recent)
-        totals.longest_gap_s = max(totals.longest_gap_s, _longest_gap_s(recent, faults_s, healed_s))
-        totals.longest_recovery_s = max(totals.longest_recovery_s, recovery_s)
-        totals.slow_recoveries += recovery_s > SLOW_S
-        totals.rounds += 1
+        totals.add_round(self.fleet.history[new_from:], faults_s, healed_s, recovery_s)
 
-    def run_rollback_round(self, totals: Totals) -> None:
+    def finish(self, totals: Totals) -> None:
         """Roll some or all disks back to earlier copies. This may lose acknowledged writes, so it is the last round.
 
         Replies must be correct after the rollback, or after the last time that a node detected the divergence.
@@ -212,21 +274,6 @@ class ClusterRun:
         history = checks.after_rollback(self.collected.recorder.history(), lost_s, collection_models.may_write)
         collection_checks.check_against_log(history, self.entries)
 
-    def _wait_for_writes(self, healed_s: float) -> float:
-        """Wait until every node has acknowledged a write, and return the time since `healed_s`."""
-        written_s = self.fleet.shared.written_s
-
-        def all_write() -> bool:
-            self.nemesis.check_exits()
-            return all(written_s.get(id, 0.0) > healed_s for id in self.cluster.ids)
-
-        try:
-            eventually(all_write, "every node acknowledges a write after the faults", WRITES_S)
-        except AssertionError as error:
-            states = {id: self.cluster.maybe_info(id) for id in self.cluster.running}
-            raise Violation(f"{error}: {states}") from error
-        return max(written_s[id] for id in self.cluster.ids) - healed_s
-
     def _check(self, new_from: int, workloads: list[Workload]) -> None:
         self._check_nodes()
         checks.check_history(self.fleet.history, new_from, self.entries, workloads)
@@ -253,22 +300,11 @@ class ClusterRun:
         checks.check_processes(self.cluster)
 
     def save(self, error: BaseException) -> None:
-        """Save the histories and faults of a failed run next to the data directories and server logs."""
-        with (self.directory / "history.jsonl").open("w") as file:
-            histories.write(self.fleet.history, file)
+        super().save(error)
         with (self.directory / "collections.jsonl").open("w") as file:
             histories.write(self.collected.recorder.history(), file)
         with (self.directory / "subscriptions.txt").open("w") as file:
             file.writelines(f"{subscription}\n" for subscription in self.collected.subscriptions)
-        with (self.directory / "log.txt").open("w") as file:
-            file.writelines(f"{seq} {entry}\n" for seq, entry in self.entries)
-        events = [
-            f"seed {self.seed}, {self.options}, round {self.rounds}",
-            *self.faults,
-            *self.nemesis.events,
-            repr(error),
-        ]
-        (self.directory / "what.txt").write_text("\n".join(events) + "\n")
 
 
 def _longest_gap_s(history: History, from_s: float, to_s: float) -> float:
@@ -280,6 +316,9 @@ def _longest_gap_s(history: History, from_s: float, to_s: float) -> float:
 
 class Run:
     """Runs a seed until the time limit, the round limit or the first violation, and collects `totals`."""
+
+    all_kinds = sorted(FAULTS)
+    command = "python -m tests.torture"
 
     def __init__(
         self,
@@ -301,7 +340,7 @@ class Run:
         self._minutes = minutes
         self._rounds = rounds
         self._members = members
-        self._kinds = sorted(kinds or FAULTS)
+        self._kinds = sorted(kinds or self.all_kinds)
         self._log = log
         self._began_s = time.monotonic()
 
@@ -325,10 +364,13 @@ class Run:
         has_time = self._minutes is None or totals.seconds < 60 * self._minutes
         return not has_time or (self._rounds is not None and totals.rounds >= self._rounds)
 
+    def _create(self, directory: Path, options: Options) -> Rounds:
+        return ClusterRun(directory, self._library, self._seed, options)
+
     def _run_cluster(self, options: Options) -> None:
-        self._log(str(options))
         directory = self._directory / f"cluster{options.number}"
-        cluster_run = ClusterRun(directory, self._library, self._seed, options)
+        cluster_run = self._create(directory, options)
+        self._log(str(cluster_run.options))
         self.totals.clusters += 1
         has_failed = False
         try:
@@ -336,30 +378,26 @@ class Run:
             while cluster_run.rounds < options.rounds and not self._is_over():
                 cluster_run.run_round(self.totals)
                 self._log(self._progress(cluster_run))
-            cluster_run.run_rollback_round(self.totals)
+            cluster_run.finish(self.totals)
             self._log(self._progress(cluster_run))
         except Exception as error:  # Report every error, whether it is from the cluster or the harness.
             has_failed = True
             self._fail(cluster_run, error)
         finally:
-            self.totals.links += Counter(cluster_run.cluster.links.counts())
-            self.totals.exits += cluster_run.nemesis.exits
-            self.totals.fuzzer_commands += cluster_run.fleet.shared.counts["fuzzed"]
-            self.totals.messages += sum(len(each.messages) for each in cluster_run.collected.subscriptions)
-            cluster_run.close()
+            cluster_run.close(self.totals)
             if not has_failed:
                 shutil.rmtree(directory)
 
-    def _progress(self, cluster_run: ClusterRun) -> str:
+    def _progress(self, cluster_run: Rounds) -> str:
         seconds = time.monotonic() - self._began_s
         done = f"round {self.totals.rounds}, operations {self.totals.operations:,}, log {len(cluster_run.entries):,}"
         return f"{seconds:5.0f} s, {done}: {', '.join(cluster_run.faults)}"
 
-    def _fail(self, cluster_run: ClusterRun, error: Exception) -> None:
+    def _fail(self, cluster_run: Rounds, error: Exception) -> None:
         number = cluster_run.options.number
         stack = "" if isinstance(error, AssertionError) else "".join(traceback.format_exception(error))
         cluster_run.save(error)
-        again = f"python -m tests.torture --seed {self._seed} --cluster {number} --rounds {cluster_run.rounds}"
+        again = f"{self.command} --seed {self._seed} --cluster {number} --rounds {cluster_run.rounds}"
         members = f" --members {self._members}" if self._members else ""
         self.totals.violations.append(
             f"seed {self._seed}, cluster {number}, round {cluster_run.rounds}: {type(error).__name__}: {error}\n{stack}"
