@@ -21,7 +21,7 @@ from kvnode.node.disk.disk_health import reason_of
 from kvnode.node.monitoring import info
 from kvnode.node.monitoring.health import Health
 from kvnode.node.monitoring.info import Fields, ReplicationInfo, Topology
-from kvnode.node.monitoring.joining import is_restored_with_join, may_be_new_cluster, why_not_joined
+from kvnode.node.monitoring.joining import is_restored_with_join, may_be_new_cluster, why_not_joined, why_restore_waits
 from kvnode.node.peers.peers import Peers
 from kvnode.node.repair.repair import Repair
 from kvnode.node.sessions.clients import Clients
@@ -185,10 +185,8 @@ class NodeStatus:
         yield "applied_seq", applied_seq
         yield "log_checksum", f"{raft.index.checksum_at(applied_seq):08x}"
         yield "may_vote", int(raft.may_vote)
-        yield (
-            "newly_restored",
-            int(self._admission.is_newly_restored() or is_restored_with_join(self.config, self._peers)),
-        )
+        is_waiting = is_restored_with_join(self.config, self._peers) or why_restore_waits(self._peers, self._admission)
+        yield "newly_restored", int(self._admission.is_newly_restored() or bool(is_waiting))
         yield "kvnode_version", __version__
         yield "cluster_version", self._applier.keyspace.version
         yield "cluster_version_max", self.config.cluster_version_max
@@ -432,6 +430,8 @@ class NodeStatus:
             return reason
         if reason := self._split_guard.why_waiting():
             return reason
+        if reason := why_restore_waits(self._peers, self._admission):
+            return reason
         away = self._unreachable_voters()
         if self._lacks_quorum(away):
             majority = f"a quorum is {raft.quorum} of {len(raft.membership.voters)}"
@@ -447,12 +447,6 @@ class NodeStatus:
             hint = "; after a restore, check that a quorum of the members was restored" if is_restored else ""
             return f"{raft.id} is waiting for an election, which takes about a second with a quorum of voters{hint}"
         missing = ", ".join(self._admission.missing())
-        if missing and self._admission.is_newly_restored():
-            return (
-                f"{raft.id} was restored and is a non-voter until it gets a reply from {missing}: start all members, "
-                f"restored or empty. If a member is gone for good, restart {raft.id} with --gone-members ID; any "
-                "writes that only that member has are then lost"
-            )
         if missing:
             return f"{raft.id} is a non-voter until it gets a reply from {missing}: start any nodes that are down"
         if may_be_new_cluster(self._peers):
