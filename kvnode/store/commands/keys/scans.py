@@ -52,7 +52,7 @@ def _keys(view: View, pattern: Pattern) -> LongCommand:
     with (yield from indexed(view, copied=())) as snapshot:
         for part in snapshot.slices():
             yield DETACHED
-            matching = _listed((yield from pattern.select(part)))
+            matching = yield from pattern.select(_listed(part))
             size += sum(map(len, matching))
             view.limits.check_reply_bytes(size)
             found += matching
