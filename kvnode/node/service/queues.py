@@ -6,6 +6,7 @@ kvclient/redelivery.py repeats these rules for `import --check`.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from typing import Final
 
 from kvnode import versions
@@ -147,12 +148,10 @@ class Queues:
         keys = {queue[1] for queue in queues if permissions is not None and _may_read(permissions, queue)}
         return [pattern_of(key) for key in sorted(keys)[:LISTED_MAX]]
 
-    def info_fields(self, permissions: Permissions | None) -> list[tuple[str, object]]:
-        return [
-            ("redeliver_extra_keys", self._config.redeliver_extra_keys),
-            ("redeliver_exempt_keys", self._config.redeliver_exempt_keys),
-            ("unprotected_queues", " ".join(self.unprotected(permissions))),
-        ]
+    def info_fields(self, permissions: Permissions | None) -> Iterator[tuple[str, object]]:
+        yield "redeliver_extra_keys", self._config.redeliver_extra_keys
+        yield "redeliver_exempt_keys", self._config.redeliver_exempt_keys
+        yield "unprotected_queues", " ".join(self.unprotected(permissions))
 
 
 def _may_read(permissions: Permissions, queue: Queue) -> bool:

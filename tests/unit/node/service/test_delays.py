@@ -110,6 +110,7 @@ def test_a_long_pause_neither_confirms_nor_returns_a_job(gives_up):
 @pytest.mark.parametrize("pops_first", [False, True])
 def test_the_next_pop_does_not_confirm_a_job_that_its_worker_has_dropped(pops_first):
     cluster, worker = popped("B")
+    ask(cluster, "RPUSH queue:other b")
     with pause(cluster, "B"):
         cluster.run(10)
         if pops_first:
@@ -120,6 +121,16 @@ def test_the_next_pop_does_not_confirm_a_job_that_its_worker_has_dropped(pops_fi
     if not pops_first:
         worker.send("BLPOP queue:other 0")
     assert returns(cluster)
+
+
+def test_a_pause_does_not_hold_a_confirmation_that_is_under_way():
+    cluster, worker = popped("B")
+    worker.send("BLPOP queue:q 0")
+    cluster.settle()
+    cluster.hold("A>B")
+    with pause(cluster, "B"):
+        cluster.run(100)
+        assert not has_receipt(cluster)
 
 
 def test_a_job_returns_if_its_workers_request_times_out_at_another_node():

@@ -4,6 +4,7 @@ import pytest
 
 from kvclient import redelivery
 from kvclient.cli.queue_status import queue_warnings
+from kvclient.requests import parse_info
 from kvnode.node.peers.messages import UnprotectedQueues
 from kvnode.node.service import queues
 from kvnode.node.service.queues import LISTED_MAX, LISTED_MS, REPORT_MS
@@ -15,12 +16,7 @@ PROTECTED, LISTED, IGNORED = (True, False), (False, True), (False, False)
 
 
 def info(client):
-    node = client.host.up
-    client.ask("PING")
-    return dict(node.services.queues.info_fields(node.sessions.clients[client.id].permissions)) | {
-        "node": client.host.id,
-        "redeliver_keys": node.config.redeliver_keys,
-    }
+    return parse_info(client.ask("INFO raft"))
 
 
 def listed(client):
@@ -121,6 +117,12 @@ def test_the_list_is_bounded_in_size_and_time():
     cluster.now_ms += LISTED_MS
     cluster.run(100)
     assert listed(cluster.client("A")) == []
+
+
+def test_resetstat_clears_the_list():
+    client = led_by("A", "A").client("A")
+    client.wait_for("BLPOP jobs 0.01"), client.ask("CONFIG RESETSTAT")
+    assert listed(client) == []
 
 
 def test_keys_are_not_sent_to_members_below_cluster_version_4():

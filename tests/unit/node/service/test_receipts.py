@@ -184,12 +184,13 @@ def test_the_failure_of_another_node_repeats_nothing(fault):
     assert queue(cluster, "B") == "bc"
 
 
-def test_a_job_returns_if_the_quorum_is_back_just_after_its_worker_has_given_up():
-    cluster = with_jobs()
-    worker = cluster.client("B")
-    worker.ask("BLPOP queue:q 0")
-    cluster.partition("B")
-    worker.send("SET unacknowledged a")
+@pytest.mark.parametrize("records_at", "BC")
+def test_a_job_returns_if_the_quorum_is_back_just_after_its_worker_has_given_up(records_at):
+    """Without reports from C, only the timeout of the confirmation saves the job."""
+    cluster = with_jobs(ids="ABCDE", cluster_version_max=3)
+    ask(cluster, "BLPOP queue:q 0", "B")
+    cluster.partition("B C")
+    worker = cluster.client(records_at).send("SET unacknowledged a")
     cluster.run(TIMEOUT_MS + 100)
     assert worker.take()[0].startswith("-CLUSTERDOWN")
     cluster.heal()
@@ -197,7 +198,7 @@ def test_a_job_returns_if_the_quorum_is_back_just_after_its_worker_has_given_up(
     assert queue(cluster) == "abc"
 
 
-@pytest.mark.parametrize("delay_ms", [0, 600])
+@pytest.mark.parametrize("delay_ms", [0, 900])
 @pytest.mark.parametrize("fault", ["crash", "hold"])
 def test_a_job_returns_if_the_workers_read_fails_at_a_leader_without_a_quorum(fault, delay_ms):
     """RQ pops a job's id and then reads the job."""
