@@ -110,11 +110,11 @@ def test_a_long_pause_neither_confirms_nor_returns_a_job(gives_up):
 @pytest.mark.parametrize("pops_first", [False, True])
 def test_the_next_pop_does_not_confirm_a_job_that_its_worker_has_dropped(pops_first):
     cluster, worker = popped("B")
-    ask(cluster, "RPUSH queue:other b")
+    if pops_first:
+        worker.send("BLPOP queue:other 0")
+        cluster.settle()
     with pause(cluster, "B"):
         cluster.run(10)
-        if pops_first:
-            worker.send("BLPOP queue:other 0")
         recorder = cluster.client("B").send(*RECORD)
         cluster.run(500)
         recorder.close()
