@@ -59,7 +59,7 @@ class Delays:
     def sweep(self) -> None:
         if self._turn.now_ms < self._checked_ms + CHECK_MS:
             return
-        arrivals = [self._stall_start_ms, self._turn.now_ms] if self._follows_stall() else []
+        arrivals = [self._stall_start_ms, self._turn.now_ms] if self.follows_stall() else []
         arrivals += self._check_requests()
         self._checked_ms = self._turn.now_ms
         if arrivals:
@@ -68,7 +68,7 @@ class Delays:
         elif self._spans.pop(self._sessions.config.id, None) is not None:
             self._report()
 
-    def _follows_stall(self) -> bool:
+    def follows_stall(self) -> bool:
         """Whether the node is catching up with its input after a long script, or after its process was frozen."""
         if self._turn.now_ms - self._checked_ms >= STALL_MS:
             self._stall_start_ms, self._stall_end_ms = self._checked_ms, self._turn.now_ms
@@ -102,7 +102,7 @@ class Delays:
         was_delayed = False
         if request is not None and (request.number == session.done or session.requests.is_partial):
             was_delayed = request.follows_delay or self._turn.now_ms - request.since_ms >= DELAYED_MS
-        was_unread = self._follows_stall() and session.heard_ms >= self._stall_start_ms + STALL_MS
+        was_unread = self.follows_stall() and session.heard_ms >= self._stall_start_ms + STALL_MS
         if was_delayed or was_unread or (session.is_gone and session.is_backed_up):
             self._fail(session)
 

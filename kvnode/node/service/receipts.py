@@ -11,11 +11,12 @@ from __future__ import annotations
 
 from functools import partial
 from itertools import chain, islice, takewhile
+from math import inf
 from typing import Final
 
 from kvnode import log_events, versions
 from kvnode.net.requests import Requests
-from kvnode.node.service.delays import Delays
+from kvnode.node.service.delays import DELAYED_MS, Delays
 from kvnode.node.sessions.session import Attempt, Command, RequestBatch, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import CommandError
@@ -65,6 +66,7 @@ class Receipts:
         self._last_number = 0
         self._delivered: dict[bytes, Delivery] = {}  # by receipt id, oldest first
         self._finished: list[bytes] = []  # the deliveries whose workers wait for another job
+        self._late_reply_ms = -inf  # when a slow pop was last answered
         self._paused_ms = 0.0  # the total time of CLIENT PAUSE
         self._swept_ms = self._now_ms
         self._seen: dict[int, set[bytes]] = {}  # the ids that the last scan found, by database
@@ -93,14 +95,23 @@ class Receipts:
             session.receipt_id = b""
         return protected(pop, receipt_id, session.receipt_id)
 
-    def on_delivered(self, session: Session, receipt_id: bytes) -> None:
-        """Note that a pop's reply is being written to an open connection."""
+    def on_delivered(self, session: Session, receipt_id: bytes, attempted_ms: float) -> None:
+        """Note that the reply to a pop that began at `attempted_ms` is being written to an open connection."""
+        if self._turn.now_ms - attempted_ms >= DELAYED_MS:
+            self._late_reply_ms = self._turn.now_ms
         self._delivered.pop(session.receipt_id, None)
         self._delivered[receipt_id] = Delivery(session, self._now_ms, self._turn.now_ms)
         # Safety: A pop that is already queued does not show that the client has received this reply.
         session.receipt_id = b"" if session.batches or session.unchecked or session.unparsed else receipt_id
         if session.closes_when_unavailable and not session.wants_errors:
             session.patience_ms = WORKER_PATIENCE_MS
+
+    def on_input_end(self, session: Session) -> None:
+        """Safety: A client that leaves without a word right after a late reply may have given up before it arrived."""
+        if self._turn.now_ms - self._late_reply_ms < DELAYED_MS or self._delays.follows_stall():
+            for receipt_id in [id for id, delivery in self._delivered.items() if delivery.session is session]:
+                if session.heard_ms <= self._delivered[receipt_id].turn_ms:
+                    del self._delivered[receipt_id]
 
     def on_blocked(self, session: Session) -> None:
         """Note that a pop has found nothing. The next sweep confirms the connection's last pop in its place."""

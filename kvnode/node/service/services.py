@@ -177,6 +177,7 @@ class Services:
 
     def _on_input_end(self, session: Session) -> None:
         self._delays.on_input_end(session)
+        self._receipts.on_input_end(session)
         self.waiters.disconnect(session)
         self.readers.disconnect(session)
         if session.is_gone:

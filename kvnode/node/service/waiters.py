@@ -234,6 +234,7 @@ class Waiters:
         """Each attempt gets the full request timeout."""
         waiter.is_woken = False
         waiter.attempt = attempt = Attempt(waiter.session)
+        attempt.started_ms = self._turn.now_ms
         attempt.on_done = self._on_attempt_done
         waiter.pending.read_seq = self._applier.applied_seq
         command = waiter.wait.question or waiter.wait.attempt
@@ -277,7 +278,7 @@ class Waiters:
         elif waiter.wait.question is None or reply.startswith(b"-"):
             # Safety: A client that has left, or is being disconnected, has not received the element.
             if waiter.receipt_id and not reply.startswith(b"-") and not session.is_ending:
-                self._receipts.on_delivered(session, waiter.receipt_id)
+                self._receipts.on_delivered(session, waiter.receipt_id, attempt.started_ms)
             self._end(waiter, attempt.reply)
         elif waiter.last_reply is not None:
             self._end(waiter, waiter.last_reply)

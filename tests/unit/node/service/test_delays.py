@@ -165,6 +165,29 @@ def test_a_job_returns_if_its_worker_gives_up_while_the_node_reads_nothing(gives
     assert returns(cluster) == gives_up
 
 
+@pytest.mark.parametrize("goes_on", [False, True])
+def test_a_job_returns_if_its_late_reply_crosses_the_workers_disconnect(goes_on):
+    cluster = led_by("A")
+    ask(cluster, "RPUSH queue:q a")
+    cluster.hold("A>B")
+    worker = cluster.client("B").send("BLPOP queue:q 0")
+    cluster.run(300)
+    cluster.heal()
+    cluster.run(5)
+    assert worker.take()
+    if goes_on:
+        worker.ask("PING")
+    worker.close()
+    assert returns(cluster) != goes_on
+
+
+def test_a_job_returns_if_its_node_freezes_before_the_reply_leaves():
+    cluster, worker = popped("A", ids="A")
+    cluster.now_ms += 2_000
+    worker.close()
+    assert returns(cluster)
+
+
 def test_a_job_returns_if_its_worker_has_left_behind_input_that_waits_for_memory():
     """The node sees the end of a connection only after it has read the rest."""
     cluster, _ = popped("B")
