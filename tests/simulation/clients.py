@@ -87,7 +87,7 @@ def answer_ms(commands: Iterable[list[bytes]]) -> float:
 def after_timeout(connection: Connection, ms: float, check: Callable[..., None], *arguments: object) -> None:
     """Call `check` after `ms`, plus the time by which the connection's node extends its deadlines while it works.
 
-    The time starts again after a CLIENT PAUSE."""
+    The time starts again after a CLIENT PAUSE. Nothing times out in the cooldown that follows a long turn."""
     host: Host = connection.ends[1]
     node = host.node
 
@@ -103,6 +103,8 @@ def after_timeout(connection: Connection, ms: float, check: Callable[..., None],
             after_timeout(connection, max(ms, ANSWER_MS_MAX), check, *arguments)
         elif more_ms > 0:
             after_timeout(connection, more_ms * (1 + host.world.options.clock_drift), check, *arguments)
+        elif node and node is host.node and node.long_turns.is_cooling_down:
+            after_timeout(connection, host.world.options.election_ms, check, *arguments)
         else:
             check(*arguments)
 
