@@ -61,7 +61,7 @@ def plan(options: Options) -> list[Fault]:
     for kind, every in KINDS.items():
         mean_ms: float = getattr(options, every)
         random = Random(f"plan {kind} {options.seed}")
-        at_ms, end_ms = options.begin_ms + 1500, options.begin_ms + options.safety_ms
+        at_ms, end_ms = options.begin_ms + options.calm_ms, options.begin_ms + options.safety_ms
         while mean_ms != NEVER and (at_ms := at_ms + random.expovariate(1 / mean_ms)) < end_ms:
             faults.append(Fault(at_ms, kind, len(faults)))
     return sorted(faults, key=lambda fault: fault.at_ms)

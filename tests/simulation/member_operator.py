@@ -42,6 +42,8 @@ class Operator:
         self.network = network
         self.hosts = hosts
         self.random = world.random("operator")
+        self.spared = ""
+        """A member that is not removed among the faults."""
         self._model = model
         self._members = model.members
         self._make_host = make_host
@@ -169,7 +171,7 @@ class Operator:
         if host is None:
             return False
         if change[0] == "REMOVE":
-            if self.world.is_faulty and not self._model.may_remove(change[1]):
+            if self.world.is_faulty and (change[1] == self.spared or not self._model.may_remove(change[1])):
                 return False
             self._model.removals.append(change[1])
         self.world.log(f"{host.id} is sent MEMBER {' '.join(change)}")

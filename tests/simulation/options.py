@@ -150,6 +150,8 @@ class Options:
     close_when_unavailable: bool = False
     stale_every_ms: float = NEVER
     """A founder restarts with its first settings."""
+    calm_ms: float = 1500.0
+    """The time under load before the first planned fault."""
     variant: int = 0
 
     @property
@@ -365,7 +367,11 @@ def _with_stale_settings(options: Options) -> Options:
         options,
         members=1,
         change_every_ms=150,
-        safety_ms=max(options.safety_ms, 9000),
+        first_version=versions.SUPPORTED,
+        change_fault_chance=min(options.change_fault_chance, 0.05),
+        disk_stall_chance=min(options.disk_stall_chance, 0.002),
+        calm_ms=4000.0,
+        safety_ms=max(options.safety_ms, 10_000),
         **dict.fromkeys(("wipe_every_ms", "forge_every_ms", "clock_every_ms", "set_back_every_ms"), NEVER),
     )
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from kvnode.log.record import Record
 from kvnode.node.disk.disk_ops import Event
-from tests.simulation.fault_model import FaultModel
+from tests.simulation.fault_model import FaultModel, may_vote
 from tests.simulation.host import Host
 from tests.simulation.member_operator import Operator
 from tests.simulation.options import LISTEN_MS, NEVER
@@ -41,6 +41,7 @@ class StaleFounders:
         self._sole = first if len(self.hosts) == 1 else None
         self._watch, self._before_turn, self._on_record = first.watch, first.before_turn, first.on_record
         if self._sole:
+            operator.spared = first.id if self.random.random() < 0.8 else ""  # Nobody dials a removed founder.
             first.watch, first.before_turn, first.on_record = self._check_turn, self._note_handshakes, self._note_record
             first.on_removed, first.on_second_cluster = self._on_removed, self._on_second_cluster
 
@@ -52,7 +53,7 @@ class StaleFounders:
         host, wait_ms = random.choice(self._founders), POLL_MS
         if model.members.committed.seq and host in self.hosts:
             may_lose = world.options.set_back_every_ms == NEVER and model.may_lose_data(host) and model.may_skew(host)
-            if random.random() < (0.5 if may_lose else 0.01):
+            if random.random() < (0.5 if may_lose and may_vote(host) else 0.005):
                 disks = ("own", "empty", "empty", "empty", *["old"] * 2 * (self._old_disk is not None))
                 self._restart(host, random.choice(disks) if may_lose else "own")
                 wait_ms = world.options.stale_every_ms * random.uniform(0.1, 2)
@@ -72,7 +73,7 @@ class StaleFounders:
         if disk != "own" and random.random() < 0.5:
             pairs = {(id, host.id) for id in self.network.hosts}
             self.network.block(pairs)
-            world.after(random.uniform(0.5, 1.5) * LISTEN_MS, self.network.unblock, pairs)
+            world.after(random.choice((0.5, 0.9, 1.3, 1.5)) * LISTEN_MS, self.network.unblock, pairs)
         world.after(random.choice((1, 300)), host.start)
 
     def _set_apart(self, host: Host) -> None:

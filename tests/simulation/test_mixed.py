@@ -1,0 +1,83 @@
+"""Runs mixed seeds, and tests that the checks of jobs, pauses and stale settings detect bugs."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from kvnode.node.cluster import split_guard
+from kvnode.node.cluster.split_guard import SplitGuard
+from kvnode.node.service.receipts import Receipts
+from kvnode.node.sessions.client_pause import ClientPause
+from kvnode.versions import SUPPORTED
+from tests.simulation.options import NEVER, draw
+from tests.simulation.report import how_to_reproduce
+from tests.simulation.run import Simulation, run
+from tests.simulation.world import Violation
+from tests.support.forms import size
+
+CALM = {
+    **dict.fromkeys(("clients", "bank_clients", "expiry_clients", "fuzzers", "workers", "clock_drift"), 0),
+    **dict.fromkeys(("disk_stall_chance", "frames_lost_chance", "change_fault_chance"), 0),
+    **dict.fromkeys(("members", "disk_ms", "network_ms", "network_jitter_ms"), 1),
+    "checkpoint_min_bytes": 1 << 30,
+    "set_back_every_ms": NEVER,
+    "first_version": SUPPORTED,
+}
+PAUSES = {"client_pause_every_ms": 1000}
+STALE = {"job_workers": 0, "change_every_ms": 300, "stale_every_ms": 2000, "safety_ms": 10_000}
+
+
+def run_calm_seeds(changed: dict[str, int], count: int = 20) -> set[str]:
+    """Run seeds without planned faults or other clients. Return what they have counted."""
+    counted: set[str] = set()
+    for seed in range(count):
+        options = draw(seed, changes=False, feed=False, caches=False, mixed=True)
+        simulation = Simulation(replace(options, **CALM | changed), [])
+        simulation.run()
+        counted |= {what for what, number in simulation.world.counts.items() if number}
+    return counted
+
+
+@pytest.mark.parametrize("seed", range(1, size(2, 21)))
+def test_mixed_seed(seed: int) -> None:
+    result = run(seed, mixed=True)
+    assert result.violation is None, how_to_reproduce(result.options)
+
+
+def test_the_checks_detect_a_receipt_that_is_deleted_during_a_pause(monkeypatch) -> None:
+    monkeypatch.setattr(Receipts, "_may_confirm", lambda *_: True)
+    monkeypatch.setattr(Receipts, "_now_ms", property(lambda self: self._turn.now_ms))
+    with pytest.raises(Violation, match="S29 jobs are neither recorded nor queued"):
+        run_calm_seeds(PAUSES)
+
+
+def test_the_checks_detect_a_write_during_a_pause(monkeypatch) -> None:
+    monkeypatch.setattr(ClientPause, "holds", lambda *_: False)
+    with pytest.raises(Violation, match="S30 seq"):
+        run_calm_seeds(PAUSES)
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "bug", "violation"),
+    [
+        (split_guard, "LISTEN_MS", 100.0, "without listening"),
+        *size([], [(SplitGuard, "_on_outsider", lambda *_: None, "after it has met a member")]),
+    ],
+)
+def test_the_checks_detect_a_second_cluster(monkeypatch, owner, name, bug, violation) -> None:
+    monkeypatch.setattr(owner, name, bug)
+    with pytest.raises(Violation, match=f"S31 .* {violation}"):
+        run_calm_seeds(STALE)
+
+
+@pytest.mark.parametrize(
+    ("changed", "expected"),
+    [
+        (PAUSES, {"client pauses", "jobs recorded", "jobs dropped by workers", "receipts returned"}),
+        *size([], [(STALE, {"second clusters founded", "stale settings with the old disk", "strays stopped"})]),
+    ],
+)
+def test_the_workloads_reach_their_checks(changed: dict[str, int], expected: set[str]) -> None:
+    assert expected <= run_calm_seeds(changed, size(4, 20))
