@@ -186,11 +186,12 @@ def test_failures_are_announced_early_and_count_only_if_they_remain(move):
     assert move.new("DBSIZE") == 0
 
 
-def test_a_write_that_arrives_late_does_not_bring_an_old_value_back(move, monkeypatch):
+@pytest.mark.parametrize("word", [b"outdated", b"LOAD"], ids=["key", "library"])
+def test_a_write_that_arrives_late_does_not_bring_an_old_value_back(move, monkeypatch, word):
     exchange, close, delayed = Connection.exchange, Connection.close, []
 
     def delaying(connection, request, *arguments):
-        if b"outdated" in request and not delayed:
+        if word in request and not delayed:
             delayed.extend([connection, request, *arguments])
             raise TimeoutError
         return exchange(connection, request, *arguments)
@@ -198,12 +199,14 @@ def test_a_write_that_arrives_late_does_not_bring_an_old_value_back(move, monkey
     monkeypatch.setattr(Connection, "exchange", delaying)
     monkeypatch.setattr(Connection, "close", lambda connection: connection in delayed or close(connection))
     move.old("SET", "k", "outdated")
+    move.old("FUNCTION", "LOAD", library("leaves", 1))
     move.start()
+    move.old("FUNCTION", "FLUSH")
     move.old("SET", "k", "current")
     move.assert_finishes_equal()
     exchange(*delayed)
     close(delayed[0])
-    assert move.new("GET", "k") == b"current"
+    assert (move.new("GET", "k"), libraries(move.client())) == (b"current", {})
 
 
 def test_a_flush_of_the_target_fails_the_run(move):

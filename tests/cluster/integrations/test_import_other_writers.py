@@ -12,9 +12,11 @@ from kvclient.migration import following as rounds
 from kvclient.migration.connection import Connection
 from kvclient.migration.pieces import MigrationError, Report
 from kvnode import local_cluster
+from tests.support.cluster.fixtures import started
 from tests.support.cluster.following import Move, await_event, following
 from tests.support.cluster.harness import eventually
 from tests.support.cluster.migration import FAR_MS, kvclient, libraries, library, nodes, raw, redis_server, snapshot
+from tests.support.releases import release_environment
 
 WRITTEN = "another client has written"
 
@@ -122,6 +124,16 @@ def test_a_write_just_before_a_failover_stays(cluster, move_to, before_exec, is_
     assert raw(*cluster.address(survivor)).execute_command("LRANGE", "jobs", 0, -1) == [b"old", b"early"]
 
 
+def test_a_cluster_of_the_first_release_with_a_feed_is_protected(make_cluster, move_to):
+    cluster = make_cluster("A", {"cluster_version_max": 2})
+    cluster.environments["A"] = release_environment("0.4.0")
+    move = move_to(started(cluster), "A")
+    follower = move.start()
+    move.new("RPUSH", "jobs", "early")
+    with pytest.raises(MigrationError, match=WRITTEN):
+        follower.round()
+
+
 def test_a_write_during_the_comparison_stays_if_the_rounds_resume(move):
     follower = move.start()
     move.finish()
@@ -196,13 +208,13 @@ def test_the_run_stops_if_the_log_of_other_writes_is_gone(single, move_to):
     move = move_to(single, "A")
     follower = move.start([0])
     move.new("CONFIG", "SET", "retain_bytes", 0)
-    cursor, _ = move.new("CHANGES", "$")
     move.new("RPUSH", "jobs", "early")
+    seq = single.info("A")["last_seq"]
 
     def is_compacted():
         move.client(1).execute_command("SET", "filler", bytes(1 << 20))
         move.new("SAVE")
-        return str(move.target.ask(0, b"CHANGES", cursor, b"KEYSONLY")).startswith("COMPACTED")
+        return single.info("A", "persistence")["oldest_seq"] > seq
 
     eventually(is_compacted, "the log is compacted")
     with pytest.raises(MigrationError, match="cannot check whether other clients"):

@@ -49,10 +49,10 @@ LOG_VIEWS = split("""
 """)
 LOG_VIEWS_SINCE_0_2 = split("--from 54; --key t; --key h2; --verb HSET; --verb EXPIREAT; --state-at 20; --state-at 65")
 
-# Only the type of these JSON fields is compared, because they hold prose or differ between runs.
+# Only the type of these JSON fields is compared, because they hold prose or a default setting, or differ between runs.
 VARYING_FIELDS = re.compile(
     r"time_ms|checksum|bytes|^size|^offset|address|^members$|process_id|summary|reason|^text"
-    r"|^kvnode_version$|^cluster_version|^earliest_restorable_ms$|_total_us$"
+    r"|^kvnode_version$|^cluster_version|^earliest_restorable_ms$|_total_us$|^cluster_identity$|^redeliver_keys$"
 )
 
 
@@ -135,7 +135,8 @@ def comparable(command, output):
     """Return the parts of an output that programs can rely on, as a dictionary."""
     lines = output.splitlines()
     if command.startswith("kvclient info"):
-        return dict.fromkeys(parse_info(output.encode()), "present")
+        # The harness only sometimes connects while the node is loading.
+        return dict.fromkeys(parse_info(output.encode()).keys() - {"errorstat_LOADING"}, "present")
     if command.startswith("kvnode inspect-log"):
         # A leader's first entry is VERSION or IDENTITY instead of NOOP if it raises the cluster version.
         lines = [line for line in lines if not re.search(r"\b(NOOP|VERSION|IDENTITY)\b", line)]
