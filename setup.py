@@ -53,7 +53,7 @@ COMPILED = {
     "kvnode/runtime/disk": "disk log_writer",
     "kvnode/runtime/http": "stream",
     "kvnode/runtime/tls": "connection transport",
-    "kvnode/scripting": "clock machine memory scripts source values",
+    "kvnode/scripting": "clock machine memory scripts source stopped_calls values",
     "kvnode/store": "command_table contents database digits effects evaluation events expiries journal key_batches "
     "keyspace libraries limits memory_limit nested_calls running scan_order script_sources sequence table view watches",
     "kvnode/store/commands": "functions hashes lists receipts scripts transactions",

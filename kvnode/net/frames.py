@@ -71,6 +71,13 @@ class Frames:
         self._parts: list[bytes] = []  # the incomplete body of a large frame
         self.missing = 0  # the bytes that this body lacks
 
+    def copy(self) -> Frames:
+        """Return a splitter that continues from the same point of the stream."""
+        other = Frames(self.frame_bytes_max)
+        other.fault, other._wanted, other.missing = self.fault, self._wanted, self.missing
+        other._held, other._parts = self._held.copy(), self._parts.copy()
+        return other
+
     def feed(self, data: bytes) -> list[bytes]:
         """Consume received bytes, and return the bodies of the frames that they complete, in order.
 

@@ -30,6 +30,7 @@ from kvnode.node.peers.links import TLS_REQUIRED, WRONG_PORT
 from kvnode.node.peers.wire import DATA
 from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.node.sessions.memory import Unsent, eviction_fields
+from kvnode.node.sessions.session import Session
 from kvnode.runtime.client_output import SMALL_BYTES, ClientOutput
 from kvnode.runtime.listening import set_keepalive
 from kvnode.runtime.loading import LoadingClient
@@ -246,14 +247,19 @@ class ClientConnection(Connection):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.attach(transport)
-        self.raw.set_write_buffer_limits(SMALL_BYTES, 0)
+        self.register(None)
+
+    def register(self, session: Session | None) -> None:
+        """Join the hub. A connection that was accepted during a script already has a session."""
+        transport = self.raw
+        transport.set_write_buffer_limits(SMALL_BYTES, 0)
         if self.hub.config.tcp_keepalive != self.hub.inherited_keepalive_s:
             with suppress(OSError):  # The connection may already be closed.
                 set_keepalive(transport.get_extra_info("socket"), self.hub.config.tcp_keepalive)
         self.hub.clients[self.id] = self
         if self.hub.node is not None:
             self.is_known = True
-            self._post("on_client", self.address, _local_host(transport), None, self.is_sentinel)
+            self._post("on_client", self.address, _local_host(transport), session, self.is_sentinel)
         elif len(self.hub.clients) > self.hub.config.clients_max:
             self.transport.abort()
         else:
@@ -425,17 +431,6 @@ class LinkConnection(Connection):
             sock: socket.socket = self.transport.get_extra_info("socket")
             with suppress(OSError):  # The connection may already be closed.
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, timeout_ms)
-
-    def write_now(self, data: bytes) -> None:
-        """Write without waiting for the event loop, after any data that is already buffered.
-
-        uvloop holds writes until the end of its iteration, unless they take the buffer above its high-water mark."""
-        raw = self.raw
-        if not self.transport.is_closing():
-            low, high = raw.get_write_buffer_limits()
-            raw.set_write_buffer_limits(raw.get_write_buffer_size())
-            self.transport.write(data)
-            raw.set_write_buffer_limits(high, low)
 
     def _write_first(self, data: bytes) -> None:
         self.hub.pending_handshakes.pop(self.id, None)

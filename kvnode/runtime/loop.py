@@ -8,6 +8,7 @@ connections and threads, and the same process reopens the log for the next incar
 from __future__ import annotations
 
 import asyncio
+import socket
 import time
 from collections import deque
 from math import ceil
@@ -27,6 +28,7 @@ from kvnode.runtime.disk.disk import Worker
 from kvnode.runtime.disk.log_writer import LogReader, LogWriter
 from kvnode.runtime.loading import BASELINE, PROGRESS, SET_ASIDE
 from kvnode.runtime.pulse import PulseThread
+from kvnode.runtime.script_kill.poller import Poller
 from kvnode.runtime.server_log import TimelineLogger
 from kvnode.runtime.tuning.garbage import collect_garbage
 from kvnode.runtime.watchdog import Watchdog
@@ -55,6 +57,8 @@ class Runtime:
         self.hub = Hub(config, loop, logger, self._turn)
         self.timeline_logger = TimelineLogger(logger, self.hub.timeline)
         self.client_servers: list[asyncio.Server] = []
+        self.client_listeners: list[socket.socket] = []  # their sockets, without those of the Sentinel port
+        self._poller: Poller | None = None
         self.watchdog = Watchdog(logger, lambda: self.hub.machine is not None)
         self.pulse_thread = PulseThread(config.heartbeat_ms / 2, lambda: self.hub.node, self._fail_from_thread)
         self._links_lock = self.pulse_thread.links_lock
@@ -82,6 +86,8 @@ class Runtime:
             self.hub.node.sessions.stats.errors.take(PROGRESS.errors)
             self.hub.node.sessions.memory.get_unsent = self.hub.unsent
             self.hub.node.services.host.baseline = BASELINE
+            self.hub.node.services.host.script_kills.poll = self._poll_for_kills
+            self.hub.node.services.host.script_kills.send_now = self.resend
             BASELINE.on_log_reopened()
         self.over = self.loop.create_future()
         self._log = log
@@ -185,7 +191,11 @@ class Runtime:
                 outputs = machine.turn(now_ms, _wall() * 1000, events)
             finally:
                 self._links_lock.acquire()
-            if _monotonic() * 1000 - now_ms >= self.config.heartbeat_ms:
+            if self._poller is not None:
+                self._poller.close()
+                self._poller = None
+                self._poll_before_next_turn()
+            elif _monotonic() * 1000 - now_ms >= self.config.heartbeat_ms:
                 self._poll_before_next_turn()
             self._perform_outputs(outputs)
         except BaseException as error:
@@ -215,6 +225,15 @@ class Runtime:
                 link = self.hub.links.get(link_id)
                 if link is not None:
                     link.write_now(data)
+
+    def _poll_for_kills(self) -> None:
+        """Look for SCRIPT KILL in the middle of a script."""
+        with self._links_lock:
+            if self._poller is None:
+                assert self.hub.node is not None
+                self.hub.is_turn_due = True  # The end of this turn schedules the next one.
+                self._poller = Poller(self.hub, self.hub.node, [] if self._is_draining else self.client_listeners)
+            self._poller.poll()
 
     def _perform_outputs(self, outputs: Outputs) -> None:
         for op in outputs.disk:

@@ -150,6 +150,8 @@ async def _serve(
         runtime.client_servers += await serve_at([listener], partial(ClientConnection, is_sentinel=is_sentinel))
         if is_sentinel:
             logger.info(log_events.LISTENING_FOR_SENTINEL, address=str(address))
+        else:
+            runtime.client_listeners.append(listener)
     peer_servers = await serve_at(peers, accept_peer)
     http_servers: list[asyncio.Server] = []  # They stay open during a graceful shutdown, so that /readyz reports it.
     if http:

@@ -21,6 +21,7 @@ from kvnode.scripting.clock import ScriptClock
 from kvnode.scripting.host import ScriptHost
 from kvnode.scripting.memory import STRING_OVERHEAD_BYTES, LuaMemory
 from kvnode.scripting.source import NAME_BYTES_MAX, Script, runtime_error
+from kvnode.scripting.stopped_calls import ScriptStopped
 from kvnode.scripting.values import ABORTED, ERROR, EXCEPTION, FAILED, LIST, MEMORY, PACKED, STATUS, TIME
 
 # Safety: everything is loaded on import, because an upgrade may replace the installed files under a running node.
@@ -249,7 +250,7 @@ class Machine:
                     if self._clock.now() > deadline:
                         what = f"passing its {len(keys) + len(args)} keys and arguments"
                         text = f"ERR script aborted: {what} took more than {limit_ms:g} ms"
-                        raise CommandAborted(over_limit(text, "script_time_max_ms"))
+                        raise ScriptStopped(over_limit(text, "script_time_max_ms"))
                     runtime.add_arguments(name, offset, *piece)
         except CommandAborted:
             runtime.reset_arguments()
@@ -275,7 +276,7 @@ class Machine:
     def _limit_error(self, reason: int) -> CommandAborted:
         if reason == TIME:
             text = f"ERR script aborted: it ran for more than {self.time_max_ms:g} ms"
-            return CommandAborted(over_limit(text, "script_time_max_ms"))
+            return ScriptStopped(over_limit(text, "script_time_max_ms"))
         text = f"ERR script aborted: it needed more than {self._memory_max // 2} bytes of memory (half of the limit)"
         return CommandAborted(over_limit(text, "script_memory_bytes_max"))
 

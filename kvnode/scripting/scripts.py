@@ -12,6 +12,7 @@ from kvnode.scripting.clock import ScriptClock
 from kvnode.scripting.host import ScriptHost
 from kvnode.scripting.machine import Call, Machine
 from kvnode.scripting.source import Script, library_name
+from kvnode.scripting.stopped_calls import ScriptStopped, StoppedCalls
 
 SCRIPTS_MAX: Final = 1_000
 SOURCES_DIVISOR: Final = 32
@@ -24,6 +25,9 @@ class Scripts:
 
     `clock`, `stopwatch` and `pulse` are described in ScriptClock. A script may keep half of `memory_max` bytes, and may
     allocate up to twice `memory_max` between two checks.
+
+    A long script calls `on_long` at intervals, with its name and whether it is a function, and then `on_long_end`.
+    `on_long` kills it by raising ScriptStopped. `get_caller` returns what else distinguishes calls, such as a database.
     """
 
     def __init__(
@@ -43,6 +47,13 @@ class Scripts:
         self._bytes = 0
         self._scripts: OrderedDict[bytes, Script] = OrderedDict()
         self._shas: dict[bytes, bytes] = {}  # By source, so that each source is hashed only once.
+        self.on_long: Callable[[bytes, bool], None] = lambda name, is_function: None
+        self.on_long_end: Callable[[], None] = lambda: None
+        self.get_caller: Callable[[], bytes] = bytes
+        self.stopped = StoppedCalls()
+        self._running: bytes | None = None  # the name of the running script
+        self._is_function = self._is_long = False
+        self.clock.poll = self._poll
 
     def load(self, source: bytes) -> bytes:
         """Compile and cache a script, and return its SHA1 in hex. Raises CommandError if it does not compile."""
@@ -72,6 +83,7 @@ class Scripts:
         return frozenset() if script is None else script.flags
 
     def flush(self) -> None:
+        self.stopped = StoppedCalls()
         for sha in list(self._scripts):
             self._evict(sha)
 
@@ -85,7 +97,32 @@ class Scripts:
         if script is None:
             raise CommandError(NO_SCRIPT)
         self._scripts.move_to_end(script.sha)
-        return self._machine.run(script, script.sha, keys, args, call)
+        return self._run(script, script.sha, keys, args, call)
+
+    def _run(self, script: Script, name: bytes, keys: list[bytes], args: list[bytes], call: Call) -> Reply:
+        machine = self._machine
+        if name in self.stopped.names:
+            self.stopped.check(self._identify(script, name, keys, args), machine.time_max_ms)
+        self._running, self._is_function = name, script.is_library
+        try:
+            return machine.run(script, name, keys, args, call)
+        except ScriptStopped:
+            self.stopped.add(name, self._identify(script, name, keys, args), machine.time_max_ms)
+            raise
+        finally:
+            self._running = None
+            if self._is_long:
+                self._is_long = False
+                self.on_long_end()
+
+    def _identify(self, script: Script, name: bytes, keys: list[bytes], args: list[bytes]) -> list[bytes]:
+        """A function may run again as soon as its library has been corrected."""
+        return [self.get_caller(), name, script.source if script.is_library else b"", b"%d" % len(keys), *keys, *args]
+
+    def _poll(self) -> None:
+        if self._running is not None:
+            self._is_long = True
+            self.on_long(self._running, self._is_function)
 
     def library_name(self, source: bytes) -> bytes:
         return library_name(source)
@@ -111,7 +148,7 @@ class Scripts:
         if library is None or library.source is not source:
             self.reset_library(name)
             library = self._libraries[name] = Script(b"library " + name, source, is_library=True)
-        return self._machine.run(library, function, keys, args, call)
+        return self._run(library, function, keys, args, call)
 
     def reset_library(self, name: bytes) -> None:
         """Drop a library's Lua variables. Its top-level code runs again before the next call."""

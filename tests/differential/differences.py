@@ -163,7 +163,11 @@ DIFFERENCES = (
         is_same=True,
     ),
     Difference("FUNCTION|LIST", "Libraries are sorted by name. An empty description is null.", is_same=True),
-    Difference("FUNCTION|KILL SCRIPT|KILL", "Always `NOTBUSY`. The time limit stops a script instead.", is_same=True),
+    Difference(
+        "FUNCTION|KILL SCRIPT|KILL",
+        "Works at any node. A script that has written is killed too, and rolled back.",
+        is_same=True,
+    ),
     Difference(
         "SCRIPT|LOAD",
         "A replicated, durable write. Loaded scripts are [limited](../reference/LIMITS.md#scripts).",

@@ -19,6 +19,7 @@ from kvnode.node.monitoring.counters import Baseline
 from kvnode.node.monitoring.slow_log import SlowLog
 from kvnode.node.monitoring.status import NodeStatus
 from kvnode.node.pubsub.subscriptions import Subscriptions
+from kvnode.node.script_kill.kills import ScriptKills
 from kvnode.node.service.waiters import Waiters
 from kvnode.node.sessions.gate import Gate
 from kvnode.node.sessions.session import Session
@@ -138,6 +139,7 @@ class NodeHost(Host):
         readers: Readers,
         subscriptions: Subscriptions,
         tracking: Tracking,
+        script_kills: ScriptKills,
     ) -> None:
         self.sessions = sessions
         self.gate = sessions.gate
@@ -152,6 +154,7 @@ class NodeHost(Host):
         self.readers = readers
         self.subscriptions = subscriptions
         self.tracking = tracking
+        self.script_kills = script_kills
 
     def context(self) -> CommandContext:
         turn = self.sessions.turn

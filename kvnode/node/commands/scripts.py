@@ -7,7 +7,9 @@ replicated state, which take the same path as other reads and writes.
 from __future__ import annotations
 
 from kvnode import versions
+from kvnode.node.commands.connection import LATER
 from kvnode.node.commands.host import NodeHost
+from kvnode.node.script_kill.kills import NOT_BUSY
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.commands import scripts
@@ -36,10 +38,15 @@ def flush(host: NodeHost, session: Session, args: Command) -> Reply:
     return OK
 
 
-@command("FUNCTION|KILL", SESSION, "Reply NOTBUSY, because a function ends before the next command is read")
-@command("SCRIPT|KILL", SESSION, "Reply NOTBUSY, because a script ends before the next command is read")
+@command("FUNCTION|KILL", SESSION, "Stop the function that the leader is running, and roll it back")
+@command("SCRIPT|KILL", SESSION, "Stop the script that the leader is running, and roll it back")
 def kill(host: NodeHost, session: Session, args: Command) -> Reply:
-    raise CommandError("NOTBUSY No scripts in execution right now.")
+    """A leader that is running a script answers in during_script.py instead. As in Redis, MULTI kills nothing."""
+    is_in_multi = not session.pending_replies or session.pending_replies[-1].commands[0] is not args
+    if is_in_multi or host.sessions.raft.leading is not None:
+        raise CommandError(NOT_BUSY)
+    host.script_kills.kill_leaders(args[0].upper() == b"FUNCTION", session.pending_replies[-1])
+    return LATER
 
 
 def replicated(

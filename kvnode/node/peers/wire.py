@@ -46,6 +46,7 @@ from kvnode.node.peers.messages import (
 from kvnode.node.peers.record_validation import find_damage
 from kvnode.node.pubsub.messages import KINDS, SubscriberCounts
 from kvnode.node.repair.messages import CompareAnswer, CompareQuestion, ComparingMessage, Fetch, Fetched, Resync
+from kvnode.node.script_kill.messages import KillScript, ScriptEnded, ScriptRunning
 from kvnode.node.tracking.messages import Stamps, StampsWanted
 from kvnode.raft import messages as m
 from kvnode.store.database import DATABASES
@@ -102,6 +103,9 @@ PeerMessage = (
     | ClientsDelayed
     | UnprotectedQueues
     | AbsentMembers
+    | ScriptRunning
+    | KillScript
+    | ScriptEnded
 )
 RecordsMessage = Fetch | Fetched | FetchCheckpoint | CheckpointPiece
 _RECORDS: Final = (Fetch, FetchCheckpoint, Fetched, CheckpointPiece)
@@ -164,6 +168,9 @@ _TYPES: Final[tuple[type[Any], ...]] = (
     ClientsDelayed,
     UnprotectedQueues,
     AbsentMembers,
+    ScriptRunning,
+    KillScript,
+    ScriptEnded,
 )
 _APPEND: Final = 0
 _APPEND_FIELDS: Final = 7

@@ -55,6 +55,9 @@ class NodeCommands:
             config.script_time_max_ms, config.script_memory_bytes_max, *clocks, host=NodeScriptHost(host)
         )
         evaluation.keyspace.on_script_flush = evaluation.scripts.flush
+        evaluation.scripts.on_long = host.script_kills.on_long_script
+        evaluation.scripts.on_long_end = host.script_kills.on_long_script_end
+        evaluation.scripts.get_caller = host.script_kills.describe_caller
         self.host.apply_settings()
 
     def announce_leader(self) -> None:

@@ -26,6 +26,7 @@ from kvnode.node.peers.peers import Peers
 from kvnode.node.pubsub.counts import ClusterCounts
 from kvnode.node.pubsub.messages import SubscriberCounts
 from kvnode.node.pubsub.subscriptions import Subscriptions
+from kvnode.node.script_kill.kills import ScriptKills
 from kvnode.node.service.batches import Batches
 from kvnode.node.service.delays import Delays
 from kvnode.node.service.follower import FollowerService
@@ -87,6 +88,7 @@ class Services:
             self.readers,
             self.subscriptions,
             self.tracking,
+            ScriptKills(sessions, peers, nonce),
         )
         self._commands = NodeCommands(host, self.reads)
         shared = self.reads, self.waits, self.waiters, self._commands, Transactions(sessions, host, nonce)
@@ -112,6 +114,7 @@ class Services:
             StampsWanted: self.receiver.on_stamps_wanted,
             Stamps: self.sender.on_stamps,
             SubscriberCounts: self.counts.on_counts,
+            **self.host.script_kills.message_handlers(),
             **self.transfer.message_handlers(),
             **self.member_requests.message_handlers(),
         }
@@ -206,6 +209,7 @@ class Services:
         self.transfer.sweep()
         self.member_requests.sweep()
         self.host.saves.sweep()
+        self.host.script_kills.sweep()
         if self._gets_records():
             self._sessions.had_leader_ms = self._sessions.turn.now_ms
         self.waiters.sweep()

@@ -6,7 +6,7 @@ import asyncio
 import ssl
 import time
 from collections.abc import Callable
-from typing import Final, cast
+from typing import Any, Final, cast
 
 from kvnode.config.members import Address
 from kvnode.runtime.tls.contexts import PeerCertificate, Tls
@@ -50,6 +50,30 @@ class Connection:
         peer = transport.get_extra_info("peername")
         if peer:
             self.address = str(Address(*peer[:2]))
+
+    def move_to(self, raw: asyncio.Transport) -> None:
+        """Continue on another transport of the same socket."""
+        if self.secure is None:
+            self.attach(raw)
+            this: Any = self
+            raw.set_protocol(this)
+        else:
+            self.raw = raw
+            self.secure.move_to(raw)
+
+    def fileno(self) -> int:
+        return int(self.raw.get_extra_info("socket").fileno())
+
+    def write_now(self, data: bytes) -> None:
+        """Write without waiting for the event loop, after any data that is already buffered.
+
+        uvloop holds writes until the end of its iteration, unless they take the buffer above its high-water mark."""
+        raw = self.raw
+        if not self.transport.is_closing():
+            low, high = raw.get_write_buffer_limits()
+            raw.set_write_buffer_limits(raw.get_write_buffer_size())
+            self.transport.write(data)
+            raw.set_write_buffer_limits(high, low)
 
     def accept_first_bytes(self, data: bytes, tls_required: bytes) -> bool:
         """Return True if the connection is plain and may be. Otherwise begin TLS, or send an error and close."""

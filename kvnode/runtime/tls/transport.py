@@ -69,6 +69,10 @@ class TlsTransport:
         self._is_paused_by_owner = False
         self._has_partial_record = False
         self._has_input_ended = False
+        self.move_to(raw)
+
+    def move_to(self, raw: asyncio.Transport) -> None:
+        self._raw, self._send = raw, raw.write
         this: Any = self
         raw.set_protocol(this)
 

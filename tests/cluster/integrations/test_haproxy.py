@@ -116,10 +116,10 @@ def test_scripts_shorter_than_the_check_timeout_close_no_connection(
     request.addfinalizer(partial(leader.config_set, *leader.config_get("script_time_max_ms").popitem()))
     leader.config_set("script_time_max_ms", 800)
     durations_s = []
-    for _ in range(8):
+    for number in range(8):
         began_s = time.monotonic()
         with pytest.raises((redis.ResponseError, redis.ConnectionError)) as error:
-            client.eval("while true do end", 0)
+            client.eval("while true do end", 0, number)
         durations_s.append(time.monotonic() - began_s)
         if error.type is redis.ConnectionError:
             assert max(durations_s) >= timeout_s

@@ -176,9 +176,9 @@ def test_an_endless_script_is_aborted_without_an_election(
     for role in calm.nodes:
         for source in (LOOP, WRITING_LOOP):
             with pytest.raises(redis.ResponseError, match=f"ran for more than {limit_ms} ms"):
-                calm.client(role).eval(source, 0)
+                calm.client(role).eval(source, 0, role)
         with pytest.raises(redis.ResponseError, match=f"ran for more than {limit_ms} ms"):
-            calm.client(role).pipeline().set("loop", 1).eval(WRITING_LOOP, 0).eval(LOOP, 0).execute()
+            calm.client(role).pipeline().set("loop", 1).eval(WRITING_LOOP, 0, role, "MULTI").eval(LOOP, 0).execute()
     calm.check()
 
 
@@ -198,7 +198,9 @@ def test_other_clients_wait_for_endless_scripts(make_cluster: MakeCluster, limit
     calm = Undisturbed(make_cluster, limit_ms, is_timed)
 
     def loop(role: str, source: str) -> list[object]:
-        pipeline = calm.client(role).pipeline(False).eval(source, 0).eval(source, 0).eval(source, 0)
+        pipeline = calm.client(role).pipeline(False)
+        for number in range(3):  # Identical calls would be refused at once.
+            pipeline.eval(source, 0, role, number)
         return list(pipeline.execute(raise_on_error=False))
 
     def count(role: str) -> None:

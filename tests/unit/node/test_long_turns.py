@@ -135,7 +135,7 @@ def test_a_script_that_outlasts_the_request_timeout_gets_its_own_reply(
 
 def test_a_write_is_answered_before_the_next_script_starts(cluster: Cluster) -> None:
     writer = cluster.client("A").send("SET k v")
-    looper = cluster.client("A").send(ENDLESS, ENDLESS)
+    looper = cluster.client("A").send(ENDLESS, [*ENDLESS, b"another call"])
     cluster.stop_disk("B", "C")
     cluster.run(100)
     assert cluster["A"].sessions.stats.of("EVAL").calls == 1
@@ -167,7 +167,7 @@ def test_a_disk_that_stalls_after_a_long_turn_is_still_detected(cluster: Cluster
 
 def test_a_partitioned_leader_that_runs_scripts_steps_down(cluster: Cluster) -> None:
     cluster.hold("A")
-    clients = [cluster.client("A").send(ENDLESS) for _ in range(5)]
+    clients = [cluster.client("A").send([*ENDLESS, b"%d" % number]) for number in range(5)]
     cluster.run(5_000)
     assert cluster.leaders in (["B"], ["C"])
     assert all(client.take()[0].startswith("-CLUSTERDOWN") for client in clients)
@@ -176,11 +176,11 @@ def test_a_partitioned_leader_that_runs_scripts_steps_down(cluster: Cluster) -> 
 # Requests that wait
 
 LONG_WRITE = [b"EVAL", b"for i = 1, 150 do os.clock() end return redis.call('INCR', 'n')", b"0"]
-"""This takes 7.5 s if each look at the stopwatch takes 50 ms."""
+"""This takes 15 s if each look at the stopwatch takes 50 ms."""
 
 
 def run_script_in_step(cluster: Cluster, meanwhile: list[tuple[Client, str]]) -> None:
-    """Let the leader take a long turn, while the followers get a pulse every 100 ms and their clients send requests."""
+    """Let the leader take a long turn, while the followers get its pulses and their clients send requests."""
     leader, followers = cluster.hosts["A"], [cluster.hosts[id] for id in "BC"]
     began_ms, leader.work_ms = cluster.now_ms, 50
     cluster.hold("A>B A>C")
@@ -189,8 +189,9 @@ def run_script_in_step(cluster: Cluster, meanwhile: list[tuple[Client, str]]) ->
     links = [cluster.links["A", follower.id, wire.CONTROL] for follower in followers]
     for client, request in meanwhile:
         client.send(request)
+    durations_ms = iter([busy.duration_ms for busy in cluster.messages("A>B", wire.Busy)])
     while len(links[0].in_flight[followers[0]]) > 1:
-        cluster.now_ms += 100
+        cluster.now_ms += next(durations_ms, 0)
         for link, follower in zip(links, followers, strict=True):
             follower.post("on_link_bytes", link.ids[follower], link.in_flight[follower].popleft())
             follower.turn()
@@ -228,13 +229,17 @@ def test_a_long_script_repeats_no_popped_job(node: str) -> None:
     cluster.client("A").send(LONG_WRITE)
     run_script_in_step(cluster, [])
     cluster.run(11_000)
-    assert worker.ask("KEYS *queue*") == worker.ask("KEYS kvnode:*") == []
+    assert worker.ask("EXISTS queue:q kvnode:receipts") == 0
 
 
 def step_slowly(cluster: Cluster, ms: float) -> None:
     cluster.now_ms += ms
     for host in cluster.hosts.values():
         host.turn()
+    for link in cluster.links.values():  # A step delivers only one message per link, which is less than a turn sends.
+        for receiver, queue in link.in_flight.items():
+            while len(queue) > 1 and link.channel == wire.CONTROL and cluster.can_deliver(link, receiver):
+                receiver.post("on_link_bytes", link.ids[receiver], queue.popleft())
     cluster._step()
 
 

@@ -1,0 +1,1 @@
+"""The socket I/O that SCRIPT KILL needs while a script blocks the event loop."""
