@@ -21,6 +21,7 @@ def reader(cluster, rules):
         ("~?* +@all", "a b a1 a2"),
         ("~* +set (~b +changes) (~a +@read)", "a b"),
         ("~a* +@all -select +select|2", "a a2"),
+        ("~* +exists (~b +changes)", "b"),
         ("+@all", ""),
     ],
 )
