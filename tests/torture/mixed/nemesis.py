@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import time
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, suppress
 from random import Random
@@ -13,6 +14,7 @@ import hiredis
 from tests.support.cluster.harness import eventually
 from tests.support.faults.cluster import EXIT_REFUSED
 from tests.torture import faults
+from tests.torture.checks import require
 from tests.torture.mixed.application import RECONNECT_S
 from tests.torture.mixed.cluster import FOUNDER, ChangingCluster
 from tests.torture.mixed.connection import Connection
@@ -21,6 +23,8 @@ from tests.torture.nemesis import Nemesis
 EXIT_REMOVED = 6
 MEMBERS_MIN, MEMBERS_MAX = 3, 5
 REQUESTS_MAX = 8
+SCRIPT_KEY = "endless"
+ENDLESS = "redis.call('SET', KEYS[1], 'unfinished') while true do end"
 
 EXCLUDED = {"loss", "repeat", "reorder", "replay", "cuts in mid-frame", "clock", "disk is full", "wipe", "rot"}
 """TLS hides the frames, a clock jump invalidates certificates, and the last three rely on a fixed set of members."""
@@ -64,17 +68,21 @@ class Operator(Nemesis):
         self._threads.shutdown()
 
     def _request(self, random: Random, *command: str) -> None:
-        """Repeat a command at random members until it succeeds, while the faults continue."""
+        """Send a command while the faults continue. `heal` waits for it."""
+        self._requests[self._threads.submit(self._repeat, random, *command)] = command
 
-        def repeat() -> None:
-            while not self._is_closed.wait(RECONNECT_S):
-                node = random.choice([id for id in self.cluster.ids if id not in command])
-                with suppress(OSError), closing(Connection(self.cluster, node, self._socket_timeout_s)) as connection:
-                    _ask(connection, command)
-                    self.log(f"{node} has acknowledged {' '.join(command)}")
-                    return
+    def _repeat(self, random: Random, *command: str) -> None:
+        """Repeat a command until it succeeds or fails for good, at random members other than one that it names."""
+        while not self._is_closed.wait(RECONNECT_S):
+            node = random.choice([id for id in self.cluster.ids if id not in command])
+            with suppress(OSError):
+                self._send(node, *command)
+                return
 
-        self._requests[self._threads.submit(repeat)] = command
+    def _send(self, node: str, *command: str) -> None:
+        with closing(Connection(self.cluster, node, self._socket_timeout_s)) as connection:
+            _ask(connection, command)
+        self.log(f"{node} has acknowledged {' '.join(command)}")
 
     # Faults
 
@@ -124,6 +132,35 @@ class Operator(Nemesis):
         self.cluster.wait_until_all_vote()
 
     # Mistakes in a healthy cluster
+
+    def run_endless_script(self, random: Random) -> None:
+        """Kill an endless script through one member, before or after its caller has timed out and repeated it.
+
+        An election can hide the outcome of a kill, so this may take several scripts.
+        """
+        node, wait_s = random.choice(self.cluster.ids), random.choice((0.0, self._socket_timeout_s + 1))
+        eventually(lambda: self._kill_script(random, node, wait_s), f"SCRIPT KILL succeeds at {node}")
+
+    def _kill_script(self, random: Random, node: str, wait_s: float) -> bool:
+        self.log("-- endless script")
+        call = self._threads.submit(self._repeat, random, "EVAL", ENDLESS, "1", SCRIPT_KEY, str(next(self._numbers)))
+        time.sleep(wait_s)
+        was_killed = False
+
+        def kill() -> bool:
+            nonlocal was_killed
+            try:
+                self._send(node, "SCRIPT", "KILL")
+                was_killed = True
+            except hiredis.ReplyError as error:
+                require(str(error).startswith("NOTBUSY"), f"SCRIPT KILL at {node}: {error}")
+            except OSError:
+                self.check_exits()
+            return call.done()
+
+        eventually(kill, "the caller of the endless script gets an error", poll_s=RECONNECT_S)
+        require(not was_killed or "killed" in str(call.exception()), f"a killed script gave {call.exception()!r}")
+        return was_killed
 
     def replace_disk(self) -> None:
         """Restart the oldest member on an empty disk. The founder keeps its first settings, which list only itself.

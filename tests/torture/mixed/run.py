@@ -2,7 +2,8 @@
 
 A cluster with TLS serves the string workloads and the application of application.py. Every round pauses the clients,
 freezes a node, writes a checkpoint and adds or removes a member, among random faults. Nodes restart with their first
-member list. Once the cluster has recovered, one member loses its disk. The traffic then stops for the checks.
+member list. Once the cluster has recovered, an endless script is killed and one member loses its disk. The traffic
+then stops for the checks.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from tests.torture.mixed.application import DATABASE, Application, seq_of
 from tests.torture.mixed.checks import check_copies, check_feed, check_jobs, check_pauses
 from tests.torture.mixed.cluster import MACHINES, ChangingCluster
 from tests.torture.mixed.connection import Connection
-from tests.torture.mixed.nemesis import IN_EVERY_ROUND, KINDS, MEMBERS_MAX, Operator
+from tests.torture.mixed.nemesis import IN_EVERY_ROUND, KINDS, MEMBERS_MAX, SCRIPT_KEY, Operator
 from tests.torture.nemesis import Fault, plan
 from tests.torture.options import Options
 from tests.torture.run import Rounds, Run, Totals
@@ -75,6 +76,8 @@ class MixedRounds(Rounds):
             self._balanced[:] = self.cluster.ids
             recovery_s = self._wait_for_writes(healed_s)
             self._wait_for_progress()
+            nemesis.run_endless_script(random)
+            self._wait_for_writes(time.monotonic())
             nemesis.replace_disk()
             self._wait_for_writes(time.monotonic())
             self._wait_for_progress()
@@ -135,6 +138,7 @@ class MixedRounds(Rounds):
         check_jobs(cluster.client(cluster.wait_for_leader(), db=DATABASE), application.owed, application.dropped)
         eventually(self._read_rest_of_feed, "the reader of the feed catches up")
         check_feed(application.changes, self.entries)
+        checks.require(all(change[4] != SCRIPT_KEY.encode() for change in application.changes), "a killed script wrote")
         check_copies(application.copies, self.entries)
         check_pauses(application.changes, self.entries)
 
