@@ -60,7 +60,7 @@ class Fuzzer:
         if host is None:
             self.world.after(300, self.connect)
             return
-        options = self.world.options
+        options, was_rolled_back = self.world.options, self.world.rolled_back_at is not None
         self._connections += 1
         self._unsent = b""
         self._conversation = Conversation(
@@ -68,7 +68,8 @@ class Fuzzer:
             b"%b.%d." % (self.id.encode(), self._connections),
             LIMITS,
             REQUEST_BYTES_MAX,
-            may_flush=options.flushes or self.world.rolled_back_at is not None,
+            may_flush=options.flushes or (was_rolled_back and not options.job_workers),
+            may_lose_writes=was_rolled_back,
             may_follow=options.readers > 0,
             may_notify=options.notifies,
             victims=tuple(b"fuzzer%d" % number for number in range(options.fuzzers)) if options.kills else (),
