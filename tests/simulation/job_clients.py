@@ -1,14 +1,16 @@
-"""The clients of the job workload: a producer, workers that behave like Celery's, and an administrator who pauses."""
+"""The clients of the job workload: a producer, workers like Celery's, and those that pause them and kill scripts."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
 import hiredis
 
 from kvnode import versions
+from kvnode.reply import CommandError
 from tests.simulation.checks import Checks
 from tests.simulation.clients import pick_node
 from tests.simulation.host import Host
@@ -26,11 +28,15 @@ POPS = (
 )
 SOCKET_TIMEOUT_MS = 5000.0
 PAUSES_MS = (20, 300, 1500, 8000)
+ENDLESS_SCRIPT = "redis.call('DEL',unpack(KEYS));while(true)do(redis.call)('PING')end"
+"""It has no spaces, which separate arguments here."""
 TEMPORARY = ("CLUSTERDOWN", "LOADING", "MISCONF", "UNKNOWN", "UNBLOCKED")
 
 
 class _SynchronousClient:
     """Sends one command at a time to one node. After an error or a timeout, it closes all its connections."""
+
+    expected_errors: tuple[str, ...] = TEMPORARY
 
     def __init__(self, id: str, checks: Checks, think_ms: float) -> None:
         self.id = id
@@ -89,7 +95,7 @@ class _SynchronousClient:
             return
         self._parser.feed(data)
         if isinstance(reply := self._parser.gets(), hiredis.ReplyError):
-            if not str(reply).startswith(TEMPORARY):
+            if not str(reply).startswith(self.expected_errors):
                 raise Violation(f"S29 an unexpected error: {self.id}: {reply} [{self._host!r}]")
             self._fail(f"gets {reply!s:.60}")
         elif reply is not False:
@@ -181,3 +187,35 @@ class Pauser(_SynchronousClient):
             self._leave()
             if self._find_node():
                 self._ask("CLIENT UNPAUSE", self.rest)
+
+
+class ScriptKiller(_SynchronousClient):
+    """Runs an endless script that deletes all jobs, and kills it. Unless that is rolled back, the jobs are lost.
+
+    A turn takes no virtual time, so a kill over the network is always late. A timely one goes to the leader's poll."""
+
+    expected_errors = (*TEMPORARY, "NOTBUSY", "ERR")
+
+    def __init__(self, checks: Checks) -> None:
+        super().__init__("script killer", checks, checks.world.options.script_every_ms)
+
+    def _act(self) -> None:
+        for host in self.checks.hosts:
+            if host.node is not None:
+                kills = host.node.services.host.script_kills
+                kills.poll, kills.send_now = partial(self._poll, host), host.resend
+        keys = f"3 {LIST} {SORTED_SET} {RECORDED}"
+        script = f"EVAL {ENDLESS_SCRIPT} {keys} {self.random.randrange(4)}"  # An identical call is refused for a while.
+        if self.random.random() < 0.3:
+            self._ask("SCRIPT KILL", self.rest)
+        else:
+            self._ask(script, self._on_script_reply)
+
+    def _poll(self, host: Host) -> None:
+        if self.random.random() < 0.2:
+            with suppress(CommandError):
+                host.node.services.host.script_kills.kill_own(False, self.id)
+                self.world.count("scripts killed")
+
+    def _on_script_reply(self, reply: Any) -> None:
+        raise Violation(f"S29 an endless script returns {reply!r}")

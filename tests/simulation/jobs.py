@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from kvnode.log.record import Record
 from tests.simulation.checks import Checks
-from tests.simulation.job_clients import LIST, RECORDED, SORTED_SET, JobWorker, Pauser, Producer
+from tests.simulation.job_clients import LIST, RECORDED, SORTED_SET, JobWorker, Pauser, Producer, ScriptKiller
 from tests.simulation.model import RECEIPTS, Model, effects_of
 from tests.simulation.world import Violation
 
@@ -25,7 +25,7 @@ class Jobs:
         self.hosts = checks.hosts
         self._producer, self._pauser = Producer(checks), Pauser(checks)
         workers = [JobWorker(number, checks) for number in range(self.world.options.job_workers)]
-        self._clients = [self._producer, self._pauser, *workers]
+        self._clients = [self._producer, self._pauser, ScriptKiller(checks), *workers]
 
     def start(self) -> None:
         for client in self._clients:

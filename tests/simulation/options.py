@@ -147,6 +147,7 @@ class Options:
     # jobs, pauses and stale settings, which only mixed seeds have
     job_workers: int = 0
     client_pause_every_ms: float = NEVER
+    script_every_ms: float = NEVER
     close_when_unavailable: bool = False
     stale_every_ms: float = NEVER
     """A founder restarts with its first settings."""
@@ -341,7 +342,7 @@ def _with_caches(options: Options) -> Options:
 
 
 def _with_jobs(options: Options) -> Options:
-    """A flush would delete jobs, and fuzzers expect errors where `close_when_unavailable` closes connections."""
+    """A flush would delete jobs, and fuzzers expect neither closed connections nor killed scripts."""
     pick = Random(f"jobs {options.seed}").choice
     return replace(
         options,
@@ -352,6 +353,7 @@ def _with_jobs(options: Options) -> Options:
         job_workers=pick((2, 3, 5)),
         client_pause_every_ms=pick((NEVER, 1500, 4000, 4000)),
         close_when_unavailable=pick((False, not options.fuzzers)),
+        script_every_ms=NEVER if options.fuzzers else pick((NEVER, 1000)),
     )
 
 

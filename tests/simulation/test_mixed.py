@@ -23,6 +23,7 @@ CALM = {
     **dict.fromkeys(("members", "disk_ms", "network_ms", "network_jitter_ms"), 1),
     "checkpoint_min_bytes": 1 << 30,
     "set_back_every_ms": NEVER,
+    "script_every_ms": NEVER,
     "first_version": SUPPORTED,
 }
 PAUSES = {"client_pause_every_ms": 1000}
@@ -76,6 +77,7 @@ def test_the_checks_detect_a_second_cluster(monkeypatch, owner, name, bug, viola
     ("changed", "expected"),
     [
         (PAUSES, {"client pauses", "jobs recorded", "jobs dropped by workers", "receipts returned"}),
+        *size([], [({"script_every_ms": 500}, {"scripts killed"})]),
         *size([], [(STALE, {"second clusters founded", "stale settings with the old disk", "strays stopped"})]),
     ],
 )
