@@ -110,9 +110,13 @@ def test_a_tool_fails_and_names_both_identities(pair, monkeypatch, tmp_path, too
     assert not list(tmp_path.iterdir())
 
 
-@pytest.mark.parametrize("tool", ["--raw status", "--pretty status", "--json status"])
+@pytest.mark.parametrize(
+    "tool", ["--raw status", "--pretty status", "--json status", "export file", "import keys --replace"]
+)
 def test_kvclient_fails_and_names_both_identities(pair, tool):
     ours, other = pair
+    if "import" in tool:
+        kvclient("--node", ours.address, "export", "keys")
     for options in ["--node", ours.address], ["--cluster-identity", ours.identity]:
         code, output = kvclient("--node", other.address, *options, *tool.split())
         assert code == 1

@@ -140,6 +140,9 @@ def test_members_of_a_secured_cluster_are_added_removed_and_replaced(tmp_path: P
 def test_a_secured_cluster_recovers_from_a_lost_quorum(tmp_path: Path, clusters: list[Cluster]) -> None:
     clusters.append(machines := Systemd(tmp_path))
     machines.follow()
+    machines.check("kvnode member add C=10.0.0.3:3000")  # C is a member, so this only writes `join` and the pin.
+    machines.check(". operator/env.sh")
+    machines.check('test -n "$KVCLIENT_CLUSTER_IDENTITY"')
     machines.lose_machine("A")
     machines.lose_machine("B")
     machines.follow(manual_commands("Recover from a lost quorum", "MEMBERS.md"))
