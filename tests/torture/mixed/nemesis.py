@@ -174,6 +174,7 @@ class Operator(Nemesis):
         cluster.wipe(id)
         self.log(f"the directory of {id} is gone")
         self.start(id, **({} if id == FOUNDER else cluster.current_settings(id)))
+        eventually(lambda: self._ensure_running(id), f"{id} answers")
 
     def _start_on_founding_disk(self) -> None:
         self.cluster.wipe(FOUNDER)
