@@ -6,11 +6,12 @@ import os
 import shutil
 import socket
 import ssl
+import struct
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
-from itertools import count
+from itertools import count, cycle, product
 
 import pytest
 import redis
@@ -148,6 +149,30 @@ def test_other_input_is_answered_afterward_and_in_order(nodes):
                 == b"$-1\r\n+OK\r\n$20000\r\n%b\r\n+OK\r\n" % value
             )
     assert killer.get("abandoned") is None
+
+
+def test_connections_that_are_reset_around_scripts_leave_nothing_behind(nodes):
+    leader = nodes.wait_for_leader()
+    caller = client(nodes, leader)
+    caller.ping()
+    descriptors = nodes.descriptors(leader)
+    source = "local began = os.clock() while os.clock() - began < 0.08 do end return 1"
+    requests = (b"", b"AUTH secret\r\n", b"AUTH secret\r\nGET k\r\n", b"COMMAND DOCS\r\n", b"\x16\x03", b"QUIT\r\n")
+
+    def churn(open_socket):
+        for data, resets in cycle(product(requests, (0, 1))):
+            if scripts.done():
+                return
+            with open_socket() as connection:
+                connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", resets, 0))
+                connection.sendall(data)
+                time.sleep(0.004)
+
+    with ThreadPoolExecutor() as pool:
+        scripts = pool.submit(lambda: all(caller.eval(source, 0) for _ in range(15)))
+        list(pool.map(churn, [lambda: connect(nodes, leader), lambda: socket.create_connection(nodes.address(leader))]))
+    assert scripts.result()
+    eventually(lambda: nodes.descriptors(leader) <= descriptors, "the connections are closed")
 
 
 def test_redis_pys_default_retries_run_an_endless_script_once(nodes):
