@@ -27,6 +27,7 @@ from kvnode.log.segment import first_seq_of, read_header, refuse_newer, written_
 UNFINISHED = "restore.unfinished"
 LOCK = "lock"
 ADDRESSES = "addresses"
+OUTDATED = "outdated"
 _KINDS = {
     identities.NAME: "file",
     hard_states.NAME: "file",
@@ -34,6 +35,7 @@ _KINDS = {
     reserve.NAME: "file",
     LOCK: "file",
     ADDRESSES: "file",
+    OUTDATED: "file",
     DISCARDED: "directory",
     CHECKPOINTS: "directory",
 }

@@ -24,9 +24,10 @@ from kvnode import log_events
 from kvnode.config.config import Config, parse_address
 from kvnode.config.members import Address, is_loopback
 from kvnode.log.errors import DiskError
+from kvnode.node.cluster.split_guard import SecondCluster
 from kvnode.runtime.access_files import AccessFiles, Exposure, Origin
 from kvnode.runtime.connections import ClientConnection, Hub, LinkConnection
-from kvnode.runtime.disk.opening import StartError, open_machine
+from kvnode.runtime.disk.opening import StartError, mark_outdated, open_machine
 from kvnode.runtime.exit_codes import EXIT_STOPPED, log_fatal_error
 from kvnode.runtime.listening import BACKLOG, listen, set_keepalive
 from kvnode.runtime.loop import Runtime
@@ -173,6 +174,8 @@ async def _serve(
     except StartError:
         raise
     except BaseException as error:
+        if isinstance(error, SecondCluster):
+            mark_outdated(config, error)
         return log_fatal_error(logger, error)
     logger.info(log_events.STOPPED)
     return EXIT_STOPPED

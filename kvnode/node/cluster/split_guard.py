@@ -3,7 +3,8 @@
 Such a node cannot know that the cluster has gained members, but those members keep dialing it. Their handshakes carry
 the cluster identity and the seq of their last committed change of members (node/peers/links.py).
 
-Safety: a node that may be outdated *listens* for those handshakes before it founds a cluster or campaigns.
+Safety: a node that may be outdated *listens* for those handshakes before it founds a cluster or campaigns. A sole
+voter of a named cluster also waits for an answer from each member that only its settings list.
 
 Safety: a node does not lead while a peer reports a committed change of members that its log lacks. Only voters that
 have all lost that entry could elect it.
@@ -18,6 +19,7 @@ from typing import Final
 
 from kvnode.config.config import Config
 from kvnode.config.members import is_generated_name
+from kvnode.log.directory import OUTDATED
 from kvnode.node.peers.links import Outsider
 from kvnode.node.peers.peers import Peers
 from kvnode.node.peers.wire import RECORDS
@@ -37,7 +39,8 @@ class SecondCluster(Exception):
         super().__init__(
             f"{cause}. {config.id} stops so that only one cluster serves. Its files are kept, with any writes that it "
             f"has accepted on its own; `kvnode inspect-log` shows them. To rejoin, move {config.data} away and start "
-            f"{config.id} with the cluster's current settings."
+            f"{config.id} with the cluster's current settings. Only if the other nodes are obsolete, stop them and "
+            f"delete {config.data / OUTDATED} instead."
         )
 
 
@@ -49,6 +52,9 @@ class SplitGuard:
         self._config, self._turn, self._raft, self._links = config, turn, peers.raft, peers.links
         self._checked_ms = turn.now_ms
         self._listen_ms = LISTEN_MS if config.cluster_name or self._has_newer_settings() else 0.0
+        membership = self._raft.membership
+        listed = set(config.member_ids) if config.cluster_name and self._is_sole_voter() else set()
+        self._unanswered = listed - {*membership.ids, *membership.removed}
         self._raft.may_be_outdated = self.is_listening
 
     def _has_newer_settings(self) -> bool:
@@ -59,13 +65,14 @@ class SplitGuard:
 
     @property
     def is_listening(self) -> bool:
-        return self._listen_ms > 0
+        return self._listen_ms > 0 or bool(self._unanswered)
 
     def check(self) -> None:
         """Call this periodically, and when the links have new handshakes. Raises SecondCluster."""
         raft, now_ms = self._raft, self._turn.now_ms
         self._listen_ms = 0.0 if raft.leader else self._listen_ms - min(now_ms - self._checked_ms, STEP_MS_MAX)
         self._checked_ms = now_ms
+        self._unanswered -= raft.links
         for outsider in self._links.take_outsiders():
             self._on_outsider(outsider)
         newer = self._peer_with_newer_members()
@@ -91,8 +98,7 @@ class SplitGuard:
             raise SecondCluster(
                 self._config,
                 f"{outsider.member} belongs to an earlier cluster with the same name, which has {raft.id} as a member. "
-                f"{raft.id} has started on an empty or outdated data directory while it could not be reached (if the "
-                f"earlier cluster is obsolete, stop its nodes and restart {raft.id} instead)",
+                f"{raft.id} has started on an empty or outdated data directory while it could not be reached",
             )
 
     def check_resync(self, after_seq: int) -> None:
@@ -124,6 +130,11 @@ class SplitGuard:
             )
         if not self.is_listening:
             return ""
+        if unanswered := ", ".join(sorted(self._unanswered)):
+            return (
+                f"the data directory of {me} may be an old copy, because only its cluster setting lists {unanswered}: "
+                f"start those nodes. Only if they were never added, take them out of the setting and restart {me}"
+            )
         if links.unlisted:
             return (
                 f"{me} founds no cluster, because {links.unlisted} has tried to connect to it as a member: add that "

@@ -17,9 +17,9 @@ from typing import Any, Final, TypeVar
 from kvnode import log_events
 from kvnode.access.state import Access
 from kvnode.config.config import Config
-from kvnode.log.directory import owner_of
+from kvnode.log.directory import OUTDATED, owner_of
 from kvnode.log.errors import DamageError, DiskError, LogError
-from kvnode.log.files import REAL
+from kvnode.log.files import REAL, replace_durably
 from kvnode.log.identity import NAME as IDENTITY
 from kvnode.log.identity import cluster_id, decode_identity
 from kvnode.log.installing import INSTALLED
@@ -28,6 +28,7 @@ from kvnode.log.recovery import Recovered, open_log
 from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.wal import LogOptions, WriteAheadLog
 from kvnode.node.applying import Applier
+from kvnode.node.cluster.split_guard import SecondCluster
 from kvnode.node.long_turns import Resend
 from kvnode.node.monitoring.incidents import Incidents
 from kvnode.node.node import Node
@@ -60,6 +61,8 @@ async def open_machine(
 
     The state machine is a RepairMode if the log has corruption that peers can repair, and a Node otherwise.
     """
+    if os.path.lexists(config.data / OUTDATED):
+        raise StartError(str(SecondCluster(config, f"An earlier run found that {config.data} is outdated")))
     config = _with_stored_cluster_name(config, logger)
     owner = owner_of(REAL, config.data, config.id, config.member_ids, config.cluster_name, config.join)
     identity, PROGRESS.has_joined = owner.cluster_id, owner.has_joined
@@ -86,6 +89,12 @@ async def open_machine(
         raise
     except LogError as error:
         raise StartError(str(error)) from error
+
+
+def mark_outdated(config: Config, error: SecondCluster) -> None:
+    """Safety: a restart must not serve this directory again while the other members happen to be down."""
+    with suppress(OSError):  # The node stops in any case.
+        replace_durably(REAL, config.data / OUTDATED, os.fsencode(f"{error}\n"))
 
 
 def _with_stored_cluster_name(config: Config, logger: Any) -> Config:

@@ -81,3 +81,24 @@ def test_the_advice_about_access_leads_in_step_by_step(make_cluster, tmp_path, h
         assert advice in status(*options, code=2)
         options += more
     assert "A is the leader" in status(*options)
+
+
+def test_a_member_is_started_while_another_loads(make_cluster, tmp_path):
+    cluster = make_cluster("AB")
+    cluster.modules["A"] = ["tests.support.cluster.slow_opening", str(tmp_path / "loaded")]
+    cluster.launch("A")
+    eventually(lambda: "Start B." in status("--cluster", cluster.spec, code=1), "A is loading")
+    cluster.start("B")
+    (tmp_path / "loaded").touch()
+    cluster.wait_for_leader()
+    assert "2 of 2 members up" in status("--cluster", cluster.spec)
+
+
+def test_the_server_log_names_what_to_correct_after_a_failed_reload(make_cluster, tmp_path):
+    (users := tmp_path / "users.acl").write_text("user app +get\n")
+    cluster = started(make_cluster("A", {"acl_file": users}))
+    users.write_text("user app +get\nuser other +nothing\n")
+    eventually(lambda: "see its server log" in status(*at(cluster, "A")), "the reload fails")
+    cluster.wait_for_log("A", "line 2")
+    users.write_text("user app +get\nuser other +set\n")
+    eventually(lambda: "failed to reload" not in status(*at(cluster, "A")), "the reload succeeds")

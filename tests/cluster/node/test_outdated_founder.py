@@ -64,6 +64,10 @@ def test_founder_with_its_first_files_rejoins_or_stops(tmp_path, clusters):
     assert "is an old copy" in cluster.output("A").read_text()
 
     cluster.kill("B", "C")
+    cluster.launch("A")
+    assert cluster.wait_for_exit("A") == 2
+    assert "An earlier run found" in cluster.output("A").read_text()
+
     cluster.wipe("A")
     cluster.start("A")
     cluster.wait_for_leader()

@@ -176,6 +176,25 @@ def test_three_outdated_founders_of_five_elect_a_current_member(name):
     check_rejoins(cluster, "A")
 
 
+def test_founder_on_an_old_disk_waits_for_the_members_in_its_settings():
+    cluster, disks = grown("A", "BC")
+    cluster.hosts["A"].disk = disks["A"]
+    restart(cluster, "A", knows="ABC", join=cluster.cluster_id)
+    cluster.run(2 * LISTEN_MS)
+    assert "only its cluster setting lists B, C: start those nodes" in cluster["A"].status.why_no_leader()
+    cluster.heal()
+    assert "is an old copy" in cluster.hosts["A"].why_stopped
+
+
+@pytest.mark.parametrize("is_started", [True, False])
+def test_founder_leads_once_a_future_member_is_started_or_no_longer_listed(is_started):
+    cluster = led_by("A", "A")
+    cluster.settings["cluster_name"] = NAME
+    restart(cluster, "A", knows="AB", join=cluster.cluster_id)
+    cluster.start_joiner("B", knows="A") if is_started else restart(cluster, "A", knows="A")
+    cluster.run_until(lambda: cluster.leaders, LISTEN_MS + 200)
+
+
 def test_restarted_member_campaigns_once_it_has_heard_a_leader():
     cluster = led_by("A")
     cluster.settings["cluster_name"] = NAME
