@@ -79,6 +79,8 @@ def choose_node(connector: Connector, address: Address, given: Sequence[Address]
             f"{name} cannot confirm that it is up to date, and no other member responds; "
             f"use the leader ({fields['leader']}) or try again later"
         )
+    if warning and len(given) > 1 and not fields["durable_seq"]:
+        raise Refusal(f"{name} has an empty log and no leader")  # The caller tries the next address.
     if warning:
         reporter.note(warning)
     tls = _peer_tls(connector, address, fields, reporter)

@@ -80,6 +80,11 @@ def _check_succession(old: Source, new: Source, is_leaderless: bool, reporter: R
             f"backup failed: the node has no leader and its log ends at seq {new.end.seq}, but {old.path} goes "
             f"up to seq {old.end.seq}. Use another file name"
         )
+    if identity_of(old):
+        raise Failure(
+            f"backup failed: the source ends at seq {new.end.seq}, but {old.path} has the same cluster up to seq "
+            f"{old.end.seq}. {ADVICE}"
+        )
     reporter.warn("the new backup ends before the one that it replaces, so its source is behind or is another cluster")
 
 

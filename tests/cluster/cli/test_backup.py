@@ -228,3 +228,13 @@ def test_backup_fails_if_only_a_deposed_leader_remains(
     assert result.exit_code == 1, result.output
     assert "differs from the committed log" in result.stderr
     assert not list(tmp_path.glob("monday*"))
+
+
+def test_without_a_quorum_an_empty_member_is_skipped(cluster, tmp_path):
+    cluster.client("C").set("k", "v")
+    cluster.wait_until_equal()
+    cluster.kill(*"ABC")
+    cluster.wipe("A")
+    cluster.start("A", "C", request_timeout_ms=200)
+    run = kvnode("backup", "--cluster", cluster.spec, tmp_path / "backup")
+    assert (run.returncode, "1 key" in run.stdout) == (0, True), run

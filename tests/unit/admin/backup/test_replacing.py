@@ -80,6 +80,14 @@ def test_another_cluster_needs_replace(kind, entry):
     assert back_up("--replace", source="other") != first == PREVIOUS.read_bytes()
 
 
+def test_an_earlier_state_of_the_same_cluster_needs_replace():
+    write(OURS, SET, SET)
+    write(OURS, SET, to="old copy")
+    first = back_up()
+    assert run("backup", "old copy", FILE.name).exit_code == 1
+    assert FILE.read_bytes() == first != back_up("--replace", source="old copy")
+
+
 def test_clusters_without_an_identity_differ_by_name_or_get_a_warning():
     write(SET, SET)
     back_up()
