@@ -149,7 +149,9 @@ class Mirror(ServerTarget):
 
         def check(found: Libraries) -> None:
             if changed := [name for name, code in self._libraries.items() if found.get(name) != code]:
-                raise written_by_another(self._server, f"the library {changed[0]} has changed or is gone")
+                raise written_by_another(
+                    self._server, f"the library {changed[0]} has changed or is gone", "raw FUNCTION LIST WITHCODE"
+                )
 
         def plan(replies: list[Any]) -> list[bytes]:
             check(parse_libraries(replies[0]))

@@ -27,10 +27,10 @@ class Disturbed(MigrationError):
     """Another client has changed the target, or that cannot be ruled out."""
 
 
-def written_by_another(server: Server, what: str) -> Disturbed:
+def written_by_another(server: Server, what: str, listing: str) -> Disturbed:
     return Disturbed(
-        f"another client has written to {server.name} ({what}). Point that client at the source, and save its writes "
-        "before you delete the copy, for example with `kvclient export FILE`"
+        f"another client has written to {server.name} ({what}). Point that client at the source, and repeat its writes "
+        f"there before you delete the copy. `kvclient {listing}` shows them"
     )
 
 
@@ -83,16 +83,18 @@ class OtherWriters:
         while seq_of(cursor) < seq_of(end):
             cursor, changes = self._read(cursor)
             own = {change[0] for change in changes if change[4] == MARKER and change[3] == b"SET"}
-            found = []
+            found: dict[str, int] = {}  # the first seq of each key
             for seq, time_ms, db, verb, key, *_ in changes:
                 if seq in own or (self._databases and db not in self._databases and verb != b"FLUSHALL"):
                     continue
                 if key is None:
                     raise Disturbed(f"{self._server.name} was flushed")
                 if not (verb == b"DEL" and has_expired(db, key, time_ms)) and not is_temporary(key):
-                    found.append(f"{json.dumps(key[:KEY_BYTES_SHOWN].decode(errors='replace'))} in database {db}")
+                    name = json.dumps(key[:KEY_BYTES_SHOWN].decode(errors="replace"))
+                    found.setdefault(f"{name} in database {db}", seq)
             if found:
-                raise written_by_another(self._server, "including " + ", ".join([*dict.fromkeys(found)][:EXAMPLES]))
+                keys = ", ".join([*found][:EXAMPLES])
+                raise written_by_another(self._server, f"including {keys}", f"watch --from {min(found.values()) - 1}")
 
     def _read(self, cursor: bytes) -> tuple[bytes, list[Any]]:
         server = self._server

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 import subprocess
 from contextlib import ExitStack
@@ -104,6 +105,16 @@ def test_a_write_between_the_check_and_the_overwrite_stays(move, before_exec, wo
     with pytest.raises(MigrationError, match=WRITTEN):
         follower.round()
     assert move.new("LRANGE", "k", 0, -1) == [b"early"]
+
+
+def test_the_printed_cursor_lists_all_early_writes(move):
+    follower, keys = move.start(), [b"early:%d" % number for number in range(20)]
+    for key in keys:
+        move.new("SET", key, "v")
+    with pytest.raises(MigrationError, match=WRITTEN) as caught:
+        follower.round()
+    seq = re.search(r"`kvclient watch --from (\d+)`", str(caught.value))[1]
+    assert [change[4] for change in move.new("CHANGES", seq)[1]] == keys
 
 
 def test_a_write_to_another_key_during_a_transaction_is_noticed_by_an_idle_round(move, before_exec):
