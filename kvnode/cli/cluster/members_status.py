@@ -30,7 +30,7 @@ def member_warnings(statuses: Sequence[Fields]) -> list[str]:
         advice = "" if view.learner else " Add a third with `kvnode member add`."
         lines.append(f"The cluster has two voters, so it stops if either fails.{advice}")
     without_join = ", ".join(str(member["id"]) for member in alive if member.get("join") == "")
-    if view.seq and without_join:
+    if view.seq and without_join and any(member.get("leader") for member in alive):  # A restore refuses `join`.
         lines.append(
             f'The members have changed, so set join = "{view.cluster_id}" on {without_join}. Without it, members that '
             "lose their disks may fail to rejoin, or found a second cluster."

@@ -89,8 +89,12 @@ def why_not_joined(config: Config, peers: Peers) -> str:
     is_restored = any(link.info.origin not in ("", EMPTY_ORIGIN) for link in links.dialed.values())
     if is_restored and not (raft.term or _knows_identity(peers)):
         return f"{text}that cluster was restored: if it has had no leader since, {_drop_join(me)}"
-    if reached:
+    if reached and differing:
+        text += f"the cluster id is different on {differing}: check join, and follow the advice of {differing}"
+    elif reached:
         text += f"no leader has contacted it: check that {me} was added, and run `kvnode status` on {reached}"
+        if away := ", ".join(peer for peer in others if peer not in raft.links):
+            text += f". It cannot reach {away}: start any nodes that are down"
     elif others:
         text += f"cannot reach {', '.join(others)}: list a running member in its cluster setting, "
         text += "or check the network and TLS"

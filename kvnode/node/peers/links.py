@@ -495,6 +495,8 @@ class Links:
         theirs, name = hello[6:8] if len(hello) > 7 else (None, None)
         if type(theirs) is not list or type(name) is not str or not all(type(member) is str for member in theirs):
             return f"did not send its configuration; {ours}"
+        if (theirs, name) == (self._members, self._cluster_name):
+            return "has the same members and cluster name, so one of the two nodes has run with a wrong setting join"
         return f"has {_describe_config(theirs, name)}; {ours}"
 
     def _why_refuse(self, hello: list[Any], uris: tuple[str, ...] | None) -> str | None:

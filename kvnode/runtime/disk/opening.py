@@ -61,8 +61,7 @@ async def open_machine(
 
     The state machine is a RepairMode if the log has corruption that peers can repair, and a Node otherwise.
     """
-    if os.path.lexists(config.data / OUTDATED):
-        raise StartError(str(SecondCluster(config, f"An earlier run found that {config.data} is outdated")))
+    _refuse_outdated(config)
     config = _with_stored_cluster_name(config, logger)
     owner = owner_of(REAL, config.data, config.id, config.member_ids, config.cluster_name, config.join)
     identity, PROGRESS.has_joined = owner.cluster_id, owner.has_joined
@@ -95,6 +94,11 @@ def mark_outdated(config: Config, error: SecondCluster) -> None:
     """Safety: a restart must not serve this directory again while the other members happen to be down."""
     with suppress(OSError):  # The node stops in any case.
         replace_durably(REAL, config.data / OUTDATED, os.fsencode(f"{error}\n"))
+
+
+def _refuse_outdated(config: Config) -> None:
+    if os.path.lexists(config.data / OUTDATED):
+        raise StartError(str(SecondCluster(config, f"An earlier run found that {config.data} is outdated")))
 
 
 def _with_stored_cluster_name(config: Config, logger: Any) -> Config:

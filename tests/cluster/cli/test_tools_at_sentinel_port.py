@@ -3,6 +3,7 @@
 import subprocess
 import sys
 
+from tests.support.cli.running import output_of
 from tests.support.cluster.harness import HOST
 from tests.support.cluster.sentinel_ports import add_sentinel_ports
 
@@ -20,3 +21,5 @@ def test_the_tools_ask_for_the_client_port(make_cluster, tmp_path):
         assert done.returncode != 0
         assert "is a Sentinel port" in done.stdout + done.stderr
         assert "client port" in done.stdout + done.stderr
+    cluster.wait_for_leader()
+    assert "1 of 1 member up" in output_of("status", "--timeout", 30, "--node", f"{HOST}:{cluster.client_ports['A']}")

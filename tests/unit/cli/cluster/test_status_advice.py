@@ -240,6 +240,7 @@ def test_a_joining_node_refers_to_the_members_that_lack_a_quorum():
     cluster.start_joiner("D", knows="ABC")
     expect(cluster, "run `kvnode status` on B")
     expect(cluster, "start the missing nodes")
+    expect(cluster, "It cannot reach A, C: start any nodes that are down")
     cluster.start("A", "C")
     check_recovered(cluster)
 
