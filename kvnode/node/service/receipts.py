@@ -54,6 +54,7 @@ class Delivery:
         self.database = session.database
         self.first_ms = self.replied_ms = now_ms
         self.turn_ms = turn_ms
+        self.is_finished = False  # Its worker has popped again, and only delayed requests keep it unconfirmed.
 
 
 class Receipts:
@@ -91,7 +92,10 @@ class Receipts:
     def wrap(self, session: Session, pop: Command, receipt_id: bytes) -> Command:
         """Return the pop that leaves a receipt. It also confirms the connection's last pop, which saves a commit."""
         delivered = self._delivered.get(session.receipt_id)
-        if delivered is None or delivered.database != session.database or not self._may_confirm(delivered):
+        if delivered is None or delivered.database != session.database:
+            session.receipt_id = b""
+        elif not self._may_confirm(delivered):
+            delivered.is_finished = True
             session.receipt_id = b""
         return protected(pop, receipt_id, session.receipt_id)
 
@@ -162,6 +166,8 @@ class Receipts:
                 if not delivery.session.is_gone:
                     delivery.replied_ms = now_ms
                     self._delivered[receipt_id] = delivery
+            elif delivery.is_finished and now_ms < delivery.replied_ms + 2 * SCAN_MS:
+                self._finished.append(receipt_id)  # Like the pop that it replaces, this needs no probe.
             elif delivery.replied_ms + timeout_ms <= now_ms:
                 del self._delivered[receipt_id]
             else:
