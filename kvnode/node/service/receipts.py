@@ -68,6 +68,7 @@ class Receipts:
         self._delivered: dict[bytes, Delivery] = {}  # by receipt id, oldest first
         self._finished: list[bytes] = []  # the deliveries whose workers wait for another job
         self._late_reply_ms = -inf  # when a slow pop was last answered
+        self._no_space_ms = -inf  # when a connection last got its first error for lack of space
         self._paused_ms = 0.0  # the total time of CLIENT PAUSE
         self._swept_ms = self._now_ms
         self._seen: dict[int, set[bytes]] = {}  # the ids that the last scan found, by database
@@ -126,6 +127,9 @@ class Receipts:
         """Safety: Any request since the reply may be the one that records the job. None must wait, or have failed."""
         if self._sessions.are_paused or self._delays.failed_ms >= delivery.turn_ms:
             return False
+        # Safety: A pool may open the recording connection only after the pop. Its worker leaves if that lacks space.
+        if delivery.session.is_ending and self._no_space_ms >= delivery.turn_ms:
+            return False
         left_ms = delivery.replied_ms + RECORDING_MS_MAX - self._now_ms
         return not self._delays.any_between(delivery.turn_ms, self._turn.now_ms + left_ms)
 
@@ -134,6 +138,7 @@ class Receipts:
 
         Only its first such error counts, and only for pops after it was opened. Producers that keep trying would
         otherwise repeat every job, and the queue could never shrink."""
+        self._no_space_ms = self._turn.now_ms
         since_ms = self._now_ms - (self._turn.now_ms - started_ms)
         self._delivered = {id: each for id, each in self._delivered.items() if each.replied_ms < since_ms}
 

@@ -477,6 +477,20 @@ def test_a_job_returns_if_there_is_no_space_to_record_it(node, run_out, record):
     assert queue(cluster) == "abc"
 
 
+@any_node
+@pytest.mark.parametrize("run_out", [fill_disks, exceed_maxmemory])
+def test_a_job_returns_if_its_worker_leaves_after_a_new_connection_lacked_space(node, run_out):
+    cluster = with_jobs()
+    run_out(cluster)
+    worker = cluster.client(node)
+    assert worker.ask("BLPOP queue:q 0") == [b"queue:q", b"a"]
+    cluster.run(10)
+    assert cluster.client(node).ask("HSET unacked 1 a").startswith(("-MISCONF", "-OOM"))
+    worker.close()
+    cluster.run(RETURN_MS)
+    assert queue(cluster) == "abc"
+
+
 def test_producers_that_lack_space_do_not_keep_a_queue_from_shrinking():
     cluster = with_jobs()
     exceed_maxmemory(cluster)
