@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing, suppress
 from typing import Any
 
@@ -14,6 +15,9 @@ from kvclient.wire import FAILURES, Timeouts, pack
 from kvnode.local.cluster import LocalClusterError, local_cluster
 
 TIMEOUTS = Timeouts(60, 60, 60)
+KILL_AFTER_S = 0.1
+KILL_TIMEOUTS = Timeouts(0.5, 0.5, 0.5)
+"""A kill that arrives together with its script waits for it, and must be repeated on a new connection."""
 DATA_RESETS = ("FLUSHALL", "FUNCTION FLUSH", "SCRIPT FLUSH")
 STATISTICS_RESETS = ("ACL LOG RESET", "LATENCY RESET", "SLOWLOG RESET", "CONFIG RESETSTAT")
 
@@ -33,16 +37,25 @@ class SharedNode:
     def fresh_url(self) -> str:
         """Undo what earlier tests have done. A node that has exited or cannot be reset is replaced."""
         try:
-            with closing(self._connect()) as node:
-                self._reset(node)
+            with closing(self._connect()) as node, ThreadPoolExecutor(1) as pool:
+                reset = pool.submit(self._reset, node)
+                while wait([reset], KILL_AFTER_S).not_done:  # A test may have left scripts running or queued.
+                    self._kill_script()
+                reset.result()
+                for line in STATISTICS_RESETS:
+                    _ask(node, *line.split())
         except (*FAILURES, LocalClusterError):
             self.close()
             self._start()
         return self._cluster.url
 
-    def _connect(self) -> Connection:
+    def _connect(self, timeouts: Timeouts = TIMEOUTS) -> Connection:
         """Unlike a KVClient, this ignores the variables that are meant for a real cluster."""
-        return Connection(parse_nodes(self._cluster.url)[0], Endpoint("the node", (), timeouts=TIMEOUTS))
+        return Connection(parse_nodes(self._cluster.url)[0], Endpoint("the node", (), timeouts=timeouts))
+
+    def _kill_script(self) -> None:
+        with suppress(*FAILURES), closing(self._connect(KILL_TIMEOUTS)) as node:
+            node.exchange(pack(("SCRIPT", "KILL")) + pack(("FUNCTION", "KILL")), 2)
 
     def _reset(self, node: Connection) -> None:
         # A client that waits would take the next test's jobs or messages, or write after the flush. Idle ones may
@@ -51,13 +64,10 @@ class SharedNode:
         for id, flags in re.findall(rb"(?m)^id=(\d+) .*? flags=(\w+)", _ask(node, "CLIENT", "LIST")):
             if is_paused or set(flags) & set(b"bPOx"):
                 _ask(node, "CLIENT", "KILL", "ID", id, "SKIPME", "YES")
-        for kind in ("SCRIPT", "FUNCTION"):
-            with suppress(LocalClusterError):  # Usually none is running.
-                _ask(node, kind, "KILL")
         _ask(node, "CLIENT", "UNPAUSE")
         for name, value in sorted(self._settings - _settings(node)):
             _ask(node, "CONFIG", "SET", name, value)
-        for line in (*DATA_RESETS, *STATISTICS_RESETS):
+        for line in DATA_RESETS:
             _ask(node, *line.split())
 
 

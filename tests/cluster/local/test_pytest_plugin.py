@@ -73,12 +73,21 @@ def test_state(kvnode_url, last):
     client.config_set("maxmemory", 1)
     client.execute_command(*last.split())
     send(client, "SET held v")
+
+@pytest.mark.parametrize("call", [("EVAL", "while true do end"), ("FCALL", "spin"), ("ECHO",)])
+def test_script(kvnode_url, call):
+    client = redis.from_url(kvnode_url, socket_timeout=60)
+    assert (kvnode_url in first, client.keys()) == (True, [])
+    client.config_set("script_time_max_ms", 600_000)
+    client.function_load("#!lua name=mine\\nredis.register_function('spin', function() while true do end end)")
+    connections.append(each := client.connection_pool.make_connection())
+    each.send_packed_command(each.pack_commands([(*call, 0), (*call, 0, "again"), ("SET", "late", "v")]))
 """
 
 
 def test_nothing_that_a_test_has_done_reaches_the_next_one(tmp_path):
     (tmp_path / "test_reset.py").write_text(RESET_TESTS)
-    assert " 4 passed" in run_application(tmp_path, *PYTEST)
+    assert " 7 passed" in run_application(tmp_path, *PYTEST)
 
 
 def test_the_examples_pass_in_parallel(tmp_path):
