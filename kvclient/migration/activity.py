@@ -23,12 +23,17 @@ def command_calls(server: Server, *, with_failed: bool = True) -> dict[str, int]
     }
 
 
+def list_clients(server: Server) -> list[dict[str, str]]:
+    """Return the fields of each normal client. The result is empty if the server does not say."""
+    text = server.ask(0, b"CLIENT", b"LIST", b"TYPE", b"normal")
+    lines = text.decode(errors="replace").splitlines() if isinstance(text, bytes) else []
+    return [dict(re.findall(r"(\S+?)=(\S*)", line)) for line in lines]
+
+
 def active_clients(server: Server, seconds: float) -> list[str]:
     """Describe the other clients that have sent a command lately, if the server lists them."""
-    text = server.ask(0, b"CLIENT", b"LIST", b"TYPE", b"normal")
     found = []
-    for line in text.decode(errors="replace").splitlines() if isinstance(text, bytes) else ():
-        client = dict(re.findall(r"(\S+?)=(\S*)", line))
+    for client in list_clients(server):
         command = client.get("cmd", "").upper().replace("|", " ")
         if int(client.get("idle", 0)) <= seconds + 1 and command not in ("CLIENT LIST", "PING"):
             found.append(f"{client.get('name', '')} {client.get('addr', '')} ({command})".strip())

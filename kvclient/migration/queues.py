@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import closing, suppress
 
-from kvclient.migration.activity import command_calls
+from kvclient.migration.activity import command_calls, list_clients
 from kvclient.migration.pieces import LIST, ZSET
 from kvclient.migration.server import Server
 from kvclient.redelivery import ADVICE, Rules, named, pattern_of
@@ -23,7 +23,7 @@ WATCH_S = 3.0
 WATCHED_BYTES_MAX = 32 * 1024 * 1024
 """MONITOR slows a busy server down, and makes it buffer what this process has not read."""
 KEYS_MAX = 1000
-_POP = re.compile(rb'[\d.]+ \[\d+ (?!lua])\S+] "(%b)" (.*)' % "|".join(POPS).encode(), re.IGNORECASE)
+_POP = re.compile(rb'[\d.]+ \[\d+ (?!lua])(\S+)] "(%b)" (.*)' % "|".join(POPS).encode(), re.IGNORECASE)
 _ARGUMENT = re.compile(rb'"((?:\\.|[^"\\])*)"')
 
 
@@ -36,13 +36,23 @@ class QueueFinder:
         self._rules = Rules(cluster_info)
         self._seen: set[bytes] = set()
         self._types: set[bytes] = set()  # those that the application pops
+        self._unseen: list[str] = []  # the addresses of blocked clients whose keys are unknown
 
     def watch(self, server: Server) -> None:
         self._types = {POPS[name] for name, count in command_calls(server).items() if count and name in POPS}
-        for name, keys in _pops(server) if self._types else ():
+        blocked = [
+            client
+            for client in list_clients(server)
+            if "b" in client.get("flags", "") and client.get("cmd", "").upper() in POPS
+        ]
+        self._types.update(POPS[client["cmd"].upper()] for client in blocked)  # INFO may not count their calls yet.
+        unseen = {client.get("addr", "") for client in blocked}
+        for address, name, keys in _pops(server) if self._types else ():
+            unseen.discard(address)
             if len(self._seen) < KEYS_MAX:
                 self._seen.update(keys)
                 self.popped.update(map(pattern_of, self._rules.unprotected(name, keys)))
+        self._unseen = sorted(unseen)
 
     def examine_key(self, key: bytes, type: bytes) -> None:
         if type in self._types and key not in self._seen and len(self.possible) < KEYS_MAX:
@@ -59,18 +69,23 @@ class QueueFinder:
                 "the application uses blocking pops, but MONITOR is denied or showed none, so empty queues are "
                 "unknown; after the move, `kvnode status` names the unprotected ones"
             )
+        elif self._unseen:
+            yield (
+                f"the clients at {named(self._unseen)} were already blocked in a pop, so their queues are unknown; "
+                "after the move, `kvnode status` names the unprotected ones"
+            )
 
 
-def _pops(server: Server) -> Iterator[tuple[bytes, list[bytes]]]:
-    """Yield the name and the keys of each blocking pop that the server runs in the next seconds."""
+def _pops(server: Server) -> Iterator[tuple[str, bytes, list[bytes]]]:
+    """Yield the client's address, the name and the keys of each blocking pop in the next seconds."""
     with closing(server.detach()) as connection, suppress(*FAILURES):
         for line in connection.stream(pack((b"MONITOR",)), time.monotonic() + WATCH_S, WATCHED_BYTES_MAX):
             if not isinstance(line, bytes):
                 return
             if found := _POP.match(line):
-                name = found[1].upper()
-                words = [word.decode("unicode_escape").encode("latin-1") for word in _ARGUMENT.findall(found[2])]
+                address, name = found[1].decode(errors="replace"), found[2].upper()
+                words = [word.decode("unicode_escape").encode("latin-1") for word in _ARGUMENT.findall(found[3])]
                 if not name.endswith(b"MPOP"):
-                    yield name, words[:-1]
+                    yield address, name, words[:-1]
                 elif words[1:] and words[1].isdigit():
-                    yield name, words[2 : 2 + int(words[1][:9])]
+                    yield address, name, words[2 : 2 + int(words[1][:9])]

@@ -100,7 +100,12 @@ def test_unprotected_queues_are_named_even_if_they_are_empty(make_cluster, old):
         worker = client.connection_pool.get_connection()
         worker.send_packed_command(worker.pack_commands(pops * 1_000))
         worker.read_response()
+        idle = client.connection_pool.get_connection()
+        idle.send_packed_command(idle.pack_commands([("CLIENT", "INFO"), ("BLPOP", "forever", 0)]))
+        address = re.search(r" addr=(\S+)", str(idle.read_response()))[1]
         found = check(old.url)
+        assert f"the clients at {address} were already blocked" in found["warnings"][-1]
+        idle.disconnect()
         assert found["unprotected_queues"] == [r"a\x20\x22\xff", "myapp:queue:default"]
         assert (found["ok"], found["possible_queues"]) == (True, ["backlog"])
         assert "myapp:queue:default. On every member, add job queues to redeliver_extra_keys" in found["warnings"][0]
