@@ -28,6 +28,7 @@ GENERATED_BYTES = 32
 SHORT_PASSWORD_BYTES = 16
 APPLICATION_RULES = b"~* &* +@all -@admin -flushall -flushdb -swapdb +role"
 """`-@dangerous` would also deny INFO and KEYS, which client libraries and job queues need."""
+PASSWORD_RULES = (b"nopass", b"resetpass")
 EXIT_CODES = """\b
 Exit codes:
   0  success
@@ -71,7 +72,7 @@ def user() -> None:
 @_save_option
 @_password_option
 @click.option("--replace", "replaces", is_flag=True, help="Replace the rules and the passwords of an existing user.")
-@click.option("--keep-passwords", is_flag=True, help="Replace only the rules of an existing user.")
+@click.option("--keep-passwords", is_flag=True, help="Replace (not extend) the rules of an existing user.")
 @_yes_option
 @_file_options
 def add(
@@ -91,8 +92,11 @@ def add(
     ones with ~, &, *, | or #.
 
     Without RULES, the user suits an application: it may use all keys and channels, and all commands except FLUSHALL,
-    FLUSHDB, SWAPDB and the admin commands. Patterns replace its keys and channels, and a -rule denies more. With a
-    +rule, the user gets only what RULES grant. For an existing user, its current rules take the place of the defaults.
+    FLUSHDB, SWAPDB and the admin commands. Patterns replace its keys and channels, and a -rule denies more. For an
+    existing user, its current rules take the place of these defaults.
+
+    With a +rule or a (selector), the user gets only what RULES grant, and none of the default or current rules. To
+    grant an existing user more, repeat its rules from `kvnode user list`, followed by the new ones.
 
     \b
     Examples:
@@ -136,6 +140,8 @@ def add(
     _say(f"{'Added' if old is None else 'Replaced'} the user {name} in {path}: {_summary(new)}")
     if old is None and not words:
         _say("It may use all keys, channels and commands, except FLUSHALL, FLUSHDB, SWAPDB and the admin commands.")
+    if old is not None and _grants_commands(words):
+        _warn_of_lost_rules(old, new, words, path)
     if username == DEFAULT and PASSWORD_VARIABLE in os.environ:
         warn(f"a node that has {PASSWORD_VARIABLE} set refuses an ACL file that defines the default user")
     if new.is_on:
@@ -299,6 +305,10 @@ def _split_rules(arguments: tuple[str, ...]) -> list[bytes]:
     return rules
 
 
+def _grants_commands(rules: list[bytes]) -> bool:
+    return any(rule.startswith((b"+", b"(")) or rule.lower() == b"allcommands" for rule in rules)
+
+
 def _build_user(name: bytes, rules: list[bytes], old: User | None) -> User:
     """Return the user that the rules describe. It has only the passwords that they name.
 
@@ -308,7 +318,7 @@ def _build_user(name: bytes, rules: list[bytes], old: User | None) -> User:
 
     words = [rule.lower() for rule in rules]
     base = parse_permissions(APPLICATION_RULES) if old is None else old.permissions
-    if any(word.startswith((b"+", b"(")) or word == b"allcommands" for word in words):
+    if _grants_commands(rules):
         inherited = b""
     elif any(word.startswith((b"~", b"%", b"&")) or word in (b"allkeys", b"allchannels") for word in words):
         inherited = base.selectors[0].commands_text
@@ -409,12 +419,32 @@ def _as_json(user: User) -> dict[str, object]:
     }
 
 
+def _warn_of_lost_rules(old: User, new: User, rules: list[bytes], path: Path) -> None:
+    kept = {b"resetchannels", b"-@all", *_rules_of(new)}
+    if lost := [rule for rule in _rules_of(old) if rule not in kept]:
+        added = [rule for rule in rules if rule[:1] not in b"#!" and rule.lower() not in PASSWORD_RULES]
+        arguments = shlex.join(map(_text, (old.name, old.permissions.text, b" ".join(added))))
+        warn(
+            f"a +rule or a selector replaces all rules, so this user no longer has: {_text(b' '.join(lost))}. To "
+            f"extend its old rules instead, run `kvnode user add {arguments} --keep-passwords --acl-file "
+            f"{shlex.quote(str(path))}`"
+        )
+
+
+def _rules_of(user: User) -> list[bytes]:
+    root, *others = user.permissions.selectors
+    return [*root.text.split(), *(b"(%b)" % each.text for each in others)]
+
+
 def _warn_about_rules(new: User) -> None:
     kinds = {rule.lstrip(b"(")[:1] for rule in new.permissions.text.split()}
     if b"+" not in kinds:
         warn("this user may run no commands; add a rule such as +@read")
     elif not kinds & {b"~", b"%"}:
         _say("This user may access no keys. If it needs to, add a pattern such as '~app:*'.")
+    root = new.permissions.selectors[0]
+    if b"+" in kinds and b"+" not in root.commands_text and (root.keys_text or root.channels_text):
+        warn("the patterns outside the selectors allow no commands, as a selector cancels the defaults; add a +rule")
     if new.needs_password and not new.hashes:
         warn("this user has no password, so it cannot log in; set one with --replace")
     elif not new.needs_password:

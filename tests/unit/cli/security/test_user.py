@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 import stat
 import subprocess
 from codecs import BOM_UTF8
@@ -91,6 +92,21 @@ def test_a_given_password_makes_equal_files() -> None:
     run("add", "app", "--password-file", "-", "--acl-file", "other", input=PASSWORD)
     assert accepts(PASSWORD)
     assert FILE.read_bytes() == Path("other").read_bytes()
+
+
+@pytest.mark.parametrize(("rule", "granted"), [("+changes", "CHANGES 0"), ("(~* +function)", "FUNCTION FLUSH")])
+def test_lost_rules_are_named_with_the_command_that_keeps_them(rule: str, granted: str) -> None:
+    password = run("add", "app", "~a:*", "+get", "(~b +set)").stdout
+    warning = run("add", "app", rule, "--keep-passwords").stderr.partition("no longer has: ")[2]
+    assert warning.startswith("~a:* +get (~b ")
+    assert not allows("GET a:1")
+    assert "no longer" not in run(*shlex.split(warning.split("`")[1])[2:]).stderr
+    assert all([accepts(password), allows("GET a:1"), allows("SET b v"), allows(granted), not allows("GET b")])
+
+
+def test_patterns_that_a_selector_leaves_without_commands_get_a_warning() -> None:
+    assert "allow no commands" in run("add", "app", "~a:*", "(~* +function)").stderr
+    assert not allows("GET a:1")
 
 
 def test_an_existing_user_changes_only_on_request() -> None:
