@@ -15,6 +15,7 @@ local INSTRUCTIONS = 200          -- Instructions between two memory checks.
 local CLOCK_INSTRUCTIONS = 1000   -- The most instructions between two clock checks.
 local WORK_MAX = 200000           -- The most instructions times KiB in use between two clock checks.
 local WORK_PER_SECOND = 100000    -- The same for each second that a script has left, if that is more.
+local SLOW_SECONDS = 0.05         -- After this long between two clock checks, WORK_MAX applies again.
 local PIECE_BYTES = 2048          -- Bytes of source that are compiled between two clock checks.
 local NEVER = math.huge
 
@@ -23,6 +24,7 @@ local deadline, abort_reason = NEVER, nil
 local memory_limit, baseline = 0, 0   -- Both are in KiB. The baseline is the memory that no script is charged for.
 local interval, since_clock, since_memory = INSTRUCTIONS, 0, 0
 local work_max, is_in_codec = WORK_MAX, false
+local checked_at = 0
 local resets
 local chunk = "user_script"
 local hook
@@ -50,7 +52,7 @@ end
 -- is when the collector runs a whole cycle, which finalizes an unreferenced copy of `sentinel`.
 local sentinel, is_armed = newproxy(true), false
 getmetatable(sentinel).__gc = function()
-  is_armed = false
+  is_armed, work_max = false, WORK_MAX
   if deadline ~= NEVER and not abort_reason then sethook(recheck, "", 1) end
 end
 collectgarbage("setstepmul", 0)
@@ -84,9 +86,12 @@ function hook()
   used = used - baseline
   if since_clock < CLOCK_INSTRUCTIONS and (since_clock + INSTRUCTIONS) * used < work_max then return end
   since_clock = 0
-  local seconds_left = deadline - now()
+  local time = now()
+  local seconds_left = deadline - time
   if seconds_left < 0 then abort(TIME) end
-  work_max = seconds_left * WORK_PER_SECOND
+  -- A kill is noticed only at a clock check, so the interval grows gradually, and only while instructions are fast.
+  work_max, checked_at = time - checked_at > SLOW_SECONDS and WORK_MAX or work_max * 1.25, time
+  if work_max > seconds_left * WORK_PER_SECOND then work_max = seconds_left * WORK_PER_SECOND end
   if work_max < WORK_MAX then work_max = WORK_MAX end
   local wanted = used * INSTRUCTIONS <= work_max and INSTRUCTIONS or floor(work_max / used) + 1
   if is_in_codec then wanted = CLOCK_INSTRUCTIONS end
