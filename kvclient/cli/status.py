@@ -11,6 +11,7 @@ from kvclient.calls import NodeStatus
 from kvclient.cli.output import Form, Output
 from kvclient.cli.queue_status import queue_warnings
 from kvclient.cli.render import printable
+from kvclient.cli.terminal import echo
 from kvclient.client import KVClient
 from kvclient.errors import KVError, WrongCluster, code_of
 from kvclient.identity import compare_identities, describe_strangers, wrong_cluster
@@ -153,9 +154,13 @@ def others(client: KVClient, statuses: Sequence[NodeStatus]) -> str:
     return ",".join(member for member in members if not member.startswith(f"{fields.get('node')}="))
 
 
+def _own_members(statuses: Sequence[NodeStatus]) -> list[Fields]:
+    return [status.fields for status in statuses if status.fields and status.fields.get("state") != OTHER_CLUSTER]
+
+
 def summary(statuses: Sequence[NodeStatus]) -> list[str]:
     """Return the lines below the table, starting with why there is no leader or why writes are rejected."""
-    alive = [status.fields for status in statuses if status.fields and status.fields.get("state") != OTHER_CLUSTER]
+    alive = _own_members(statuses)
     leader = next((fields for fields in alive if fields.get("role") == "leader"), None)
     lines = why_no_leader(alive, has_leader=leader is not None)
     if leader and (why := leader.get("why_no_writes")):
@@ -181,10 +186,26 @@ def why_no_leader(members: Sequence[Fields], *, has_leader: bool) -> list[str]:
         return [_lost_quorum(members, non_voters)]
     reasons = [str(why) for fields in members if (why := fields.get("why_no_leader"))]
     followed = {str(fields["leader"]) for fields in members if fields.get("leader")}
+    busy = busy_leaders(members)
+    reasons += [
+        f"The leader {name} is running a long {kind}, and other commands wait for it. To stop it and roll it back, "
+        f"send {kind.upper()} KILL to any node, for example with `kvclient raw {kind.upper()} KILL`."
+        for name, kind in busy.items()
+    ]
     if not has_leader:
-        silent = sorted(followed - {str(fields.get("node")) for fields in members})
+        silent = sorted(followed - {str(fields.get("node")) for fields in members} - busy.keys())
         reasons += [f"{name} still has followers but did not answer. It may be running a script." for name in silent]
     return list(dict.fromkeys(reasons))
+
+
+def busy_leaders(members: Sequence[Fields]) -> dict[str, str]:
+    """Return "script" or "function" by id for a leader that did not answer, if its followers know that it runs one."""
+    answered = {fields.get("node") for fields in members}
+    return {
+        str(fields["leader"]): str(fields["leader_running"])
+        for fields in members
+        if fields.get("leader_running") and fields.get("leader") and fields["leader"] not in answered
+    }
 
 
 def _lost_quorum(members: Sequence[Fields], non_voters: Sequence[Fields]) -> str:
@@ -283,6 +304,8 @@ def show(statuses: Sequence[NodeStatus], output: Output, pinned: str = "") -> No
     rows = [["address", *_COLUMNS], *map(_row, statuses)]
     if output.form is Form.RAW:
         output.reply(["\t".join(map(printable, row)) for row in rows])
+        for line in queue_warnings(_own_members(statuses)):
+            echo(printable(line), err=True)
         return
     rows = [[*row[:-1], state_label(row[-1])] if len(row) > 2 else row for row in rows]
     widths = [max(map(len, column)) for column in zip(*(row for row in rows if len(row) > 2), strict=True)]

@@ -13,7 +13,7 @@ REFUSAL_S: Final = 60
 CALLS_MAX: Final = 1_000
 REFUSAL: Final = over_limit(
     f"ERR script aborted: it was not started, because an identical call was killed or timed out in the last "
-    f"{REFUSAL_S} s",
+    f"{REFUSAL_S} s (SCRIPT FLUSH ends this early)",
     "script_time_max_ms",
 )
 

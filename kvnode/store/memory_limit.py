@@ -31,8 +31,8 @@ class MemoryLimit:
         self._contents = contents
         self._bytes_before = 0
 
-    def is_exceeded(self) -> bool:
-        return 0 < self.bytes_max < self._contents.memory
+    def is_exceeded_by(self, size: int) -> bool:
+        return 0 < self.bytes_max < size
 
     def admit(self, grows: bool) -> None:
         """Begin a client's command, which may be a transaction or script. Raises CommandError if it is refused."""

@@ -18,7 +18,15 @@ from typing import Any
 import click
 
 from kvclient.advice import HTTP_PORT, PEER_PORT
-from kvclient.cli.status import OTHER_CLUSTER, checked_state, details, state_label, strangers, why_no_leader
+from kvclient.cli.status import (
+    OTHER_CLUSTER,
+    busy_leaders,
+    checked_state,
+    details,
+    state_label,
+    strangers,
+    why_no_leader,
+)
 from kvclient.cli.terminal import echo, joined, styled
 from kvclient.errors import code_of
 from kvclient.identity import describe_strangers
@@ -300,7 +308,7 @@ def summary(statuses: Sequence[Status], leader: str | None, warnings: Sequence[s
     if _is_silent(statuses):
         advice = "Start the nodes with `kvnode start`, or pass their addresses with --cluster or --node."
         return "\n".join(["No member answered, so the state of the cluster is unknown.", *_problems(statuses), advice])
-    who = f"{leader} is the leader" if leader else "There is no leader"
+    who = f"{leader} is the leader" if leader else "The leader is busy" if busy_leaders(alive) else "There is no leader"
     count = _count_up(statuses)
     lines = [f"{who}; {count}, and no access to {denied} more." if denied else f"{who}; {count}."]
     if omitted := _omitted(statuses):

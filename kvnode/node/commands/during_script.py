@@ -20,8 +20,7 @@ from kvnode.store.execution.arguments import keyword, printable
 from kvnode.store.execution.slicing import finish
 
 KILLS: Final = ("SCRIPT|KILL", "FUNCTION|KILL")
-SETUP: Final = ("AUTH", "HELLO", "SELECT", "CLIENT|MEMBERS", "CLIENT|SETINFO", "CLIENT|SETNAME")
-"""PING is left out, so that a health check notices the script."""
+SETUP: Final = ("AUTH", "HELLO", "PING", "SELECT", "CLIENT|MEMBERS", "CLIENT|SETINFO", "CLIENT|SETNAME")
 PROMPT_SETUP: Final = [[b"COMMAND", b"DOCS"]]
 """redis-cli sends this before its first prompt. The reply is large, so it is not answered in a pipeline."""
 COMMANDS_MAX: Final = 8
@@ -43,14 +42,17 @@ def answer_all(host: NodeHost, session: Session, data: bytes) -> bytes | None:
     commands = requests.feed(data)
     if requests.is_partial or requests.fault or len(commands) > COMMANDS_MAX:
         return None
-    if commands != PROMPT_SETUP and not all(map(_may_run, commands)):
+    if commands != PROMPT_SETUP and not all(_may_run(host, session, each) for each in commands):
         return None
     replies = b"".join([session.encode(_answer(host, session, each), host.sessions.known_seq) for each in commands])
     session.done += len(commands)
     return replies
 
 
-def _may_run(command: Command) -> bool:
+def _may_run(host: NodeHost, session: Session, command: Command) -> bool:
+    """ioredis begins each connection with a plain INFO. Any other INFO waits, and so gets current figures."""
+    if len(command) == 1 and keyword(command[0]) == b"INFO":
+        return session.id not in host.clients()
     try:
         return resolve(command).name in KILLS + SETUP
     except CommandError:

@@ -164,7 +164,8 @@ class NodeHost(Host):
         return self.sessions.clients
 
     def sections(self, wanted: set[str]) -> Mapping[str, info.Fields]:
-        sections = self.status.sections()
+        sections = self.status.sections(is_in_script=self.script_kills.is_polling)
+        sections["Raft"] = chain(sections["Raft"], [("leader_running", self.script_kills.running_kind())])
         names = "pubsub_channels", "pubsub_patterns", "pubsubshard_channels"
         errors = self.sessions.stats.errors
         channels = zip(names, map(len, self.subscriptions.by_name), strict=True)

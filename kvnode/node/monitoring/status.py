@@ -19,6 +19,7 @@ from kvnode.node.cluster.cluster import Cluster
 from kvnode.node.cluster.member_changes import why_not_promoted
 from kvnode.node.disk.disk_health import reason_of
 from kvnode.node.monitoring import info
+from kvnode.node.monitoring.data_summary import DataSummary
 from kvnode.node.monitoring.health import Health
 from kvnode.node.monitoring.info import Fields, ReplicationInfo, Topology
 from kvnode.node.monitoring.joining import is_restored_with_join, may_be_new_cluster, why_not_joined, why_restore_waits
@@ -27,9 +28,6 @@ from kvnode.node.repair.repair import Repair
 from kvnode.node.sessions.clients import Clients
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import transferring
-from kvnode.store.commands.scripts import source_bytes
-from kvnode.store.events import RECEIPTS
-from kvnode.store.types.hashes import HASH
 
 ELECTION_TIMEOUTS: Final = 2
 """An election is expected to end within this many maximum election timeouts, which allows for one split vote."""
@@ -82,6 +80,7 @@ class NodeStatus:
         self.fsync_latencies = Latencies()  # The runtime replaces it with that of the log.
         self.reset_fsync_max: Callable[[], None] = lambda: None  # The runtime provides it.
         self.leader_changes = self._last_led_term = 0
+        self._swept_data = self._summarize_data()
 
     def on_leader_change(self) -> None:
         """Count each term in which this node has known a leader."""
@@ -91,22 +90,27 @@ class NodeStatus:
 
     # INFO
 
-    def sections(self) -> dict[str, Fields]:
+    def _summarize_data(self, earlier: DataSummary | None = None) -> DataSummary:
+        return DataSummary(self._applier.keyspace, self._time.now_ms, earlier)
+
+    def sections(self, *, is_in_script: bool = False) -> dict[str, Fields]:
         """Return the INFO sections.
 
         Raft and Replication both have a `role` field. Replication comes later, so that a client that merges all
         sections ends up with the Redis value."""
+        # Safety: A running script's writes are half done and may be rolled back, so INFO does not count them.
+        data = self._swept_data if is_in_script else self._summarize_data(self._swept_data)
         return {
             "Server": info.server(self.config, self.turn.now_ms - self._started_ms, self.turn.wall_ms),
             "Clients": self._client_fields(),
-            "Memory": self._memory(),
+            "Memory": self._memory(data),
             "Persistence": self._persistence(),
-            "Stats": self._counts(),
-            "Raft": self._consensus(),
+            "Stats": self._counts(data),
+            "Raft": self._consensus(data),
             "Replication": info.replication(self.replication_info()),
             "CPU": info.cpu(),
             "Commandstats": self._stats.fields(),
-            "Keyspace": self._keyspace(),
+            "Keyspace": self._keyspace(data if is_in_script else None),
         }
 
     def _client_fields(self) -> Fields:
@@ -121,15 +125,14 @@ class NodeStatus:
         yield "paused_actions", "none" if not left_ms else "all" if pause.includes_reads else "write"
         yield "paused_timeout_milliseconds", left_ms
 
-    def _memory(self) -> Fields:
-        scripts = self._applier.keyspace.scripts
+    def _memory(self, data: DataSummary) -> Fields:
         yield from info.memory(self.config)
-        yield "used_memory_dataset", self._applier.keyspace.memory
+        yield "used_memory_dataset", data.memory
         yield "mem_clients_normal", self._sessions.memory.used
-        yield "loaded_scripts", scripts.count
-        yield "loaded_scripts_bytes", source_bytes(scripts)
-        yield "number_of_libraries", len(self._applier.keyspace.libraries)
-        yield "number_of_functions", len(self._applier.keyspace.functions)
+        yield "loaded_scripts", data.scripts
+        yield "loaded_scripts_bytes", data.script_bytes
+        yield "number_of_libraries", data.libraries
+        yield "number_of_functions", data.functions
 
     def _persistence(self) -> Fields:
         has_disk_space, scrubber = self._raft.has_disk_space, self._scrubber
@@ -153,7 +156,7 @@ class NodeStatus:
         yield "corruptions_found", sum(self.turn.incidents.found.values())
         yield "corruptions_repaired", sum(self.turn.incidents.repaired.values())
 
-    def _counts(self) -> Fields:
+    def _counts(self, data: DataSummary) -> Fields:
         clients = self._clients
         yield "turns", self.turn.number
         yield "total_connections_received", clients.connections_received
@@ -166,14 +169,13 @@ class NodeStatus:
         yield "rejected_connections", clients.connections_rejected
         yield "expired_keys", self._applier.evaluation.expired_keys
         yield "redelivered_elements", self._sessions.redelivered
-        receipts = [db.get(RECEIPTS) for db in self._applier.keyspace.databases.values()]
-        yield "receipts", sum(HASH.read(each).count for each in receipts if type(each) in HASH.classes)
+        yield "receipts", data.receipts
         yield "evicted_keys", 0
         yield "evicted_clients", self._sessions.memory.evicted
         yield "keyspace_hits", self._stats.hits
         yield "keyspace_misses", self._stats.misses
 
-    def _consensus(self) -> Fields:
+    def _consensus(self, data: DataSummary) -> Fields:
         raft, applied_seq = self._raft, self._applier.applied_seq
         yield "node", raft.id
         yield "role", raft.role
@@ -200,14 +202,14 @@ class NodeStatus:
         yield "strays", raft.divergence or ""
         yield "state", self.state()
         yield "why_no_leader", self.why_no_leader()
-        yield "why_no_writes", self.why_no_writes()
+        yield "why_no_writes", self.why_no_writes(data)
         yield "log_bytes", raft.index.bytes
         yield "oldest_seq", raft.index.base_seq + 1
         yield "checkpoint_bytes", self.checkpoints.newest.size if self.checkpoints.newest else 0
         yield from self.checkpoints.retention_fields()
-        yield "keys", len(self._applier.keyspace)
+        yield "keys", data.keys
         yield "memory_bytes", info.resident_bytes()
-        yield "dataset_bytes", self._applier.keyspace.memory
+        yield "dataset_bytes", data.memory
         yield "maxmemory_bytes", self.config.maxmemory
         yield "redeliver_keys", self.config.redeliver_keys
         yield from self._membership_fields()
@@ -279,11 +281,10 @@ class NodeStatus:
             if progress.has_disk_space is not None:
                 yield "room", int(progress.has_disk_space)
 
-    def _keyspace(self) -> Fields:
-        for number, db in sorted(self._applier.keyspace.databases.items()):
-            if db.count:
-                ttl_ms = db.expiries.average_ttl_ms(self._time.now_ms)
-                yield f"db{number}", f"keys={db.count},expires={db.expiries.count},avg_ttl={ttl_ms}"
+    def _keyspace(self, data: DataSummary | None) -> Fields:
+        data = data or self._summarize_data()  # Only this section needs a new sample of the TTLs.
+        for number, (keys, expiries) in sorted(data.databases.items()):
+            yield f"db{number}", f"keys={keys},expires={expiries},avg_ttl={data.average_ttls_ms.get(number, 0)}"
 
     def replication_info(self) -> ReplicationInfo:
         """Return the node's role in Redis's terms.
@@ -367,6 +368,7 @@ class NodeStatus:
         self._check_checkpoint_overdue()
         self._warn_of_limits()
         self.health.sweep()
+        self._swept_data = self._summarize_data(self._swept_data)
 
     def _warn_of_limits(self) -> None:
         """A queue library may hide such an error and retry forever, so the operator must hear of it."""
@@ -458,7 +460,7 @@ class NodeStatus:
             "voters remain (for example, all data directories are copies), create a new cluster with `kvnode restore`"
         )
 
-    def why_no_writes(self) -> str:
+    def why_no_writes(self, data: DataSummary | None = None) -> str:
         """Explain why writes cannot succeed. Return "" if this node accepts them or can forward them to a leader."""
         raft, leader, disk = self._raft, self._raft.leading, self._disk
         if leader is None:
@@ -487,7 +489,7 @@ class NodeStatus:
             return f"the leader {raft.id} has no quorum: {', '.join(lacking)} may be unreachable, behind or non-voting"
         if disk.uncommitted_ms > raft.options.election_timeout_ms:
             return f"nothing has been committed for {disk.uncommitted_ms / 1000:.1f} s: check the nodes for slow disks"
-        if self._applier.evaluation.memory_limit.is_exceeded():
+        if self._applier.evaluation.memory_limit.is_exceeded_by((data or self._applier.keyspace).memory):
             return f"the data exceeds maxmemory on the leader {raft.id}: delete keys or raise the limit"
         if left_ms := self._sessions.client_pause.left_ms():
             return f"CLIENT PAUSE delays writes for another {left_ms / 1000:.1f} s: wait, or send CLIENT UNPAUSE"

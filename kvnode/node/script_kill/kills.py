@@ -41,6 +41,7 @@ class ScriptKills:
     def __init__(self, sessions: Sessions, peers: Peers, nonce: int) -> None:
         self.poll: Callable[[], None] = lambda: None
         self.send_now: Resend = lambda frames: None
+        self.is_polling = False
         self._sessions = sessions
         self._peers = peers
         self._last_run = nonce
@@ -54,13 +55,20 @@ class ScriptKills:
     def message_handlers(self) -> dict[type, Callable[..., object]]:
         return {ScriptRunning: self._on_running, KillScript: self.on_kill, ScriptEnded: self._on_ended}
 
+    def running_kind(self) -> str:
+        """Return "script" or "function" if the leader is known to be running a long one, and otherwise ""."""
+        running = self._own or self._leaders
+        return "" if running is None else "function" if running.is_function else "script"
+
     # The leader
 
     def on_long_script(self, name: bytes, is_function: bool) -> None:
         """The running script calls this at intervals. Raises ScriptStopped if it has been killed.
 
         Safety: The first poll precedes the run, because a kill that has been waiting may be for an earlier script."""
+        self.is_polling = True
         self.poll()
+        self.is_polling = False
         if self._own is None:
             self._last_run += 1
             self._own, self._killer = ScriptRunning(self._last_run, is_function), ""

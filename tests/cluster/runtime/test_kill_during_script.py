@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import socket
 import ssl
@@ -17,7 +18,7 @@ import pytest
 import redis
 
 from tests.support.certificates import Authority
-from tests.support.cluster.harness import HANG_S, Cluster, eventually
+from tests.support.cluster.harness import HANG_S, Cluster, eventually, program
 
 LOOP = "redis.call('SET', 'k', 'v') while true do end"
 USERS = "user default on >secret ~* &* +@all\nuser app on >secret ~* +@all -script|kill\n"
@@ -88,6 +89,31 @@ def test_new_and_open_connections_kill_only_with_the_permission(nodes):
                 assert killer.script_kill()
             assert killer.client_info().items() >= {"db": 3, "name": "killer"}.items()
             assert app.acl_whoami() == "app"
+
+
+def test_a_kill_may_follow_a_health_check_or_a_ready_check(nodes):
+    leader = nodes.wait_for_leader()
+    with endless(nodes, leader):
+        assert client(nodes, leader, health_check_interval=5).script_kill()
+    with endless(nodes, leader):
+        killer = client(nodes, leader)
+        assert killer.info().items() >= {"loading": 0, "keys": 0, "leader_running": "script"}.items()
+        assert killer.script_kill()
+
+
+@pytest.mark.parametrize("nodes", ["ABC plain"], indirect=True)
+def test_status_names_the_command_that_frees_the_leader(nodes):
+    def run(name, *arguments):
+        variables = os.environ | {"KVCLIENT_NODES": f"redis://:secret@{nodes.host}:{nodes.address(follower)[1]}"}
+        return subprocess.run([*program(name), *arguments], env=variables, capture_output=True, text=True, check=False)
+
+    leader, follower = each_role(nodes)
+    with endless(nodes, follower):
+        text = run("kvnode", "status").stdout
+        assert f"The leader {leader} is running a long script" in text
+        assert "no leader" not in text
+        assert run(*re.search("`(kvclient .*?)`", text)[1].split()).stdout == "OK\n"
+    assert nodes.info(follower)["leader_running"] == ""
 
 
 def test_functions_transactions_and_read_only_scripts_are_killed(nodes):
@@ -193,9 +219,10 @@ def test_redis_pys_default_retries_run_an_endless_script_once(nodes):
 
 
 @pytest.mark.timing
-def test_a_kill_frees_the_cluster_within_two_seconds(nodes):
+@pytest.mark.parametrize("source", [LOOP, "local s = ('\\0'):rep(4e6) while s <= s do end"], ids=["plain", "NUL"])
+def test_a_kill_frees_the_cluster_within_two_seconds(nodes, source):
     for id in each_role(nodes):
-        with endless(nodes, id):
+        with endless(nodes, id, lambda caller: caller.eval(source, 0, next(NUMBERS))):
             began = time.monotonic()
             client(nodes, id).script_kill()
         assert time.monotonic() - began < 2

@@ -7,12 +7,15 @@ from itertools import count
 import pytest
 
 from kvnode.access.rules import parse_permissions
+from kvnode.net.requests import Requests
 from kvnode.node.commands.during_script import answer_all, can_answer
 from kvnode.node.peers import wire
 from kvnode.node.script_kill.kills import NOT_BUSY
 from kvnode.node.script_kill.messages import KillScript, ScriptRunning
+from kvnode.node.sessions.session import Session
 from kvnode.scripting.stopped_calls import REFUSAL
 from kvnode.store.script_sources import sha_of
+from tests.support.node.clients import info_fields
 from tests.support.small_cluster import led_by
 
 LOOP = b"redis.call('SET', 'k', 'v') while true do end"
@@ -155,9 +158,30 @@ def test_a_connection_with_an_unsent_reply_or_unfinished_request_waits(cluster, 
     assert found == [False, True]
 
 
-@pytest.mark.parametrize("data", [b"GET k", b"PING", b"SELECT 1\r\nDBSIZE", b"CLIENT KILL ID 1", b"*2", b"*x"])
+@pytest.mark.parametrize("data", [b"GET k", b"INFO", b"SELECT 1\r\nDBSIZE", b"CLIENT KILL ID 1", b"*2", b"*x"])
 def test_other_commands_wait_for_the_script(cluster, data):
     assert run_and_kill(cluster, SLOW, kill=data) == (7, None)
+
+
+@pytest.mark.parametrize("at_poll", [1, 2])
+def test_a_new_connections_info_is_complete_and_omits_the_scripts_writes(at_poll):
+    cluster = start(maxmemory=100_000)
+    run(cluster, "SET before 1")
+    cluster.run(100)
+    before, during = info_fields(cluster.client("A")), {}
+    host, session = cluster["A"].services.host, Session(999, "127.0.0.1:1", Requests(), 0)
+    host.gate.log_out(session, 0)
+
+    def meanwhile():
+        assert answer_all(host, session, b"INFO persistence replication\r\n") is None
+        lines = answer_all(host, session, b"info\r\n").decode().splitlines()
+        during.update(line.split(":", 1) for line in lines if ":" in line)
+
+    source = b"redis.call('SET', 'k', ('v'):rep(2e5)) while true do end"
+    run(cluster, [b"EVAL", source, b"0"], meanwhile=meanwhile, at_poll=at_poll)
+    assert during.keys() == before.keys()
+    for name in ("db0", "keys", "dataset_bytes", "used_memory_dataset", "why_no_writes", "serving"):
+        assert during[name] == before[name]
 
 
 def test_a_timed_out_call_is_refused_for_a_minute_or_until_the_limit_is_raised():
@@ -170,6 +194,7 @@ def test_a_timed_out_call_is_refused_for_a_minute_or_until_the_limit_is_raised()
     assert run(cluster, "CONFIG SET script_time_max_ms 199", ENDLESS) == f"-{REFUSAL}"
     assert run(cluster, "CONFIG SET script_time_max_ms 201", ENDLESS).startswith(TIMED_OUT)
     assert run(cluster, ENDLESS) == f"-{REFUSAL}"
+    assert "SCRIPT FLUSH" in REFUSAL
     assert run(cluster, "SCRIPT FLUSH", ENDLESS).startswith(TIMED_OUT)
 
 

@@ -1,6 +1,8 @@
 """Tests for the explanations that both status commands print."""
 
-from kvclient.cli.status import why_no_leader
+from kvclient.calls import NodeStatus
+from kvclient.cli.output import Form, Output
+from kvclient.cli.status import show, why_no_leader
 
 
 def test_a_leader_that_has_followers_but_does_not_answer_is_named():
@@ -18,3 +20,17 @@ def test_only_voters_count_toward_a_lost_quorum():
 
     assert wiped("DE", "A,B,C,D") == []
     assert wiped("CD", "A,B,C,D")[0].startswith("Quorum is lost permanently")
+
+
+def test_a_silent_leaders_function_is_named_with_its_kill():
+    follower = {"node": "B", "leader": "A", "leader_running": "function"}
+    for has_leader in (False, True):
+        [line] = why_no_leader([follower], has_leader=has_leader)
+        assert "`kvclient raw FUNCTION KILL`" in line
+    assert why_no_leader([{"node": "A", "leader": "A"}, follower], has_leader=True) == []
+
+
+def test_piped_output_warns_of_unprotected_queues_on_standard_error(capsys):
+    show([NodeStatus("a:1", {"node": "A", "unprotected_queues": "emails"}, None)], Output(Form.RAW, has_color=False))
+    table, warnings = capsys.readouterr()
+    assert (len(table.splitlines()), "pops from emails" in warnings) == (2, True)
