@@ -80,7 +80,7 @@ class NodeStatus:
         self.fsync_latencies = Latencies()  # The runtime replaces it with that of the log.
         self.reset_fsync_max: Callable[[], None] = lambda: None  # The runtime provides it.
         self.leader_changes = self._last_led_term = 0
-        self._swept_data = self._summarize_data()
+        self._swept_data = DataSummary(self._applier.keyspace)
 
     def on_leader_change(self) -> None:
         """Count each term in which this node has known a leader."""
@@ -90,16 +90,13 @@ class NodeStatus:
 
     # INFO
 
-    def _summarize_data(self, earlier: DataSummary | None = None) -> DataSummary:
-        return DataSummary(self._applier.keyspace, self._time.now_ms, earlier)
-
     def sections(self, *, is_in_script: bool = False) -> dict[str, Fields]:
         """Return the INFO sections.
 
         Raft and Replication both have a `role` field. Replication comes later, so that a client that merges all
         sections ends up with the Redis value."""
         # Safety: A running script's writes are half done and may be rolled back, so INFO does not count them.
-        data = self._swept_data if is_in_script else self._summarize_data(self._swept_data)
+        data = self._swept_data if is_in_script else DataSummary(self._applier.keyspace)
         return {
             "Server": info.server(self.config, self.turn.now_ms - self._started_ms, self.turn.wall_ms),
             "Clients": self._client_fields(),
@@ -110,7 +107,7 @@ class NodeStatus:
             "Replication": info.replication(self.replication_info()),
             "CPU": info.cpu(),
             "Commandstats": self._stats.fields(),
-            "Keyspace": self._keyspace(data if is_in_script else None),
+            "Keyspace": self._keyspace(data, is_in_script),
         }
 
     def _client_fields(self) -> Fields:
@@ -281,10 +278,11 @@ class NodeStatus:
             if progress.has_disk_space is not None:
                 yield "room", int(progress.has_disk_space)
 
-    def _keyspace(self, data: DataSummary | None) -> Fields:
-        data = data or self._summarize_data()  # Only this section needs a new sample of the TTLs.
+    def _keyspace(self, data: DataSummary, is_in_script: bool) -> Fields:
+        databases = self._applier.keyspace.databases
         for number, (keys, expiries) in sorted(data.databases.items()):
-            yield f"db{number}", f"keys={keys},expires={expiries},avg_ttl={data.average_ttls_ms.get(number, 0)}"
+            ttl_ms = 0 if is_in_script else databases[number].expiries.average_ttl_ms(self._time.now_ms)
+            yield f"db{number}", f"keys={keys},expires={expiries},avg_ttl={ttl_ms}"
 
     def replication_info(self) -> ReplicationInfo:
         """Return the node's role in Redis's terms.
@@ -368,7 +366,7 @@ class NodeStatus:
         self._check_checkpoint_overdue()
         self._warn_of_limits()
         self.health.sweep()
-        self._swept_data = self._summarize_data(self._swept_data)
+        self._swept_data = DataSummary(self._applier.keyspace)
 
     def _warn_of_limits(self) -> None:
         """A queue library may hide such an error and retry forever, so the operator must hear of it."""
