@@ -348,7 +348,8 @@ class Node:
         self._sweep_due_ms = self.current_turn.now_ms + SWEEP_INTERVAL_MS
         self._check_disk()
         self.long_turns.sweep()
-        self.cluster.split_guard.check()
+        if self.raft.may_be_outdated:
+            self.cluster.split_guard.check()
         self.cluster.time.sweep()
         self.status.sweep()
         self.services.sweep()

@@ -68,7 +68,7 @@ class SplitGuard:
         return self._listen_ms > 0 or bool(self._unanswered)
 
     def check(self) -> None:
-        """Call this periodically, and when the links have new handshakes. Raises SecondCluster."""
+        """Call this after new handshakes, and periodically while `may_be_outdated` is set. Raises SecondCluster."""
         raft, now_ms = self._raft, self._turn.now_ms
         self._listen_ms = 0.0 if raft.leader else self._listen_ms - min(now_ms - self._checked_ms, STEP_MS_MAX)
         self._checked_ms = now_ms

@@ -67,7 +67,7 @@ class Health:
     def sweep(self) -> None:
         """As the leader, name the absent members for as long as there are any, and once more after that."""
         raft = self._raft
-        if raft.leading is None or self._sessions.applier.keyspace.version < versions.ABSENT_MEMBERS:
+        if self._sessions.applier.keyspace.version < versions.ABSENT_MEMBERS:
             return
         unavailable = [peer for peer in raft.peers if not self.is_available(peer)]
         if unavailable or self._absent.unavailable:

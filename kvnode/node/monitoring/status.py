@@ -84,6 +84,7 @@ class NodeStatus:
 
     def on_leader_change(self) -> None:
         """Count each term in which this node has known a leader."""
+        self._swept_data = DataSummary(self._applier.keyspace)
         if self._raft.leader is not None and self._raft.term != self._last_led_term:
             self._last_led_term = self._raft.term
             self.leader_changes += 1
@@ -365,8 +366,9 @@ class NodeStatus:
             turn.log_event("warning", log_events.LOG_TIME_AHEAD, {"days": round(-skew_ms / 86_400_000)})
         self._check_checkpoint_overdue()
         self._warn_of_limits()
-        self.health.sweep()
-        self._swept_data = DataSummary(self._applier.keyspace)
+        if self._raft.leading is not None:  # Only the leader reports absent members and runs scripts.
+            self.health.sweep()
+            self._swept_data = DataSummary(self._applier.keyspace)
 
     def _warn_of_limits(self) -> None:
         """A queue library may hide such an error and retry forever, so the operator must hear of it."""

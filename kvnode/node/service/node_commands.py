@@ -62,18 +62,22 @@ class NodeCommands:
 
     def announce_leader(self) -> None:
         """Tell Sentinel clients if the leader or the voters have changed. The node calls this periodically."""
-        old, leader = self._announced, self._sessions.raft.leader
-        if leader is not None and (old is None or old.id != leader) and (new := self.host.topology().master):
-            self._announced = new
+        old, raft = self._announced, self._sessions.raft
+        has_new_leader = old is None or old.id != raft.leader
+        has_new_voters = raft.membership.seq != self._announced_members_seq and not raft.is_changing_members
+        if raft.leader is None or not (has_new_leader or has_new_voters):
+            return
+        topology = self.host.topology()
+        if topology.master is None:
+            return
+        if has_new_leader:
+            self._announced = topology.master
             if old is not None:
-                announce_switch(self.host, old, new)
-        raft = self._sessions.raft
-        if raft.membership.seq != self._announced_members_seq and leader is not None and not raft.is_changing_members:
-            topology = self.host.topology()
-            if topology.master is not None and raft.id in topology.serving:
-                if self._announced_voters:
-                    announce_voters(self.host, self._announced_voters, topology.voters, topology.master)
-                self._announced_voters, self._announced_members_seq = topology.voters, raft.membership.seq
+                announce_switch(self.host, old, topology.master)
+        if has_new_voters and raft.id in topology.serving:
+            if self._announced_voters:
+                announce_voters(self.host, self._announced_voters, topology.voters, topology.master)
+            self._announced_voters, self._announced_members_seq = topology.voters, raft.membership.seq
 
     def refuse_for_subscriber(self, session: Session, batch: RequestBatch) -> bool:
         """Refuse the next command if a connection with subscriptions may not send it. Return whether it did."""
