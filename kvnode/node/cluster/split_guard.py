@@ -75,9 +75,9 @@ class SplitGuard:
         self._unanswered -= raft.links
         for outsider in self._links.take_outsiders():
             self._on_outsider(outsider)
-        newer = self._peer_with_newer_members()
+        newer = self._peers_with_newer_members()
         if newer and self._is_sole_voter():  # No change could have been committed without it.
-            raise self._outdated(newer)
+            raise self._outdated(newer[0])
         was_held, raft.may_be_outdated = raft.may_be_outdated, self.is_listening or bool(newer)
         if raft.may_be_outdated:
             if raft.role != Role.FOLLOWER:
@@ -102,19 +102,23 @@ class SplitGuard:
             )
 
     def check_resync(self, after_seq: int) -> None:
-        """Raise SecondCluster if truncating the log would erase what an outdated quorum has committed."""
-        if after_seq < self._raft.commit_seq and (newer := self._peer_with_newer_members()):
-            raise self._outdated(newer)
+        """Raise SecondCluster if truncating the log may erase what an outdated quorum has committed.
+
+        That takes enough outdated voters, and an election among them. Otherwise this log is only corrupt and behind."""
+        raft, index, newer = self._raft, self._raft.index, self._peers_with_newer_members()
+        if not newer or len({*raft.membership.voters} - {*newer, raft.leader}) < raft.quorum:
+            return
+        has_election = after_seq < index.base_seq or index.term_at(after_seq) < index.last_term
+        if after_seq < raft.commit_seq and has_election:
+            raise self._outdated(newer[0])
 
     def _is_sole_voter(self) -> bool:
         return self._raft.may_vote and self._raft.membership.voters == (self._raft.id,)
 
-    def _peer_with_newer_members(self) -> str:
+    def _peers_with_newer_members(self) -> list[str]:
         """The records channel does not count, because it opens before the peer is known to be of this cluster."""
-        for link in (*self._links.accepted.values(), *self._links.dialed.values()):
-            if link.info.members_seq > self._raft.membership.seq and link.channel != RECORDS:
-                return link.peer
-        return ""
+        links, seq = (*self._links.accepted.values(), *self._links.dialed.values()), self._raft.membership.seq
+        return sorted({link.peer for link in links if link.info.members_seq > seq and link.channel != RECORDS})
 
     def _outdated(self, peer: str) -> SecondCluster:
         cause = f"The data directory of {self._raft.id} is an old copy: it lacks a change of members that {peer} has"
@@ -123,10 +127,10 @@ class SplitGuard:
     def why_waiting(self) -> str:
         """Explain why this node neither founds a cluster nor campaigns, or return ""."""
         me, links = self._raft.id, self._links
-        if self._raft.may_vote and (newer := self._peer_with_newer_members()):
+        if self._raft.may_vote and (newer := self._peers_with_newer_members()):
             return (
-                f"{me} cannot lead, because its log lacks a change of members that {newer} has: start all members. If "
-                f"most of them run on old copies of their data, create a new cluster with `kvnode restore` on {newer}"
+                f"{me} cannot lead, because its log lacks a change of members that {newer[0]} has: start all members. "
+                "If most of them run on old copies, create a new cluster with `kvnode restore` from the others' data"
             )
         if not self.is_listening:
             return ""

@@ -10,6 +10,8 @@ from kvnode.admin.restore.bootstrap import create_member
 from kvnode.config.members import generate_name
 from kvnode.log.identity import Identity
 from kvnode.node.cluster.split_guard import LISTEN_MS
+from tests.support.log.memory_disk import MemoryDisk
+from tests.support.node.forged_records import forged
 from tests.support.node.members import between, handshake, restart, voters
 from tests.support.small_cluster import DIRECTORY, Cluster, led_by
 
@@ -41,6 +43,11 @@ def start_on(cluster, ids, disks=None):
         if disks:
             cluster.hosts[id].disk = disks[id]
     cluster.start(*ids)
+
+
+def restore(disk, owner, source):
+    id, seq = owner.cluster_id, source.end.seq
+    create_member(disk, DIRECTORY, owner, lambda: write_initial_checkpoint(disk, DIRECTORY, id, source, seq))
 
 
 def check_rejoins(cluster, id):
@@ -130,8 +137,7 @@ def test_founder_that_is_restored_again_rejoins():
     source = read_copy(led_by("A").hosts["A"].disk, DIRECTORY).source
     cluster = Cluster("A", down="A", may_vote=False)
     disk, id = cluster.hosts["A"].disk, cluster.cluster_id
-    owner = Identity(id, "A", ("A",), may_vote=False)
-    create_member(disk, DIRECTORY, owner, lambda: write_initial_checkpoint(disk, DIRECTORY, id, source, 1))
+    restore(disk, Identity(id, "A", ("A",), may_vote=False), source)
     restored = {"A": disk.after_crash("synced")}
     cluster.start("A")
     grown("A", "BC", cluster=cluster)
@@ -234,6 +240,28 @@ def test_outdated_quorum_stops_leading_when_it_meets_the_others():
     cluster.run(2000)
     assert not cluster.leaders
     assert "lacks a change of members" in cluster["A"].cluster.split_guard.why_waiting()
+    disk, id = MemoryDisk(), (new := Cluster("D", down="D", may_vote=False)).cluster_id
+    restore(disk, Identity(id, "D", ("D",), may_vote=False), read_copy(cluster.hosts["D"].disk, DIRECTORY).source)
+    start_on(new, "D", {"D": disk})
+    assert new.client("D").wait_for("GET k") == b"v"
+
+
+@pytest.mark.parametrize("has_election", [False, True])
+def test_corrupt_member_that_has_missed_a_change_repairs_itself(has_election):
+    cluster = led_by("A")
+    for value in ("v1", "v2", "v3"):
+        cluster.client("A").wait_for(f"SET k {value}")
+    if has_election:
+        cluster.elect("B")
+    cluster.run(200)
+    records = cluster.hosts["C"].records
+    cluster.crash("C")
+    assert cluster.ask_to_add("D") == b"OK"
+    cluster.run(200)
+    cluster.hosts["C"].records = forged(records, 2)
+    cluster.start("C")
+    cluster.run_until(lambda: cluster["C"].raft.may_vote and cluster["C"].raft.membership.learner)
+    assert cluster.hosts["C"].raws == cluster.hosts["A"].raws
 
 
 def test_outdated_quorum_is_not_erased_by_the_current_leader():
