@@ -355,7 +355,7 @@ def test_a_pop_is_not_confirmed_while_its_reply_is_still_in_the_node(end, left):
 def test_status_reports_patterns_that_differ_between_members():
     cluster = led_by("A")
     ask(cluster, "CONFIG SET redeliver_keys jobs:*", "B")
-    members = [dict(cluster[id].status._consensus()) for id in "AB"]
+    members = [dict(cluster[id].status.sections()["Raft"]) for id in "AB"]
     (line,) = [line for line in details(members, members[0]) if "redeliver_keys" in line]
     assert line.endswith("huey.redis.*', B 'jobs:*'.")
     assert not any("redeliver_keys" in line for line in details(members[:1], members[0]))
