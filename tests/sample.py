@@ -28,6 +28,7 @@ EXCLUDED_TESTS = (
     # Each of these takes so long that it would use up most of the sample.
     "tests/cluster/node/test_exactly_once.py::test_clients_of_surviving_nodes_",
     "tests/cluster/manual/test_security_manual.py",
+    "tests/cluster/releases/test_rolling_upgrade.py::test_upgrade_under_varied_load",
     "tests/fault_matrix/test_network.py::test_n03_",
     "tests/fault_matrix/test_one_fault.py",
     "tests/torture/test_torture.py::test_cluster_recovers_from_every_kind_of_fault",

@@ -43,7 +43,10 @@ def test_sole_founder_needs_join_before_it_grows():
 
 def test_wiped_founder_with_join_does_not_found_a_second_cluster():
     cluster = grown()
+    cluster.partition("A")
     restart(cluster, "A", wiped=True)
+    cluster.run(split_guard.LISTEN_MS + 200)
+    cluster.heal()
     assert begin(cluster, "A", "GET k").take() == []
     assert "lists no running member" in str(cluster.hosts["A"].log_events)
     restart(cluster, "A", knows="AC")

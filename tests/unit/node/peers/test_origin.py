@@ -11,6 +11,7 @@ from kvnode.admin.backup.source import identity_of
 from kvnode.admin.restore.bootstrap import create_member
 from kvnode.log.directory import read_identity
 from kvnode.log.identity import EMPTY_ORIGIN, Identity
+from kvnode.node.cluster.split_guard import LISTEN_MS
 from tests.support.small_cluster import DIRECTORY, Cluster, led_by
 
 MONDAY, MONDAY_EVENING, TUESDAY = 2, 20, 30
@@ -158,7 +159,7 @@ def test_a_restored_founder_with_join_does_not_lead_beside_its_cluster():
     restore(cluster, "A", MONDAY)
     cluster.hosts["A"].join = cluster.cluster_id
     cluster.start("A")
-    cluster.run(1_500)
+    cluster.run(LISTEN_MS + 1_500)
     assert not cluster.leaders
 
 
