@@ -160,7 +160,7 @@ def wait_until_blocked(cluster: Cluster, id: str) -> None:
     def is_blocked() -> bool:
         with cluster.connect(id, timeout_s=0.3) as wire:
             try:
-                wire.ask(b"PING\r\n")
+                wire.ask(b"ECHO free\r\n")  # PING is answered during a script.
             except TimeoutError:
                 return True
         return False
