@@ -74,17 +74,15 @@ class Jobs:
         self._check_pauses(records)
 
     def _check_pauses(self, records: list[Record]) -> None:
-        end_ms = last_ms = 0
+        """A jump of all clocks ends a pause, and the log does not show a jump that was corrected between records."""
+        end_ms = 0
         for record in records:
-            if record.time_ms < last_ms:
-                end_ms = 0  # The pause may have ended before this correction, without a record to show it.
-            last_ms = record.time_ms
             for seq, entry in enumerate(record.entries, record.first_seq):
                 effects = [effect for _, effect in effects_of(entry) if len(effect) > 1]
                 if [effect[0] for effect in effects if effect[1] == RECEIPTS] == ["HDEL"]:
                     self.world.count("receipts returned", any(effect[1] in KEYS for effect in effects))
                     continue
-                if record.time_ms >= end_ms:
+                if record.time_ms >= end_ms or self.world.were_clocks_ahead:
                     end_ms = 0
                 for verb, key, *operands in effects:
                     if (verb, key) == ("SETTING", b"client-pause"):

@@ -51,3 +51,15 @@ def test_a_founder_that_gets_join_before_its_first_vote_waits_and_says_how_to_go
     host.join = ""
     cluster.start("A")
     assert cluster.client("A").wait_for("SET key value") == b"OK"
+
+
+def test_a_pause_follows_cluster_time_when_all_clocks_jump() -> None:
+    cluster = led_by("A", "A")
+    client = cluster.client("A")
+    client.wait_for("CLIENT PAUSE 60000")
+    client.send("SET key value")
+    cluster.run(1000)
+    assert client.take() == []
+    cluster.hosts["A"].wall_offset_ms = 7_200_000
+    cluster.run(1000)
+    assert client.take() == [b"OK"]
