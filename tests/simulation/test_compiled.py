@@ -6,6 +6,7 @@ This shows that simulation results for the source also apply to the compiled bui
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -27,7 +28,10 @@ print(json.dumps([[result.violation, result.events, result.trace] for result in 
 @pytest.mark.skipif(not is_build_current(), reason="kvnode is not compiled here, or was changed since")
 def test_compiled_build_produces_the_same_traces_as_the_source(tmp_path: Path) -> None:
     (tmp_path / "tests").symlink_to(ROOT / "tests")  # Link only the tests, so that the installed kvnode is imported.
-    done = subprocess.run([sys.executable, "-c", SCRIPT], cwd=tmp_path, capture_output=True, text=True, check=False)
+    environment = os.environ | {"PYTHONPATH": ""}  # tests/sample.py points it at the source.
+    done = subprocess.run(
+        [sys.executable, "-c", SCRIPT], cwd=tmp_path, env=environment, capture_output=True, text=True, check=False
+    )
     assert done.returncode == 0, done.stderr
     for seed, (violation, events, trace) in zip(SEEDS, json.loads(done.stdout), strict=True):
         result = run(seed)
