@@ -22,6 +22,12 @@ if signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:
 
 guard.install()
 
+MARKERS = {
+    "alone": "needs most of the machine's memory, disk or CPU, so no other test runs beside it",
+    "root": "needs root, and is skipped for other users",
+    "slow": "takes over 20 seconds, so `make test-system` omits it",
+    "unprivileged": "expects a permission error, and is skipped for root",
+}
 ROOT_FIXTURES = {"small_disk", "small_disks", "namespace"}
 """These fixtures mount a file system or create a network namespace, so they imply the `root` marker."""
 
@@ -34,7 +40,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     for name, suite in SUITES.items():
         config.addinivalue_line("markers", f"{name}: the test {suite.description}")
-    config.addinivalue_line("markers", "root: the test needs root, and is skipped for other users")
+    for name, description in MARKERS.items():
+        config.addinivalue_line("markers", f"{name}: the test {description}")
     forms.is_full = config.getoption("full")
     # Hypothesis must not judge a test by its duration, because the machine may be busy.
     untimed = settings(settings.get_profile("default"), deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -52,6 +59,8 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     if item.get_closest_marker("root"):
         item.add_marker(pytest.mark.system)
         item.add_marker(pytest.mark.skipif(os.geteuid() != 0, reason="needs root"))
+    if item.get_closest_marker("unprivileged"):
+        item.add_marker(pytest.mark.skipif(os.geteuid() == 0, reason="root may read everything"))
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
