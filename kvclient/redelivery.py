@@ -1,6 +1,6 @@
 """Predicts which blocking pops a cluster leaves unprotected, and says what to do about them.
 
-kvclient cannot import kvnode, so tests/unit/node/service/test_queues.py compares these rules with those of a node.
+kvclient cannot import kvnode, so tests/unit/node/queues/test_queues.py compares these rules with those of a node.
 """
 
 from __future__ import annotations

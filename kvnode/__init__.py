@@ -5,7 +5,6 @@ The names in `__all__` are the public interface; see docs/use/LOCAL_CLUSTER.md. 
 PYTEST_DONT_REWRITE keeps pytest from warning if a program imports this package first.
 """
 
-__version__ = "0.5.0"
 __all__ = ["LocalCluster", "LocalClusterError", "local_cluster"]
 
 TYPE_CHECKING = False  # Importing it from `typing` would take longer than the rest of this file.
@@ -14,10 +13,16 @@ _IN_MYPYC = False  # setup.py sets it, so that the build does not analyze the to
 if TYPE_CHECKING and not _IN_MYPYC:
     from kvnode.local.cluster import LocalCluster, LocalClusterError, local_cluster
 
+    __version__: str
+
 if not TYPE_CHECKING:
 
     def __getattr__(name: str) -> object:
         """Import the public names on first use, because every node and every pytest run imports this package."""
+        if name == "__version__":
+            from kvnode.versions import RELEASE
+
+            return RELEASE
         if name not in __all__:
             raise AttributeError(f"module 'kvnode' has no attribute {name!r}")
         from kvnode.local import cluster
@@ -25,4 +30,4 @@ if not TYPE_CHECKING:
         return getattr(cluster, name)
 
     def __dir__() -> list[str]:
-        return [*globals(), *__all__]
+        return [*globals(), *__all__, "__version__"]

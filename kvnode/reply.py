@@ -144,7 +144,7 @@ def transferring(leader: str) -> str:
 def over_limit(text: str, setting: str) -> str:
     """Return the text of an error for work that exceeds a setting in `settings.WORK_LIMITS`.
 
-    The client's node recognizes the advice, and counts and logs the error (node/monitoring/error_stats.py). The advice
+    The client's node recognizes the advice, and counts and logs the error (node/stats/error_stats.py). The advice
     names all nodes, because the leader's value applies to a write, and any node can become the leader."""
     return f"{text}; raise {setting} with CONFIG SET on every node"
 

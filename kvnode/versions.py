@@ -1,9 +1,11 @@
-"""The cluster version that each feature needs. The log and the handshake call this number the level.
+"""This release, and the cluster version that each feature needs. The log and the handshake call the latter the level.
 
 Safety: a feature is used only when every member supports its version (node/cluster/cluster_version.py).
 """
 
 from typing import Final
+
+RELEASE: Final = "0.5.0"
 
 CHECKPOINTS: Final = 1
 CLOCK_READINGS: Final = 1

@@ -10,7 +10,7 @@ from typing import Final
 
 from kvnode import versions
 from kvnode.log.files import RealFiles
-from kvnode.node.checkpoints.fold import Folding
+from kvnode.node.checkpoint_builder.fold import Folding
 from kvnode.reply import CommandError, Reply
 from kvnode.scripting.scripts import Scripts
 from kvnode.store import running

@@ -27,7 +27,7 @@ from kvnode.admin.records_client import ClientPort, RecordsClient, RecordsError,
 from kvnode.admin.reporter import Progress, Reporter
 from kvnode.config.config import PEER_PORT_OFFSET
 from kvnode.config.members import Address
-from kvnode.log.damage import Hole, entries
+from kvnode.log.damage import Gap, entries
 from kvnode.log.directory import LOCK, check_file_types, owners, read_identity, segment_paths
 from kvnode.log.errors import DoesNotFit, LogError
 from kvnode.log.files import REAL
@@ -35,8 +35,8 @@ from kvnode.log.identity import Identity
 from kvnode.log.record import BadRecord
 from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.repair.filler import select_missing_records
-from kvnode.node.disk.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
-from kvnode.node.repair.messages import Fetched
+from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
+from kvnode.node.protocol.repair import Fetched
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
 
 PATIENCE_S = 10.0
@@ -54,10 +54,10 @@ _WHY = {
 class RecordsUnavailableError(Exception):
     """No member supplied the records for a gap. `answers` holds each member's reason as a short phrase."""
 
-    def __init__(self, hole: Hole, answers: Mapping[Address, str]) -> None:
+    def __init__(self, gap: Gap, answers: Mapping[Address, str]) -> None:
         reasons = "; ".join(why if str(address) in why else f"{address}: {why}" for address, why in answers.items())
         super().__init__(
-            f"no member could supply {entries(hole.first_seq, hole.last_seq)}: {reasons}. Retry with other members, "
+            f"no member could supply {entries(gap.first_seq, gap.last_seq)}: {reasons}. Retry with other members, "
             "or start the node, which asks all members and reports an error if none has the entries."
         )
 
@@ -98,17 +98,17 @@ class Source:
 class Repair:
     """Fills the gaps of a corrupt log from `sources`, which are tried in order.
 
-    `holes` lists the gaps at the start and `closed` the repaired ones. `given` counts the entries in them that each
+    `gaps` lists the gaps at the start and `closed` the repaired ones. `given` counts the entries in them that each
     member supplied. `bytes` is the total size of the fetched records, and `bytes_expected` estimates its final value
     from the average size of the readable entries.
     """
 
     def __init__(self, log: DamagedLog, sources: Sequence[Source], node_id: str, log_bytes: int) -> None:
         self.node_id = node_id
-        self.holes = tuple(log.holes)
-        missing = sum(len(range(hole.first_seq, hole.last_seq + 1)) for hole in self.holes)
+        self.gaps = tuple(log.gaps)
+        missing = sum(len(range(gap.first_seq, gap.last_seq + 1)) for gap in self.gaps)
         self.bytes_expected = log_bytes * missing // max(log.last_seq - missing, 1)
-        self.closed: list[Hole] = []
+        self.closed: list[Gap] = []
         self.given: Counter[Address] = Counter()
         self.bytes = 0
         self._log = log
@@ -116,40 +116,40 @@ class Repair:
 
     def run(self, progress: Progress) -> None:
         """Fill all gaps in order. Raises `RecordsUnavailableError` or Failure; filled gaps stay repaired."""
-        while self._log.holes:
-            hole = self._log.holes[0]
+        while self._log.gaps:
+            gap = self._log.gaps[0]
             try:
-                self._close(hole, progress)
+                self._close(gap, progress)
             except LogError as error:
                 raise Failure(str(error)) from None
-            self.closed.append(hole)
+            self.closed.append(gap)
 
-    def _close(self, hole: Hole, progress: Progress) -> None:
-        if hole.first_seq > hole.last_seq:
+    def _close(self, gap: Gap, progress: Progress) -> None:
+        if gap.first_seq > gap.last_seq:
             self._log.repair([], is_first=True)  # No entries are missing: only stray bytes or a header are corrupt.
             return
         answers: dict[Address, str] = {}
         # The first source may supply uncommitted records from a diverged log. If the gap cannot be completed, start
         # again without that source.
         for first in range(len(self._sources)):
-            if self._fill(hole, self._sources[first:], answers, progress):
+            if self._fill(gap, self._sources[first:], answers, progress):
                 return
-        raise RecordsUnavailableError(hole, answers)
+        raise RecordsUnavailableError(gap, answers)
 
-    def _fill(self, hole: Hole, sources: Sequence[Source], answers: dict[Address, str], progress: Progress) -> bool:
+    def _fill(self, gap: Gap, sources: Sequence[Source], answers: dict[Address, str], progress: Progress) -> bool:
         """Fill the gap from its start, moving to the next source whenever one fails. Return whether it succeeded."""
-        at = hole.before
+        at = gap.before
         given: Counter[Address] = Counter()
         queue = deque(sources)
         failed_sources = 0
-        while at.seq < hole.last_seq:
+        while at.seq < gap.last_seq:
             source = queue[0]
             try:
                 answer = source.fetch(at.seq, at.checksum)
                 if not answer.records:
                     raise RecordsError(_WHY.get(answer.why, f"unexpected reply {answer.why!r:.40}"))
-                records, end = select_missing_records(hole, at, answer.records)
-                self._log.repair(records, is_first=at == hole.before)
+                records, end = select_missing_records(gap, at, answer.records)
+                self._log.repair(records, is_first=at == gap.before)
             except (RecordsError, DoesNotFit) as error:
                 answers[source.address] = str(error)
                 queue.rotate(-1)

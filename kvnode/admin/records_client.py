@@ -23,10 +23,10 @@ from typing import TypeVar
 from kvnode.config.config import RECORD_BYTES_MAX
 from kvnode.config.members import MEMBER_URI, Address
 from kvnode.net.frames import FrameError, Frames, frame, unpack
-from kvnode.node.checkpoints.messages import CheckpointPiece, FetchCheckpoint
 from kvnode.node.peers import wire
 from kvnode.node.peers.links import TLS_REQUIRED, WRONG_CERTIFICATE
-from kvnode.node.repair.messages import Fetch, Fetched
+from kvnode.node.protocol.checkpoints import CheckpointPiece, FetchCheckpoint
+from kvnode.node.protocol.repair import Fetch, Fetched
 from kvnode.runtime.peers.dialing import look_up
 from kvnode.runtime.tls.contexts import uris_of
 from kvnode.runtime.tls.errors import explain

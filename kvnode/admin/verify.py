@@ -261,7 +261,7 @@ def _check_log(survey: Survey) -> Results:
     what = f"{entries} in {count(sum(len(run.ends) for run in kept), 'record')} can be read"
     how = f"; {where['records']}" if "records" in where else ""
     yield "records", FAILURE if "records" in where else OK, f"{what}{how}"
-    what = f"the checksum chain is intact{' within the readable ranges' if survey.holes else ''}"
+    what = f"the checksum chain is intact{' within the readable ranges' if survey.gaps else ''}"
     yield (
         "chain",
         FAILURE if "chain" in where else OK,
@@ -324,18 +324,18 @@ def _ranges(survey: Survey) -> Iterator[Place]:
     """Yield the readable ranges, then the corrupt, missing and torn ones, in log order."""
     # A corrupt header that affects no entries is reported only by the `segments` check.
     breaks = [
-        gap for gap in survey.layout.breaks if gap.hole.check != "segments" or gap.hole.first_seq <= gap.hole.last_seq
+        each for each in survey.layout.breaks if each.gap.check != "segments" or each.gap.first_seq <= each.gap.last_seq
     ]
-    first_seqs = [survey.layout.base.seq + 1, *(gap.right.first_seq for gap in breaks)]
-    last_seqs = [*(gap.hole.before.seq for gap in breaks), survey.last_seq]
+    first_seqs = [survey.layout.base.seq + 1, *(each.right.first_seq for each in breaks)]
+    last_seqs = [*(each.gap.before.seq for each in breaks), survey.last_seq]
     for first_seq, last_seq in zip(first_seqs, last_seqs, strict=True):
         if first_seq <= last_seq:
             nowhere = {"path": None, "offset": None, "reason": ""}
             yield {"status": "readable", "first_seq": first_seq, "last_seq": last_seq, **nowhere}
-    for hole in [gap.hole for gap in breaks]:
+    for gap in [each.gap for each in breaks]:
         # If a gap starts before the segment in which it was detected, a segment file is missing.
-        is_missing = hole.first_seq < (first_seq_of(hole.path.name) or 0)
-        yield {"status": "missing" if is_missing else "damaged", **_place(hole)}
+        is_missing = gap.first_seq < (first_seq_of(gap.path.name) or 0)
+        yield {"status": "missing" if is_missing else "damaged", **_place(gap)}
     if (damage := survey.tail_damage) is not None:
         is_missing = damage.check == "tail" or damage.path == survey.directory
         yield {"status": "missing" if is_missing else "damaged", **_place(damage)}
@@ -411,9 +411,9 @@ def _why_foreign(survey: Survey, info: DirectoryInfo) -> str | None:
 
 
 def _describe_repair(survey: Survey) -> str:
-    missing = [hole for hole in survey.holes if hole.first_seq <= hole.last_seq]
+    missing = [gap for gap in survey.gaps if gap.first_seq <= gap.last_seq]
     if not missing:
         return "rewrite the corrupt parts of the log (no entries are missing)"
     is_one = len(missing) == 1 and missing[0].first_seq == missing[0].last_seq
-    ranges = named([format_range(_place(hole)) for hole in missing])
+    ranges = named([format_range(_place(gap)) for gap in missing])
     return f"fetch {'entry' if is_one else 'entries'} {ranges} from the other members"

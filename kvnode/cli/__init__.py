@@ -18,11 +18,11 @@ import click
 
 from kvclient.cli.streams import standard_streams
 from kvclient.cli.terminal import echo
-from kvnode import __version__
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.cli.common import FAILED, REFUSED
 from kvnode.config.config import ConfigError
 from kvnode.runtime.installation import build_name
+from kvnode.versions import RELEASE
 
 PACKAGES = {
     "cluster": ("start", "cluster", "status", "transfer-leader", "member", "replace-member", "checkpoint"),
@@ -63,7 +63,7 @@ class Group(click.Group):
     commands=Commands({name: package for package, names in PACKAGES.items() for name in names}),
     context_settings={"help_option_names": ["-h", "--help"]},
 )
-@click.version_option(__version__, prog_name="kvnode", message=f"%(prog)s %(version)s ({build_name()})")
+@click.version_option(RELEASE, prog_name="kvnode", message=f"%(prog)s %(version)s ({build_name()})")
 def main() -> None:
     """Run and administer kvnode, a Redis-compatible key-value store replicated with Raft.
 

@@ -37,7 +37,7 @@ class Damage:
 
 
 @dataclass(frozen=True, slots=True)
-class Hole(Damage):
+class Gap(Damage):
     """A gap in the log that peers can fill: missing, corrupt or diverged records that are followed by valid ones.
 
     `before` identifies the last valid record before the gap, and is RecordEnd() at the start of the log. The last

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from typing import Literal
 
-from kvnode.log.damage import Damage, Hole
+from kvnode.log.damage import Damage, Gap
 
 ADVICE = (
     "Nothing was changed. If the other nodes are healthy, move this directory away and restart the node, which then "
@@ -52,12 +52,12 @@ class DoesNotFit(LogError):
 class DamageError(LogError):
     """Data that was durable is corrupt or missing. Nothing in the directory was changed.
 
-    `damage` is the first problem, and `more` is the number of others. `holes` lists the gaps that peers can fill, and
+    `damage` is the first problem, and `more` is the number of others. `gaps` lists the gaps that peers can fill, and
     is empty if fetching records cannot repair the log.
     """
 
-    def __init__(self, damage: Damage, *, more: int = 0, holes: tuple[Hole, ...] = (), advice: str = ADVICE) -> None:
+    def __init__(self, damage: Damage, *, more: int = 0, gaps: tuple[Gap, ...] = (), advice: str = ADVICE) -> None:
         self.damage = damage
-        self.holes = holes
+        self.gaps = gaps
         others = f" Found {more} more corrupt range{'s' * (more > 1)}." if more else ""
         super().__init__(f"Corrupt or missing data in {damage}{others} {advice}")

@@ -16,7 +16,7 @@ The result depends on what was found:
 - Torn write: the first invalid record is above the durable marker, a crash could have caused it, and no later record
   shows that it was once intact. The log is truncated there, with a copy kept in `discarded/`.
 - Gaps: corrupt, missing or misplaced records are followed by valid ones. DamageError is raised and nothing is changed.
-  The caller fills its `holes` from peers (repair/damaged.py) and opens the directory again.
+  The caller fills its `gaps` from peers (repair/damaged.py) and opens the directory again.
 - Possible data loss: records at or below the marker are corrupt or missing with no valid record after them, all
   segments are missing, a metadata file is corrupt or missing, the marker belongs to another log, or the hard state is
   older than the log. The directory is fixed so that it can be opened, and the node is a non-voter until a leader has
@@ -251,14 +251,14 @@ class _Opening:
 
         This prevents a transient read error from causing data to be discarded.
         """
-        first: Damage | None = found.holes[0] if found.holes else found.tail_damage
+        first: Damage | None = found.gaps[0] if found.gaps else found.tail_damage
         good = [segment for segment in found.segments if not segment.problems]
         if first is None or len(good) == len(found.segments):
             return
         whose = self.wanted.cluster_id, self.wanted.node_id
         segments = read_segments(self.files, self.directory, whose, found.origin, known=good)
         again = resolve(segments, found.mark, found.origin.base)
-        if (again.end, len(again.breaks)) != (found.end, len(found.holes)):
+        if (again.end, len(again.breaks)) != (found.end, len(found.gaps)):
             raise LogError(
                 f"{first.path} could not be read at offset {first.offset} ({first.reason}), but a second read gave a "
                 "different result. Nothing was changed. Check the disk and restart the node."
@@ -270,10 +270,10 @@ class _Opening:
             self._refuse_foreign_log()
         match found.outcome(is_alone=self.wanted.is_alone):
             case Outcome.HEALS:
-                holes = tuple(found.holes)
-                raise DamageError(holes[0], more=len(holes) - 1, holes=holes, advice=REPAIR_ADVICE)
-            case Outcome.REFUSES if found.holes:
-                raise DamageError(found.holes[0], more=len(found.holes) - 1, advice=SINGLE_NODE_ADVICE)
+                gaps = tuple(found.gaps)
+                raise DamageError(gaps[0], more=len(gaps) - 1, gaps=gaps, advice=REPAIR_ADVICE)
+            case Outcome.REFUSES if found.gaps:
+                raise DamageError(found.gaps[0], more=len(found.gaps) - 1, advice=SINGLE_NODE_ADVICE)
             case Outcome.REFUSES:
                 first = next(each for each in found.forgotten if each.check != hard_states.NAME)
                 raise DamageError(first, advice=SINGLE_NODE_ADVICE)

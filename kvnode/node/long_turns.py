@@ -21,8 +21,8 @@ from typing import Final
 
 from kvnode import versions
 from kvnode.node.peers import wire
-from kvnode.node.peers.messages import Busy
 from kvnode.node.peers.peers import Peers
+from kvnode.node.protocol.peers import Busy
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.raft.leader import Leader
 from kvnode.scripting.clock import elapsed_limit_ms

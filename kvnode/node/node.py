@@ -18,29 +18,29 @@ from kvnode.config.config import Config
 from kvnode.log.recovery import Recovered
 from kvnode.node import applying
 from kvnode.node.applying import Applier, DeferredApplier
-from kvnode.node.checkpoints.checkpoints import Checkpoints
-from kvnode.node.checkpoints.messages import Behind, CheckpointMade, CheckpointWanted
+from kvnode.node.checkpoints import Checkpoints
 from kvnode.node.cluster.cluster import Cluster
-from kvnode.node.disk.disk_health import DiskHealth
-from kvnode.node.disk.disk_ops import Event, Outputs, SaveVoter
-from kvnode.node.disk.storage import Storage
+from kvnode.node.disk_health import DiskHealth
+from kvnode.node.disk_ops import Event, Outputs, SaveVoter
 from kvnode.node.feed.source import Source
-from kvnode.node.forwarding import messages as forwarding
 from kvnode.node.long_turns import LongTurns, Resend
-from kvnode.node.monitoring.command_stats import CommandStats
 from kvnode.node.monitoring.reports.reporter import Reporter
 from kvnode.node.monitoring.status import NodeStatus
 from kvnode.node.nonces import Nonces
 from kvnode.node.peers import wire
 from kvnode.node.peers.links import Link, Message
-from kvnode.node.peers.messages import Busy
 from kvnode.node.peers.peers import Peers
+from kvnode.node.protocol import forwarding
+from kvnode.node.protocol.checkpoints import Behind, CheckpointMade, CheckpointWanted
+from kvnode.node.protocol.peers import Busy
 from kvnode.node.repair.repair import Repair
 from kvnode.node.restart import INTERVAL_MS, Restart
 from kvnode.node.service.services import Services
 from kvnode.node.sessions import intake
 from kvnode.node.sessions.clients import Clients
 from kvnode.node.sessions.sessions import Sessions
+from kvnode.node.stats.command_stats import CommandStats
+from kvnode.node.storage import Storage
 from kvnode.node.turn import Turn
 from kvnode.raft import LogIndex, Options, Raft
 from kvnode.raft import messages as m
@@ -262,12 +262,12 @@ class Node:
             self.services.leader.lose_leadership()
             self._led_term = 0
             self.sessions.lost_leadership_ms = self.current_turn.now_ms
-        self.services.void_reads()
-        self.cluster.admission.void()
+        self.services.cancel_reads()
+        self.cluster.admission.cancel()
         self.services.on_leader_change()
         self.peers.on_change()
         self.disk.on_change()
-        self.repair.divergence_detector.void()
+        self.repair.divergence_detector.cancel()
         self.cluster.time.on_leader_change()
         if self.raft.leading:
             self._led_term = self.applier.led_term = self.raft.term
@@ -284,7 +284,7 @@ class Node:
         output, turn = self.raft.take_output(), self.current_turn
         if output.members_changed:
             self.cluster.on_members_changed()
-            self.repair.divergence_detector.void()
+            self.repair.divergence_detector.cancel()
         if output.disk:
             self.storage.write(output.disk)
         if self.cluster.admission.should_persist:
@@ -303,8 +303,8 @@ class Node:
                 self.services.tracking.probes.on_read_ready(ticket, seq)
         if output.disk_space_changed:
             self._check_disk()
-        if output.reads_void and self._is_leader_change_handled():
-            self.services.void_reads()  # The reads were canceled without a change of term or leader.
+        if output.reads_canceled and self._is_leader_change_handled():
+            self.services.cancel_reads()  # The reads were canceled without a change of term or leader.
         for peer, reason in output.drop_links:
             self.peers.drop(peer, reason)
         for after_seq in output.suspect_after:
@@ -315,7 +315,7 @@ class Node:
         for peer, seq in output.differences:
             self.repair.divergence_detector.on_difference(peer, seq)
         turn.outputs.log_events += output.log_events
-        return bool(output.reads_ready or output.reads_void)
+        return bool(output.reads_ready or output.reads_canceled)
 
     def _apply(self) -> None:
         """Reply to committed writes, and apply committed records now or after a short delay."""

@@ -11,9 +11,9 @@ from collections.abc import Callable
 from typing import Final
 
 from kvnode import log_events
-from kvnode.node.checkpoints.messages import Behind
-from kvnode.node.checkpoints.transfer import CheckpointReceiver
-from kvnode.node.disk.disk_ops import TruncateDivergedLog
+from kvnode.node.disk_ops import TruncateDivergedLog
+from kvnode.node.protocol.checkpoints import Behind
+from kvnode.node.repair.transfer import CheckpointReceiver
 from kvnode.node.service.scheduler import Scheduler
 from kvnode.node.sessions.sessions import Sessions
 

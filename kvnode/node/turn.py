@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from kvnode.node.disk.disk_ops import Outputs
-from kvnode.node.monitoring.incidents import Incidents
+from kvnode.node.disk_ops import Outputs
+from kvnode.node.stats.incidents import Incidents
 
 COMMANDS_PER_TURN = 5_000
 """The work budget of a turn, about 20 ms. Once it is spent, the remaining clients are served in the next turn.

@@ -231,7 +231,7 @@ class Raft(State):
         if isinstance(role, Follow):
             self.become_follower(self.term, role)
         elif isinstance(role, Campaign):
-            self.output.reads_void = True
+            self.output.reads_canceled = True
             self._role, self.leading = Candidate(self, role), None
         elif role is not None:
             self.divergence = None
@@ -245,7 +245,7 @@ class Raft(State):
             self.log_event("info", log_events.LEADERSHIP_LOST, term=self.term, because=because)
         if term > self.term:
             self.set_hard_state(term, None)
-        self.output.reads_void = True
+        self.output.reads_canceled = True
         self._role, self.leading = Follower(self, role), None
 
     # Votes (dissertation 3.4, 3.6.1, 9.6)

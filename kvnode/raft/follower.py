@@ -43,9 +43,9 @@ class Follower:
         self._deadline_ms = raft.election_deadline_ms()
         if raft.quorum == 1 and raft.may_campaign:
             self._deadline_ms = raft.now_ms  # the only voter can campaign immediately
-        self._question: int | None = None
-        self._question_unsent = False
-        self._question_wanted = False
+        self._read_id: int | None = None
+        self._is_read_unsent = False
+        self._is_read_wanted = False
         self._asked_ms: float | None = None
         # A reply that arrived before this log was known to match the leader's.
         self._early_answer: m.ReadIndexReply | None = None
@@ -185,7 +185,7 @@ class Follower:
             self._position_sent_ms = raft.now_ms
             self._send_position(sender, raft.index.last_seq, raft.index.last_term)
         if self._asked_ms is not None and raft.now_ms - self._asked_ms > raft.options.heartbeat_ms:
-            self._question_unsent = True  # resend, because the ReadIndex request or its reply may have been lost
+            self._is_read_unsent = True  # resend, because the ReadIndex request or its reply may have been lost
 
     def on_room(self) -> None:
         """Notify the leader immediately, so that it stops accepting writes that no quorum has the space to store."""
@@ -257,14 +257,14 @@ class Follower:
         """Return a read ticket. One ReadIndex request is in flight at a time, and later reads share the next one."""
         if self.leader is None or self.leader not in self.raft.links:
             return None
-        if self._question is None:
-            self._question = self.raft.next_ticket()
-            self._question_unsent = True
-            return self._question
+        if self._read_id is None:
+            self._read_id = self.raft.next_ticket()
+            self._is_read_unsent = True
+            return self._read_id
         if self._asked_ms is None:
-            return self._question
-        self._question_wanted = True
-        return self._question + 1
+            return self._read_id
+        self._is_read_wanted = True
+        return self._read_id + 1
 
     def _on_read_index_reply(self, answer: m.ReadIndexReply) -> None:
         """Handle the leader's reply to a ReadIndex request.
@@ -277,22 +277,22 @@ class Follower:
             return
         self._early_answer = None
         raft = self.raft
-        if self._question is None or answer.question != self._question:
+        if self._read_id is None or answer.read_id != self._read_id:
             return
         self._answered_seq = answer.seq  # the records up to this seq may not have arrived yet
         raft.advance_commit(self._end_within(min(answer.seq, self.matched_seq)))
-        raft.output.reads_ready.append((answer.question, answer.seq))
-        self._question = self._asked_ms = None
-        if self._question_wanted:
-            self._question_wanted = False
-            self._question = raft.next_ticket()
-            self._question_unsent = True
+        raft.output.reads_ready.append((answer.read_id, answer.seq))
+        self._read_id = self._asked_ms = None
+        if self._is_read_wanted:
+            self._is_read_wanted = False
+            self._read_id = raft.next_ticket()
+            self._is_read_unsent = True
 
     def flush(self) -> None:
-        if self._question_unsent and self._question is not None and self.leader is not None:
-            self._question_unsent = False
+        if self._is_read_unsent and self._read_id is not None and self.leader is not None:
+            self._is_read_unsent = False
             self._asked_ms = self.raft.now_ms
-            self.raft.emit(self.leader, m.ReadIndexRequest(self.raft.term, self._question))
+            self.raft.emit(self.leader, m.ReadIndexRequest(self.raft.term, self._read_id))
 
     # Time, links, votes
 

@@ -84,7 +84,7 @@ class Leader:
         elif isinstance(message, m.LogPosition):
             self._on_position(progress, message)
         elif isinstance(message, m.ReadIndexRequest):
-            self.read_index.on_request(sender, message.question)
+            self.read_index.on_request(sender, message.read_id)
         elif isinstance(message, m.Damaged):
             progress.streaming = False
             self.raft.output.suspect_after.append(message.after_seq)

@@ -190,25 +190,25 @@ class ReadIndexRequest:
     """Asks the leader which seq the sender must apply before it serves the reads that have arrived so far."""
 
     term: int
-    question: int
+    read_id: int
 
-    def __init__(self, term: int, question: int) -> None:
+    def __init__(self, term: int, read_id: int) -> None:
         self.term = term
-        self.question = question
+        self.read_id = read_id
 
 
 @dataclass(init=False, slots=True)
 class ReadIndexReply:
-    """Confirms that the sender was the leader of `term` at some point after the request `question` was sent. `seq` is
+    """Confirms that the sender was the leader of `term` at some point after the request `read_id` was sent. `seq` is
     the sender's commit index when the request arrived."""
 
     term: int
-    question: int
+    read_id: int
     seq: int
 
-    def __init__(self, term: int, question: int, seq: int) -> None:
+    def __init__(self, term: int, read_id: int, seq: int) -> None:
         self.term = term
-        self.question = question
+        self.read_id = read_id
         self.seq = seq
 
 

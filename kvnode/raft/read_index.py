@@ -39,8 +39,8 @@ class ReadIndex:
         self.is_unsent = False
         self.late_ms = inf
         self._in_flight = self._is_wanted = self._asks_all = False
-        self._questions: dict[str, tuple[int, int, int]] = {}  # member -> (request, commit index on arrival, round)
-        self._early_questions: dict[str, int] = {}
+        self._requests: dict[str, tuple[int, int, int]] = {}  # member -> (request, commit index on arrival, round)
+        self._early_requests: dict[str, int] = {}
 
     def read(self) -> int | None:
         """Return the round that will confirm a read that arrives now.
@@ -62,33 +62,33 @@ class ReadIndex:
 
     # ReadIndex requests from followers
 
-    def on_request(self, peer: str, question: int) -> None:
+    def on_request(self, peer: str, read_id: int) -> None:
         if self.raft.commit_seq >= self._noop_seq:
-            self._handle_request(peer, question)
+            self._handle_request(peer, read_id)
         else:
-            self._early_questions[peer] = question
+            self._early_requests[peer] = read_id
 
     def handle_early_requests(self) -> None:
         """Handle the requests that arrived before the first entry of this term was committed."""
-        if self._early_questions:
-            early, self._early_questions = self._early_questions, {}
-            for peer, question in early.items():
-                self._handle_request(peer, question)
+        if self._early_requests:
+            early, self._early_requests = self._early_requests, {}
+            for peer, read_id in early.items():
+                self._handle_request(peer, read_id)
 
-    def _handle_request(self, peer: str, question: int) -> None:
+    def _handle_request(self, peer: str, read_id: int) -> None:
         raft = self.raft
         if raft.quorum <= 2 and self._progress[peer].voting:
             # Safety: The follower knew of no newer term when it sent the request, and the two nodes form a quorum. No
             # other leader can have committed anything before the request, so no round is needed. This does not hold for
             # a non-voter, which may have forgotten a newer term.
-            raft.emit(peer, m.ReadIndexReply(raft.term, question, raft.commit_seq))
+            raft.emit(peer, m.ReadIndexReply(raft.term, read_id, raft.commit_seq))
             return
-        asked = self._questions.get(peer)
-        if asked is not None and asked[0] == question:
+        asked = self._requests.get(peer)
+        if asked is not None and asked[0] == read_id:
             return  # a retry of a request that is already waiting for its round
         round_number = self.read()
         if round_number is not None:
-            self._questions[peer] = (question, raft.commit_seq, round_number)
+            self._requests[peer] = (read_id, raft.commit_seq, round_number)
 
     # Rounds
 
@@ -126,10 +126,10 @@ class ReadIndex:
             progress.is_spare = progress.round < number and not self._asks_all
         self._asks_all = False
         raft.output.reads_ready.append((number, raft.commit_seq))
-        for peer, (question, seq, round_number) in list(self._questions.items()):
+        for peer, (read_id, seq, round_number) in list(self._requests.items()):
             if round_number <= number:
-                del self._questions[peer]
-                raft.emit(peer, m.ReadIndexReply(raft.term, question, seq))
+                del self._requests[peer]
+                raft.emit(peer, m.ReadIndexReply(raft.term, read_id, seq))
         if self._is_wanted:
             self._is_wanted = False
             self._start()

@@ -60,7 +60,7 @@ class Output:
         self.messages: list[tuple[str, m.Message]] = []
         self.reads_ready: list[tuple[int, int]] = []
         """(ticket, seq): reads with this ticket or a lower one may be served once seq has been applied."""
-        self.reads_void = False
+        self.reads_canceled = False
         """Whether all outstanding tickets are canceled. Their reads must request new ones."""
         self.drop_links: list[tuple[str, str]] = []
         """(member, reason): links to close because the member sent something invalid."""
@@ -82,7 +82,7 @@ class Output:
         rare = self.drop_links or self.suspect_after or self.differences or self.log_events or self.disk_space_changed
         if self.behind or self.members_changed:
             return False
-        return not (self.disk or self.messages or self.reads_ready or self.reads_void or rare)
+        return not (self.disk or self.messages or self.reads_ready or self.reads_canceled or rare)
 
 
 @dataclass(frozen=True, slots=True)

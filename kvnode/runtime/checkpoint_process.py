@@ -33,8 +33,8 @@ from kvnode.log.files import REAL, file_size
 from kvnode.log.mark import RecordEnd
 from kvnode.log.space import measure_space, segment_sizes
 from kvnode.log.viewing.listing import read_mark
-from kvnode.node.checkpoints.job import PACKAGE_REPLACED, failure, run_job
-from kvnode.node.disk.disk_ops import Event, MakeCheckpoint
+from kvnode.node.checkpoint_builder.job import PACKAGE_REPLACED, failure, run_job
+from kvnode.node.disk_ops import Event, MakeCheckpoint
 
 WORK_S: Final = 0.001
 """A request may have to wait for a slice of work, so this is short compared with the latency of a write."""

@@ -23,7 +23,7 @@ from kvnode.access.state import Access
 from kvnode.config.config import Config, Member
 from kvnode.config.members import MEMBER_URI
 from kvnode.net.frames import frame
-from kvnode.node.disk.disk_ops import Event
+from kvnode.node.disk_ops import Event
 from kvnode.node.monitoring.reports.timeline import Timeline
 from kvnode.node.node import Node
 from kvnode.node.peers.links import TLS_REQUIRED, WRONG_PORT

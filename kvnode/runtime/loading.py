@@ -23,12 +23,12 @@ from kvnode.node.commands.sentinel import turns_away
 from kvnode.node.commands.table import answer
 from kvnode.node.monitoring import info
 from kvnode.node.monitoring.counters import Baseline
-from kvnode.node.monitoring.error_stats import ErrorStats
 from kvnode.node.service.transactions import ABORTED, Queue
 from kvnode.node.sessions.gate import TOO_MUCH_INPUT, UNAUTHENTICATED_BYTES_MAX, Gate
 from kvnode.node.sessions.sentinel_access import denial_of
 from kvnode.node.sessions.session import Command, RequestBatch, Session
 from kvnode.node.sessions.unavailable import must_wait
+from kvnode.node.stats.error_stats import ErrorStats
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.command_table import resolve
 from kvnode.store.commands.scripts import is_eval

@@ -18,7 +18,7 @@ from kvnode import log_events
 from kvnode.config.config import Config
 from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.wal import WriteAheadLog
-from kvnode.node.disk.disk_ops import Event, Outputs
+from kvnode.node.disk_ops import Event, Outputs
 from kvnode.node.node import Node
 from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.checkpoint_process import CheckpointProcess

@@ -25,10 +25,10 @@ import structlog  # noqa: E402
 if sys.modules["rich"] is None:
     del sys.modules["rich"]
 
-from kvnode import __version__  # noqa: E402
 from kvnode.config.settings import LOG_LEVELS  # noqa: E402
 from kvnode.node.monitoring.reports.timeline import Timeline  # noqa: E402
 from kvnode.runtime.installation import build_name  # noqa: E402
+from kvnode.versions import RELEASE  # noqa: E402
 
 LINES_MAX = 10_000
 FLUSH_S_MAX = 1.0
@@ -41,7 +41,7 @@ def make_logger(node_id: str, level: str, log_format: str) -> Any:
     prints only the reason. `log_format` is "text", "logfmt" or "auto", which selects text if standard error is a
     terminal. Call `close_log` before the process exits.
     """
-    first_line = [{"version": __version__, "build": build_name()}]
+    first_line = [{"version": RELEASE, "build": build_name()}]
 
     def describe_installation(_logger: object, _method: str, event: Any) -> Any:
         with suppress(IndexError):

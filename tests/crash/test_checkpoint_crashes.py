@@ -42,7 +42,7 @@ def voter(disk: MemoryDisk) -> MemoryDisk:
 
 
 def fetch(disk: MemoryDisk, peer: MemoryDisk, bytes_max: int = 100) -> None:
-    """Fetch the peer's checkpoint, resuming a partial download as kvnode/node/checkpoints/transfer.py does."""
+    """Fetch the peer's checkpoint, resuming a partial download as kvnode/node/repair/transfer.py does."""
     seq, offset = find_part(disk, DIRECTORY)
     while True:
         seq, size, data = read_part(peer, DIRECTORY, seq, offset, bytes_max)

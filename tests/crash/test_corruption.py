@@ -36,7 +36,7 @@ def start(disk: MemoryDisk) -> tuple[Outcome, list[Record]]:
         recovered = open_memory(disk, seen=seen)
     except LogError as error:
         assert disk.contents() == before, "a failed start must not modify the directory"
-        return Outcome.HEALS if isinstance(error, DamageError) and error.holes else Outcome.REFUSES, []
+        return Outcome.HEALS if isinstance(error, DamageError) and error.gaps else Outcome.REFUSES, []
     recovered.log.close()
     if not recovered.identity.may_vote:
         return Outcome.REJOINS, seen

@@ -78,7 +78,7 @@ def test_interrupted_repair_keeps_its_progress() -> None:
     case = GAP_CASES["two segments are missing"]
     sizes = set()
     for disk, _ in crashes(case.make(), repair_gaps):
-        sizes |= {sum(len(missing(hole)) for hole in survey_log(disk).holes)}
+        sizes |= {sum(len(missing(gap)) for gap in survey_log(disk).gaps)}
     assert sizes == {11, 5, 0}
 
 
@@ -144,16 +144,16 @@ def test_marker_is_lowered_before_truncating_at_a_gap(name: str) -> None:
 def test_truncation_at_a_gap_survives_a_crash_at_any_point(name: str) -> None:
     """Wherever the crash occurs, the node ends up as a non-voter with exactly the records before the gap."""
     case = GAP_CASES[name]
-    before = survey_log(case.make()).holes[0].before
+    before = survey_log(case.make()).gaps[0].before
     expected = [record for record in RECORDS if record.last_seq <= before.seq]
 
     def truncate_at_gap(disk: MemoryDisk) -> None:
         log = open_damaged(disk)
-        if log.holes:
+        if log.gaps:
             cut = log.truncate_at_gap(TRUNCATION_REASON)
             assert log.identity == identity_of(disk)
             assert (cut.reason, cut.first_seq) == (TRUNCATION_REASON, before.seq + 1)
-            assert (log.holes, log.last_seq) == ([], before.seq)
+            assert (log.gaps, log.last_seq) == ([], before.seq)
         log.close()
 
     for disk, what in crashes(case.make(), truncate_at_gap):
@@ -174,8 +174,8 @@ def test_truncation_at_a_gap_survives_a_crash_at_any_point(name: str) -> None:
 def test_records_truncated_at_a_gap_are_saved_in_a_copy(name: str) -> None:
     disk = GAP_CASES[name].make()
     log = open_damaged(disk)
-    hole = log.holes[0]
-    kept_before = {seq for run in survey_log(disk).layout.kept for seq in run.last_seqs if seq > hole.before.seq}
+    gap = log.gaps[0]
+    kept_before = {seq for run in survey_log(disk).layout.kept for seq in run.last_seqs if seq > gap.before.seq}
     copies = log.truncate_at_gap(TRUNCATION_REASON).copies
     data = b"".join(bytes(disk.file(path).data) for path in copies)
     for record in RECORDS:

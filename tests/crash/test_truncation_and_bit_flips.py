@@ -20,7 +20,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.log.damage import Hole
+from kvnode.log.damage import Gap
 from kvnode.log.discard import DISCARDED
 from kvnode.log.errors import DamageError
 from kvnode.log.record import Record, encode, encode_header
@@ -97,7 +97,7 @@ def test_fixture_log_has_three_segments() -> None:
 def check_torn(disk: MemoryDisk, good: int, what: str) -> None:
     """Check that recovery truncates a torn write after the first `good` records, without demoting the node."""
     found = survey_log(disk)
-    assert (found.torn is not None, found.holes, found.tail_damage) == (True, [], None), what
+    assert (found.torn is not None, found.gaps, found.tail_damage) == (True, [], None), what
     assert found.last_seq == end_of(RECORDS[:good]).seq, what
     assert [finding.severity for finding in found.findings] == ["WARNING"], what
     seen: list[Record] = []
@@ -117,26 +117,26 @@ def check_gap(
     *,
     read_first: list[bytes] | None = None,
     splits: bool = False,
-) -> Hole:
+) -> Gap:
     """Check that exactly RECORDS[first:after] are reported as a gap, and that repair restores them.
 
     Recovery must replay the records before the gap, or `read_first` if given, and then fail. With `splits`, repair
     cannot tell that the missing records belong to the preceding segment, so it must put them in a new one.
     """
     found = survey_log(disk)
-    assert (found.torn, found.tail_damage, len(found.holes)) == (None, None, 1), what
-    hole = found.holes[0]
-    assert hole.before == end_of(RECORDS[:first]), what
-    assert hole.next_seq == (RECORDS[after].first_seq if after < len(RECORDS) else RECORDS[-1].last_seq + 1), what
-    assert hole.next_prev_checksum == end_of(RECORDS[:after]).checksum, what
-    assert (hole.first_seq, hole.last_seq) == (hole.before.seq + 1, hole.next_seq - 1), what
+    assert (found.torn, found.tail_damage, len(found.gaps)) == (None, None, 1), what
+    gap = found.gaps[0]
+    assert gap.before == end_of(RECORDS[:first]), what
+    assert gap.next_seq == (RECORDS[after].first_seq if after < len(RECORDS) else RECORDS[-1].last_seq + 1), what
+    assert gap.next_prev_checksum == end_of(RECORDS[:after]).checksum, what
+    assert (gap.first_seq, gap.last_seq) == (gap.before.seq + 1, gap.next_seq - 1), what
     assert (found.last_seq, found.end.checksum) == (RECORDS[-1].last_seq, RECORDS[-1].checksum), what
     assert [finding.severity for finding in found.findings] == ["FAILURE"], what
     before = disk.contents()
     seen: list[Record] = []
     with pytest.raises(DamageError) as caught:
         open_memory(disk, seen=seen)
-    assert caught.value.holes == (hole,), what
+    assert caught.value.gaps == (gap,), what
     assert raws(seen) == (raws(RECORDS[:first]) if read_first is None else read_first), what
     assert disk.contents() == before, what
     assert repair_gaps(disk) == 1, what
@@ -146,13 +146,13 @@ def check_gap(
         assert segments_of(disk) == segments_of(LOG), what
     check_intact(disk, len(RECORDS), what)
     assert identity_of(disk).set_aside == "", what
-    return hole
+    return gap
 
 
 def check_corrupt_tail(disk: MemoryDisk, good: int, what: str) -> None:
     """Check that recovery keeps the first `good` records and makes the node a non-voter."""
     found = survey_log(disk)
-    assert (found.torn, found.holes) == (None, []), what
+    assert (found.torn, found.gaps) == (None, []), what
     assert found.tail_damage is not None, what
     assert found.last_seq == end_of(RECORDS[:good]).seq, what
     seen: list[Record] = []
@@ -268,8 +268,8 @@ def test_bit_rot_above_the_marker_does_not_truncate_later_records() -> None:
     """Later records show that the corrupt one was committed, so this node may have acknowledged it."""
     disk = long_log(1)
     good = overwrite(disk, 9000, b"\xff")
-    (hole,) = survey_log(disk).holes
-    assert (hole.first_seq, hole.last_seq) == (good + 1, good + 1)
+    (gap,) = survey_log(disk).gaps
+    assert (gap.first_seq, gap.last_seq) == (good + 1, good + 1)
     with pytest.raises(DamageError):
         open_memory(disk)
     assert repair_gaps(disk, LONG) == 1
@@ -288,7 +288,7 @@ def test_corruption_before_a_later_segment_is_not_a_torn_write() -> None:
     path = segment_paths(disk)[-2]
     disk.put(path, bytes(disk.file(path).data).rstrip(b"\0")[:-1] + b"\xff")
     found = survey_log(disk)
-    assert (found.torn, len(found.holes), found.last_seq) == (None, 1, 12)
+    assert (found.torn, len(found.gaps), found.last_seq) == (None, 1, 12)
 
 
 def test_torn_write_of_many_records_is_truncated() -> None:
@@ -299,7 +299,7 @@ def test_torn_write_of_many_records_is_truncated() -> None:
     disk = long_log(len(LONG))
     good = overwrite(disk, 9216, bytes(512))
     found = survey_log(disk)
-    assert (found.holes, found.tail_damage, found.last_seq) == ([], None, good)
+    assert (found.gaps, found.tail_damage, found.last_seq) == ([], None, good)
     recovered = open_memory(disk)
     assert (recovered.last_seq, recovered.is_damaged, recovered.identity.set_aside) == (good, False, "")
 
@@ -308,7 +308,7 @@ def test_torn_write_of_many_records_is_truncated() -> None:
 def test_zeros_that_cover_no_whole_sector_are_not_a_torn_write(zeros: tuple[int, int]) -> None:
     disk = long_log(len(LONG))
     overwrite(disk, zeros[0], bytes(zeros[1]))
-    assert survey_log(disk).holes
+    assert survey_log(disk).gaps
 
 
 def test_zeroed_sector_far_from_the_end_is_not_a_torn_write(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -316,7 +316,7 @@ def test_zeroed_sector_far_from_the_end_is_not_a_torn_write(monkeypatch: pytest.
     monkeypatch.setattr("kvnode.log.repair.layout.WRITE_BYTES_MAX", 100_000)
     disk = long_log(1)
     overwrite(disk, 9216, bytes(512))
-    assert survey_log(disk).holes
+    assert survey_log(disk).gaps
     with pytest.raises(DamageError):
         open_memory(disk)
 
@@ -381,8 +381,8 @@ def test_missing_earlier_segment_is_a_gap(synced: int) -> None:
     for layout in LAYOUTS[:-1]:
         disk = copy_of_log(synced)
         disk.remove(layout.path)
-        hole = check_gap(disk, layout.before, layout.end, f"{layout.path.name} missing, marker after {synced}")
-        assert "the previous segment is missing" in str(hole)
+        gap = check_gap(disk, layout.before, layout.end, f"{layout.path.name} missing, marker after {synced}")
+        assert "the previous segment is missing" in str(gap)
 
 
 def test_missing_last_segment_is_detected_by_the_marker() -> None:
@@ -426,8 +426,8 @@ def test_valid_record_that_skips_seqs_marks_the_end_of_a_gap() -> None:
     layout = LAYOUTS[-1]
     later = encode(77, RECORDS[-1].first_seq + 1, 1, 0, 0, [["NOOP"]])
     disk.put(layout.path, layout.data[: layout.starts[-1]] + later.raw)
-    (hole,) = survey_log(disk).holes
-    assert (hole.before, hole.next_seq, hole.next_prev_checksum) == (end_of(RECORDS[:11]), later.first_seq, 77)
+    (gap,) = survey_log(disk).gaps
+    assert (gap.before, gap.next_seq, gap.next_prev_checksum) == (end_of(RECORDS[:11]), later.first_seq, 77)
 
 
 def test_decreasing_term_is_corruption() -> None:
@@ -445,8 +445,8 @@ def test_swapped_segments_are_detected() -> None:
     disk = copy_of_log(0)
     disk.put(SEGMENTS[0], LAYOUTS[1].data)
     disk.put(SEGMENTS[1], LAYOUTS[0].data)
-    hole = check_gap(disk, 0, LAYOUTS[-1].before, "the first two segments swapped")
-    assert "the file name has 1" in str(hole)
+    gap = check_gap(disk, 0, LAYOUTS[-1].before, "the first two segments swapped")
+    assert "the file name has 1" in str(gap)
     disk = copy_of_log(0)
     disk.put(SEGMENTS[1], LAYOUTS[2].data)
     disk.put(SEGMENTS[2], LAYOUTS[1].data)
@@ -503,8 +503,8 @@ def test_unreadable_tail_is_corruption(synced: int) -> None:
 def test_unreadable_earlier_segment_is_a_gap(layout: Layout) -> None:
     disk = copy_of_log(0)
     disk.file(layout.path).unreadable = {0}
-    hole = check_gap(disk, layout.before, layout.end, f"{layout.path.name} is unreadable")
-    assert "read error" in hole.reason
+    gap = check_gap(disk, layout.before, layout.end, f"{layout.path.name} is unreadable")
+    assert "read error" in gap.reason
 
 
 FOREIGN_CONTENTS = {

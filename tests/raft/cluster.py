@@ -188,7 +188,7 @@ class Cluster:
         member.disk.is_held = False
         member.disk.records_left = None
         self.network = [envelope for envelope in self.network if envelope.to != member_id]
-        self.invariants.on_reads_void(member_id)
+        self.invariants.on_reads_canceled(member_id)
         for other in self.members.values():
             if other is not member and other.is_running:
                 self.event(other.id, lambda raft: raft.link_down(member_id, self.now_ms))
@@ -267,7 +267,7 @@ class Cluster:
             self.emit(f"{member.id} disk: {format_op(op)}", is_detail=True)
         for to, message in output.messages:
             self._send(member, to, message)
-        if output.reads_void and self.invariants.on_reads_void(member.id):
+        if output.reads_canceled and self.invariants.on_reads_canceled(member.id):
             self.emit(f"{member.id} must retry its reads")
         for ticket, seq in output.reads_ready:
             self.invariants.on_reads_ready(member.id, ticket, seq)

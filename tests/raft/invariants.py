@@ -121,6 +121,6 @@ class Invariants:
                 require(seq >= must_see, f"{member} reads at seq {seq}, though {must_see} was committed when it asked")
         self._pending_reads[member] = [(number, must_see) for number, must_see in pending if number > ticket]
 
-    def on_reads_void(self, member: str) -> bool:
+    def on_reads_canceled(self, member: str) -> bool:
         """Discard the member's pending reads, and return whether there were any."""
         return bool(self._pending_reads.pop(member, None))

@@ -16,7 +16,7 @@ from kvnode.log.errors import DamageError, DiskError, LogError
 from kvnode.log.record import Record
 from kvnode.log.wal import LogOptions
 from kvnode.node.cluster.split_guard import SecondCluster
-from kvnode.node.disk.disk_ops import AppendRecords, Event, Outputs
+from kvnode.node.disk_ops import AppendRecords, Event, Outputs
 from kvnode.node.peers.links import Removed
 from kvnode.node.repair.repair_mode import RepairMode
 from tests.simulation.machine import EPOCH_MS, Machine

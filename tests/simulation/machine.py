@@ -24,7 +24,7 @@ from kvnode.log.identity import cluster_id
 from kvnode.log.recovery import open_log
 from kvnode.log.wal import LogOptions
 from kvnode.node.applying import Applier
-from kvnode.node.disk.disk_ops import Event, Outputs
+from kvnode.node.disk_ops import Event, Outputs
 from kvnode.node.node import Node
 from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.disk.log_writer import LogReader, LogWriter
@@ -122,7 +122,7 @@ class Machine:
             )
         except DamageError as damage:
             on_corruption(str(damage))
-            if not damage.holes:
+            if not damage.gaps:
                 raise
             from kvnode.log.repair.damaged import DamagedLog
 
@@ -130,7 +130,7 @@ class Machine:
             self.machine = RepairMode(
                 config,
                 self.cluster_id,
-                tuple(self.log.holes),
+                tuple(self.log.gaps),
                 random=random,
                 now_ms=now_ms,
                 origin=self.log.identity.origin,

@@ -15,9 +15,9 @@ from collections import deque
 from random import Random
 from typing import TYPE_CHECKING, Any, Protocol
 
-from kvnode.node.cluster.messages import MemberReply, MemberRequest
 from kvnode.node.peers import wire
-from kvnode.node.pubsub.messages import SubscriberCounts
+from kvnode.node.protocol.cluster import MemberReply, MemberRequest
+from kvnode.node.protocol.pubsub import SubscriberCounts
 from tests.simulation.world import World
 
 if TYPE_CHECKING:

@@ -13,7 +13,7 @@ from random import Random
 from kvnode import versions
 from kvnode.log import checkpoint
 from kvnode.node import applying, turn
-from kvnode.node.checkpoints import fold, runs
+from kvnode.node.checkpoint_builder import fold, runs
 from kvnode.node.cluster import cluster_version
 from kvnode.node.feed import page, source
 from kvnode.node.feed import readers as feed_readers

@@ -14,9 +14,9 @@ from typing import Any
 import hiredis
 
 from kvnode import versions
-from kvnode.node.disk.disk_ops import Event
+from kvnode.node.disk_ops import Event
 from kvnode.node.node import Node
-from kvnode.node.service.waiters import Waiters
+from kvnode.node.queues.waiters import Waiters
 from kvnode.store.digest import digest
 from kvnode.store.execution.slicing import finish
 from kvnode.store.view import View

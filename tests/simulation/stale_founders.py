@@ -10,7 +10,7 @@ rejoins when the operator follows its advice. No other node stops as a second cl
 from __future__ import annotations
 
 from kvnode.log.record import Record
-from kvnode.node.disk.disk_ops import Event
+from kvnode.node.disk_ops import Event
 from tests.simulation.fault_model import FaultModel, may_vote
 from tests.simulation.host import Host
 from tests.simulation.member_operator import Operator

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvnode.node.checkpoints.changes import Preamble
+from kvnode.node.checkpoint_builder.changes import Preamble
 from kvnode.node.feed import source
 from kvnode.node.feed.blocked import BlockedReaders
 from kvnode.node.feed.page import Page

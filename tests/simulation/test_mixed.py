@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.node.cluster import split_guard
 from kvnode.node.cluster.split_guard import SplitGuard
-from kvnode.node.service.receipts import Receipts
+from kvnode.node.queues.receipts import Receipts
 from kvnode.node.sessions.client_pause import ClientPause
 from kvnode.versions import SUPPORTED
 from tests.simulation.options import NEVER, draw

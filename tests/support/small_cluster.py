@@ -45,7 +45,7 @@ from kvnode.log.recovery import open_log
 from kvnode.log.wal import LogOptions, WriteAheadLog
 from kvnode.net.frames import Frames, unpack
 from kvnode.node.cluster.split_guard import SecondCluster
-from kvnode.node.disk.disk_ops import Outputs
+from kvnode.node.disk_ops import Outputs
 from kvnode.node.node import Node
 from kvnode.node.peers import wire
 from kvnode.node.peers.links import Removed

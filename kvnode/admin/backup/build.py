@@ -19,7 +19,7 @@ from kvnode.log.files import Files, make_directories
 from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.record import SEQ_MAX, BadRecord
 from kvnode.membership import Membership
-from kvnode.node.checkpoints.fold import Folding
+from kvnode.node.checkpoint_builder.fold import Folding
 from kvnode.store.commands import pause
 from kvnode.store.digest import digest_of_log
 from kvnode.store.effects import Entry, unwrap

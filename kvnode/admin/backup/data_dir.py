@@ -194,9 +194,9 @@ def _last_time_ms(files: Files, runs: Sequence[Run], default: int) -> int:
 
 
 def _why(found: Survey, end: RecordEnd) -> str:
-    for hole in found.holes:
-        if hole.last_seq >= hole.first_seq > end.seq:
-            return f"{entries(hole.first_seq, hole.last_seq)} cannot be read ({hole.path.name}: {hole.reason})"
+    for gap in found.gaps:
+        if gap.last_seq >= gap.first_seq > end.seq:
+            return f"{entries(gap.first_seq, gap.last_seq)} cannot be read ({gap.path.name}: {gap.reason})"
     is_well = found.tail is None or found.torn is not None or not found.segments  # A lone checkpoint is valid too.
     return "" if is_well or found.tail is None else found.tail.reason
 

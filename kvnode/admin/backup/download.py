@@ -22,9 +22,9 @@ from kvnode.admin.records_client import RecordsClient, RecordsError, Refused, Tl
 from kvnode.config.members import Address
 from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.record import BadRecord, Record, split, why_not_next
-from kvnode.node.checkpoints.transfer import PIECE_PAUSE_MS
-from kvnode.node.disk.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
+from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
+from kvnode.node.repair.transfer import PIECE_PAUSE_MS
 
 T = TypeVar("T")
 

@@ -63,15 +63,15 @@ def _run(work: Repair, data: Path) -> None:
     """Repair as many gaps as possible, and print the result."""
     from kvnode.admin.offline_repair import RecordsUnavailableError
 
-    ranges = count(len(work.holes), "range")
-    what = f"{ranges} to repair" if work.holes else "nothing to fetch"
-    echo("\n  ".join([f"{data}: node {work.node_id}, {what}", *map(str, work.holes)]))
+    ranges = count(len(work.gaps), "range")
+    what = f"{ranges} to repair" if work.gaps else "nothing to fetch"
+    echo("\n  ".join([f"{data}: node {work.node_id}, {what}", *map(str, work.gaps)]))
     try:
         with Bar("fetching", work.bytes_expected) as bar:
             work.run(bar)
     except RecordsUnavailableError as error:
         REPORTER.note(str(error))
-    if work.holes:
+    if work.gaps:
         given = [f"{count(number, 'entry', 'entries')} from {member}" for member, number in work.given.items()]
         fetched = f": {', '.join(given)}, {count(work.bytes, 'byte')}" if given else ""
         echo(f"repaired {len(work.closed):,} of {ranges}{fetched}")

@@ -23,7 +23,7 @@ from kvnode.log.record import BadRecord
 from kvnode.log.viewing.listing import Listing, list_log
 from kvnode.log.viewing.reader import Found, Reader
 from kvnode.membership import Membership
-from kvnode.node.checkpoints.fold import Folding
+from kvnode.node.checkpoint_builder.fold import Folding
 from kvnode.store.effects import Entry
 
 

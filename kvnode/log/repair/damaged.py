@@ -17,7 +17,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from kvnode.log.damage import Hole
+from kvnode.log.damage import Gap
 from kvnode.log.directory import (
     identify,
     locking,
@@ -101,7 +101,7 @@ class DamagedLog:
             return cls(directory, identity, files, lock_fd, options or LogOptions(), progress)
 
     def __repr__(self) -> str:
-        return f"damaged log of {self.identity.node_id} last={self.last_seq} holes={len(self._layout.breaks)}"
+        return f"damaged log of {self.identity.node_id} last={self.last_seq} gaps={len(self._layout.breaks)}"
 
     @property
     def base(self) -> RecordEnd:
@@ -109,9 +109,9 @@ class DamagedLog:
         return self._layout.base
 
     @property
-    def holes(self) -> list[Hole]:
+    def gaps(self) -> list[Gap]:
         """The remaining gaps, in seq order."""
-        return [gap.hole for gap in self._layout.breaks]
+        return [each.gap for each in self._layout.breaks]
 
     @property
     def last_seq(self) -> int:
@@ -139,8 +139,8 @@ class DamagedLog:
             elif self._filler is None:
                 raise DoesNotFit("before", "the repair of this gap must be restarted")
             if self._filler is None:
-                gap = self._layout.breaks[0]
-                self._filler = GapFiller(self.files, self.identity, self._segments, gap, self._segment_bytes)
+                first = self._layout.breaks[0]
+                self._filler = GapFiller(self.files, self.identity, self._segments, first, self._segment_bytes)
                 self._filler.begin()
             filler = self._filler
             filler.take(records)
@@ -150,16 +150,16 @@ class DamagedLog:
             filler.publish()
             self._filler = None
             self._rescan({draft.path for draft in filler.drafts})
-            if self._layout.breaks and self._layout.breaks[0].hole.before.seq < filler.hole.next_seq:
-                raise DoesNotFit("after", f"more corruption was found during the repair: {self.holes[0]}")
+            if self._layout.breaks and self._layout.breaks[0].gap.before.seq < filler.gap.next_seq:
+                raise DoesNotFit("after", f"more corruption was found during the repair: {self.gaps[0]}")
         return True
 
     def truncate_at_gap(self, reason: str) -> Cut:
         """Durably make the node a non-voter, then truncate the log at the first gap. `reason` is for the operator."""
         with self._change("truncate the log"):
             self._drop_filler()
-            gap = self._layout.breaks[0]
-            end, left = gap.hole.before, gap.left
+            first = self._layout.breaks[0]
+            end, left = first.gap.before, first.left
             self.identity = revoke_vote(self.files, self.directory, self.identity, reason)
             mark = self._read_mark()
             cut = truncate_log(
@@ -174,7 +174,7 @@ class DamagedLog:
             )
             self._rescan()
         if cut is None:
-            raise LogError(f"{gap.hole} There was nothing to truncate.")
+            raise LogError(f"{first.gap} There was nothing to truncate.")
         return cut
 
     def read(self, after_seq: int, after_checksum: int, bytes_max: int) -> tuple[bytes, int]:

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from kvnode.log.damage import Hole
+from kvnode.log.damage import Gap
 from kvnode.log.discard import move_segments
 from kvnode.log.errors import DoesNotFit
 from kvnode.log.files import Files
@@ -31,25 +31,25 @@ from kvnode.log.repair.runs import SegmentRuns
 from kvnode.log.segment import header_after, segment_name
 
 
-def select_missing_records(hole: Hole, at: RecordEnd, offered: bytes) -> tuple[list[Record], RecordEnd]:
+def select_missing_records(gap: Gap, at: RecordEnd, offered: bytes) -> tuple[list[Record], RecordEnd]:
     """Validate fetched records, and return those that belong in the gap and the end of the last one.
 
-    `offered` must continue from `at`, which is `hole.before` on the first call. Records past the gap are ignored. The
+    `offered` must continue from `at`, which is `gap.before` on the first call. Records past the gap are ignored. The
     last record of the gap must chain to the valid record after it. Returns at least one record or raises DoesNotFit.
     """
     try:
         records = split(offered)
     except BadRecord as bad:
         raise DoesNotFit("within", f"the fetched records are corrupt: {bad}") from None
-    missing = [record for record in records if record.last_seq <= hole.last_seq]
+    missing = [record for record in records if record.last_seq <= gap.last_seq]
     if not missing or (missing[0].first_seq, missing[0].prev_checksum) != (at.seq + 1, at.checksum):
         raise DoesNotFit("before", f"the fetched records do not follow the record that ends at seq {at.seq}")
     last = missing[-1]
-    is_end = last.last_seq == hole.last_seq
+    is_end = last.last_seq == gap.last_seq
     if not is_end and len(missing) < len(records):
-        raise DoesNotFit("after", f"a fetched record extends past the end of the gap at seq {hole.last_seq}")
-    if is_end and (last.checksum != hole.next_prev_checksum or last.term > hole.next_term):
-        raise DoesNotFit("after", f"the record at seq {hole.next_seq} does not follow the fetched records")
+        raise DoesNotFit("after", f"a fetched record extends past the end of the gap at seq {gap.last_seq}")
+    if is_end and (last.checksum != gap.next_prev_checksum or last.term > gap.next_term):
+        raise DoesNotFit("after", f"the record at seq {gap.next_seq} does not follow the fetched records")
     return missing, RecordEnd(last.last_seq, last.term, last.checksum)
 
 
@@ -63,30 +63,30 @@ class GapFiller:
     """
 
     def __init__(
-        self, files: Files, identity: Identity, segments: Sequence[SegmentRuns], gap: Break, segment_bytes: int
+        self, files: Files, identity: Identity, segments: Sequence[SegmentRuns], place: Break, segment_bytes: int
     ) -> None:
-        self.hole = gap.hole
-        self.end = gap.hole.before
+        self.gap = place.gap
+        self.end = place.gap.before
         self.drafts: list[Draft] = []
         self._files = files
         self._identity = identity
         self._segment_bytes = segment_bytes
-        self._left, self._right = gap.left, gap.right
+        self._left, self._right = place.left, place.right
         by_path = {segment.path: segment for segment in segments}
-        self._right_file = by_path[gap.right.path]
-        self._is_within_one = gap.left is not None and gap.left.path == gap.right.path
+        self._right_file = by_path[place.right.path]
+        self._is_within_one = place.left is not None and place.left.path == place.right.path
         self._has_begun_right = False
         self.unusable_files = [
             segment.path
             for segment in segments
-            if (gap.left is None or segment.path > gap.left.path) and segment.path < gap.right.path
+            if (place.left is None or segment.path > place.left.path) and segment.path < place.right.path
         ]
-        has_junk = gap.left is not None and gap.left.end < by_path[gap.left.path].end
+        has_junk = place.left is not None and place.left.end < by_path[place.left.path].end
         self._rewrites_left = self._is_within_one or has_junk
 
     @property
     def is_complete(self) -> bool:
-        return self.end.seq == self.hole.last_seq
+        return self.end.seq == self.gap.last_seq
 
     def begin(self) -> None:
         """Copy the valid data before the gap. Must be called first."""

@@ -25,7 +25,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from kvnode.log.damage import FAILURE, Hole
+from kvnode.log.damage import FAILURE, Gap
 from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.repair.runs import Link, Problem, Run, SegmentRuns
 
@@ -44,7 +44,7 @@ _NO_WAY_BACK = Problem("chain", "the record does not chain to the previous recor
 class Break:
     """A gap and the runs on either side of it. `left` is None if the gap is at the start of the log."""
 
-    hole: Hole
+    gap: Gap
     left: Run | None
     right: Run
 
@@ -99,8 +99,8 @@ def resolve(segments: Sequence[SegmentRuns], mark: RecordEnd | None, base: Recor
             path, offset, problem = place
             first_seq, last_seq = layout.end.seq + 1, run.first_seq - 1
             what = problem.check, FAILURE, path, offset, first_seq, last_seq, problem.reason
-            hole = Hole(*what, before=layout.end, next_prev_checksum=run.prev_checksum, next_term=run.first_term)
-            layout.breaks.append(Break(hole, last, run))
+            gap = Gap(*what, before=layout.end, next_prev_checksum=run.prev_checksum, next_term=run.first_term)
+            layout.breaks.append(Break(gap, last, run))
         layout.kept.append(run)
         last = run
     layout.tail = breaks.after(last)

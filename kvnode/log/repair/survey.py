@@ -17,7 +17,7 @@ from typing import Final, TypeVar
 from kvnode.log import hard_state as hard_states
 from kvnode.log import identity as identities
 from kvnode.log import mark as marks
-from kvnode.log.damage import FAILURE, WARNING, Damage, Hole
+from kvnode.log.damage import FAILURE, WARNING, Damage, Gap
 from kvnode.log.directory import (
     check_file_types,
     owners,
@@ -76,8 +76,8 @@ class Survey:
     findings: list[Damage]
 
     @property
-    def holes(self) -> list[Hole]:
-        return [each.hole for each in self.layout.breaks]
+    def gaps(self) -> list[Gap]:
+        return [each.gap for each in self.layout.breaks]
 
     @property
     def end(self) -> RecordEnd:
@@ -113,9 +113,9 @@ class Survey:
         A single node has no peer to repair from. It can safely lose its hard state, though, because it cannot have
         voted for another node.
         """
-        if is_alone and (self.holes or any(each.check != hard_states.NAME for each in self.forgotten)):
+        if is_alone and (self.gaps or any(each.check != hard_states.NAME for each in self.forgotten)):
             return Outcome.REFUSES
-        if self.holes:
+        if self.gaps:
             return Outcome.HEALS
         if self.forgotten and not is_alone:
             return Outcome.REJOINS
@@ -197,8 +197,8 @@ def build_survey(notes: MetadataFiles, origin: Origin, segments: list[SegmentRun
     if hard_state is not None and layout.end.term > hard_state.term:
         text = f"the hard state (term {hard_state.term}) is older than the log (term {layout.end.term})"
         notes.find(hard_states.NAME, text + _UNKNOWN[hard_states.NAME])
-    holes = [each.hole for each in layout.breaks]
-    findings = [*notes.findings, *origin.findings, *holes, *([] if tail is None else [tail])]
+    gaps = [each.gap for each in layout.breaks]
+    findings = [*notes.findings, *origin.findings, *gaps, *([] if tail is None else [tail])]
     return Survey(directory, notes.identity, hard_state, mark, origin, segments, layout, tail, findings)
 
 

@@ -10,7 +10,7 @@ from kvnode.node.cluster.cluster_time import ClusterTime
 from kvnode.node.cluster.cluster_version import ClusterVersion
 from kvnode.node.cluster.split_guard import SplitGuard
 from kvnode.node.cluster.voter_admission import VoterAdmission
-from kvnode.node.disk.disk_ops import SaveJoined
+from kvnode.node.disk_ops import SaveJoined
 from kvnode.node.nonces import Nonces
 from kvnode.node.peers.peers import Peers
 from kvnode.node.sessions.sessions import Sessions

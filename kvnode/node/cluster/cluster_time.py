@@ -13,10 +13,10 @@ from collections.abc import Callable
 from typing import Final
 
 from kvnode import log_events, versions
-from kvnode.node.cluster.clocks import Clocks, Reading, quorum_bounds
-from kvnode.node.cluster.messages import ClockReading, ClockReply, ClockRequest
 from kvnode.node.peers import wire
+from kvnode.node.peers.clocks import Clocks, Reading, quorum_bounds
 from kvnode.node.peers.peers import Peers
+from kvnode.node.protocol.cluster import ClockReading, ClockReply, ClockRequest
 from kvnode.node.turn import Turn
 from kvnode.store.keyspace import KeySpace
 

@@ -50,10 +50,10 @@ from typing import Final
 from kvnode import log_events, versions
 from kvnode.config.config import Config
 from kvnode.log.identity import EMPTY_ORIGIN, Identity, is_restored_at
-from kvnode.node.cluster.messages import AdmissionAnswer, AdmissionQuestion, AdmissionTarget, MembersTarget
 from kvnode.node.cluster.split_guard import SplitGuard
-from kvnode.node.disk.disk_ops import SaveJoined, SaveOrigin
+from kvnode.node.disk_ops import SaveJoined, SaveOrigin
 from kvnode.node.peers.peers import Peers
+from kvnode.node.protocol.cluster import AdmissionAnswer, AdmissionQuestion, AdmissionTarget, MembersTarget
 from kvnode.node.turn import Turn
 
 ASK_INTERVAL_MS: Final = 200.0
@@ -237,5 +237,5 @@ class VoterAdmission:
                 self._peers.send(peer, AdmissionTarget(target.nonce, target.term, target.seq))
         self._asked_by = [asked for asked in self._asked_by if asked[0] > ticket]
 
-    def void(self) -> None:
+    def cancel(self) -> None:
         self._asked_by.clear()

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvnode import __version__
 from kvnode.access.categories import CATEGORIES, categories_of
 from kvnode.access.key_flags import SCRIPT_COMMANDS, flagged_keys
 from kvnode.node.commands.command_flags import flags_of, key_positions_of
@@ -20,6 +19,7 @@ from kvnode.store.execution.spec import SESSION, CommandSpec, command, declare
 from kvnode.store.execution.syntax import Arg
 from kvnode.store.glob import matcher
 from kvnode.store.limits import DEFAULT_LIMITS
+from kvnode.versions import RELEASE
 
 ROWS_MAX: Final = 512
 """Limits the reply of COMMAND INFO. It exceeds the size of the table, so only repeated names can reach it."""
@@ -102,7 +102,7 @@ def docs(host: Host, session: Session, args: Command) -> Reply:
 def _docs_of(spec: CommandSpec) -> Reply:
     reply: dict[Reply, Reply] = {
         "summary": spec.summary,
-        "since": _SINCE.get(spec.name) or _SINCE.get(spec.name.partition("|")[0], __version__),
+        "since": _SINCE.get(spec.name) or _SINCE.get(spec.name.partition("|")[0], RELEASE),
         "group": spec.group,
         "complexity": spec.complexity,
     }

@@ -1,4 +1,4 @@
-"""FAILOVER and SENTINEL FAILOVER, which transfer leadership (node/cluster/leader_transfer.py).
+"""FAILOVER and SENTINEL FAILOVER, which transfer leadership (node/commands/leader_transfer.py).
 
 As in Redis, OK means that the transfer has started. Both commands are declared with `sets_mode`, so they wait for the
 session's earlier replies. Otherwise the old leader could retry them along with an earlier write that it never logged.
@@ -7,9 +7,9 @@ session's earlier replies. Otherwise the old leader could retry them along with 
 from __future__ import annotations
 
 from kvnode.config.members import Address
-from kvnode.node.cluster.leader_transfer import ErrorCodes
 from kvnode.node.commands.connection import LATER
 from kvnode.node.commands.host import NodeHost
+from kvnode.node.commands.leader_transfer import ErrorCodes
 from kvnode.node.commands.sentinel import announced_address, check_service_name
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import CommandError, Reply

@@ -10,8 +10,8 @@ from typing import Final
 
 from kvnode.access.users import DEFAULT
 from kvnode.config.config import Config
-from kvnode.node.cluster.leader_transfer import LeaderTransfer
-from kvnode.node.cluster.member_requests import MemberRequests
+from kvnode.node.commands.leader_transfer import LeaderTransfer
+from kvnode.node.commands.member_requests import MemberRequests
 from kvnode.node.commands.saves import Saves
 from kvnode.node.feed.readers import Readers
 from kvnode.node.monitoring import info
@@ -19,8 +19,8 @@ from kvnode.node.monitoring.counters import Baseline
 from kvnode.node.monitoring.slow_log import SlowLog
 from kvnode.node.monitoring.status import NodeStatus
 from kvnode.node.pubsub.subscriptions import Subscriptions
-from kvnode.node.script_kill.kills import ScriptKills
-from kvnode.node.service.waiters import Waiters
+from kvnode.node.queues.waiters import Waiters
+from kvnode.node.script_kills import ScriptKills
 from kvnode.node.sessions.gate import Gate
 from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import NO_LEADER, Sessions

@@ -1,4 +1,4 @@
-"""MEMBER ADD and MEMBER REMOVE (node/cluster/member_requests.py). `kvnode member` sends them, and reads INFO raft."""
+"""MEMBER ADD and MEMBER REMOVE (node/commands/member_requests.py). `kvnode member` sends them, and reads INFO raft."""
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@ from itertools import islice
 from typing import Final
 
 from kvnode.node.commands.host import NodeHost
-from kvnode.node.pubsub.messages import CHANNEL, PATTERN, SHARD_CHANNEL
+from kvnode.node.protocol.pubsub import CHANNEL, PATTERN, SHARD_CHANNEL
 from kvnode.node.pubsub.subscriptions import push
 from kvnode.node.sessions.session import Command, RequestBatch, Session
 from kvnode.reply import CommandError, Encoded, Reply

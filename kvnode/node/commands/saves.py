@@ -8,7 +8,7 @@ from math import inf
 from typing import Final
 
 from kvnode.net.requests import Requests
-from kvnode.node.checkpoints.checkpoints import Checkpoints
+from kvnode.node.checkpoints import Checkpoints
 from kvnode.node.sessions.session import Attempt, PendingReply, RequestBatch, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import OK, CommandError, Reply

@@ -9,7 +9,7 @@ from __future__ import annotations
 from kvnode import versions
 from kvnode.node.commands.connection import LATER
 from kvnode.node.commands.host import NodeHost
-from kvnode.node.script_kill.kills import NOT_BUSY
+from kvnode.node.script_kills import NOT_BUSY
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.commands import scripts

@@ -120,7 +120,7 @@ class Readers:
             if reader.read_seq == UNKNOWN < reader.ticket <= ticket:
                 reader.read_seq = seq
 
-    def void(self) -> None:
+    def cancel(self) -> None:
         """Forget the tickets that Raft has canceled."""
         for reader in self._confirming:
             if reader.read_seq == UNKNOWN:

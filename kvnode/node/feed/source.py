@@ -15,8 +15,8 @@ import msgpack
 from kvnode.log.checkpoint import MAGIC
 from kvnode.log.record import HEADER_BYTES, BadRecord, unframe
 from kvnode.node.applying import Applier
-from kvnode.node.checkpoints.checkpoints import Checkpoints
-from kvnode.node.disk.disk_ops import BEHIND, ReadFeedFrame, ReadFeedRecords
+from kvnode.node.checkpoints import Checkpoints
+from kvnode.node.disk_ops import BEHIND, ReadFeedFrame, ReadFeedRecords
 from kvnode.node.feed.page import Page
 from kvnode.node.feed.request import NOW, START, UNCHECKED, Cursor, invalid_cursor
 from kvnode.node.peers.peers import Peers

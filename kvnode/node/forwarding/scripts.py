@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from kvnode import versions
-from kvnode.node.forwarding.messages import ForwardScripts
+from kvnode.node.protocol.forwarding import ForwardScripts
 from kvnode.node.sessions.session import Command, RemoteSession, Session
 from kvnode.node.turn import Turn
 from kvnode.reply import CommandError

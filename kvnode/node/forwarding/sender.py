@@ -22,12 +22,12 @@ from kvnode.invariant import invariant
 from kvnode.log.record import Record
 from kvnode.net.frames import FrameError
 from kvnode.node.forwarding import outcomes
-from kvnode.node.forwarding.messages import Fence, Forward, ForwardReplies, ForwardScripts, LoggedForward, ReplyPart
 from kvnode.node.forwarding.scripts import ForwardedScripts
 from kvnode.node.peers.peers import Peers
+from kvnode.node.protocol.forwarding import Fence, Forward, ForwardReplies, ForwardScripts, LoggedForward, ReplyPart
+from kvnode.node.protocol.tracking import Stamps, StampsWanted
 from kvnode.node.sessions.session import Command, PendingReply, RequestBatch, Session
 from kvnode.node.sessions.sessions import Sessions, may_write
-from kvnode.node.tracking.messages import Stamps, StampsWanted
 from kvnode.node.tracking.stamps import attach_stamps
 from kvnode.store.commands.scripts import LOAD
 from kvnode.store.commands.transactions import has_script

@@ -12,8 +12,8 @@ from math import inf
 from typing import Final
 
 from kvnode import versions
-from kvnode.node.monitoring.reports.messages import AbsentMembers
 from kvnode.node.peers.peers import Peers
+from kvnode.node.protocol.reports import AbsentMembers
 from kvnode.node.sessions.sessions import Sessions
 
 UNREACHABLE_AFTER_TIMEOUTS: Final = 2

@@ -13,10 +13,10 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from kvnode import __version__
 from kvnode.config.config import SETTINGS, Config, Member
 from kvnode.reply import Reply
 from kvnode.store.database import DATABASES
+from kvnode.versions import RELEASE
 
 Fields = Iterable[tuple[str, object]]
 REDIS_VERSION: Final = "7.0.15"
@@ -44,7 +44,7 @@ def text(sections: Mapping[str, Fields], wanted: set[str]) -> str:
 def server(config: Config, up_ms: float, wall_ms: float) -> Fields:
     yield "redis_version", REDIS_VERSION
     yield "redis_mode", "standalone"
-    yield "kvnode_version", __version__
+    yield "kvnode_version", RELEASE
     yield "python_version", platform.python_version()
     yield "os", f"{platform.system()} {platform.release()} {platform.machine()}"
     yield "arch_bits", sys.maxsize.bit_length() + 1

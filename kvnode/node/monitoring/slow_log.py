@@ -14,9 +14,9 @@ from itertools import islice
 from typing import Any, Final, TypeVar
 
 from kvnode.config.settings import SLOW_US
-from kvnode.node.monitoring.command_stats import CommandStats
-from kvnode.node.monitoring.redaction import shown
 from kvnode.node.sessions.session import Command, Session
+from kvnode.node.stats.command_stats import CommandStats
+from kvnode.node.stats.redaction import shown
 from kvnode.node.turn import Turn
 from kvnode.reply import CommandError, Reply
 from kvnode.store.command_table import resolve

@@ -10,14 +10,14 @@ from dataclasses import replace
 from math import inf
 from typing import Final
 
-from kvnode import __version__, log_events, versions
+from kvnode import log_events, versions
 from kvnode.config.members import Member
 from kvnode.latencies import Latencies
 from kvnode.log.identity import EMPTY_ORIGIN
-from kvnode.node.checkpoints.checkpoints import Checkpoints
+from kvnode.node.checkpoints import Checkpoints
 from kvnode.node.cluster.cluster import Cluster
 from kvnode.node.cluster.member_changes import why_not_promoted
-from kvnode.node.disk.disk_health import reason_of
+from kvnode.node.disk_health import reason_of
 from kvnode.node.monitoring import info
 from kvnode.node.monitoring.data_summary import DataSummary
 from kvnode.node.monitoring.health import Health
@@ -28,6 +28,7 @@ from kvnode.node.repair.repair import Repair
 from kvnode.node.sessions.clients import Clients
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import transferring
+from kvnode.versions import RELEASE
 
 ELECTION_TIMEOUTS: Final = 2
 """An election is expected to end within this many maximum election timeouts, which allows for one split vote."""
@@ -187,7 +188,7 @@ class NodeStatus:
         yield "may_vote", int(raft.may_vote)
         is_waiting = is_restored_with_join(self.config, self._peers) or why_restore_waits(self._peers, self._admission)
         yield "newly_restored", int(self._admission.is_newly_restored() or bool(is_waiting))
-        yield "kvnode_version", __version__
+        yield "kvnode_version", RELEASE
         yield "cluster_version", self._applier.keyspace.version
         yield "cluster_version_max", self.config.cluster_version_max
         yield "cluster_version_supported", versions.SUPPORTED

@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode import versions
-from kvnode.node.peers.messages import CommitsWanted
 from kvnode.node.peers.peers import Peers
+from kvnode.node.protocol.peers import CommitsWanted
 from kvnode.node.turn import Turn
 from kvnode.store.keyspace import KeySpace
 

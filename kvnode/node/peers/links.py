@@ -50,13 +50,13 @@ from kvnode.config.config import Config
 from kvnode.config.members import BACKUP_URI, MEMBER_URI, ConfigError, Member, is_generated_name, parse_member
 from kvnode.membership import Membership
 from kvnode.net.frames import LARGE_FRAME_BYTES, FrameError, Frames, frame, unpack
-from kvnode.node.checkpoints.messages import CheckpointPiece
-from kvnode.node.cluster.clocks import Clocks
 from kvnode.node.peers import wire
+from kvnode.node.peers.clocks import Clocks
 from kvnode.node.peers.compatibility import Compatibility, PeerInfo
 from kvnode.node.peers.contacts import Contacts
-from kvnode.node.peers.messages import IdentityAdopted, OriginAdopted
-from kvnode.node.repair.messages import Fetched
+from kvnode.node.protocol.checkpoints import CheckpointPiece
+from kvnode.node.protocol.peers import IdentityAdopted, OriginAdopted
+from kvnode.node.protocol.repair import Fetched
 from kvnode.node.turn import Turn
 
 HANDSHAKE_TIMEOUT_MS: Final = 5000.0

@@ -14,15 +14,15 @@ from kvnode import log_events, versions
 from kvnode.config.config import Config
 from kvnode.log.identity import Identity
 from kvnode.net.frames import LARGE_FRAME_BYTES
-from kvnode.node.cluster.clocks import Clocks
-from kvnode.node.disk.disk_ops import ReadRecords
-from kvnode.node.forwarding.messages import ForwardReplies, ForwardScripts, ReplyPart
+from kvnode.node.disk_ops import ReadRecords
 from kvnode.node.peers import wire
-from kvnode.node.peers.catch_up import CatchUp
+from kvnode.node.peers.catch_up_progress import CatchUp
+from kvnode.node.peers.clocks import Clocks
 from kvnode.node.peers.compatibility import Compatibility
 from kvnode.node.peers.links import Link, Links, Message
 from kvnode.node.peers.tail import Tail
 from kvnode.node.peers.wire import CONTROL, DATA, RECORDS
+from kvnode.node.protocol.forwarding import ForwardReplies, ForwardScripts, ReplyPart
 from kvnode.node.turn import Turn
 from kvnode.raft import Raft
 from kvnode.raft import messages as m

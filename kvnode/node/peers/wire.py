@@ -17,8 +17,10 @@ from kvnode.log.record import BadRecord, Record, split
 from kvnode.net.fields import Rule, is_a, is_number, number, row_of, some
 from kvnode.net.frames import HELLO_BYTES_MAX as HELLO_BYTES_MAX  # re-exported for handshake code
 from kvnode.net.frames import FrameError, frame, frame_head, unpack
-from kvnode.node.checkpoints.messages import Behind, CheckpointMade, CheckpointPiece, CheckpointWanted, FetchCheckpoint
-from kvnode.node.cluster.messages import (
+from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
+from kvnode.node.peers.record_validation import find_damage
+from kvnode.node.protocol.checkpoints import Behind, CheckpointMade, CheckpointPiece, CheckpointWanted, FetchCheckpoint
+from kvnode.node.protocol.cluster import (
     AdmissionAnswer,
     AdmissionQuestion,
     AdmissionTarget,
@@ -32,10 +34,8 @@ from kvnode.node.cluster.messages import (
     TransferReply,
     TransferRequest,
 )
-from kvnode.node.disk.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
-from kvnode.node.forwarding.messages import Fence, Forward, ForwardReplies, ForwardScripts, LoggedForward, ReplyPart
-from kvnode.node.monitoring.reports.messages import FIELD_RULES, AbsentMembers, StatusQuery, StatusReport
-from kvnode.node.peers.messages import (
+from kvnode.node.protocol.forwarding import Fence, Forward, ForwardReplies, ForwardScripts, LoggedForward, ReplyPart
+from kvnode.node.protocol.peers import (
     Busy,
     ClientsDelayed,
     CommitsWanted,
@@ -43,11 +43,11 @@ from kvnode.node.peers.messages import (
     OriginAdopted,
     UnprotectedQueues,
 )
-from kvnode.node.peers.record_validation import find_damage
-from kvnode.node.pubsub.messages import KINDS, SubscriberCounts
-from kvnode.node.repair.messages import CompareAnswer, CompareQuestion, ComparingMessage, Fetch, Fetched, Resync
-from kvnode.node.script_kill.messages import KillScript, ScriptEnded, ScriptRunning
-from kvnode.node.tracking.messages import Stamps, StampsWanted
+from kvnode.node.protocol.pubsub import KINDS, SubscriberCounts
+from kvnode.node.protocol.repair import CompareAnswer, CompareQuestion, ComparingMessage, Fetch, Fetched, Resync
+from kvnode.node.protocol.reports import FIELD_RULES, AbsentMembers, StatusQuery, StatusReport
+from kvnode.node.protocol.script_kill import KillScript, ScriptEnded, ScriptRunning
+from kvnode.node.protocol.tracking import Stamps, StampsWanted
 from kvnode.raft import messages as m
 from kvnode.store.database import DATABASES
 

@@ -74,7 +74,7 @@ class Barriers:
             if not barrier.is_confirmed and NO_TICKET < barrier.ticket <= ticket:
                 barrier.seq, barrier.is_confirmed = min(seq, barrier.seq_max), True
 
-    def void(self) -> None:
+    def cancel(self) -> None:
         """Forget the tickets that Raft has canceled."""
         for barrier in self.queue:
             if not barrier.is_confirmed:

@@ -11,7 +11,7 @@ from typing import Final
 from kvnode import versions
 from kvnode.node.peers.peers import Peers
 from kvnode.node.peers.wire import DATA
-from kvnode.node.pubsub.messages import CHANNEL, KINDS, PATTERN, SHARD_CHANNEL, SubscriberCounts
+from kvnode.node.protocol.pubsub import CHANNEL, KINDS, PATTERN, SHARD_CHANNEL, SubscriberCounts
 from kvnode.node.pubsub.patterns import Patterns
 from kvnode.store.evaluation import Evaluation
 

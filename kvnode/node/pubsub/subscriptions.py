@@ -12,9 +12,9 @@ from typing import Final
 from kvnode import log_events, versions
 from kvnode.log.record import Record
 from kvnode.net.replies import RESP3, encode
+from kvnode.node.protocol.pubsub import CHANNEL, KINDS, PATTERN, SHARD_CHANNEL
 from kvnode.node.pubsub.barriers import NO_LIMIT, Barriers
 from kvnode.node.pubsub.counts import ClusterCounts
-from kvnode.node.pubsub.messages import CHANNEL, KINDS, PATTERN, SHARD_CHANNEL
 from kvnode.node.pubsub.patterns import Patterns
 from kvnode.node.sessions.session import Session, Subscriber
 from kvnode.node.sessions.sessions import Sessions

@@ -50,7 +50,7 @@ from dataclasses import dataclass, field
 from kvnode import log_events
 from kvnode.node.peers.peers import Peers
 from kvnode.node.peers.wire import COMPARED_SEQS_MAX, REASON_CHARS_MAX
-from kvnode.node.repair.messages import CompareAnswer, CompareQuestion, ComparingMessage, Resync
+from kvnode.node.protocol.repair import CompareAnswer, CompareQuestion, ComparingMessage, Resync
 from kvnode.node.turn import Turn
 
 ASK_AGAIN_HEARTBEATS = 10
@@ -300,6 +300,6 @@ class DivergenceDetector:
             elif is_late:
                 self._ask(difference)
 
-    def void(self) -> None:
+    def cancel(self) -> None:
         """Drop all investigations after a change of term, leader or members. A mismatch is reported again."""
         self._differences.clear()

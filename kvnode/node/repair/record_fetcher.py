@@ -10,10 +10,10 @@ from collections.abc import Callable
 from math import inf
 from typing import Protocol
 
-from kvnode.node.checkpoints.messages import CheckpointPiece
 from kvnode.node.peers.links import Link, Links
 from kvnode.node.peers.wire import RECORDS, RecordsMessage
-from kvnode.node.repair.messages import Fetch, Fetched
+from kvnode.node.protocol.checkpoints import CheckpointPiece
+from kvnode.node.protocol.repair import Fetch, Fetched
 from kvnode.node.turn import Turn
 
 Question = Callable[[int], RecordsMessage]

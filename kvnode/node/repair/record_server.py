@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from kvnode.node.checkpoints.messages import CheckpointPiece, FetchCheckpoint
-from kvnode.node.checkpoints.pins import Pins
-from kvnode.node.checkpoints.transfer import CheckpointReceiver, piece_of, read_op_for
-from kvnode.node.disk.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS, FetchRecords
+from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS, FetchRecords
 from kvnode.node.peers.links import Link, Message
 from kvnode.node.peers.peers import Peers
-from kvnode.node.repair.messages import Fetch, Fetched
+from kvnode.node.protocol.checkpoints import CheckpointPiece, FetchCheckpoint
+from kvnode.node.protocol.repair import Fetch, Fetched
+from kvnode.node.repair.pins import Pins
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
 from kvnode.node.repair.scrubber import Scrubber
+from kvnode.node.repair.transfer import CheckpointReceiver, piece_of, read_op_for
 from kvnode.node.turn import Turn
 
 

@@ -6,13 +6,13 @@ from collections.abc import Callable
 from typing import get_args
 
 from kvnode.config.config import Config
-from kvnode.node.checkpoints.transfer import CheckpointReceiver
 from kvnode.node.nonces import Nonces
 from kvnode.node.peers.peers import Peers
+from kvnode.node.protocol.repair import ComparingMessage
 from kvnode.node.repair.divergence import DivergenceDetector
-from kvnode.node.repair.messages import ComparingMessage
 from kvnode.node.repair.record_server import RecordServer
 from kvnode.node.repair.scrubber import Scrubber
+from kvnode.node.repair.transfer import CheckpointReceiver
 from kvnode.node.turn import Turn
 
 

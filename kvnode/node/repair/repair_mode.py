@@ -16,7 +16,7 @@ end. If a partly filled gap cannot be completed, the repair therefore restarts w
 records. A peer's refusal counts only if it was asked at the start of the gap or has supplied all records so far.
 
 If a peer has already compacted the missing range, no data is lost, and the node fetches a checkpoint instead
-(node/checkpoints/transfer.py). If all peers keep answering that they lack the records, the entries are lost on every
+(node/repair/transfer.py). If all peers keep answering that they lack the records, the entries are lost on every
 member, and the node reports this and exits. A node that has joined its cluster keeps waiting instead, because only its
 log could tell it who the members are.
 """
@@ -29,15 +29,12 @@ from random import Random
 
 from kvnode import log_events
 from kvnode.config.config import Config
-from kvnode.log.damage import Hole
+from kvnode.log.damage import Gap
 from kvnode.log.errors import DoesNotFit
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import Record
 from kvnode.log.repair.filler import select_missing_records
-from kvnode.node.checkpoints.messages import CheckpointPiece, FetchCheckpoint
-from kvnode.node.checkpoints.transfer import CheckpointReceiver, piece_of, read_op_for
-from kvnode.node.cluster.clocks import Clocks
-from kvnode.node.disk.disk_ops import (
+from kvnode.node.disk_ops import (
     BEHIND,
     DAMAGED,
     DIFFERS,
@@ -48,11 +45,14 @@ from kvnode.node.disk.disk_ops import (
     RepairGap,
     TruncateAtGap,
 )
+from kvnode.node.peers.clocks import Clocks
 from kvnode.node.peers.compatibility import Compatibility
 from kvnode.node.peers.links import Link, Links, Message
 from kvnode.node.peers.wire import CONTROL, DATA, RECORDS
-from kvnode.node.repair.messages import Fetch, Fetched
+from kvnode.node.protocol.checkpoints import CheckpointPiece, FetchCheckpoint
+from kvnode.node.protocol.repair import Fetch, Fetched
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX, Answer, RecordFetcher, records_after
+from kvnode.node.repair.transfer import CheckpointReceiver, piece_of, read_op_for
 from kvnode.node.turn import Turn
 
 REFUSAL = "the node is in repair mode, repairing its corrupt log from peers"
@@ -73,10 +73,10 @@ _IN_WORDS = {
 class EntriesLost(Exception):
     """No member has an intact copy of the entries in a gap. The message is written for the operator."""
 
-    def __init__(self, hole: Hole, answers: dict[str, str]) -> None:
+    def __init__(self, gap: Gap, answers: dict[str, str]) -> None:
         others = ", ".join(f"{peer} {_IN_WORDS[why]}" for peer, why in sorted(answers.items()))
         super().__init__(
-            f"{hole} No other member has an intact copy of these entries: {others}. The corrupt log cannot be "
+            f"{gap} No other member has an intact copy of these entries: {others}. The corrupt log cannot be "
             "repaired, so this node is exiting. Nothing was truncated. If you have a copy of one member's data "
             "directory, restore only that member's corrupt segment file, never the whole directory, and start all "
             "members. The others will repair their logs from it. If these directories were copied from running nodes, "
@@ -87,7 +87,7 @@ class EntriesLost(Exception):
 class RepairMode:
     """Runs in the event loop in place of a Node, until `outputs.restart` signals that the log can be reopened.
 
-    `now_ms` is monotonic time. `holes` lists the log's gaps in order, and disk events report which of them remain.
+    `now_ms` is monotonic time. `gaps` lists the log's gaps in order, and disk events report which of them remain.
     """
 
     channels = (RECORDS,)
@@ -96,7 +96,7 @@ class RepairMode:
         self,
         config: Config,
         cluster_id: str,
-        holes: tuple[Hole, ...],
+        gaps: tuple[Gap, ...],
         *,
         random: Random,
         now_ms: float,
@@ -105,7 +105,7 @@ class RepairMode:
         has_joined: bool = False,
     ) -> None:
         self.current_turn = turn = Turn(now_ms)
-        self._holes = holes
+        self._gaps = gaps
         self._at = RecordEnd()
         self._is_writing = self._is_full = False
         self._begin_due_ms = inf
@@ -138,7 +138,7 @@ class RepairMode:
         self._repair_next_gap()
 
     def __repr__(self) -> str:
-        return f"RepairMode holes={len(self._holes)} at={self._at.seq}"
+        return f"RepairMode gaps={len(self._gaps)} at={self._at.seq}"
 
     def turn(self, now_ms: float, wall_ms: float, events: Iterable[Event]) -> Outputs:
         """Handle the events in order. The caller must execute all outputs. An exception is fatal to the node."""
@@ -148,7 +148,7 @@ class RepairMode:
             getattr(self, handler)(*arguments)
         if now_ms >= self._begin_due_ms:
             self._begin_due_ms = inf
-            self._begin_hole()
+            self._begin_gap()
         self._fetcher.tick()
         self._checkpoint_receiver.tick()
         self._links.expire()
@@ -166,7 +166,7 @@ class RepairMode:
     @property
     def damaged_entries(self) -> int:
         """The number of entries in the gaps that remain."""
-        return sum(max(0, hole.last_seq - hole.first_seq + 1) for hole in self._holes)
+        return sum(max(0, gap.last_seq - gap.first_seq + 1) for gap in self._gaps)
 
     def on_shutdown(self) -> None:
         self._fetcher.stop()
@@ -175,30 +175,30 @@ class RepairMode:
     # Filling the gaps in order
 
     def _repair_next_gap(self) -> None:
-        if not self._holes:
+        if not self._gaps:
             fields: dict[str, object] = {"entries": self._entries, "bytes": self._bytes}
             fields["from_members"] = ",".join(sorted(self._given_by))
             self.current_turn.log_event("info", log_events.LOG_REPAIRED, fields)
             self.current_turn.outputs.restart = True
             return
-        hole = self._holes[0]
+        gap = self._gaps[0]
         self._refusals = {}
         self._excluded_peers = set()
         self._lost_since_ms = None
-        if hole.first_seq > hole.last_seq:
+        if gap.first_seq > gap.last_seq:
             self._write([])  # No entries are missing, so there is nothing to fetch.
         else:
-            self._begin_hole()
+            self._begin_gap()
 
-    def _begin_hole(self) -> None:
-        self._at = self._holes[0].before
+    def _begin_gap(self) -> None:
+        self._at = self._gaps[0].before
         self._suppliers = set()
         self._ask()
 
     def _restart_without_suppliers(self) -> None:
         self._excluded_peers |= self._suppliers
         self._refusals.update(dict.fromkeys(self._suppliers, DIFFERS))
-        self._begin_hole()
+        self._begin_gap()
 
     def _ask(self) -> None:
         self._fetcher.ask(records_after(self._at.seq, self._at.checksum), without=frozenset(self._excluded_peers))
@@ -206,13 +206,13 @@ class RepairMode:
     def _write(self, records: list[Record]) -> None:
         self._fetcher.stop()
         self._is_writing = True
-        is_first = not records or records[0].first_seq == self._holes[0].first_seq
+        is_first = not records or records[0].first_seq == self._gaps[0].first_seq
         self.current_turn.outputs.disk.append(RepairGap(records, is_first))
 
     def on_records(self, peer: str, answer: Answer) -> str | None:
         before = self._at.seq
         try:
-            missing, self._at = select_missing_records(self._holes[0], self._at, answer.records)
+            missing, self._at = select_missing_records(self._gaps[0], self._at, answer.records)
         except DoesNotFit as misfit:
             return DAMAGED if misfit.side == "within" else DIFFERS
         self._entries += self._at.seq - before
@@ -230,7 +230,7 @@ class RepairMode:
             self._restart_without_suppliers()
         else:
             self._give_up(
-                f"leader {peer} does not have the missing records starting at seq {self._holes[0].first_seq}, "
+                f"leader {peer} does not have the missing records starting at seq {self._gaps[0].first_seq}, "
                 "so they were never committed"
             )
 
@@ -241,10 +241,10 @@ class RepairMode:
         if BEHIND in answers.values():
             self._fetcher.stop()
             # A peer has compacted the missing records. The reason is part of a server log event, so do not reword it.
-            self._checkpoint_receiver.begin(self._holes[0].before.seq + 1, "the logs of others begin later")
+            self._checkpoint_receiver.begin(self._gaps[0].before.seq + 1, "the logs of others begin later")
             return
         self._excluded_peers = set()  # Their logs may have changed, so ask them again.
-        hole = self._holes[0]
+        gap = self._gaps[0]
         self._refusals.update(answers)
         answers = self._refusals
         is_early = not answers and self.current_turn.now_ms - self._began_ms < FIRST_ANSWERS_MS
@@ -255,8 +255,8 @@ class RepairMode:
                 "warning",
                 log_events.REPAIR_LACKS_RECORDS,
                 {
-                    "from_seq": hole.first_seq,
-                    "to_seq": hole.last_seq,
+                    "from_seq": gap.first_seq,
+                    "to_seq": gap.last_seq,
                     "answers": ", ".join(f"{peer}: {why}" for peer, why in sorted(answers.items())) or "none",
                     "waiting_for": ",".join(silent) or "nobody",
                 },
@@ -266,7 +266,7 @@ class RepairMode:
         elif self._lost_since_ms is None:
             self._lost_since_ms = self.current_turn.now_ms
         elif self.current_turn.now_ms - self._lost_since_ms >= self._lost_ms_max:
-            raise EntriesLost(hole, answers)
+            raise EntriesLost(gap, answers)
 
     def _give_up(self, reason: str) -> None:
         self._fetcher.stop()
@@ -276,9 +276,9 @@ class RepairMode:
 
     # Disk events
 
-    def on_hole_healed(self, is_closed: bool, holes: tuple[Hole, ...]) -> None:
+    def on_gap_healed(self, is_closed: bool, gaps: tuple[Gap, ...]) -> None:
         self._is_writing = False
-        self._holes = holes
+        self._gaps = gaps
         if is_closed:
             self.current_turn.incidents.repaired["log"] += 1
             if self._is_full:
@@ -288,17 +288,17 @@ class RepairMode:
         else:
             self._ask()
 
-    def on_does_not_fit(self, reason: str, holes: tuple[Hole, ...]) -> None:
+    def on_does_not_fit(self, reason: str, gaps: tuple[Gap, ...]) -> None:
         """Restart the repair of the first gap, because its draft was discarded or the files on disk have changed."""
         self._is_writing = False
-        is_same = bool(holes) and holes[0] == self._holes[0]
-        self._holes = holes
+        is_same = bool(gaps) and gaps[0] == self._gaps[0]
+        self._gaps = gaps
         if not self._is_full:
             self.current_turn.log_event("info", log_events.REPAIR_RESTARTED, {"reason": reason})
         if is_same and self._is_full:
             self._begin_due_ms = self.current_turn.now_ms + FULL_PAUSE_MS
         elif is_same:
-            self._begin_hole()
+            self._begin_gap()
         else:
             self._repair_next_gap()
 

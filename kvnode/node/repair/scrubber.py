@@ -24,7 +24,7 @@ from kvnode.config.config import Config
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord, split
 from kvnode.log.repair.scrub import BadRange
-from kvnode.node.disk.disk_ops import DAMAGED, DIFFERS, ENDS, RepairRecords, ScrubRecords
+from kvnode.node.disk_ops import DAMAGED, DIFFERS, ENDS, RepairRecords, ScrubRecords
 from kvnode.node.peers.peers import Peers
 from kvnode.node.peers.tail import Tail
 from kvnode.node.repair.record_fetcher import PAUSE_MS, Answer, RecordFetcher, records_after

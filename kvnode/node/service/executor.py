@@ -8,7 +8,6 @@ from typing import Any, Final, cast
 from kvnode.invariant import invariant
 from kvnode.net.refused import Refused
 from kvnode.net.replies import encode, encode_in_slices
-from kvnode.node.monitoring.command_stats import Calls
 from kvnode.node.monitoring.slow_log import SlowLog
 from kvnode.node.service.batches import Batches
 from kvnode.node.sessions.session import (
@@ -21,6 +20,7 @@ from kvnode.node.sessions.session import (
     Session,
 )
 from kvnode.node.sessions.sessions import Sessions
+from kvnode.node.stats.command_stats import Calls
 from kvnode.reply import CommandError, Encoded, Reply
 from kvnode.store.command_table import GET, SET, resolve
 from kvnode.store.commands.strings.strings import set_

@@ -20,11 +20,11 @@ from kvnode.node.commands.scripts import replicated
 from kvnode.node.commands.server import names_cluster_setting
 from kvnode.node.forwarding.sender import FORWARD_BYTES_MAX, LEFT_MS_MAX, ForwardSender
 from kvnode.node.peers.peers import Peers
+from kvnode.node.queues.waiters import Waiters
 from kvnode.node.service.node_commands import NodeCommands
 from kvnode.node.service.reads import Reads
+from kvnode.node.service.replica_waits import ReplicaWaits
 from kvnode.node.service.transactions import Transactions
-from kvnode.node.service.wait_command import Waits
-from kvnode.node.service.waiters import Waiters
 from kvnode.node.sessions.intake import SHORT_BYTES
 from kvnode.node.sessions.session import Command, RequestBatch, Session
 from kvnode.node.sessions.sessions import Sessions
@@ -46,7 +46,7 @@ class FollowerService:
         free: Callable[[Session, RequestBatch, CommandSpec], bool],
         sender: ForwardSender,
         reads: Reads,
-        waits: Waits,
+        waits: ReplicaWaits,
         waiters: Waiters,
         session_commands: NodeCommands,
         transactions: Transactions,

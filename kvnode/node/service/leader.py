@@ -16,13 +16,13 @@ from kvnode.invariant import InvariantError
 from kvnode.net.replies import encode_in_slices
 from kvnode.node.cluster.cluster_time import ClusterTime
 from kvnode.node.monitoring.slow_log import SlowLog
+from kvnode.node.queues.waiters import Waiters
 from kvnode.node.service.batches import Batches
 from kvnode.node.service.executor import NEVER, Executor
 from kvnode.node.service.node_commands import NodeCommands
 from kvnode.node.service.reads import Reads
+from kvnode.node.service.replica_waits import ReplicaWaits
 from kvnode.node.service.transactions import Transactions
-from kvnode.node.service.wait_command import Waits
-from kvnode.node.service.waiters import Waiters
 from kvnode.node.sessions.session import (
     REPLY_BYTES_MAX,
     SLICE_COST,
@@ -56,7 +56,7 @@ class LeaderService:
         time: ClusterTime,
         slow_log: SlowLog,
         reads: Reads,
-        waits: Waits,
+        waits: ReplicaWaits,
         waiters: Waiters,
         session_commands: NodeCommands,
         transactions: Transactions,

@@ -122,7 +122,7 @@ class Reads:
                 else:
                     heappush(self._applying, (seq, next(self._order), pending))
 
-    def void(self) -> None:
+    def cancel(self) -> None:
         """Cancel all tickets and retry the deferred reads that were waiting for them.
 
         Reads that were evaluated on arrival have already been handled by `Batches.lose_leadership`."""

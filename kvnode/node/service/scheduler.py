@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvnode.node.forwarding.messages import ForwardReplies, ForwardScripts
 from kvnode.node.peers.peers import Peers
+from kvnode.node.protocol.forwarding import ForwardReplies, ForwardScripts
 from kvnode.node.service.follower import FollowerService
 from kvnode.node.service.leader import LeaderService
 from kvnode.node.sessions.intake import SHORT_BYTES

@@ -7,41 +7,41 @@ from collections.abc import Callable
 from kvnode.log.record import Record
 from kvnode.node.applying import DeferredApplier
 from kvnode.node.cluster.cluster_time import ClusterTime
-from kvnode.node.cluster.leader_transfer import LeaderTransfer
 from kvnode.node.cluster.member_changes import MemberChanges
-from kvnode.node.cluster.member_requests import MemberRequests
 from kvnode.node.commands.discovery import announce_members
 from kvnode.node.commands.host import NodeHost
+from kvnode.node.commands.leader_transfer import LeaderTransfer
+from kvnode.node.commands.member_requests import MemberRequests
 from kvnode.node.feed.readers import Readers
 from kvnode.node.feed.source import Source
-from kvnode.node.forwarding import messages as forwarding
-from kvnode.node.forwarding.receiver import ForwardReceiver
 from kvnode.node.forwarding.scripts import ForwardedScripts
 from kvnode.node.forwarding.sender import WINDOW_BYTES, ForwardSender
 from kvnode.node.monitoring.slow_log import SlowLog
 from kvnode.node.monitoring.status import NodeStatus
 from kvnode.node.peers.commit_notices import CommitNotices
-from kvnode.node.peers.messages import ClientsDelayed, CommitsWanted, UnprotectedQueues
 from kvnode.node.peers.peers import Peers
+from kvnode.node.protocol import forwarding
+from kvnode.node.protocol.peers import ClientsDelayed, CommitsWanted, UnprotectedQueues
+from kvnode.node.protocol.pubsub import SubscriberCounts
+from kvnode.node.protocol.tracking import Stamps, StampsWanted
 from kvnode.node.pubsub.counts import ClusterCounts
-from kvnode.node.pubsub.messages import SubscriberCounts
 from kvnode.node.pubsub.subscriptions import Subscriptions
-from kvnode.node.script_kill.kills import ScriptKills
+from kvnode.node.queues.delays import Delays
+from kvnode.node.queues.queues import Queues
+from kvnode.node.queues.receipts import Receipts
+from kvnode.node.queues.waiters import Waiters
+from kvnode.node.script_kills import ScriptKills
 from kvnode.node.service.batches import Batches
-from kvnode.node.service.delays import Delays
 from kvnode.node.service.follower import FollowerService
 from kvnode.node.service.leader import LeaderService
 from kvnode.node.service.node_commands import NodeCommands
-from kvnode.node.service.queues import Queues
 from kvnode.node.service.reads import Reads
-from kvnode.node.service.receipts import Receipts
+from kvnode.node.service.receiver import ForwardReceiver
+from kvnode.node.service.replica_waits import ReplicaWaits
 from kvnode.node.service.scheduler import Scheduler
 from kvnode.node.service.transactions import Transactions
-from kvnode.node.service.wait_command import Waits
-from kvnode.node.service.waiters import Waiters
 from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import Sessions
-from kvnode.node.tracking.messages import Stamps, StampsWanted
 from kvnode.node.tracking.tracking import Tracking
 from kvnode.raft.leader import URGENT_NOTICE_ENTRIES_MAX
 
@@ -65,7 +65,7 @@ class Services:
         self.slow_log = slow_log = SlowLog(sessions.turn, sessions.stats)
         self.batches = batches = Batches(sessions, time, status.commit_latencies)
         self.reads = Reads(sessions, batches, deferred_applier, slow_log, time)
-        self.waits = Waits(sessions)
+        self.waits = ReplicaWaits(sessions)
         self._delays = Delays(sessions, peers)
         self._receipts = Receipts(sessions, self._delays, nonce)
         self.queues = Queues(sessions, peers)
@@ -187,11 +187,11 @@ class Services:
             self.subscriptions.unsubscribe_all(session)
             self.tracking.stop(session)
 
-    def void_reads(self) -> None:
-        self.reads.void()
-        self.readers.void()
-        self.subscriptions.barriers.void()
-        self.tracking.probes.void()
+    def cancel_reads(self) -> None:
+        self.reads.cancel()
+        self.readers.cancel()
+        self.subscriptions.barriers.cancel()
+        self.tracking.probes.cancel()
 
     def on_leader_change(self) -> None:
         self._status.on_leader_change()

@@ -14,8 +14,8 @@ from typing import Final
 
 from kvnode import log_events
 from kvnode.net.refused import Refused
-from kvnode.node.monitoring.redaction import shown
 from kvnode.node.sessions.session import Command, RequestBatch, Session
+from kvnode.node.stats.redaction import shown
 from kvnode.node.turn import TURN_S, Turn
 from kvnode.reply import CommandError
 from kvnode.store.execution.databases import parse_database

@@ -19,8 +19,8 @@ from kvnode.access.permissions import Permissions
 from kvnode.access.users import DEFAULT
 from kvnode.net.replies import RESP2, encode
 from kvnode.net.requests import Requests
-from kvnode.node.monitoring.error_stats import MAY_HOLD_ERRORS, ErrorStats
 from kvnode.node.sessions.unavailable import OWN_LIBRARY, replies_before_closing
+from kvnode.node.stats.error_stats import MAY_HOLD_ERRORS, ErrorStats
 from kvnode.reply import Reply
 from kvnode.store.execution.blocking import Wait
 from kvnode.store.execution.spec import CommandSpec
@@ -455,7 +455,7 @@ class Session:
 
 
 class Attempt(Session):
-    """Runs a blocked client's command once, without blocking (see service/waiters.py), or commands of the node itself.
+    """Runs a blocked client's command once, without blocking (see queues/waiters.py), or commands of the node itself.
 
     Its `id` is 0. `reply` holds the encoded replies, and stays empty if `is_canceled` kept the command from running.
     `awaits_outcome`: once the command may have taken effect, it does not time out."""

@@ -15,8 +15,7 @@ from kvnode.access.state import Access
 from kvnode.config.config import Config
 from kvnode.invariant import InvariantError
 from kvnode.node.applying import Applier
-from kvnode.node.disk.disk_health import DiskHealth
-from kvnode.node.monitoring.command_stats import CommandStats
+from kvnode.node.disk_health import DiskHealth
 from kvnode.node.sessions.client_pause import ClientPause
 from kvnode.node.sessions.gate import Gate
 from kvnode.node.sessions.memory import ClientMemory
@@ -32,6 +31,7 @@ from kvnode.node.sessions.session import (
     Session,
     take_first,
 )
+from kvnode.node.stats.command_stats import CommandStats
 from kvnode.node.turn import Turn
 from kvnode.raft import Raft
 from kvnode.reply import CommandError, Reply

@@ -48,13 +48,13 @@ class Probes:
     def restart(self) -> None:
         self._started += 1
         self._started_ms, self._is_wanted = self._now_ms(), False
-        self.void()
+        self.cancel()
 
     def on_read_ready(self, ticket: int, seq: int) -> None:
         if self._seq == UNKNOWN < self._ticket <= ticket:
             self._seq = seq
 
-    def void(self) -> None:
+    def cancel(self) -> None:
         self._ticket = self._seq = UNKNOWN
 
     @property

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any, Final
 
 from kvnode.node.peers.peers import Peers
+from kvnode.node.protocol.tracking import Stamps
 from kvnode.node.sessions.session import Command, PendingReply
-from kvnode.node.tracking.messages import Stamps
 from kvnode.store.execution.spec import READ, CommandSpec
 
 SCRIPT_KEYS_BYTES_MAX: Final = 1024 * 1024

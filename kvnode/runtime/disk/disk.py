@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from queue import Empty, SimpleQueue
 from typing import Final, Protocol
 
-from kvnode.node.disk.disk_ops import AppendRecords
+from kvnode.node.disk_ops import AppendRecords
 from kvnode.runtime.disk.log_writer import Performable
 
 GROUP_BYTES: Final = 256 * 1024

@@ -28,7 +28,7 @@ from kvnode.log.errors import NoSpaceError
 from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.space import UNLIMITED, mebibytes
 from kvnode.log.wal import WriteAheadLog
-from kvnode.node.disk.disk_ops import (
+from kvnode.node.disk_ops import (
     AppendRecords,
     CompactLog,
     Event,
@@ -61,7 +61,7 @@ catch-up a little, but reduces write latency for other nodes that share the disk
 
 
 class Performable(Protocol):
-    """A disk operation from node/disk/disk_ops.py. `perform` runs it on a log and returns the completion event."""
+    """A disk operation from node/disk_ops.py. `perform` runs it on a log and returns the completion event."""
 
     def perform(self, log: Any) -> Event: ...
 

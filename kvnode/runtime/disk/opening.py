@@ -30,9 +30,9 @@ from kvnode.log.wal import LogOptions, WriteAheadLog
 from kvnode.node.applying import Applier
 from kvnode.node.cluster.split_guard import SecondCluster
 from kvnode.node.long_turns import Resend
-from kvnode.node.monitoring.incidents import Incidents
 from kvnode.node.node import Node
 from kvnode.node.repair.repair_mode import RepairMode
+from kvnode.node.stats.incidents import Incidents
 from kvnode.runtime.loading import PROGRESS
 from kvnode.runtime.tuning import garbage
 from kvnode.store.keyspace import KeySpace
@@ -81,7 +81,7 @@ async def open_machine(
         try:
             return await _open_node(config, access, identity, about, logger, resend)
         except DamageError as damage:
-            if not damage.holes or owner.is_alone:
+            if not damage.gaps or owner.is_alone:
                 raise
         return await _open_in_repair_mode(config, identity, about, logger)
     except DiskError:
@@ -225,17 +225,17 @@ async def _open_in_repair_mode(
     config: Config, identity: str, about: dict[str, Any], logger: Any
 ) -> tuple[RepairMode, DamagedLog]:
     log = await _read_with_progress(partial(DamagedLog.open, config.data, **about), config, logger)
-    for damage in (*log.origin.findings, *log.holes):
+    for damage in (*log.origin.findings, *log.gaps):
         logger.error(log_events.LOG_CORRUPT, what=str(damage))
     # The node enters repair mode.
     logger.warning(log_events.REPAIR_STARTED)
     now_ms, origin = time.monotonic() * 1000, log.identity.origin
-    INCIDENTS.found["log"] += len(log.holes)
+    INCIDENTS.found["log"] += len(log.gaps)
     INCIDENTS.found["checkpoint"] += len(log.origin.findings)
     machine = RepairMode(
         config,
         identity,
-        tuple(log.holes),
+        tuple(log.gaps),
         random=Random(),
         now_ms=now_ms,
         origin=origin,

@@ -19,7 +19,6 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
-from kvnode import __version__
 from kvnode.config.config import Config
 from kvnode.latencies import BOUNDS_US, Latencies
 from kvnode.node.node import Node
@@ -29,6 +28,7 @@ from kvnode.runtime.disk.opening import INCIDENTS
 from kvnode.runtime.http.metrics_table import DEFINITIONS, HISTOGRAMS, INFO_HELP, STATES
 from kvnode.runtime.http.process_metrics import ProcessMetrics
 from kvnode.runtime.loading import PROGRESS
+from kvnode.versions import RELEASE
 
 PREFIX: Final = "kvnode_"
 OPENMETRICS: Final = "application/openmetrics-text"
@@ -81,7 +81,7 @@ class Metrics(Collector):
     def collect(self) -> Iterator[Metric]:
         hub = self._hub
         info = GaugeMetricFamily(PREFIX + "info", INFO_HELP, labels=("member", "cluster_name", "version"))
-        info.add_metric((hub.config.id, hub.config.cluster_name, __version__), 1)
+        info.add_metric((hub.config.id, hub.config.cluster_name, RELEASE), 1)
         yield info
         node = hub.running_node()
         if node is None:

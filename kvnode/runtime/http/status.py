@@ -10,14 +10,14 @@ import time
 from math import inf
 from typing import Final
 
-from kvnode import __version__
-from kvnode.node.monitoring.reports.messages import StatusQuery, StatusReport
 from kvnode.node.monitoring.reports.timeline import TimelineEvent
 from kvnode.node.peers.wire import CONTROL
+from kvnode.node.protocol.reports import StatusQuery, StatusReport
 from kvnode.raft import Raft
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.http.status_peer import PeerStatus
 from kvnode.runtime.loading import PROGRESS
+from kvnode.versions import RELEASE
 
 ROUND_MS: Final = 200.0
 WAIT_MS_MAX: Final = 150.0
@@ -130,7 +130,7 @@ class ClusterStatus:
         return {
             "node": config.id,
             "cluster_name": config.cluster_name,
-            "version": __version__,
+            "version": RELEASE,
             "time_ms": int(now_ms + self._wall_offset_ms),
             "leader": None if node is None else node.raft.leader,
             "term": None if node is None else node.raft.term,
@@ -144,7 +144,7 @@ class ClusterStatus:
         if own is None:
             timeline = self._hub.timeline
             uptime_ms = int(now_ms - timeline.started_ms)
-            fields.update(state="loading", run_id=timeline.run_id, version=__version__, uptime_ms=uptime_ms)
+            fields.update(state="loading", run_id=timeline.run_id, version=RELEASE, uptime_ms=uptime_ms)
         return fields
 
     def _leaders_view(self, own: StatusReport | None, now_ms: float) -> dict[str, tuple[int, bool]]:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
-from kvnode.node.monitoring.reports.messages import EVENT_FIELDS, StatusQuery, StatusReport
 from kvnode.node.monitoring.reports.timeline import TAGS, RecentEvents, TimelineEvent
+from kvnode.node.protocol.reports import EVENT_FIELDS, StatusQuery, StatusReport
 
 RETRY_MS: Final = 1000.0
 """A query without an answer is replaced by a new one after this long."""

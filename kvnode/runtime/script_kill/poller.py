@@ -18,10 +18,10 @@ from typing import Final
 
 from kvnode.net.frames import FrameError, Frames
 from kvnode.node.commands.during_script import answer_all, can_answer
-from kvnode.node.disk.disk_ops import Event
+from kvnode.node.disk_ops import Event
 from kvnode.node.node import Node
 from kvnode.node.peers import wire
-from kvnode.node.script_kill.messages import KillScript
+from kvnode.node.protocol.script_kill import KillScript
 from kvnode.node.sessions.session import Session
 from kvnode.runtime.connections import ClientConnection, Hub, LinkConnection
 from kvnode.runtime.script_kill.early_client import EarlyClient
@@ -78,7 +78,7 @@ class Poller:
     def close(self) -> None:
         """Give the accepted connections to the event loop.
 
-        Safety: The node must see that a client has given up, as a worker then drops its job (service/delays.py)."""
+        Safety: The node must see that a client has given up, as a worker then drops its job (queues/delays.py)."""
         if (gone := self._abandoned) is not None:
             self._hub.post("on_client", gone.id, gone.address)
             self._hub.post("on_client_bytes", gone.id, b"")

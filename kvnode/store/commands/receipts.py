@@ -6,7 +6,7 @@ A receipt is a field of the hash RECEIPTS, in the database of the pop. Its value
 
 `verb` is the effect that undoes the pop: LPUSH, RPUSH or ZADD. `items` are the elements in the order in which they were
 popped, or alternating scores and members. `destination` is the list to which the element was moved, or nil.
-node/service/receipts.py decides when a receipt is deleted or returned.
+node/queues/receipts.py decides when a receipt is deleted or returned.
 """
 
 from __future__ import annotations

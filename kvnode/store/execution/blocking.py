@@ -1,4 +1,4 @@
-"""What a blocking command waits for. node/service/waiters.py does the waiting, at the client's own node.
+"""What a blocking command waits for. node/queues/waiters.py does the waiting, at the client's own node.
 
 The handler of a blocking command never blocks. It replies with a null if it finds nothing, which is also what the
 command does inside a transaction or script. The node runs it again when one of its keys can serve it.

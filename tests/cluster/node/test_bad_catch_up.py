@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 from kvnode.log.record import Record, split
-from kvnode.node.disk.disk_ops import DIFFERS, ENDS
+from kvnode.node.disk_ops import DIFFERS, ENDS
 from kvnode.node.peers.wire import CONTROL, RECORDS
-from kvnode.node.repair.messages import CompareQuestion, Fetch, Fetched
+from kvnode.node.protocol.repair import CompareQuestion, Fetch, Fetched
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
 from kvnode.raft import messages as m
 from tests.support.cluster.fake_peer import Channel, FakePeer

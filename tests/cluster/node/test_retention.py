@@ -8,8 +8,8 @@ import sys
 
 import pytest
 
-from kvnode.node.checkpoints.job import PACKAGE_REPLACED, failure
-from kvnode.node.disk.disk_ops import MakeCheckpoint
+from kvnode.node.checkpoint_builder.job import PACKAGE_REPLACED, failure
+from kvnode.node.disk_ops import MakeCheckpoint
 from kvnode.runtime import checkpoint_process
 from tests.support.cluster.checkpoints import make_checkpoint, persistence
 from tests.support.cluster.harness import HANG_S, ROOT, eventually, node_environment, program
@@ -100,10 +100,10 @@ def test_node_does_not_run_a_replaced_package(make_cluster, tmp_path, change):
     client = start(cluster)
     client.set("key", "value")
     if change == "edited":
-        with (packages / "kvnode/node/checkpoints/changes.py").open("a") as file:
+        with (packages / "kvnode/node/checkpoint_builder/changes.py").open("a") as file:
             file.write("def fold(before, changes): return iter(())\n")
     elif change == "truncated":
-        (packages / "kvnode/node/checkpoints/changes.py").write_text("def fold(")
+        (packages / "kvnode/node/checkpoint_builder/changes.py").write_text("def fold(")
     else:
         shutil.rmtree(packages / "kvnode")
         (packages / "kvnode.py").touch()  # Hide the identical copy that a build without a compiler installs.

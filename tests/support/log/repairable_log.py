@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from kvnode.log.damage import Hole
+from kvnode.log.damage import Gap
 from kvnode.log.hard_state import HardState, decode_hard_state
 from kvnode.log.identity import Identity, cluster_id, decode_identity
 from kvnode.log.mark import RecordEnd, decode_mark
@@ -47,9 +47,9 @@ def open_damaged(disk: MemoryDisk, segment_bytes: int = 400) -> DamagedLog:
     return DamagedLog.open(DIRECTORY, files=disk, options=options, **OWNER)  # type: ignore[arg-type]
 
 
-def missing(hole: Hole, records: Sequence[Record] = RECORDS) -> list[Record]:
+def missing(gap: Gap, records: Sequence[Record] = RECORDS) -> list[Record]:
     """Return the records that belong in the gap."""
-    return [record for record in records if hole.before.seq < record.first_seq < hole.next_seq]
+    return [record for record in records if gap.before.seq < record.first_seq < gap.next_seq]
 
 
 class RepairSource:
@@ -57,31 +57,31 @@ class RepairSource:
 
     def __init__(self, log: DamagedLog) -> None:
         self.log = log
-        self.at = log.holes[0].before
+        self.at = log.gaps[0].before
 
     def supply(self, data: bytes) -> bool:
-        hole = self.log.holes[0]
-        records, end = select_missing_records(hole, self.at, data)
-        is_closed = self.log.repair(records, is_first=self.at == hole.before)
+        gap = self.log.gaps[0]
+        records, end = select_missing_records(gap, self.at, data)
+        is_closed = self.log.repair(records, is_first=self.at == gap.before)
         self.at = end
         return is_closed
 
 
 def fill(log: DamagedLog, records: Sequence[Record] = RECORDS) -> None:
     """Repair the first gap, one record at a time."""
-    hole = log.holes[0]
-    wanted = missing(hole, records)
+    gap = log.gaps[0]
+    wanted = missing(gap, records)
     for number, record in enumerate(wanted[:-1]):
         assert not log.repair([record], is_first=number == 0)
     assert log.repair(wanted[-1:], is_first=len(wanted) < 2)
-    assert hole not in log.holes
+    assert gap not in log.gaps
 
 
 def repair_gaps(disk: MemoryDisk, records: Sequence[Record] = RECORDS) -> int:
     """Repair all gaps and return how many there were."""
     log = open_damaged(disk)
     count = 0
-    while log.holes:
+    while log.gaps:
         fill(log, records)
         count += 1
     log.close()

@@ -13,8 +13,8 @@ import pytest
 from kvnode.log.checkpoint import StoredState, write_checkpoint
 from kvnode.log.files import Files
 from kvnode.log.mark import RecordEnd
-from kvnode.node.checkpoints import fold, runs
-from kvnode.node.checkpoints.fold import Folding
+from kvnode.node.checkpoint_builder import fold, runs
+from kvnode.node.checkpoint_builder.fold import Folding
 from kvnode.store.effects import Entry
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.types.registry import effects_of

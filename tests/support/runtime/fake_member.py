@@ -11,9 +11,9 @@ from typing import Any
 from kvnode.admin.records_client import Address
 from kvnode.log.record import Record
 from kvnode.net.frames import Frames, frame, unpack
-from kvnode.node.disk.disk_ops import DAMAGED, DIFFERS, ENDS
+from kvnode.node.disk_ops import DAMAGED, DIFFERS, ENDS
 from kvnode.node.peers import wire
-from kvnode.node.repair.messages import Fetch, Fetched
+from kvnode.node.protocol.repair import Fetch, Fetched
 
 WAIT_S = 10.0
 

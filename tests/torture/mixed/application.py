@@ -18,7 +18,7 @@ from typing import Any
 
 import hiredis
 
-from kvnode.node.service.receipts import HOLD_MS
+from kvnode.node.queues.receipts import HOLD_MS
 from tests.torture.checks import require
 from tests.torture.mixed.cluster import ChangingCluster
 from tests.torture.mixed.connection import Connection

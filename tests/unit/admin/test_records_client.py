@@ -13,9 +13,9 @@ import pytest
 from kvnode.admin import records_client
 from kvnode.admin.records_client import Address, ClientPort, RecordsClient, RecordsError, Refused, Unreachable
 from kvnode.net.frames import Frames, frame, unpack
-from kvnode.node.disk.disk_ops import ENDS
+from kvnode.node.disk_ops import ENDS
 from kvnode.node.peers import wire
-from kvnode.node.repair.messages import Fetch, Fetched
+from kvnode.node.protocol.repair import Fetch, Fetched
 from tests.support.fake_resolver import fake_resolver
 
 pytestmark = pytest.mark.system

@@ -439,10 +439,10 @@ def test_all_corrupt_ranges_are_listed_and_the_summary_names_ten(tmp_path: Path)
     for number, path in enumerate(sorted((tmp_path / "A").glob("*.log"))):
         if number:
             flip(path, 300)
-    holes = len(sorted((tmp_path / "A").glob("*.log"))) - 1
+    gaps = len(sorted((tmp_path / "A").glob("*.log"))) - 1
     text = verify(tmp_path / "A").stdout
-    assert text.count("checksum mismatch") == holes
-    assert f", and {holes - 10} more from the other members" in text
+    assert text.count("checksum mismatch") == gaps
+    assert f", and {gaps - 10} more from the other members" in text
 
 
 @pytest.mark.system
@@ -510,7 +510,7 @@ def outcome_of_start(data: Path) -> str:
     try:
         opened = open_log(data, cluster_id=CLUSTER, node_id="A", members=MEMBERS, options=OPTIONS)
     except DamageError as error:
-        if not error.holes:
+        if not error.gaps:
             return Outcome.REFUSES
         DamagedLog.open(data, cluster_id=CLUSTER, node_id="A", members=MEMBERS, options=OPTIONS).close()
         return Outcome.HEALS

@@ -228,4 +228,4 @@ def test_missing_segment_after_the_checkpoint_is_a_gap() -> None:
         disk.remove(path)
     with pytest.raises(DamageError) as caught:
         open_memory(disk)
-    assert [(hole.first_seq, hole.last_seq) for hole in caught.value.holes] == [(first.last_seq + 1, second.last_seq)]
+    assert [(gap.first_seq, gap.last_seq) for gap in caught.value.gaps] == [(first.last_seq + 1, second.last_seq)]

@@ -290,7 +290,7 @@ def test_missing_leading_segments_are_a_repairable_gap() -> None:
     before = disk.contents()
     with pytest.raises(DamageError) as caught:
         open_memory(disk)
-    assert len(caught.value.holes) == 1
+    assert len(caught.value.gaps) == 1
     assert disk.contents() == before
     repair_gaps(disk, records)
     check_demoted(disk, records, "ballot")
@@ -356,7 +356,7 @@ def test_single_node_recreates_its_corrupt_hard_state(how: str) -> None:
     assert open_single_node(disk).findings == []
 
 
-@pytest.mark.parametrize("what", ["identity", "mark", "hole", "tail", "segments"])
+@pytest.mark.parametrize("what", ["identity", "mark", "gap", "tail", "segments"])
 def test_single_node_refuses_to_start_with_any_other_corruption(what: str) -> None:
     disk = MemoryDisk()
     log = open_single_node(disk).log
@@ -365,14 +365,14 @@ def test_single_node_refuses_to_start_with_any_other_corruption(what: str) -> No
         log.append([record])
     log.close()
     paths = segment_paths(disk)
-    removed = {"hole": paths[1:2], "tail": paths[-1:], "segments": paths}.get(what, [DIRECTORY / what])
+    removed = {"gap": paths[1:2], "tail": paths[-1:], "segments": paths}.get(what, [DIRECTORY / what])
     for path in [*removed, *(paths if what == "identity" else [])]:
         disk.remove(path)
     before = disk.contents()
     with pytest.raises(DamageError, match="Nothing was changed") as caught:
         open_single_node(disk)
     assert disk.contents() == before
-    assert caught.value.holes == ()
+    assert caught.value.gaps == ()
     assert "repair mode" not in str(caught.value)
 
 

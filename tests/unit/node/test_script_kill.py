@@ -10,8 +10,8 @@ from kvnode.access.rules import parse_permissions
 from kvnode.net.requests import Requests
 from kvnode.node.commands.during_script import answer_all, can_answer
 from kvnode.node.peers import wire
-from kvnode.node.script_kill.kills import NOT_BUSY
-from kvnode.node.script_kill.messages import KillScript, ScriptRunning
+from kvnode.node.protocol.script_kill import KillScript, ScriptRunning
+from kvnode.node.script_kills import NOT_BUSY
 from kvnode.node.sessions.session import Session
 from kvnode.scripting.stopped_calls import REFUSAL
 from kvnode.store.script_sources import sha_of

@@ -384,7 +384,7 @@ def test_demoted_leader_steps_down_and_cancels_its_reads() -> None:
     output = raft.take_output()
     assert output.messages == []
     assert output.reads_ready == []
-    assert output.reads_void
+    assert output.reads_canceled
     assert raft.role is Role.FOLLOWER
     assert raft.leader is None
     assert not raft.may_vote

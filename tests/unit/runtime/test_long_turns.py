@@ -14,7 +14,7 @@ import pytest
 import uvloop
 
 from kvnode.config.config import Config
-from kvnode.node.disk.disk_ops import Event, Outputs
+from kvnode.node.disk_ops import Event, Outputs
 from kvnode.runtime.connections import LinkConnection
 from kvnode.runtime.loop import Runtime
 

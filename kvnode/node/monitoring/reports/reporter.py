@@ -9,12 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from kvnode import __version__, versions
-from kvnode.node.monitoring.reports.messages import EVENTS_MAX, NAME_CHARS_MAX, AbsentMembers, StatusQuery, StatusReport
+from kvnode import versions
 from kvnode.node.monitoring.reports.timeline import Timeline
 from kvnode.node.monitoring.status import NodeStatus
 from kvnode.node.peers.peers import Peers
 from kvnode.node.peers.wire import CONTROL
+from kvnode.node.protocol.reports import EVENTS_MAX, NAME_CHARS_MAX, AbsentMembers, StatusQuery, StatusReport
+from kvnode.versions import RELEASE
 
 EVENT_BYTES_MAX: Final = 2500
 """The space for events in one report. The other fields fit into the rest of a control frame."""
@@ -91,7 +92,7 @@ class Reporter:
         return StatusReport(
             token=token,
             run_id=self.timeline.run_id,
-            version=__version__,
+            version=RELEASE,
             role=str(raft.role),
             state=info["state"][:NAME_CHARS_MAX],
             uptime_ms=max(0, int(now_ms - self.timeline.started_ms)),

@@ -7,9 +7,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from kvnode import __version__, log_events
+from kvnode import log_events
 from kvnode.node.monitoring.reports import sentences
-from kvnode.node.monitoring.reports.messages import TEXT_CHARS_MAX
+from kvnode.node.protocol.reports import TEXT_CHARS_MAX
+from kvnode.versions import RELEASE
 
 EVENTS_PER_KIND: Final = 20
 
@@ -65,7 +66,7 @@ class Timeline:
         self._count = 0
         self._is_new = self._is_leader = False
         self._lost_peers: set[object] = set()
-        self._add(now_ms, sentences.START, f"{member} started with kvnode {__version__}.", 0, 0)
+        self._add(now_ms, sentences.START, f"{member} started with kvnode {RELEASE}.", 0, 0)
 
     def record(self, now_ms: float, event: str, fields: Mapping[str, object]) -> None:
         """Add an event of the server log, if it is one that the timeline shows."""

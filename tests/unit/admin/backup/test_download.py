@@ -16,10 +16,10 @@ from kvnode.log.checkpoint import checkpoint_path, read_part, write_checkpoint
 from kvnode.log.identity import cluster_id
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import Record, encode
-from kvnode.node.checkpoints.messages import CheckpointPiece
-from kvnode.node.checkpoints.transfer import piece_of
-from kvnode.node.disk.disk_ops import BEHIND, DIFFERS, ENDS
-from kvnode.node.repair.messages import Fetched
+from kvnode.node.disk_ops import BEHIND, DIFFERS, ENDS
+from kvnode.node.protocol.checkpoints import CheckpointPiece
+from kvnode.node.protocol.repair import Fetched
+from kvnode.node.repair.transfer import piece_of
 from tests.support.log.memory_disk import MemoryDisk
 from tests.support.log.memory_logs import DIRECTORY, MEMBERS, chain, end_of, make_log, raws
 

@@ -10,7 +10,7 @@ from kvnode.log.checkpoint import checkpoint_path
 from kvnode.log.files import REAL
 from kvnode.log.record import encode
 from kvnode.log.segment import segment_name
-from kvnode.node.checkpoints.fold import make_checkpoint
+from kvnode.node.checkpoint_builder.fold import make_checkpoint
 from tests.support.cli.running import NEW, done, refused, run
 from tests.support.cli.small_logs import flip, open_or_make
 

@@ -12,7 +12,7 @@ from click.testing import CliRunner, Result
 from kvnode.cli import main
 from kvnode.log.checkpoint import checkpoint_path
 from kvnode.log.files import REAL
-from kvnode.node.checkpoints.fold import make_checkpoint
+from kvnode.node.checkpoint_builder.fold import make_checkpoint
 from tests.support.cli.damaged_logs import flip, make, segment
 
 

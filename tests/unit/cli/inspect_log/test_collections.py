@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.log.files import REAL
 from kvnode.log.record import encode
-from kvnode.node.checkpoints.fold import make_checkpoint
+from kvnode.node.checkpoint_builder.fold import make_checkpoint
 from kvnode.node.peers.record_validation import find_damage
 from kvnode.store.digest import digest
 from kvnode.store.keyspace import KEY_EFFECTS

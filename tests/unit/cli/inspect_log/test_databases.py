@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.log.files import REAL
-from kvnode.node.checkpoints.fold import make_checkpoint
+from kvnode.node.checkpoint_builder.fold import make_checkpoint
 from kvnode.store.digest import digest
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.view import View

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.log.files import REAL
-from kvnode.node.checkpoints.fold import make_checkpoint
+from kvnode.node.checkpoint_builder.fold import make_checkpoint
 from tests.support.cli.key_states import SOON, run, state
 from tests.support.cli.small_logs import TIME, append, entries, first_words, inspect, open_or_make
 

@@ -10,7 +10,7 @@ import pytest
 
 from kvnode.cli.inspect_log.key_view import key_line
 from kvnode.log.files import REAL
-from kvnode.node.checkpoints.fold import make_checkpoint
+from kvnode.node.checkpoint_builder.fold import make_checkpoint
 from tests.support.cli.key_states import SOON, run, state
 from tests.support.cli.small_logs import SHOWN, TIME, append, open_or_make
 

@@ -64,13 +64,13 @@ def test_damaged_log_reports_its_gaps_until_they_are_repaired() -> None:
     disk = disk_with_gaps(2, 8)
     log = open_damaged(disk)
     assert log.identity == identity_of(disk)
-    assert [(hole.first_seq, hole.last_seq) for hole in log.holes] == [(5, 6), (17, 18)]
+    assert [(gap.first_seq, gap.last_seq) for gap in log.gaps] == [(5, 6), (17, 18)]
     assert (log.last_seq, log.commit_seq) == (24, 22)
-    assert repr(log) == "damaged log of A last=24 holes=2"
+    assert repr(log) == "damaged log of A last=24 gaps=2"
     fill(log)
-    assert [(hole.first_seq, hole.last_seq) for hole in log.holes] == [(17, 18)]
+    assert [(gap.first_seq, gap.last_seq) for gap in log.gaps] == [(17, 18)]
     fill(log)
-    assert log.holes == []
+    assert log.gaps == []
     log.close()
     log.close()
     assert segments_of(disk) == segments_of(LOG)
@@ -78,7 +78,7 @@ def test_damaged_log_reports_its_gaps_until_they_are_repaired() -> None:
 
 def test_intact_log_has_no_gaps() -> None:
     log = open_damaged(copy_of_log())
-    assert (log.holes, log.last_seq) == ([], 24)
+    assert (log.gaps, log.last_seq) == ([], 24)
 
 
 def test_damaged_log_refuses_missing_locked_and_foreign_directories(tmp_path: Path) -> None:
@@ -162,7 +162,7 @@ def test_mismatched_records_are_rejected_without_changes(name: str) -> None:
     pieces, side = MISMATCHED_CHUNKS[name]
     disk = disk_with_gaps(2, 3)
     log = open_damaged(disk)
-    (hole,) = log.holes
+    (gap,) = log.gaps
     before = disk.contents()
     feeder = RepairSource(log)
     for piece in pieces[:-1]:
@@ -170,7 +170,7 @@ def test_mismatched_records_are_rejected_without_changes(name: str) -> None:
     with pytest.raises(DoesNotFit) as caught:
         feeder.supply(pieces[-1])
     assert caught.value.side == side
-    assert log.holes == [hole]
+    assert log.gaps == [gap]
     assert without_temporary(disk) == before
     assert RepairSource(log).supply(b"".join(raws(RECORDS[2:4])))
     assert segments_of(disk) == segments_of(LOG)
@@ -193,8 +193,8 @@ def test_repaired_record_must_not_cross_a_segment_boundary() -> None:
     disk.put(DIRECTORY / segment_name(14), b"\0" + bytes(disk.file(SECOND).data)[1:])
     disk.remove(SECOND)
     log = open_damaged(disk)
-    (hole,) = log.holes
-    assert (hole.first_seq, hole.last_seq) == (13, 14)
+    (gap,) = log.gaps
+    assert (gap.first_seq, gap.last_seq) == (13, 14)
     before = disk.contents()
     with pytest.raises(DoesNotFit, match="crosses the segment boundary") as caught:
         fill(log)
@@ -215,7 +215,7 @@ def test_repair_accepts_records_in_chunks_of_any_size() -> None:
         disk.remove(SECOND)
         log = open_damaged(disk)
         pieces: list[list[Record]] = [[]]
-        for number, record in enumerate(missing(log.holes[0])):
+        for number, record in enumerate(missing(log.gaps[0])):
             pieces[-1].append(record)
             if cuts >> number & 1:
                 pieces.append([])
@@ -223,7 +223,7 @@ def test_repair_accepts_records_in_chunks_of_any_size() -> None:
         done = [feeder.supply(b"".join(raws(piece))) for piece in pieces if piece]
         assert done == [False] * (len(done) - 1) + [True]
         assert segments_of(disk) == segments_of(LOG)
-        assert not log.holes
+        assert not log.gaps
 
 
 def test_first_record_of_a_gap_restarts_its_repair() -> None:
@@ -270,7 +270,7 @@ def test_large_gap_is_split_into_segments_of_the_configured_size(segment_bytes: 
 def test_logs_with_different_gaps_repair_each_other() -> None:
     a, b = open_damaged(disk_with_gaps(1, 8)), open_damaged(disk_with_gaps(2, 3, 7))
     for log, other in ((a, b), (b, a), (a, b), (b, a), (a, b), (b, a)):
-        while log.holes:
+        while log.gaps:
             feeder = RepairSource(log)
             while True:
                 data, _ = other.read(feeder.at.seq, feeder.at.checksum, 1)
@@ -278,7 +278,7 @@ def test_logs_with_different_gaps_repair_each_other() -> None:
                     break
             if not data:
                 break
-    assert (a.holes, b.holes) == ([], [])
+    assert (a.gaps, b.gaps) == ([], [])
 
 
 @pytest.mark.parametrize("name", ["a record", "two segments"])
@@ -374,7 +374,7 @@ def test_read_is_retried_when_repair_replaces_its_segment(monkeypatch: pytest.Mo
     read_piece = damaged_module.read_piece
 
     def swap_first(*place: Any) -> bytes:
-        if log.holes:
+        if log.gaps:
             fill(log)
         return read_piece(*place)
 
@@ -399,7 +399,7 @@ def test_concurrent_reads_during_repair_return_only_intact_records(tmp_path: Pat
             data[at] ^= 1
         path.write_bytes(data)
     damaged = DamagedLog.open(directory, options=options, **OWNER)  # type: ignore[arg-type]
-    assert len(damaged.holes) > 20
+    assert len(damaged.gaps) > 20
     by_start = {record.first_seq: record for record in records}
     wrong: list[str] = []
     is_over = threading.Event()
@@ -420,7 +420,7 @@ def test_concurrent_reads_during_repair_return_only_intact_records(tmp_path: Pat
     readers = [threading.Thread(target=read) for _ in range(2)]
     for reader in readers:
         reader.start()
-    while damaged.holes:
+    while damaged.gaps:
         fill(damaged, records)
     is_over.set()
     for reader in readers:
@@ -450,7 +450,7 @@ def test_repair_on_a_full_disk_changes_nothing_and_can_be_retried() -> None:
             disk.capacity = None
             fill(log)
         assert segments_of(disk) == segments_of(LOG), f"room for {room} bytes"
-        assert log.holes == []
+        assert log.gaps == []
 
 
 def test_repair_can_be_retried_when_a_rename_runs_out_of_space() -> None:
@@ -470,7 +470,7 @@ def test_repair_can_be_retried_when_a_rename_runs_out_of_space() -> None:
         disk.fail_at = {number: OSError(errno.ENOSPC, "No space left on device")}
         with pytest.raises(NoSpaceError):
             fill(log)
-        while log.holes:
+        while log.gaps:
             fill(log)
         log.close()
         assert segments_of(disk) == segments_of(LOG)
@@ -495,7 +495,7 @@ def test_other_disk_errors_during_repair_are_fatal(error: int) -> None:
             log.truncate_at_gap("never committed")
         log.close()
         disk.fail_at = {}
-        if survey_log(disk).holes:
+        if survey_log(disk).gaps:
             repair_gaps(disk)
         assert segments_of(disk) == segments_of(LOG)
 
@@ -526,9 +526,9 @@ def test_other_unreadable_ranges_of_a_repaired_segment_remain_gaps() -> None:
     disk.put(path, data[:at] + b"\0" + data[at + 1 :])
     disk.file(path).unreadable = {data.index(records[20].raw) + 500}
     log = open_damaged(disk, 1 << 20)
-    holes = [(hole.first_seq, hole.last_seq) for hole in log.holes]
+    gaps = [(gap.first_seq, gap.last_seq) for gap in log.gaps]
     fill(log, records)
-    assert [(hole.first_seq, hole.last_seq) for hole in log.holes] == holes[1:]
+    assert [(gap.first_seq, gap.last_seq) for gap in log.gaps] == gaps[1:]
     log.close()
     assert not disk.file(path).unreadable
     repair_gaps(disk, records)
@@ -546,7 +546,7 @@ def test_truncating_at_a_gap_makes_the_node_a_non_voter() -> None:
     assert not log.repair([], is_first=True)
     cut = log.truncate_at_gap("B leads and does not have it")
     assert (cut.first_seq, cut.path) == (5, FIRST)
-    assert (log.holes, log.last_seq, log.identity) == ([], 4, identity_of(disk))
+    assert (log.gaps, log.last_seq, log.identity) == ([], 4, identity_of(disk))
     assert (log.identity.may_vote, log.identity.set_aside) == (False, "B leads and does not have it")
     assert log.read(0, 0, 1 << 20)[0] == b"".join(raws(RECORDS[:2]))
     assert not any(name.endswith(".tmp") for name in disk.listdir(DIRECTORY))
@@ -579,14 +579,14 @@ def test_memory_is_bounded_while_a_large_segment_is_filled(tmp_path: Path) -> No
     kept = first.read_bytes()
     first.unlink()
     damaged = DamagedLog.open(directory, options=options, **OWNER)  # type: ignore[arg-type]
-    (hole,) = damaged.holes
+    (gap,) = damaged.gaps
     tracemalloc.start()
     feeder = RepairSource(damaged)
-    for record in missing(hole, records):
+    for record in missing(gap, records):
         feeder.supply(record.raw)
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
-    assert damaged.holes == []
+    assert damaged.gaps == []
     assert first.read_bytes() == kept
     assert rest
     assert peak < 16 << 20

@@ -326,15 +326,15 @@ def test_other_corruption_in_a_repaired_segment_can_be_repaired_later() -> None:
     disk.file(path).unreadable.update(page)
     lost = [r for r in records if page.start - r.size < locate(disk, r)[1] < page.stop]
     assert len(lost) in (2, 3)
-    hole = (lost[0].first_seq - 1, lost[-1].last_seq)
+    gap = (lost[0].first_seq - 1, lost[-1].last_seq)
     flip(disk, records[4])
     flip(disk, records[20])
-    assert [each[:2] for each in scrub(log, 0, records)[0]] == [(4, 5), hole, (20, 21)]
+    assert [each[:2] for each in scrub(log, 0, records)[0]] == [(4, 5), gap, (20, 21)]
     repair(log, records, 4, 5, records[4].raw)
     assert disk.file(path).unreadable == set(), "the file was replaced"
-    assert [each[:2] for each in scrub(log, 0, records)[0]] == [hole, (20, 21)]
+    assert [each[:2] for each in scrub(log, 0, records)[0]] == [gap, (20, 21)]
     repair(log, records, 20, 21, records[20].raw)
-    repair(log, records, *hole, joined(lost))
+    repair(log, records, *gap, joined(lost))
     assert segments_of(disk) == before
 
 

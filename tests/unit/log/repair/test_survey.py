@@ -51,7 +51,7 @@ def kept_indexes(found: Survey) -> list[int]:
 
 
 def gap_ranges(found: Survey) -> list[tuple[int, int]]:
-    return [(hole.first_seq, hole.last_seq) for hole in found.holes]
+    return [(gap.first_seq, gap.last_seq) for gap in found.gaps]
 
 
 def check_repairable(disk: MemoryDisk, records: list[Record] = RECORDS) -> None:
@@ -66,7 +66,7 @@ BAD = b"\x92\xce" + bytes(5)
 
 
 @pytest.mark.parametrize(
-    ("parts", "found", "holes"),
+    ("parts", "found", "gaps"),
     [
         # A later record overwrites another one, and does not chain to its neighbors.
         ([*R[:4], R[8], *R[5:]], [*range(4), *range(5, 12)], [(9, 10)]),
@@ -87,12 +87,12 @@ BAD = b"\x92\xce" + bytes(5)
     ],
 )
 def test_misplaced_records_are_reported_as_gaps(
-    parts: list[bytes | Record], found: list[int], holes: list[tuple[int, int]]
+    parts: list[bytes | Record], found: list[int], gaps: list[tuple[int, int]]
 ) -> None:
     disk = one_segment(*parts)
     seen = survey_log(disk)
     assert kept_indexes(seen) == found
-    assert gap_ranges(seen) == holes
+    assert gap_ranges(seen) == gaps
     if seen.tail_damage is None:
         check_repairable(disk)
 
@@ -106,8 +106,8 @@ def test_record_embedded_in_a_value_is_ignored() -> None:
     at = data.index(inner)
     data[at - 3] ^= 1  # Corrupt the outer record before the embedded ones.
     disk = one_segment(bytes(data), records=records, synced=8)
-    (hole,) = survey_log(disk).holes
-    assert (hole.before, hole.next_seq) == (end_of(records[:4]), records[5].first_seq)
+    (gap,) = survey_log(disk).gaps
+    assert (gap.before, gap.next_seq) == (end_of(records[:4]), records[5].first_seq)
     check_repairable(disk, records)
 
 
@@ -135,8 +135,8 @@ def test_stale_records_from_a_lost_write_are_refetched() -> None:
     stale = chain(1, term=1, after=R[3])[0]
     assert stale.size == new[4].size
     disk.put(path, data.replace(new[4].raw, stale.raw))
-    (hole,) = survey_log(disk).holes
-    assert (hole.before.seq, hole.next_seq) == (0, new[5].first_seq)
+    (gap,) = survey_log(disk).gaps
+    assert (gap.before.seq, gap.next_seq) == (0, new[5].first_seq)
     check_repairable(disk, new)
 
 
@@ -145,7 +145,7 @@ def test_stale_records_at_the_end_count_as_tail_corruption() -> None:
     new = [*R[:4], *chain(2, term=2, after=R[3])]
     disk = one_segment(*R[:5], new[5], records=new, synced=6)
     found = survey_log(disk)
-    assert (found.holes, found.last_seq) == ([], R[4].last_seq)
+    assert (found.gaps, found.last_seq) == ([], R[4].last_seq)
     assert found.tail_damage is not None
 
 
@@ -177,7 +177,7 @@ def test_overlapping_segment_is_discarded() -> None:
     found = survey_log(disk)
     assert kept_indexes(found) == [*range(12)]
     assert gap_ranges(found) == [(13, 12)]
-    assert "overlaps the previous segment" in found.holes[0].reason
+    assert "overlaps the previous segment" in found.gaps[0].reason
     check_repairable(disk)
     assert segments_of(disk) == segments_of(LOG)
     assert bytes(disk.file(DIRECTORY / "discarded" / segment_name(5)).data).endswith(R[2].raw)
@@ -199,8 +199,8 @@ def test_header_of_the_last_segment_bounds_the_preceding_gap() -> None:
     disk.put(LAST, last[: last.index(R[11].raw)])
     disk.put(SECOND, bytes(disk.file(SECOND).data)[:-1])
     found = survey_log(disk)
-    (hole,) = found.holes
-    assert (hole.before, hole.next_seq, hole.next_prev_checksum) == (end_of(R[:10]), 23, R[10].checksum)
+    (gap,) = found.gaps
+    assert (gap.before, gap.next_seq, gap.next_prev_checksum) == (end_of(R[:10]), 23, R[10].checksum)
     assert found.last_seq == 22
     assert repair_gaps(disk) == 1
     assert open_memory(disk).last_seq == 22
@@ -234,8 +234,8 @@ def test_header_that_does_not_chain_to_the_previous_record_is_repaired(checksum:
     second = bytes(disk.file(SECOND).data)
     wrong = SegmentHeader(cluster_id(MEMBERS), "A", 13, checksum, term)
     disk.put(SECOND, encode_header(wrong) + second[second.index(R[6].raw) :])
-    (hole,) = survey_log(disk).holes
-    assert (hole.first_seq, hole.last_seq, hole.path, hole.offset) == (13, 12, SECOND, 0)
+    (gap,) = survey_log(disk).gaps
+    assert (gap.first_seq, gap.last_seq, gap.path, gap.offset) == (13, 12, SECOND, 0)
     check_repairable(disk)
     assert segments_of(disk) == segments_of(LOG)
 
@@ -254,7 +254,7 @@ def test_unreadable_pages_lose_only_the_records_that_they_overlap() -> None:
     }
     found = survey_log(disk)
     assert {seq for run in found.layout.kept for seq in run.last_seqs} == expected
-    assert all("read error (Input/output error)" in hole.reason for hole in found.holes)
+    assert all("read error (Input/output error)" in gap.reason for gap in found.gaps)
     check_repairable(disk, records)
 
 
@@ -275,12 +275,12 @@ def test_survey_checks_ownership_only_if_an_owner_is_given() -> None:
     disk = copy_of_log()
     found = survey(DIRECTORY, files=disk)
     assert (found.identity, found.hard_state, found.mark) != (None, None, None)
-    assert (found.holes, found.findings) == ([], [])
+    assert (found.gaps, found.findings) == ([], [])
     for name in ("identity", "ballot", "mark"):
         disk.remove(DIRECTORY / name)
     found = survey(DIRECTORY, files=disk)
     assert (found.identity, found.hard_state, found.mark) == (None, None, None)
-    assert (kept_indexes(found), found.holes) == ([*range(12)], [])
+    assert (kept_indexes(found), found.gaps) == ([*range(12)], [])
     assert [finding.check for finding in found.findings] == ["mark", "identity", "ballot"]
     with pytest.raises(ForeignLogError):
         survey(DIRECTORY, files=LOG.copy(), **{**OWNER, "node_id": "B"})  # type: ignore[arg-type]

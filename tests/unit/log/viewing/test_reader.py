@@ -419,9 +419,9 @@ def test_reader_and_recovery_agree_on_a_single_corrupt_range(seed: int) -> None:
     kept = [seq for run in found_survey.layout.kept for seq in run.last_seqs]
     assert kept == [item.record.last_seq for item in given if isinstance(item, Found)]
     damaged = [fault for fault in faults(given) if not fault.is_torn]
-    holes = [(hole.path, hole.offset) for hole in found_survey.holes]
+    gaps = [(gap.path, gap.offset) for gap in found_survey.gaps]
     tail = found_survey.tail_damage
-    assert holes + ([(tail.path, tail.offset)] if tail else []) == [(fault.path, fault.offset) for fault in damaged]
+    assert gaps + ([(tail.path, tail.offset)] if tail else []) == [(fault.path, fault.offset) for fault in damaged]
 
 
 def test_unreadable_page_loses_only_its_records(tmp_path: Path) -> None:

@@ -7,7 +7,7 @@ import pytest
 from kvnode.log import hard_state, identity
 from kvnode.log.errors import ForeignLogError
 from kvnode.node.cluster import split_guard
-from kvnode.node.disk.disk_ops import AppendRecords, SaveJoined
+from kvnode.node.disk_ops import AppendRecords, SaveJoined
 from kvnode.node.peers.links import Links
 from kvnode.node.repair.repair_mode import LOST_AFTER_ELECTION_TIMEOUTS
 from tests.support.node.clients import check_converged, info

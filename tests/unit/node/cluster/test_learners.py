@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvnode.node.checkpoints.messages import CheckpointMade
+from kvnode.node.protocol.checkpoints import CheckpointMade
 from kvnode.raft import messages as m
 from tests.support.node.clients import check_converged
 from tests.support.node.forged_records import forged

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.node.cluster.messages import AdmissionTarget, MemberReply, MemberRequest, MembersTarget
 from kvnode.node.peers import wire
+from kvnode.node.protocol.cluster import AdmissionTarget, MemberReply, MemberRequest, MembersTarget
 from tests.support.node.clients import check_converged, codes, info, script
 from tests.support.node.members import begin, hold_records, restart, voters, with_learner
 from tests.support.small_cluster import Cluster, led_by

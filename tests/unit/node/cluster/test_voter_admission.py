@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from kvnode.log.hard_state import HardState
-from kvnode.node.cluster.messages import AdmissionAnswer, AdmissionQuestion, AdmissionTarget
-from kvnode.node.disk.disk_ops import AppendRecords
+from kvnode.node.disk_ops import AppendRecords
+from kvnode.node.protocol.cluster import AdmissionAnswer, AdmissionQuestion, AdmissionTarget
 from kvnode.raft import messages as m
 from kvnode.raft.state import Campaign
 from tests.support.small_cluster import Cluster, led_by

@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.cli.inspect_log.entries import named_operands
 from kvnode.node.commands.script_host import LINES_PER_SECOND
-from kvnode.node.forwarding.messages import Forward
+from kvnode.node.protocol.forwarding import Forward
 from kvnode.reply import CommandAborted
 from kvnode.scripting.scripts import Scripts
 from kvnode.store.commands import functions

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvnode.node.checkpoints import job
+from kvnode.node.checkpoint_builder import job
 from tests.support.small_cluster import led_by
 
 

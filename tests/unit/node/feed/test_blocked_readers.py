@@ -4,7 +4,7 @@ import pytest
 
 from kvnode.node.feed import blocked, readers
 from kvnode.node.peers.commit_notices import COMMITS_WANTED_MS
-from kvnode.node.peers.messages import CommitsWanted
+from kvnode.node.protocol.peers import CommitsWanted
 from kvnode.store.commands.keys import keys
 from tests.support.node.clients import codes, info_fields
 from tests.support.node.feed import checkpoint, now, texts, write

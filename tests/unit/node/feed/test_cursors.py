@@ -8,8 +8,8 @@ from kvnode.admin.restore.bootstrap import create_member
 from kvnode.log.checkpoint import checkpoint_path
 from kvnode.log.identity import Identity
 from kvnode.log.record import HEADER_BYTES, encode
-from kvnode.node.checkpoints import pins
 from kvnode.node.feed import source
+from kvnode.node.repair import pins
 from tests.support.node import checkpoint_files
 from tests.support.node.clients import codes
 from tests.support.node.feed import checkpoint, compact, now, page, pages, read, texts, write

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvnode.node.checkpoints import pins
+from kvnode.node.repair import pins
 from tests.support.node.feed import checkpoint, compact, page, read, texts, write
 from tests.support.small_cluster import led_by
 

@@ -7,7 +7,7 @@ import pytest
 
 from kvnode.log.record import encode
 from kvnode.node.forwarding import outcomes
-from kvnode.node.forwarding.messages import Fence, Forward, ForwardReplies
+from kvnode.node.protocol.forwarding import Fence, Forward, ForwardReplies
 from kvnode.node.sessions.session import UNLOGGED_BYTES_MAX
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE
 from kvnode.store.script_sources import sha_of

@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvnode.node.forwarding.messages import Forward, ForwardReplies
 from kvnode.node.peers import wire
+from kvnode.node.protocol.forwarding import Forward, ForwardReplies
 from kvnode.scripting.scripts import SOURCES_DIVISOR
 from kvnode.store import script_sources
 from kvnode.store.commands import scripts

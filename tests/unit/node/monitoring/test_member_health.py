@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvnode.node.monitoring.reports.messages import AbsentMembers
+from kvnode.node.protocol.reports import AbsentMembers
 from tests.support.info_fields import parse_info
 from tests.support.small_cluster import led_by
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from kvnode.node.monitoring.command_stats import RUNS_PER_SAMPLE, CommandStats
+from kvnode.node.stats.command_stats import RUNS_PER_SAMPLE, CommandStats
 from kvnode.store.execution.scanning import SCAN_SLICE
 from tests.support.node.clients import info_fields
 from tests.support.small_cluster import Client, Cluster, led_by

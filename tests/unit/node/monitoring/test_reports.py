@@ -12,10 +12,10 @@ import pytest
 from kvnode import log_events
 from kvnode.net.frames import FrameError
 from kvnode.node.monitoring.reports import sentences
-from kvnode.node.monitoring.reports.messages import EVENTS_MAX, TEXT_CHARS_MAX, StatusQuery, StatusReport
 from kvnode.node.monitoring.reports.timeline import EVENTS_PER_KIND, Timeline
 from kvnode.node.peers import wire
 from kvnode.node.peers.compatibility import PeerInfo
+from kvnode.node.protocol.reports import EVENTS_MAX, TEXT_CHARS_MAX, StatusQuery, StatusReport
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.http import status
 from kvnode.runtime.http.status_peer import QUERIES_PER_ROUND_MAX, PeerStatus

@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.log.identity import cluster_id
 from kvnode.net.frames import Frames, frame, unpack
-from kvnode.node.disk.disk_ops import ENDS
+from kvnode.node.disk_ops import ENDS
 from kvnode.node.peers import links, peers, wire
 from kvnode.node.peers.wire import CHANNELS, CONTROL, DATA, RECORDS
 from kvnode.versions import SUPPORTED

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from kvnode.log.record import encode as encode_record
 from kvnode.net.frames import FrameError, Frames
-from kvnode.node.disk.disk_ops import DAMAGED, DIFFERS, ENDS
+from kvnode.node.disk_ops import DAMAGED, DIFFERS, ENDS
 from kvnode.node.peers import wire
 from kvnode.raft import messages as m
 

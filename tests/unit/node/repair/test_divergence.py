@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from kvnode.log.record import Record, encode
-from kvnode.node.disk.disk_ops import SaveVoter, TruncateDivergedLog
+from kvnode.node.disk_ops import SaveVoter, TruncateDivergedLog
+from kvnode.node.protocol.repair import CompareAnswer, CompareQuestion, Resync
 from kvnode.node.repair.divergence import DivergenceDetector
-from kvnode.node.repair.messages import CompareAnswer, CompareQuestion, Resync
 from kvnode.raft import messages as m
 from tests.support.forms import size
 from tests.support.node.forged_records import forged

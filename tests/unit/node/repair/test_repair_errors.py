@@ -11,7 +11,7 @@ from typing import Any, cast
 import pytest
 
 from kvnode.config.config import Config, Member
-from kvnode.log.damage import Hole
+from kvnode.log.damage import Gap
 from kvnode.log.errors import DiskError
 from kvnode.log.mark import RecordEnd
 from kvnode.node.repair.repair_mode import RepairMode
@@ -142,7 +142,7 @@ def test_connection_from_before_an_internal_restart_posts_no_events() -> None:
     assert not runtime.clients
 
 
-HOLE = Hole(
+GAP = Gap(
     "records",
     "FAILURE",
     Path("00000000000000000001.log"),
@@ -158,7 +158,7 @@ HOLE = Hole(
 
 def repair_mode() -> RepairMode:
     config = Config("A", Path("data"), tuple(Member(id, "host", 3000, "host", 13000) for id in "ABC"))
-    return RepairMode(config, "cluster", (HOLE,), random=Random(1), now_ms=0.0)
+    return RepairMode(config, "cluster", (GAP,), random=Random(1), now_ms=0.0)
 
 
 def test_repair_mode_handles_link_and_disk_space_events() -> None:
@@ -206,13 +206,13 @@ def test_full_disk_is_logged_once_while_repair_retries() -> None:
     for _ in range(100):
         now_ms += 100
         full = ("on_disk_full", ("There is no room.",))
-        events: list[Any] = [full, ("on_does_not_fit", ("seq 20 should follow", (HOLE,))), ("on_disk_room", ())]
+        events: list[Any] = [full, ("on_does_not_fit", ("seq 20 should follow", (GAP,))), ("on_disk_room", ())]
         logged += [
             event for _, event, _ in machine.turn(now_ms, 0.0, events if now_ms % 2500 == 100 else []).log_events
         ]
     assert [event for event in logged if "disk" in event] == ["the disk is full: healing goes on when there is room"]
     assert 1 < begun <= 6
-    logged += [event for _, event, _ in machine.turn(now_ms, 0.0, [("on_hole_healed", (True, ()))]).log_events]
+    logged += [event for _, event, _ in machine.turn(now_ms, 0.0, [("on_gap_healed", (True, ()))]).log_events]
     assert logged[-2:] == ["the disk has room again", "healed: the log is whole again"]
 
 

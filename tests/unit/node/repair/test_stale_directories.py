@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from kvnode.log.directory import segment_paths
-from kvnode.node.repair.messages import Resync
+from kvnode.node.protocol.repair import Resync
 from kvnode.raft import messages as m
 from tests.support.forms import size
 from tests.support.node.clients import codes, info_fields

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from kvnode.net.frames import FrameError
-from kvnode.node.forwarding.messages import Forward, LoggedForward
 from kvnode.node.peers import wire
+from kvnode.node.protocol.forwarding import Forward, LoggedForward
 from kvnode.node.service.leader import EXPIRED_KEYS_MAX
 from kvnode.store.commands import transactions
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE

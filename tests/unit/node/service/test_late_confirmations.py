@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvnode.node.service.receipts import SCAN_MS
+from kvnode.node.queues.receipts import SCAN_MS
 from tests.support.small_cluster import led_by
 
 REQUEST_TIMEOUT_MS = 2_000

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from kvnode.node.disk.disk_health import FREE_SPACE_STABLE_MS
+from kvnode.node.disk_health import FREE_SPACE_STABLE_MS
 from kvnode.node.sessions.session import SLICE_COST
 from kvnode.raft import messages as m
 from kvnode.store.commands.keys.keys import RENAME_COPIES_BYTES_MAX

@@ -3,7 +3,7 @@
 import pytest
 
 from kvnode.log.files import REAL
-from kvnode.node.checkpoints.fold import Folding
+from kvnode.node.checkpoint_builder.fold import Folding
 from kvnode.store.types.registry import effects_of
 from tests.support.forms import size
 from tests.support.small_cluster import led_by

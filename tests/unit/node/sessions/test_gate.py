@@ -4,7 +4,7 @@ tests/cluster/runtime/test_access.py does the same at real nodes that are loadin
 
 import pytest
 
-from kvnode.node.forwarding.messages import Forward
+from kvnode.node.protocol.forwarding import Forward
 from kvnode.store.commands.transactions import EXEC, WATCH, pack
 from kvnode.store.execution.spec import SESSION
 from kvnode.store.running import SIMPLE

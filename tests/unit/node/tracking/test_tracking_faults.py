@@ -3,7 +3,7 @@
 import pytest
 
 from kvnode import versions
-from kvnode.node.tracking.messages import Stamps
+from kvnode.node.protocol.tracking import Stamps
 from tests.support.node.tracking import ALL, OK, any_node, exchange, invalidation, tracking, write
 from tests.support.small_cluster import led_by
 

@@ -21,7 +21,7 @@ from kvnode.log.mark import RecordEnd, decode_mark
 from kvnode.log.record import Record
 from kvnode.log.recovery import open_log
 from kvnode.log.wal import LogOptions, WriteAheadLog
-from kvnode.node.disk.disk_ops import (
+from kvnode.node.disk_ops import (
     AppendRecords,
     Event,
     ReadRecords,

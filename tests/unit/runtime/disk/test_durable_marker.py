@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvnode.log.mark import decode_mark
-from kvnode.node.disk.disk_ops import AppendRecords, Event
+from kvnode.node.disk_ops import AppendRecords, Event
 from kvnode.runtime.disk.log_writer import IDLE_S, MARK_S, LogWriter
 from tests.support.log.memory_disk import MemoryDisk
 from tests.support.log.memory_logs import DIRECTORY, chain, open_memory

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from kvnode.access.key_flags import flagged_keys
-from kvnode.node.forwarding.messages import Forward
+from kvnode.node.protocol.forwarding import Forward
 from kvnode.store.command_table import resolve
 from kvnode.store.limits import Limits
 from tests.support.comparison import Comparison, compare_short_commands

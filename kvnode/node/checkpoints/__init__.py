@@ -1,1 +1,0 @@
-"""Scheduling, building and verifying checkpoints (snapshots), and fetching them from peers."""

@@ -1,1 +1,0 @@
-"""The disk operations that a node requests, and its reaction to their results."""

@@ -1,0 +1,437 @@
+"""The outputs of a turn, including the disk operations that it requests.
+
+The writer thread, or the simulator, performs log operations in order. Each `perform` method returns the event that
+reports the result to the node. An event is the name of one of the node's handlers and its arguments.
+"""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Any
+
+from kvnode.log.checkpoint import checkpoint_path, read_later_frame, read_part
+from kvnode.log.errors import DiskError, DoesNotFit, NoSpaceError
+from kvnode.log.incoming import find_part, receive, save_piece
+from kvnode.log.mark import RecordEnd
+from kvnode.log.record import BadRecord, Record, split
+from kvnode.log.repair.damaged import DamagedLog
+from kvnode.log.retention import restore_points
+from kvnode.log.wal import WriteAheadLog
+from kvnode.node.checkpoint_builder.job import run_job
+
+Event = tuple[str, tuple[Any, ...]]
+ENDS, DIFFERS, DAMAGED, BEHIND = "ends", "differs", "damaged", "behind"
+"""Why a log has no records to return after a given seq: it ends there, has a different record there, has an unreadable
+record there, or starts later.
+
+Safety: BEHIND says nothing about which entries were committed.
+"""
+
+
+class AppendRecords:
+    """Append records to the log. `is_missed` means that all of them are catch-up records, which no client waits for."""
+
+    def __init__(self, records: list[Record], *, is_missed: bool = False) -> None:
+        self.records = records
+        self.is_missed = is_missed
+
+    def add(self, records: list[Record], *, is_missed: bool) -> None:
+        """Add records to the same write."""
+        self.records += records
+        self.is_missed = self.is_missed and is_missed
+
+    def perform(self, log: WriteAheadLog) -> Event:
+        log.append(self.records)
+        last = self.records[-1]
+        return "on_appended", (last.last_seq, last.term)
+
+
+@dataclass(frozen=True, slots=True)
+class TruncateLog:
+    after_seq: int
+
+    def perform(self, log: WriteAheadLog) -> Event:
+        log.truncate(self.after_seq)
+        return "on_truncated", (self.after_seq,)
+
+
+@dataclass(frozen=True, slots=True)
+class SaveHardState:
+    term: int
+    vote: str | None
+
+    def perform(self, log: WriteAheadLog) -> Event:
+        log.save_hard_state(self.term, self.vote)
+        return "on_hard_state_saved", (self.term, self.vote)
+
+
+@dataclass(frozen=True, slots=True)
+class SaveOrigin:
+    origin: str
+    cluster_identity: str
+
+    def perform(self, log: WriteAheadLog) -> Event:
+        log.save_identity(replace(log.identity, origin=self.origin, cluster_identity=self.cluster_identity))
+        return "on_origin_saved", ()
+
+
+@dataclass(frozen=True, slots=True)
+class SaveJoined:
+    """Record that the directory has joined a cluster, and the founders if they were unknown."""
+
+    founders: tuple[str, ...] = ()
+
+    def perform(self, log: WriteAheadLog) -> Event:
+        log.save_identity(replace(log.identity, members=log.identity.members or self.founders, has_joined=True))
+        return "on_origin_saved", ()
+
+
+@dataclass(frozen=True, slots=True)
+class SaveVoter:
+    def perform(self, log: WriteAheadLog) -> Event:
+        log.save_identity(replace(log.identity, may_vote=True, set_aside=""))
+        return "on_voter_saved", ()
+
+
+@dataclass(frozen=True, slots=True)
+class TruncateDivergedLog:
+    """Become a non-voter, then truncate the log after `after_seq`, where it diverges from the cluster's."""
+
+    after_seq: int
+    reason: str
+
+    def perform(self, log: WriteAheadLog) -> Event:
+        log.truncate_diverged(self.after_seq, self.reason)
+        return "on_diverged_log_truncated", (self.after_seq,)
+
+
+@dataclass(frozen=True, slots=True)
+class ReadRecords:
+    """Read the records in (after_seq, last_seq], `size` bytes in total, to replicate them to `peer`.
+
+    `token` identifies the request, because the same seqs may hold different records by the time it completes. The
+    result is empty if the records were truncated or cannot be read."""
+
+    peer: str
+    token: int
+    after_seq: int
+    last_seq: int
+    size: int
+
+    def perform(self, log: WriteAheadLog) -> Event:
+        parts: list[bytes] = []
+        at, left = self.after_seq, self.size
+        while at < self.last_seq:  # A read stops early at the end of a segment.
+            try:
+                data, at_next = log.read(at, left)
+            except DiskError:  # The scrubber will check this range and repair it.
+                at_next = at
+            if at_next == at:
+                return "on_read", (self.peer, self.token, b"")
+            parts.append(data)
+            at, left = at_next, left - len(data)
+        return "on_read", (self.peer, self.token, b"".join(parts))
+
+
+@dataclass(frozen=True, slots=True)
+class RepairRecords:
+    """Overwrite the corrupt records in (before.seq, to_seq] with `data`, an intact copy."""
+
+    before: RecordEnd
+    to_seq: int
+    data: bytes
+
+    def perform(self, log: WriteAheadLog) -> Event:
+        try:
+            log.repair(self.before, self.to_seq, self.data)
+        except (DoesNotFit, NoSpaceError) as error:  # Usually a full disk. Other operations need not wait for this.
+            return "on_not_repaired", (self.before.seq, self.to_seq, str(error))
+        return "on_repaired", (self.before.seq, self.to_seq)
+
+
+@dataclass(frozen=True, slots=True)
+class ScrubRecords:
+    """Verify the records after `after_seq` on disk. `expected` has the (last_seq, checksum) of each one."""
+
+    after_seq: int
+    after_checksum: int
+    expected: list[tuple[int, int]]
+
+    def perform(self, log: WriteAheadLog) -> Event:
+        try:
+            bad, size = log.scrub(self.after_seq, self.after_checksum, self.expected)
+        except DiskError as error:  # For example, too many open files. The records may still be intact.
+            return "on_not_scrubbed", (self.after_seq, str(error))
+        return "on_scrubbed", (self.after_seq, self.expected, bad, size)
+
+
+@dataclass(frozen=True, slots=True)
+class FetchRecords:
+    """Read records for a peer that is repairing its log. Records that fail verification are never sent."""
+
+    link_id: int
+    token: int
+    after_seq: int
+    bytes_max: int
+
+    def perform(self, log: WriteAheadLog) -> Event:
+        try:
+            data, _ = log.read(self.after_seq, self.bytes_max)
+            split(data)
+        except (BadRecord, DiskError):
+            return "on_fetched", (self.link_id, self.token, self.after_seq, b"", DAMAGED)
+        return "on_fetched", (self.link_id, self.token, self.after_seq, data, "" if data else ENDS)
+
+
+@dataclass(frozen=True, slots=True)
+class RepairGap:
+    """Write the next records into the first gap of a corrupt log."""
+
+    records: list[Record]
+    is_first: bool
+
+    def perform(self, log: DamagedLog) -> Event:
+        try:
+            is_closed = log.repair(self.records, is_first=self.is_first)
+        except DoesNotFit as error:
+            return "on_does_not_fit", (str(error), tuple(log.gaps))
+        return "on_gap_healed", (is_closed, tuple(log.gaps))
+
+
+@dataclass(frozen=True, slots=True)
+class TruncateAtGap:
+    """Truncate the log at its first gap. After that, only a leader can bring this node up to date."""
+
+    reason: str
+
+    def perform(self, log: DamagedLog) -> Event:
+        return "on_truncated_at_gap", (str(log.truncate_at_gap(self.reason)),)
+
+
+@dataclass(frozen=True, slots=True)
+class FetchFromDamaged:
+    """Like FetchRecords, but for a log that has gaps."""
+
+    link_id: int
+    token: int
+    after_seq: int
+    after_checksum: int
+    bytes_max: int
+
+    def perform(self, log: DamagedLog) -> Event:
+        data, _ = log.read(self.after_seq, self.after_checksum, self.bytes_max)
+        why = "" if data else ENDS if log.checksum_at(self.after_seq) == self.after_checksum else DIFFERS
+        if not data and self.after_seq < log.base.seq:
+            why = BEHIND
+        return "on_fetched", (self.link_id, self.token, self.after_seq, data, why)
+
+
+@dataclass(frozen=True, slots=True)
+class SealSegment:
+    def perform(self, log: WriteAheadLog) -> Event:
+        log.seal()
+        return "on_sealed", ()
+
+
+@dataclass(frozen=True, slots=True)
+class MakeCheckpoint:
+    """Make the checkpoint at `seq`, or verify it if it exists. All older ones are verified too."""
+
+    seq: int
+
+    def perform(self, log: WriteAheadLog) -> Event:
+        return run_job(log.files, log.directory, self.seq)
+
+
+@dataclass(frozen=True, slots=True)
+class CompactLog:
+    """Apply retention. `pinned` has the seqs whose checkpoint or following log is being fetched."""
+
+    verified: list[int]
+    retain_bytes: int
+    pinned: list[int]
+    may_free_space: bool
+    is_full: bool
+
+    def perform(self, log: WriteAheadLog) -> Event:
+        if self.may_free_space and self.is_full:
+            log.compact(self.verified, 0, sys.maxsize)
+        elif self.may_free_space and (excess := log.space().history_to_delete):
+            # This ignores `pinned`: a transfer can start again, but the next checkpoint has to fit.
+            log.compact(self.verified, self.retain_bytes, excess)
+        else:
+            log.compact(self.verified, self.retain_bytes, 0, self.pinned)
+        points = restore_points(log.files, log.directory, self.verified[-1])
+        return "on_compacted", (log.base, [point for point in points if not point.seq or point.seq in self.verified])
+
+
+@dataclass(frozen=True, slots=True)
+class ReadFirstRestorePoint:
+    """Read the restore point of a log that has no checkpoint yet, once its first record is committed."""
+
+    def perform(self, log: WriteAheadLog) -> Event:
+        points = []
+        with suppress(OSError):  # For example, too many open files. The first checkpoint corrects the list.
+            points = restore_points(log.files, log.directory, 0)
+        return "on_first_restore_point", (points,)
+
+
+@dataclass(frozen=True, slots=True)
+class ReadHistory:
+    """Read the next part of the retained log, working backward from the oldest indexed record."""
+
+    def perform(self, log: WriteAheadLog) -> Event:
+        try:
+            found = log.read_history()
+        except BadRecord as bad:
+            return "on_history", (False, log.base, bad.reason)
+        return "on_history", (found, log.base, "")
+
+
+@dataclass(frozen=True, slots=True)
+class ReadCheckpoint:
+    """Read part of a checkpoint for a peer that is fetching it."""
+
+    link_id: int
+    token: int
+    seq: int
+    offset: int
+    bytes_max: int
+
+    def perform(self, log: WriteAheadLog | DamagedLog) -> Event:
+        seq, size, data = read_part(log.files, log.directory, self.seq, self.offset, self.bytes_max)
+        return "on_checkpoint_read", (self.link_id, self.token, seq, size, data)
+
+
+@dataclass(frozen=True, slots=True)
+class ReadFeedRecords:
+    """Read records for the change feed, which verifies them. The result also has the seq before the log's start."""
+
+    token: int
+    after_seq: int
+    bytes_max: int
+
+    def perform(self, log: WriteAheadLog) -> Event:
+        data = b""
+        with suppress(DiskError):
+            data, _ = log.read(self.after_seq, self.bytes_max)
+        return "on_feed_read", (self.token, (data, log.base.seq))
+
+
+@dataclass(frozen=True, slots=True)
+class ReadFeedFrame:
+    """Read a frame of the checkpoint at `seq` for the change feed. BEHIND means that there is no such checkpoint."""
+
+    token: int
+    seq: int
+    offset: int
+    skipped: int
+
+    def perform(self, log: WriteAheadLog) -> Event:
+        path = checkpoint_path(log.directory, self.seq)
+        try:
+            return "on_feed_read", (self.token, ("", *read_later_frame(log.files, path, self.offset, self.skipped)))
+        except (BadRecord, OSError) as error:
+            why = BEHIND if isinstance(error, FileNotFoundError) else DAMAGED
+            return "on_feed_read", (self.token, (why, [], (), 0))
+
+
+@dataclass(frozen=True, slots=True)
+class FindPart:
+    def perform(self, log: WriteAheadLog | DamagedLog) -> Event:
+        return "on_part_found", find_part(log.files, log.directory)
+
+
+@dataclass(frozen=True, slots=True)
+class SavePiece:
+    """Save one chunk of an incoming checkpoint of `size` bytes. After the last chunk, verify the whole file."""
+
+    seq: int
+    offset: int
+    data: bytes
+    size: int
+
+    def perform(self, log: WriteAheadLog | DamagedLog) -> Event:
+        end = self.offset + len(self.data)
+        with log.operations("save an incoming checkpoint"):
+            save_piece(log.files, log.directory, self.seq, self.offset, self.data)
+            if end < self.size:
+                return "on_piece_saved", (self.seq, end, "")
+            try:
+                receive(log.files, log.directory, log.identity.cluster_id, self.seq)
+            except BadRecord as bad:
+                return "on_piece_saved", (0, 0, bad.reason)
+        return "on_received", (self.seq,)
+
+
+def add_append(ops: list[Any], record: Record, *, is_missed: bool) -> None:
+    """Queue a record for appending. Consecutive records share one operation."""
+    last = ops[-1] if ops else None
+    if isinstance(last, AppendRecords):
+        last.add([record], is_missed=is_missed)
+    else:
+        ops.append(AppendRecords([record], is_missed=is_missed))
+
+
+CheckpointOp = FindPart | SavePiece
+Op = (
+    AppendRecords
+    | TruncateLog
+    | SaveHardState
+    | SaveOrigin
+    | SaveJoined
+    | SaveVoter
+    | RepairRecords
+    | TruncateDivergedLog
+    | SealSegment
+    | CompactLog
+)
+
+Read = (
+    ReadRecords
+    | ScrubRecords
+    | FetchRecords
+    | FetchFromDamaged
+    | ReadHistory
+    | ReadCheckpoint
+    | ReadFirstRestorePoint
+    | ReadFeedRecords
+    | ReadFeedFrame
+)
+
+
+class Outputs:
+    """The actions that one turn requests from the runtime. Writes to the same connection are in order.
+
+    Rarely used fields are tuples, because an empty tuple needs no allocation."""
+
+    def __init__(self) -> None:
+        self.client_writes: list[tuple[int, bytes]] = []
+        self.client_aborts: tuple[int, ...] = ()
+        """Connections to close immediately, because their clients are not reading replies."""
+        self.client_closes: list[int] = []
+        """Connections to close once their output has been sent."""
+        self.client_idle_closes: tuple[int, ...] = ()
+        """Idle connections to close during shutdown. Unlike `client_closes`, those with unread input stay open."""
+        self.client_reading: dict[int, bool] | None = None
+        """The connections from which to resume (True) or pause (False) reading."""
+        self.link_writes: list[tuple[int, bytes]] = []
+        self.link_closes: list[int] = []
+        self.disk: list[Op | RepairGap | TruncateAtGap | CheckpointOp] = []
+        self.checkpoint_jobs: tuple[MakeCheckpoint, ...] = ()
+        self.reads: list[Read] = []
+        self.log_events: list[tuple[str, str, dict[str, object]]] = []
+        """(level, event, fields) for the server log."""
+        self.restart = False
+        """Whether to close everything, reopen the log and start a new node."""
+        self.wants_turn = False
+        """Whether work remains, so that the next turn should start immediately."""
+        self.deadline_ms = 0.0
+        """The latest time at which the next turn must start."""
+
+    def set_reading(self, session_id: int, is_reading: bool) -> None:
+        if self.client_reading is None:
+            self.client_reading = {}
+        self.client_reading[session_id] = is_reading

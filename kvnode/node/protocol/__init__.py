@@ -1,0 +1,1 @@
+"""The messages between members, apart from those of Raft. peers/wire.py encodes and validates them."""

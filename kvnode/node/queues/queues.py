@@ -1,0 +1,163 @@
+"""Decides which blocking pops leave a receipt, and lists the keys of the others, so that an operator can choose.
+
+kvclient/redelivery.py repeats these rules for `import --check`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from kvnode import versions
+from kvnode.access.patterns import PatternSet
+from kvnode.access.permissions import Permissions
+from kvnode.config.parsing import key_patterns
+from kvnode.node.peers.peers import Peers
+from kvnode.node.protocol.peers import UnprotectedQueues
+from kvnode.node.sessions.sessions import Sessions
+from kvnode.store.command_table import resolve
+from kvnode.store.execution.blocking import AnyElement, Wait
+
+CELERY: Final = b"@celery"
+"""Among the patterns, this word stands for every pop that `is_celery_pop`."""
+CELERY_PRIORITIES_MIN: Final = 4
+"""Celery's default. Fewer numbered keys could well be something else."""
+SIGNALS: Final = (b"*:marker", b"*lock-signal:*", b"asgi*")
+"""BullMQ, python-redis-lock and channels-redis pop these keys, which hold no jobs and are therefore not listed."""
+LISTED_MAX: Final = 64
+LISTED_KEY_BYTES_MAX: Final = 512
+LISTED_MS: Final = 86_400_000.0
+"""A key stays listed for this long after its last pop."""
+REPORT_MS: Final = 1_000.0
+
+Queue = tuple[int, bytes, bool]
+"""A database, a key, and whether it is a sorted set."""
+
+
+def is_celery_pop(name: bytes, keys: list[bytes]) -> bool:
+    """Whether a BRPOP names some queues, and then all of them again with a separator and each of rising priorities."""
+    if len(keys) < CELERY_PRIORITIES_MIN or name.upper() != b"BRPOP":
+        return False
+    for count in range(1, len(keys) // CELERY_PRIORITIES_MIN + 1):
+        if len(keys) % count == 0 and keys[count].startswith(keys[0]) and _repeats_by_priority(keys, keys[:count]):
+            return True
+    return False
+
+
+def _repeats_by_priority(keys: list[bytes], queues: list[bytes]) -> bool:
+    separator, last = keys[len(queues)][len(queues[0]) :].rstrip(b"0123456789"), 0
+    for at in range(len(queues), len(keys), len(queues)):
+        priority = keys[at][len(queues[0]) + len(separator) :]
+        if not separator or len(priority) > 3 or not priority.isdigit() or int(priority) <= last:
+            return False
+        if any(keys[at + index] != queue + separator + priority for index, queue in enumerate(queues)):
+            return False
+        last = int(priority)
+    return True
+
+
+def pattern_of(key: bytes) -> str:
+    """Return a pattern for just this key, which is safe in a setting, in INFO and on a terminal."""
+    return re.sub(rb"^[-0]|[^\w:./{}-]", lambda found: b"\\x%02x" % found[0][0], key).decode()
+
+
+class Queues:
+    def __init__(self, sessions: Sessions, peers: Peers) -> None:
+        self._sessions = sessions
+        self._config = sessions.config
+        self._turn = sessions.turn
+        self._peers = peers
+        self._settings = ("", "", "")
+        self._protected = self._exempt = PatternSet(())
+        self._signals = PatternSet(SIGNALS)
+        self._is_on = self._protects_celery = False
+        self._listed: dict[Queue, tuple[float, list[bytes]]] = {}  # the time and the keys of each last pop, in order
+        self._reports: dict[str, tuple[float, list[Queue]]] = {}  # each peer's list, and when it arrived
+        self._report_due_ms = 0.0
+
+    def _read_settings(self) -> None:
+        config = self._config
+        settings = (config.redeliver_keys, config.redeliver_extra_keys, config.redeliver_exempt_keys)
+        if settings != self._settings:
+            self._settings = settings
+            patterns = key_patterns(config.redeliver_keys) + key_patterns(config.redeliver_extra_keys)
+            self._is_on, self._protects_celery = bool(patterns), CELERY in patterns
+            self._protected, self._exempt = PatternSet(patterns), PatternSet(key_patterns(config.redeliver_exempt_keys))
+            self._listed = {queue: pop for queue, pop in self._listed.items() if self._verdict(pop[1]) is None}
+
+    def _verdict(self, keys: list[bytes]) -> bool | None:
+        """Return whether the patterns protect a pop, or None if they do not say.
+
+        Safety: An exempt key never gets a receipt, because a token that returns would break mutual exclusion."""
+        if not self._is_on or (self._config.redeliver_exempt_keys and any(self._exempt.matches(key) for key in keys)):
+            return False
+        return True if any(self._protected.matches(key) for key in keys) else None
+
+    def protects(self, database: int, wait: Wait) -> bool:
+        """Whether a blocking command leaves a receipt. A rotation removes nothing, and a move loses nothing."""
+        first = wait.demands[0] if wait.demands else None
+        if not isinstance(first, AnyElement) or wait.destination == first.key:
+            return False
+        self._read_settings()
+        name, keys = wait.attempt[0], [demand.key for demand in wait.demands]
+        verdict = self._verdict(keys)
+        if verdict is not None:
+            return verdict
+        if self._protects_celery and is_celery_pop(name, keys):
+            return True
+        if wait.destination is None:
+            self._list(database, keys, name[1] in b"Zz")
+        return False
+
+    # Unprotected keys
+
+    def _list(self, database: int, keys: list[bytes], is_sorted_set: bool) -> None:
+        keys = [key for key in keys[:LISTED_MAX] if 0 < len(key) <= LISTED_KEY_BYTES_MAX]
+        for key in keys:
+            queue = (database, key, is_sorted_set)
+            if self._listed.pop(queue, None) is not None or not self._signals.matches(key):
+                self._listed[queue] = self._turn.now_ms, keys
+        while len(self._listed) > LISTED_MAX:
+            del self._listed[next(iter(self._listed))]
+
+    def clear(self) -> None:
+        self._listed, self._reports = {}, {}
+
+    def sweep(self) -> None:
+        now_ms = self._turn.now_ms
+        if not self._listed or now_ms < self._report_due_ms:
+            return
+        self._report_due_ms = now_ms + REPORT_MS
+        self._read_settings()
+        self._listed = {queue: pop for queue, pop in self._listed.items() if now_ms - pop[0] < LISTED_MS}
+        if self._sessions.keyspace.version >= versions.QUEUE_REPORTS:
+            for peer in self._sessions.raft.peers:
+                self._peers.send(peer, UnprotectedQueues([list(queue) for queue in self._listed]))
+
+    def on_report(self, peer: str, report: UnprotectedQueues) -> None:
+        self._reports[peer] = self._turn.now_ms, [(row[0], row[1], row[2]) for row in report.queues]
+
+    def unprotected(self, permissions: Permissions | None) -> list[str]:
+        """Return patterns for the keys that any member lists, as far as a user may read them."""
+        self._read_settings()
+        queues = set(self._listed)
+        for received_ms, reported in self._reports.values():
+            if self._turn.now_ms - received_ms < 2 * REPORT_MS:
+                queues.update(reported)
+        keys = {queue[1] for queue in queues if permissions is not None and _may_read(permissions, queue)}
+        return [pattern_of(key) for key in sorted(keys)[:LISTED_MAX]]
+
+    def info_fields(self, permissions: Permissions | None) -> Iterator[tuple[str, object]]:
+        yield "redeliver_extra_keys", self._config.redeliver_extra_keys
+        yield "redeliver_exempt_keys", self._config.redeliver_exempt_keys
+        yield "unprotected_queues", " ".join(self.unprotected(permissions))
+
+
+def _may_read(permissions: Permissions, queue: Queue) -> bool:
+    """Safety: A key's name is data, which permission for INFO alone does not reveal."""
+    database, key, is_sorted_set = queue
+    commands = [[b"ZRANGE" if is_sorted_set else b"LRANGE", key, b"0", b"0"]]
+    if database:
+        commands.append([b"SELECT", b"%d" % database])
+    return all(permissions.check(resolve(command), command) is None for command in commands)

@@ -1,1 +1,0 @@
-"""SCRIPT KILL and FUNCTION KILL, which reach the leader while a script blocks its event loop."""

@@ -1,0 +1,1 @@
+"""The counters that all parts of a node update. monitoring/ reports them."""
