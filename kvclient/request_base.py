@@ -10,37 +10,20 @@ from dataclasses import dataclass
 from math import inf
 from typing import Any, Generic, TypeVar
 
+from kvclient.declared_commands import READS, SCRIPTS, TIMEOUT_AT
 from kvclient.errors import CommandError
 
 T = TypeVar("T")
 Argument = bytes | bytearray | memoryview | str | int
 Arguments = Argument | Iterable[Argument]
 
-# Commands without side effects, which are safe to retry on another node. Every other command is treated as a write.
-READS = frozenset(
-    b"GET MGET EXISTS STRLEN TYPE KEYS SCAN RANGE DBSIZE PING ECHO TIME ROLE INFO COMMAND HELLO DEBUG CONFIG SELECT "
-    b"MEMORY GETRANGE SUBSTR LCS GETBIT BITCOUNT BITPOS BITFIELD_RO TTL PTTL EXPIRETIME PEXPIRETIME OBJECT DUMP "
-    b"RANDOMKEY TOUCH HGET HMGET HGETALL HKEYS HVALS HLEN HEXISTS HSTRLEN HRANDFIELD HSCAN EVAL_RO EVALSHA_RO "
-    b"LINDEX LLEN LPOS LRANGE SORT_RO SCARD SDIFF SINTER SINTERCARD SISMEMBER SMEMBERS SMISMEMBER SRANDMEMBER SSCAN "
-    b"SUNION ZCARD ZCOUNT ZDIFF ZINTER ZINTERCARD ZLEXCOUNT ZMSCORE ZRANDMEMBER ZRANGE ZRANGEBYLEX ZRANGEBYSCORE ZRANK "
-    b"ZREVRANGE ZREVRANGEBYLEX ZREVRANGEBYSCORE ZREVRANK ZSCAN ZSCORE ZUNION XINFO XLEN XPENDING XRANGE XREAD "
-    b"XREVRANGE PUBSUB CHANGES FCALL_RO PFCOUNT GEODIST GEOHASH GEOPOS GEORADIUS_RO GEORADIUSBYMEMBER_RO "
-    b"GEOSEARCH".split()
-)
 PINS_CONNECTION = frozenset((b"MULTI", b"WATCH"))
 """Commands after which the client must keep using the same connection."""
 ENDS_TRANSACTION = frozenset((b"EXEC", b"DISCARD", b"RESET"))
-SCRIPTS = frozenset((b"EVAL", b"EVALSHA", b"EVAL_RO", b"EVALSHA_RO", b"FCALL", b"FCALL_RO"))
-"""Commands whose error replies can be chosen by user code."""
 SUBSCRIBES = frozenset((b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE"))
 STREAMS = SUBSCRIBES | {b"MONITOR"}
 UNSUBSCRIBES = frozenset((b"UNSUBSCRIBE", b"PUNSUBSCRIBE", b"SUNSUBSCRIBE"))
 
-_TIMEOUT_AT = {
-    **dict.fromkeys((b"BLPOP", b"BRPOP", b"BLMOVE", b"BRPOPLPUSH", b"BZPOPMIN", b"BZPOPMAX"), -1),
-    **dict.fromkeys((b"BLMPOP", b"BZMPOP"), 1),
-}
-"""The position of each blocking pop's timeout."""
 _STREAM_OPTION_WORDS = {b"GROUP": 3, b"COUNT": 2, b"BLOCK": 2, b"NOACK": 1}
 _CHANGES_OPTION_WORDS = {b"PREFIX": 2, b"COUNT": 2, b"BLOCK": 2, b"KEYSONLY": 1}
 
@@ -76,8 +59,8 @@ class Request(Generic[T]):
     def blocks_s(self) -> float:
         """How long the command may wait for data: 0 if it does not block, and infinity if it has no timeout."""
         name = self.args[0].upper()
-        if name in _TIMEOUT_AT and len(self.args) > 2:
-            return _timeout(self.args[_TIMEOUT_AT[name]])
+        if name in TIMEOUT_AT and len(self.args) > 2:
+            return _timeout(self.args[TIMEOUT_AT[name]])
         if name in (b"XREAD", b"XREADGROUP"):
             return _block_ms(self.args, 1, _STREAM_OPTION_WORDS) / 1000
         if name == b"CHANGES":

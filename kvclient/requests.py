@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from kvclient.declared_commands import READS as READS
 from kvclient.errors import CommandError
 from kvclient.request_base import PINS_CONNECTION, as_options, build, flatten, nothing, pairs, reject_subscription, same
-from kvclient.request_base import READS as READS
 from kvclient.request_base import Argument as Argument
 from kvclient.request_base import Request as Request
 from kvclient.request_base import encode as encode

@@ -11,9 +11,10 @@ from typing import Any
 
 from kvclient.calls import is_denial, redacted
 from kvclient.client import KVClient
+from kvclient.declared_commands import READS, SCRIPTS
 from kvclient.errors import CommandError, NotApplied, Unknown, from_ambiguous_reply, from_reply
 from kvclient.replies import ErrorReply, Status
-from kvclient.request_base import ENDS_TRANSACTION, PINS_CONNECTION, READS, SCRIPTS, Request, reject_subscription, same
+from kvclient.request_base import ENDS_TRANSACTION, PINS_CONNECTION, Request, reject_subscription, same
 from kvclient.wire import FAILURES, Link, pack, reason_of
 
 

@@ -26,10 +26,11 @@ from kvclient.cli.terminal import echo
 from kvclient.client import KVClient
 from kvclient.command_names import COMMANDS
 from kvclient.credentials import credentials_in
+from kvclient.declared_commands import READS
 from kvclient.errors import AuthenticationError, KVError, PermissionDenied, code_of
 from kvclient.redaction import HIDDEN, is_secret
 from kvclient.replies import ErrorReply
-from kvclient.request_base import READS, STREAMS
+from kvclient.request_base import STREAMS
 
 # Like redis-cli, the shell prints the elapsed time after a reply this slow, for example during a failover.
 SLOW_REPLY_S = 0.5

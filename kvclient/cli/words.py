@@ -23,7 +23,7 @@ from functools import lru_cache
 from itertools import accumulate
 
 from kvclient.command_names import BEFORE_NAME, COMMANDS, KNOWN, UNSUPPORTED, without_prompt
-from kvclient.request_base import READS
+from kvclient.declared_commands import READS
 
 _SPACE = " \t\v\f\0\r\n"
 _BLANK, _BARE, _END_OF_WORD = r"[ \t\v\f\0]", r"""[^ \t\v\f\0\r\n"']""", r"(?=[ \t\v\f\0\r\n]|\Z)"

@@ -1,13 +1,13 @@
 """The commands and limits of a cluster, or those of this release with default settings.
 
-kvclient cannot import kvnode, so tests/unit/kvclient/migration/test_capabilities.py compares these tables with it.
+kvclient cannot import kvnode, so tests/unit/kvclient/migration/test_capabilities.py compares the limits with it.
 """
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
-from kvclient.command_names import COMMANDS
+from kvclient.declared_commands import ALWAYS_FAILING, BY_VERSION, NAMES, SUBCOMMANDS
 from kvclient.migration.libraries import lacks_functions
 from kvclient.migration.pieces import MigrationError, Report
 from kvclient.migration.server import Server
@@ -20,29 +20,6 @@ LIBRARY_BYTES_MAX = 1024 * 1024
 LIBRARY_NAME_BYTES_MAX = 256
 ALL_LIBRARIES_BYTES_MAX = 16 * 1024 * 1024
 DEFAULTS = {"key_bytes_max": 64 * 1024, "value_bytes_max": 16 * 1024 * 1024, "clients_max": 10_000, "maxmemory": 0}
-SUBCOMMANDS = {
-    "ACL": "CAT DELUSER DRYRUN GENPASS GETUSER HELP LIST LOAD LOG SAVE SETUSER USERS WHOAMI",
-    "CLIENT": "CACHING GETNAME GETREDIR HELP ID INFO KILL LIST MEMBERS NO-EVICT NO-TOUCH PAUSE REPLY REPLYSEQ "
-    "SETINFO SETNAME TRACKING TRACKINGINFO UNBLOCK UNPAUSE",
-    "COMMAND": "COUNT DOCS GETKEYS GETKEYSANDFLAGS HELP INFO LIST",
-    "CONFIG": "GET HELP RESETSTAT SET",
-    "DEBUG": "DIGEST HELP",
-    "FUNCTION": "DELETE DUMP FLUSH HELP KILL LIST LOAD RESTORE STATS",
-    "LATENCY": "DOCTOR HELP HISTOGRAM HISTORY LATEST RESET",
-    "MEMBER": "ADD HELP REMOVE",
-    "MEMORY": "HELP STATS USAGE",
-    "OBJECT": "ENCODING FREQ HELP IDLETIME REFCOUNT",
-    "PUBSUB": "CHANNELS HELP NUMPAT NUMSUB SHARDCHANNELS SHARDNUMSUB",
-    "SCRIPT": "EXISTS FLUSH HELP KILL LOAD",
-    "SENTINEL": "CKQUORUM FAILOVER GET-MASTER-ADDR-BY-NAME HELP MASTER MASTERS MYID REPLICAS SENTINELS SLAVES",
-    "SLOWLOG": "GET HELP LEN RESET",
-    "XGROUP": "CREATE CREATECONSUMER DELCONSUMER DESTROY HELP SETID",
-    "XINFO": "CONSUMERS GROUPS HELP STREAM",
-}
-ALWAYS_FAILING = frozenset({"ACL DELUSER", "ACL SAVE", "ACL SETUSER", "CLUSTER"})
-"""kvnode lists these commands only to explain its error."""
-_SHELL_COMMANDS = frozenset({"CLEAR", "EXIT", "HELP"})
-_VERSION_3_PREFIXES = ("PF", "GEO", "FCALL", "FUNCTION")
 
 
 class Capabilities(NamedTuple):
@@ -55,7 +32,7 @@ class Capabilities(NamedTuple):
 
 def of_this_release() -> Capabilities:
     subcommands = {f"{name} {each}" for name, words in SUBCOMMANDS.items() for each in words.split()}
-    return Capabilities((COMMANDS | subcommands) - _SHELL_COMMANDS - ALWAYS_FAILING, DEFAULTS)
+    return Capabilities((NAMES | subcommands) - ALWAYS_FAILING, DEFAULTS)
 
 
 def of_cluster(cluster: Server, report: Report) -> Capabilities:
@@ -70,7 +47,9 @@ def of_cluster(cluster: Server, report: Report) -> Capabilities:
         report.cannot_check("commands", f"which commands {cluster.name} has; allow COMMAND")
     if lacks_functions(cluster):
         report.warn(f"{cluster.name} is below cluster version 3, which HyperLogLog, geo commands and functions need")
-        commands = frozenset(name for name in commands if not name.startswith(_VERSION_3_PREFIXES))
+    for version, names in BY_VERSION.items():
+        if cluster.info.get("cluster_version", version) < version:
+            commands = frozenset(name for name in commands if name not in names and name.split()[0] not in names)
     settings = dict(DEFAULTS)
     for name in settings:
         if isinstance(reply := cluster.ask(0, b"CONFIG", b"GET", name.encode()), list) and reply:

@@ -12,13 +12,7 @@ CATEGORIES: Final = (
 )
 """Redis 7.0's categories, in its order."""
 
-
-def _names(text: str) -> frozenset[str]:
-    return frozenset(text.split())
-
-
-OTHER_REDIS_COMMANDS: Final = _names(
-    """
+_OTHER_NAMES: Final = """
     asking bgrewriteaof client|capa client|import-source
     clusterscan cluster|addslots cluster|addslotsrange cluster|bumpepoch
     cluster|cancelslotmigrations cluster|count-failure-reports cluster|countkeysinslot cluster|delslots
@@ -36,22 +30,9 @@ OTHER_REDIS_COMMANDS: Final = _names(
     sentinel|remove sentinel|reset sentinel|set sentinel|simulate-failure sflush shutdown slaveof swapdb sync trimslots
     vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim waitaof xackdel xcfgset
     xdelex
-    """
-)
+"""
+OTHER_REDIS_COMMANDS: Final = frozenset(_OTHER_NAMES.split())
 """The commands of Redis and Valkey that kvnode lacks. An ACL file that was written for them may name these."""
-
-_FAST: Final = _names(
-    """
-    APPEND AUTH BITFIELD_RO BZPOPMAX BZPOPMIN DBSIZE DECR DECRBY DELEX DELIFEQ DISCARD ECHO EXISTS EXPIRE EXPIREAT
-    EXPIRETIME GET GETBIT GETDEL GETEX GETSET HDEL HELLO HEXISTS HGET HINCRBY HINCRBYFLOAT HLEN HMGET HMSET HSET HSETNX
-    HSTRLEN INCR INCRBY INCRBYFLOAT LASTSAVE LLEN LPOP LPUSH LPUSHX MGET MOVE MULTI PERSIST PEXPIRE PEXPIREAT
-    PEXPIRETIME PFADD PING PTTL PUBLISH QUIT READONLY READWRITE RENAMENX RESET ROLE RPOP RPUSH RPUSHX SADD SCARD SELECT
-    SETNX SISMEMBER SMISMEMBER SMOVE SPOP SPUBLISH SREM STRLEN TIME TOUCH TTL TYPE UNLINK UNWATCH WATCH XACK XADD
-    XAUTOCLAIM XCLAIM XDEL XLEN XSETID ZADD ZCARD ZCOUNT ZINCRBY ZLEXCOUNT ZMSCORE ZPOPMAX ZPOPMIN ZRANK ZREM ZREVRANK
-    ZSCORE
-    """
-)
-"""Every other command is slow."""
 
 _ADMIN: Final = "admin dangerous"
 _BY_GROUP: Final = {
@@ -61,25 +42,7 @@ _BY_GROUP: Final = {
     "generic": "keyspace",
     "transactions": "transaction",
 }
-"""Safety: A command of any other group is administrative unless it is listed below, so that a new one is not open."""
-
-_INSTEAD_OF_GROUP: Final = {
-    "": """ACL|CAT ACL|GENPASS ACL|HELP ACL|WHOAMI CLUSTER CONFIG|HELP LATENCY|HELP MEMORY|HELP MEMORY|STATS
-    MEMBER|HELP MEMORY|USAGE PUBSUB|HELP SENTINEL|HELP SLOWLOG|HELP TIME""",
-    # SENTINEL is administrative in Redis. Here it shares the data port, where applications use it to find the leader.
-    "connection": """COMMAND COMMAND|COUNT COMMAND|DOCS COMMAND|GETKEYS COMMAND|GETKEYSANDFLAGS COMMAND|HELP
-    COMMAND|INFO COMMAND|LIST READONLY READWRITE SENTINEL|CKQUORUM SENTINEL|GET-MASTER-ADDR-BY-NAME SENTINEL|MASTER
-    SENTINEL|MASTERS SENTINEL|MYID SENTINEL|REPLICAS SENTINEL|SENTINELS SENTINEL|SLAVES WAIT""",
-    f"connection {_ADMIN}": "CLIENT|KILL CLIENT|LIST CLIENT|NO-EVICT CLIENT|PAUSE CLIENT|UNBLOCK CLIENT|UNPAUSE",
-    _ADMIN: "DEBUG",
-    "dangerous": "INFO",
-    "read dangerous": "CHANGES",  # The history includes deleted values.
-    "scripting write": "FUNCTION|DELETE FUNCTION|FLUSH FUNCTION|LOAD FUNCTION|RESTORE",
-    "keyspace": "DBSIZE",
-    "keyspace dangerous": "FLUSHALL FLUSHDB KEYS RESTORE",
-    "set sortedset list dangerous": "SORT SORT_RO",
-}
-_BY_NAME: Final = {name: categories for categories, names in _INSTEAD_OF_GROUP.items() for name in names.split()}
+"""Safety: A command of any other group is administrative unless it declares categories, so a new one is not open."""
 
 ONLY_DENIED_BY: Final = {"CHANGES": b"-@blocking"}
 """Safety: CHANGES can block, so this rule denies it. `+@blocking` is meant for queues, and must not reveal all data."""
@@ -88,8 +51,8 @@ ONLY_DENIED_BY: Final = {"CHANGES": b"-@blocking"}
 def categories_of(spec: CommandSpec) -> frozenset[str]:
     """Return the categories of a command or subcommand."""
     by_group = "" if spec.subcommands else _BY_GROUP.get(spec.group, _ADMIN)
-    found = _BY_NAME.get(spec.name, by_group).split()
-    found.append("fast" if spec.name in _FAST else "slow")
+    found = [category for category in spec.categories or by_group.split() if category != "none"]
+    found.append("fast" if spec.fast else "slow")
     if spec.kind is not SESSION and spec.group not in ("pubsub", "scripting"):
         found.append("read" if spec.kind is READ else "write")
     if spec.blocks is not None:

@@ -18,50 +18,20 @@ from kvnode.store.execution.spec import READ, CommandSpec, counted_keys
 _READ: Final = "RO access"
 _READ_AND_WRITE: Final = "RW access update"
 
-_COMMANDS_BY_FLAGS: Final = {
-    "OW insert": "MSETNX SETNX",
-    "OW update": "MSET PSETEX RESTORE SETEX UPD",
-    "RM delete": "DEL UNLINK",
-    "RO": """EXISTS HEXISTS HLEN HSTRLEN LLEN MEMORY|USAGE OBJECT|ENCODING OBJECT|FREQ OBJECT|IDLETIME OBJECT|REFCOUNT
-    SCARD SISMEMBER STRLEN TOUCH TYPE WATCH XLEN ZCARD""",
-    "RO access": "EVALSHA_RO EVAL_RO FCALL_RO",
-    "RW access delete": """BLMPOP BLPOP BRPOP BZMPOP BZPOPMAX BZPOPMIN DELEX DELIFEQ GETDEL LMPOP LPOP RPOP SPOP
-    XAUTOCLAIM ZMPOP ZPOPMAX ZPOPMIN""",
-    "RW delete": """HDEL LREM LTRIM SREM XDEL XGROUP|DELCONSUMER XGROUP|DESTROY XTRIM ZREM ZREMRANGEBYLEX
-    ZREMRANGEBYRANK ZREMRANGEBYSCORE""",
-    "RW insert": "APPEND HSETNX LINSERT LPUSH LPUSHX PFADD RPUSH RPUSHX SADD XGROUP|CREATE XGROUP|CREATECONSUMER",
-    "RW update": """EXPIRE EXPIREAT GEOADD HMSET HSET LSET PERSIST PEXPIRE PEXPIREAT SETRANGE XACK XADD XGROUP|SETID
-    XSETID ZADD""",
-    "OW update, RO access": """BITOP GEOSEARCHSTORE SDIFFSTORE SINTERSTORE SUNIONSTORE ZDIFFSTORE ZINTERSTORE
-    ZRANGESTORE ZUNIONSTORE""",
-    "RO access, OW update": "COPY GEORADIUS GEORADIUSBYMEMBER SORT",
-    "RW access insert, RO access": "PFMERGE",
-    "RW access delete, OW insert": "RENAMENX",
-    "RW access delete, OW update": "RENAME",
-    "RW access delete, RW insert": "BLMOVE BRPOPLPUSH LMOVE RPOPLPUSH SMOVE",
-}
-"""The flags of all keys, or those of the first key and, after a comma, those of the others."""
-_FLAGS: Final = {
-    name: (flags.split(", ")[0], flags.split(", ")[-1])
-    for flags, names in _COMMANDS_BY_FLAGS.items()
-    for name in names.split()
-}
-SCRIPT_COMMANDS: Final = frozenset(("EVAL", "EVALSHA", "EVAL_RO", "EVALSHA_RO", "FCALL", "FCALL_RO"))
-
 
 def widest_flags(spec: CommandSpec) -> tuple[str, str]:
     """Return the flags of the first key and of the other keys, for the request that needs the most.
 
-    Safety: A command that is not listed needs all the access that its kind allows."""
-    default = _READ if spec.kind is READ else _READ_AND_WRITE
-    return _FLAGS.get(spec.name) or (default, default)
+    Safety: A command that declares no key flags needs all the access that its kind allows."""
+    flags = spec.key_flags or (_READ if spec.kind is READ else _READ_AND_WRITE,)
+    return flags[0], flags[-1]
 
 
 def flagged_keys(spec: CommandSpec, args: list[bytes]) -> list[tuple[list[bytes], str]]:
     """Return a request's keys in order, as runs that have the same flags. `args` matches the arity."""
     name = spec.name
     # `keys_of` omits a script's keys, because each call in the script deletes the expired keys that it names.
-    keys = counted_keys(2, args) if name in SCRIPT_COMMANDS else spec.keys_of(args)
+    keys = counted_keys(2, args) if spec.runs_script else spec.keys_of(args)
     if not keys:
         return []
     if name == "SET" and not _reads_old_value(args):

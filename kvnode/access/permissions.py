@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from mypy_extensions import i64
 
 READS_AND_WRITES: Final = READS | WRITES
-ALWAYS_ALLOWED: Final = frozenset(("AUTH", "HELLO", "RESET", "QUIT"))
 WORD_BYTES_MAX: Final = 1024
 """The longest pattern or command rule. A pattern of this size takes up to 6 ms to compile."""
 _NAME_BYTES_MAX: Final = 32  # longer than any command's name, so longer input is not searched
@@ -215,7 +214,7 @@ class Permissions:
         return shortcut
 
     def _build_shortcut(self, name: bytes, spec: CommandSpec) -> _Shortcut:
-        if spec.internal_name or spec.subcommands or spec.name in ALWAYS_ALLOWED:
+        if spec.internal_name or spec.subcommands or spec.no_auth:
             return _Shortcut(name, _NO_KEYS, False)
         access = sole_key_access(spec)
         is_variadic = access == NO_ACCESS
@@ -237,7 +236,7 @@ class Permissions:
         """Return why a request is denied, or None if it is allowed. `spec` is `resolve(args)`.
 
         As in Redis, the denial comes from the selector that got furthest: the command, then keys, then channels."""
-        if self.is_unrestricted or spec.name in ALWAYS_ALLOWED:
+        if self.is_unrestricted or spec.no_auth:
             return None
         allowing = self.selectors_for(spec, args)
         if not allowing:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
+from kvnode import versions
 from kvnode.reply import CommandError
 from kvnode.store.commands import functions, hashes, lists, pause, publish, receipts, scripts, settings, transactions
 from kvnode.store.commands.keys import dumps, expiry, inspection, keys, scans, sort
@@ -62,11 +63,12 @@ register(
     *declared_in("set", sets, algebra),
     *declared_in("sorted-set", sorted_sets, sorted_set_ranges, pops, sorted_set_algebra),
     *declared_in("stream", streams, reads, groups, claims, info),
-    *declared_in("hyperloglog", hyperloglog),
-    *declared_in("geo", geo, geo_search),
+    *declared_in("hyperloglog", hyperloglog, version=versions.GEO_AND_HYPERLOGLOG),
+    *declared_in("geo", geo, geo_search, version=versions.GEO_AND_HYPERLOGLOG),
     *declared_in("pubsub", publish),
     *declared_in("generic", keys, expiry, dumps, scans, inspection, sort),
-    *declared_in("scripting", scripts, functions),
+    *declared_in("scripting", scripts),
+    *declared_in("scripting", functions, version=versions.FUNCTIONS),
     *declared_in("transactions", transactions),
     *declared_in("", pause, receipts, settings),
     *receipts.protected_pops(),
@@ -93,6 +95,12 @@ def resolve(args: list[bytes]) -> CommandSpec:
     if count != arity and (arity >= 0 or count < -arity):
         raise wrong_arity(command)
     return command
+
+
+def version_of(args: list[bytes]) -> int:
+    """Return the cluster version that a request's command and subcommand declare. The request may be invalid."""
+    names = [name[:_NAME_BYTES_MAX] for name in args[:2]]
+    return max([0 if spec is None else spec.version for spec in (find(names[0]), find_full(b"|".join(names)))])
 
 
 def wrong_arity(command: CommandSpec) -> CommandError:

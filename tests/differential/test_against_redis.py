@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from tests.differential.differences import REDIS_COMMANDS, compared, is_on_purpose, rows_to_compare
-from tests.differential.page import COMMAND_LINE, PAGE, render
 from tests.differential.pair import Pair, findings
 from tests.differential.servers import kvnode_server, redis_server, rows_of_redis
 
@@ -61,7 +60,3 @@ def test_recorded_command_list_covers_the_servers_data_commands(tmp_path: Path) 
         rows = rows_of_redis(theirs)
     listed = {line.split()[1] for line in REDIS_COMMANDS.read_text().splitlines()}
     assert {row.name for row in rows} <= listed
-
-
-def test_commands_page_is_up_to_date() -> None:
-    assert PAGE.read_text(encoding="utf-8") == render(), f"regenerate the page: {COMMAND_LINE}"

@@ -23,7 +23,7 @@ from kvnode.store.command_table import all_commands, find, find_full, resolve
 from kvnode.store.commands.sorted_sets.scores import score_reply
 from kvnode.store.execution.arguments import keyword, parse_int64, printable
 from kvnode.store.execution.slicing import LongCommand
-from kvnode.store.execution.spec import SESSION, command
+from kvnode.store.execution.spec import command
 
 ENTRIES_SHOWN: Final = 10
 PASSWORD_BITS: Final = 256
@@ -42,26 +42,22 @@ def _optional_argument(args: Command) -> bytes | None:
 # Users
 
 
-@command("ACL|WHOAMI", SESSION, "Return the name of this connection's user", loading=True)
+@command("ACL|WHOAMI", "session loading @none", "Return the name of this connection's user")
 def acl_whoami(host: Host, session: Session, args: Command) -> Reply:
     return session.username
 
 
 @command(
     "ACL|LIST",
-    SESSION,
+    "session loading no_multi",
     "Return each user's rules and password hashes, as lines of an ACL file",
-    loading=True,
-    no_multi=True,
     complexity="O(N) for N users",
 )
 def acl_list(host: Host, session: Session, args: Command) -> LongCommand:
     return _each_user(host.gate.access.users.by_name, describe)
 
 
-@command(
-    "ACL|USERS", SESSION, "Return the names of all users", loading=True, no_multi=True, complexity="O(N) for N users"
-)
+@command("ACL|USERS", "session loading no_multi", "Return the names of all users", complexity="O(N) for N users")
 def acl_users(host: Host, session: Session, args: Command) -> LongCommand:
     return _each_user(host.gate.access.users.by_name, lambda user: user.name)
 
@@ -76,7 +72,7 @@ def _each_user(users: dict[bytes, User], show: Callable[[User], bytes]) -> LongC
     return shown
 
 
-@command("ACL|GETUSER username", SESSION, "Return a user's rules and password hashes", loading=True, no_multi=True)
+@command("ACL|GETUSER username", "session loading no_multi", "Return a user's rules and password hashes")
 def acl_getuser(host: Host, session: Session, args: Command) -> Reply:
     user = host.gate.access.users.by_name.get(args[2])
     if user is None:
@@ -94,7 +90,7 @@ def _selector_fields(selector: Selector) -> dict[Reply, Reply]:
     return {"commands": selector.commands_text, "keys": selector.keys_text, "channels": selector.channels_text}
 
 
-@command("ACL|LOAD", SESSION, "Reload this node's users from its files now", loading=True, no_multi=True)
+@command("ACL|LOAD", "session loading no_multi", "Reload this node's users from its files now")
 def acl_load(host: Host, session: Session, args: Command) -> Reply:
     try:
         host.gate.access.reload_users()
@@ -104,9 +100,7 @@ def acl_load(host: Host, session: Session, args: Command) -> Reply:
     return OK
 
 
-@command(
-    "ACL|GENPASS [bits:int]", SESSION, "Return a random password, of 256 bits by default", loading=True, no_multi=True
-)
+@command("ACL|GENPASS [bits:int]", "session loading no_multi @none", "Return a random password, of 256 bits by default")
 def acl_genpass(host: Host, session: Session, args: Command) -> Reply:
     """Safety: The node's own random generator is predictable, so this uses the operating system's."""
     given = _optional_argument(args)
@@ -123,7 +117,7 @@ def acl_genpass(host: Host, session: Session, args: Command) -> Reply:
 # Permissions
 
 
-@command("ACL|CAT [category]", SESSION, "List the ACL categories, or the commands in one of them", loading=True)
+@command("ACL|CAT [category]", "session loading @none", "List the ACL categories, or the commands in one of them")
 def acl_cat(host: Host, session: Session, args: Command) -> Reply:
     given = _optional_argument(args)
     if given is None:
@@ -137,9 +131,8 @@ def acl_cat(host: Host, session: Session, args: Command) -> Reply:
 
 @command(
     "ACL|DRYRUN username command [arg [arg ...]]",
-    SESSION,
+    "session loading",
     "Check whether a user may run a command, without running it",
-    loading=True,
 )
 def acl_dryrun(host: Host, session: Session, args: Command) -> Reply:
     user, request = host.gate.access.users.by_name.get(args[2]), args[3:]
@@ -159,10 +152,8 @@ def acl_dryrun(host: Host, session: Session, args: Command) -> Reply:
 
 @command(
     "ACL|LOG [count:int|RESET]",
-    SESSION,
+    "session loading no_multi",  # A failed login may have a password in place of the user's name.
     "Return this node's latest denied commands and failed logins, 10 by default, or clear them",
-    loading=True,
-    no_multi=True,  # A failed login may have a password in place of the user's name.
 )
 def acl_log(host: Host, session: Session, args: Command) -> Reply:
     entries, given = host.gate.access.denials.entries, _optional_argument(args)
@@ -197,27 +188,19 @@ def _not_supported(name: str, advice: str) -> CommandError:
 
 
 @command(
-    "ACL|SETUSER username [rule [rule ...]]",
-    SESSION,
-    "Always fail; use `kvnode user add` instead",
-    loading=True,
-    no_multi=True,
+    "ACL|SETUSER username [rule [rule ...]]", "session loading no_multi", "Always fail; use `kvnode user add` instead"
 )
 def acl_setuser(host: Host, session: Session, args: Command) -> Reply:
     raise _not_supported("SETUSER", "Run `kvnode user add` for each node, or edit the file.")
 
 
 @command(
-    "ACL|DELUSER username [username ...]",
-    SESSION,
-    "Always fail; use `kvnode user remove` instead",
-    loading=True,
-    no_multi=True,
+    "ACL|DELUSER username [username ...]", "session loading no_multi", "Always fail; use `kvnode user remove` instead"
 )
 def acl_deluser(host: Host, session: Session, args: Command) -> Reply:
     raise _not_supported("DELUSER", "Run `kvnode user remove` for each node, or edit the file.")
 
 
-@command("ACL|SAVE", SESSION, "Always fail, because a node never writes its ACL file", loading=True, no_multi=True)
+@command("ACL|SAVE", "session loading no_multi", "Always fail, because a node never writes its ACL file")
 def acl_save(host: Host, session: Session, args: Command) -> Reply:
     raise _not_supported("SAVE", "There is nothing to save; `kvnode user` changes the file itself.")

@@ -7,15 +7,14 @@ from kvnode.node.commands.host import NodeHost
 from kvnode.node.feed.request import Request
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import Reply
-from kvnode.store.execution.spec import SESSION, command
+from kvnode.store.execution.spec import command
 
 
 @command(
     "CHANGES cursor [PREFIX prefix] [COUNT count:int] [BLOCK milliseconds:int] [KEYSONLY]",
-    SESSION,
+    "session sets_mode retryable @read @dangerous",  # It waits for earlier writes, and shows deleted values.
     "Return the next cursor and the committed changes after a cursor: 0 starts with a snapshot, and $ starts now",
     complexity="O(N) for N examined changes",
-    sets_mode=True,  # It waits for the connection's earlier writes, and MULTI refuses it.
 )
 def changes(host: NodeHost, session: Session, args: Command) -> Reply:
     host.readers.start(session.pending_replies[-1], Request(args))

@@ -11,23 +11,22 @@ from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply, Verbatim
 from kvnode.store.execution.arguments import keyword, parse_int64, printable, syntax_error
 from kvnode.store.execution.slicing import LongCommand
-from kvnode.store.execution.spec import SESSION, command
+from kvnode.store.execution.spec import command
 
 SESSIONS_PER_SLICE: Final = 500
 """Connections to process in one slice, which takes 1 to 2 ms."""
 CLIENT_TYPES: Final = (b"NORMAL", b"MASTER", b"REPLICA", b"SLAVE", b"PUBSUB")
 
 
-@command("CLIENT|INFO", SESSION, "Describe this connection in one line", loading=True)
+@command("CLIENT|INFO", "session loading", "Describe this connection in one line")
 def client_info(host: Host, session: Session, args: Command) -> Reply:
     return Verbatim(_describe(host, session, host.context(), host.unsent_bytes()))
 
 
 @command(
     "CLIENT|LIST [TYPE <NORMAL|MASTER|REPLICA|SLAVE|PUBSUB>] [ID client-id:int [client-id:int ...]]",
-    SESSION,
+    "session loading @connection @admin @dangerous",
     "List this node's client connections, one per line",
-    loading=True,
     complexity="O(N) for N connections",
 )
 def client_list(host: Host, session: Session, args: Command) -> LongCommand:
@@ -53,10 +52,9 @@ def client_list(host: Host, session: Session, args: Command) -> LongCommand:
 @command(
     "CLIENT|KILL [ip:port] [ID client-id:int] [TYPE <NORMAL|MASTER|REPLICA|SLAVE|PUBSUB>] "
     "[ADDR address] [LADDR address] [USER username] [MAXAGE seconds:int] [SKIPME <YES|NO>]",
-    SESSION,
+    "session loading @connection @admin @dangerous",
     "Close the connection from an address, or all that match the filters",
     arity=-3,
-    loading=True,
     complexity="O(N) for N connections",
 )
 def client_kill(host: Host, session: Session, args: Command) -> LongCommand:
@@ -85,7 +83,7 @@ def client_kill(host: Host, session: Session, args: Command) -> LongCommand:
 
 @command(
     "CLIENT|UNBLOCK client-id:int [TIMEOUT|ERROR]",
-    SESSION,
+    "session @connection @admin @dangerous",
     "End a blocking command of a client of this node, as if it had timed out or with an error",
 )
 def client_unblock(host: NodeHost, session: Session, args: Command) -> Reply:
@@ -100,11 +98,10 @@ def client_unblock(host: NodeHost, session: Session, args: Command) -> Reply:
 
 @command(
     "CLIENT|PAUSE timeout:int [WRITE|ALL]",
-    SESSION,
+    "session no_multi @connection @admin @dangerous",
     "Delay the writes, or the reads and writes, of all nodes' clients for some milliseconds",
-    no_multi=True,
 )
-@command("CLIENT|UNPAUSE", SESSION, "End a CLIENT PAUSE on all nodes", no_multi=True)
+@command("CLIENT|UNPAUSE", "session no_multi @connection @admin @dangerous", "End a CLIENT PAUSE on all nodes")
 def client_pause(host: NodeHost, session: Session, args: Command) -> Reply:
     """This runs only if `server.replicated` could not pass the command to the leader."""
     host.cluster_settings()  # This raises if the cluster version is not known.

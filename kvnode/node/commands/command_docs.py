@@ -8,14 +8,14 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.access.categories import CATEGORIES, categories_of
-from kvnode.access.key_flags import SCRIPT_COMMANDS, flagged_keys
+from kvnode.access.key_flags import flagged_keys
 from kvnode.node.commands.command_flags import flags_of, key_positions_of
 from kvnode.node.commands.host import Host
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import CommandError, Members, Reply, Status
 from kvnode.store.command_table import all_commands, find_full, resolve
 from kvnode.store.execution.arguments import keyword, syntax_error
-from kvnode.store.execution.spec import SESSION, CommandSpec, command, declare
+from kvnode.store.execution.spec import CommandSpec, command, declare
 from kvnode.store.execution.syntax import Arg
 from kvnode.store.glob import matcher
 from kvnode.store.limits import DEFAULT_LIMITS
@@ -50,13 +50,15 @@ _RELEASED: Final = {
 _SINCE: Final = {name: release for release, names in _RELEASED.items() for name in names.split()}
 
 
-@command("COMMAND|COUNT", SESSION, "Count the supported commands", loading=True)
+@command("COMMAND|COUNT", "session loading @connection", "Count the supported commands")
 def count(host: Host, session: Session, args: Command) -> Reply:
     return len(all_commands())
 
 
 @command(
-    "COMMAND|GETKEYS command [arg [arg ...]]", SESSION, "Return the arguments of a command that are keys", loading=True
+    "COMMAND|GETKEYS command [arg [arg ...]]",
+    "session loading @connection",
+    "Return the arguments of a command that are keys",
 )
 def keys(host: Host, session: Session, args: Command) -> Reply:
     return [key for run, _ in _flagged_keys(args[2:]) for key in run]
@@ -64,9 +66,8 @@ def keys(host: Host, session: Session, args: Command) -> Reply:
 
 @command(
     "COMMAND|GETKEYSANDFLAGS command [arg [arg ...]]",
-    SESSION,
+    "session loading @connection",
     "Return the keys of a command, and what it does with each",
-    loading=True,
 )
 def keys_and_flags(host: Host, session: Session, args: Command) -> Reply:
     return [[key, Members(list(map(Status, flags.split())))] for run, flags in _flagged_keys(args[2:]) for key in run]
@@ -80,16 +81,15 @@ def _flagged_keys(request: Command) -> list[tuple[list[bytes], str]]:
     except CommandError:
         raise CommandError("ERR Invalid number of arguments specified for command") from None
     found = flagged_keys(spec, request)
-    if not found and spec.name not in SCRIPT_COMMANDS:
+    if not found and not spec.runs_script:
         raise CommandError("ERR The command has no key arguments")
     return found
 
 
 @command(
     "COMMAND|DOCS [command-name [command-name ...]]",
-    SESSION,
+    "session loading @connection",
     "Return the summary and syntax of commands",
-    loading=True,
     complexity=EVERY_COMMAND,
 )
 def docs(host: Host, session: Session, args: Command) -> Reply:
@@ -126,12 +126,11 @@ def _docs_of_argument(arg: Arg) -> Reply:
     return reply
 
 
-@command("COMMAND", SESSION, "Describe the supported commands", arity=-1, loading=True)
+@command("COMMAND", "session loading retryable @connection", "Describe the supported commands", arity=-1)
 @command(
     "COMMAND|INFO [command-name [command-name ...]]",
-    SESSION,
+    "session loading @connection",
     "Return the arity, flags, key positions and ACL categories of commands",
-    loading=True,
     complexity=EVERY_COMMAND,
 )
 def info(host: Host, session: Session, args: Command) -> Reply:
@@ -157,9 +156,8 @@ def _flags(**flags: bool) -> Reply:
 
 @command(
     "COMMAND|LIST [FILTERBY <MODULE module-name|ACLCAT category|PATTERN pattern>]",
-    SESSION,
+    "session loading @connection",
     "List the names of the supported commands",
-    loading=True,
     complexity=EVERY_COMMAND,
 )
 def names(host: Host, session: Session, args: Command) -> Reply:
@@ -182,7 +180,7 @@ def names(host: Host, session: Session, args: Command) -> Reply:
 
 def help_for(container: CommandSpec) -> CommandSpec:
     """Declare a container's HELP, which lists the syntax and summary of each subcommand."""
-    name = container.name
+    name, group, categories = container.name, container.group, container.categories
 
     def answer(host: Host, session: Session, args: Command) -> Reply:
         lines = [f"{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]
@@ -191,5 +189,5 @@ def help_for(container: CommandSpec) -> CommandSpec:
         return [Status(line) for line in lines]
 
     summary = f"List the subcommands of {name}"
-    help_ = declare(f"{name}|HELP", SESSION, summary, group=container.group, loading=True, answer=answer)
+    help_ = declare(f"{name}|HELP", "session loading", summary, group=group, categories=categories, answer=answer)
     return help_

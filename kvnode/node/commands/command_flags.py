@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.access.categories import categories_of
-from kvnode.access.key_flags import SCRIPT_COMMANDS
 from kvnode.store.execution.spec import CommandSpec
 from kvnode.store.running import SIMPLE
 
@@ -23,10 +22,9 @@ def flags_of(spec: CommandSpec) -> list[str]:
     name, categories = spec.name, categories_of(spec)
     if spec.subcommands and spec.answer is None:
         return ["admin"] if "admin" in categories else []
-    runs_script = name in SCRIPT_COMMANDS
     flags = {
         "write": "write" in categories,
-        "readonly": "read" in categories or (runs_script and name.endswith("_RO")),
+        "readonly": "read" in categories or (spec.runs_script and name.endswith("_RO")),
         "denyoom": spec.grows,
         "admin": "admin" in categories and name not in ("LASTSAVE", "ROLE"),  # These have only the category.
         "pubsub": "pubsub" in categories,
@@ -35,9 +33,9 @@ def flags_of(spec: CommandSpec) -> list[str]:
         "loading": spec.loading,
         "stale": spec.loading,
         "fast": "fast" in categories,
-        "no_auth": name in ("AUTH", "HELLO", "QUIT", "RESET"),
-        "no_mandatory_keys": runs_script,
+        "no_auth": spec.no_auth,
+        "no_mandatory_keys": spec.runs_script,
         "no_multi": (spec.no_multi or spec.sets_mode) and not spec.not_queued and name != "SELECT",
-        "movablekeys": spec.more_keys is not None or runs_script or name == "SORT_RO",  # Its patterns name keys.
+        "movablekeys": spec.more_keys is not None or spec.runs_script or name == "SORT_RO",  # Its patterns name keys.
     }
     return [flag for flag, is_set in flags.items() if is_set]

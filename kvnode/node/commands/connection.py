@@ -12,7 +12,7 @@ from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply, Status
 from kvnode.store.execution.arguments import keyword, printable, syntax_error
 from kvnode.store.execution.databases import parse_database
-from kvnode.store.execution.spec import SESSION, command
+from kvnode.store.execution.spec import command
 
 PONG: Final = Status("PONG")
 NOTHING: Final = Status("reply suppressed by CLIENT REPLY")
@@ -28,7 +28,7 @@ HELLO_NEEDS_AUTH: Final = (
 )
 
 
-@command("PING [message]", SESSION, "Return PONG, or the given message")
+@command("PING [message]", "session fast retryable", "Return PONG, or the given message")
 def ping(host: Host, session: Session, args: Command) -> Reply:
     """As in Redis, PING is refused while loading, because clients use it to check that data is available."""
     if len(args) > 2:
@@ -38,12 +38,12 @@ def ping(host: Host, session: Session, args: Command) -> Reply:
     return args[1] if len(args) == 2 else PONG
 
 
-@command("ECHO message", SESSION, "Return the given message", loading=True)
+@command("ECHO message", "session loading fast retryable", "Return the given message")
 def echo(host: Host, session: Session, args: Command) -> Reply:
     return args[1]
 
 
-@command("AUTH [username] password", SESSION, "Authenticate this connection", loading=True, sets_mode=True)
+@command("AUTH [username] password", "session loading sets_mode fast no_auth", "Authenticate this connection")
 def auth(host: Host, session: Session, args: Command) -> Reply:
     if len(args) > 3:
         raise syntax_error()
@@ -54,14 +54,17 @@ def auth(host: Host, session: Session, args: Command) -> Reply:
 
 
 @command(
-    "QUIT", SESSION, "Close the connection after sending any pending replies", arity=-1, loading=True, not_queued=True
+    "QUIT",
+    "session loading not_queued fast no_auth",
+    "Close the connection after sending any pending replies",
+    arity=-1,
 )
 def quit_(host: Host, session: Session, args: Command) -> Reply:
     host.close_when_answered(session)
     return OK
 
 
-@command("RESET", SESSION, "Restore the connection's initial state", loading=True, sets_mode=True, not_queued=True)
+@command("RESET", "session loading sets_mode not_queued fast no_auth", "Restore the connection's initial state")
 def reset(host: Host, session: Session, args: Command) -> Reply:
     host.unsubscribe_all(session)
     session.reset()
@@ -70,7 +73,7 @@ def reset(host: Host, session: Session, args: Command) -> Reply:
     return Status("RESET")
 
 
-@command("SELECT index:int", SESSION, "Select one of the databases 0 to 15", loading=True, sets_mode=True)
+@command("SELECT index:int", "session loading sets_mode fast retryable", "Select one of the databases 0 to 15")
 def select(host: Host, session: Session, args: Command) -> Reply:
     """Safety: SELECT succeeds at every cluster version. A client that pipelines would otherwise go on in database 0.
 
@@ -81,10 +84,8 @@ def select(host: Host, session: Session, args: Command) -> Reply:
 
 @command(
     "HELLO [protover:int [AUTH username password] [SETNAME clientname]]",
-    SESSION,
+    "session loading sets_mode fast no_auth retryable",
     "Authenticate, switch to RESP2 or RESP3, and return information about the server",
-    loading=True,
-    sets_mode=True,
 )
 def hello(host: Host, session: Session, args: Command) -> Reply:
     protocol, options = session.protocol, args[2:]
@@ -125,48 +126,44 @@ def hello(host: Host, session: Session, args: Command) -> Reply:
 
 @command(
     "READONLY",
-    SESSION,
+    "session loading sets_mode fast @connection",
     "Serve this connection's reads from this node's data, which may be stale",
     group="cluster",
-    loading=True,
-    sets_mode=True,
 )
 @command(
     "READWRITE",
-    SESSION,
+    "session loading sets_mode fast @connection",
     "Make this connection's reads linearizable again",
     group="cluster",
-    loading=True,
-    sets_mode=True,
 )
 def read_mode(host: Host, session: Session, args: Command) -> Reply:
     session.is_readonly = keyword(args[0]) == b"READONLY"
     return OK
 
 
-@command("UNWATCH", SESSION, "Stop watching all keys", group="transactions", loading=True, controls_transaction=True)
+@command("UNWATCH", "session loading controls_transaction fast", "Stop watching all keys", group="transactions")
 def unwatch(host: Host, session: Session, args: Command) -> Reply:
     """This runs only when there is no watch to end: inside EXEC, and while loading."""
     return OK
 
 
-@command("CLIENT|ID", SESSION, "Return this connection's ID", loading=True)
+@command("CLIENT|ID", "session loading", "Return this connection's ID")
 def client_id(host: Host, session: Session, args: Command) -> Reply:
     return session.id
 
 
-@command("CLIENT|GETNAME", SESSION, "Return this connection's name", loading=True)
+@command("CLIENT|GETNAME", "session loading", "Return this connection's name")
 def client_getname(host: Host, session: Session, args: Command) -> Reply:
     return session.name or None
 
 
-@command("CLIENT|SETNAME connection-name", SESSION, "Give this connection a name", loading=True)
+@command("CLIENT|SETNAME connection-name", "session loading", "Give this connection a name")
 def client_setname(host: Host, session: Session, args: Command) -> Reply:
     session.name = _connection_name(args[2])
     return OK
 
 
-@command("CLIENT|SETINFO attribute value", SESSION, "Record the client library's name or version", loading=True)
+@command("CLIENT|SETINFO attribute value", "session loading", "Record the client library's name or version")
 def client_setinfo(host: Host, session: Session, args: Command) -> Reply:
     attribute = keyword(args[2])
     if attribute not in (b"LIB-NAME", b"LIB-VER"):
@@ -178,16 +175,18 @@ def client_setinfo(host: Host, session: Session, args: Command) -> Reply:
     return OK
 
 
-@command("CLIENT|NO-EVICT <ON|OFF>", SESSION, "Accepted for compatibility, but has no effect", loading=True)
-@command("CLIENT|NO-TOUCH <ON|OFF>", SESSION, "Accepted for compatibility, but has no effect", loading=True)
+@command(
+    "CLIENT|NO-EVICT <ON|OFF>",
+    "session loading @connection @admin @dangerous",
+    "Accepted for compatibility, but has no effect",
+)
+@command("CLIENT|NO-TOUCH <ON|OFF>", "session loading", "Accepted for compatibility, but has no effect")
 def accept_on_off(host: Host, session: Session, args: Command) -> Reply:
     _on_off(args[2])
     return OK
 
 
-@command(
-    "CLIENT|REPLY <ON|OFF|SKIP>", SESSION, "Turn replies on or off, or skip the next one", loading=True, sets_mode=True
-)
+@command("CLIENT|REPLY <ON|OFF|SKIP>", "session loading sets_mode", "Turn replies on or off, or skip the next one")
 def client_reply(host: Host, session: Session, args: Command) -> Reply:
     mode = keyword(args[2])
     if mode == b"ON":
@@ -204,10 +203,8 @@ def client_reply(host: Host, session: Session, args: Command) -> Reply:
 
 @command(
     "CLIENT|REPLYSEQ <ON|OFF>",
-    SESSION,
+    "session loading sets_mode",
     "Return each reply as [seq, reply], where seq is the log index at which the command took effect",
-    loading=True,
-    sets_mode=True,
 )
 def client_replyseq(host: Host, session: Session, args: Command) -> Reply:
     session.tells_seq = _on_off(args[2])

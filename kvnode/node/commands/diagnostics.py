@@ -12,7 +12,7 @@ from kvnode.reply import OK, CommandError, Reply, Verbatim
 from kvnode.store.digest import digest
 from kvnode.store.execution.arguments import parse_int64
 from kvnode.store.execution.slicing import LongCommand
-from kvnode.store.execution.spec import SESSION, command
+from kvnode.store.execution.spec import command
 from kvnode.store.view import View
 
 ENTRIES_SHOWN: Final = 10
@@ -23,13 +23,13 @@ ADVICE: Final = {
 }
 
 
-@command("MONITOR", SESSION, "Stream the commands that this node receives from its clients", sets_mode=True)
+@command("MONITOR", "session sets_mode", "Stream the commands that this node receives from its clients")
 def monitor(host: NodeHost, session: Session, args: Command) -> Reply:
     host.sessions.monitors.start(session)
     return OK
 
 
-@command("SLOWLOG|GET [count]", SESSION, "Return the newest slow commands, 10 by default")
+@command("SLOWLOG|GET [count]", "session", "Return the newest slow commands, 10 by default")
 def slowlog_get(host: NodeHost, session: Session, args: Command) -> Reply | LongCommand:
     """A count of -1 returns all entries."""
     count = parse_int64(args[2]) if len(args) > 2 else ENTRIES_SHOWN
@@ -45,29 +45,29 @@ def _in_slices(reply: Reply) -> LongCommand:
     return reply
 
 
-@command("SLOWLOG|LEN", SESSION, "Count the recorded slow commands")
+@command("SLOWLOG|LEN", "session", "Count the recorded slow commands")
 def slowlog_len(host: NodeHost, session: Session, args: Command) -> Reply:
     return len(host.slow_log.entries)
 
 
-@command("SLOWLOG|RESET", SESSION, "Clear the recorded slow commands")
+@command("SLOWLOG|RESET", "session", "Clear the recorded slow commands")
 def slowlog_reset(host: NodeHost, session: Session, args: Command) -> Reply:
     host.slow_log.entries.clear()
     return OK
 
 
-@command("LATENCY|LATEST", SESSION, "Return each event's latest time, latest duration and maximum duration")
+@command("LATENCY|LATEST", "session", "Return each event's latest time, latest duration and maximum duration")
 def latency_latest(host: NodeHost, session: Session, args: Command) -> Reply:
     log = host.slow_log
     return [[name, *samples[-1], log.max_ms[name]] for name, samples in log.events.items()]
 
 
-@command("LATENCY|HISTORY event", SESSION, "Return the time and duration in ms of each sample of an event")
+@command("LATENCY|HISTORY event", "session", "Return the time and duration in ms of each sample of an event")
 def latency_history(host: NodeHost, session: Session, args: Command) -> Reply:
     return [list(sample) for sample in host.slow_log.events.get(args[2].decode("utf-8", "replace"), ())]
 
 
-@command("LATENCY|RESET [event [event ...]]", SESSION, "Clear the samples of the given events, or of all events")
+@command("LATENCY|RESET [event [event ...]]", "session", "Clear the samples of the given events, or of all events")
 def latency_reset(host: NodeHost, session: Session, args: Command) -> Reply:
     """Return the number of events that were reset."""
     log = host.slow_log
@@ -77,7 +77,7 @@ def latency_reset(host: NodeHost, session: Session, args: Command) -> Reply:
     return len(names)
 
 
-@command("LATENCY|DOCTOR", SESSION, "Summarize the latency events, with advice")
+@command("LATENCY|DOCTOR", "session", "Summarize the latency events, with advice")
 def latency_doctor(host: NodeHost, session: Session, args: Command) -> Reply:
     log = host.slow_log
     lines = [
@@ -89,13 +89,13 @@ def latency_doctor(host: NodeHost, session: Session, args: Command) -> Reply:
 
 
 @command(
-    "LATENCY|HISTOGRAM [command [command ...]]", SESSION, "Return an empty reply, because kvnode keeps no histograms"
+    "LATENCY|HISTOGRAM [command [command ...]]", "session", "Return an empty reply, because kvnode keeps no histograms"
 )
 def latency_histogram(host: NodeHost, session: Session, args: Command) -> Reply:
     return {}
 
 
-@command("MEMORY|STATS", SESSION, "Return this node's memory usage and key count")
+@command("MEMORY|STATS", "session @none", "Return this node's memory usage and key count")
 def memory_stats(host: NodeHost, session: Session, args: Command) -> Reply:
     """Return the subset of Redis's fields that kvnode tracks."""
     memory: dict[str, Any] = dict(info.memory(host.sessions.config))
@@ -109,9 +109,8 @@ def memory_stats(host: NodeHost, session: Session, args: Command) -> Reply:
 
 @command(
     "DEBUG|DIGEST",
-    SESSION,
+    "session no_multi",
     "Return a digest of all keys and values; nodes with the same data return the same digest",
-    no_multi=True,
     complexity="O(N) for N keys in the store",
 )
 def debug_digest(host: NodeHost, session: Session, args: Command) -> LongCommand:

@@ -12,14 +12,13 @@ from kvnode.node.commands.sentinel import announced_address
 from kvnode.node.pubsub.subscriptions import push
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import Reply
-from kvnode.store.execution.spec import SESSION, command
+from kvnode.store.execution.spec import command
 
 
 @command(
     "CLIENT|MEMBERS",
-    SESSION,
+    "session loading",
     "Return the cluster's identity and members, or null if they are not known yet. In RESP3, also push each change",
-    loading=True,
 )
 def client_members(host: Host, session: Session, args: Command) -> Reply:
     session.follows_members = True

@@ -14,14 +14,13 @@ from kvnode.node.commands.sentinel import announced_address, check_service_name
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import CommandError, Reply
 from kvnode.store.execution.arguments import keyword, parse_int64, printable, syntax_error
-from kvnode.store.execution.spec import SESSION, command
+from kvnode.store.execution.spec import command
 
 
 @command(
     "FAILOVER [TO host port:int]",
-    SESSION,
+    "session sets_mode",
     "Start a leadership transfer to the member with this client address, or to the most up-to-date one",
-    sets_mode=True,
 )
 def failover(host: NodeHost, session: Session, args: Command) -> Reply:
     member = _target(host, session, args[1:]) if args[1:] else ""
@@ -31,10 +30,9 @@ def failover(host: NodeHost, session: Session, args: Command) -> Reply:
 
 @command(
     "SENTINEL|FAILOVER name",
-    SESSION,
+    "session sets_mode",
     "Start a leadership transfer to the most up-to-date follower",
     group="sentinel",
-    sets_mode=True,
 )
 def sentinel_failover(host: NodeHost, session: Session, args: Command) -> Reply:
     check_service_name(host, args[2])

@@ -8,14 +8,13 @@ from kvnode.node.commands.host import NodeHost
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import CommandError, Reply
 from kvnode.store.execution.arguments import printable
-from kvnode.store.execution.spec import SESSION, command
+from kvnode.store.execution.spec import command
 
 
 @command(
     "MEMBER|ADD member",
-    SESSION,
+    "session sets_mode",
     "Add the member ID=host:port as a learner, which becomes a voter once it has caught up",
-    sets_mode=True,
 )
 def member_add(host: NodeHost, session: Session, args: Command) -> Reply:
     try:
@@ -26,7 +25,7 @@ def member_add(host: NodeHost, session: Session, args: Command) -> Reply:
     return LATER
 
 
-@command("MEMBER|REMOVE id", SESSION, "Remove another member for good", sets_mode=True)
+@command("MEMBER|REMOVE id", "session sets_mode", "Remove another member for good")
 def member_remove(host: NodeHost, session: Session, args: Command) -> Reply:
     member, raft = printable(args[2], 80), host.sessions.raft
     if fault := why_invalid_id(member):

@@ -11,7 +11,7 @@ from kvnode.node.pubsub.subscriptions import push
 from kvnode.node.sessions.session import Command, RequestBatch, Session
 from kvnode.reply import CommandError, Encoded, Reply
 from kvnode.store.execution.slicing import LongCommand
-from kvnode.store.execution.spec import SESSION, CommandSpec, command
+from kvnode.store.execution.spec import CommandSpec, command
 from kvnode.store.glob import Pattern
 
 NAMES_AT_ONCE: Final = 1_000
@@ -28,26 +28,20 @@ def check_allowed(spec: CommandSpec) -> None:
 
 @command(
     "SUBSCRIBE channel [channel ...]",
-    SESSION,
+    "session sets_mode subscribes",
     "Receive the messages that are published to channels on any node",
-    sets_mode=True,
-    subscribes=True,
     complexity="O(N) for N channels",
 )
 @command(
     "PSUBSCRIBE pattern [pattern ...]",
-    SESSION,
+    "session sets_mode subscribes",
     "Receive the messages of all channels that match patterns",
-    sets_mode=True,
-    subscribes=True,
     complexity="O(N) for N patterns",
 )
 @command(
     "SSUBSCRIBE shardchannel [shardchannel ...]",
-    SESSION,
+    "session sets_mode subscribes",
     "Receive the messages that SPUBLISH sends to shard channels",
-    sets_mode=True,
-    subscribes=True,
     complexity="O(N) for N channels",
 )
 def subscribe(host: NodeHost, session: Session, args: Command) -> Reply:
@@ -64,10 +58,10 @@ def subscribe(host: NodeHost, session: Session, args: Command) -> Reply:
     return Encoded(b"".join(confirmations))
 
 
-@command("UNSUBSCRIBE [channel [channel ...]]", SESSION, "Leave the given channels, or all", sets_mode=True)
-@command("PUNSUBSCRIBE [pattern [pattern ...]]", SESSION, "Leave the given patterns, or all", sets_mode=True)
+@command("UNSUBSCRIBE [channel [channel ...]]", "session sets_mode", "Leave the given channels, or all")
+@command("PUNSUBSCRIBE [pattern [pattern ...]]", "session sets_mode", "Leave the given patterns, or all")
 @command(
-    "SUNSUBSCRIBE [shardchannel [shardchannel ...]]", SESSION, "Leave the given shard channels, or all", sets_mode=True
+    "SUNSUBSCRIBE [shardchannel [shardchannel ...]]", "session sets_mode", "Leave the given shard channels, or all"
 )
 def unsubscribe(host: NodeHost, session: Session, args: Command) -> Reply:
     verb = args[0].lower()
@@ -100,13 +94,13 @@ def _confirmation(session: Session, verb: bytes, kind: int, name: bytes | None) 
 
 @command(
     "PUBSUB|CHANNELS [pattern]",
-    SESSION,
+    "session",
     "List the channels that have subscribers on any node",
     complexity="O(N) for N channels",
 )
 @command(
     "PUBSUB|SHARDCHANNELS [pattern]",
-    SESSION,
+    "session",
     "List the shard channels that have subscribers on any node",
     complexity="O(N) for N channels",
 )
@@ -121,10 +115,10 @@ def channels(host: NodeHost, session: Session, args: Command) -> LongCommand:
     return list[Reply](found)
 
 
-@command("PUBSUB|NUMSUB [channel [channel ...]]", SESSION, "Count the subscribers of channels on all nodes")
+@command("PUBSUB|NUMSUB [channel [channel ...]]", "session", "Count the subscribers of channels on all nodes")
 @command(
     "PUBSUB|SHARDNUMSUB [shardchannel [shardchannel ...]]",
-    SESSION,
+    "session",
     "Count the subscribers of shard channels on all nodes",
 )
 def numsub(host: NodeHost, session: Session, args: Command) -> Reply:
@@ -132,7 +126,7 @@ def numsub(host: NodeHost, session: Session, args: Command) -> Reply:
     return [part for name in args[2:] for part in (name, totals.get(name, 0))]
 
 
-@command("PUBSUB|NUMPAT", SESSION, "Count the distinct patterns that have subscribers on any node")
+@command("PUBSUB|NUMPAT", "session", "Count the distinct patterns that have subscribers on any node")
 def numpat(host: NodeHost, session: Session, args: Command) -> Reply:
     return len(host.subscriptions.counts.totals[PATTERN])
 

@@ -14,21 +14,21 @@ from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.commands import scripts
 from kvnode.store.evaluation import Evaluation
-from kvnode.store.execution.spec import SESSION, command
+from kvnode.store.execution.spec import command
 
 
-@command("SCRIPT|LOAD script", SESSION, "Store a script on every node and return its SHA1")
+@command("SCRIPT|LOAD script", "session", "Store a script on every node and return its SHA1")
 def load(host: NodeHost, session: Session, args: Command) -> Reply:
     host.sessions.turn.has_time()  # Compiling counts toward the length of the turn.
     return scripts.remember(host.store, session.scripts, args[2])
 
 
-@command("SCRIPT|EXISTS sha1 [sha1 ...]", SESSION, "Check which scripts EVALSHA can run")
+@command("SCRIPT|EXISTS sha1 [sha1 ...]", "session", "Check which scripts EVALSHA can run")
 def exists(host: NodeHost, session: Session, args: Command) -> Reply:
     return list(_found(host.store, session, args[2:]))
 
 
-@command("SCRIPT|FLUSH [ASYNC|SYNC]", SESSION, "Remove all loaded scripts and this connection's cached scripts")
+@command("SCRIPT|FLUSH [ASYNC|SYNC]", "session", "Remove all loaded scripts and this connection's cached scripts")
 def flush(host: NodeHost, session: Session, args: Command) -> Reply:
     if not _is_valid_flush(args):
         raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
@@ -38,8 +38,8 @@ def flush(host: NodeHost, session: Session, args: Command) -> Reply:
     return OK
 
 
-@command("FUNCTION|KILL", SESSION, "Stop the function that the leader is running, and roll it back")
-@command("SCRIPT|KILL", SESSION, "Stop the script that the leader is running, and roll it back")
+@command("FUNCTION|KILL", "session", "Stop the function that the leader is running, and roll it back")
+@command("SCRIPT|KILL", "session", "Stop the script that the leader is running, and roll it back")
 def kill(host: NodeHost, session: Session, args: Command) -> Reply:
     """A leader that is running a script answers in during_script.py instead. As in Redis, MULTI kills nothing."""
     is_in_multi = not session.pending_replies or session.pending_replies[-1].commands[0] is not args

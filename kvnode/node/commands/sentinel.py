@@ -20,7 +20,7 @@ from kvnode.node.commands.host import Host, NodeHost
 from kvnode.node.monitoring.info import Fields, Topology
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import CommandError, NullArray, Reply, Status
-from kvnode.store.execution.spec import SESSION, CommandSpec, command
+from kvnode.store.execution.spec import CommandSpec, command
 
 REPLICA_PRIORITY: Final = 100
 """Redis's default. All members are equally eligible to become the leader."""
@@ -52,12 +52,11 @@ def turns_away(host: Host, session: Session, spec: CommandSpec, args: Command) -
     return spec.waits_for_election or not host.expects_leader()
 
 
+# SENTINEL is @admin in Redis. Here it shares the data port, where applications use it to find the leader.
 @command(
     "SENTINEL|GET-MASTER-ADDR-BY-NAME name",
-    SESSION,
+    "session loading waits_for_election @connection",
     "Return the leader's host and port, or close the connection if this node knows no leader",
-    loading=True,
-    waits_for_election=True,
 )
 def get_master_addr_by_name(host: Host, session: Session, args: Command) -> Reply:
     leader = host.topology().master
@@ -68,10 +67,8 @@ def get_master_addr_by_name(host: Host, session: Session, args: Command) -> Repl
 
 @command(
     "SENTINEL|MASTERS",
-    SESSION,
+    "session loading waits_for_election @connection",
     "Describe the leader in a list, which is empty if there is none",
-    loading=True,
-    waits_for_election=True,
 )
 def masters(host: Host, session: Session, args: Command) -> Reply:
     """An error would stop redis-py from asking the next node."""
@@ -81,10 +78,8 @@ def masters(host: Host, session: Session, args: Command) -> Reply:
 
 @command(
     "SENTINEL|MASTER name",
-    SESSION,
+    "session loading waits_for_election @connection",
     "Describe the leader, or fail if this node knows none",
-    loading=True,
-    waits_for_election=True,
 )
 def master(host: Host, session: Session, args: Command) -> Reply:
     """Redis would flag the last master as down, but node-redis asks the next node only after an error."""
@@ -95,7 +90,7 @@ def master(host: Host, session: Session, args: Command) -> Reply:
     return _describe_master(config, session, topology, topology.master)
 
 
-@command("SENTINEL|REPLICAS name", SESSION, "Describe the members other than the leader", loading=True)
+@command("SENTINEL|REPLICAS name", "session loading @connection", "Describe the members other than the leader")
 def replicas(host: Host, session: Session, args: Command) -> Reply:
     check_service_name(host, args[2])
     config, topology = host.context().config, host.topology()
@@ -117,12 +112,12 @@ def replicas(host: Host, session: Session, args: Command) -> Reply:
     return replies
 
 
-@command("SENTINEL|SLAVES name", SESSION, "Same as SENTINEL REPLICAS", loading=True)
+@command("SENTINEL|SLAVES name", "session loading @connection", "Same as SENTINEL REPLICAS")
 def slaves(host: Host, session: Session, args: Command) -> Reply:
     return replicas(host, session, args)
 
 
-@command("SENTINEL|SENTINELS name", SESSION, "Describe the members other than this node", loading=True)
+@command("SENTINEL|SENTINELS name", "session loading @connection", "Describe the members other than this node")
 def sentinels(host: Host, session: Session, args: Command) -> Reply:
     check_service_name(host, args[2])
     config, topology = host.context().config, host.topology()
@@ -132,7 +127,9 @@ def sentinels(host: Host, session: Session, args: Command) -> Reply:
     ]
 
 
-@command("SENTINEL|CKQUORUM name", SESSION, "Check that this node can reach a quorum of the members", loading=True)
+@command(
+    "SENTINEL|CKQUORUM name", "session loading @connection", "Check that this node can reach a quorum of the members"
+)
 def ckquorum(host: Host, session: Session, args: Command) -> Reply:
     check_service_name(host, args[2])
     topology = host.topology()
@@ -142,7 +139,7 @@ def ckquorum(host: Host, session: Session, args: Command) -> Reply:
     return Status(f"OK {usable} Quorum and failover authorization can be reached")
 
 
-@command("SENTINEL|MYID", SESSION, "Return this node's member ID", loading=True)
+@command("SENTINEL|MYID", "session loading @connection", "Return this node's member ID")
 def myid(host: Host, session: Session, args: Command) -> Reply:
     return host.context().config.id
 

@@ -20,7 +20,7 @@ from kvnode.store import events
 from kvnode.store.commands import pause
 from kvnode.store.commands import settings as cluster_settings
 from kvnode.store.execution.arguments import keyword, printable, syntax_error
-from kvnode.store.execution.spec import SESSION, command
+from kvnode.store.execution.spec import command
 from kvnode.store.glob import Subject, matcher
 
 _PAUSE_COMMANDS: Final = {"CLIENT|PAUSE": pause.PAUSE, "CLIENT|UNPAUSE": pause.UNPAUSE}
@@ -54,9 +54,7 @@ def replicated(host: NodeHost, name: str, args: Command) -> Command | None:
         return None  # The handler reports it.
 
 
-@command(
-    "CONFIG|GET parameter [parameter ...]", SESSION, "Return the settings whose names match a pattern", loading=True
-)
+@command("CONFIG|GET parameter [parameter ...]", "session loading", "Return the settings whose names match a pattern")
 def config_get(host: Host, session: Session, args: Command) -> Reply:
     if names_cluster_setting("CONFIG|GET", args):
         host.cluster_settings()  # Leaving out an unknown value would say that notifications are off.
@@ -79,9 +77,8 @@ def _matching(host: Host, args: Command) -> dict[bytes, bytes]:
 
 @command(
     "CONFIG|SET parameter value [parameter value ...]",
-    SESSION,
+    "session loading",
     "Change settings on this node until it restarts, or notify-keyspace-events for the whole cluster",
-    loading=True,
 )
 def config_set(host: Host, session: Session, args: Command) -> Reply:
     """An immutable setting is accepted only if the new value equals its current value.
@@ -145,7 +142,7 @@ def _why_not_replicated(host: Host, args: Command) -> CommandError:
     return cluster_settings.refusal(f"it needs cluster version {versions.SETTINGS}; see `kvnode status`")
 
 
-@command("CONFIG|RESETSTAT", SESSION, "Reset the counters in this node's INFO")
+@command("CONFIG|RESETSTAT", "session", "Reset the counters in this node's INFO")
 def config_resetstat(host: NodeHost, session: Session, args: Command) -> Reply:
     host.sessions.stats.reset()
     host.waiters.protection.clear()
@@ -156,16 +153,19 @@ def config_resetstat(host: NodeHost, session: Session, args: Command) -> Reply:
 
 @command(
     "CLUSTER subcommand [arg [arg ...]]",
-    SESSION,
+    "session loading @none",
     "Always fails, because kvnode does not implement Redis Cluster",
     group="cluster",
-    loading=True,
 )
 def cluster(host: Host, session: Session, args: Command) -> Reply:
     raise CommandError("ERR This instance has cluster support disabled")
 
 
-@command("INFO [section [section ...]]", SESSION, "Report this node's state and statistics as text", loading=True)
+@command(
+    "INFO [section [section ...]]",
+    "session loading retryable @dangerous",
+    "Report this node's state and statistics as text",
+)
 def info_(host: Host, session: Session, args: Command) -> Reply:
     wanted = {printable(name).lower() for name in args[1:]}
     if session.is_sentinel:
@@ -181,7 +181,7 @@ def info_(host: Host, session: Session, args: Command) -> Reply:
     return Verbatim(info.text(sections, wanted))
 
 
-@command("TIME", SESSION, "Return this node's Unix time as seconds and microseconds", loading=True)
+@command("TIME", "session loading fast retryable @none", "Return this node's Unix time as seconds and microseconds")
 def time(host: Host, session: Session, args: Command) -> Reply:
     seconds, microseconds = divmod(int(host.context().wall_ms * 1000), 1_000_000)
     return [b"%d" % seconds, b"%d" % microseconds]
@@ -189,9 +189,8 @@ def time(host: Host, session: Session, args: Command) -> Reply:
 
 @command(
     "ROLE",
-    SESSION,
+    "session loading fast retryable",
     "Return this node's role (master, slave or sentinel) and replication position",
-    loading=True,
 )
 def role(host: Host, session: Session, args: Command) -> Reply:
     if session.is_sentinel:
@@ -199,7 +198,7 @@ def role(host: Host, session: Session, args: Command) -> Reply:
     return info.role(host.reported_role(session))
 
 
-@command("BGSAVE [SCHEDULE]", SESSION, "Start a checkpoint (snapshot) on every node in the background", no_multi=True)
+@command("BGSAVE [SCHEDULE]", "session no_multi", "Start a checkpoint (snapshot) on every node in the background")
 def bgsave(host: NodeHost, session: Session, args: Command) -> Reply:
     if args[1:] and (len(args) > 2 or keyword(args[1]) != b"SCHEDULE"):
         raise syntax_error()
@@ -210,13 +209,13 @@ def bgsave(host: NodeHost, session: Session, args: Command) -> Reply:
     return Status("Background saving started")
 
 
-@command("SAVE", SESSION, "Start a checkpoint on every node, and wait for that of this node", sets_mode=True)
+@command("SAVE", "session sets_mode", "Start a checkpoint on every node, and wait for that of this node")
 def save(host: NodeHost, session: Session, args: Command) -> Reply:
     """With `sets_mode`, it waits for the connection's earlier writes, so that the checkpoint includes them."""
     host.saves.start(session.pending_replies[-1])
     return LATER
 
 
-@command("LASTSAVE", SESSION, "Return the Unix time of this node's latest checkpoint")
+@command("LASTSAVE", "session fast", "Return the Unix time of this node's latest checkpoint")
 def lastsave(host: NodeHost, session: Session, args: Command) -> Reply:
     return int(host.status.checkpoints.folded_wall_ms / 1000)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
+from kvnode import versions
 from kvnode.node.commands import (
     acl,
     changes,
@@ -25,17 +26,16 @@ from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import CommandError, Reply
 from kvnode.store.command_table import all_commands, register
 from kvnode.store.execution.slicing import LongCommand
-from kvnode.store.execution.spec import SESSION, CommandSpec, declare, declared_in
+from kvnode.store.execution.spec import CommandSpec, declare, declared_in
 
 
-def _container(name: str, group: str, summary: str) -> CommandSpec:
-    return declare(name, SESSION, summary, arity=-2, group=group, loading=True)
+def _container(name: str, group: str, summary: str, flags: str = "", version: int = 0) -> CommandSpec:
+    """Categories in `flags` apply to the container and its HELP, but not to its other subcommands."""
+    return declare(name, f"session loading {flags}".strip(), summary, arity=-2, group=group, version=version)
 
 
-def _transaction(syntax: str, summary: str, **options: Any) -> CommandSpec:
-    return declare(
-        syntax, SESSION, summary, group="transactions", not_queued=True, controls_transaction=True, **options
-    )
+def _transaction(syntax: str, summary: str, flags: str) -> CommandSpec:
+    return declare(syntax, f"session not_queued controls_transaction {flags}", summary, group="transactions")
 
 
 register(
@@ -46,32 +46,32 @@ register(
     *declared_in("pubsub", pubsub),
     *declared_in("sentinel", sentinel),
     # The remaining commands have no handler of their own.
-    _container("ACL", "server", "Inspect and reload this node's users"),
+    _container("ACL", "server", "Inspect and reload this node's users", "@none"),
     _container("CLIENT", "connection", "Inspect and manage this node's client connections"),
-    _container("CONFIG", "server", "Read or change this node's settings"),
-    _container("DEBUG", "server", "Inspect this node for testing and debugging"),
-    _container("FUNCTION", "scripting", "Manage libraries of Lua functions"),
-    _container("LATENCY", "server", "Inspect slow commands and slow fsyncs on this node"),
-    _container("MEMBER", "server", "Add or remove a member of the cluster"),
-    _container("MEMORY", "server", "Inspect this node's memory usage"),
-    _container("OBJECT", "generic", "Inspect a key's metadata, for compatibility with Redis"),
-    _container("PUBSUB", "pubsub", "Inspect the channels and subscribers of the whole cluster"),
+    _container("CONFIG", "server", "Read or change this node's settings", "retryable @none"),
+    _container("DEBUG", "server", "Inspect this node for testing and debugging", "retryable @admin @dangerous"),
+    _container("FUNCTION", "scripting", "Manage libraries of Lua functions", version=versions.FUNCTIONS),
+    _container("LATENCY", "server", "Inspect slow commands and slow fsyncs on this node", "@none"),
+    _container("MEMBER", "server", "Add or remove a member of the cluster", "@none"),
+    _container("MEMORY", "server", "Inspect this node's memory usage", "retryable @none"),
+    _container("OBJECT", "generic", "Inspect a key's metadata, for compatibility with Redis", "retryable"),
+    _container("PUBSUB", "pubsub", "Inspect the channels and subscribers of the whole cluster", "retryable @none"),
     _container("SCRIPT", "scripting", "Manage Lua scripts"),
-    _container("SENTINEL", "sentinel", "Find the leader and the other members with the Redis Sentinel protocol"),
-    _container("SLOWLOG", "server", "Inspect the commands that were slow on this node"),
+    _container(
+        "SENTINEL", "sentinel", "Find the leader and the other members with the Redis Sentinel protocol", "@none"
+    ),
+    _container("SLOWLOG", "server", "Inspect the commands that were slow on this node", "@none"),
     _container("XGROUP", "stream", "Manage a stream's consumer groups"),
-    _container("XINFO", "stream", "Inspect a stream, its consumer groups and their consumers"),
-    _transaction("MULTI", "Start a transaction; later commands are queued until EXEC", loading=True),
-    _transaction("EXEC", "Run the queued commands atomically, unless a watched key has changed", loading=True),
-    _transaction("DISCARD", "Abort the transaction and drop its queued commands", loading=True),
-    _transaction("WATCH key [key ...]", "Make the next EXEC abort if any of these keys changes"),
+    _container("XINFO", "stream", "Inspect a stream, its consumer groups and their consumers", "retryable"),
+    _transaction("MULTI", "Start a transaction; later commands are queued until EXEC", "loading fast"),
+    _transaction("EXEC", "Run the queued commands atomically, unless a watched key has changed", "loading"),
+    _transaction("DISCARD", "Abort the transaction and drop its queued commands", "loading fast"),
+    _transaction("WATCH key [key ...]", "Make the next EXEC abort if any of these keys changes", "fast (RO)"),
     declare(
         "WAIT numreplicas:int timeout:int",
-        SESSION,
+        "session no_multi waits_for_replicas @connection",
         "Wait until numreplicas other nodes have fsynced this connection's last write",
         group="generic",
-        no_multi=True,
-        waits_for_replicas=True,
     ),
 )
 register(*[command_docs.help_for(command) for command in all_commands() if command.subcommands])

@@ -9,7 +9,7 @@ from kvnode.node.sessions.session import Command, Session
 from kvnode.node.tracking.tracker import Tracker
 from kvnode.reply import OK, CommandError, Members, Reply
 from kvnode.store.execution.arguments import keyword, parse_int64, printable, syntax_error
-from kvnode.store.execution.spec import SESSION, command
+from kvnode.store.execution.spec import command
 
 PREFIXES_MAX: Final = 1_000
 PREFIX_BYTES_MAX: Final = 1_024
@@ -21,10 +21,8 @@ _SWITCH: Final = (
 
 @command(
     "CLIENT|TRACKING <ON|OFF> [REDIRECT client-id:int] [PREFIX prefix] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
-    SESSION,
+    "session sets_mode subscribes",
     "Be told when keys change that this connection has read, or that have one of its prefixes",
-    sets_mode=True,
-    subscribes=True,
 )
 def client_tracking(host: NodeHost, session: Session, args: Command) -> Reply:
     flags, prefixes, redirect = _parse_options(host, session, args[3:])
@@ -97,9 +95,7 @@ def _check_prefixes(existing: list[bytes], new: list[bytes]) -> None:
                     raise CommandError(f"ERR {overlap}. Prefixes for a single client must not overlap.")
 
 
-@command(
-    "CLIENT|CACHING <YES|NO>", SESSION, "Track the keys of the next command (OPTIN), or do not (OPTOUT)", loading=True
-)
+@command("CLIENT|CACHING <YES|NO>", "session loading", "Track the keys of the next command (OPTIN), or do not (OPTOUT)")
 def client_caching(host: Host, session: Session, args: Command) -> Reply:
     """The tracker acts on this command when it is answered, because the commands around it may still run again."""
     if session.tracker is None:
@@ -116,12 +112,12 @@ def client_caching(host: Host, session: Session, args: Command) -> Reply:
     return OK
 
 
-@command("CLIENT|GETREDIR", SESSION, "Return the ID of the connection that gets this one's invalidations", loading=True)
+@command("CLIENT|GETREDIR", "session loading", "Return the ID of the connection that gets this one's invalidations")
 def client_getredir(host: Host, session: Session, args: Command) -> Reply:
     return -1 if session.tracker is None else int(session.tracker.redirect)
 
 
-@command("CLIENT|TRACKINGINFO", SESSION, "Return this connection's tracking modes", loading=True, sets_mode=True)
+@command("CLIENT|TRACKINGINFO", "session loading sets_mode", "Return this connection's tracking modes")
 def client_trackinginfo(host: Host, session: Session, args: Command) -> Reply:
     """It waits for earlier replies (`sets_mode`), which may include that to CLIENT CACHING."""
     tracker: Tracker | None = session.tracker

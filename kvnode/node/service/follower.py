@@ -29,9 +29,8 @@ from kvnode.node.sessions.intake import SHORT_BYTES
 from kvnode.node.sessions.session import Command, RequestBatch, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import CommandError
-from kvnode.store.command_table import find, resolve
+from kvnode.store.command_table import resolve, version_of
 from kvnode.store.commands import scripts
-from kvnode.store.commands.functions import uses_functions
 from kvnode.store.commands.transactions import commands_in, has_script
 from kvnode.store.execution.spec import CommandSpec, Kind
 
@@ -163,10 +162,10 @@ class FollowerService:
         and would run a restricted user's script without checking its calls. A leader that lacks a command would commit
         the rest of a transaction that uses it."""
         version = self._sessions.applier.keyspace.version
-        if version < versions.FUNCTIONS and any(map(uses_functions, commands_in(command))):
-            return versions.FUNCTIONS
-        if version < versions.GEO_AND_HYPERLOGLOG and any(map(_is_geo_or_hyperloglog, commands_in(command))):
-            return versions.GEO_AND_HYPERLOGLOG
+        if version < versions.SUPPORTED:
+            needed = max(map(version_of, commands_in(command)), default=0)
+            if version < needed:
+                return needed
         if session.database and version < versions.DATABASES:
             return versions.DATABASES
         if version < versions.SCRIPT_PERMISSIONS and session.is_restricted:
@@ -248,11 +247,6 @@ class FollowerService:
 
         pending = self._sessions.start(session, batch, _count(session, batch, fits))
         self._sender.send(leader, pending, may_run_scripts=may_run_scripts)
-
-
-def _is_geo_or_hyperloglog(command: Command) -> bool:
-    spec = find(command[0])
-    return spec is not None and spec.group in ("geo", "hyperloglog")
 
 
 def _count(session: Session, batch: RequestBatch, fits: Callable[[CommandSpec, Command], bool]) -> int:

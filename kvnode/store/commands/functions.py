@@ -13,7 +13,7 @@ from kvnode.store.commands.keys.dumps import BAD_PAYLOAD, decode_payload, encode
 from kvnode.store.commands.scripts import NO_WRITES, check_memory, key_count, run_script
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import keyword, parse_int64, printable
-from kvnode.store.execution.spec import READ, WRITE, command
+from kvnode.store.execution.spec import command
 from kvnode.store.glob import matcher
 from kvnode.store.libraries import Library
 from kvnode.store.view import View
@@ -37,13 +37,13 @@ def uses_functions(command: list[bytes]) -> bool:
 
 @command(
     "FCALL function numkeys:int [key [key ...]] [arg [arg ...]]",
-    WRITE,
+    "write runs_script",
     "Run a function of a loaded library atomically",
     complexity="Depends on the function",
 )
 @command(
     "FCALL_RO function numkeys:int [key [key ...]] [arg [arg ...]]",
-    WRITE,
+    "write runs_script retryable (RO access)",
     "Run a function that has the flag no-writes",
     complexity="Depends on the function",
 )
@@ -70,9 +70,8 @@ def fcall(store: Evaluation, args: list[bytes]) -> Reply:
 
 @command(
     "FUNCTION|LOAD [REPLACE] function-code",
-    WRITE,
+    "write grows @scripting @write",
     "Store a library of Lua functions on every node and return its name",
-    grows=True,
     complexity="O(N) for N bytes of source",
 )
 def _load(store: Evaluation, args: list[bytes]) -> Reply:
@@ -92,7 +91,7 @@ def _load(store: Evaluation, args: list[bytes]) -> Reply:
     return name
 
 
-@command("FUNCTION|DELETE library-name", WRITE, "Remove a library and its functions", frees=True)
+@command("FUNCTION|DELETE library-name", "write frees @scripting @write", "Remove a library and its functions")
 def _delete(store: Evaluation, args: list[bytes]) -> Reply:
     _admit_change(store, args)
     if args[2] not in store.libraries():
@@ -101,7 +100,7 @@ def _delete(store: Evaluation, args: list[bytes]) -> Reply:
     return OK
 
 
-@command("FUNCTION|FLUSH [ASYNC|SYNC]", WRITE, "Remove all libraries", complexity=_EVERY_FUNCTION)
+@command("FUNCTION|FLUSH [ASYNC|SYNC]", "write @scripting @write", "Remove all libraries", complexity=_EVERY_FUNCTION)
 def _flush(store: Evaluation, args: list[bytes]) -> Reply:
     if _last_option(args, 2, b"SYNC") not in (b"SYNC", b"ASYNC"):
         raise CommandError("ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
@@ -112,9 +111,8 @@ def _flush(store: Evaluation, args: list[bytes]) -> Reply:
 
 @command(
     "FUNCTION|RESTORE serialized-value [FLUSH|APPEND|REPLACE]",
-    WRITE,
+    "write grows @scripting @write",
     "Load all libraries in the output of FUNCTION DUMP, or none of them",
-    grows=True,
     complexity=_EVERY_FUNCTION,
 )
 def _restore(store: Evaluation, args: list[bytes]) -> Reply:
@@ -198,7 +196,7 @@ def _remove(store: Evaluation, names: list[bytes]) -> None:
 
 @command(
     "FUNCTION|LIST [LIBRARYNAME library-name-pattern] [WITHCODE]",
-    READ,
+    "read",
     "List the libraries and their functions",
     complexity=_EVERY_FUNCTION,
 )
@@ -237,7 +235,7 @@ def _describe(library: Library, with_code: bool) -> Reply:
     return fields
 
 
-@command("FUNCTION|STATS", READ, "Count the libraries and functions", complexity="O(N) for N libraries")
+@command("FUNCTION|STATS", "read", "Count the libraries and functions", complexity="O(N) for N libraries")
 def _stats(view: View, args: list[bytes]) -> Reply:
     """A node answers nothing while it runs a function, so `running_script` is always null."""
     counts = [len(library.functions) for library in view.libraries().values()]
@@ -247,7 +245,7 @@ def _stats(view: View, args: list[bytes]) -> Reply:
     }
 
 
-@command("FUNCTION|DUMP", READ, "Serialize all libraries for FUNCTION RESTORE", complexity=_EVERY_FUNCTION)
+@command("FUNCTION|DUMP", "read", "Serialize all libraries for FUNCTION RESTORE", complexity=_EVERY_FUNCTION)
 def _dump(view: View, args: list[bytes]) -> Reply:
     payload = encode_payload(PAYLOAD_TYPE, [library.source for _, library in sorted(view.libraries().items())])
     view.limits.check_reply_bytes(len(payload))

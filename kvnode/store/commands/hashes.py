@@ -15,7 +15,7 @@ from kvnode.store.execution.elements import (
 from kvnode.store.execution.floats import add_floats, format_float, parse_float
 from kvnode.store.execution.scanning import page_of_items, scan_elements
 from kvnode.store.execution.slicing import LIVE, LongCommand, run_read
-from kvnode.store.execution.spec import READ, WRITE, command
+from kvnode.store.execution.spec import command
 from kvnode.store.table import SPREAD_MIN, Table
 from kvnode.store.types.hashes import HASH
 from kvnode.store.view import View
@@ -25,7 +25,7 @@ def _fields(view: View, args: list[bytes]) -> Table:
     return HASH.read(view.lookup(args[1]))
 
 
-@command("HGET key field", READ, "Return a hash field's value, or null if it is missing")
+@command("HGET key field", "read fast", "Return a hash field's value, or null if it is missing")
 def hget(view: View, args: list[bytes]) -> Reply:
     return _get(view, args)
 
@@ -37,9 +37,8 @@ def _get(view: View, args: list[bytes]) -> bytes | None:
 
 @command(
     "HMGET key field [field ...]",
-    READ,
+    "read splits fast",
     "Read several hash fields atomically, with null for each missing one",
-    splits=True,
 )
 def hmget(view: View, args: list[bytes]) -> Reply:
     fields = _fields(view, args)
@@ -54,27 +53,27 @@ def hmget(view: View, args: list[bytes]) -> Reply:
     return values
 
 
-@command("HEXISTS key field", READ, "Return 1 if a hash has the field, 0 otherwise")
+@command("HEXISTS key field", "read fast (RO)", "Return 1 if a hash has the field, 0 otherwise")
 def hexists(view: View, args: list[bytes]) -> Reply:
     return int(_get(view, args) is not None)
 
 
-@command("HSTRLEN key field", READ, "Return the length of a hash field's value in bytes, or 0 if it is missing")
+@command(
+    "HSTRLEN key field", "read fast (RO)", "Return the length of a hash field's value in bytes, or 0 if it is missing"
+)
 def hstrlen(view: View, args: list[bytes]) -> Reply:
     return len(_get(view, args) or b"")
 
 
-@command("HLEN key", READ, "Count the fields of a hash")
+@command("HLEN key", "read fast (RO)", "Count the fields of a hash")
 def hlen(view: View, args: list[bytes]) -> Reply:
     return _fields(view, args).count
 
 
 @command(
     "HSET key field value [field value ...]",
-    WRITE,
+    "write grows splits fast (RW update)",
     "Set hash fields and return how many were added",
-    grows=True,
-    splits=True,
 )
 def hset(store: Evaluation, args: list[bytes]) -> Reply:
     if len(args) % 2:
@@ -84,10 +83,8 @@ def hset(store: Evaluation, args: list[bytes]) -> Reply:
 
 @command(
     "HMSET key field value [field value ...]",
-    WRITE,
+    "write grows splits fast (RW update)",
     "Set hash fields like HSET, but return OK",
-    grows=True,
-    splits=True,
 )
 def hmset(store: Evaluation, args: list[bytes]) -> Reply:
     if len(args) % 2:
@@ -98,9 +95,8 @@ def hmset(store: Evaluation, args: list[bytes]) -> Reply:
 
 @command(
     "HSETNX key field value",
-    WRITE,
+    "write grows fast (RW insert)",
     "Set a hash field unless it exists; return 1 if it was set, 0 otherwise",
-    grows=True,
 )
 def hsetnx(store: Evaluation, args: list[bytes]) -> Reply:
     return 0 if _get(store, args) is not None else _put(store, args, b"hset")
@@ -124,10 +120,8 @@ def _put(store: Evaluation, args: list[bytes], event: bytes) -> int:
 
 @command(
     "HDEL key field [field ...]",
-    WRITE,
+    "write frees splits fast (RW delete)",
     "Delete hash fields and return how many existed; an empty hash is deleted",
-    frees=True,
-    splits=True,
 )
 def hdel(store: Evaluation, args: list[bytes]) -> Reply:
     fields = _fields(store, args)
@@ -140,7 +134,7 @@ def hdel(store: Evaluation, args: list[bytes]) -> Reply:
 
 
 @command(
-    "HINCRBY key field increment:int", WRITE, "Add an integer to a hash field; a missing field counts as 0", grows=True
+    "HINCRBY key field increment:int", "write grows fast", "Add an integer to a hash field; a missing field counts as 0"
 )
 def hincrby(store: Evaluation, args: list[bytes]) -> Reply:
     amount = parse_int64(args[3])
@@ -156,9 +150,8 @@ def hincrby(store: Evaluation, args: list[bytes]) -> Reply:
 
 @command(
     "HINCRBYFLOAT key field increment:float",
-    WRITE,
+    "write grows fast",
     "Add a float to a hash field; a missing field counts as 0",
-    grows=True,
 )
 def hincrbyfloat(store: Evaluation, args: list[bytes]) -> Reply:
     total = parse_float(args[3])
@@ -172,17 +165,17 @@ def hincrbyfloat(store: Evaluation, args: list[bytes]) -> Reply:
     return text
 
 
-@command("HGETALL key", READ, "Read every field and value of a hash atomically", complexity="O(N) for N fields")
+@command("HGETALL key", "read", "Read every field and value of a hash atomically", complexity="O(N) for N fields")
 def hgetall(view: View, args: list[bytes]) -> Reply | LongCommand:
     return _read_all(view, args, slice(None))
 
 
-@command("HKEYS key", READ, "List the field names of a hash", complexity="O(N) for N fields")
+@command("HKEYS key", "read", "List the field names of a hash", complexity="O(N) for N fields")
 def hkeys(view: View, args: list[bytes]) -> Reply | LongCommand:
     return _read_all(view, args, slice(0, None, 2))
 
 
-@command("HVALS key", READ, "List the values of a hash", complexity="O(N) for N fields")
+@command("HVALS key", "read", "List the values of a hash", complexity="O(N) for N fields")
 def hvals(view: View, args: list[bytes]) -> Reply | LongCommand:
     return _read_all(view, args, slice(1, None, 2))
 
@@ -204,7 +197,7 @@ def _read_all_in_slices(view: View, args: list[bytes], wanted: slice) -> LongCom
 
 @command(
     "HSCAN key cursor:int [MATCH pattern] [COUNT count:int]",
-    READ,
+    "read",
     "Return a batch of hash fields and values, and the next cursor; a scan starts and ends at 0",
     complexity="O(N) for N fields scanned (COUNT, default 10)",
 )
@@ -214,7 +207,7 @@ def hscan(view: View, args: list[bytes]) -> Reply | LongCommand:
 
 @command(
     "HRANDFIELD key [count:int [WITHVALUES]]",
-    READ,
+    "read",
     "Return random fields of a hash; a negative count allows repeats",
     complexity="O(N) for N fields in the hash; O(1) for a small count",
 )

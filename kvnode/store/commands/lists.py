@@ -26,7 +26,7 @@ from kvnode.store.execution.arguments import (
 from kvnode.store.execution.blocking import Wait, for_element, parse_timeout
 from kvnode.store.execution.elements import collect
 from kvnode.store.execution.slicing import COPIES, LongCommand, run_read, run_write
-from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, command
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, command
 from kvnode.store.sequence import Deque
 from kvnode.store.types.lists import LIST_SLICE, list_of
 from kvnode.store.view import View
@@ -81,9 +81,8 @@ def _push_in_slices(verb: str, creates: bool, store: Evaluation, args: list[byte
 
 @command(
     "LPUSH key element [element ...]",
-    WRITE,
+    "write grows fast (RW insert)",
     "Add elements to the head of a list and return its length",
-    grows=True,
     splits=partial(_push_in_slices, "LPUSH", True),
 )
 def lpush(store: Evaluation, args: list[bytes]) -> Reply:
@@ -92,9 +91,8 @@ def lpush(store: Evaluation, args: list[bytes]) -> Reply:
 
 @command(
     "RPUSH key element [element ...]",
-    WRITE,
+    "write grows fast (RW insert)",
     "Add elements to the tail of a list and return its length",
-    grows=True,
     splits=partial(_push_in_slices, "RPUSH", True),
 )
 def rpush(store: Evaluation, args: list[bytes]) -> Reply:
@@ -103,9 +101,8 @@ def rpush(store: Evaluation, args: list[bytes]) -> Reply:
 
 @command(
     "LPUSHX key element [element ...]",
-    WRITE,
+    "write grows fast (RW insert)",
     "Add elements to the head of a list, only if it exists, and return its length",
-    grows=True,
     splits=partial(_push_in_slices, "LPUSH", False),
 )
 def lpushx(store: Evaluation, args: list[bytes]) -> Reply:
@@ -114,9 +111,8 @@ def lpushx(store: Evaluation, args: list[bytes]) -> Reply:
 
 @command(
     "RPUSHX key element [element ...]",
-    WRITE,
+    "write grows fast (RW insert)",
     "Add elements to the tail of a list, only if it exists, and return its length",
-    grows=True,
     splits=partial(_push_in_slices, "RPUSH", False),
 )
 def rpushx(store: Evaluation, args: list[bytes]) -> Reply:
@@ -126,7 +122,7 @@ def rpushx(store: Evaluation, args: list[bytes]) -> Reply:
 # Access by index
 
 
-@command("LLEN key", READ, "Count the elements of a list")
+@command("LLEN key", "read fast (RO)", "Count the elements of a list")
 def llen(view: View, args: list[bytes]) -> Reply:
     list_ = list_of(view.lookup(args[1]))
     return 0 if list_ is None else list_.count
@@ -150,7 +146,7 @@ def _range(view: View, args: list[bytes]) -> tuple[Deque | None, int, int]:
 
 @command(
     "LINDEX key index:int",
-    READ,
+    "read",
     "Return a list's element at an index, or null; a negative index counts from the tail",
     complexity="O(N) for N elements between the index and the nearer end",
 )
@@ -164,9 +160,8 @@ def lindex(view: View, args: list[bytes]) -> Reply:
 
 @command(
     "LSET key index:int element",
-    WRITE,
+    "write grows (RW update)",
     "Replace a list's element at an index",
-    grows=True,
     complexity="O(N) for N elements between the index and the nearer end",
 )
 def lset(store: Evaluation, args: list[bytes]) -> Reply:
@@ -184,7 +179,7 @@ def lset(store: Evaluation, args: list[bytes]) -> Reply:
 
 @command(
     "LRANGE key start:int stop:int",
-    READ,
+    "read",
     "Return a list's elements from one index through another; a negative index counts from the tail",
     complexity="O(S+N) for S elements between the range and the nearer end, and N in the range",
 )
@@ -206,9 +201,8 @@ def _read_in_slices(view: View, args: list[bytes]) -> LongCommand:
 
 @command(
     "LTRIM key start:int stop:int",
-    WRITE,
+    "write frees (RW delete)",
     "Remove a list's elements outside a range of indexes; an empty list is deleted",
-    frees=True,
     complexity="O(N) for N removed elements",
 )
 def ltrim(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
@@ -276,7 +270,7 @@ def _search(
 
 @command(
     "LPOS key element [RANK rank:int] [COUNT num-matches:int] [MAXLEN len:int]",
-    READ,
+    "read",
     "Return the index of an element in a list, or with COUNT of several matches; a negative rank starts at the tail",
     complexity="O(N) for N elements searched",
 )
@@ -304,9 +298,8 @@ def _positions(view: View, args: list[bytes]) -> LongCommand:
 
 @command(
     "LINSERT key <BEFORE|AFTER> pivot element",
-    WRITE,
+    "write grows (RW insert)",
     "Insert an element next to the first match of the pivot; return the length, or -1 if there is no match",
-    grows=True,
     complexity="O(N) for N elements before the pivot",
 )
 def linsert(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
@@ -331,9 +324,8 @@ def _insert(store: Evaluation, args: list[bytes]) -> LongCommand:
 
 @command(
     "LREM key count:int element",
-    WRITE,
+    "write frees (RW delete)",
     "Remove the first matches of an element from a list, the last ones for a negative count, or all for 0",
-    frees=True,
     complexity="O(N) for N elements searched",
 )
 def lrem(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
@@ -446,14 +438,20 @@ def _pop(store: Evaluation, args: list[bytes], verb: str) -> Reply | LongCommand
 
 
 @command(
-    "LPOP key [count:int]", WRITE, "Remove and return the first elements of a list", frees=True, complexity=FOR_COUNT
+    "LPOP key [count:int]",
+    "write frees fast (RW access delete)",
+    "Remove and return the first elements of a list",
+    complexity=FOR_COUNT,
 )
 def lpop(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     return _pop(store, args, "LPOP")
 
 
 @command(
-    "RPOP key [count:int]", WRITE, "Remove and return the last elements of a list", frees=True, complexity=FOR_COUNT
+    "RPOP key [count:int]",
+    "write frees fast (RW access delete)",
+    "Remove and return the last elements of a list",
+    complexity=FOR_COUNT,
 )
 def rpop(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     return _pop(store, args, "RPOP")
@@ -498,9 +496,8 @@ def _wait_to_pop(args: list[bytes]) -> Wait:
 
 @command(
     "BLPOP key [key ...] timeout:float",
-    WRITE,
+    "write frees (RW access delete)",
     "Pop the first element of the first list that exists, waiting up to a timeout in seconds, or forever for 0",
-    frees=True,
     blocks=_wait_to_pop,
     splits=_pop_first_in_slices,
     complexity=FOR_KEYS,
@@ -511,9 +508,8 @@ def blpop(store: Evaluation, args: list[bytes]) -> Reply:
 
 @command(
     "BRPOP key [key ...] timeout:float",
-    WRITE,
+    "write frees (RW access delete)",
     "Pop the last element of the first list that exists, waiting up to a timeout in seconds, or forever for 0",
-    frees=True,
     blocks=_wait_to_pop,
     splits=_pop_first_in_slices,
     complexity=FOR_KEYS,
@@ -546,17 +542,15 @@ def _wait_to_mpop(args: list[bytes]) -> Wait:
 
 @command(
     "LMPOP numkeys:int key [key ...] <LEFT|RIGHT> [COUNT count:int]",
-    WRITE,
+    "write frees (RW access delete)",
     "Pop elements from the first list that exists, and return its key and the elements",
-    frees=True,
     splits=_mpop_in_slices,
     complexity=FOR_KEYS_AND_COUNT,
 )
 @command(
     "BLMPOP timeout:float numkeys:int key [key ...] <LEFT|RIGHT> [COUNT count:int]",
-    WRITE,
+    "write frees (RW access delete)",
     "Pop elements like LMPOP, waiting up to a timeout in seconds, or forever for 0",
-    frees=True,
     blocks=_wait_to_mpop,
     splits=_mpop_in_slices,
     complexity=FOR_KEYS_AND_COUNT,
@@ -593,15 +587,13 @@ def _wait_to_move(args: list[bytes]) -> Wait:
 
 @command(
     "LMOVE source:key destination:key <LEFT|RIGHT> <LEFT|RIGHT>",
-    WRITE,
+    "write grows (RW access delete, RW insert)",
     "Move an element from an end of one list to an end of another, and return it",
-    grows=True,
 )
 @command(
     "BLMOVE source:key destination:key <LEFT|RIGHT> <LEFT|RIGHT> timeout:float",
-    WRITE,
+    "write grows (RW access delete, RW insert)",
     "Move an element like LMOVE, waiting up to a timeout in seconds, or forever for 0",
-    grows=True,
     blocks=_wait_to_move,
 )
 def lmove(store: Evaluation, args: list[bytes]) -> Reply:
@@ -613,15 +605,13 @@ def lmove(store: Evaluation, args: list[bytes]) -> Reply:
 
 @command(
     "RPOPLPUSH source:key destination:key",
-    WRITE,
+    "write grows (RW access delete, RW insert)",
     "Move the last element of one list to the head of another, and return it",
-    grows=True,
 )
 @command(
     "BRPOPLPUSH source:key destination:key timeout:float",
-    WRITE,
+    "write grows (RW access delete, RW insert)",
     "Move an element like RPOPLPUSH, waiting up to a timeout in seconds, or forever for 0",
-    grows=True,
     blocks=_wait_to_move,
 )
 def rpoplpush(store: Evaluation, args: list[bytes]) -> Reply:

@@ -8,7 +8,7 @@ from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.evaluation import Evaluation, TakesLong
 from kvnode.store.execution.arguments import INT64_MAX, keyword, parse_int64
 from kvnode.store.execution.slicing import LongCommand
-from kvnode.store.execution.spec import WRITE, command
+from kvnode.store.execution.spec import command
 
 PAUSE: Final[bytes] = b"\0CLIENTPAUSE"
 UNPAUSE: Final[bytes] = b"\0CLIENTUNPAUSE"
@@ -40,13 +40,19 @@ def _pause_alone(store: Evaluation, args: list[bytes]) -> LongCommand:
     return OK
 
 
-@command("CLIENT|PAUSE timeout:int [mode]", WRITE, "Start or extend a pause", internal_name=PAUSE, splits=_pause_alone)
+@command(
+    "CLIENT|PAUSE timeout:int [mode]",
+    "write @connection @admin @dangerous",
+    "Start or extend a pause",
+    internal_name=PAUSE,
+    splits=_pause_alone,
+)
 def _pause(store: Evaluation, args: list[bytes]) -> Reply:
     """Safety: As a long command, it runs alone. The leader looks for a pause only before each run of commands."""
     raise TakesLong("ERR a pause must run alone")
 
 
-@command("CLIENT|UNPAUSE", WRITE, "End a pause", internal_name=UNPAUSE, frees=True)
+@command("CLIENT|UNPAUSE", "write frees @connection @admin @dangerous", "End a pause", internal_name=UNPAUSE)
 def _unpause(store: Evaluation, args: list[bytes]) -> Reply:
     if store.setting(SETTING):
         store.apply(("SETTING", SETTING, b""))

@@ -7,7 +7,7 @@ from typing import Final
 from kvnode.reply import CommandError, Reply
 from kvnode.store import events
 from kvnode.store.evaluation import Evaluation
-from kvnode.store.execution.spec import WRITE, command
+from kvnode.store.execution.spec import command
 
 SENTINEL_CHANNELS: Final = frozenset(
     b"""+switch-master switch-master +slave +replica +sentinel +sdown -sdown +odown -odown +tilt -tilt +reboot +set
@@ -24,7 +24,9 @@ SENTINEL_CHANNELS: Final = frozenset(
 Safety: Only the node publishes on these. A client would log in at any server that a forged event names."""
 
 
-@command("PUBLISH channel message", WRITE, "Send a message to the subscribers on all nodes, and return their number")
+@command(
+    "PUBLISH channel message", "write fast", "Send a message to the subscribers on all nodes, and return their number"
+)
 def publish(store: Evaluation, args: list[bytes]) -> Reply:
     if args[1] in SENTINEL_CHANNELS:
         raise CommandError(f"ERR the channel '{args[1].decode()}' is reserved for Sentinel's events")
@@ -33,7 +35,9 @@ def publish(store: Evaluation, args: list[bytes]) -> Reply:
     return _log(store, "PUBLISH", args[1], args[2])
 
 
-@command("SPUBLISH shardchannel message", WRITE, "Send a message to the subscribers of a shard channel on all nodes")
+@command(
+    "SPUBLISH shardchannel message", "write fast", "Send a message to the subscribers of a shard channel on all nodes"
+)
 def spublish(store: Evaluation, args: list[bytes]) -> Reply:
     return _log(store, "SPUBLISH", args[1], args[2])
 

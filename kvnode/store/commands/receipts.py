@@ -28,7 +28,7 @@ from kvnode.store.commands.sorted_sets.scores import parse_score
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import keyword, printable
 from kvnode.store.execution.slicing import LongCommand
-from kvnode.store.execution.spec import WRITE, CommandSpec, command, declared_in
+from kvnode.store.execution.spec import CommandSpec, command, declared_in
 from kvnode.store.types.hashes import HASH
 from kvnode.store.types.lists import list_of
 from kvnode.store.types.sorted_sets import SORTED_SET, logged_score
@@ -123,7 +123,7 @@ def _receipt(pop: list[bytes], reply: Any) -> list[Any]:
 # Returning
 
 
-@command("RECEIPT|RETURN id", WRITE, "Undo the pop of a receipt", internal_name=RETURN, frees=True, group="list")
+@command("RECEIPT|RETURN id", "write frees", "Undo the pop of a receipt", internal_name=RETURN, group="list")
 def return_elements(store: Evaluation, args: list[bytes]) -> Reply:
     """Return the number of elements that went back. A receipt that cannot be returned is kept, with an error.
 

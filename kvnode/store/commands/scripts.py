@@ -18,7 +18,7 @@ from kvnode.reply import OK, CommandAborted, CommandError, Reply
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import parse_int64
 from kvnode.store.execution.slicing import finish
-from kvnode.store.execution.spec import READ, WRITE, command, is_common_reply
+from kvnode.store.execution.spec import command, is_common_reply
 from kvnode.store.libraries import Library
 from kvnode.store.memory_limit import OOM
 from kvnode.store.script_sources import RecentScripts, sha_of
@@ -43,25 +43,25 @@ INTERNAL_COMMANDS: Final[tuple[bytes, ...]] = (LOAD, FLUSH, EXISTS)
 
 @command(
     "EVAL script numkeys:int [key [key ...]] [arg [arg ...]]",
-    WRITE,
+    "write runs_script",
     "Run a Lua script atomically",
     complexity="Depends on the script",
 )
 @command(
     "EVALSHA sha1 numkeys:int [key [key ...]] [arg [arg ...]]",
-    WRITE,
+    "write runs_script",
     "Run a loaded or cached script, given its SHA1",
     complexity="Depends on the script",
 )
 @command(
     "EVALSHA_RO sha1 numkeys:int [key [key ...]] [arg [arg ...]]",
-    WRITE,
+    "write runs_script retryable (RO access)",
     "Run a loaded or cached script that is not allowed to write",
     complexity="Depends on the script",
 )
 @command(
     "EVAL_RO script numkeys:int [key [key ...]] [arg [arg ...]]",
-    WRITE,
+    "write runs_script retryable (RO access)",
     "Run a Lua script that is not allowed to write",
     complexity="Depends on the script",
 )
@@ -184,7 +184,7 @@ def _require_shared_scripts(store: Evaluation) -> None:
         raise CommandError(f"ERR replicated scripts need cluster version {versions.SHARED_SCRIPTS}")
 
 
-@command("SCRIPT|LOAD script", WRITE, "Replicate a script", internal_name=LOAD)
+@command("SCRIPT|LOAD script", "write", "Replicate a script", internal_name=LOAD)
 def _load(store: Evaluation, args: list[bytes]) -> Reply:
     _require_shared_scripts(store)
     loaded, sha = store.loaded_scripts(), sha_of(args[1])
@@ -199,7 +199,7 @@ def _load(store: Evaluation, args: list[bytes]) -> Reply:
     return sha
 
 
-@command("SCRIPT|FLUSH", WRITE, "Remove the replicated scripts", internal_name=FLUSH)
+@command("SCRIPT|FLUSH", "write", "Remove the replicated scripts", internal_name=FLUSH)
 def _flush(store: Evaluation, args: list[bytes]) -> Reply:
     """Other connections keep the scripts that they have used, so that none of their transactions commits in part."""
     _require_shared_scripts(store)
@@ -208,7 +208,7 @@ def _flush(store: Evaluation, args: list[bytes]) -> Reply:
     return OK
 
 
-@command("SCRIPT|EXISTS found sha1 [sha1 ...]", READ, "Look up replicated scripts", internal_name=EXISTS)
+@command("SCRIPT|EXISTS found sha1 [sha1 ...]", "read", "Look up replicated scripts", internal_name=EXISTS)
 def _exists(view: View, args: list[bytes]) -> Reply:
     """`args[1]` has one byte for each SHA1 that follows: 1 if the client's node has already found that script."""
     loaded = view.loaded_scripts()

@@ -7,7 +7,7 @@ from typing import Final
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store import events
 from kvnode.store.evaluation import Evaluation
-from kvnode.store.execution.spec import READ, WRITE, command
+from kvnode.store.execution.spec import command
 from kvnode.store.view import View
 
 SET: Final = b"\0CONFIGSET"
@@ -19,7 +19,7 @@ def refusal(reason: str) -> CommandError:
     return CommandError(f"ERR CONFIG SET failed (possibly related to argument '{events.SETTING.decode()}') - {reason}")
 
 
-@command("CONFIG|SET classes", WRITE, "Choose the keyspace notifications", internal_name=SET, frees=True)
+@command("CONFIG|SET classes", "write frees", "Choose the keyspace notifications", internal_name=SET)
 def _set(store: Evaluation, args: list[bytes]) -> Reply:
     """Applications repeat this at every start. That logs nothing, and works even if the disk is full."""
     if args[1].translate(None, b"Am" + events.LETTERS):
@@ -32,7 +32,7 @@ def _set(store: Evaluation, args: list[bytes]) -> Reply:
     return OK
 
 
-@command("CONFIG|GET [name value [name value ...]]", READ, "Read the cluster's setting", internal_name=GET)
+@command("CONFIG|GET [name value [name value ...]]", "read", "Read the cluster's setting", internal_name=GET)
 def _get(view: View, args: list[bytes]) -> Reply:
     """The arguments are the rest of the reply, which comes from the client's node."""
     return {**dict(zip(args[1::2], args[2::2], strict=False)), events.SETTING: view.setting(events.SETTING)}

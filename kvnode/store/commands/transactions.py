@@ -30,7 +30,7 @@ from kvnode.store.commands import scripts, settings
 from kvnode.store.commands.functions import uses_functions
 from kvnode.store.evaluation import Evaluation, NotYet, TakesLong
 from kvnode.store.execution.slicing import LongCommand, Slices
-from kvnode.store.execution.spec import WRITE, command, is_common_reply
+from kvnode.store.execution.spec import command, is_common_reply
 from kvnode.store.memory_limit import OOM
 from kvnode.store.script_sources import RecentScripts, sha_of
 
@@ -139,12 +139,7 @@ def _run_queued(store: Evaluation, args: list[bytes], replies: list[Reply]) -> G
 
 
 @command(
-    "EXEC watch [arg ...]",
-    WRITE,
-    "Run a queued transaction",
-    internal_name=EXEC,
-    not_queued=True,
-    splits=execute_in_slices,
+    "EXEC watch [arg ...]", "write not_queued", "Run a queued transaction", internal_name=EXEC, splits=execute_in_slices
 )
 def execute(store: Evaluation, args: list[bytes]) -> Reply:
     """Run the transaction within the open batch. Raises TakesLong if it needs more than one slice."""
@@ -221,10 +216,9 @@ def size_of(reply: Reply) -> int:
 
 @command(
     "WATCH watch is-first name [name ...]",
-    WRITE,
+    "write not_queued fast (RO)",
     "Register watched keys on the leader",
     internal_name=WATCH,
-    not_queued=True,
 )
 def watch(store: Evaluation, args: list[bytes]) -> Reply:
     """Safety: WATCH counts as a read of its keys, so it replies only after earlier writes to them are committed.

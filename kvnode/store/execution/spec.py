@@ -1,7 +1,12 @@
-"""Defines `CommandSpec`, and the `command` decorator that declares a command above its handler."""
+"""Defines `CommandSpec`, and the `command` decorator that declares a command above its handler.
+
+A declaration has a syntax (see syntax.py), flags and a summary. The flags `write grows fast @list (RW insert)` consist
+of the kind, the boolean fields of CommandSpec that are true, optional `categories` and optional `key_flags`.
+"""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from enum import Enum
@@ -21,6 +26,8 @@ Handler = TypeVar("Handler", bound=Callable[..., Reply | LongCommand])
 
 ARGUMENTS_PER_SLICE: Final = 2_000
 """Arguments in one slice of a wide command, which takes 1 to 2 ms."""
+_KEY_FLAGS: Final = "(?:RO|RW|OW|RM)(?: access)?(?: insert| update| delete)?"
+_FLAGS: Final = re.compile(rf"(\w+)((?: \w+)*)((?: @\w+)*)(?: \(({_KEY_FLAGS})(?:, ({_KEY_FLAGS}))?\))?")
 
 
 def is_common_reply(reply: object) -> bool:
@@ -65,11 +72,17 @@ class CommandSpec:
 
     # Options of any command
     complexity: str = "O(1)"  # For a command that `splits`, the default is linear in its repeated argument.
+    fast: bool = False  # It is in the ACL category @fast instead of @slow.
+    categories: tuple[str, ...] = ()  # ACL categories, or @none, in place of its group's (see access/categories.py)
+    key_flags: tuple[str, ...] = ()  # those of the first key and, after a comma, the others (see access/key_flags.py)
+    retryable: bool = False  # kvclient may repeat it and its subcommands on another node, like a read.
+    version: int = 0  # Followers do not forward it below this cluster version, because the leader may lack it.
 
     # Options of data commands
     internal_name: bytes = b""  # Only nodes send the command, under this name.
     grows: bool = False  # It may increase memory usage (Redis's `denyoom`).
     frees: bool = False  # It only deletes data, so it is accepted when the disk is full.
+    runs_script: bool = False  # It runs Lua code, with `numkeys key...` from argument 2.
     whole: bool = False  # It reads the whole keyspace.
     lists_keys: bool = False
     """Safety: It runs after expired keys have been deleted, because it may neither return nor hide one."""
@@ -82,6 +95,7 @@ class CommandSpec:
 
     # Options of session commands
     loading: bool = False  # A node answers it while it is still replaying its log.
+    no_auth: bool = False  # Every connection may run it, whatever its user's rules.
     waits_for_election: bool = False  # It names the leader, so it waits while one is being elected.
     sets_mode: bool = False  # It changes how later commands are run or answered, so MULTI refuses it.
     subscribes: bool = False  # It waits while the node is catching up, or it would receive old messages.
@@ -140,8 +154,19 @@ def counted_keys(at: int, args: list[bytes]) -> list[bytes]:
     return args[at + 1 : at + 1 + int(args[at])] if args[at].isdigit() and len(args[at]) < 10 else []
 
 
-def declare(syntax: str, kind: Kind, summary: str, arity: int = 0, **options: Any) -> CommandSpec:
-    """Build a spec from a syntax string (see syntax.py). `options` set its fields; `arity` overrides the syntax."""
+def _parse_flags(flags: str) -> dict[str, Any]:
+    """Return the fields that the flags set. CommandSpec refuses an unknown one."""
+    match = _FLAGS.fullmatch(flags)
+    if match is None:
+        raise ValueError(f"the flags '{flags}' do not have the form 'kind field... @category... (key flags)'")
+    fields: dict[str, Any] = dict.fromkeys(match[2].split(), True)
+    key_flags = tuple(filter(None, match.groups()[3:]))
+    return dict(fields, kind=Kind(match[1]), categories=tuple(match[3].split(" @")[1:]), key_flags=key_flags)
+
+
+def declare(syntax: str, flags: str, summary: str, arity: int = 0, **options: Any) -> CommandSpec:
+    """Build a spec. `options` set the fields that are not flags, and `arity` overrides the syntax."""
+    options = _parse_flags(flags) | options
     name, _, usage = syntax.partition(" ")
     arguments, start = parse(usage), 2 if "|" in name and "internal_name" not in options else 1
     least, is_open = count(arguments)
@@ -153,7 +178,7 @@ def declare(syntax: str, kind: Kind, summary: str, arity: int = 0, **options: An
     if options.get("splits"):
         options.setdefault("complexity", f"O(N) for N {arguments[-1].name.partition('_')[0]}s")
     return CommandSpec(
-        name, arity, kind, summary, usage=without_types(usage), arguments=arguments, keys=keys, **options
+        name, arity, summary=summary, usage=without_types(usage), arguments=arguments, keys=keys, **options
     )
 
 
@@ -161,20 +186,23 @@ _DECLARED: Final[dict[str, list[CommandSpec]]] = {}
 """The declarations by the name of their handler's module."""
 
 
-def command(syntax: str, kind: Kind, summary: str, **options: Any) -> Callable[[Handler], Handler]:
+def command(syntax: str, flags: str, summary: str, **options: Any) -> Callable[[Handler], Handler]:
     """Declare a command for the decorated handler. The summary is an argument because mypyc drops docstrings.
 
     mypyc calls a decorated function through Python, so code on the hot path should call an undecorated helper."""
 
     def register(handler: Handler) -> Handler:
-        options["answer" if kind is SESSION else "evaluate"] = handler
-        _DECLARED.setdefault(handler.__module__, []).append(declare(syntax, kind, summary, **options))
+        options["answer" if flags.startswith("session") else "evaluate"] = handler
+        _DECLARED.setdefault(handler.__module__, []).append(declare(syntax, flags, summary, **options))
         return handler
 
     return register
 
 
-def declared_in(group: str, *modules: ModuleType) -> list[CommandSpec]:
-    """Return the modules' commands, with `group` as the default group. Internal commands have no group."""
+def declared_in(group: str, *modules: ModuleType, version: int = 0) -> list[CommandSpec]:
+    """Return the modules' commands, with `group` and `version` as defaults. Internal commands get no defaults."""
     specs = [spec for module in modules for spec in _DECLARED.get(module.__name__, [])]
-    return [spec if spec.group or spec.internal_name else replace(spec, group=group) for spec in specs]
+    return [
+        spec if spec.internal_name else replace(spec, group=spec.group or group, version=spec.version or version)
+        for spec in specs
+    ]

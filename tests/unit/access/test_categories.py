@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.access.categories import CATEGORIES, OTHER_REDIS_COMMANDS, categories_of
 from kvnode.node.commands.table import COMMANDS
-from kvnode.store.execution.spec import SESSION, declare
+from kvnode.store.execution.spec import declare
 
 SPECS = {spec.name.lower(): spec for command in COMMANDS for spec in (command, *command.subcommands)}
 DISCOVERY = ("ckquorum", "get-master-addr-by-name", "master", "masters", "myid", "replicas", "sentinels", "slaves")
@@ -71,4 +71,4 @@ def test_an_application_may_find_the_leader_but_not_replace_it():
 
 @pytest.mark.parametrize("group", ["server", "sentinel", "cluster", "new"])
 def test_a_new_server_command_is_administrative(group):
-    assert categories_of(declare("NEW", SESSION, "", group=group)) == {"admin", "dangerous", "slow"}
+    assert categories_of(declare("NEW", "session", "", group=group)) == {"admin", "dangerous", "slow"}

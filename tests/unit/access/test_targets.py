@@ -12,7 +12,7 @@ from kvnode.net.replies import encode
 from kvnode.node.commands import command_docs
 from kvnode.reply import CommandError
 from kvnode.store.command_table import resolve
-from kvnode.store.execution.spec import READ, WRITE, declare
+from kvnode.store.execution.spec import declare
 from tests.checker.commands import ROWS, CommandGenerator
 from tests.support.every_command import keys_used
 
@@ -79,9 +79,9 @@ def test_sort_uses_all_keys_only_if_a_pattern_names_keys(name):
 
 
 def test_a_new_command_needs_all_the_access_of_its_kind():
-    assert keys_used(declare("NEW key", READ, ""), [b"NEW", b"k"]) == [(b"k", READS)]
-    assert keys_used(declare("NEW key", WRITE, ""), [b"NEW", b"k"]) == [(b"k", BOTH)]
-    assert all_keys_access(declare("NEW", WRITE, ""), [b"NEW"]) == WRITES
+    assert keys_used(declare("NEW key", "read", ""), [b"NEW", b"k"]) == [(b"k", READS)]
+    assert keys_used(declare("NEW key", "write", ""), [b"NEW", b"k"]) == [(b"k", BOTH)]
+    assert all_keys_access(declare("NEW", "write", ""), [b"NEW"]) == WRITES
 
 
 def test_channels():

@@ -20,7 +20,7 @@ from kvnode.store.commands.keys.expiry import parse_expiry
 from kvnode.store.effects import Entry
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import each_option, parse_int64, syntax_error
-from kvnode.store.execution.spec import READ, WRITE, command
+from kvnode.store.execution.spec import command
 from kvnode.store.keyspace import EFFECTS
 from kvnode.store.limits import Limits
 from kvnode.store.types.registry import TYPES, type_of
@@ -58,7 +58,7 @@ def replace(store: Evaluation, key: bytes, effects: list[Entry], expires_ms: int
 
 @command(
     "DUMP key",
-    READ,
+    "read",
     "Serialize a value for RESTORE, or return null if the key is missing",
     complexity="O(N) for N bytes in the value",
 )
@@ -83,9 +83,8 @@ def _crc(data: bytes) -> bytes:
 
 @command(
     "RESTORE key ttl:int serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds:int] [FREQ frequency:int]",
-    WRITE,
+    "write grows @keyspace @dangerous (OW update)",
     "Create a key from the output of DUMP, with a TTL in milliseconds or 0 for none",
-    grows=True,
     complexity="O(N) for N bytes in the value",
 )
 def restore(store: Evaluation, args: list[bytes]) -> Reply:

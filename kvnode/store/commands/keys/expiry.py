@@ -16,7 +16,7 @@ from kvnode.store.execution.arguments import (
     printable,
     syntax_error,
 )
-from kvnode.store.execution.spec import READ, WRITE, command
+from kvnode.store.execution.spec import command
 from kvnode.store.view import View
 
 UNIT_MS: Final = {b"EX": 1000, b"PX": 1, b"EXAT": 1000, b"PXAT": 1}
@@ -49,25 +49,33 @@ def set_expiry(store: Evaluation, key: bytes, expires_ms: int) -> None:
 
 @command(
     "EXPIRE key seconds:int [NX|XX|GT|LT]",
-    WRITE,
+    "write fast (RW update)",
     "Set a TTL in seconds; return 0 if the key is missing or the condition fails, 1 otherwise",
 )
 def expire(store: Evaluation, args: list[bytes]) -> Reply:
     return _expire(store, args, b"EX", "expire")
 
 
-@command("PEXPIRE key milliseconds:int [NX|XX|GT|LT]", WRITE, "Set a TTL in milliseconds, like EXPIRE")
+@command(
+    "PEXPIRE key milliseconds:int [NX|XX|GT|LT]", "write fast (RW update)", "Set a TTL in milliseconds, like EXPIRE"
+)
 def pexpire(store: Evaluation, args: list[bytes]) -> Reply:
     return _expire(store, args, b"PX", "pexpire")
 
 
-@command("EXPIREAT key unix-time-seconds:time [NX|XX|GT|LT]", WRITE, "Make a key expire at a Unix time in seconds")
+@command(
+    "EXPIREAT key unix-time-seconds:time [NX|XX|GT|LT]",
+    "write fast (RW update)",
+    "Make a key expire at a Unix time in seconds",
+)
 def expireat(store: Evaluation, args: list[bytes]) -> Reply:
     return _expire(store, args, b"EXAT", "expireat")
 
 
 @command(
-    "PEXPIREAT key unix-time-milliseconds:time [NX|XX|GT|LT]", WRITE, "Make a key expire at a Unix time in milliseconds"
+    "PEXPIREAT key unix-time-milliseconds:time [NX|XX|GT|LT]",
+    "write fast (RW update)",
+    "Make a key expire at a Unix time in milliseconds",
 )
 def pexpireat(store: Evaluation, args: list[bytes]) -> Reply:
     return _expire(store, args, b"PXAT", "pexpireat")
@@ -109,7 +117,7 @@ def _holds(conditions: set[bytes], old_ms: int, new_ms: int) -> bool:
     return b"LT" not in conditions or not old_ms or new_ms < old_ms
 
 
-@command("PERSIST key", WRITE, "Remove a key's TTL; return 1 if it had one, 0 otherwise")
+@command("PERSIST key", "write fast (RW update)", "Remove a key's TTL; return 1 if it had one, 0 otherwise")
 def persist(store: Evaluation, args: list[bytes]) -> Reply:
     key = args[1]
     if store.lookup(key) is None or not store.expires_ms(key):
@@ -120,24 +128,26 @@ def persist(store: Evaluation, args: list[bytes]) -> Reply:
     return 1
 
 
-@command("TTL key", READ, "Return a key's TTL in seconds, -1 if it has none, or -2 if the key is missing")
+@command("TTL key", "read fast", "Return a key's TTL in seconds, -1 if it has none, or -2 if the key is missing")
 def ttl(view: View, args: list[bytes]) -> Reply:
     return _in_seconds(_ttl_ms(view, args[1]))
 
 
-@command("PTTL key", READ, "Return a key's TTL in milliseconds, -1 if it has none, or -2 if the key is missing")
+@command("PTTL key", "read fast", "Return a key's TTL in milliseconds, -1 if it has none, or -2 if the key is missing")
 def pttl(view: View, args: list[bytes]) -> Reply:
     return _ttl_ms(view, args[1])
 
 
 @command(
-    "EXPIRETIME key", READ, "Return a key's expiry time in Unix seconds, -1 if it has none, or -2 if the key is missing"
+    "EXPIRETIME key",
+    "read fast",
+    "Return a key's expiry time in Unix seconds, -1 if it has none, or -2 if the key is missing",
 )
 def expiretime(view: View, args: list[bytes]) -> Reply:
     return _in_seconds(_expires_ms(view, args[1]))
 
 
-@command("PEXPIRETIME key", READ, "Return a key's expiry time in Unix milliseconds, like EXPIRETIME")
+@command("PEXPIRETIME key", "read fast", "Return a key's expiry time in Unix milliseconds, like EXPIRETIME")
 def pexpiretime(view: View, args: list[bytes]) -> Reply:
     return _expires_ms(view, args[1])
 

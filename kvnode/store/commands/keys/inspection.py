@@ -5,7 +5,7 @@ from __future__ import annotations
 from kvnode.reply import CommandError, Reply
 from kvnode.store.database import EXPIRY_BYTES, KEY_BYTES
 from kvnode.store.execution.arguments import parse_int64, syntax_error
-from kvnode.store.execution.spec import READ, command
+from kvnode.store.execution.spec import command
 from kvnode.store.table import memory_of
 from kvnode.store.types.registry import type_of
 from kvnode.store.view import View
@@ -13,26 +13,25 @@ from kvnode.store.view import View
 
 @command(
     "OBJECT|ENCODING key",
-    READ,
+    "read whole (RO)",
     "Return the encoding that Redis would use for the value, such as int, listpack or skiplist",
-    whole=True,
 )
 def encoding(view: View, args: list[bytes]) -> Reply:
     value = view.lookup(args[2])
     return None if value is None else type_of(value).encoding(value)
 
 
-@command("OBJECT|REFCOUNT key", READ, "Return 1 for an existing key", whole=True)
+@command("OBJECT|REFCOUNT key", "read whole (RO)", "Return 1 for an existing key")
 def references(view: View, args: list[bytes]) -> Reply:
     return None if view.lookup(args[2]) is None else 1
 
 
-@command("OBJECT|IDLETIME key", READ, "Return 0 for an existing key, because access times are not tracked", whole=True)
+@command("OBJECT|IDLETIME key", "read whole (RO)", "Return 0 for an existing key, because access times are not tracked")
 def idle_time(view: View, args: list[bytes]) -> Reply:
     return None if view.lookup(args[2]) is None else 0
 
 
-@command("OBJECT|FREQ key", READ, "Fails for an existing key, because access frequency is not tracked", whole=True)
+@command("OBJECT|FREQ key", "read whole (RO)", "Fails for an existing key, because access frequency is not tracked")
 def frequency(view: View, args: list[bytes]) -> Reply:
     if view.lookup(args[2]) is None:
         return None
@@ -44,9 +43,8 @@ def frequency(view: View, args: list[bytes]) -> Reply:
 
 @command(
     "MEMORY|USAGE key [SAMPLES count:int]",
-    READ,
+    "read whole @none (RO)",
     "Estimate the bytes used by a key and its value",
-    whole=True,
     group="server",
 )
 def memory_usage(view: View, args: list[bytes]) -> Reply:

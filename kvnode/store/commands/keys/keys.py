@@ -11,7 +11,7 @@ from kvnode.store.commands.keys.dumps import check_size, replace
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import each_option, syntax_error
 from kvnode.store.execution.databases import parse_database
-from kvnode.store.execution.spec import READ, WRITE, command
+from kvnode.store.execution.spec import command
 from kvnode.store.table import memory_of
 from kvnode.store.types.registry import effects_of, type_name
 from kvnode.store.view import View
@@ -21,8 +21,8 @@ RENAME_COPIES_BYTES_MAX = 112 * 1024
 cheaply than RENAME entries."""
 
 
-@command("DEL key [key ...]", WRITE, "Delete keys and return how many existed", frees=True, splits=True)
-@command("UNLINK key [key ...]", WRITE, "Delete keys; the same as DEL", frees=True, splits=True)
+@command("DEL key [key ...]", "write frees splits (RM delete)", "Delete keys and return how many existed")
+@command("UNLINK key [key ...]", "write frees splits fast (RM delete)", "Delete keys; the same as DEL")
 def delete(store: Evaluation, args: list[bytes]) -> int:
     count = 0
     for key in args[1:]:
@@ -32,25 +32,34 @@ def delete(store: Evaluation, args: list[bytes]) -> int:
     return count
 
 
-@command("EXISTS key [key ...]", READ, "Count how many of the keys exist; a repeated key counts each time", splits=True)
-@command("TOUCH key [key ...]", READ, "Count how many of the keys exist; the same as EXISTS", splits=True)
+@command(
+    "EXISTS key [key ...]", "read splits fast (RO)", "Count how many of the keys exist; a repeated key counts each time"
+)
+@command("TOUCH key [key ...]", "read splits fast (RO)", "Count how many of the keys exist; the same as EXISTS")
 def exists(view: View, args: list[bytes]) -> Reply:
     return sum([view.lookup(key) is not None for key in args[1:]])
 
 
-@command("TYPE key", READ, "Return a key's type, or none if the key is missing")
+@command("TYPE key", "read fast (RO)", "Return a key's type, or none if the key is missing")
 def type_(view: View, args: list[bytes]) -> Reply:
     return Status(type_name(view.lookup(args[1])))
 
 
-@command("FLUSHALL [ASYNC|SYNC]", WRITE, "Delete every key in every database", frees=True, group="server")
+@command(
+    "FLUSHALL [ASYNC|SYNC]", "write frees @keyspace @dangerous", "Delete every key in every database", group="server"
+)
 def flushall(store: Evaluation, args: list[bytes]) -> Reply:
     _check_flush(args)
     store.apply(("FLUSHALL",))
     return OK
 
 
-@command("FLUSHDB [ASYNC|SYNC]", WRITE, "Delete every key in the selected database", frees=True, group="server")
+@command(
+    "FLUSHDB [ASYNC|SYNC]",
+    "write frees @keyspace @dangerous",
+    "Delete every key in the selected database",
+    group="server",
+)
 def flushdb(store: Evaluation, args: list[bytes]) -> Reply:
     """Earlier releases log FLUSHALL, and scripts search the log for it.
 
@@ -67,13 +76,19 @@ def _check_flush(args: list[bytes]) -> None:
         raise syntax_error()
 
 
-@command("RENAME key newkey:key", WRITE, "Rename a key, overwriting newkey if it exists")
+@command(
+    "RENAME key newkey:key", "write (RW access delete, OW update)", "Rename a key, overwriting newkey if it exists"
+)
 def rename(store: Evaluation, args: list[bytes]) -> Reply:
     _rename(store, args[1], args[2], replaces=True)
     return OK
 
 
-@command("RENAMENX key newkey:key", WRITE, "Rename a key unless newkey exists; return 1 if it was renamed, 0 otherwise")
+@command(
+    "RENAMENX key newkey:key",
+    "write fast (RW access delete, OW insert)",
+    "Rename a key unless newkey exists; return 1 if it was renamed, 0 otherwise",
+)
 def renamenx(store: Evaluation, args: list[bytes]) -> Reply:
     return int(_rename(store, args[1], args[2], replaces=False))
 
@@ -99,9 +114,8 @@ def _rename(store: Evaluation, source: bytes, target: bytes, *, replaces: bool) 
 
 @command(
     "COPY source:key destination:key [DB destination-db:int] [REPLACE]",
-    WRITE,
+    "write grows (RO access, OW update)",
     "Copy a value and its TTL; return 0 if source is missing or, without REPLACE, destination exists",
-    grows=True,
     complexity="O(N) for N bytes in the value",
 )
 def copy(store: Evaluation, args: list[bytes]) -> Reply:
@@ -135,7 +149,7 @@ def _copy(store: Evaluation, source: bytes, target: bytes, value: Any) -> None:
 
 @command(
     "MOVE key db:int",
-    WRITE,
+    "write fast",
     "Move a key to another database; return 0 if it is missing or exists there",
     complexity="O(N) for N bytes in the value",
 )

@@ -14,7 +14,7 @@ from kvnode.store.events import RECEIPTS
 from kvnode.store.execution.arguments import INT64_MAX, keyword, parse_int64, syntax_error
 from kvnode.store.execution.scanning import Page, parse_cursor, parse_scan_options, scan_pages
 from kvnode.store.execution.slicing import LongCommand
-from kvnode.store.execution.spec import READ, command
+from kvnode.store.execution.spec import command
 from kvnode.store.glob import Pattern
 from kvnode.store.types.registry import TYPES, type_name
 from kvnode.store.types.strings import string_of
@@ -27,7 +27,7 @@ def _listed(keys: list[bytes]) -> list[bytes]:
     return [key for key in keys if key != RECEIPTS] if RECEIPTS in keys else keys
 
 
-@command("DBSIZE", READ, "Count the keys in the selected database", whole=True, group="server")
+@command("DBSIZE", "read whole fast @keyspace", "Count the keys in the selected database", group="server")
 def dbsize(view: View, args: list[bytes]) -> Reply:
     db = view.keyspace.db
     return db.count - (db.get(RECEIPTS) is not None)
@@ -35,10 +35,8 @@ def dbsize(view: View, args: list[bytes]) -> Reply:
 
 @command(
     "KEYS pattern",
-    READ,
+    "read whole lists_keys @keyspace @dangerous",
     "List the keys that match a glob pattern, in sorted order",
-    whole=True,
-    lists_keys=True,
     complexity="O(N) for N keys in the store",
 )
 def keys(view: View, args: list[bytes]) -> LongCommand:
@@ -61,10 +59,8 @@ def _keys(view: View, pattern: Pattern) -> LongCommand:
 
 @command(
     "RANGE start end [LIMIT limit:int]",
-    READ,
+    "read whole lists_keys",
     "Return the keys in [start, end) and their values, sorted; use - and + for no bound",
-    whole=True,
-    lists_keys=True,
     complexity="O(log(M)+N) for M keys in the store and N in the reply",
 )
 def range_(view: View, args: list[bytes]) -> LongCommand:
@@ -98,7 +94,7 @@ def _range(view: View, start: bytes | None, end: bytes | None, limit: int) -> Lo
     return pairs
 
 
-@command("RANDOMKEY", READ, "Return an arbitrary key, or null if there are no keys", whole=True, lists_keys=True)
+@command("RANDOMKEY", "read whole lists_keys", "Return an arbitrary key, or null if there are no keys")
 def randomkey(view: View, args: list[bytes]) -> LongCommand:
     db = view.keyspace.db
     for _ in range(DRAWS_MAX if db.count else 0):  # A READONLY view hides expired keys.
@@ -111,10 +107,8 @@ def randomkey(view: View, args: list[bytes]) -> LongCommand:
 
 @command(
     "SCAN cursor:int [MATCH pattern] [COUNT count:int] [TYPE type]",
-    READ,
+    "read whole lists_keys",
     "Return a batch of keys and the next cursor, valid on any node; a scan starts and ends at 0",
-    whole=True,
-    lists_keys=True,
     complexity="O(N) for N keys scanned (COUNT, default 10)",
 )
 def scan(view: View, args: list[bytes]) -> LongCommand:

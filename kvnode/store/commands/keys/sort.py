@@ -28,7 +28,7 @@ from kvnode.store.execution.slicing import (
     run_read,
     run_write,
 )
-from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, command
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, command
 from kvnode.store.sequence import Deque
 from kvnode.store.types.hashes import HASH
 from kvnode.store.types.sets import SET
@@ -257,9 +257,8 @@ COMPLEXITY: Final = "O(N*log(N)) for N elements, or O(M) for M returned elements
 
 @command(
     f"SORT key {OPTIONS} [STORE destination:key]",
-    WRITE,
+    "write grows @set @sortedset @list @dangerous (RO access, OW update)",
     "Sort the elements of a list, set or sorted set, and return them or store them as a list",
-    grows=True,
     more_keys=_target_keys,
     complexity=COMPLEXITY,
 )
@@ -269,9 +268,8 @@ def sort(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
 
 @command(
     f"SORT_RO key {OPTIONS}",
-    READ,
+    "read lists_keys @set @sortedset @list @dangerous",
     "Return the sorted elements of a list, set or sorted set",
-    lists_keys=True,
     complexity=COMPLEXITY,
 )
 def sort_ro(view: View, args: list[bytes]) -> Reply | LongCommand:

@@ -23,7 +23,7 @@ from kvnode.store.execution.slicing import (
     run_read,
     run_write,
 )
-from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, command
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, command
 from kvnode.store.table import Table
 from kvnode.store.view import View
 
@@ -128,7 +128,7 @@ def _count(view: View, args: list[bytes]) -> LongCommand:
 
 @command(
     "SUNION key [key ...]",
-    READ,
+    "read",
     "List the members that are in any of the sets",
     splits=partial(_read, _union),
     complexity=FOR_ALL,
@@ -139,7 +139,7 @@ def sunion(view: View, args: list[bytes]) -> Reply | LongCommand:
 
 @command(
     "SINTER key [key ...]",
-    READ,
+    "read",
     "List the members that are in all of the sets",
     splits=partial(_read, _intersection),
     complexity=FOR_SMALLEST,
@@ -150,7 +150,7 @@ def sinter(view: View, args: list[bytes]) -> Reply | LongCommand:
 
 @command(
     "SDIFF key [key ...]",
-    READ,
+    "read",
     "List the members of the first set that are in none of the others",
     splits=partial(_read, _difference),
     complexity=FOR_ALL,
@@ -161,7 +161,7 @@ def sdiff(view: View, args: list[bytes]) -> Reply | LongCommand:
 
 @command(
     "SINTERCARD numkeys:int key [key ...] [LIMIT limit:int]",
-    READ,
+    "read",
     "Count the members that are in all of the sets, up to a limit unless that is 0",
     splits=_count,
     complexity=FOR_SMALLEST,
@@ -172,9 +172,8 @@ def sintercard(view: View, args: list[bytes]) -> Reply | LongCommand:
 
 @command(
     "SUNIONSTORE destination:key key [key ...]",
-    WRITE,
+    "write grows (OW update, RO access)",
     "Store the union of sets and return its size",
-    grows=True,
     splits=partial(_write, _union),
     complexity=FOR_ALL,
 )
@@ -184,9 +183,8 @@ def sunionstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
 
 @command(
     "SINTERSTORE destination:key key [key ...]",
-    WRITE,
+    "write grows (OW update, RO access)",
     "Store the intersection of sets and return its size",
-    grows=True,
     splits=partial(_write, _intersection),
     complexity=FOR_SMALLEST,
 )
@@ -196,9 +194,8 @@ def sinterstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
 
 @command(
     "SDIFFSTORE destination:key key [key ...]",
-    WRITE,
+    "write grows (OW update, RO access)",
     "Store the difference between the first set and the others, and return its size",
-    grows=True,
     splits=partial(_write, _difference),
     complexity=FOR_ALL,
 )

@@ -12,7 +12,7 @@ from kvnode.store.execution.arguments import NOT_POSITIVE, parse_at_least, synta
 from kvnode.store.execution.elements import PICKS_MAX, collect, parse_random_count, random_slices
 from kvnode.store.execution.scanning import page_of_names, scan_elements
 from kvnode.store.execution.slicing import SNAPSHOT, LongCommand, finish, run_read
-from kvnode.store.execution.spec import READ, WRITE, command
+from kvnode.store.execution.spec import command
 from kvnode.store.table import SPREAD_MIN, Table, sorted_names
 from kvnode.store.types.sets import SET, is_intset
 from kvnode.store.view import View
@@ -40,7 +40,9 @@ def _distinct_members(args: list[bytes]) -> list[bytes]:
 
 
 @command(
-    "SADD key member [member ...]", WRITE, "Add members to a set and return how many are new", grows=True, splits=True
+    "SADD key member [member ...]",
+    "write grows splits fast (RW insert)",
+    "Add members to a set and return how many are new",
 )
 def sadd(store: Evaluation, args: list[bytes]) -> Reply:
     key, limits = args[1], store.limits
@@ -57,10 +59,8 @@ def sadd(store: Evaluation, args: list[bytes]) -> Reply:
 
 @command(
     "SREM key member [member ...]",
-    WRITE,
+    "write frees splits fast (RW delete)",
     "Remove members from a set and return how many existed; an empty set is deleted",
-    frees=True,
-    splits=True,
 )
 def srem(store: Evaluation, args: list[bytes]) -> Reply:
     members = members_of(store, args[1])
@@ -71,7 +71,11 @@ def srem(store: Evaluation, args: list[bytes]) -> Reply:
     return len(found)
 
 
-@command("SMOVE source:key destination:key member", WRITE, "Move a member to another set; return 0 if it is missing")
+@command(
+    "SMOVE source:key destination:key member",
+    "write fast (RW access delete, RW insert)",
+    "Move a member to another set; return 0 if it is missing",
+)
 def smove(store: Evaluation, args: list[bytes]) -> Reply:
     _, source, target, member = args
     members = members_of(store, source)
@@ -90,28 +94,27 @@ def smove(store: Evaluation, args: list[bytes]) -> Reply:
     return 1
 
 
-@command("SCARD key", READ, "Count the members of a set")
+@command("SCARD key", "read fast (RO)", "Count the members of a set")
 def scard(view: View, args: list[bytes]) -> Reply:
     return members_of(view, args[1]).count
 
 
-@command("SISMEMBER key member", READ, "Return 1 if a set has the member, 0 otherwise")
+@command("SISMEMBER key member", "read fast (RO)", "Return 1 if a set has the member, 0 otherwise")
 def sismember(view: View, args: list[bytes]) -> Reply:
     return 0 if members_of(view, args[1]).get(args[2]) is None else 1
 
 
 @command(
     "SMISMEMBER key member [member ...]",
-    READ,
+    "read splits fast",
     "Return 1 or 0 for each member, depending on whether a set has it",
-    splits=True,
 )
 def smismember(view: View, args: list[bytes]) -> Reply:
     members = members_of(view, args[1])
     return [0 if members.get(member) is None else 1 for member in args[2:]]
 
 
-@command("SMEMBERS key", READ, "List the members of a set in sorted order", complexity="O(N) for N members")
+@command("SMEMBERS key", "read", "List the members of a set in sorted order", complexity="O(N) for N members")
 def smembers(view: View, args: list[bytes]) -> Reply | LongCommand:
     members = members_of(view, args[1])
     if members.count <= SPREAD_MIN:
@@ -142,7 +145,7 @@ def list_members(view: View, members: Table, dicts: Iterable[dict[bytes, Any]]) 
 
 @command(
     "SSCAN key cursor:int [MATCH pattern] [COUNT count:int]",
-    READ,
+    "read",
     "Return a batch of a set's members and the next cursor; a scan starts and ends at 0",
     complexity="O(N) for N members scanned (COUNT, default 10)",
 )
@@ -152,7 +155,7 @@ def sscan(view: View, args: list[bytes]) -> Reply | LongCommand:
 
 @command(
     "SRANDMEMBER key [count:int]",
-    READ,
+    "read",
     "Return random members of a set; a negative count allows repeats",
     complexity="O(N) for N returned members",
 )
@@ -190,9 +193,8 @@ def _picked_slices(view: View, key: bytes, count: int) -> Iterator[list[bytes]]:
 
 @command(
     "SPOP key [count:int]",
-    WRITE,
+    "write frees fast (RW access delete)",
     "Remove and return random members of a set",
-    frees=True,
     complexity="O(N) for N popped members",
 )
 def spop(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:

@@ -13,7 +13,7 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import OPTIONS_MAX, check_key_count, keyword, parse_int64, syntax_error
 from kvnode.store.execution.elements import QUICK_BYTES_MAX, store_result
 from kvnode.store.execution.slicing import COPIES, LongCommand, run_read, run_write
-from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, command
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, command
 from kvnode.store.table import Garbage, Table
 from kvnode.store.types.sets import SET
 from kvnode.store.types.sorted_sets import Scored, SortedSet, fields_of
@@ -184,19 +184,19 @@ def _store_at(event: bytes, key: bytes, store: Evaluation, operation: Operation)
     return store_result(store, event, "ZADD", key, slices, operation.is_quick(), group=2)
 
 
-@command(f"ZUNION {KEYS} {SCORING} [WITHSCORES]", READ, "List the union of sorted sets", complexity=UNION_COST)
+@command(f"ZUNION {KEYS} {SCORING} [WITHSCORES]", "read", "List the union of sorted sets", complexity=UNION_COST)
 def zunion(view: View, args: list[bytes]) -> Reply | LongCommand:
     return _list(view, args, UNION)
 
 
-@command(f"ZINTER {KEYS} {SCORING} [WITHSCORES]", READ, "List the intersection of sorted sets", complexity=INTER_COST)
+@command(f"ZINTER {KEYS} {SCORING} [WITHSCORES]", "read", "List the intersection of sorted sets", complexity=INTER_COST)
 def zinter(view: View, args: list[bytes]) -> Reply | LongCommand:
     return _list(view, args, INTER)
 
 
 @command(
     f"ZDIFF {KEYS} [WITHSCORES]",
-    READ,
+    "read",
     "List the members of the first sorted set that are in none of the others",
     complexity=DIFF_COST,
 )
@@ -206,9 +206,8 @@ def zdiff(view: View, args: list[bytes]) -> Reply | LongCommand:
 
 @command(
     f"ZUNIONSTORE destination:key {KEYS} {SCORING}",
-    WRITE,
+    "write grows (OW update, RO access)",
     "Store the union of sorted sets, and return its size",
-    grows=True,
     complexity=UNION_COST,
 )
 def zunionstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
@@ -217,9 +216,8 @@ def zunionstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
 
 @command(
     f"ZINTERSTORE destination:key {KEYS} {SCORING}",
-    WRITE,
+    "write grows (OW update, RO access)",
     "Store the intersection of sorted sets, and return its size",
-    grows=True,
     complexity=INTER_COST,
 )
 def zinterstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
@@ -228,9 +226,8 @@ def zinterstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
 
 @command(
     f"ZDIFFSTORE destination:key {KEYS}",
-    WRITE,
+    "write grows (OW update, RO access)",
     "Store the members of the first sorted set that are in none of the others, and return their number",
-    grows=True,
     complexity=DIFF_COST,
 )
 def zdiffstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
@@ -239,7 +236,7 @@ def zdiffstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
 
 @command(
     f"ZINTERCARD {KEYS} [LIMIT limit:int]",
-    READ,
+    "read",
     "Count the members in the intersection of sorted sets, up to a limit",
     complexity="O(N*K) for K inputs and N members in the smallest",
 )

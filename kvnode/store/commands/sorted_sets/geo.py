@@ -19,7 +19,7 @@ from kvnode.store.commands.sorted_sets.sorted_sets import add_in_slices, zadd
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import OPTIONS_MAX, keyword, syntax_error
 from kvnode.store.execution.slicing import LongCommand, LongList, finish
-from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, command
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, command
 from kvnode.store.types.sorted_sets import logged_score
 from kvnode.store.view import View
 
@@ -79,9 +79,8 @@ def _add_in_slices(store: Evaluation, args: list[bytes]) -> LongCommand:
 
 @command(
     "GEOADD key [NX|XX] [CH] longitude:float latitude:float member [longitude:float latitude:float member ...]",
-    WRITE,
+    "write grows (RW update)",
     "Add members with their positions to a sorted set or move them, and return how many were added",
-    grows=True,
     splits=_add_in_slices,
     complexity="O(log(M)) for each member, with M members in the set",
 )
@@ -93,7 +92,7 @@ def geoadd(store: Evaluation, args: list[bytes]) -> Reply:
 
 @command(
     "GEODIST key member1 member2 [M|KM|FT|MI]",
-    READ,
+    "read",
     "Return the distance between two members, in meters by default, or null if one is missing",
 )
 def geodist(view: View, args: list[bytes]) -> Reply:
@@ -109,9 +108,8 @@ def geodist(view: View, args: list[bytes]) -> Reply:
 
 @command(
     "GEOHASH key [member [member ...]]",
-    READ,
+    "read splits",
     "Return the geohash strings of members, with null for each missing one",
-    splits=True,
 )
 def geohash(view: View, args: list[bytes]) -> Reply:
     return [None if score is None else text_of(score) for score in map(sorted_set(view, args[1]).get, args[2:])]
@@ -134,7 +132,7 @@ def _positions(view: View, args: list[bytes]) -> LongCommand:
 
 @command(
     "GEOPOS key [member [member ...]]",
-    READ,
+    "read",
     "Return the longitudes and latitudes of members, with null for each missing one",
     splits=_positions,
 )

@@ -18,7 +18,7 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import keyword, parse_int64, printable, syntax_error
 from kvnode.store.execution.elements import QUICK_BYTES_MAX, store_result
 from kvnode.store.execution.slicing import COPIES, LongCommand, LongList, run_read, run_write
-from kvnode.store.execution.spec import READ, WRITE, command
+from kvnode.store.execution.spec import command
 from kvnode.store.types.sorted_sets import SortedSet, fields_of
 from kvnode.store.view import View
 
@@ -233,16 +233,16 @@ STORE: Final = "[STORE destination:key|STOREDIST destination:key]"
 COMPLEXITY: Final = "O(log(M)+N*log(N)) for M members in the set and N in or near the area"
 
 
-@command(f"GEOSEARCH key {AREA} {LISTING}", READ, "List the members in a circle or a box", complexity=COMPLEXITY)
+@command(f"GEOSEARCH key {AREA} {LISTING}", "read", "List the members in a circle or a box", complexity=COMPLEXITY)
 @command(
     f"GEORADIUS_RO key {POSITION} {RADIUS} {LISTING}",
-    READ,
+    "read",
     "List the members within a distance of a position",
     complexity=COMPLEXITY,
 )
 @command(
     f"GEORADIUSBYMEMBER_RO key member {RADIUS} {LISTING}",
-    READ,
+    "read",
     "List the members within a distance of a member",
     complexity=COMPLEXITY,
 )
@@ -252,24 +252,21 @@ def geosearch(view: View, args: list[bytes]) -> Reply | LongCommand:
 
 @command(
     f"GEOSEARCHSTORE destination:key source:key {AREA} {ORDER} [STOREDIST]",
-    WRITE,
+    "write grows (OW update, RO access)",
     "Store the members in a circle or a box under another key, and return their number",
-    grows=True,
     complexity=COMPLEXITY,
 )
 @command(
     f"GEORADIUS key {POSITION} {RADIUS} {LISTING} {STORE}",
-    WRITE,
+    "write grows (RO access, OW update)",
     "List or store the members within a distance of a position",
-    grows=True,
     more_keys=_target_keys,
     complexity=COMPLEXITY,
 )
 @command(
     f"GEORADIUSBYMEMBER key member {RADIUS} {LISTING} {STORE}",
-    WRITE,
+    "write grows (RO access, OW update)",
     "List or store the members within a distance of a member",
-    grows=True,
     more_keys=_target_keys,
     complexity=COMPLEXITY,
 )

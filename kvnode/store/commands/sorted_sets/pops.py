@@ -23,7 +23,7 @@ from kvnode.store.execution.arguments import (
 )
 from kvnode.store.execution.blocking import Wait, for_element, parse_timeout
 from kvnode.store.execution.slicing import LongCommand, LongList, finish
-from kvnode.store.execution.spec import WRITE, command
+from kvnode.store.execution.spec import command
 from kvnode.store.types.sorted_sets import SortedSet
 
 ENDS: Final = (b"MIN", b"MAX")
@@ -71,7 +71,10 @@ def _pop(store: Evaluation, args: list[bytes], is_max: bool) -> Reply | LongComm
 
 
 @command(
-    "ZPOPMIN key [count:int]", WRITE, "Remove and return the members with the lowest scores", frees=True, complexity=POP
+    "ZPOPMIN key [count:int]",
+    "write frees fast (RW access delete)",
+    "Remove and return the members with the lowest scores",
+    complexity=POP,
 )
 def zpopmin(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     return _pop(store, args, False)
@@ -79,9 +82,8 @@ def zpopmin(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
 
 @command(
     "ZPOPMAX key [count:int]",
-    WRITE,
+    "write frees fast (RW access delete)",
     "Remove and return the members with the highest scores",
-    frees=True,
     complexity=POP,
 )
 def zpopmax(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
@@ -104,9 +106,8 @@ def _pop_one_of(store: Evaluation, args: list[bytes], is_max: bool) -> Reply:
 
 @command(
     "BZPOPMIN key [key ...] timeout:float",
-    WRITE,
+    "write frees fast (RW access delete)",
     "Pop the member with the lowest score from the first non-empty sorted set, waiting up to timeout seconds",
-    frees=True,
     blocks=_wait_for_one,
     complexity="O(log(M)) for M members in the set",
 )
@@ -116,9 +117,8 @@ def bzpopmin(store: Evaluation, args: list[bytes]) -> Reply:
 
 @command(
     "BZPOPMAX key [key ...] timeout:float",
-    WRITE,
+    "write frees fast (RW access delete)",
     "Pop the member with the highest score from the first non-empty sorted set, waiting up to timeout seconds",
-    frees=True,
     blocks=_wait_for_one,
     complexity="O(log(M)) for M members in the set",
 )
@@ -135,9 +135,8 @@ def _pop_many_of(store: Evaluation, keys: list[bytes], is_max: bool, count: int)
 
 @command(
     "ZMPOP numkeys:int key [key ...] <MIN|MAX> [COUNT count:int]",
-    WRITE,
+    "write frees (RW access delete)",
     "Pop the members with the lowest or highest scores from the first non-empty sorted set",
-    frees=True,
     complexity=POP,
 )
 def zmpop(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
@@ -151,9 +150,8 @@ def _wait_for_many(args: list[bytes]) -> Wait:
 
 @command(
     "BZMPOP timeout:float numkeys:int key [key ...] <MIN|MAX> [COUNT count:int]",
-    WRITE,
+    "write frees (RW access delete)",
     "Pop members like ZMPOP, waiting up to timeout seconds",
-    frees=True,
     blocks=_wait_for_many,
     complexity=POP,
 )

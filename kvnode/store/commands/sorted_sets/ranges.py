@@ -19,7 +19,7 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import OPTIONS_MAX, keyword, parse_int64, syntax_error
 from kvnode.store.execution.elements import store_result
 from kvnode.store.execution.slicing import LongCommand, finish, run_write
-from kvnode.store.execution.spec import READ, WRITE, command
+from kvnode.store.execution.spec import command
 from kvnode.store.types.sorted_sets import LISTPACK_MEMBERS_MAX, SortedSet, fields_of
 from kvnode.store.view import View
 
@@ -158,7 +158,7 @@ def _list_in_slices(view: View, range_: Range) -> LongCommand:
 
 @command(
     "ZRANGE key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset:int count:int] [WITHSCORES]",
-    READ,
+    "read",
     "List the members of a sorted set in a range of positions, scores or names",
     complexity=LISTING,
 )
@@ -168,7 +168,7 @@ def zrange(view: View, args: list[bytes]) -> Reply | LongCommand:
 
 @command(
     "ZREVRANGE key start:int stop:int [WITHSCORES]",
-    READ,
+    "read",
     "List the members in a range of positions, counted from the highest score",
     complexity=LISTING,
 )
@@ -178,7 +178,7 @@ def zrevrange(view: View, args: list[bytes]) -> Reply | LongCommand:
 
 @command(
     "ZRANGEBYSCORE key min:float max:float [WITHSCORES] [LIMIT offset:int count:int]",
-    READ,
+    "read",
     "List the members in a range of scores; ( excludes an end",
     complexity=LISTING,
 )
@@ -188,7 +188,7 @@ def zrangebyscore(view: View, args: list[bytes]) -> Reply | LongCommand:
 
 @command(
     "ZREVRANGEBYSCORE key max:float min:float [WITHSCORES] [LIMIT offset:int count:int]",
-    READ,
+    "read",
     "List the members in a range of scores, highest first",
     complexity=LISTING,
 )
@@ -198,7 +198,7 @@ def zrevrangebyscore(view: View, args: list[bytes]) -> Reply | LongCommand:
 
 @command(
     "ZRANGEBYLEX key min max [LIMIT offset:int count:int]",
-    READ,
+    "read",
     "List the members in a range of names, if all scores are equal; an end is [name, (name, - or +",
     complexity=LISTING,
 )
@@ -208,7 +208,7 @@ def zrangebylex(view: View, args: list[bytes]) -> Reply | LongCommand:
 
 @command(
     "ZREVRANGEBYLEX key max min [LIMIT offset:int count:int]",
-    READ,
+    "read",
     "List the members in a range of names in reverse, if all scores are equal",
     complexity=LISTING,
 )
@@ -218,9 +218,8 @@ def zrevrangebylex(view: View, args: list[bytes]) -> Reply | LongCommand:
 
 @command(
     "ZRANGESTORE dst:key src:key min max [BYSCORE|BYLEX] [REV] [LIMIT offset:int count:int]",
-    WRITE,
+    "write grows (OW update, RO access)",
     "Store a range of a sorted set under another key, and return its size",
-    grows=True,
     complexity=CHANGE,
 )
 def zrangestore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
@@ -240,12 +239,12 @@ def _count(view: View, args: list[bytes], by: bytes) -> int:
     return stop - start
 
 
-@command("ZCOUNT key min:float max:float", READ, "Count the members in a range of scores", complexity=SEARCH)
+@command("ZCOUNT key min:float max:float", "read fast", "Count the members in a range of scores", complexity=SEARCH)
 def zcount(view: View, args: list[bytes]) -> Reply:
     return _count(view, args, BY_SCORE)
 
 
-@command("ZLEXCOUNT key min max", READ, "Count the members in a range of names", complexity=SEARCH)
+@command("ZLEXCOUNT key min max", "read fast", "Count the members in a range of names", complexity=SEARCH)
 def zlexcount(view: View, args: list[bytes]) -> Reply:
     return _count(view, args, BY_LEX)
 
@@ -260,9 +259,8 @@ def _remove(store: Evaluation, args: list[bytes], by: bytes) -> Reply | LongComm
 
 @command(
     "ZREMRANGEBYRANK key start:int stop:int",
-    WRITE,
+    "write frees (RW delete)",
     "Remove the members in a range of positions, and return their number",
-    frees=True,
     complexity=CHANGE,
 )
 def zremrangebyrank(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
@@ -271,9 +269,8 @@ def zremrangebyrank(store: Evaluation, args: list[bytes]) -> Reply | LongCommand
 
 @command(
     "ZREMRANGEBYSCORE key min:float max:float",
-    WRITE,
+    "write frees (RW delete)",
     "Remove the members in a range of scores, and return their number",
-    frees=True,
     complexity=CHANGE,
 )
 def zremrangebyscore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
@@ -282,9 +279,8 @@ def zremrangebyscore(store: Evaluation, args: list[bytes]) -> Reply | LongComman
 
 @command(
     "ZREMRANGEBYLEX key min max",
-    WRITE,
+    "write frees (RW delete)",
     "Remove the members in a range of names, and return their number",
-    frees=True,
     complexity=CHANGE,
 )
 def zremrangebylex(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:

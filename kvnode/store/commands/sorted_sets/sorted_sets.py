@@ -23,7 +23,7 @@ from kvnode.store.execution.scanning import (
     scan_elements,
 )
 from kvnode.store.execution.slicing import LIVE, LongCommand, run_read
-from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, command
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, command
 from kvnode.store.scan_order import PLACES
 from kvnode.store.types.sorted_sets import LISTPACK_MEMBERS_MAX, SORTED_SET, SortedSet, fields_of, logged_score
 from kvnode.store.view import View
@@ -128,9 +128,8 @@ def add_in_slices(store: Evaluation, args: list[bytes]) -> LongCommand:
 
 @command(
     "ZADD key [NX|XX] [GT|LT] [CH] [INCR] score:float member [score:float member ...]",
-    WRITE,
+    "write grows fast (RW update)",
     "Add members to a sorted set or update their scores, and return how many were added",
-    grows=True,
     splits=add_in_slices,
     complexity="O(log(M)) for each member, with M members in the set",
 )
@@ -140,9 +139,8 @@ def zadd(store: Evaluation, args: list[bytes]) -> Reply:
 
 @command(
     "ZINCRBY key increment:float member",
-    WRITE,
+    "write grows fast",
     "Add a number to a member's score; a missing member counts as 0",
-    grows=True,
     complexity="O(log(M)) for M members in the set",
 )
 def zincrby(store: Evaluation, args: list[bytes]) -> Reply:
@@ -151,10 +149,8 @@ def zincrby(store: Evaluation, args: list[bytes]) -> Reply:
 
 @command(
     "ZREM key member [member ...]",
-    WRITE,
+    "write frees splits fast (RW delete)",
     "Remove members from a sorted set and return how many existed; an empty set is deleted",
-    frees=True,
-    splits=True,
     complexity="O(log(M)) for each member, with M members in the set",
 )
 def zrem(store: Evaluation, args: list[bytes]) -> Reply:
@@ -166,12 +162,12 @@ def zrem(store: Evaluation, args: list[bytes]) -> Reply:
     return len(found)
 
 
-@command("ZCARD key", READ, "Count the members of a sorted set")
+@command("ZCARD key", "read fast (RO)", "Count the members of a sorted set")
 def zcard(view: View, args: list[bytes]) -> Reply:
     return sorted_set(view, args[1]).count
 
 
-@command("ZSCORE key member", READ, "Return a member's score, or null if it is missing")
+@command("ZSCORE key member", "read fast", "Return a member's score, or null if it is missing")
 def zscore(view: View, args: list[bytes]) -> Reply:
     score = sorted_set(view, args[1]).get(args[2])
     return None if score is None else score_reply(score)
@@ -179,9 +175,8 @@ def zscore(view: View, args: list[bytes]) -> Reply:
 
 @command(
     "ZMSCORE key member [member ...]",
-    READ,
+    "read splits fast",
     "Return the scores of several members, with null for each missing one",
-    splits=True,
 )
 def zmscore(view: View, args: list[bytes]) -> Reply:
     zset = sorted_set(view, args[1])
@@ -191,7 +186,7 @@ def zmscore(view: View, args: list[bytes]) -> Reply:
 
 @command(
     "ZRANK key member",
-    READ,
+    "read fast",
     "Return a member's position from the lowest score, or null if it is missing",
     complexity="O(log(M)) for M members in the set",
 )
@@ -201,7 +196,7 @@ def zrank(view: View, args: list[bytes]) -> Reply:
 
 @command(
     "ZREVRANK key member",
-    READ,
+    "read fast",
     "Return a member's position from the highest score, or null if it is missing",
     complexity="O(log(M)) for M members in the set",
 )
@@ -220,7 +215,7 @@ def _rank(view: View, args: list[bytes], is_reversed: bool) -> int | None:
 
 @command(
     "ZRANDMEMBER key [count:int [WITHSCORES]]",
-    READ,
+    "read",
     "Return random members of a sorted set; a negative count allows repeats",
     complexity="O(N*log(M)) for M members in the set and N in the reply",
 )
@@ -240,7 +235,7 @@ def _random_members(view: View, args: list[bytes]) -> LongCommand:
 
 @command(
     "ZSCAN key cursor:int [MATCH pattern] [COUNT count:int]",
-    READ,
+    "read",
     "Return a batch of members and scores, and the next cursor; a scan starts and ends at 0",
     complexity="O(N) for N members scanned (COUNT, default 10)",
 )

@@ -19,7 +19,7 @@ from kvnode.store.execution.arguments import (
     syntax_error,
 )
 from kvnode.store.execution.slicing import LongCommand, run_write
-from kvnode.store.execution.spec import WRITE, command
+from kvnode.store.execution.spec import command
 from kvnode.store.types.sorted_table import after
 from kvnode.store.types.stream_value import DELIVERY, END, ID_BYTES, NUMBER_MAX, ZERO_ID, format_id, scope
 
@@ -96,7 +96,7 @@ class Claim:
 @command(
     "XCLAIM key group consumer min-idle-time:int id [id ...] [IDLE ms:int] [TIME unix-time-milliseconds:time] "
     "[RETRYCOUNT count:int] [FORCE] [JUSTID] [LASTID lastid]",
-    WRITE,
+    "write fast",
     "Move pending entries that have been idle long enough to a consumer, and return them",
     complexity="O(N) for N ids",
 )
@@ -154,7 +154,7 @@ def _parse_options(claim: Claim, options: list[bytes], now_ms: int) -> bytes:
 
 @command(
     "XAUTOCLAIM key group consumer min-idle-time:int start [COUNT count:int] [JUSTID]",
-    WRITE,
+    "write fast (RW access delete)",
     "Scan a group's pending entries and claim the idle ones; return the next start, the entries and the deleted ids",
     complexity="O(N) for N entries (COUNT, default 100)",
 )

@@ -20,7 +20,7 @@ from kvnode.store.commands.streams.replies import Meter
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, keyword, parse_int64
 from kvnode.store.execution.slicing import LongCommand, run_write
-from kvnode.store.execution.spec import WRITE, command
+from kvnode.store.execution.spec import command
 from kvnode.store.types.stream_value import END, ID_BYTES, SEEN, UNKNOWN, ZERO_ID, Stream, format_id, scope
 
 SEEN_STEP_MS: Final = 10_000
@@ -77,9 +77,8 @@ def _with_group(store: Evaluation, args: list[bytes]) -> Stream:
 
 @command(
     "XGROUP|CREATE key group <id|$> [MKSTREAM] [ENTRIESREAD entries-read:int]",
-    WRITE,
+    "write grows (RW insert)",
     "Create a consumer group that reads the entries after an id",
-    grows=True,
 )
 def create(store: Evaluation, args: list[bytes]) -> Reply:
     creates, read = _parse_options(args, True)
@@ -98,7 +97,9 @@ def create(store: Evaluation, args: list[bytes]) -> Reply:
 
 
 @command(
-    "XGROUP|SETID key group <id|$> [ENTRIESREAD entries-read:int]", WRITE, "Set a consumer group's last delivered id"
+    "XGROUP|SETID key group <id|$> [ENTRIESREAD entries-read:int]",
+    "write (RW update)",
+    "Set a consumer group's last delivered id",
 )
 def set_id(store: Evaluation, args: list[bytes]) -> Reply:
     _, read = _parse_options(args, False)
@@ -114,9 +115,8 @@ def set_id(store: Evaluation, args: list[bytes]) -> Reply:
 
 @command(
     "XGROUP|CREATECONSUMER key group consumer",
-    WRITE,
+    "write grows (RW insert)",
     "Add a consumer to a group; return 1 if it is new, 0 otherwise",
-    grows=True,
 )
 def create_consumer(store: Evaluation, args: list[bytes]) -> Reply:
     stream = _with_group(store, args)
@@ -128,9 +128,8 @@ def create_consumer(store: Evaluation, args: list[bytes]) -> Reply:
 
 @command(
     "XGROUP|DELCONSUMER key group consumer",
-    WRITE,
+    "write frees (RW delete)",
     "Delete a consumer and return how many pending entries it had",
-    frees=True,
     complexity="O(N) for N pending entries of the consumer",
 )
 def delete_consumer(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
@@ -169,9 +168,8 @@ def _remove(
 
 @command(
     "XGROUP|DESTROY key group",
-    WRITE,
+    "write frees (RW delete)",
     "Delete a consumer group; return 1 if it existed, 0 otherwise",
-    frees=True,
     complexity="O(N) for N consumers and pending entries of the group",
 )
 def destroy(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
@@ -193,10 +191,8 @@ def _destroy(store: Evaluation, args: list[bytes]) -> LongCommand:
 
 @command(
     "XACK key group id [id ...]",
-    WRITE,
+    "write frees splits fast (RW update)",
     "Remove entries from a group's pending entries and return how many were pending",
-    frees=True,
-    splits=True,
 )
 def xack(store: Evaluation, args: list[bytes]) -> Reply:
     stream = stream_of(store.lookup(args[1]))

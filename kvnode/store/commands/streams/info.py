@@ -19,7 +19,7 @@ from kvnode.store.commands.streams.replies import Meter, entry_reply
 from kvnode.store.commands.streams.streams import BATCH_ENTRIES
 from kvnode.store.execution.arguments import INT64_MAX, keyword, parse_int64, syntax_error
 from kvnode.store.execution.slicing import COPIES, LongCommand, run_read
-from kvnode.store.execution.spec import READ, command
+from kvnode.store.execution.spec import command
 from kvnode.store.types.sorted_table import SortedTable
 from kvnode.store.types.stream_value import (
     DELIVERY,
@@ -77,7 +77,7 @@ def _progress(stream: Stream, group: bytes) -> list[Reply]:
 
 @command(
     "XINFO|STREAM key [FULL [COUNT count:int]]",
-    READ,
+    "read",
     "Describe a stream; FULL adds its groups and consumers, and up to count entries in each list (default 10)",
     complexity="O(1); O(N) for N items returned with FULL",
 )
@@ -137,7 +137,7 @@ def _delivery_with_consumer(name: bytes, delivery: bytes) -> Reply:
     return [format_id(name[-ID_BYTES:]), delivery[DELIVERY_BYTES:], *DELIVERY.unpack_from(delivery)]
 
 
-@command("XINFO|GROUPS key", READ, "Describe a stream's consumer groups", complexity="O(N) for N groups")
+@command("XINFO|GROUPS key", "read", "Describe a stream's consumer groups", complexity="O(N) for N groups")
 def groups_info(view: View, args: list[bytes]) -> Reply | LongCommand:
     return run_read(view, args, _describe_groups, COPIES, args[2:3])
 
@@ -153,7 +153,7 @@ def _describe_groups(view: View, args: list[bytes]) -> LongCommand:
     return groups
 
 
-@command("XINFO|CONSUMERS key group", READ, "Describe a group's consumers", complexity="O(N) for N consumers")
+@command("XINFO|CONSUMERS key group", "read", "Describe a group's consumers", complexity="O(N) for N consumers")
 def consumers_info(view: View, args: list[bytes]) -> Reply | LongCommand:
     return run_read(view, args, _describe_consumers, COPIES, args[2:3])
 
@@ -173,7 +173,7 @@ def _describe_consumers(view: View, args: list[bytes]) -> LongCommand:
 
 @command(
     "XPENDING key group [[IDLE min-idle-time:int] start end count:int [consumer]]",
-    READ,
+    "read",
     "Summarize a group's pending entries, or list those in a range of ids",
     complexity="O(N) for N consumers, or for N pending entries examined",
 )

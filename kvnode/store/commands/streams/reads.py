@@ -15,7 +15,7 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, OPTIONS_MAX, keyword, parse_int64, syntax_error
 from kvnode.store.execution.blocking import EVERYONE, Demand, Wait
 from kvnode.store.execution.slicing import COPIES, LongCommand, run_read, run_write
-from kvnode.store.execution.spec import READ, WRITE, command
+from kvnode.store.execution.spec import command
 from kvnode.store.types.sorted_table import after
 from kvnode.store.types.stream_value import (
     DELIVERY,
@@ -164,7 +164,9 @@ def _wait_for_entries(args: list[bytes]) -> Wait | None:
     return None if request.timeout_ms < 0 else ReadWait(args, request)
 
 
-@command("XLASTIDS key [key ...]", READ, "Return the last ids of streams, separated by spaces", internal_name=LAST_IDS)
+@command(
+    "XLASTIDS key [key ...]", "read", "Return the last ids of streams, separated by spaces", internal_name=LAST_IDS
+)
 def last_ids(view: View, args: list[bytes]) -> Reply:
     """A key of another type counts as missing. The XREAD that follows reports it."""
     if len(args) - 1 > STREAMS_MAX:
@@ -175,7 +177,7 @@ def last_ids(view: View, args: list[bytes]) -> Reply:
 
 @command(
     "XREAD [COUNT count:int] [BLOCK milliseconds:int] STREAMS key [key ...] id [id ...]",
-    READ,
+    "read",
     "Return the entries after an id from each stream, optionally waiting for one",
     more_keys=_keys,
     blocks=_wait_for_entries,
@@ -233,7 +235,7 @@ def _wait_for_delivery(args: list[bytes]) -> Wait | None:
 @command(
     "XREADGROUP GROUP group consumer [COUNT count:int] [BLOCK milliseconds:int] [NOACK] "
     "STREAMS key [key ...] id [id ...]",
-    WRITE,
+    "write",
     "Deliver new entries (id >) to a group's consumer, optionally waiting for one, or read its pending entries again",
     more_keys=_keys,
     blocks=_wait_for_delivery,

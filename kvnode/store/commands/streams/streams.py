@@ -11,7 +11,7 @@ from kvnode.store.commands.streams.replies import Meter, entry_reply
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, OPTIONS_MAX, each_option, keyword, parse_int64, syntax_error
 from kvnode.store.execution.slicing import COPIES, LongCommand, run_read
-from kvnode.store.execution.spec import READ, WRITE, command
+from kvnode.store.execution.spec import command
 from kvnode.store.types.stream_value import FIELDS_MAX, ID_BYTES, MAX_ID, ZERO_ID, Stream, format_id, split_id
 from kvnode.store.view import View
 
@@ -97,9 +97,8 @@ def _parse_count(text: bytes, if_negative: str) -> int:
 
 @command(
     "XADD key [NOMKSTREAM] [<MAXLEN|MINID> [=|~] threshold [LIMIT count:int]] <*|id> field value [field value ...]",
-    WRITE,
+    "write grows fast (RW update)",
     "Append an entry to a stream, optionally trim the stream, and return the entry's id",
-    grows=True,
     complexity="O(1), and O(N) for N entries trimmed",
 )
 def xadd(store: Evaluation, args: list[bytes]) -> Reply:
@@ -147,9 +146,8 @@ def _next_id(options: Options, last_id: bytes, now_ms: int) -> bytes:
 
 @command(
     "XTRIM key <MAXLEN|MINID> [=|~] threshold [LIMIT count:int]",
-    WRITE,
+    "write frees (RW delete)",
     "Remove a stream's oldest entries and return how many were removed",
-    frees=True,
     complexity="O(N) for N entries removed",
 )
 def xtrim(store: Evaluation, args: list[bytes]) -> Reply:
@@ -165,7 +163,9 @@ def _trim(store: Evaluation, key: bytes, stream: Stream | None, options: Options
     return excess
 
 
-@command("XDEL key id [id ...]", WRITE, "Delete stream entries and return how many existed", frees=True, splits=True)
+@command(
+    "XDEL key id [id ...]", "write frees splits fast (RW delete)", "Delete stream entries and return how many existed"
+)
 def xdel(store: Evaluation, args: list[bytes]) -> Reply:
     stream = stream_of(store.lookup(args[1]))
     if stream is None:
@@ -178,7 +178,7 @@ def xdel(store: Evaluation, args: list[bytes]) -> Reply:
     return len(found)
 
 
-@command("XLEN key", READ, "Count the entries of a stream")
+@command("XLEN key", "read fast (RO)", "Count the entries of a stream")
 def xlen(view: View, args: list[bytes]) -> Reply:
     stream = stream_of(view.lookup(args[1]))
     return 0 if stream is None else stream.entries.count
@@ -186,13 +186,13 @@ def xlen(view: View, args: list[bytes]) -> Reply:
 
 @command(
     "XRANGE key start end [COUNT count:int]",
-    READ,
+    "read",
     "Return the stream entries in a range of ids",
     complexity="O(N) for N entries returned",
 )
 @command(
     "XREVRANGE key end start [COUNT count:int]",
-    READ,
+    "read",
     "Return the stream entries in a range of ids, newest first",
     complexity="O(N) for N entries returned",
 )
@@ -216,9 +216,8 @@ def _range(view: View, args: list[bytes]) -> LongCommand:
 
 @command(
     "XSETID key last-id [ENTRIESADDED entries-added:int] [MAXDELETEDID max-deleted-id]",
-    WRITE,
+    "write grows fast (RW update)",
     "Set a stream's last id and its counters",
-    grows=True,
 )
 def xsetid(store: Evaluation, args: list[bytes]) -> Reply:
     last_id, added, deleted_id = parse_id(args[2]), -1, ZERO_ID

@@ -13,7 +13,7 @@ from kvnode.store import events
 from kvnode.store.commands.strings.ranges import allow, is_backward, positions, read, size_of, string_at, write
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import keyword, parse_int64, syntax_error
-from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, command
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, command
 from kvnode.store.limits import MIB
 from kvnode.store.view import View
 
@@ -38,7 +38,7 @@ def _offset_of(data: bytes) -> int:
     return offset
 
 
-@command("GETBIT key offset:int", READ, "Return one bit of a string, or 0 if the offset is past its end")
+@command("GETBIT key offset:int", "read fast", "Return one bit of a string, or 0 if the offset is past its end")
 def getbit(view: View, args: list[bytes]) -> Reply:
     byte, bit = divmod(_offset_of(args[2]), 8)
     found = read(string_at(view, args[1]), byte, byte + 1)
@@ -47,9 +47,8 @@ def getbit(view: View, args: list[bytes]) -> Reply:
 
 @command(
     "SETBIT key offset:int value:int",
-    WRITE,
+    "write grows",
     "Set one bit of a string, padding with zeros if needed, and return the previous bit",
-    grows=True,
     complexity="O(N) for N bytes of padding",
 )
 def setbit(store: Evaluation, args: list[bytes]) -> Reply:
@@ -87,7 +86,7 @@ def _check_unit(unit: list[bytes]) -> None:
 
 @command(
     "BITCOUNT key [start:int end:int [BYTE|BIT]]",
-    READ,
+    "read",
     "Count the 1 bits in a string or in a range of it",
     complexity="O(N) for N bytes in the range",
 )
@@ -114,7 +113,7 @@ def bitcount(view: View, args: list[bytes]) -> Reply:
 
 @command(
     "BITPOS key bit:int [start:int [end:int [BYTE|BIT]]]",
-    READ,
+    "read",
     "Return the position of the first 0 or 1 bit in a string or range, or -1 if there is none",
     complexity="O(N) for N bytes in the range",
 )
@@ -148,9 +147,8 @@ def bitpos(view: View, args: list[bytes]) -> Reply:
 
 @command(
     "BITOP <AND|OR|XOR|NOT> destkey:key key [key ...]",
-    WRITE,
+    "write grows (OW update, RO access)",
     "Combine strings bitwise, store the result in destkey and return its length",
-    grows=True,
     complexity="O(N) for N bytes in the values",
 )
 def bitop(store: Evaluation, args: list[bytes]) -> Reply:
@@ -213,9 +211,8 @@ class Operation(NamedTuple):
 @command(
     "BITFIELD key [<GET encoding offset:int|[OVERFLOW <WRAP|SAT|FAIL>] "
     "<SET encoding offset:int value:int|INCRBY encoding offset:int increment:int>> ...]",
-    WRITE,
+    "write grows",
     "Read and modify integers at bit offsets; u8 is unsigned 8-bit, i16 is signed 16-bit",
-    grows=True,
     complexity="O(N) for N operations",
 )
 def bitfield(store: Evaluation, args: list[bytes]) -> Reply:
@@ -235,7 +232,7 @@ def bitfield(store: Evaluation, args: list[bytes]) -> Reply:
 
 @command(
     "BITFIELD_RO key [GET encoding offset:int [GET encoding offset:int ...]]",
-    READ,
+    "read fast",
     "Read integers at bit offsets, like BITFIELD with only GET",
     complexity="O(N) for N operations",
 )

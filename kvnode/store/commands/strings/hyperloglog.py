@@ -15,7 +15,7 @@ from kvnode.store.commands.strings.ranges import string_at, write_differences
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import check_key_count
 from kvnode.store.execution.slicing import SNAPSHOT, LongCommand, Work, paced, run_read, run_write
-from kvnode.store.execution.spec import READ, WRITE, command
+from kvnode.store.execution.spec import command
 from kvnode.store.types.hyperloglog import (
     EMPTY,
     HASH_STEP_BYTES,
@@ -47,9 +47,8 @@ def _save(store: Evaluation, key: bytes, counter: Counter) -> None:
 
 @command(
     "PFADD key [element [element ...]]",
-    WRITE,
+    "write grows fast (RW insert)",
     "Add elements to a HyperLogLog counter, and return 1 if it has changed",
-    grows=True,
     complexity="O(N) for N elements",
 )
 def pfadd(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
@@ -95,7 +94,7 @@ def _union_of(view: View, keys: list[bytes]) -> Work:
 
 @command(
     "PFCOUNT key [key ...]",
-    READ,
+    "read",
     "Estimate the number of distinct elements in the union of HyperLogLog counters",
     complexity="O(N) for N keys",
 )
@@ -114,10 +113,9 @@ def _count_union(view: View, keys: list[bytes]) -> LongCommand:
 
 @command(
     "PFMERGE destkey:key sourcekey:key [sourcekey:key ...]",
-    WRITE,
+    "write grows (RW access insert, RO access)",
     "Add the elements of HyperLogLog counters to another counter",
     arity=-2,  # Redis documents a source as required, but accepts a request without one.
-    grows=True,
     complexity="O(N) for N keys",
 )
 def pfmerge(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:

@@ -11,7 +11,7 @@ from typing import Final
 
 from kvnode.reply import CommandError, Reply
 from kvnode.store.execution.arguments import each_option, parse_int64
-from kvnode.store.execution.spec import READ, command
+from kvnode.store.execution.spec import command
 from kvnode.store.limits import KIB, MIB
 from kvnode.store.types.interface import WRONG_TYPE
 from kvnode.store.view import View
@@ -23,7 +23,7 @@ PAIRS_MAX: Final = 16 * MIB
 
 @command(
     "LCS key1:key key2:key [LEN] [IDX] [MINMATCHLEN min-match-len:int] [WITHMATCHLEN]",
-    READ,
+    "read",
     "Return the longest common subsequence of two strings, its length (LEN) or its ranges (IDX)",
     complexity="O(N*M) for strings of N and M bytes",
 )

@@ -10,7 +10,7 @@ from kvnode.reply import CommandError, Reply
 from kvnode.store import events
 from kvnode.store.evaluation import EFFECT_BYTES, Evaluation
 from kvnode.store.execution.arguments import parse_int64
-from kvnode.store.execution.spec import READ, WRITE, command
+from kvnode.store.execution.spec import command
 from kvnode.store.types.interface import WRONG_TYPE
 from kvnode.store.view import View
 
@@ -99,20 +99,20 @@ def positions(size: int, start: int, end: int) -> tuple[int, int]:
     return first, min(last + 1, size)
 
 
-@command("STRLEN key", READ, "Return a string's length in bytes, or 0 if the key is missing")
+@command("STRLEN key", "read fast (RO)", "Return a string's length in bytes, or 0 if the key is missing")
 def strlen(view: View, args: list[bytes]) -> Reply:
     return size_of(string_at(view, args[1]))
 
 
 @command(
     "GETRANGE key start:int end:int",
-    READ,
+    "read",
     "Return bytes start to end of a string, inclusive; -1 is the last byte",
     complexity="O(N) for N bytes in the reply",
 )
 @command(
     "SUBSTR key start:int end:int",
-    READ,
+    "read",
     "Return part of a string; the old name of GETRANGE",
     complexity="O(N) for N bytes in the reply",
 )
@@ -124,9 +124,8 @@ def getrange(view: View, args: list[bytes]) -> Reply:
 
 @command(
     "APPEND key value",
-    WRITE,
+    "write grows fast (RW insert)",
     "Append to a string and return its new length",
-    grows=True,
     complexity="O(N) for N bytes appended",
 )
 def append(store: Evaluation, args: list[bytes]) -> Reply:
@@ -147,9 +146,8 @@ def append(store: Evaluation, args: list[bytes]) -> Reply:
 
 @command(
     "SETRANGE key offset:int value",
-    WRITE,
+    "write grows (RW update)",
     "Overwrite a string at an offset, padding with zeros if needed, and return its length",
-    grows=True,
     complexity="O(N) for N bytes written, including padding",
 )
 def setrange(store: Evaluation, args: list[bytes]) -> Reply:

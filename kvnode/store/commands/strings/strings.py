@@ -12,7 +12,7 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, INT64_MIN, OPTIONS_MAX, keyword, parse_int64, syntax_error
 from kvnode.store.execution.floats import add_floats, format_float, parse_float
 from kvnode.store.execution.slicing import LongCommand
-from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, command
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, command
 from kvnode.store.view import View
 
 _TIMES: Final = "EX seconds:int|PX milliseconds:int|EXAT unix-time-seconds:time|PXAT unix-time-milliseconds:time"
@@ -63,16 +63,15 @@ def _set_until(store: Evaluation, key: bytes, value: bytes, expires_ms: int) -> 
             store.notify(events.EXPIRED, b"expired", key)
 
 
-@command("GET key", READ, "Return a key's string value, or null if the key is missing")
+@command("GET key", "read fast", "Return a key's string value, or null if the key is missing")
 def get(view: View, args: list[bytes]) -> Reply:
     return view.get(args[1])
 
 
 @command(
     f"SET key value [NX|XX|IFEQ comparison-value] [GET] [{_TIMES}|KEEPTTL]",
-    WRITE,
+    "write grows",
     "Store a string; NX only creates, XX only replaces, IFEQ compares first, GET returns the old value",
-    grows=True,
 )
 def _set(store: Evaluation, args: list[bytes]) -> Reply:
     return set_(store, args)
@@ -119,7 +118,7 @@ def _set_with_options(store: Evaluation, args: list[bytes]) -> Reply:
     return OK if condition_holds else None
 
 
-@command("UPD key value", WRITE, "Replace the value of an existing key; fail if the key is missing", grows=True)
+@command("UPD key value", "write grows (OW update)", "Replace the value of an existing key; fail if the key is missing")
 def upd(store: Evaluation, args: list[bytes]) -> Reply:
     _, key, value = args
     store.limits.check(key, value)
@@ -131,18 +130,20 @@ def upd(store: Evaluation, args: list[bytes]) -> Reply:
 
 
 @command(
-    "SETNX key value", WRITE, "Store a string unless the key exists; return 1 if it was stored, 0 otherwise", grows=True
+    "SETNX key value",
+    "write grows fast (OW insert)",
+    "Store a string unless the key exists; return 1 if it was stored, 0 otherwise",
 )
 def setnx(store: Evaluation, args: list[bytes]) -> Reply:
     return int(set_(store, [*args, b"NX"]) is OK)
 
 
-@command("SETEX key seconds:int value", WRITE, "Store a string with a TTL in seconds", grows=True)
+@command("SETEX key seconds:int value", "write grows (OW update)", "Store a string with a TTL in seconds")
 def setex(store: Evaluation, args: list[bytes]) -> Reply:
     return _setex(store, args, b"EX", "setex")
 
 
-@command("PSETEX key milliseconds:int value", WRITE, "Store a string with a TTL in milliseconds", grows=True)
+@command("PSETEX key milliseconds:int value", "write grows (OW update)", "Store a string with a TTL in milliseconds")
 def psetex(store: Evaluation, args: list[bytes]) -> Reply:
     return _setex(store, args, b"PX", "psetex")
 
@@ -154,12 +155,14 @@ def _setex(store: Evaluation, args: list[bytes], unit: bytes, name: str) -> Repl
     return OK
 
 
-@command("GETSET key value", WRITE, "Store a string and return the previous value", grows=True)
+@command("GETSET key value", "write grows fast", "Store a string and return the previous value")
 def getset(store: Evaluation, args: list[bytes]) -> Reply:
     return set_(store, [*args, b"GET"])
 
 
-@command(f"GETEX key [{_TIMES}|PERSIST]", WRITE, "Return a key's value, and set its TTL or remove it with PERSIST")
+@command(
+    f"GETEX key [{_TIMES}|PERSIST]", "write fast", "Return a key's value, and set its TTL or remove it with PERSIST"
+)
 def getex(store: Evaluation, args: list[bytes]) -> Reply:
     key = args[1]
     unit, number = _parse_options(args[2:], _GETEX_OPTIONS).get("expiry", _NONE)
@@ -175,7 +178,7 @@ def getex(store: Evaluation, args: list[bytes]) -> Reply:
     return value
 
 
-@command("GETDEL key", WRITE, "Delete a key and return its value")
+@command("GETDEL key", "write fast (RW access delete)", "Delete a key and return its value")
 def getdel(store: Evaluation, args: list[bytes]) -> Reply:
     old = store.get(args[1])
     if old is not None:
@@ -183,7 +186,11 @@ def getdel(store: Evaluation, args: list[bytes]) -> Reply:
     return old
 
 
-@command("DELIFEQ key value", WRITE, "Delete a key if it has the given value; return 1 if it was deleted, 0 otherwise")
+@command(
+    "DELIFEQ key value",
+    "write fast (RW access delete)",
+    "Delete a key if it has the given value; return 1 if it was deleted, 0 otherwise",
+)
 def delifeq(store: Evaluation, args: list[bytes]) -> Reply:
     """This command comes from Valkey 9."""
     _, key, expected = args
@@ -192,7 +199,7 @@ def delifeq(store: Evaluation, args: list[bytes]) -> Reply:
 
 @command(
     "DELEX key [IFEQ ifeq-value|IFNE ifne-value]",
-    WRITE,
+    "write fast (RW access delete)",
     "Delete a key, optionally only if its value matches (IFEQ) or differs (IFNE); return 1 or 0",
 )
 def delex(store: Evaluation, args: list[bytes]) -> Reply:
@@ -215,7 +222,7 @@ def _delete_if(store: Evaluation, key: bytes, condition_holds: bool) -> int:
     return 1
 
 
-@command("MGET key [key ...]", READ, "Read several keys atomically, with null for each missing one", splits=True)
+@command("MGET key [key ...]", "read splits fast", "Read several keys atomically, with null for each missing one")
 def mget(view: View, args: list[bytes]) -> Reply:
     """A key of another type also gives null."""
     values: list[Reply] = []
@@ -232,7 +239,7 @@ def mget(view: View, args: list[bytes]) -> Reply:
     return values
 
 
-@command("MSET key value [key value ...]", WRITE, "Store several strings atomically", grows=True, splits=True)
+@command("MSET key value [key value ...]", "write grows splits (OW update)", "Store several strings atomically")
 def mset(store: Evaluation, args: list[bytes]) -> Reply:
     _set_pairs(store, args, "mset")
     return OK
@@ -264,9 +271,8 @@ def msetnx_in_slices(store: Evaluation, args: list[bytes]) -> LongCommand:
 
 @command(
     "MSETNX key value [key value ...]",
-    WRITE,
+    "write grows (OW insert)",
     "Store several strings atomically unless any of the keys exists; return 1 if stored, 0 otherwise",
-    grows=True,
     splits=msetnx_in_slices,
 )
 def msetnx(store: Evaluation, args: list[bytes]) -> Reply:
@@ -276,22 +282,22 @@ def msetnx(store: Evaluation, args: list[bytes]) -> Reply:
     return 1
 
 
-@command("INCR key", WRITE, "Add 1 to an integer value; a missing key counts as 0", grows=True)
+@command("INCR key", "write grows fast", "Add 1 to an integer value; a missing key counts as 0")
 def incr(store: Evaluation, args: list[bytes]) -> Reply:
     return _add(store, args[1], 1)
 
 
-@command("DECR key", WRITE, "Subtract 1 from an integer value; a missing key counts as 0", grows=True)
+@command("DECR key", "write grows fast", "Subtract 1 from an integer value; a missing key counts as 0")
 def decr(store: Evaluation, args: list[bytes]) -> Reply:
     return _add(store, args[1], -1)
 
 
-@command("INCRBY key increment:int", WRITE, "Add an integer to a value; a missing key counts as 0", grows=True)
+@command("INCRBY key increment:int", "write grows fast", "Add an integer to a value; a missing key counts as 0")
 def incrby(store: Evaluation, args: list[bytes]) -> Reply:
     return _add(store, args[1], parse_int64(args[2]))
 
 
-@command("DECRBY key decrement:int", WRITE, "Subtract an integer from a value; a missing key counts as 0", grows=True)
+@command("DECRBY key decrement:int", "write grows fast", "Subtract an integer from a value; a missing key counts as 0")
 def decrby(store: Evaluation, args: list[bytes]) -> Reply:
     amount = parse_int64(args[2])
     if amount == INT64_MIN:  # Its negation does not fit in 64 bits.
@@ -314,7 +320,7 @@ def _add(store: Evaluation, key: bytes, amount: int) -> int:
     return total
 
 
-@command("INCRBYFLOAT key increment:float", WRITE, "Add a float to a value; a missing key counts as 0", grows=True)
+@command("INCRBYFLOAT key increment:float", "write grows fast", "Add a float to a value; a missing key counts as 0")
 def incrbyfloat(store: Evaluation, args: list[bytes]) -> Reply:
     _, key, amount = args
     value = store.get(key)

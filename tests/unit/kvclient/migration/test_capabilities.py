@@ -5,16 +5,14 @@ from __future__ import annotations
 from kvclient.migration import capabilities
 from kvnode.node.commands.table import COMMANDS
 from kvnode.store.types.stream_value import FIELDS_MAX, NAME_BYTES_MAX
-from tests.differential.differences import DIFFERENCES
-from tests.differential.page import ALWAYS_FAILS
+from tests.differential.page import ALWAYS_FAILING
 from tests.support.small_cluster import led_by
 
 
 def test_the_commands_are_those_of_the_command_table():
     names = {row.name for command in COMMANDS for row in (command, *command.subcommands)}
-    failing = {name for each in DIFFERENCES if each.why.startswith(ALWAYS_FAILS) for name in each.commands.split()}
-    expected = {name.replace("|", " ") for name in names - failing}
-    assert capabilities.of_this_release().commands == expected, "update kvclient/migration/capabilities.py"
+    expected = {name.replace("|", " ") for name in names - ALWAYS_FAILING}
+    assert capabilities.of_this_release().commands == expected
 
 
 def test_the_limits_are_the_defaults():

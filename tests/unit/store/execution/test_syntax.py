@@ -61,16 +61,16 @@ def test_a_keyword_repeats_only_if_it_is_inside_the_repetition() -> None:
     ],
 )
 def test_arity_and_key_positions(syntax: str, arity: int, keys: tuple[int, int, int]) -> None:
-    spec = declare(syntax, WRITE, "Summary")
+    spec = declare(syntax, "write", "Summary")
     assert (spec.arity, spec.keys) == (arity, keys)
 
 
 def test_an_internal_subcommand_has_a_name_of_one_argument() -> None:
-    assert declare("SCRIPT|LOAD script", WRITE, "Summary", internal_name=b"\0SCRIPTLOAD").arity == 2
+    assert declare("SCRIPT|LOAD script", "write", "Summary", internal_name=b"\0SCRIPTLOAD").arity == 2
 
 
 def test_the_usage_omits_types() -> None:
-    assert declare("KILL [ip:port] [ID id:int]", WRITE, "Summary").usage == "[ip:port] [ID id]"
+    assert declare("KILL [ip:port] [ID id:int]", "write", "Summary").usage == "[ip:port] [ID id]"
 
 
 @pytest.mark.parametrize("syntax", ["[a", "a]", "<a]", "[]", "[a|]", "a|b", "a ...", "[a ... b]"])
@@ -82,4 +82,16 @@ def test_malformed_syntax_is_rejected(syntax: str) -> None:
 @pytest.mark.parametrize("syntax", ["X [NX] key", "X key value other:key", "X key [key ...] [timeout]"])
 def test_keys_that_positions_cannot_describe_are_rejected(syntax: str) -> None:
     with pytest.raises(ValueError, match="keys must be adjacent"):
-        declare(syntax, WRITE, "Summary")
+        declare(syntax, "write", "Summary")
+
+
+def test_flags_set_the_fields_of_a_declaration() -> None:
+    spec = declare("NEW key other:key", "write grows fast @list @dangerous (OW update, RO access)", "Summary")
+    assert (spec.kind, spec.grows, spec.fast, spec.frees) == (WRITE, True, True, False)
+    assert (spec.categories, spec.key_flags) == (("list", "dangerous"), ("OW update", "RO access"))
+
+
+@pytest.mark.parametrize("flags", ["", "fast", "write grow", "read (RO acess)", "read (access)", "read (RO, RO, RO)"])
+def test_misspelled_flags_are_refused(flags: str) -> None:
+    with pytest.raises((TypeError, ValueError)):
+        declare("NEW key", flags, "Summary")
