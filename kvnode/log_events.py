@@ -23,6 +23,7 @@ NO_FAST_CHECKSUMS: Final = (
     "may fail; use a Python with glibc (python:3-slim, not -alpine), or install libcrc32c with its headers, and then "
     "run: pip install --force-reinstall --no-binary google-crc32c google-crc32c"
 )
+NO_FAST_LUA_STRINGS: Final = "scripts that read many similar strings are slow with this lupa; install its 64-bit wheel"
 CLUSTER_NAME_UNCLEANED: Final = "the cluster's name keeps the quotes or blanks that it was made with"
 STOPPING: Final = "stopping"
 STOPPING_WITH_STALLED_DISK: Final = "the disk does not finish what it has begun: stopping without it"

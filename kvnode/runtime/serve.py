@@ -36,6 +36,7 @@ from kvnode.runtime.peers.dialing import Wakeup
 from kvnode.runtime.server_log import follow_level, make_logger
 from kvnode.runtime.tuning.garbage import release_memory
 from kvnode.runtime.tuning.huge_pages import HugePages
+from kvnode.scripting import interning
 
 RESERVED_FILES = 100
 """File descriptors reserved for the log, peer connections and listening sockets."""
@@ -127,6 +128,8 @@ async def _serve(
         runtime.watchdog.start()
     else:  # The pure-Python checksum of a large value could trigger the watchdog.
         logger.warning(log_events.NO_FAST_CHECKSUMS)
+    if not interning.is_supported():
+        logger.warning(log_events.NO_FAST_LUA_STRINGS)
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         if signal.getsignal(number) != signal.SIG_IGN:  # Keep ignoring an ignored signal, as under nohup.
             loop.add_signal_handler(number, runtime.drain)

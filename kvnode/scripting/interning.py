@@ -167,3 +167,7 @@ class Interner:
         address = _API.lua_tolstring(self._thread, -1, None)
         _API.lua_settop(self._thread, -2)
         return _String.from_address(address - ctypes.sizeof(_String))
+
+
+def is_supported() -> bool:
+    return Interner(lua51.LuaRuntime(encoding=None, max_memory=0))._shared is not None

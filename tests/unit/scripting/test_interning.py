@@ -10,6 +10,7 @@ import pytest
 from lupa import lua51
 
 from kvnode.reply import Reply
+from kvnode.scripting import interning
 from kvnode.scripting.interning import Interner
 from kvnode.scripting.scripts import Scripts
 from kvnode.store.limits import MIB
@@ -78,6 +79,15 @@ def test_a_string_that_is_read_equals_the_one_that_the_script_makes(seed: int) -
     for _ in range(2):
         assert run(scripts, MIXED, strings, head, tail, b"%d" % seed, b"6000") == 0
     assert searches_saved(scripts) > 1_000
+
+
+@pytest.mark.parametrize(("name", "value"), [("_API", None), ("GC_PAUSE", 1)])
+def test_an_unknown_build_of_lua_is_detected_and_left_alone(name: str, value: int | None, monkeypatch) -> None:
+    assert interning.is_supported()
+    monkeypatch.setattr(interning, name, value)
+    scripts = Scripts(1_000, 64 * MIB, lambda: 0.0)
+    assert run(scripts, READ_AT_ONCE, [similar(n) for n in range(500)]) == 500
+    assert (interning.is_supported(), searches_saved(scripts)) == (False, 0)
 
 
 @pytest.mark.timing
