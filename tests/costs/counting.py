@@ -14,21 +14,17 @@ import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from pathlib import Path
-from types import FrameType
 from typing import Any
 
-import kvnode
 from benchmarks.keys import key_name, value_length
 from tests.support.small_cluster import Cluster, Host
 
-SOURCE = str(Path(kvnode.__file__).parent)
 LEADER = "A"
 
 
 @dataclass(slots=True)
 class Counts:
-    """One node's counts. `calls` counts kvnode's Python functions and the C functions that they call."""
+    """One node's counts."""
 
     turns: int = 0
     events: int = 0
@@ -39,7 +35,6 @@ class Counts:
     peer_bytes: int = 0
     client_writes: int = 0
     client_bytes: int = 0
-    calls: int = 0
 
 
 def count_pipelines(cluster: Cluster, pipelines: Sequence[bytes], replies: int, at: str = LEADER) -> dict[str, Counts]:
@@ -103,8 +98,7 @@ def _watched(cluster: Cluster, counts: dict[str, Counts]) -> Iterator[None]:
         count = counts[host.id]
         count.turns += 1
         count.events += len(host.events)
-        with _counted_calls(count):
-            turn(host)
+        turn(host)
         count.peer_writes += len(host.outputs.link_writes)
         count.peer_bytes += sum(len(data) for _, data in host.outputs.link_writes)
         count.client_writes += len(host.outputs.client_writes)
@@ -125,19 +119,3 @@ def _watched(cluster: Cluster, counts: dict[str, Counts]) -> Iterator[None]:
         Host.turn = turn  # type: ignore[method-assign]
         for host in cluster.hosts.values():
             del host.log.append
-
-
-@contextmanager
-def _counted_calls(count: Counts) -> Iterator[None]:
-    def on_event(frame: FrameType, event: str, argument: object) -> None:
-        if event in ("call", "c_call") and frame.f_code.co_filename.startswith(SOURCE):
-            count.calls += 1
-
-    before = sys.getprofile()
-    gc.disable()  # Garbage collection callbacks, such as Hypothesis's, would add calls at arbitrary points.
-    sys.setprofile(on_event)
-    try:
-        yield
-    finally:
-        sys.setprofile(before)
-        gc.enable()

@@ -1,7 +1,7 @@
-"""Guards against regressions in the cost of a pipeline: turns, events, messages, bytes, function calls and memory.
+"""Guards against regressions in the cost of a pipeline: turns, events, messages, bytes and memory.
 
 The figures are per pipeline and come from a deterministic run. Operation counts are exact, while the limits for bytes
-and function calls have some headroom. Lower the limit when you make something cheaper.
+have some headroom. Lower the limit when you make something cheaper. virtual.py guards the CPU cost.
 """
 
 from __future__ import annotations
@@ -32,7 +32,6 @@ class Workload:
 WORKLOADS = {
     "SET": Workload(set_pipeline, 1),
     "SET 16": Workload(set_pipeline, 16),
-    "GET": Workload(get_pipeline, 1),
     "GET 16": Workload(get_pipeline, 16),
     "forwarded 16": Workload(set_pipeline, 16, FOLLOWER),
     "follower GET 16": Workload(get_pipeline, 16, FOLLOWER),
@@ -63,28 +62,21 @@ COSTS = (
         "SET 16", LEADER, "log_bytes", 16 * (VALUE_AND_KEY_BYTES + 10) + 40, "verb and lengths; header, chain and time"
     ),
     Cost("SET 16", LEADER, "peer_bytes", 2 * (16 * (VALUE_AND_KEY_BYTES + 10) + 80), "the record to two followers"),
-    Cost("SET 16", LEADER, "calls", 1220, "about 43 for each command, most of them native calls once compiled"),
     Cost("SET 16", FOLLOWER, "events", 2, "the Append, the completion of the disk"),
     Cost("SET 16", FOLLOWER, "turns", 2, "one for each of these"),
     Cost("SET 16", FOLLOWER, "appends", 1, "the leader's batch is written as it is"),
     Cost("SET 16", FOLLOWER, "records", 1, "the same record"),
     Cost("SET 16", FOLLOWER, "peer_writes", 1, "AppendReply"),
     Cost("SET 16", FOLLOWER, "peer_bytes", 16, "a term and a position"),
-    Cost("SET 16", FOLLOWER, "calls", 524, "about 15 for each command, to put its key and count its memory"),
     Cost("SET", LEADER, "turns", 3, "as for sixteen"),
     Cost("SET", LEADER, "appends", 1, "as for sixteen"),
     Cost("SET", LEADER, "log_bytes", VALUE_AND_KEY_BYTES + 10 + 40, "header, chain and time for one command"),
-    Cost("SET", LEADER, "calls", 574, "what a record costs, whatever is in it"),
-    Cost("SET", FOLLOWER, "calls", 304, "as for sixteen"),
     Cost("GET 16", LEADER, "appends", 0, "a read is not logged"),
     Cost("GET 16", LEADER, "turns", 2, "one that asks, one that answers"),
     Cost("GET 16", LEADER, "events", 3, "one for the client, one for each follower"),
     Cost("GET 16", LEADER, "peer_writes", 2, "one round for all reads of a turn"),
     Cost("GET 16", LEADER, "peer_bytes", 46, "a heartbeat each"),
     Cost("GET 16", LEADER, "client_writes", 1, "the replies of one turn leave together"),
-    Cost("GET 16", LEADER, "calls", 657, "about 19 for each command beside what a round costs"),
-    Cost("GET 16", FOLLOWER, "calls", 130, "a heartbeat, answered on receipt"),
-    Cost("GET", LEADER, "calls", 371, "what a round costs"),
     Cost("forwarded 16", FOLLOWER, "client_writes", 1, "all replies together"),
     Cost("forwarded 16", LEADER, "records", 1, "commands that were forwarded together stay so"),
     Cost("follower GET 16", FOLLOWER, "peer_writes", 1, "one ReadIndex request for all"),
