@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 
 from tests.fault_matrix.traffic import options_for
-from tests.support.cluster.fixtures import clusters, pytest_runtest_makereport, started
+from tests.support.cluster.fixtures import clusters, is_timed, pytest_runtest_makereport, started
 from tests.support.cluster.harness import Cluster
 from tests.support.faults.cluster import SHORT_TIMEOUTS, FaultyCluster
 from tests.support.faults.fixtures import MakeFaulty, library, make_faulty
 from tests.torture.cluster import MakeProxied, ProxiedCluster
 
-__all__ = ["clusters", "library", "make_faulty", "pytest_runtest_makereport"]
+__all__ = ["clusters", "is_timed", "library", "make_faulty", "pytest_runtest_makereport"]
 
 
 @pytest.fixture

@@ -3,7 +3,8 @@
 Each row lists its tests by pytest ID, relative to `tests/`. A test in this directory has its rows' IDs in its name, and
 a row can also list tests from other suites. `python -m tests.fault_matrix` prints the table.
 
-The rows give the full durations and sizes, which KVNODE_TEST_MATRIX=full selects. By default they are scaled down.
+The rows give the full durations and sizes, which `pytest --full` selects. A limit on a latency or a rate is checked in
+the timing suite, where the fault lasts for at most 10 s.
 """
 
 from __future__ import annotations
@@ -291,7 +292,7 @@ ROWS = (
     ),
     Row(
         "D9",
-        "The n-th fsync fails with EIO on the leader or a follower, for each n up to KVNODE_TEST_FSYNCS",
+        "The n-th fsync fails with EIO on the leader or a follower, for each n up to 50",
         "The node exits with code 3 without acknowledging that batch, and verifies its log when it restarts. "
         "The others keep serving",
         (

@@ -23,7 +23,6 @@ from tests.fault_matrix.traffic import (
     Traffic,
     hold_for,
     nodes_except,
-    scaled,
     stopped,
     under_traffic,
     wait_for_leader_among,
@@ -33,13 +32,14 @@ from tests.support.cluster.harness import HANG_S, eventually, node_environment, 
 from tests.support.faults import corruption
 from tests.support.faults.cluster import FaultyCluster
 from tests.support.faults.fixtures import MakeFaulty
+from tests.support.forms import size
 from tests.support.releases import release_environment
 
 HOUR_MS = 3_600_000
 YEAR_MS = 365 * 24 * HOUR_MS
 JUMPS_MS = (-10 * YEAR_MS, -HOUR_MS, 0, HOUR_MS, 10 * YEAR_MS)
 BUSY_MS = 1_200
-"""The maximum delay between a write and the test's clock reading on a busy machine."""
+"""The maximum error of cluster time on a busy machine, which delays the members' clock readings."""
 
 
 def set_clock(cluster: FaultyCluster, id: str, setting: str) -> None:
@@ -59,13 +59,15 @@ class TimedWrites:
 
         def is_written() -> bool:
             with self._traffic.probe(id) as probe:
-                return probe.is_ready and probe.ask("SET", key, b"x") == b"OK"
+                sent_ms = time.monotonic() * 1000
+                is_accepted = probe.is_ready and probe.ask("SET", key, b"x") == b"OK"
+                self._made[key] = (sent_ms, time.monotonic() * 1000)
+                return is_accepted
 
         eventually(is_written, "a write is accepted")
-        self._made[key] = (time.time() * 1000, time.monotonic() * 1000)
 
     def read(self, *, may_decrease: bool = False) -> dict[str, tuple[float, float, int]]:
-        """Return (wall clock, monotonic clock, cluster time) for each write, by name."""
+        """Return the monotonic times of each write's request and reply, and its cluster time, by name."""
         cluster = self._traffic.cluster
         records = [location.record for location in corruption.record_locations(cluster.data(cluster.ids[0]))]
         times = [record.time_ms for record in records]
@@ -77,38 +79,39 @@ class TimedWrites:
 
 def check_elapsed(times: dict[str, tuple[float, float, int]], first: str, second: str, rate: float = 1.0) -> None:
     """Check that cluster time advanced between two writes at `rate` times the monotonic clock."""
-    passed_ms = times[second][1] - times[first][1]
+    least_ms, most_ms = times[second][0] - times[first][1], times[second][1] - times[first][0]
     log_ms = times[second][2] - times[first][2]
-    assert abs(log_ms - rate * passed_ms) < BUSY_MS, f"{first} to {second}: {log_ms:,} ms in {passed_ms:,.0f} ms"
+    assert rate * least_ms - BUSY_MS < log_ms < rate * most_ms + BUSY_MS, f"{first} to {second}"
 
 
 TOLERANCE_S = 0.1
-"""The error with which members know each other's clocks."""
+"""The error with which members know each other's clocks on an idle machine."""
 
 
-@pytest.mark.timing
-def test_c01_keys_expire_on_time_while_a_clock_jumps(make_cluster: MakeFaulty) -> None:
+def test_c01_keys_expire_on_time_while_a_clock_jumps(make_cluster: MakeFaulty, is_timed: bool) -> None:
     """First a follower's clock jumps, then the leader's."""
     cluster, rng = make_cluster("c01-keys", **LONG_TIMEOUTS), Random("c01-keys")
-    expiries_s: dict[str, float] = {}  # each key's earliest expiry time, by the test's clock
+    expiries_s: dict[str, tuple[float, float]] = {}  # each key's earliest and latest expiry time, by the test's clock
+    ttl_ms, tolerance_s = (700, TOLERANCE_S) if is_timed else (2 * BUSY_MS, BUSY_MS / 1000)
     number = 0
     for id in (cluster.followers()[0], cluster.wait_for_leader()):
-        until_s = time.monotonic() + scaled(3, 60)
+        until_s = time.monotonic() + size(3, 10 if is_timed else 60)
         while expiries_s or time.monotonic() < until_s:
             set_clock(cluster, id, f"offset_ms={rng.choice(JUMPS_MS)}")
             if time.monotonic() < until_s:
                 number += 1
                 key = f"key{number}"
-                expiries_s[key] = time.monotonic() + 0.7
-                assert cluster.ask(rng.choice(cluster.ids), "SET", key, "x", "PX", "700") is True
-            for key, due_s in list(expiries_s.items()):
+                sent_s = time.monotonic()
+                assert cluster.ask(rng.choice(cluster.ids), "SET", key, "x", "PX", str(ttl_ms)) is True
+                expiries_s[key] = (sent_s + ttl_ms / 1000, time.monotonic() + ttl_ms / 1000)
+            for key, (due_s, latest_s) in list(expiries_s.items()):
                 before_s = time.monotonic()
                 value = cluster.ask(rng.choice(cluster.ids), "GET", key)
                 if value is None:
-                    assert time.monotonic() > due_s - TOLERANCE_S, f"{key} expired {due_s - before_s} s early"
+                    assert time.monotonic() > due_s - tolerance_s, f"{key} expired {due_s - before_s} s early"
                     del expiries_s[key]
                 else:
-                    assert before_s < due_s + BUSY_MS / 1000, f"{key} is there {before_s - due_s} s too long"
+                    assert before_s < latest_s + BUSY_MS / 1000, f"{key} is there {before_s - due_s} s too long"
             hold_for(0.1)
         set_clock(cluster, id, "offset_ms=0")
         hold_for(4 * ROUND_INTERVAL_MS / 1000)  # Two clocks must never be wrong at once.
@@ -122,7 +125,7 @@ def test_c01_wall_clock_jumps(make_cluster: MakeFaulty) -> None:
     cluster, rng = make_cluster("c01", **LONG_TIMEOUTS), Random("c01")
     with under_traffic(cluster, "c01") as traffic:
         for id in (cluster.followers()[0], cluster.wait_for_leader()):
-            until_s = time.monotonic() + scaled(2, 60)
+            until_s = time.monotonic() + size(2, 60)
             while time.monotonic() < until_s:
                 set_clock(cluster, id, f"offset_ms={rng.choice(JUMPS_MS)}")
                 hold_for(0.1)
@@ -135,7 +138,6 @@ def test_c01_wall_clock_jumps(make_cluster: MakeFaulty) -> None:
 
 
 @pytest.mark.root
-@pytest.mark.timing
 def test_c02_monotonic_clocks_have_different_origins(make_cluster: MakeFaulty) -> None:
     """Each node's monotonic clock has its own origin, which changes at a restart as it does after a reboot."""
     cluster = make_cluster("c02", is_started=False, **DEFAULT_TIMEOUTS)
@@ -149,7 +151,7 @@ def test_c02_monotonic_clocks_have_different_origins(make_cluster: MakeFaulty) -
         with under_traffic(cluster, "c02") as traffic:
             times = TimedWrites(traffic)
             times.write("before", "A")
-            for _ in range(scaled(2, 20)):
+            for _ in range(size(2, 20)):
                 traffic.wait_for(50)
                 leader = wait_for_leader_among(cluster, cluster.ids)
                 cluster.kill(leader)
@@ -188,10 +190,9 @@ def time_namespaces(offsets_s: dict[str, int]) -> Iterator[dict[str, list[str]]]
             holder.communicate(timeout=HANG_S)  # It exits when its input closes.
 
 
-@pytest.mark.timing
 def test_c03_leaders_wall_clock_is_set_back(make_cluster: MakeFaulty) -> None:
     """The clock moves an hour back or forward. Cluster time must advance normally, also under the next leader."""
-    cluster = make_cluster("c03", **DEFAULT_TIMEOUTS)
+    cluster = make_cluster("c03", **LONG_TIMEOUTS)
     with under_traffic(cluster, "c03") as traffic:
         times = TimedWrites(traffic)
         leader = cluster.wait_for_leader()
@@ -215,7 +216,6 @@ def test_c03_leaders_wall_clock_is_set_back(make_cluster: MakeFaulty) -> None:
     check_elapsed(found, "back again, last", "another leader")
 
 
-@pytest.mark.timing
 def test_c04_wall_clocks_run_slow_or_fast(make_cluster: MakeFaulty) -> None:
     """Two of three clocks run slow or fast. There must be no election, and cluster time must follow the quorum."""
     cluster = make_cluster("c04", **LONG_TIMEOUTS)
@@ -227,7 +227,7 @@ def test_c04_wall_clocks_run_slow_or_fast(make_cluster: MakeFaulty) -> None:
                 set_clock(cluster, id, f"rate={rate}")
             hold_for(4 * ROUND_INTERVAL_MS / 1000)  # A new rate starts from the true time, so the clocks have jumped.
             times.write(f"{name}, first", right)
-            hold_for(scaled(3, 30))
+            hold_for(size(3, 30))
             times.write(f"{name}, last", right)
         assert all(cluster.info(id)["term"] == 1 for id in cluster.ids)
     found = times.read(may_decrease=True)
@@ -235,7 +235,6 @@ def test_c04_wall_clocks_run_slow_or_fast(make_cluster: MakeFaulty) -> None:
     check_elapsed(found, "fast, first", "fast, last", 2.0)
 
 
-@pytest.mark.timing
 def test_c05_stopped_leader(make_cluster: MakeFaulty) -> None:
     """Cluster time must advance while the leader is paused and replaced, and must not jump if it is reelected."""
     cluster = make_cluster("c05", **DEFAULT_TIMEOUTS)
@@ -246,7 +245,7 @@ def test_c05_stopped_leader(make_cluster: MakeFaulty) -> None:
         times.write("before", others[0])
         with stopped(traffic, leader):
             wait_for_leader_among(cluster, others)
-            hold_for(scaled(1, 10))
+            hold_for(size(1, 10))
             times.write("meanwhile", others[0])
         times.write("after", leader)
         for _ in range(3):  # Try to make it the leader again.

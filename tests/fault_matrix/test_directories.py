@@ -15,7 +15,7 @@ from kvnode.log.files import REAL
 from kvnode.log.identity import decode_identity
 from kvnode.log.record import SegmentHeader, decode_header, encode, encode_header
 from kvnode.log.segment import segment_name
-from tests.fault_matrix.traffic import scaled, under_traffic
+from tests.fault_matrix.traffic import under_traffic
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import Cluster, eventually
 from tests.support.cluster.restoring import NAME
@@ -23,6 +23,7 @@ from tests.support.cluster.restoring import restore as restore_member
 from tests.support.faults import corruption
 from tests.support.faults.cluster import EXIT_REFUSED, SHORT_TIMEOUTS
 from tests.support.faults.fixtures import MakeFaulty
+from tests.support.forms import size
 from tests.torture import checks
 
 MIB = 1024 * 1024
@@ -192,20 +193,20 @@ def test_d22_huge_sparse_segment(make_cluster: MakeFaulty) -> None:
             id = cluster.followers()[0]
             cluster.kill(id)
             path = last(cluster.data(id))
-            os.truncate(path, path.stat().st_size + scaled(128, 10 * 1024) * MIB)
+            os.truncate(path, path.stat().st_size + size(128, 10 * 1024) * MIB)
             with path.open("ab") as file:
                 file.write(junk)
             log_offset = len(cluster.log_text(id))
             cluster.launch(id)
-            eventually(lambda: cluster.maybe_info(id), "it serves", scaled(60, 1200))  # noqa: B023
+            eventually(lambda: cluster.maybe_info(id), "it serves", size(60, 1200))  # noqa: B023
             logged = cluster.log_text(id)[log_offset:]
             truncated = re.findall(r"Truncated (\d+) bytes", logged)  # The kill can also tear the last record.
-            assert any(int(size) > 64 * MIB for size in truncated) == bool(junk)
+            assert any(int(count) > 64 * MIB for count in truncated) == bool(junk)
             assert cluster.peak_bytes(id) < PEAK_BYTES_MAX
 
 
 PEAK_BYTES_MAX = 128 * MIB
-SEGMENTS = scaled(2_000, 100_000)
+SEGMENTS = size(2_000, 100_000)
 BYTES_PER_SEGMENT = 2048
 
 
@@ -218,7 +219,7 @@ def test_d22_very_many_segments(make_cluster: MakeFaulty) -> None:
     cluster.kill("A")
     make_segments(cluster.data("A"), SEGMENTS)
     cluster.launch("A")
-    eventually(lambda: cluster.maybe_info("A"), "it serves", scaled(60, 600))
+    eventually(lambda: cluster.maybe_info("A"), "it serves", size(60, 600))
     cluster.wait_for_leader()
     assert client.dbsize() == 1 + SEGMENTS
     assert cluster.descriptors("A") <= before[0] + 3

@@ -14,14 +14,12 @@ import pytest
 from kvnode.log.directory import read_mark
 from kvnode.log.files import REAL
 from tests.fault_matrix.traffic import (
-    DEFAULT_TIMEOUTS,
-    IS_FULL,
     LONG_TIMEOUTS,
     NOISE_MS,
     SLOWDOWN_MAX,
     nodes_except,
     p99,
-    scaled,
+    timeouts_for,
     under_traffic,
     wait_for_leader_among,
 )
@@ -37,6 +35,7 @@ from tests.support.faults.cluster import (
 )
 from tests.support.faults.fixtures import MakeFaulty, small_disks
 from tests.support.faults.small_disks import SmallDisks
+from tests.support.forms import size
 
 __all__ = ["small_disks"]
 
@@ -46,7 +45,7 @@ def test_d05_flipped_bytes_at_a_minority(make_cluster: MakeFaulty) -> None:
     cluster, rng = make_cluster("d05", segment_bytes=16384, **SHORT_TIMEOUTS), Random("d05")
     with under_traffic(cluster, "d05") as traffic:
         traffic.wait_for(500)
-        for number in range(scaled(5, 64)):
+        for number in range(size(5, 64)):
             leader = wait_for_leader_among(cluster, cluster.ids)
             id = leader if number % 3 == 2 else nodes_except(cluster, leader)[number % 2]
             cluster.kill(id)
@@ -102,20 +101,20 @@ def _overwrite(path: Path, offset: int, data: bytes) -> None:
         file.write(data)
 
 
-PARTIAL_SIZES = (1, 10, 11, 40, -1) if not IS_FULL else (*range(1, 70), -1, -2)
+PARTIAL_SIZES = size((1, 10, 11, 40, -1), (*range(1, 70), -1, -2))
 
 
 def test_d11_part_of_a_write_then_an_error(make_cluster: MakeFaulty) -> None:
     """The node exits, and recovery removes the partial record. A short write without an error is completed."""
     cluster = make_cluster("d11", **SHORT_TIMEOUTS)
     with under_traffic(cluster, "d11") as traffic:
-        for number, size in enumerate(PARTIAL_SIZES):
+        for number, length in enumerate(PARTIAL_SIZES):
             leader = wait_for_leader_among(cluster, cluster.ids)
             id = leader if number % 2 else nodes_except(cluster, leader)[0]
-            cluster.inject_faults(id, f"pwrite .log$ short={abs(size)}")
+            cluster.inject_faults(id, f"pwrite .log$ short={abs(length)}")
             traffic.wait_for(10)
             log_offset = len(cluster.log_text(id))
-            cluster.inject_faults(id, f"pwrite .log$ n=3 short={size} | pwrite .log$ from=4 EIO")
+            cluster.inject_faults(id, f"pwrite .log$ n=3 short={length} | pwrite .log$ from=4 EIO")
             assert cluster.wait_for_exit(id) == EXIT_DISK_FAILED
             check_fatal_error(cluster, id, cluster.log_text(id)[log_offset:], "Input/output error")
             cluster.clear_faults(id)
@@ -131,15 +130,15 @@ def slow_fsyncs(cluster: FaultyCluster, id: str, ms: int) -> Iterator[None]:
     cluster.clear_faults(id)
 
 
-DELAYS_MS = (50, 1000) if not IS_FULL else (50, 1000, 10_000)
+DELAYS_MS = size((50, 1000), (50, 1000, 10_000))
 
 
-def test_d14_slow_fsync_of_the_leader(make_cluster: MakeFaulty) -> None:
+def test_d14_slow_fsync_of_the_leader(make_cluster: MakeFaulty, is_timed: bool) -> None:
     """The leader is replaced only if an fsync outlasts the election timeout."""
-    cluster = make_cluster("d14.leader", **DEFAULT_TIMEOUTS)
+    cluster = make_cluster("d14.leader", **timeouts_for(is_timed))
     with under_traffic(cluster, "d14.leader") as traffic:
         traffic.wait_for(100)
-        for ms in DELAYS_MS:
+        for ms in (50, 1000) if is_timed else size((50, 3000), (50, 3000, 10_000)):
             slow = cluster.wait_for_leader()
             with slow_fsyncs(cluster, slow, ms):
                 if ms == 50:
@@ -151,8 +150,7 @@ def test_d14_slow_fsync_of_the_leader(make_cluster: MakeFaulty) -> None:
                     assert cluster.info(slow)["role"] != "leader"
 
 
-@pytest.mark.timing
-def test_d14_slow_fsync_of_a_follower(make_cluster: MakeFaulty) -> None:
+def test_d14_slow_fsync_of_a_follower(make_cluster: MakeFaulty, is_timed: bool) -> None:
     cluster = make_cluster("d14.follower", **LONG_TIMEOUTS)
     with under_traffic(cluster, "d14.follower") as traffic:
         traffic.wait_for(100)
@@ -168,7 +166,8 @@ def test_d14_slow_fsync_of_a_follower(make_cluster: MakeFaulty) -> None:
                 traffic.wait_for(200)
                 until_s = time.monotonic()
             during = p99(traffic.latencies_ms(others, slow_s, until_s))
-            assert during < SLOWDOWN_MAX * max(before, NOISE_MS), f"p99 {before:.0f} ms, with {ms} ms {during:.0f} ms"
+            if is_timed:
+                assert during < SLOWDOWN_MAX * max(before, NOISE_MS), f"p99 {before:.0f} ms, with {ms} ms {during:.0f}"
     assert all(cluster.info(id)["term"] == 1 for id in cluster.ids)
 
 

@@ -1,7 +1,7 @@
 """Row P7: kills a node with SIGKILL before and after each action that sends a message or changes the disk.
 
 Other tests cover disk calls (test_crashes.py and test_corruption_repair.py in tests/faults) and recovery (test_p09). By
-default this covers messages, replies and log truncation. KVNODE_TEST_MATRIX=full covers every point in every role.
+default this covers messages, replies and log truncation. `--full` covers every point in every role.
 """
 
 from __future__ import annotations
@@ -13,11 +13,12 @@ import pytest
 
 from kvnode.node.peers import wire
 from kvnode.raft import messages as m
-from tests.fault_matrix.traffic import IS_FULL, Traffic, under_traffic, wait_for_leader_among
+from tests.fault_matrix.traffic import Traffic, under_traffic, wait_for_leader_among
 from tests.support.cluster.harness import eventually
 from tests.support.faults import corruption
 from tests.support.faults.cluster import KILLED, SHORT_TIMEOUTS, FaultyCluster
 from tests.support.faults.fixtures import MakeFaulty
+from tests.support.forms import size
 from tests.torture.checks import require
 
 LEADER, FOLLOWER, VOTER = "leader", "follower", "voter or candidate"
@@ -87,10 +88,10 @@ def kill_at(traffic: Traffic, cluster: FaultyCluster, role: str, rule: str, turn
 
 def test_p07_killed_at_each_failpoint(make_cluster: MakeFaulty) -> None:
     cluster, rng = make_cluster("p07", **SHORT_TIMEOUTS | {"segment_bytes": 16384}), Random("p07")
-    points = MESSAGES + CALLS if IS_FULL else MESSAGES
+    points = size(MESSAGES, MESSAGES + CALLS)
     with under_traffic(cluster, "p07") as traffic:
         for number, point in enumerate(points):
-            for role in point.roles if IS_FULL else [point.roles[number % len(point.roles)]]:
+            for role in size([point.roles[number % len(point.roles)]], point.roles):
                 kill_at(traffic, cluster, role, point.rule.format(n=rng.randrange(1, 30)), number)
                 traffic.wait_for(20)
 
@@ -105,7 +106,7 @@ TRUNCATION_CRASHES = [
 """The order matters: every crash but the last leaves the truncation unfinished for the next start."""
 
 
-@pytest.mark.parametrize("lose", ["", " lose"] if IS_FULL else [" lose"])
+@pytest.mark.parametrize("lose", size([" lose"], ["", " lose"]))
 def test_p07_killed_while_truncating_uncommitted_records(make_cluster: MakeFaulty, lose: str) -> None:
     """A leader without a quorum appends records and is replaced, so it must truncate them when it rejoins."""
     cluster = make_cluster(f"p07.cut{lose}", **SHORT_TIMEOUTS)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.fault_matrix.traffic import scaled
+from tests.support.forms import size
 from tests.torture.run import Run
 
 FAULTS_OF_ROWS = {
@@ -20,9 +20,13 @@ FAULTS_OF_ROWS = {
 }
 
 
-@pytest.mark.parametrize("row", FAULTS_OF_ROWS)
-def test_n08_n09_n10_n14_p03_p08_d01_torture_with_one_fault(tmp_path: Path, library: Path, row: str) -> None:
-    for number, kind in enumerate(FAULTS_OF_ROWS[row]):
-        totals = Run(tmp_path / str(number), library, number, rounds=scaled(1, 20), kinds=[kind], log=print).run()
-        assert totals.violations == []
-        assert totals.faults[kind] > 0
+@pytest.mark.parametrize(
+    ("seed", "kind"),
+    [pytest.param(*case, id=f"{row} {case[1]}") for row, kinds in FAULTS_OF_ROWS.items() for case in enumerate(kinds)],
+)
+def test_n08_n09_n10_n14_p03_p08_d01_torture_with_one_fault(
+    tmp_path: Path, library: Path, seed: int, kind: str
+) -> None:
+    totals = Run(tmp_path, library, seed, rounds=size(1, 20), kinds=[kind], log=print).run()
+    assert totals.violations == []
+    assert totals.faults[kind] > 0

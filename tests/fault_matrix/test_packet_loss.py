@@ -15,10 +15,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.fault_matrix.traffic import LONG_TIMEOUTS, scaled, under_traffic
+from tests.fault_matrix.traffic import LONG_TIMEOUTS, under_traffic
 from tests.support.cluster.fixtures import started
 from tests.support.faults.cluster import FaultyCluster
 from tests.support.faults.fixtures import MakeFaulty
+from tests.support.forms import size
 
 LOST_PERCENT = 30
 ROUND_REPLIES, ROUND_S, BAD_LUCK_S = 60, 60, 120
@@ -103,10 +104,10 @@ def test_n09_lost_packets(make_cluster: MakeFaulty, namespace: Namespace) -> Non
         traffic.wait_for(100)
         namespace.drop_packets(LOST_PERCENT, list(cluster.peer_ports.values()))
         try:
-            rounds, began_s = scaled(1, 15), time.monotonic()
+            rounds, began_s = size(1, 15), time.monotonic()
             for _ in range(rounds):
                 traffic.wait_for(ROUND_REPLIES, ROUND_S + BAD_LUCK_S)
             assert time.monotonic() - began_s < rounds * ROUND_S + BAD_LUCK_S
-            assert namespace.dropped_packets() > scaled(20, 1000)
+            assert namespace.dropped_packets() > size(20, 1000)
         finally:
             namespace.heal()

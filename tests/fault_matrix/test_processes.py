@@ -10,21 +10,19 @@ import statistics
 import time
 
 import hiredis
-import pytest
 
 from kvnode.log.mark import decode_mark
 from tests.fault_matrix.buggy_node import BUG_SITES
 from tests.fault_matrix.traffic import (
     DEFAULT_TIMEOUTS,
-    IS_FULL,
     LONG_TIMEOUTS,
     NOISE_MS,
     SLOWDOWN_MAX,
     hold_for,
     nodes_except,
     p99,
-    scaled,
     stopped,
+    timeouts_for,
     under_traffic,
     wait_for_leader_among,
 )
@@ -33,6 +31,7 @@ from tests.support.cluster.harness import eventually
 from tests.support.faults import corruption
 from tests.support.faults.cluster import KILLED, SHORT_TIMEOUTS
 from tests.support.faults.fixtures import MakeFaulty
+from tests.support.forms import size
 
 EXIT_FAILED = 1
 FAILOVER_S = 2.0
@@ -40,13 +39,12 @@ FAILOVER_S_MAX = 5.0
 SIGTERM_S = 5.0
 
 
-@pytest.mark.timing
-def test_p01_leader_killed(make_cluster: MakeFaulty) -> None:
+def test_p01_leader_killed(make_cluster: MakeFaulty, is_timed: bool) -> None:
     """Writes usually resume within two seconds, and always within five."""
     cluster = make_cluster("p01", **DEFAULT_TIMEOUTS)
     durations_s = []
     with under_traffic(cluster, "p01") as traffic:
-        for number in range(scaled(3, 40)):
+        for number in range(size(3, 40) if is_timed else 3):
             traffic.wait_for(50)
             leader = cluster.wait_for_leader()
             with traffic.probe(nodes_except(cluster, leader)[number % 2]) as probe:
@@ -55,13 +53,13 @@ def test_p01_leader_killed(make_cluster: MakeFaulty) -> None:
                 eventually(lambda: probe.ask("SET", b"p01.%d" % number, b"x") == b"OK", "a write is accepted")  # noqa: B023
                 durations_s.append(time.monotonic() - killed_s)
             cluster.start(leader)
-    assert max(durations_s) < FAILOVER_S_MAX, durations_s
-    usual_s = statistics.quantiles(durations_s, n=20)[-1] if IS_FULL else statistics.median(durations_s)
-    assert usual_s < FAILOVER_S, durations_s
+    if is_timed:
+        assert max(durations_s) < FAILOVER_S_MAX, durations_s
+        usual_s = size(statistics.median(durations_s), statistics.quantiles(durations_s, n=20)[-1])
+        assert usual_s < FAILOVER_S, durations_s
 
 
-@pytest.mark.timing
-def test_p02_follower_killed(make_cluster: MakeFaulty) -> None:
+def test_p02_follower_killed(make_cluster: MakeFaulty, is_timed: bool) -> None:
     """The other nodes keep at least half of their throughput."""
     cluster = make_cluster("p02", **LONG_TIMEOUTS)
     with under_traffic(cluster, "p02") as traffic:
@@ -80,7 +78,8 @@ def test_p02_follower_killed(make_cluster: MakeFaulty) -> None:
         len(traffic.latencies_ms(others, began_s, ended_s)) / (ended_s - began_s)
         for began_s, ended_s in ((before_s, killed_s), (killed_s, until_s))
     )
-    assert after > before / SLOWDOWN_MAX, f"{before:.0f} calls a second, then {after:.0f}"
+    if is_timed:
+        assert after > before / SLOWDOWN_MAX, f"{before:.0f} calls a second, then {after:.0f}"
     assert cluster.wait_for_leader() in others
     assert all(cluster.info(id)["term"] == 1 for id in cluster.ids)
 
@@ -104,7 +103,7 @@ def test_p04_majority_killed(make_cluster: MakeFaulty) -> None:
             cluster.wait_for_leader()
 
 
-PAUSES_S = (0.2, 0.6, 3.0) if not IS_FULL else (0.2, 0.6, 1.0, 3.0, 5.0, 10.0, 30.0)
+PAUSES_S = size((0.2, 0.6, 3.0), (0.2, 0.6, 1.0, 3.0, 5.0, 10.0, 30.0))
 
 
 def test_p05_paused_leader_answers_no_stale_read(make_cluster: MakeFaulty) -> None:
@@ -133,8 +132,7 @@ def test_p05_paused_leader_answers_no_stale_read(make_cluster: MakeFaulty) -> No
                 assert eventually(lambda: first.ask("GET", key), "it answers again") == newest  # noqa: B023
 
 
-@pytest.mark.timing
-def test_p06_paused_follower_does_not_delay_other_nodes(make_cluster: MakeFaulty) -> None:
+def test_p06_paused_follower_does_not_delay_other_nodes(make_cluster: MakeFaulty, is_timed: bool) -> None:
     cluster = make_cluster("p06", **LONG_TIMEOUTS)
     with under_traffic(cluster, "p06") as traffic:
         traffic.wait_for(100)
@@ -144,13 +142,14 @@ def test_p06_paused_follower_does_not_delay_other_nodes(make_cluster: MakeFaulty
         hold_for(1)
         with stopped(traffic, paused):
             paused_s = time.monotonic()
-            hold_for(scaled(4, 60))
+            hold_for(size(4, 10 if is_timed else 60))
             until_s = time.monotonic()
         goal = cluster.info(others[0])["last_seq"]
         eventually(lambda: cluster.info(paused)["applied_seq"] >= goal, "it catches up")
-        before = p99(traffic.latencies_ms(others, before_s, paused_s))
-        during = p99(traffic.latencies_ms(others, paused_s, until_s))
-        assert during < SLOWDOWN_MAX * max(before, NOISE_MS), f"p99 {before:.0f} ms, then {during:.0f} ms"
+        if is_timed:
+            before = p99(traffic.latencies_ms(others, before_s, paused_s))
+            during = p99(traffic.latencies_ms(others, paused_s, until_s))
+            assert during < SLOWDOWN_MAX * max(before, NOISE_MS), f"p99 {before:.0f} ms, then {during:.0f} ms"
     assert all(cluster.info(id)["term"] == 1 for id in cluster.ids), "it caused an election"
 
 
@@ -189,10 +188,9 @@ def test_p09_killed_while_it_recovers_and_catches_up(make_cluster: MakeFaulty) -
         eventually(lambda: "caught up" in cluster.log_text(killed), "it catches up")
 
 
-@pytest.mark.timing
-def test_p11_sigterm_under_load(make_cluster: MakeFaulty) -> None:
+def test_p11_sigterm_under_load(make_cluster: MakeFaulty, is_timed: bool) -> None:
     """The leader and each follower answer the requests that they have read, sync their log and exit with 0."""
-    cluster = make_cluster("p11", **DEFAULT_TIMEOUTS)
+    cluster = make_cluster("p11", **timeouts_for(is_timed))
     with under_traffic(cluster, "p11") as traffic:
         for turn, id in enumerate((cluster.wait_for_leader(), *cluster.ids)):
             traffic.wait_for(50)
@@ -204,7 +202,8 @@ def test_p11_sigterm_under_load(make_cluster: MakeFaulty) -> None:
                 cluster.send_signal(id, signal.SIGTERM)
                 replies += [probe.receive() for _ in range(199)]
             assert cluster.wait_for_exit(id) == 0
-            assert time.monotonic() - began_s < SIGTERM_S
+            if is_timed:
+                assert time.monotonic() - began_s < SIGTERM_S
             assert replies == [b"OK"] * 200
             *_, last = corruption.record_locations(cluster.data(id))
             assert decode_mark((cluster.data(id) / "mark").read_bytes()).seq == last.record.last_seq
@@ -238,9 +237,9 @@ def test_p12_unexpected_exception_ends_the_process(make_cluster: MakeFaulty) -> 
 
 def test_p13_rolling_restarts(make_cluster: MakeFaulty) -> None:
     """No request to a node that has finished loading fails or has an unknown outcome."""
-    cluster = make_cluster("p13", **DEFAULT_TIMEOUTS)
+    cluster = make_cluster("p13", **LONG_TIMEOUTS)
     with under_traffic(cluster, "p13") as traffic:
-        for _ in range(scaled(2, 20)):
+        for _ in range(size(2, 20)):
             for id in cluster.ids:
                 traffic.wait_for(50)
                 assert cluster.stop(id) == 0

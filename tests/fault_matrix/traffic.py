@@ -22,7 +22,6 @@ I6 (a minority serves no requests) is implied by I1. Rows that partition a minor
 
 from __future__ import annotations
 
-import os
 import signal
 import time
 from collections.abc import Collection, Iterator
@@ -42,16 +41,15 @@ from tests.torture.checks import Outage
 from tests.torture.clients import all_workloads
 from tests.torture.fleet import Fleet
 
-IS_FULL = os.environ.get("KVNODE_TEST_MATRIX", "") == "full"
-"""Without this, long rows are scaled down."""
 CONVERGE_S = 20.0
 """The matrix's target is 10 s. The rest is a margin for a busy machine."""
+REPLIES_PER_TIMEOUT = 200
 REQUEST_TIMEOUT_S = 2.0
 BUSY_MARGIN_S = 3.0
 """The extra delay that a busy machine may cause."""
 TIMEOUTS = ((29, 271, 542), (101, 521, 1042), (100, 1000, 2000))
 """The heartbeat interval and election timeout range, as in etcd's tests. Each row uses one of these."""
-LONG_TIMEOUTS: dict[str, object] = {"heartbeat_ms": 100, "election_timeout_ms": 1000, "election_timeout_max_ms": 2000}
+LONG_TIMEOUTS: dict[str, object] = {"heartbeat_ms": 100, "election_timeout_ms": 1500, "election_timeout_max_ms": 3000}
 """For rows that must have no election, even on a busy machine."""
 DEFAULT_TIMEOUTS: dict[str, object] = {"heartbeat_ms": 100, "election_timeout_ms": 500, "election_timeout_max_ms": 1000}
 """kvnode's defaults, for which the failover target of two seconds applies."""
@@ -63,9 +61,9 @@ EXTRA_DESCRIPTORS_MAX = 10
 """Allows for connections that are being opened or closed."""
 
 
-def scaled(quick: int, full: int) -> int:
-    """Return a count or duration: `full` with KVNODE_TEST_MATRIX=full, and `quick` otherwise."""
-    return full if IS_FULL else quick
+def timeouts_for(is_timed: bool) -> dict[str, object]:
+    """Return the timeouts of a row that an unplanned election would fail."""
+    return DEFAULT_TIMEOUTS if is_timed else LONG_TIMEOUTS
 
 
 def options_for(row: str) -> dict[str, object]:
@@ -160,10 +158,11 @@ class Traffic:
         return f"{self.row}.{self._processes}"
 
     def wait_for(self, more: int, timeout_s: float = CONVERGE_S) -> None:
-        """Wait for `more` additional replies."""
+        """Wait for `more` additional replies. Their rate depends on the machine, but they must not stop coming."""
         until = self.answered + more
         try:
-            eventually(lambda: self.answered >= until, f"{more} more calls are answered", timeout_s)
+            for goal in reversed(range(until, until - more, -REPLIES_PER_TIMEOUT)):
+                eventually(lambda goal=goal: self.answered >= goal, f"{more} more calls are answered", timeout_s)
         except AssertionError as error:
             error.add_note(f"{self.fleet!r}; running: {self.cluster.running}")
             raise

@@ -141,8 +141,8 @@ OTHER_GAPS: Corruptions = [flip_one, flip_first_record, zero_a_block, remove_the
 
 
 def parametrize_corruptions(some: Corruptions, others: Corruptions) -> pytest.MarkDecorator:
-    """Run `others` only in the long suite. tests/unit/log covers all of these cases without real nodes."""
-    parts = [some, pytest.param(others, marks=pytest.mark.long)]
+    """Mark `others` as slow. tests/unit/log covers all of these cases without real nodes."""
+    parts = [some, pytest.param(others, marks=pytest.mark.slow)]
     return pytest.mark.parametrize("corruptions", parts, ids=["some", "others"])
 
 
@@ -267,7 +267,7 @@ REPAIR_CRASHES = [
 ]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_repair_resumes_after_a_crash(cluster: FaultyCluster) -> None:
     """Crash the node at each kind of disk call. Every restart must continue with the remaining gaps."""
     results = fill(cluster)
@@ -299,7 +299,7 @@ RECOVERY_CRASHES = [
 ]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_node_with_lost_data_stays_a_non_voter_after_a_crash_in_recovery(cluster: FaultyCluster) -> None:
     """Recovery must make the node a non-voter before it changes anything else."""
     results = fill(cluster)
@@ -319,7 +319,7 @@ def test_node_with_lost_data_stays_a_non_voter_after_a_crash_in_recovery(cluster
     check_repaired(cluster, results)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_nodes_with_different_gaps_repair_each_other(cluster: FaultyCluster) -> None:
     """Each node has lost different entries, so none can become the leader before it is repaired."""
     results = fill(cluster)
@@ -423,7 +423,7 @@ def forge_and_start(cluster: FaultyCluster, id: str, part: float, *, rules: str 
     assert "set aside: this log is not the cluster's" in cluster.log_text(id)[log_offset:]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_diverged_log_with_valid_checksums_is_resynced(cluster: FaultyCluster) -> None:
     """A node whose log differs from the majority's becomes a non-voter and fetches the majority's log."""
     results = fill(cluster)
@@ -441,7 +441,7 @@ def test_diverged_log_with_valid_checksums_is_resynced(cluster: FaultyCluster) -
     check_repaired(cluster, results)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_two_diverged_nodes_acknowledge_nothing_until_the_third_returns(make_faulty: MakeFaulty) -> None:
     """Two nodes cannot tell which log is correct. The majority's log wins, whichever of them was the leader."""
     cluster = make_faulty(segment_bytes=16384, request_timeout_ms=1000)
@@ -475,7 +475,7 @@ def test_segment_that_is_unreadable_at_startup_is_repaired(cluster: FaultyCluste
     check_repaired(cluster, results)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_follower_catches_up_despite_a_read_error_on_the_leader(cluster: FaultyCluster) -> None:
     results = fill(cluster)
     leader, lagging = leader_and_follower(cluster, 0)

@@ -54,7 +54,7 @@ HARD_STATE_CRASHES = [
 """Crash points in saving the term and vote. A follower reaches them in the election after the leader's crash."""
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_acknowledged_writes_survive_a_crash_at_each_disk_call(cluster_of_five: FaultyCluster) -> None:
     """Crash the leader and up to two followers of a five-node cluster at a time, then restart them (P7)."""
     cluster, rng = cluster_of_five, random.Random(SEED)

@@ -33,7 +33,7 @@ def test_corrupt_newest_checkpoint_and_low_disk_space_lose_nothing(small_disks):
     assert "fetching a checkpoint" not in cluster.log_text("B")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_overwrites_continue_on_small_disks_with_a_member_down(small_disks):
     """The data takes 18 MB of 64 MiB, and the disk is no larger than checkpoint_min_bytes."""
     cluster = small_disks

@@ -13,7 +13,7 @@ from tests.support.cluster.web import fetch
 from tests.support.faults import corruption
 from tests.support.faults.cluster import current_leader, leader_and_follower
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

@@ -76,7 +76,7 @@ def test_writes_continue_while_one_disk_is_full(small_disks: SmallDisks) -> None
     assert {id: cluster.pid(id) for id in cluster.running} == pids
 
 
-@pytest.mark.parametrize("small_disks", [pytest.param("tmpfs", marks=pytest.mark.long), "ext4"], indirect=True)
+@pytest.mark.parametrize("small_disks", [pytest.param("tmpfs", marks=pytest.mark.slow), "ext4"], indirect=True)
 def test_cluster_with_all_disks_full_serves_reads_and_refuses_writes(small_disks: SmallDisks) -> None:
     """Elections and restarts also keep working, and writes resume when space is freed."""
     cluster = small_disks
@@ -214,7 +214,7 @@ FULL_CALLS = [
 """Faults in an append or a segment rollover. `short=-1` writes all but the last byte."""
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_disk_that_fills_during_a_write_leaves_no_partial_record(cluster: FaultyCluster) -> None:
     """The disk fills up at various points in a write, alternately on the leader and on a follower."""
     pids = {id: cluster.pid(id) for id in cluster.ids}

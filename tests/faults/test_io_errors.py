@@ -2,8 +2,6 @@
 
 The other nodes must keep serving, and no acknowledged write may be lost. In a five-node cluster, the leader and other
 nodes fail together and are restarted before the next fault.
-
-KVNODE_TEST_FSYNCS sets how many of the first fsync calls are tested (default: 4).
 """
 
 from __future__ import annotations
@@ -25,8 +23,10 @@ from tests.support.faults.cluster import (
     leader_and_follower,
     wait_for_a_leader,
 )
+from tests.support.forms import size
 
-FSYNCS = int(os.environ.get("KVNODE_TEST_FSYNCS", "4"))
+FSYNCS = size(4, 50)
+"""How many of the first fsync calls are tested."""
 
 
 def test_node_exits_after_a_failed_fsync_and_rejoins(cluster_of_five: FaultyCluster) -> None:
@@ -61,7 +61,7 @@ def reason_of(rules: str) -> str:
     return os.strerror(getattr(errno, rules.split()[-1]))
 
 
-@pytest.mark.parametrize("half", [0, pytest.param(1, marks=pytest.mark.long)])
+@pytest.mark.parametrize("half", [0, pytest.param(1, marks=pytest.mark.slow)])
 def test_node_exits_after_an_io_error_and_rejoins(cluster_of_five: FaultyCluster, half: int) -> None:
     """Inject each fault on the leader in one half of the test, and on a follower in the other.
 

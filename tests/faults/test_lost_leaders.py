@@ -66,7 +66,7 @@ QUICK_CASES = 2
 @pytest.mark.parametrize(
     "end",
     [
-        pytest.param(end, marks=[pytest.mark.long] * (number >= QUICK_CASES))
+        pytest.param(end, marks=[pytest.mark.slow] * (number >= QUICK_CASES))
         for number, end in enumerate(FOLLOWER_CRASHES)
     ],
 )

@@ -55,7 +55,7 @@ def test_short_torture_run_has_no_violations(tmp_path: Path, library: Path, is_t
     assert not [each for each in tmp_path.iterdir() if each.name.startswith("cluster")]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_cluster_recovers_from_every_kind_of_fault(tmp_path: Path, library: Path) -> None:
     """Inject every entry of FAULTS, in batches."""
     kinds = sorted(FAULTS)

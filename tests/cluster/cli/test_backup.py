@@ -169,7 +169,7 @@ def test_a_node_without_a_quorum_is_backed_up_with_a_warning(make_cluster: MakeC
     assert len(node.addresses) == 1, "no other member may supply its log"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_stale_member_does_not_supply_the_backup(make_cluster: MakeCluster, tmp_path: Path) -> None:
     """The member is stale because it was restored from an earlier backup, so the others refuse it."""
     cluster = started(make_cluster("ABC", {"cluster_version_max": 2}))  # No identity tells the two backups apart.

@@ -255,7 +255,7 @@ def test_an_interrupted_repair_resumes(cluster: Cluster) -> None:
     check_intact(cluster, stopped)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_repeated_kills_during_a_repair_add_no_corruption(cluster: Cluster) -> None:
     stopped, leader = stop_and_corrupt(cluster)
     data = cluster.data(stopped)
@@ -273,7 +273,7 @@ def test_repeated_kills_during_a_repair_add_no_corruption(cluster: Cluster) -> N
     check_intact(cluster, stopped)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_repair_survives_kills_while_it_replaces_files(cluster: Cluster) -> None:
     """Each kill comes after a random number of files have changed."""
     stopped, leader = stop_and_corrupt(cluster)
@@ -316,7 +316,7 @@ def test_repair_continues_after_its_source_restarts(cluster: Cluster) -> None:
     check_intact(cluster, stopped)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_repair_switches_to_another_member_if_its_source_dies(cluster: Cluster) -> None:
     stopped, leader = stop_and_corrupt(cluster)
     other = next(id for id in cluster.running if id != leader)
@@ -340,7 +340,7 @@ def test_repair_switches_to_another_member_if_its_source_dies(cluster: Cluster) 
 # Verifying running nodes
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_verify_passes_on_running_nodes_under_load(cluster: Cluster) -> None:
     with load(cluster, "key", pipeline=8, value_bytes=500, pause_ms=20) as writers:
         for _ in range(3):

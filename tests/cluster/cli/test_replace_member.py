@@ -73,7 +73,7 @@ def follow_procedure(cluster: Machines, id: str) -> None:
     assert cluster.info(id)["may_vote"] == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_dead_follower_and_a_dead_leader_are_replaced_under_load(
     machines: Machines, make_cluster: MakeCluster
 ) -> None:
@@ -102,7 +102,7 @@ def test_a_dead_follower_and_a_dead_leader_are_replaced_under_load(
         each.check(client)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_old_machine_and_a_survivor_with_the_old_list_form_no_quorum(
     machines: Machines, make_cluster: MakeCluster
 ) -> None:
@@ -136,7 +136,7 @@ def test_the_old_machine_and_a_survivor_with_the_old_list_form_no_quorum(
     assert "unexpected file '" not in kvnode("verify", str(cluster.data("B"))).stdout
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_mistakes_change_nothing(machines: Machines, make_cluster: MakeCluster) -> None:
     cluster = started(machines)
     twin = copy_of(cluster, make_cluster, "C")
@@ -159,7 +159,7 @@ def test_mistakes_change_nothing(machines: Machines, make_cluster: MakeCluster) 
     outcomes.check(cluster.client("C"))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_two_of_five_machines_are_replaced_together(make_cluster: MakeCluster) -> None:
     cluster = started(make_cluster("ABCDE"))
     with load(cluster, "key", "C", clients=1, pause_ms=2) as writers:
@@ -175,7 +175,7 @@ def test_two_of_five_machines_are_replaced_together(make_cluster: MakeCluster) -
     outcomes.check(cluster.client("E"))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_hostname_moves_to_the_new_machine(make_cluster: MakeCluster, tmp_path: Path) -> None:
     names = PreloadedResolver(tmp_path)
     names.set(0, "127.0.0.1", "a.test", "b.test", "c.test")
@@ -202,7 +202,7 @@ def test_a_hostname_moves_to_the_new_machine(make_cluster: MakeCluster, tmp_path
     outcomes.check(new.client("C"))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_new_address_is_used_only_after_it_is_saved(machines: Machines, make_cluster: MakeCluster) -> None:
     cluster = started(machines)
     lose_machine(cluster, make_cluster, "C")

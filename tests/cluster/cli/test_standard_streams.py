@@ -53,7 +53,7 @@ def run(cluster: Cluster, command: str, into: str = "", **variables: str) -> tup
     return done.returncode, done.stdout, done.stderr
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("command", COMMANDS)
 def test_tools_handle_closed_and_full_standard_streams(cluster: Cluster, command: str) -> None:
     assert run(cluster, command, "| true") == (0, "", "")

@@ -45,7 +45,7 @@ def transaction(client: redis.Redis) -> list[int]:
     return [first, second]
 
 
-@pytest.mark.parametrize("rounds", [2, pytest.param(34, marks=pytest.mark.long)])
+@pytest.mark.parametrize("rounds", [2, pytest.param(34, marks=pytest.mark.slow)])
 def test_repeated_transfers_under_load_fail_no_request(shared: Cluster, rounds: int) -> None:
     stop = Event()
     counts: dict[tuple[str, Callable[[redis.Redis], list[int]]], list[int]] = {
@@ -105,7 +105,7 @@ def test_the_command_reports_each_outcome_with_its_exit_code(cluster: Cluster) -
     assert (code, text.startswith(f"kvnode: there is no leader. {leader} cannot reach")) == (1, True)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_leader_stays_if_the_target_freezes(make_cluster: MakeCluster) -> None:
     # The timeout is long, so the leader does not notice the freeze before the request arrives.
     options = {"election_timeout_ms": 8000, "election_timeout_max_ms": 9000, "request_timeout_ms": 30_000}
@@ -117,7 +117,7 @@ def test_the_leader_stays_if_the_target_freezes(make_cluster: MakeCluster) -> No
     assert cluster.client(leader).incr("counter") == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("release", ["0.1.0", "0.2.0"])
 def test_an_older_release_can_take_over_but_not_transfer(make_cluster: MakeCluster, release: str) -> None:
     cluster = make_cluster()

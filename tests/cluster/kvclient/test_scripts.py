@@ -161,7 +161,7 @@ def test_script_fails_over_from_a_node_that_refuses_it(servers, client, make_clu
         assert both.eval(INCREMENT, 0) == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_graceful_stop_leaves_no_script_with_an_unknown_outcome(cluster):
     follower = cluster.followers()[0]
     with KVClient([f"{cluster.host}:{cluster.client_ports[follower]}", cluster.spec]) as client:

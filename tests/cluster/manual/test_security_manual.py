@@ -158,7 +158,7 @@ def rotate(cluster, load):
             cluster.become_admin()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_running_cluster_is_secured_and_its_credentials_are_rotated_without_a_failed_request(operator, load):
     pids = [operator.pid(id) for id in operator.ids]
     secure(operator, load)

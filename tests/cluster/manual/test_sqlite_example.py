@@ -185,7 +185,7 @@ class Writer:
         yield from some_writes(self._rng, 0.005)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_table_equals_the_cluster_after_100_000_writes_and_20_kills_of_nodes_and_of_itself(
     make_cluster, sql, tmp_path
 ):

@@ -6,7 +6,7 @@ from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import PRODUCT_TIMEOUTS
 
 BACKLOGS = pytest.mark.parametrize(
-    ("count", "width"), [(50_000, 1_024), (20_000, 4_096), pytest.param(500_000, 1_024, marks=pytest.mark.long)]
+    ("count", "width"), [(50_000, 1_024), (20_000, 4_096), pytest.param(500_000, 1_024, marks=pytest.mark.slow)]
 )
 
 

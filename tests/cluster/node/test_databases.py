@@ -33,7 +33,7 @@ def test_databases_survive_a_checkpoint_a_failover_and_a_backup(make_cluster, tm
     assert digest in output
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_leader_of_release_0_2_0_gets_no_write_for_another_database(make_cluster):
     cluster = make_cluster()
     cluster.environments = {member: release_environment("0.2.0") for member in "AB"}

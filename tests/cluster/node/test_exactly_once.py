@@ -110,7 +110,7 @@ def settlements(cluster):
 
 @pytest.mark.parametrize(
     ("faults", "count"),
-    [([kill, freeze], 12), pytest.param([kill] * 100, 50, marks=pytest.mark.long)],
+    [([kill, freeze], 12), pytest.param([kill] * 100, 50, marks=pytest.mark.slow)],
     ids=["a kill and a freeze", "100 kills"],
 )
 def test_clients_of_surviving_nodes_get_no_error_and_an_exact_counter(make_cluster, faults, count):
@@ -123,7 +123,7 @@ def test_clients_of_surviving_nodes_get_no_error_and_an_exact_counter(make_clust
     assert settlements(cluster) >= len(faults) // 2  # The faults did hit writes in flight.
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("old", ["A", "AB"])
 def test_no_write_is_applied_twice_in_a_cluster_with_release_0_2_0(make_cluster, old):
     cluster = make_cluster()

@@ -164,7 +164,7 @@ def contest(cluster: Cluster, ids: list[str], disturb: Callable[[], None]) -> Co
     return result
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_incr_and_set_nx_are_neither_lost_nor_repeated_in_failovers(cluster: Cluster) -> None:
 
     def kill_leaders() -> None:

@@ -55,7 +55,7 @@ def write_many_elements(client):
     client.rpush("list", *[bytes(50)] * 250_000)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("write", [write_small_entries, write_large_values, write_many_effects, write_many_elements])
 def test_readers_that_never_read_are_disconnected(make_cluster, write, is_timed):
     budget = {"client_memory_bytes_max": "128MiB", "script_memory_bytes_max": "16MiB"}

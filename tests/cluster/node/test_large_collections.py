@@ -12,7 +12,7 @@ from tests.support.leader import Leader, drain
 COUNT = 60_000
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_digest_of_large_collections_is_that_of_the_interpreted_store(make_cluster):
     client, reference = started(make_cluster("A")).client("A"), Leader()
     for start in range(0, COUNT, 500):

@@ -27,7 +27,7 @@ WRITERS: dict[str, tuple[int, Callable[[bytes], tuple[bytes, ...]]]] = {
 }
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("name", WRITERS)
 def test_an_endless_writer_crashes_no_member(make_cluster: MakeCluster, name: str) -> None:
     cluster = make_cluster("ABC", {"maxmemory": MAXMEMORY, "request_timeout_ms": 60_000})

@@ -100,7 +100,7 @@ def test_a_collection_during_a_command_on_a_nearly_full_stack(client: redis.Redi
                 assert client.info("stats")["keyspace_hits"] == hits
 
 
-@pytest.mark.parametrize("version", [1, pytest.param(2, marks=pytest.mark.long)])
+@pytest.mark.parametrize("version", [1, pytest.param(2, marks=pytest.mark.slow)])
 def test_a_transaction_of_scripts_that_compile_slowly_is_refused(make_cluster, version):
     patient = {"election_timeout_ms": 3000, "election_timeout_max_ms": 4000, "request_timeout_ms": 30_000}
     cluster = started(make_cluster("AB", {"cluster_version_max": version, "transaction_time_max_ms": 2000, **patient}))
@@ -217,7 +217,7 @@ def test_other_clients_wait_for_endless_scripts(make_cluster: MakeCluster, limit
     calm.check()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_large_forwarded_writes_wait_for_a_script_without_losing_their_link(make_cluster: MakeCluster) -> None:
     """The writes fill the leader's receive buffer, which TCP_USER_TIMEOUT would take for a dead connection."""
     calm = Undisturbed(make_cluster, 10_000)

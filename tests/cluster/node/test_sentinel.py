@@ -101,7 +101,7 @@ def redis_sentinel(tmp_path: Path) -> Iterator[Wire]:
             process.wait()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_replies_have_the_shapes_of_redis_sentinel(shared: Cluster, follower: str, redis_sentinel: Wire) -> None:
     with shared.connect(follower) as node:
         for protocol in (2, 3):
@@ -116,8 +116,8 @@ def test_replies_have_the_shapes_of_redis_sentinel(shared: Cluster, follower: st
     ("member_host", "listen", "reported"),
     [
         ("0.0.0.0", "127.0.0.2", "127.0.0.2"),
-        pytest.param("localhost", HOST, "localhost", marks=pytest.mark.long),
-        pytest.param("[::1]", "::1", "::1", marks=pytest.mark.long),
+        pytest.param("localhost", HOST, "localhost", marks=pytest.mark.slow),
+        pytest.param("[::1]", "::1", "::1", marks=pytest.mark.slow),
     ],
 )
 def test_a_client_can_connect_to_the_reported_address(
@@ -138,7 +138,7 @@ def test_a_client_can_connect_to_the_reported_address(
         assert ask(wire, "ROLE")[1][0] == (b"$", b"master")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_idle_redis_py_with_default_settings_sees_no_error_during_an_election(make_cluster: MakeCluster) -> None:
     """The long timeouts make sure that the election has not ended before the command, and can end while it waits."""
     options = {"election_timeout_ms": 2000, "election_timeout_max_ms": 4000, "request_timeout_ms": 30_000}
@@ -156,7 +156,7 @@ def test_idle_redis_py_with_default_settings_sees_no_error_during_an_election(ma
         each.close()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_sentinel_port_identifies_itself_as_redis_sentinel_does(
     make_cluster: MakeCluster, redis_sentinel: Wire
 ) -> None:

@@ -79,7 +79,7 @@ def test_rolling_upgrade_under_load(make_cluster, release, version):
     cluster.wait_for_log("A", f"previous={version} version={SUPPORTED}")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("retain_bytes", ["256MiB", 0], ids=["from its log", "from its checkpoint"])
 def test_an_upgraded_cluster_grows_once_its_version_has_risen(make_cluster, retain_bytes):
     cluster = start_release(make_cluster, "0.3.0", retain_bytes=retain_bytes)
@@ -113,7 +113,7 @@ def test_an_upgraded_cluster_grows_once_its_version_has_risen(make_cluster, reta
 
 
 @pytest.mark.parametrize(
-    ("release", "version"), [("0.4.0", 3), ("0.3.0", 2), ("0.2.0", 1), pytest.param("0.1.0", 0, marks=pytest.mark.long)]
+    ("release", "version"), [("0.4.0", 3), ("0.3.0", 2), ("0.2.0", 1), pytest.param("0.1.0", 0, marks=pytest.mark.slow)]
 )
 def test_rollback_while_the_version_is_held(make_cluster, release, version):
     cluster = start_release(make_cluster, release)
@@ -131,7 +131,7 @@ def test_rollback_while_the_version_is_held(make_cluster, release, version):
     cluster.wait_until_equal()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("rolls_back", [True, False], ids=["rollback", "version rises"])
 @pytest.mark.parametrize(("release", "version"), [("0.4.0", 3), ("0.3.0", 2)])
 def test_upgrade_under_varied_load(make_cluster, tmp_path, rolls_back, release, version):

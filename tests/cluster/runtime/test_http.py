@@ -191,7 +191,7 @@ def test_clients_that_never_read_take_bounded_memory_and_block_nobody(node):
         assert node.resident_bytes("A") < before + 16 * 1024 * 1024
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_client_that_reads_late_gets_every_response(node):
     body = fetch(node, "A", "/page.js").body
     count = 8 * 1024 * 1024 // len(body)  # This is more than the kernel buffers.
@@ -203,7 +203,7 @@ def test_a_client_that_reads_late_gets_every_response(node):
         assert wire.rest().count(body) == count
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_slow_clients_are_closed(make_cluster):
     cluster = make_cluster("A").with_http()
     cluster.modules["A"] = ["tests.support.cluster.injected_faults", "short_http_deadlines"]
@@ -240,7 +240,7 @@ def test_a_loading_node_is_alive_and_not_ready(make_cluster):
     assert cluster.info("A", "replication")["serving"] == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_without_a_vote_or_a_quorum_is_alive_and_not_ready(make_cluster):
     cluster = started(make_cluster("ABCDE").with_http())
     leader, (wiped, away, other, _) = cluster.wait_for_leader(), cluster.followers()
@@ -255,7 +255,7 @@ def test_a_node_without_a_vote_or_a_quorum_is_alive_and_not_ready(make_cluster):
     wait_for_reason(cluster, leader, "no leader")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_that_repairs_or_shuts_down_is_alive_and_not_ready(make_cluster):
     cluster = started(make_cluster(options={"segment_bytes": "256KiB"}).with_http())
     for number in range(10):
@@ -287,7 +287,7 @@ def test_a_taken_port_refuses_the_start_before_the_data_is_touched(make_cluster)
     assert not cluster.data("A").exists()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_http_connections_are_within_the_open_file_limit(make_cluster):
     cluster = make_cluster("A").with_http()
     cluster.prefixes["A"] = ["prlimit", "--nofile=300:300"]

@@ -215,7 +215,7 @@ def test_https_handshakes_run_only_within_the_time_share_of_the_http_port(make_c
             assert cluster.client("A", **cluster.credentials).ping()  # A later handshake on the client port completes.
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
 def test_the_curl_command_that_init_prints_scrapes_the_new_node(make_cluster, tmp_path):
     cluster, out = make_cluster("A").with_http(), tmp_path / "new cluster"

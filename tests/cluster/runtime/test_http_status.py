@@ -141,7 +141,7 @@ def test_a_single_member_shows_itself(make_cluster: MakeCluster) -> None:
     assert events(document, "A was elected leader in term 1")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_fetched_range_is_exact_while_clients_write(make_cluster: MakeCluster) -> None:
     cluster = make_cluster("ABC")
     viewer, _, leader, other = watched(cluster)
@@ -161,7 +161,7 @@ def test_the_fetched_range_is_exact_while_clients_write(make_cluster: MakeCluste
     assert events(document, f"{other} fetched")[-1] == fetched
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_suspended_member_is_unreachable_and_responses_stay_in_order(make_cluster: MakeCluster) -> None:
     cluster = make_cluster()
     viewer, _, _, other = watched(cluster)
@@ -177,7 +177,7 @@ def test_a_suspended_member_is_unreachable_and_responses_stay_in_order(make_clus
     viewer.until_settled()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_five_members_and_a_fetched_checkpoint(make_cluster: MakeCluster) -> None:
     cluster = make_cluster("ABCDE", CHECKPOINTING)
     viewer = Viewer(cluster, "A")
@@ -196,7 +196,7 @@ def test_five_members_and_a_fetched_checkpoint(make_cluster: MakeCluster) -> Non
     viewer.event("B wrote a checkpoint")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_repair_at_startup_is_on_the_timeline(make_cluster: MakeCluster) -> None:
     cluster = make_cluster("ABC", {"segment_bytes": "64KiB"})
     viewer, _, leader, other = watched(cluster)
@@ -212,7 +212,7 @@ def test_a_repair_at_startup_is_on_the_timeline(make_cluster: MakeCluster) -> No
     assert viewer.event(f"{other} found corruption")["time_ms"] <= repaired["time_ms"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_member_of_release_0_2_0_is_shown_as_the_leader_sees_it(make_cluster: MakeCluster) -> None:
     cluster = make_cluster()
     cluster.environments["C"] = release_environment("0.2.0")

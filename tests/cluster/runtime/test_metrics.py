@@ -168,7 +168,7 @@ def test_corruption_that_the_scrub_finds_is_counted(cluster):
     assert after["scrub_read_bytes_total"] > before["scrub_read_bytes_total"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_in_repair_mode_reports_what_it_lacks(make_cluster):
     cluster = started(make_cluster().with_http())
     client = cluster.client("A")
@@ -185,7 +185,7 @@ def test_a_node_in_repair_mode_reports_what_it_lacks(make_cluster):
     wait_for(cluster, "A", {"state:repairing": 0, "corrupt_entries": 0, "corruptions_repaired_total:log": 1})
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_checkpoints_and_their_corruption_are_counted(make_cluster):
     cluster = started(make_cluster("A", {"scrub_pause_ms": 200}).with_http())
     client, began_s = cluster.client("A"), time.time()

@@ -5,7 +5,6 @@ The exit code is 2, or 5 if the problem may be temporary.
 
 from __future__ import annotations
 
-import os
 import shutil
 import socket
 from collections.abc import Callable
@@ -187,7 +186,7 @@ def test_symlink_in_the_data_directory_is_refused(stopped: Cluster) -> None:
     assert other.read_bytes() == content
 
 
-@pytest.mark.skipif(os.geteuid() == 0, reason="root may read everything")
+@pytest.mark.unprivileged
 def test_unreadable_data_directory_is_refused(stopped: Cluster) -> None:
     stopped.data("A").chmod(0)
     try:

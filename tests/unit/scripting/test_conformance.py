@@ -113,7 +113,7 @@ LARGE_DOCUMENTS = {
 @pytest.mark.parametrize("shape", LARGE_DOCUMENTS)
 @pytest.mark.parametrize(
     "convert",
-    ["", pytest.param("t = cmsgpack.pack(t) t = cmsgpack.unpack(t)", marks=pytest.mark.long)],
+    ["", pytest.param("t = cmsgpack.pack(t) t = cmsgpack.unpack(t)", marks=pytest.mark.slow)],
     ids=["json", "msgpack"],
 )
 @pytest.mark.system
