@@ -19,10 +19,6 @@ from benchmarks.systems.redis import Redis
 SERVICE = "mymaster"
 PROXY_HOSTS = ("127.0.0.2", "127.0.0.3", "127.0.0.4")
 SENTINELS = ("sentinel1", "sentinel2", "sentinel3")
-DOWN_AFTER_MS = 500
-"""This equals kvnode's shortest election timeout. Redis's default is 30,000."""
-FAILOVER_TIMEOUT_MS = 2000
-"""After a split vote, the Sentinels wait twice this long before they vote again. Redis's default is 180,000."""
 
 
 class ProxiedKvnode(Kvnode):
@@ -56,6 +52,11 @@ class RedisWithSentinels(Redis):
     """A Redis primary, two replicas and three Sentinels. Only the first primary can be partitioned."""
 
     master_host = PROXY_HOSTS[0]
+    """With HOST, there is no proxy."""
+    down_after_ms = 500
+    """This equals kvnode's shortest election timeout. Redis's default is 30,000."""
+    failover_timeout_ms = 2000
+    """After a split vote, the Sentinels wait twice this long before they vote again. Redis's default is 180,000."""
 
     def __init__(self, home: Path, tools: Path) -> None:
         super().__init__(home, tools)
@@ -65,22 +66,29 @@ class RedisWithSentinels(Redis):
         self._proxies: list[Proxy] = []
 
     def command(self, name: str) -> list[str]:
-        if name not in SENTINELS:
-            return super().command(name)
+        """Each process has a config file, in which it keeps the current primary across restarts."""
         config = self.home / f"{name}.conf"
-        config.write_text(
+        if not config.exists():
+            config.write_text(self._settings(name))
+        return [self.program, str(config), *(["--sentinel"] if name in SENTINELS else [])]
+
+    def _settings(self, name: str) -> str:
+        if name not in SENTINELS:
+            words = super().command(name)[1:]
+            return "".join(f"\n{word[2:]}" if word.startswith("--") else f' "{word}"' for word in words)
+        return (
             f"bind {HOST}\n"
             f"port {self.ports[name]}\n"
             f"sentinel announce-ip {HOST}\n"
             f"sentinel monitor {SERVICE} {self.master_host} {self.ports['master']} 2\n"
-            f"sentinel down-after-milliseconds {SERVICE} {DOWN_AFTER_MS}\n"
-            f"sentinel failover-timeout {SERVICE} {FAILOVER_TIMEOUT_MS}\n"
+            f"sentinel down-after-milliseconds {SERVICE} {self.down_after_ms}\n"
+            f"sentinel failover-timeout {SERVICE} {self.failover_timeout_ms}\n"
         )
-        return [self.program, str(config), "--sentinel"]
 
     def start(self) -> None:
         """Start the Sentinels last, because they look for new replicas only every 10 seconds."""
-        self._proxies.append(Proxy(self.master_host, self.ports["master"]))
+        if self.master_host != HOST:
+            self._proxies.append(Proxy(self.master_host, self.ports["master"]))
         super().start()
         for name in SENTINELS:
             self.launch(name)

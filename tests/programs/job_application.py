@@ -9,15 +9,30 @@ the end of its input, a program in WITH_RESULTS prints `result N` for each job w
 from __future__ import annotations
 
 import json
+import os
 import re
 import subprocess
 import time
+from collections.abc import Callable, Sequence
+from contextlib import closing
 from dataclasses import dataclass
+from itertools import cycle, islice
 from pathlib import Path
 
-from tests.programs.launching import ENVIRONMENT, HERE, interpreter, kill_group
+from tests.programs.launching import ENVIRONMENT, HERE, interpreter, kill_group, leader_other_than
 from tests.support.cluster.harness import eventually
 
+JOBS = int(os.environ.get("KVNODE_PROGRAMS_JOBS", "5000"))
+FAULT_COUNT = int(os.environ.get("KVNODE_PROGRAMS_FAULTS", "20"))
+PROGRAMS = {
+    "celery": "celery_jobs.py",
+    "bullmq": "bullmq-jobs.mjs",
+    "rq": "rq_worker_jobs.py",
+    "huey": "huey_jobs.py",
+    "sidekiq": "sidekiq_jobs.rb",
+}
+ALL_PROGRAMS = {**PROGRAMS, "streaq": "streaq_jobs.py"}
+"""Only PROGRAMS also run through Sentinel."""
 WORKERS = 2
 WITH_RESULTS = ("celery_jobs.py", "celery_manual.py", "bullmq-jobs.mjs", "streaq_jobs.py")
 RECOVERY_S = 150
@@ -46,10 +61,11 @@ class Application:
         directory: Path,
         login: dict | None = None,
         workers: int = WORKERS,
+        libraries: str = "",
     ) -> None:
         """The program finds `login`, which has redis-py's option names, as JSON in the variable LOGIN."""
         self._environment = ENVIRONMENT | ({"LOGIN": json.dumps(login)} if login else {})
-        self._command = [interpreter(program), HERE / program]
+        self._command = [interpreter(program, libraries), HERE / program]
         self._nodes = json.dumps(nodes)
         self._directory = directory
         self._producer = self._start("produce", subprocess.PIPE)
@@ -119,6 +135,21 @@ class Application:
         for process in (self._producer, *self._workers):
             kill_group(process)
         self._producer.stdin.close()
+
+
+def run_jobs(
+    library: str, cluster, ids: Sequence[str], faults: Sequence[Callable], directory: Path, count: int = FAULT_COUNT
+) -> Counts:
+    """Submit the jobs in one batch per fault. Each fault comes when a tenth of its batch has run."""
+    with closing(Application(ALL_PROGRAMS[library], [cluster.address(id) for id in ids], directory)) as application:
+        for fault in islice(cycle(faults), count):
+            leader = cluster.wait_for_leader() if len(ids) > 1 else leader_other_than(ids[0], cluster)
+            application.run_some(JOBS // FAULT_COUNT)
+            fault(cluster, leader)
+        application.wait_for_all_jobs()
+        counts = application.finish()
+    print(f"{library}: {JOBS // FAULT_COUNT * count} jobs, {count} faults: {counts}")
+    return counts
 
 
 # Faults. Through Sentinel, the leader is the clients' own node.

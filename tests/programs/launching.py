@@ -29,8 +29,11 @@ QUEUES = [
 """These use the libraries in requirements-queues.txt."""
 
 
-def interpreter(program: str) -> str:
-    if program.endswith(".mjs"):
+def interpreter(program: str, libraries: str = "") -> str:
+    """`libraries` selects requirements-LIBRARIES.txt instead of the program's usual versions."""
+    if libraries:
+        path = shutil.which(f"{INSTALLED}-{libraries}/bin/python")
+    elif program.endswith(".mjs"):
         path = shutil.which("node") if (INSTALLED / "node_modules").exists() else None
     elif program.endswith(".php"):
         path = shutil.which("php") if Path("/usr/share/php/Predis").exists() else None

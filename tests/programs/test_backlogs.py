@@ -58,6 +58,7 @@ def long_request_timeout(cluster: Cluster) -> Iterator[None]:
         yield
 
 
+@pytest.mark.alone  # On a busy machine, these steps outlast the default timeouts.
 @pytest.mark.parametrize(
     ("program", "step"), [pytest.param(program, step, id=step) for program in STEPS for step in STEPS[program].split()]
 )

@@ -6,35 +6,20 @@
 from __future__ import annotations
 
 import json
-import os
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import closing
-from itertools import cycle, islice
 from pathlib import Path
 
 import pytest
 import redis
 
-from tests.programs.job_application import FAULTS, Application, Counts, kill_leader, lose_quorum
-from tests.programs.launching import ENVIRONMENT, SERVER, leader_other_than
-from tests.programs.sentinel_control import SentinelCluster
+from tests.programs.job_application import FAULTS, PROGRAMS, Application, Counts, kill_leader, lose_quorum, run_jobs
+from tests.programs.launching import ENVIRONMENT, SERVER
 from tests.support.cluster.harness import PRODUCT_TIMEOUTS, Cluster
-from tests.support.redis_server import require_redis
 
-pytestmark = pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")]
 
-JOBS = int(os.environ.get("KVNODE_PROGRAMS_JOBS", "5000"))
-FAULT_COUNT = int(os.environ.get("KVNODE_PROGRAMS_FAULTS", "20"))
-PROGRAMS = {
-    "celery": "celery_jobs.py",
-    "bullmq": "bullmq-jobs.mjs",
-    "rq": "rq_worker_jobs.py",
-    "huey": "huey_jobs.py",
-    "sidekiq": "sidekiq_jobs.rb",
-}
-ALL_PROGRAMS = {**PROGRAMS, "streaq": "streaq_jobs.py"}
-"""Only PROGRAMS also run through Sentinel."""
 CELERY_BUG = "Unrecoverable error: AttributeError(\"'NoneType' object has no attribute 'hostname'\")"
 """Celery 5.7.0 can exit like this, with Redis too, if it holds a job and its connection closes during a BRPOP."""
 
@@ -48,21 +33,6 @@ def deployed(tmp_path: Path) -> Iterator[Cluster]:
         yield cluster
 
 
-def run_jobs(
-    library: str, cluster, ids: Sequence[str], faults: Sequence[Callable], directory: Path, count: int = FAULT_COUNT
-) -> Counts:
-    """Submit the jobs in one batch per fault. Each fault comes when a tenth of its batch has run."""
-    with closing(Application(ALL_PROGRAMS[library], [cluster.address(id) for id in ids], directory)) as application:
-        for fault in islice(cycle(faults), count):
-            leader = cluster.wait_for_leader() if len(ids) > 1 else leader_other_than(ids[0], cluster)
-            application.run_some(JOBS // FAULT_COUNT)
-            fault(cluster, leader)
-        application.wait_for_all_jobs()
-        counts = application.finish()
-    print(f"{library}: {JOBS // FAULT_COUNT * count} jobs, {count} faults: {counts}")
-    return counts
-
-
 @pytest.mark.parametrize("library", ["celery", "bullmq", "streaq"])
 def test_every_job_runs_once_at_a_surviving_node(library: str, cluster: Cluster, tmp_path: Path) -> None:
     node = cluster.followers()[0]
@@ -74,15 +44,6 @@ def test_every_job_runs_once_at_a_surviving_node(library: str, cluster: Cluster,
 def test_no_job_is_lost_through_sentinel(library: str, deployed: Cluster, tmp_path: Path) -> None:
     assert run_jobs(library, deployed, deployed.ids, FAULTS, tmp_path).lost_jobs == 0
     deployed.wait_until_equal()
-
-
-@pytest.mark.parametrize("library", PROGRAMS)
-def test_redis_with_sentinel_under_the_same_faults(library: str, tmp_path: Path) -> None:
-    """This control only has to get through the faults. The manual quotes its losses."""
-    require_redis()
-    with closing(SentinelCluster(tmp_path / "redis")) as cluster:
-        cluster.start(*cluster.ids)
-        assert run_jobs(library, cluster, cluster.ids, FAULTS, tmp_path).lost_jobs < JOBS // 2
 
 
 def pause_writes(cluster: Cluster, leader: str) -> None:
@@ -104,13 +65,19 @@ def test_celery_loses_no_job_with_transport_options(
 
 
 @pytest.mark.parametrize("is_busy", [False, True], ids=["idle", "busy"])
-@pytest.mark.parametrize("library", ["celery", "bullmq", "rq"])
+@pytest.mark.parametrize(
+    ("library", "libraries"),
+    [("celery", ""), ("celery", "celery56"), ("bullmq", ""), ("rq", "")],
+    ids=["celery", "celery 5.6.3", "bullmq", "rq"],
+)
 def test_workers_outlive_a_minute_without_a_quorum(
-    library: str, is_busy: bool, deployed: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    library: str, libraries: str, is_busy: bool, deployed: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(ENVIRONMENT, "VISIBILITY_TIMEOUT", "30")  # Celery would keep a reserved job for an hour.
     leader = deployed.wait_for_leader()
-    with closing(Application(PROGRAMS[library], [deployed.address(leader)], tmp_path)) as application:
+    with closing(
+        Application(PROGRAMS[library], [deployed.address(leader)], tmp_path, libraries=libraries)
+    ) as application:
         application.run_some(300)
         if not is_busy:
             application.wait_for_all_jobs()
@@ -120,4 +87,5 @@ def test_workers_outlive_a_minute_without_a_quorum(
         counts = application.finish()
     print(f"{library}: {counts}")
     assert counts.lost_jobs == 0
-    assert counts.worker_exits <= ((tmp_path / "work.log").read_text().count(CELERY_BUG) if is_busy else 0)
+    has_celery_bug = is_busy and not libraries
+    assert counts.worker_exits <= ((tmp_path / "work.log").read_text().count(CELERY_BUG) if has_celery_bug else 0)

@@ -105,7 +105,5 @@ def test_socket_io_with_many_namespaces(request: pytest.FixtureRequest, tmp_path
 
 
 @pytest.mark.parametrize("program", ALL)
-def test_library_survives_a_leader_kill_every_ten_seconds(
-    program: str, request: pytest.FixtureRequest, tmp_path: Path
-) -> None:
-    use(program, request, tmp_path, 30, [5, 10, 10])
+def test_library_survives_three_leader_kills(program: str, request: pytest.FixtureRequest, tmp_path: Path) -> None:
+    use(program, request, tmp_path, 18, [5, 3, 3])

@@ -13,6 +13,7 @@ import redis
 
 from tests.support.cluster.fixtures import MakeCluster, started
 from tests.support.cluster.harness import Cluster, eventually, node_environment, program
+from tests.support.forms import size
 from tests.support.releases import release_environment
 
 
@@ -45,8 +46,7 @@ def transaction(client: redis.Redis) -> list[int]:
     return [first, second]
 
 
-@pytest.mark.parametrize("rounds", [2, pytest.param(34, marks=pytest.mark.slow)])
-def test_repeated_transfers_under_load_fail_no_request(shared: Cluster, rounds: int) -> None:
+def test_repeated_transfers_under_load_fail_no_request(shared: Cluster) -> None:
     stop = Event()
     counts: dict[tuple[str, Callable[[redis.Redis], list[int]]], list[int]] = {
         (id, increment): [] for id in shared.ids for increment in (single, pipelined, transaction)
@@ -68,7 +68,7 @@ def test_repeated_transfers_under_load_fail_no_request(shared: Cluster, rounds: 
         writers = [pool.submit(write, *key) for key in counts]
         try:
             leader = shared.wait_for_leader()
-            for asked in shared.ids * rounds:
+            for asked in shared.ids * size(2, 34):
                 wait_for_every_client()
                 target = shared.ids[shared.ids.index(leader) - 1] if asked != "C" else "B" if leader == "A" else "A"
                 message = f"Transferred leadership from {leader} to {target}."

@@ -3,19 +3,24 @@
 import pytest
 
 from tests.support.cluster.fixtures import started
-from tests.support.cluster.harness import PRODUCT_TIMEOUTS
+from tests.support.cluster.harness import PATIENT_TIMEOUTS, PRODUCT_TIMEOUTS
+from tests.support.forms import size
 
+SIZES = [(50_000, 1_024), (20_000, 4_096)]
 BACKLOGS = pytest.mark.parametrize(
-    ("count", "width"), [(50_000, 1_024), (20_000, 4_096), pytest.param(500_000, 1_024, marks=pytest.mark.slow)]
+    ("count", "width", "is_timed"),
+    [
+        *((*each, False) for each in SIZES),
+        *(pytest.param(*each, True, marks=pytest.mark.timing) for each in size(SIZES, [*SIZES, (500_000, 1_024)])),
+    ],
 )
 
 
-@pytest.fixture(params=["patient", pytest.param("default", marks=pytest.mark.timing)])
-def cluster(make_cluster, request):
-    """Only an idle machine can be held to the default limits on time."""
-    patient = {"transaction_time_max_ms": 60_000, "request_timeout_ms": 60_000}
-    patient |= {"election_timeout_ms": 8_000, "election_timeout_max_ms": 10_000}  # SPOP logs a record of 51 MB.
-    cluster = started(make_cluster("ABC", patient if request.param == "patient" else PRODUCT_TIMEOUTS))
+@pytest.fixture
+def cluster(make_cluster, is_timed):
+    """Only an idle machine can be held to the default limits on time. SPOP logs a record of 51 MB."""
+    patient = PATIENT_TIMEOUTS | {"transaction_time_max_ms": 60_000}
+    cluster = started(make_cluster("ABC", PRODUCT_TIMEOUTS if is_timed else patient))
     yield cluster
     cluster.wait_until_equal()
 

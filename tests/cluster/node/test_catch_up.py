@@ -5,8 +5,6 @@ from __future__ import annotations
 import threading
 import time
 
-import pytest
-
 from tests.support.cluster.fixtures import MakeCluster, started
 from tests.support.cluster.harness import HANG_S, PRODUCT_TIMEOUTS, Cluster, eventually
 from tests.support.cluster.load import load
@@ -45,10 +43,9 @@ class Stopwatch:
         return latencies[len(latencies) * 99 // 100]
 
 
-@pytest.mark.timing
-def test_catch_up_completes_while_clients_write_at_full_rate(make_cluster: MakeCluster) -> None:
+def test_catch_up_completes_while_clients_write_at_full_rate(make_cluster: MakeCluster, is_timed: bool) -> None:
     """Catch-up must add little write latency. In one measurement, the 99th percentile rose from 9 ms to 15 ms."""
-    cluster = started(make_cluster(options=PRODUCT_TIMEOUTS))
+    cluster = started(make_cluster(options=PRODUCT_TIMEOUTS if is_timed else {}))
     node = cluster.followers()[0]
     others = [id for id in cluster.ids if id != node]
     cluster.kill(node)
@@ -57,18 +54,19 @@ def test_catch_up_completes_while_clients_write_at_full_rate(make_cluster: MakeC
         missed = writers.stop()
     leader = cluster.wait_for_leader()
     term = cluster.info(leader)["term"]
-    log_offset = len(cluster.log_text(node))
+    log_offset, timeout_s = len(cluster.log_text(node)), 30 if is_timed else HANG_S
     with load(cluster, "key", *others, clients=4) as writers, Stopwatch(cluster, leader) as stopwatch:
         writers.wait_for(3000)
         baseline_s = stopwatch.p99_s()
         cluster.start(node)
-        eventually(lambda: "caught up" in cluster.log_text(node)[log_offset:], "the node catches up", 30)
+        eventually(lambda: "caught up" in cluster.log_text(node)[log_offset:], "the node catches up", timeout_s)
         catch_up_s = stopwatch.p99_s()
         eventually(lambda: cluster.info(leader)[f"member_{node}"]["lag"] < LAG_MAX, "the node keeps up")
         writers.wait_for(3000)
         outcomes = writers.stop()
     assert cluster.info(node)["catch_up_entries_received"] >= len(missed.acknowledged)
-    assert catch_up_s < 10 * baseline_s + 0.2
+    if is_timed:
+        assert catch_up_s < 10 * baseline_s + 0.2
     assert cluster.info(leader)["term"] == term
     check_everywhere(cluster, outcomes)
     check_everywhere(cluster, missed)

@@ -1,6 +1,7 @@
 """Crowds of careless clients neither crash a member whose process is capped, nor cause an election.
 
-The members have the default timeouts, `maxmemory` 256 MiB and a cap of 1.5 GiB. `pytest -s` prints the figures.
+The members have `maxmemory` 256 MiB and a cap of 1.5 GiB. `pytest -s` prints the figures. The timing suite runs every
+crowd with the default timeouts. The mixed crowd also runs with long ones, which a busy machine can meet.
 """
 
 import asyncio
@@ -17,10 +18,10 @@ import redis
 import uvloop
 
 from kvnode.config.config import MIB
-from tests.support.cluster.harness import PRODUCT_TIMEOUTS, eventually
+from tests.support.cluster.harness import PATIENT_TIMEOUTS, PRODUCT_TIMEOUTS, eventually
 from tests.support.every_command import as_array
 
-pytestmark = pytest.mark.timing
+pytestmark = pytest.mark.slow
 
 LAST_REQUEST, LAST_REPLY = b"PING end\r\n", b"end\r\n"
 ERROR = re.compile(rb"-(?:CLUSTERDOWN|UNKNOWN|ERR|OOM|EXECABORT) [a-z ]*")
@@ -153,20 +154,24 @@ async def run_crowd(address, groups):
     return [Counter(each) for each in await asyncio.gather(*[asyncio.gather(*each) for each in clients])]
 
 
-@pytest.fixture
-def capped(make_cluster):
+def start_capped(make_cluster, timeouts):
     files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    cluster = make_cluster("ABC", {"maxmemory": 256 * MIB, **PRODUCT_TIMEOUTS})
+    cluster = make_cluster("ABC", {"maxmemory": 256 * MIB, **timeouts})
     cluster.prefixes = {id: ["prlimit", f"--data={1536 * MIB}"] for id in cluster.ids}
     cluster.start()
     client = cluster.client(cluster.wait_for_leader())
     client.mset({"small": "x" * 100, "large": "x" * 8 * MIB})
     client.sadd("set", *names(2000))
-    for key, count in {"hash": 200_000, "larger": 400_000}.items():
-        for start in range(0, count, 10_000):
-            client.hset(key, mapping={f"field:{number}": "value" for number in range(start, start + 10_000)})
     return cluster
+
+
+def fill_hashes(client, groups):
+    """Write the large hashes that the crowd uses."""
+    for key, count in {b"hash": 200_000, b"larger": 400_000}.items():
+        if any(key in group.data for group in groups):
+            for start in range(0, count, 10_000):
+                client.hset(key, mapping={f"field:{number}": "value" for number in range(start, start + 10_000)})
 
 
 def member(cluster, role):
@@ -174,9 +179,13 @@ def member(cluster, role):
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
-@pytest.mark.parametrize("name", CROWDS)
-def test_a_crowd_causes_no_crash_and_no_election(capped, name, role):
+@pytest.mark.parametrize(
+    ("name", "is_timed"), [("mixed", False), *(pytest.param(name, True, marks=pytest.mark.timing) for name in CROWDS)]
+)
+def test_a_crowd_causes_no_crash_and_no_election(make_cluster, name, is_timed, role):
+    capped = start_capped(make_cluster, PRODUCT_TIMEOUTS if is_timed else PATIENT_TIMEOUTS)
     node, groups = member(capped, role), CROWDS[name]()
+    fill_hashes(capped.client(capped.wait_for_leader()), groups)
     term, bystander = capped.info(node)["term"], capped.client(node)
     began_s, slowest_s, errors = time.monotonic(), 0, []
     with ThreadPoolExecutor() as pool:
@@ -204,7 +213,11 @@ def test_a_crowd_causes_no_crash_and_no_election(capped, name, role):
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
 @pytest.mark.parametrize("writes", [False, True])
-def test_a_pipeline_of_a_million_commands_completes(capped, role, writes):
+def test_a_pipeline_of_a_million_commands_completes(make_cluster, role, writes):
+    """It takes longer than the default request timeout, but keeps making progress."""
+    capped = start_capped(
+        make_cluster, PATIENT_TIMEOUTS | {"request_timeout_ms": PRODUCT_TIMEOUTS["request_timeout_ms"]}
+    )
     pipeline = capped.client(member(capped, role)).pipeline(transaction=False)
     expected = []
     for number in range(1_000_000):
@@ -219,6 +232,7 @@ def test_a_pipeline_of_a_million_commands_completes(capped, role, writes):
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
+@pytest.mark.timing
 def test_a_write_with_a_huge_reply_gets_it_without_an_election(make_cluster, role):
     cluster = make_cluster("ABC", {"output_bytes_max": "1GiB", "script_memory_bytes_max": "2GiB", **PRODUCT_TIMEOUTS})
     cluster.start()

@@ -3,9 +3,7 @@
 import pytest
 
 from tests.support.cluster.fixtures import started
-from tests.support.cluster.harness import PRODUCT_TIMEOUTS
-
-pytestmark = pytest.mark.timing
+from tests.support.cluster.harness import PATIENT_TIMEOUTS, PRODUCT_TIMEOUTS
 
 LIST = [("RPUSH", "k", *["ab"] * 2_000)] * 1_000
 STREAM = [("EVAL", "for i = 1, 1000 do redis.call('XADD', 'k', '*', 'f', i) end", 0)] * 300
@@ -26,10 +24,17 @@ end
 """
 
 
-@pytest.mark.parametrize("form", ["transaction", "script", "pipeline"])
+@pytest.mark.parametrize(
+    ("form", "is_timed"),
+    [
+        pytest.param("transaction", False, marks=pytest.mark.slow),
+        *(pytest.param(form, True, marks=pytest.mark.timing) for form in ("transaction", "script", "pipeline")),
+    ],
+)
 @pytest.mark.parametrize("case", CASES)
-def test_expensive_writes_cause_no_election(make_cluster, case, form):
-    cluster = started(make_cluster("ABC", PRODUCT_TIMEOUTS | {"request_timeout_ms": 60_000}))
+def test_expensive_writes_cause_no_election(make_cluster, case, form, is_timed):
+    timeouts = PRODUCT_TIMEOUTS if is_timed else PATIENT_TIMEOUTS | {"transaction_time_max_ms": 60_000}
+    cluster = started(make_cluster("ABC", timeouts | {"request_timeout_ms": 60_000}))
     leader = cluster.wait_for_leader()
     client, (fill, commands) = cluster.client(leader), CASES[case]
     for command in fill:

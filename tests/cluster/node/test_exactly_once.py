@@ -10,6 +10,7 @@ import redis
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import PRODUCT_TIMEOUTS, eventually
 from tests.support.cluster.load import code_of
+from tests.support.forms import size
 from tests.support.releases import release_environment
 
 PATIENT = {"request_timeout_ms": 30_000}
@@ -110,11 +111,11 @@ def settlements(cluster):
 
 @pytest.mark.parametrize(
     ("faults", "count"),
-    [([kill, freeze], 12), pytest.param([kill] * 100, 50, marks=pytest.mark.slow)],
-    ids=["a kill and a freeze", "100 kills"],
+    [([kill, freeze], 12), pytest.param([kill] * size(5, 100), 50, marks=pytest.mark.slow)],
+    ids=["a kill and a freeze", "many kills"],
 )
 def test_clients_of_surviving_nodes_get_no_error_and_an_exact_counter(make_cluster, faults, count):
-    cluster = started(make_cluster(options=PATIENT if len(faults) < 100 else PRODUCT_TIMEOUTS))
+    cluster = started(make_cluster(options=PATIENT if freeze in faults else PRODUCT_TIMEOUTS))
     with counting(cluster, count) as clients:
         for fault in faults:
             fail_leader(cluster, clients, fault)
@@ -129,7 +130,7 @@ def test_no_write_is_applied_twice_in_a_cluster_with_release_0_2_0(make_cluster,
     cluster = make_cluster()
     cluster.environments = {member: release_environment("0.2.0") for member in old}
     with counting(started(cluster), 12) as clients:
-        for _ in range(6):
+        for _ in range(size(3, 6)):
             fail_leader(cluster, clients, kill)
     assert clients.errors
     assert all("UNKNOWN " in str(error) or code_of(error) == "CLUSTERDOWN" for error in clients.errors)

@@ -7,7 +7,7 @@ import redis
 
 from tests.support.cluster.checkpoints import make_checkpoint
 from tests.support.cluster.fixtures import started
-from tests.support.cluster.harness import HANG_S, PRODUCT_TIMEOUTS, eventually
+from tests.support.cluster.harness import HANG_S, PATIENT_TIMEOUTS, PRODUCT_TIMEOUTS, eventually
 
 MIB = 1024 * 1024
 
@@ -59,7 +59,7 @@ def write_many_elements(client):
 @pytest.mark.parametrize("write", [write_small_entries, write_large_values, write_many_effects, write_many_elements])
 def test_readers_that_never_read_are_disconnected(make_cluster, write, is_timed):
     budget = {"client_memory_bytes_max": "128MiB", "script_memory_bytes_max": "16MiB"}
-    cluster = started(make_cluster(options=budget | (PRODUCT_TIMEOUTS if is_timed else {})))
+    cluster = started(make_cluster(options=budget | (PRODUCT_TIMEOUTS if is_timed else PATIENT_TIMEOUTS)))
     cursor, _ = cluster.client("A").execute_command("CHANGES", "$")
     write(cluster.client(cluster.wait_for_leader()))
     cluster.wait_until_equal()

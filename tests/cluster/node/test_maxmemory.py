@@ -12,6 +12,7 @@ from kvnode.config.config import MIB
 from tests.support.cluster.fixtures import MakeCluster
 from tests.support.cluster.harness import eventually
 from tests.support.every_command import as_array
+from tests.support.forms import size
 
 MAXMEMORY = 256 * MIB
 FIELDS = tuple(word for number in range(5) for word in (b"field%d" % number, b"x" * 16))
@@ -28,7 +29,7 @@ WRITERS: dict[str, tuple[int, Callable[[bytes], tuple[bytes, ...]]]] = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", WRITERS)
+@pytest.mark.parametrize("name", size(["large_strings", "bitmaps"], WRITERS))
 def test_an_endless_writer_crashes_no_member(make_cluster: MakeCluster, name: str) -> None:
     cluster = make_cluster("ABC", {"maxmemory": MAXMEMORY, "request_timeout_ms": 60_000})
     cluster.prefixes = {id: ["prlimit", f"--data={2 * MAXMEMORY}"] for id in cluster.ids}

@@ -199,7 +199,7 @@ def test_other_clients_wait_for_endless_scripts(make_cluster: MakeCluster, limit
 
     def loop(role: str, source: str) -> list[object]:
         pipeline = calm.client(role).pipeline(False)
-        for number in range(3):  # Identical calls would be refused at once.
+        for number in range(3 if limit_ms < 10_000 else 1):  # Identical calls would be refused at once.
             pipeline.eval(source, 0, role, number)
         return list(pipeline.execute(raise_on_error=False))
 

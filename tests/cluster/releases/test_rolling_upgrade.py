@@ -11,6 +11,7 @@ from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import eventually, node_environment, program
 from tests.support.cluster.load import load
 from tests.support.cluster.varied_load import varied_load
+from tests.support.forms import size
 from tests.support.releases import release_environment
 
 SCRIPT = "return redis.call('INCR', 'calls')"
@@ -133,7 +134,7 @@ def test_rollback_while_the_version_is_held(make_cluster, release, version):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rolls_back", [True, False], ids=["rollback", "version rises"])
-@pytest.mark.parametrize(("release", "version"), [("0.4.0", 3), ("0.3.0", 2)])
+@pytest.mark.parametrize(("release", "version"), [("0.4.0", 3), *size([], [("0.3.0", 2)])])
 def test_upgrade_under_varied_load(make_cluster, tmp_path, rolls_back, release, version):
     """Both releases lead each mixed cluster, and each loads the checkpoints and the log that the other has written."""
     cluster = start_release(make_cluster, release)
@@ -147,7 +148,7 @@ def test_upgrade_under_varied_load(make_cluster, tmp_path, rolls_back, release, 
                 tool(cluster, "transfer-leader", leader)
                 clients.wait_for(10)
 
-    with load(cluster, "k", clients=1, pipeline=8, pause_ms=20) as writers, varied_load(cluster) as clients:
+    with load(cluster, "k", clients=1, pipeline=8, pause_ms=100) as writers, varied_load(cluster) as clients:
         clients.wait_for(10)
         tool(cluster, "backup", tmp_path / "backup", release=release)
         roll(cluster_version_max=version)

@@ -20,6 +20,7 @@ from typing import Any
 
 import yaml
 
+from kvnode.local.ports import reserve_port
 from tests.support.cluster.harness import (
     HANG_S,
     ROOT,
@@ -103,7 +104,7 @@ class Deployment(Cluster):
 
     def use_one_port_for_all(self) -> None:
         """For members that have their own addresses. The default peer port is the client port plus 10000."""
-        (port,) = free_ports(1)
+        port = reserve_port(self._reservations, 10_000)
         self.client_ports, self.peer_ports = dict.fromkeys(self.ids, port), dict.fromkeys(self.ids, port + 10_000)
         self.replacements[":3000"] = f":{port}"
 

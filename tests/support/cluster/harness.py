@@ -47,6 +47,8 @@ STABLE_TIMEOUTS = {"election_timeout_ms": 1500, "election_timeout_max_ms": 2000,
 STABLE_VARIABLES = {f"KVNODE_{name.upper()}": str(value) for name, value in STABLE_TIMEOUTS.items()}
 PRODUCT_TIMEOUTS = {"election_timeout_ms": 500, "election_timeout_max_ms": 1000, "request_timeout_ms": 4000}
 """kvnode's own defaults, for tests about elections and for figures that the docs cite."""
+PATIENT_TIMEOUTS = {"election_timeout_ms": 8000, "election_timeout_max_ms": 10_000, "request_timeout_ms": 60_000}
+"""For tests whose own load could cause an election on a busy machine."""
 POLL_S = 0.02
 LOG_CHARACTERS_SHOWN = 8_000
 TEXT_FIELDS = {"node", "role", "leader", "log_checksum", "cluster_id", "join", "voters", "learner"}
