@@ -11,9 +11,12 @@ SOURCE = $(shell find kvnode kvclient -name '*.py' -o -name '*.lua' -o -path '*/
 PIP := $(BIN)/python -m pip --quiet --disable-pip-version-check
 PROGRAMS := $(VENV)/programs
 NODE_LIBRARIES := $(if $(shell command -v npm),$(PROGRAMS)/.node)
-LIBRARIES := $(PROGRAMS)/.python $(PROGRAMS)-queues/.python $(PROGRAMS)-arq/.python $(NODE_LIBRARIES)
+LIBRARIES := $(PROGRAMS)/.python $(PROGRAMS)-queues/.python $(PROGRAMS)-arq/.python $(PROGRAMS)-celery56/.python \
+  $(NODE_LIBRARIES)
 PYTEST := $(BIN)/pytest -rfEs
 PARALLEL := -n auto --maxprocesses 8 --dist worksteal
+# A test with real processes mostly waits, so two of them share a core.
+CLUSTERS = -n $$((2 * $$(nproc))) --maxprocesses 16 --maxschedchunk 1
 LINK_UNLESS_BUILT = $(MAKE) --no-print-directory --question $(BUILT) 2>/dev/null || $(MAKE) --silent $(LINKED)
 IN_ORDER = $(MAKE) --no-print-directory --jobs=1
 
@@ -21,7 +24,7 @@ IN_ORDER = $(MAKE) --no-print-directory --jobs=1
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run example-celery build wheel lint types sim torture costs bench lock clean programs libraries
-.PHONY: test test-unit test-smoke test-crash test-compiled test-system test-integrations test-timing test-long
+.PHONY: test test-unit test-smoke test-crash test-compiled test-system test-integrations test-timing coverage docs
 .PHONY: test-tools test-fault-matrix test-programs test-mutants check-mutants test-root test-sample test-costs test-all
 .DEFAULT_GOAL := help
 
@@ -84,6 +87,9 @@ $(PROGRAMS)-%/.python: tests/programs/requirements-%.txt | $(BIN)/pip
 $(VENV)/example-celery/.python: examples/celery/requirements.txt | $(BIN)/pip
 	$(INSTALL_LIBRARIES)
 
+$(VENV)/docs/.python: docs/requirements.txt | $(BIN)/pip
+	$(INSTALL_LIBRARIES)
+
 # Node.js resolves packages relative to the importing file, so node_modules is linked into tests/programs.
 $(PROGRAMS)/.node: tests/programs/package.json | $(PROGRAMS)/.python
 	@cp $< $(PROGRAMS)
@@ -108,6 +114,9 @@ wheel: $(WHEEL)/.done  ## build a compiled wheel in dist/, to copy to the server
 	@cp $(WHEEL)/*.whl dist
 	@echo "Built dist/$$(basename $(WHEEL)/*.whl)"
 
+docs: $(VENV)/docs/.python  ## build the manual in build/manual; fails on a broken link
+	$(<D)/bin/mkdocs build --strict
+
 # tests/support/suites.py assigns each test to a suite. The paths here only save the time of collecting other tests.
 DETERMINISTIC := --suite deterministic tests/costs tests/crash tests/raft tests/simulation tests/unit
 SMOKE := tests/cluster/test_acceptance.py tests/cluster/test_crash_replay.py tests/crash/test_wal_replay.py
@@ -127,32 +136,31 @@ test-unit: $(READY)  ## the deterministic tests: modules, Raft scenarios, power 
 	PYTHONHASHSEED=0 $(PYTEST) $(PARALLEL) $(DETERMINISTIC)
 
 test-smoke: $(READY)  ## kill and restart real nodes
-	$(PYTEST) --suite smoke $(SMOKE)
+	$(PYTEST) --suite smoke -m "not slow" $(SMOKE)
 
 test-crash: $(READY)  ## all crash and log replay tests, in full: SIGKILL, power loss and torn writes
 	$(PYTEST) --full -n 2 --dist loadfile tests/crash tests/cluster/test_crash_replay.py tests/faults/test_crashes.py
 
 test-compiled: $(BUILT) $(READY)  ## the smoke tests, the simulator and the comparison with Redis on the compiled build
-	$(PYTEST) --suite smoke --suite system $(SMOKE) tests/simulation/test_compiled.py tests/differential
+	$(PYTEST) --suite smoke --suite system -m "not slow" $(SMOKE) tests/simulation/test_compiled.py tests/differential
 
 test-system: $(BUILT) $(READY)  ## the deterministic tests in full, then real processes, sockets and threads
 	$(PYTEST) --full $(PARALLEL) $(DETERMINISTIC)
-	$(PYTEST) --full --suite smoke --suite system
+	$(PYTEST) $(CLUSTERS) --suite smoke --suite system -m "not (slow or alone)"
 
 test-integrations: $(BUILT) $(READY) $(LIBRARIES)  ## third-party libraries, proxies, monitoring, a browser and migration
-	$(PYTEST) --full --suite integrations
+	$(PYTEST) --full $(CLUSTERS) --suite integrations -m "not alone"
+	$(PYTEST) --full --suite integrations -m alone
 
 test-timing: $(BUILT) $(READY) $(LIBRARIES)  ## assertions on elapsed times and rates; needs an idle machine
 	$(PYTEST) --full --suite timing
-
-test-long: $(BUILT) $(READY)  ## long scenarios with real processes
-	$(PYTEST) --full --suite long
 
 test-tools: $(BUILT) $(READY)  ## the checkers, the proxy, the mutant runner and the benchmark tools
 	$(PYTEST) --full --suite tools
 
 test-fault-matrix: $(BUILT) $(READY)  ## every row of the fault matrix at full length
-	KVNODE_TEST_MATRIX=full KVNODE_TEST_FSYNCS=50 $(PYTEST) tests/fault_matrix tests/faults/test_io_errors.py
+	$(PYTEST) --full $(CLUSTERS) -m "not (timing or alone)" tests/fault_matrix tests/faults/test_io_errors.py
+	$(PYTEST) --full -m "timing or alone" tests/fault_matrix tests/faults/test_io_errors.py
 
 test-mutants: $(READY)  ## add each mutant's bug to a copy of the source and check that a test fails
 	$(BIN)/python -m tests.mutants --all
@@ -160,12 +168,19 @@ test-mutants: $(READY)  ## add each mutant's bug to a copy of the source and che
 check-mutants: $(READY)  ## check that every mutant still applies
 	$(BIN)/python -m tests.mutants --check
 
-test-all: $(READY)  ## every test; required before a release
-	@$(IN_ORDER) test check-mutants test-costs test-system test-tools test-integrations test-timing test-long \
-	  test-fault-matrix test-mutants
+test-all: $(READY)  ## every test; resumes at the same commit; required before a release; options: ALL=--help
+	@$(BIN)/python -m tests.runner $(ALL)
+
+COVERAGE ?= $(PARALLEL) $(DETERMINISTIC)
+coverage: $(READY)  ## measure the coverage of the deterministic tests, or of COVERAGE=PATH, and write htmlcov/
+	$(BIN)/coverage erase
+	$(BIN)/coverage run -m pytest $(COVERAGE)
+	$(BIN)/coverage combine --quiet
+	$(BIN)/coverage report --skip-covered
+	$(BIN)/coverage html
 
 test-root: $(BUILT) $(READY)  ## the system tests that only root can run
-	$(PYTEST) --suite system -m root
+	$(PYTEST) --suite system -m "root and not slow"
 
 test-sample: $(BUILT) $(READY)  ## a sample of the longer suites, chosen by commit hash; options: SAMPLE=--help
 	$(BIN)/python -m tests.sample $(SAMPLE)

@@ -11,8 +11,8 @@ from contextlib import nullcontext
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.support import forms, guard
-from tests.support.suites import DETERMINISTIC, SUITES, suite_of
+from tests.support import forms, guard, scheduling
+from tests.support.suites import DETERMINISTIC, LONGEST, SUITES, suite_of
 
 # A process that a script starts in the background ignores SIGINT. Under nohup, a handler that does nothing keeps the
 # nodes from inheriting an ignored SIGHUP.
@@ -24,6 +24,7 @@ guard.install()
 
 MARKERS = {
     "alone": "needs most of the machine's memory, disk or CPU, so no other test runs beside it",
+    "in_process": "runs a mutant whose tests need no real processes",
     "root": "needs root, and is skipped for other users",
     "slow": "takes over 20 seconds, so `make test-system` omits it",
     "unprivileged": "expects a permission error, and is skipped for root",
@@ -42,6 +43,9 @@ def pytest_configure(config: pytest.Config) -> None:
         config.addinivalue_line("markers", f"{name}: the test {suite.description}")
     for name, description in MARKERS.items():
         config.addinivalue_line("markers", f"{name}: the test {description}")
+    # Ctrl-C takes ten seconds to reach a worker in another session, and `make test` does not need one.
+    if hasattr(config, "workerinput") and config.getoption("suite") != [DETERMINISTIC]:
+        scheduling.start_session()
     forms.is_full = config.getoption("full")
     # Hypothesis must not judge a test by its duration, because the machine may be busy.
     untimed = settings(settings.get_profile("default"), deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -61,12 +65,19 @@ def pytest_itemcollected(item: pytest.Item) -> None:
         item.add_marker(pytest.mark.skipif(os.geteuid() != 0, reason="needs root"))
     if item.get_closest_marker("unprivileged"):
         item.add_marker(pytest.mark.skipif(os.geteuid() == 0, reason="root may read everything"))
+    if item.nodeid.startswith("tests/fault_matrix/") and suite(item) == "system":
+        item.add_marker(pytest.mark.slow)
+    item.add_marker(suite(item))
 
 
+@pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if chosen := config.getoption("suite"):
         config.hook.pytest_deselected(items=[item for item in items if suite(item) not in chosen])
         items[:] = [item for item in items if suite(item) in chosen]
+    if hasattr(config, "workerinput"):
+        # The longest tests start first, so that the workers finish together.
+        items.sort(key=lambda item: (not item.nodeid.startswith(LONGEST), not item.get_closest_marker("slow")))
 
 
 def pytest_collection_finish() -> None:

@@ -22,7 +22,7 @@ Case = tuple[str, ...]
 """The arguments with which Python runs one case."""
 
 CASE_TIMEOUT_S = 300
-PYTEST = ("-m", "pytest", "--full", "--hypothesis-seed=0", "-rfEs")
+PYTEST = ("-m", "pytest", "--hypothesis-seed=0", "-rfEs")
 
 EXCLUDED_TESTS = (
     # Each of these takes so long that it would use up most of the sample.
@@ -31,6 +31,7 @@ EXCLUDED_TESTS = (
     "tests/cluster/releases/test_rolling_upgrade.py::test_upgrade_under_varied_load",
     "tests/fault_matrix/test_network.py::test_n03_",
     "tests/fault_matrix/test_one_fault.py",
+    "tests/runner/",
     "tests/torture/test_torture.py::test_cluster_recovers_from_every_kind_of_fault",
     # These compare Redis and etcd with their own guarantees, under faults whose timing is random.
     "tests/benchmarks/",
@@ -38,18 +39,10 @@ EXCLUDED_TESTS = (
 )
 """Prefixes of pytest IDs."""
 
-IN_PROCESS_TESTS = (
-    "tests/crash/",
-    "tests/raft/",
-    "tests/simulation/",
-    *(f"tests/unit/{package}/" for package in ("access", "log", "net", "node", "raft", "store")),
-)
-"""A mutant is eligible if all its tests are here. A test with threads or real time does not always detect it."""
 
-
-def collect(*suites: str) -> list[str]:
-    """Return the IDs of the eligible tests of some suites."""
-    command = ["-m", "pytest", "--collect-only", "--full", "-m", "not root", *(f"--suite={name}" for name in suites)]
+def collect(markers: str) -> list[str]:
+    """Return the IDs of the eligible tests that match a marker expression."""
+    command = ["-m", "pytest", "--collect-only", "-m", f"({markers}) and not root"]
     result = Children().run(command, ROOT, CASE_TIMEOUT_S)
     if result.code != 0:
         raise click.ClickException(f"pytest could not collect the tests:\n{result.output}")
@@ -58,20 +51,22 @@ def collect(*suites: str) -> list[str]:
 
 
 def eligible_cases() -> list[list[Case]]:
-    """Return four groups: files of system tests, files with a full form or tests of tools, long tests, and mutants."""
+    """Return four groups: files of system tests, files with a full form or tests of tools, slow tests, and mutants."""
+    system = "system and not (timing or tools or integrations or alone)"
 
-    def files(*suites: str) -> list[Case]:
-        paths = {id.partition("::")[0] for id in collect(*suites)}
-        return [(*PYTEST, *(f"--suite={name}" for name in suites), path) for path in paths]
+    def files(markers: str, *options: str) -> list[Case]:
+        paths = {id.partition("::")[0] for id in collect(markers)}
+        return [(*PYTEST, *options, "-m", markers, path) for path in paths]
 
-    mutants = [
-        name for name, patch in read_patches().items() if all(test.startswith(IN_PROCESS_TESTS) for test in patch.tests)
-    ]
     return [
-        files("system"),
-        files("deterministic", "tools"),
-        [(*PYTEST, id) for id in collect("long", "matrix")],
-        [("-m", "tests.mutants", "--seeds", "0", name) for name in mutants],
+        files(f"{system} and not slow"),
+        files("(deterministic or tools) and not timing", "--full"),
+        [(*PYTEST, id) for id in collect(f"{system} and slow")],
+        [
+            ("-m", "tests.mutants", "--seeds", "0", name)
+            for name, patch in read_patches().items()
+            if patch.is_in_process
+        ],
     ]
 
 

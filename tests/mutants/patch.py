@@ -31,6 +31,12 @@ from tests.mutants.tree import ROOT
 
 PATCHES = Path(__file__).parent / "patches"
 PACKAGES = ("kvnode", "kvclient")
+IN_PROCESS_TESTS = (
+    "tests/crash/",
+    "tests/raft/",
+    "tests/simulation/",
+    *(f"tests/unit/{package}/" for package in ("access", "log", "net", "node", "raft", "store")),
+)
 _FORMAT = re.compile(
     r"(?P<description>(?:.+\n)+)\n(?P<tests>(?:Test: .+::.+\n)+)(?:Seed: (?P<seed>\d+)\n)?\n(?P<diff>--- (?s:.+))"
 )
@@ -67,6 +73,11 @@ class Patch:
     def tests(self) -> tuple[str, ...]:
         """The full pytest IDs of the tests. Raises PatchError."""
         return tuple(map(resolve_test, self.test_names))
+
+    @property
+    def is_in_process(self) -> bool:
+        """Whether its tests give the same result on a busy machine. Raises PatchError."""
+        return all(test.startswith(IN_PROCESS_TESTS) for test in self.tests)
 
     def changed(self, root: Path) -> dict[str, str]:
         """Return the patched text of each affected file. Raises PatchError."""

@@ -14,7 +14,7 @@ from types import FrameType
 from tests.simulation.run import run
 
 SEED_S_MAX = 120
-"""A seed normally takes less than a second. A seed that exceeds this limit counts as a violation."""
+"""A seed normally takes less than a second of CPU time. One that exceeds this limit counts as a violation."""
 
 
 class Overtime(Exception):
@@ -22,19 +22,19 @@ class Overtime(Exception):
 
 
 def main(seeds: list[int]) -> None:
-    signal.signal(signal.SIGALRM, _on_alarm)
+    signal.signal(signal.SIGPROF, _on_alarm)
     violation = None
     done = 0
     while done < len(seeds) and violation is None:
-        signal.alarm(SEED_S_MAX)
+        signal.setitimer(signal.ITIMER_PROF, SEED_S_MAX)
         violation = run(seeds[done], changes=False, feed=False, caches=False).violation
-        signal.alarm(0)
+        signal.setitimer(signal.ITIMER_PROF, 0)
         done += 1
     print(json.dumps({"seeds": done, "violation": violation}))
 
 
 def _on_alarm(number: int, frame: FrameType | None) -> None:
-    raise Overtime(f"a seed did not finish within {SEED_S_MAX} s")
+    raise Overtime(f"a seed did not finish within {SEED_S_MAX} s of CPU time")
 
 
 if __name__ == "__main__":

@@ -14,6 +14,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.support.scheduling import pass_priority_to_session
+
 ROOT = Path(__file__).resolve().parents[2]
 STOP_S = 15.0
 COPIED_DIRECTORIES = ("benchmarks", "deploy", "docs", "kvclient", "kvnode", "tests")
@@ -56,6 +58,7 @@ class Children:
                 start_new_session=True,
             )
             self._running.add(child)
+        pass_priority_to_session(child.pid)
         try:
             output, _ = child.communicate(timeout=seconds_max)
         except subprocess.TimeoutExpired:
@@ -98,8 +101,11 @@ def _environment(directory: Path) -> dict[str, str]:
 
 @contextmanager
 def copied_tree() -> Iterator[Path]:
-    """Yield a temporary copy of the source and the tests. This also works without git."""
-    generated = shutil.ignore_patterns("__pycache__", "node_modules", "out")
+    """Yield a temporary copy of the source and the tests. This also works without git.
+
+    The copy keeps the modification times, so the cached bytecode stays valid for every file that is not patched.
+    """
+    generated = shutil.ignore_patterns("*.pyc.*", "node_modules", "out")  # Python is still writing a *.pyc.N file.
     with tempfile.TemporaryDirectory(prefix="kvnode-mutant-", ignore_cleanup_errors=True) as directory:
         copy = Path(directory)
         for name in COPIED_DIRECTORIES:

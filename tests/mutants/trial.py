@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import json
 import re
+import tempfile
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
@@ -20,7 +21,7 @@ UNKNOWN_NAME = re.compile(r"(?:NameError|ImportError|ModuleNotFoundError|Attribu
 """A missing attribute of a built-in type does not match, because that is how a test fails on a wrong reply."""
 FAILED = 1
 """The exit code of pytest when tests fail. Any other nonzero code means a bad test selection or a broken patch."""
-TESTS_S_MAX = 300.0
+TESTS_S_MAX = 900.0
 UNCHANGED_TEST_S = 5.0
 """Additional time for each test on the unmodified source, where the tests of all mutants run in one process."""
 FIRST_SEED = 1_000_000
@@ -144,7 +145,9 @@ def _run_pytest(
     children: Children, root: Path, tests: Iterable[str], timeout_s: float
 ) -> tuple[str | None, str | None]:
     """Return the first failing test and the first reason for a skip, each None if there is none. Raises TrialError."""
-    finished = children.run([*PYTEST, *FULL_MESSAGES, *tests], root, timeout_s)
+    # pytest would keep the files of the test that fails.
+    with tempfile.TemporaryDirectory(prefix="kvnode-", ignore_cleanup_errors=True) as temporary:
+        finished = children.run([*PYTEST, *FULL_MESSAGES, f"--basetemp={temporary}", *tests], root, timeout_s)
     failed = re.search(r"^(?:FAILED|ERROR) (\S+::\S.*?)(?: - .*)?$", finished.output, re.MULTILINE)
     skipped = re.search(r"^SKIPPED \[\d+\] (.*)$", finished.output, re.MULTILINE)
     if finished.code != (FAILED if failed else 0):

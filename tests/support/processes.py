@@ -15,9 +15,9 @@ TAG = "TEST_PROCESS_TAG"
 EXIT_TIMEOUT_S = 60
 
 
-def tagged(tag):
+def tagged(tag, variable=TAG):
     """Return the IDs of the live processes whose environment has this tag."""
-    entry = f"\0{TAG}={tag}\0".encode()
+    entry = f"\0{variable}={tag}\0".encode()
     found = []
     for directory in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):  # The process has exited, or belongs to another user.
@@ -32,9 +32,9 @@ def signal_all(tag, number):
             os.kill(pid, number)
 
 
-def kill_all(tag):
+def kill_all(tag, variable=TAG):
     """Kill the tagged processes, and wait until they have closed their files."""
-    while pids := tagged(tag):
+    while pids := tagged(tag, variable):
         for pid in pids:
             with suppress(ProcessLookupError), FileIO(os.pidfd_open(pid)) as process:
                 signal.pidfd_send_signal(process.fileno(), signal.SIGKILL)

@@ -24,6 +24,7 @@ SUITES = {
             "tests/faults/test_power_loss.py",
             "tests/faults/test_shim.py",
             "tests/mutants/",
+            "tests/runner/",
             "tests/support/",
             "tests/torture/control/",
             *(
@@ -32,7 +33,6 @@ SUITES = {
             ),
         ),
     ),
-    "matrix": Suite("is a case of the fault matrix", ("tests/fault_matrix/",)),
     "integrations": Suite(
         "runs kvnode with a third-party library, browser, proxy or monitoring system",
         (
@@ -40,7 +40,6 @@ SUITES = {
             "tests/cluster/integrations/",
         ),
     ),
-    "long": Suite("uses real processes and is too slow for `make test-system`"),
     "smoke": Suite(
         "kills and restarts real processes in `make test`, whatever the machine's speed",
         ("tests/cluster/test_acceptance.py", "tests/cluster/test_crash_replay.py", "tests/crash/test_wal_replay.py"),
@@ -51,6 +50,7 @@ SUITES = {
             "tests/cluster/",
             "tests/costs/test_system_calls.py",
             "tests/differential/",
+            "tests/fault_matrix/",
             "tests/faults/",
             "tests/install/",
             "tests/simulation/test_compiled.py",
@@ -60,6 +60,13 @@ SUITES = {
     DETERMINISTIC: Suite("runs in one thread and in virtual time", ("",)),
 }
 """The first suite that matches applies."""
+
+LONGEST = (
+    "tests/fault_matrix/test_one_fault.py",
+    "tests/fault_matrix/test_packet_loss.py",
+    "tests/programs/test_job_queues.py",
+)
+"""These tests take minutes each. A parallel run starts with them, and continues with those that are marked `slow`."""
 
 
 def suite_of(test_id, markers=()):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -17,8 +18,11 @@ HAS_FAILED = pytest.StashKey[bool]()
 
 
 @pytest.fixture
-def clusters(request: pytest.FixtureRequest) -> Iterator[list[Cluster]]:
-    """Clusters in this list are closed after the test. If the test fails, their server logs are shown."""
+def clusters(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[list[Cluster]]:
+    """Clusters in this list are closed after the test. If the test fails, their server logs are shown.
+
+    The dependency on `tmp_path` makes pytest delete that directory only after the nodes have stopped.
+    """
     found: list[Cluster] = []
     request.node.stash[CLUSTERS] = found
     yield found
@@ -68,6 +72,8 @@ class ReusedCluster:
         finally:
             if self._cluster is None:
                 cluster.close()
+        if self._cluster is None and not request.node.stash.get(HAS_FAILED, False):
+            shutil.rmtree(cluster.directory, ignore_errors=True)
 
     def close(self) -> None:
         if self._cluster is not None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from pathlib import Path
 
@@ -14,7 +13,7 @@ from tests.support.cluster.harness import HOST, free_ports
 
 
 @pytest.mark.system
-@pytest.mark.skipif(os.geteuid() == 0, reason="root may read everything")
+@pytest.mark.unprivileged
 @pytest.mark.parametrize("locked", ["path", "parent"])
 @pytest.mark.parametrize(
     ("command", "create"),

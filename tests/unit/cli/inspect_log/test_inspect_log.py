@@ -245,7 +245,7 @@ def test_a_path_that_is_not_a_log_is_refused_in_one_line(tmp_path: Path) -> None
             assert str(tmp_path / name) in result.stderr
 
 
-@pytest.mark.skipif(os.geteuid() == 0, reason="root may read everything")
+@pytest.mark.unprivileged
 def test_an_unreadable_directory_is_refused_in_one_line(tmp_path: Path) -> None:
     make(tmp_path / "A").chmod(0)
     result = inspect(tmp_path / "A")
