@@ -5,38 +5,27 @@ Each function raises ValueError if the file has a form that it cannot edit safel
 
 from __future__ import annotations
 
-import json
 import re
 import shlex
 import tomllib
 from collections.abc import Collection, Mapping, Sequence
+
+import tomlkit
 
 from kvclient.identity import IDENTITY_VARIABLE
 from kvclient.nodes import clean
 from kvnode.admin.security.init_folders import folder_name, member_text
 from kvnode.config.members import Member, parse_members
 
-_VALUE = r"""(?s:\"\"\".*?\"\"\"|'''.*?''')|"(?:[^"\\\n]|\\.)*"|'[^'\n]*'|\{[^}\n]*\}|\w+"""
 SUSPENDED = "# While it is down and being replaced: "
 """Marks a line of push.sh that is restored if its member returns."""
 
 
-def _assignment(name: str) -> str:
-    return rf"""(?m)^([ \t]*["']?{re.escape(name)}["']?[ \t]*=[ \t]*)(?:{_VALUE})(.*\n?)"""
-
-
 def with_settings(text: str, values: Mapping[str, str]) -> str:
-    """Set top-level settings. A new one follows `id`, which is never inside a table."""
-    before = tomllib.loads(text)
-    for name, value in values.items():
-        quoted = json.dumps(value, ensure_ascii=False)
-        found = re.search(_assignment(name if name in before else "id"), text)
-        if found and before.get(name) != value:
-            line = found[1] + quoted + found[2] if name in before else f"{found[0].rstrip()}\n{name} = {quoted}\n"
-            text = text[: found.start()] + line + text[found.end() :]
-    if tomllib.loads(text) != before | dict(values):
-        raise ValueError("its form is not supported")
-    return text
+    """Set top-level settings. New ones come first, where they cannot separate a comment from what it describes."""
+    document = tomlkit.parse(text)
+    document.update({name: value for name, value in values.items() if document.get(name, value) != value})
+    return tomlkit.dumps({name: value for name, value in values.items() if name not in document}) + document.as_string()
 
 
 def listed_members(text: str) -> dict[str, Member]:
@@ -47,17 +36,15 @@ def listed_members(text: str) -> dict[str, Member]:
 
 
 def with_members(text: str, members: Sequence[Member]) -> str:
-    settings, before = tomllib.loads(text), listed_members(text)
+    before, document = listed_members(text), tomlkit.parse(text)
     if set(before.values()) == set(members):
         return text
-    if re.search(_assignment("cluster"), text):
+    if not isinstance(table := document.get("cluster"), dict):
         return with_settings(text, {"cluster": ",".join(map(member_text, members))})
-    for member in set(before.values()) - set(members):
-        text = re.sub(_assignment(member.id), "", text)
-    for member in members:
-        if member not in before.values():  # No other table can follow [cluster].
-            text = f'{text.rstrip()}\n"{member.id}" = "{member_text(member).partition("=")[2]}"\n'
-    if set(listed_members(text).values()) != set(members) or tomllib.loads(text).keys() != settings.keys():
+    table.update({each.id: member_text(each).partition("=")[2] for each in members if each not in before.values()})
+    for id in table.keys() - {member.id for member in members}:
+        del table[id]
+    if set(listed_members(text := document.as_string()).values()) != set(members):
         raise ValueError("its form is not supported")
     return text
 

@@ -189,7 +189,7 @@ class Folders:
         shared = [_PASSWORD, others[0].tls_ca_file, others[0].password_file, others[0].acl_file]
         names = [Path(path).name for path in shared if (source / Path(path).name).is_file()]
         files = {folder / name: _read(source / name) for name in names if not (folder / name).exists()}
-        return files | {folder / _CONFIG: text.encode()}
+        return files | {folder / _CONFIG: _encode_like(source / _CONFIG, text)}
 
     def _users_files(self, own: Sequence[Config]) -> list[Path]:
         """Return the ACL files, newest first. The operator's is the one to edit, but a node's may have been edited."""
@@ -252,7 +252,7 @@ class Folders:
             return []
         if after == before:
             return []
-        write_files({path: after.encode()}, replace=[path])
+        write_files({path: _encode_like(path, after)}, replace=[path])
         return [path]
 
     def _retire(self, folder: Path) -> None:
@@ -305,6 +305,11 @@ def _machine(host: str) -> str:
 def _certified_hosts(folder: Path) -> set[str]:
     file = folder / "node.crt"
     return {host.lower() for host in read_summaries(file)[0].hosts} if file.exists() else set()
+
+
+def _encode_like(path: Path, text: str) -> bytes:
+    """Keep a config file's Windows line endings. A shell script does not work with them."""
+    return (text.replace("\n", "\r\n") if path.name == _CONFIG and b"\r\n" in _read(path) else text).encode()
 
 
 def _read(path: Path) -> bytes:

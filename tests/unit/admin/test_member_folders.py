@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import tomllib
 from dataclasses import replace
 
 import pytest
@@ -129,11 +130,29 @@ def test_a_script_that_cannot_be_edited_stays_and_is_reported(folders, tmp_path,
         'cluster = """\nA=a.test:3000,\nB=b.test:3000\n""" # mine\n',
         '[cluster]\r\nA = "a.test:3000" # mine\r\n"B" = "b.test:3000"\r\n',
         'cluster = {A = "a.test:3000", B = "b.test:3000"} # mine\n',
+        'cluster = {B = "b.test:3000", A = "a.test:3000"} # mine',
+        'cluster.A = "a.test:3000" # mine\ncluster.B = "b.test:3000"',
+        'cluster.B = "b.test:3000"\ndata = "d"\ncluster.A = "a.test:3000" # mine\n',
+        '[cluster] # mine\nB = "b.test:3000"\nA = "a.test:3000"',
     ],
 )
 def test_each_form_of_the_member_list_is_edited(text):
     edited = editing.with_settings(editing.with_members('id = "A"\n' + text, [A, D]), {"join": "1"})
     assert (editing.listed_members(edited), "# mine" in edited) == ({"A": A, "D": D}, True)
+    assert tomllib.loads(edited)["join"] == "1"
+
+
+@pytest.mark.parametrize("newline", ["\n", "\r\n"])
+def test_a_config_file_keeps_its_comments_and_line_endings(folders, tmp_path, newline):
+    file = tmp_path / "node-A/kvnode.toml"
+    file.write_text(file.read_text() + "  log_level='info'  # Büro\n", newline=newline)
+    before = file.read_bytes().splitlines(keepends=True)
+    folders.prepare(BEFORE, D, [A, D], "B")
+    folders.update(AFTER)
+    after = file.read_bytes().splitlines(keepends=True)
+    assert [line.split()[0] for line in before if line not in after] == [b"cluster"]
+    for each in file, tmp_path / "node-D/kvnode.toml":
+        assert each.read_bytes() == each.read_text().replace("\n", newline).encode()
 
 
 def test_the_identity_is_pinned_and_replaced_only_after_it_was_cleared(folders, tmp_path, capsys):

@@ -49,7 +49,8 @@ def test_start_imports_no_other_command_and_no_optional_library(tmp_path):
     modules = set(run_after(setup, "start", "--id", "A", "--cluster", members, "--data", str(tmp_path)).stdout.split())
     tools = {name for name in modules if name.startswith(("kvnode.cli.", "kvnode.admin.", "kvnode.local"))}
     assert tools == {"kvnode.cli.common", "kvnode.cli.cluster", "kvnode.cli.cluster.start", "kvnode.admin.errors"}
-    assert not modules & {"cryptography", "prometheus_client", "prompt_toolkit", "rich", "kvclient.migration"}
+    optional = {"cryptography", "prometheus_client", "prompt_toolkit", "rich", "tomlkit", "kvclient.migration"}
+    assert not modules & optional
 
 
 def test_a_command_handles_ctrl_c_itself_once_it_runs(tmp_path):
