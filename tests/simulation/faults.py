@@ -80,7 +80,6 @@ class Faults:
         for host in self._skewed:
             host.wall_clock_drifts = world.options.wall_clocks_drift
         self.corrupted: set[Host] = set()
-        self._copies_precede_identity = False
         self._copies: dict[Host, MemoryDisk] = {}
         actions: dict[str, Callable[[Random], None]] = {kind: getattr(self, f"_{kind}") for kind in KINDS}
         for fault in faults:
@@ -229,18 +228,11 @@ class Faults:
             return
         for host in random.sample(self.hosts, random.randint(1, len(self.hosts))):
             self._copies[host] = host.disk.after_crash(random.choice(MODELS), random.getrandbits(32))
-        self._copies_precede_identity = not self._has_identity()
         self.world.after(random.choice((300, 1000, 2500)), self._restore_copies, random)
-
-    def _has_identity(self) -> bool:
-        return any(host.node and host.node.compatibility.identity for host in self.hosts)
 
     def _restore_copies(self, random: Random) -> None:
         if not self.world.is_faulty:
             return
-        is_majority = len(self.hosts) / 2 < len(self._copies) < len(self.hosts)
-        if is_majority and self._copies_precede_identity and self._has_identity():
-            return  # They could found another cluster, which the other members must refuse until an operator acts.
         self.world.rolled_back_at = self.world.tick()
         for host in self.hosts:
             host.crash(loses_power=False)

@@ -32,6 +32,7 @@ from tests.simulation.member_operator import Operator, member_at
 from tests.simulation.network import Network
 from tests.simulation.options import Options, draw
 from tests.simulation.queues import Queues
+from tests.simulation.split_checks import refused_members
 from tests.simulation.stale_founders import StaleFounders
 from tests.simulation.time_checks import SETTLE_MS, check_settled_time, check_timestamps
 from tests.simulation.world import Violation, World
@@ -121,6 +122,8 @@ class Simulation:
         for client in self.clients:
             client.is_done = True
         world.run_until(world.now_ms + CONVERGE_MS, self._has_converged)
+        if world.rolled_back_at is not None:
+            self._wipe_refused_members()
         if not self._has_converged():
             raise Violation(f"S10 no convergence: {'; '.join(map(repr, self.hosts))}")
         if self.caches:
@@ -142,6 +145,18 @@ class Simulation:
                 world.run_until(world.now_ms + CONVERGE_MS, self._are_all_linked)
                 world.run_until(world.now_ms + SETTLE_MS)
             check_settled_time(world, self.hosts)
+
+    def _wipe_refused_members(self) -> None:
+        """If a rollback has split the cluster, do what the manual tells the operator."""
+        world, refused = self.world, refused_members(self.hosts)
+        for host in refused:
+            world.count("members refused after a rollback")
+            host.crash(loses_power=False)
+            host.wipe()
+            host.start()
+        if refused:
+            world.rolled_back_at = world.tick()  # Their replies so far may come from the lost history.
+            world.run_until(world.now_ms + CONVERGE_MS, self._has_converged)
 
     def _are_all_linked(self) -> bool:
         peers = [host.node.peers for host in self.hosts if host.node]
