@@ -24,6 +24,13 @@ def installed_tools() -> dict[str, str]:
     }
 
 
+def platform_differences(tools: dict[str, str], file: Path = FILE) -> list[str]:
+    """Describe the differences that no commit causes. The packages are locked, so an upgrade must meet the budgets."""
+    recorded = json.loads(file.read_text())["tools"]
+    names = [name for name in ("machine", "Python", "compiler") if tools.get(name) != recorded.get(name)]
+    return [f"{name} {recorded.get(name)}, not {tools.get(name)}" for name in names]
+
+
 def record(counts: dict[str, int], tools: dict[str, str], file: Path = FILE) -> None:
     """Update the budgets that the file lists. Raises ValueError if it would then mix the counts of different tools."""
     recorded = json.loads(file.read_text())

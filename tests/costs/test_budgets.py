@@ -31,6 +31,11 @@ def test_a_count_fails_above_the_tolerance_until_it_is_recorded(file: Path) -> N
     assert json.loads(file.read_text())["budgets"] == {"SET": 1051, "GET": 500}
 
 
+def test_an_upgraded_package_is_not_another_platform(file: Path) -> None:
+    assert budgets.platform_differences(TOOLS | {"mypy": "9"}, file) == []
+    assert budgets.platform_differences({"Python": "3.14.0"}, file) == ["Python 3.11.2, not 3.14.0"]
+
+
 def test_other_tools_are_reported_and_never_mixed(file: Path) -> None:
     assert "  Python: 3.11.2 then, 3.14.0 now" in budgets.compare({"SET": 1000}, {"Python": "3.14.0"}, file)[0]
     with pytest.raises(ValueError, match="other tools"):

@@ -115,14 +115,18 @@ def measure(python: str, workloads: Sequence[Workload], directory: Path) -> Iter
 @click.option("--only", multiple=True, help="Run only the workloads whose name starts with this. Can be repeated.")
 @click.option("--keep", type=click.Path(path_type=Path, exists=True), help="Save the callgrind output here.")
 @click.option("--record", is_flag=True, help="Save the counts as the new budgets.")
-def main(python: str, only: tuple[str, ...], keep: Path | None, record: bool) -> None:
+@click.option("--if-comparable", is_flag=True, help="Skip the run if the budgets were recorded on another platform.")
+def main(python: str, only: tuple[str, ...], keep: Path | None, record: bool, if_comparable: bool) -> None:
+    tools = json.loads(subprocess.check_output([python, "-I", "-c", TOOLS, budgets.__file__]))
+    if if_comparable and (differences := budgets.platform_differences(tools)):
+        click.echo(f"The budgets were not checked, because they need {'; '.join(differences)}.")
+        return
     if shutil.which("vgdb") is None:
         raise click.ClickException("valgrind is not installed (Debian: apt-get install valgrind)")
     workloads = [workload for workload in WORKLOADS if str(workload).startswith(only or "")]
     if BULLMQ in workloads and not bullmq.SCRIPTS.is_dir():
         click.echo("Skipping the BullMQ job, because BullMQ is not installed (`make libraries` needs npm).")
         workloads.remove(BULLMQ)
-    tools = json.loads(subprocess.check_output([python, "-I", "-c", TOOLS, budgets.__file__]))
     measured: dict[str, int] = {}
     click.echo(f"{'clients x pipeline':<24}" + "".join(f"{role:>10}" for role in ROLES))
     with tempfile.TemporaryDirectory(prefix="kvnode-costs-") as directory:
