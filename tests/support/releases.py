@@ -13,7 +13,12 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-COMMITS = {"0.1.0": "d21d7f7", "0.2.0": "b43ca40", "0.3.0": "b9d7545f", "0.4.0": "2df83929"}
+COMMITS = {
+    "0.1.0": "d21d7f76692feac0463e0e1e81c91af8919011d4",
+    "0.2.0": "b43ca402d9c7a5fe638f3966cef83b8af901b2bd",
+    "0.3.0": "b9d7545fa0afeefd0357f6b257519543fdcdf29f",
+    "0.4.0": "2df8392926ad29a1018f667adce08cd1fdac26c2",
+}
 
 
 @cache

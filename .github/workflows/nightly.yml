@@ -1,0 +1,57 @@
+name: Nightly
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+permissions:
+  contents: read
+
+jobs:
+  suites:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    container:
+      image: node:20-bookworm  # Debian 12 with Node.js, git and gcc
+      options: --init --privileged  # Some tests mount file systems and create namespaces.
+    steps:
+      - uses: actions/checkout@v6
+        with: {fetch-depth: 0, persist-credentials: false}
+      - run: chown -R root .  # Git refuses to read another user's repository.
+      - name: Install the optional tools of tests/README.md
+        env: {DEBIAN_FRONTEND: noninteractive}
+        run: |
+          apt-get update -q
+          apt-get install -y -q --no-install-recommends chromium chromium-driver e2fsprogs etcd-server haproxy \
+            iproute2 jq nftables nutcracker php-cli php-predis prometheus prometheus-redis-exporter python3-dev \
+            python3-venv redis-server redis-tools ruby-sidekiq strace systemd valgrind
+      - id: tools
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          environment-name: tools
+          create-args: -c conda-forge docker-compose kubernetes-client kubernetes-server valkey-server
+          init-shell: none
+      # The stages `timing` and `alone` need an idle machine and more disk space than a hosted runner promises.
+      - name: Run the other stages of the release run
+        env:
+          TOOLS: ${{ steps.tools.outputs.environment-path }}
+          ALL: >-
+            --stage checks --stage deterministic --stage mutants
+            --stage unprivileged --stage system --stage system-mutants
+        run: PATH="$PATH:$TOOLS/bin" make test-all
+      - uses: actions/upload-artifact@v6
+        if: ${{ !cancelled() }}
+        with: {name: test-runs, path: .test-runs, include-hidden-files: true}
+
+  simulator:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    strategy:
+      fail-fast: false
+      matrix:
+        options: [--runs 10000, --runs 3000 --mixed]
+    steps:
+      - uses: actions/checkout@v6
+        with: {persist-credentials: false}
+      - run: make .venv/.ready
+      - name: Run fresh seeds  # Repeating a failed job repeats its seeds.
+        run: .venv/bin/python -m tests.simulation --seed $((100000000 + GITHUB_RUN_NUMBER * 10000)) ${{ matrix.options }}
