@@ -17,6 +17,7 @@ jobs:
       - uses: actions/checkout@v6
         with: {fetch-depth: 0, persist-credentials: false}
       - run: chown -R root .  # Git refuses to read another user's repository.
+      - run: echo madvise > /sys/kernel/mm/transparent_hugepage/enabled
       - name: Install the optional tools of tests/README.md
         env: {DEBIAN_FRONTEND: noninteractive}
         run: |
@@ -36,11 +37,16 @@ jobs:
           TOOLS: ${{ steps.tools.outputs.environment-path }}
           ALL: >-
             --stage checks --stage deterministic --stage mutants
-            --stage unprivileged --stage system --stage system-mutants
+            --stage unprivileged --stage system --stage slow --stage system-mutants
         run: PATH="$PATH:$TOOLS/bin" make test-all
       - uses: actions/upload-artifact@v6
         if: ${{ !cancelled() }}
-        with: {name: test-runs, path: .test-runs, include-hidden-files: true}
+        with:
+          name: test-runs
+          include-hidden-files: true
+          path: |
+            .test-runs/*/*.log
+            .test-runs/*/*.jsonl
 
   simulator:
     runs-on: ubuntu-24.04
