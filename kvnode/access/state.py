@@ -20,13 +20,18 @@ class Throttled(CommandError):
 class Access:
     """The runtime replaces `users` when a file changes, and then posts `on_client_users_changed` to the node."""
 
-    def __init__(self, users: Users = OPEN) -> None:
+    def __init__(
+        self,
+        users: Users = OPEN,
+        reload_users: Callable[[], None] = lambda: None,
+        runtime_fields: Callable[[], Iterable[tuple[str, object]]] = tuple,
+    ) -> None:
         self.users = users
         self.denials = DenialLog()
         self.throttle = Throttle()
-        self.reload_users: Callable[[], None] = lambda: None
+        self.reload_users = reload_users
         """Reads the users' files at once, for ACL LOAD. Raises AclError."""
-        self.runtime_fields: Callable[[], Iterable[tuple[str, object]]] = tuple
+        self.runtime_fields = runtime_fields
         """Returns the INFO fields about TLS and reloads."""
 
     def authenticate(self, address: str, name: bytes, password_hash: str, now_ms: float) -> User | None:

@@ -69,8 +69,8 @@ ENVIRONMENT_PREFIX = "KVNODE_"
 PASSWORD_VARIABLE = "KVNODE_PASSWORD"
 """Not a setting, because CONFIG GET shows every setting."""
 
-# Environment variables that are not settings. The last three are switches for setup.py and the tests.
-_OTHER_VARIABLES = ("KVNODE_CONFIG", PASSWORD_VARIABLE, "KVNODE_PURE", "KVNODE_TEST_FSYNCS", "KVNODE_TEST_MATRIX")
+# Environment variables that are not settings. The last one is a switch for setup.py.
+_OTHER_VARIABLES = ("KVNODE_CONFIG", PASSWORD_VARIABLE, "KVNODE_PURE")
 # Kubernetes sets these in every container if a service is named kvnode or kvnode-*.
 _FOREIGN_VARIABLE = re.compile(r"KVNODE_(.*_)?(SERVICE_(HOST|PORT)(_.*)?|PORT(_\d+_(TCP|UDP)(_.*)?)?)")
 
@@ -143,8 +143,7 @@ def change(config: Config, values: Mapping[str, str]) -> None:
         sources.faults.extend(_contradictions(replace(config, **changed)))
     if sources.faults:
         raise ConfigError(sources.faults)
-    for name, value in changed.items():
-        object.__setattr__(config, name, value)  # Update in place, because the Config is shared.
+    config.update(**changed)
 
 
 def load_members(

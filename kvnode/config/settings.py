@@ -201,6 +201,11 @@ class Config:
         """The maximum size of a log record, and therefore of a peer frame without its envelope."""
         return RECORD_BYTES_MAX
 
+    def update(self, **values: object) -> None:
+        """Change fields in place, because the whole process shares one Config. The caller validates the values."""
+        for name, value in values.items():
+            object.__setattr__(self, name, value)
+
 
 SETTINGS: dict[str, Field[Any]] = {item.name: item for item in fields(Config) if item.metadata}
 """The settings that have a default, in the order of the manual. `metadata` holds summary, minimum and maximum."""

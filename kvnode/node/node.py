@@ -13,9 +13,9 @@ from random import Random
 from typing import Final
 
 from kvnode import log_events
-from kvnode.access.state import Access
 from kvnode.config.config import Config
 from kvnode.log.recovery import Recovered
+from kvnode.log.timed_files import Counters
 from kvnode.node import applying
 from kvnode.node.applying import Applier, DeferredApplier
 from kvnode.node.checkpoints import Checkpoints
@@ -23,13 +23,15 @@ from kvnode.node.cluster.cluster import Cluster
 from kvnode.node.disk_health import DiskHealth
 from kvnode.node.disk_ops import Event, Outputs, SaveVoter
 from kvnode.node.feed.source import Source
-from kvnode.node.long_turns import LongTurns, Resend
+from kvnode.node.long_turns import LongTurns
 from kvnode.node.monitoring.reports.reporter import Reporter
 from kvnode.node.monitoring.status import NodeStatus
 from kvnode.node.nonces import Nonces
 from kvnode.node.peers import wire
+from kvnode.node.peers.compatibility import Compatibility
 from kvnode.node.peers.links import Link, Message
 from kvnode.node.peers.peers import Peers
+from kvnode.node.process import Process
 from kvnode.node.protocol import forwarding
 from kvnode.node.protocol.checkpoints import Behind, CheckpointMade, CheckpointWanted
 from kvnode.node.protocol.peers import Busy
@@ -89,47 +91,48 @@ class Node:
         cluster_id: str,
         recovered: Recovered,
         applier: Applier,
-        *,
-        access: Access,
-        log_counters: Callable[[], Iterable[tuple[str, object]]],
-        clock: Callable[[], float],
-        stopwatch: Callable[[], float],
-        resend: Resend,
+        process: Process,
+        log_counters: Counters,
         random: Random,
+        *,
         now_ms: float,
         wall_ms: float,
     ) -> None:
-        """`applier` must already have received the recovered log and applied the records known to be committed.
-
-        `clock` returns this thread's CPU time in seconds, for statistics and scripts. `stopwatch` returns real time in
-        seconds. It is cheaper to read, and decides when long-running work yields."""
+        """`applier` must already have received the recovered log and applied the records known to be committed."""
         self.config = config
-        self.current_turn = turn = Turn(now_ms, wall_ms, stopwatch)
+        self.current_turn = turn = Turn(process.incidents, now_ms, wall_ms, process.stopwatch)
         self.raft = raft = _recover_raft(config, recovered, applier, random, now_ms)
         self.applier = applier
-        applier.evaluation.stopwatch = stopwatch
+        applier.evaluation.stopwatch = process.stopwatch
         self.deferred_applier = DeferredApplier(turn, raft, applier)
         self.disk = disk = DiskHealth(turn, raft)
         nonces = Nonces(random)
 
         # The parts, each from its own package. A part is given only those above it.
-        self.sessions = sessions = Sessions(config, access, turn, raft, applier, disk, CommandStats(clock))
+        stats = CommandStats(process.clock)
+        self.sessions = sessions = Sessions(config, process.access, turn, raft, applier, disk, stats)
+        sessions.memory.get_unsent = process.get_unsent
         self.clients = clients = Clients(config, sessions)
-        self.peers = peers = Peers(
-            config, cluster_id, recovered.identity, turn, raft, applier.keyspace, self._on_message, self._on_link_lost
+        identity, run_id = recovered.identity, process.timeline.run_id
+        self.compatibility = Compatibility(
+            turn, config.id, run_id, identity.origin, identity.cluster_identity, lambda: applier.keyspace.version
         )
-        self.compatibility = peers.links.compatibility
+        self.peers = peers = Peers(
+            config, cluster_id, self.compatibility, turn, raft, self._on_message, self._on_link_lost, self._pulse
+        )
         self.contacts = peers.contacts
-        self.long_turns = LongTurns(sessions, peers, stopwatch, resend)
-        applier.evaluation.pulse = peers.links.on_large_frame = self.long_turns.pulse
+        self.long_turns = LongTurns(sessions, peers, process.stopwatch, process.resend)
+        applier.evaluation.pulse = self.long_turns.pulse
         self.cluster = cluster = Cluster(sessions, peers, recovered, nonces)
         self.storage = Storage(turn, peers, applier, cluster.time, disk)
         self.repair = repair = Repair(config, turn, peers, self._resync, nonces)
         self.checkpoints = Checkpoints(config, turn, peers, repair.record_server, applier, disk, recovered)
         self.status = status = NodeStatus(sessions, clients, peers, cluster, repair, self.checkpoints, log_counters)
-        self.reporter = Reporter(peers, status)
+        self.reporter = Reporter(peers, status, process.timeline, process.on_report)
         feed = Source(peers, applier, self.checkpoints, repair)
-        self.services = Services(sessions, peers, cluster.time, status, self.deferred_applier, feed, nonces.request)
+        self.services = Services(
+            sessions, peers, cluster.time, status, self.deferred_applier, feed, process, nonces.request
+        )
         self.restart = Restart(sessions, repair.checkpoint_receiver, self.services.scheduler, self._stop_serving)
         clients.intake.is_log_behind = self.services.is_log_behind
 
@@ -416,6 +419,9 @@ class Node:
             if not link.is_dialed:
                 self.sessions.drop_remote(link.peer)
                 self.services.counts.forget(link.peer)
+
+    def _pulse(self) -> None:
+        self.long_turns.pulse()
 
     # Disk events
 

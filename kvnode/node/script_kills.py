@@ -36,11 +36,13 @@ def _killable(script: ScriptRunning | None, is_function: bool) -> ScriptRunning:
 
 
 class ScriptKills:
-    """The runtime sets `poll` and `send_now`. `poll` may call `kill_own` and `on_kill` in the middle of a turn."""
+    """`poll` may call `kill_own` and `on_kill` in the middle of a turn."""
 
-    def __init__(self, sessions: Sessions, peers: Peers, nonce: int) -> None:
-        self.poll: Callable[[], None] = lambda: None
-        self.send_now: Resend = lambda frames: None
+    def __init__(
+        self, sessions: Sessions, peers: Peers, poll: Callable[[], None], send_now: Resend, nonce: int
+    ) -> None:
+        self.poll = poll
+        self.send_now = send_now
         self.is_polling = False
         self._sessions = sessions
         self._peers = peers

@@ -25,7 +25,9 @@ class Turn:
     may still be done in this turn, measured in single-key commands. `allocated` estimates the bytes that were taken
     for clients since their memory was last measured (see sessions/memory.py)."""
 
-    def __init__(self, now_ms: float, wall_ms: float = 0.0, stopwatch: Callable[[], float] = float) -> None:
+    def __init__(
+        self, incidents: Incidents, now_ms: float, wall_ms: float = 0.0, stopwatch: Callable[[], float] = float
+    ) -> None:
         self._stopwatch = stopwatch
         self._timed_number = -1
         self._timed_since_s = 0.0
@@ -35,7 +37,7 @@ class Turn:
         self.budget = self.allocated = 0
         self.follows_full_turn = False
         self.outputs = Outputs()
-        self.incidents = Incidents()
+        self.incidents = incidents
 
     def begin(self, now_ms: float, wall_ms: float) -> None:
         self.number += 1

@@ -88,7 +88,7 @@ class AccessFiles:
         self._logger: Any
         self._loaded = self._polled = self._signatures()
         try:
-            self.access = Access(self._read_users(config))
+            self.access = Access(self._read_users(config), self._reload_users_now, self._fields)
             self.tls = load_tls(config)
         except (AclError, TlsError) as error:
             raise StartError(str(error)) from None
@@ -106,10 +106,7 @@ class AccessFiles:
 
     def attach(self, hub: Hub, logger: Any) -> None:
         self._hub, self._logger = hub, logger
-        hub.access = self.access
         hub.use_tls(self.tls)
-        self.access.runtime_fields = self._fields
-        self.access.reload_users = self._reload_users_now
         self._warn_if_open()
 
     def _warn_if_open(self) -> None:
@@ -243,7 +240,7 @@ class AccessFiles:
             raise ValueError(f"the config file is that of member {config.id}, but this is {self._started_with.id}")
         node = self._hub.node
         if node is not None and config.join in ("", node.peers.links.cluster_id):
-            object.__setattr__(self._hub.config, "join", config.join)  # A single node can then grow without a restart.
+            self._hub.config.update(join=config.join)  # A single node can then grow without a restart.
         names = [name for name in ("data", "members", *SETTINGS) if name not in ACCESS_SETTINGS]
         known = self._started_with, self._hub.config  # CONFIG SET may have made the same change already.
         if others := [name for name in names if all(getattr(config, name) != getattr(each, name) for each in known)]:
@@ -277,8 +274,7 @@ class AccessFiles:
 
     def _put_into_effect(self, part: str, config: Config, names: tuple[str, ...]) -> None:
         self.errors.pop(part, None)
-        for name in names:
-            object.__setattr__(self._hub.config, name, getattr(config, name))  # The Config is shared.
+        self._hub.config.update(**{name: getattr(config, name) for name in names})
         self._warn_if_open()
 
 

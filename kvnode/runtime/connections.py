@@ -31,6 +31,7 @@ from kvnode.node.peers.wire import DATA
 from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.node.sessions.memory import Unsent, eviction_fields
 from kvnode.node.sessions.session import Session
+from kvnode.node.stats.incidents import Incidents
 from kvnode.runtime.client_output import SMALL_BYTES, ClientOutput
 from kvnode.runtime.listening import set_keepalive
 from kvnode.runtime.loading import LoadingClient
@@ -67,11 +68,17 @@ class Hub:
     """
 
     def __init__(
-        self, config: Config, loop: asyncio.AbstractEventLoop, logger: Any, take_turn: Callable[[], None]
+        self,
+        config: Config,
+        access: Access,
+        loop: asyncio.AbstractEventLoop,
+        logger: Any,
+        take_turn: Callable[[], None],
     ) -> None:
         self.config = config
         self.inherited_keepalive_s = config.tcp_keepalive  # what the listeners were given at the start
-        self.access = Access()
+        self.access = access
+        self.incidents = Incidents()
         self.timeline = Timeline(config.id, os.urandom(8).hex(), time.monotonic() * 1000)
         self.tls_guard = TlsGuard(loop, logger)
         self.machine: Node | RepairMode | None = None

@@ -15,17 +15,20 @@ from math import ceil
 from typing import Any, Final
 
 from kvnode import log_events
+from kvnode.access.state import Access
 from kvnode.config.config import Config
 from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.wal import WriteAheadLog
 from kvnode.node.disk_ops import Event, Outputs
 from kvnode.node.node import Node
+from kvnode.node.process import Process
 from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.checkpoint_process import CheckpointProcess
 from kvnode.runtime.client_output import SLICE_BYTES, STEP_BYTES
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.disk.disk import Worker
 from kvnode.runtime.disk.log_writer import LogReader, LogWriter
+from kvnode.runtime.http.status import ClusterStatus
 from kvnode.runtime.loading import BASELINE, PROGRESS, SET_ASIDE
 from kvnode.runtime.pulse import PulseThread
 from kvnode.runtime.script_kill.poller import Poller
@@ -50,11 +53,25 @@ class Runtime:
     current incarnation ends.
     """
 
-    def __init__(self, config: Config, loop: asyncio.AbstractEventLoop, logger: Any) -> None:
+    def __init__(self, config: Config, access: Access, loop: asyncio.AbstractEventLoop, logger: Any) -> None:
         self.config = config
         self.loop = loop
         self.logger = logger
-        self.hub = Hub(config, loop, logger, self._turn)
+        self.hub = Hub(config, access, loop, logger, self._turn)
+        self.cluster_status = ClusterStatus(self.hub)
+        self.process = Process(
+            access,
+            self.hub.timeline,
+            self.hub.incidents,
+            BASELINE,
+            clock=time.thread_time,
+            stopwatch=time.perf_counter,
+            get_unsent=self.hub.unsent,
+            on_report=self.cluster_status.on_report,
+            resend=self.resend,
+            announce_script=self.resend,
+            poll_for_kills=self._poll_for_kills,
+        )
         self.timeline_logger = TimelineLogger(logger, self.hub.timeline)
         self.client_servers: list[asyncio.Server] = []
         self.client_listeners: list[socket.socket] = []  # their sockets, without those of the Sentinel port
@@ -81,13 +98,7 @@ class Runtime:
         if self.hub.node is None:
             PROGRESS.why = SET_ASIDE
         else:
-            self.hub.node.peers.links.compatibility.run_id = self.hub.timeline.run_id
-            self.hub.node.reporter.timeline = self.hub.timeline
             self.hub.node.sessions.stats.errors.take(PROGRESS.errors)
-            self.hub.node.sessions.memory.get_unsent = self.hub.unsent
-            self.hub.node.services.host.baseline = BASELINE
-            self.hub.node.services.host.script_kills.poll = self._poll_for_kills
-            self.hub.node.services.host.script_kills.send_now = self.resend
             BASELINE.on_log_reopened()
         self.over = self.loop.create_future()
         self._log = log

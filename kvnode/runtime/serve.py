@@ -118,7 +118,7 @@ async def _serve(
     address_book = AddressBook(_within_file_limit(config, logger), logger)
     config = address_book.config
     follow_level(lambda: config.log_level)
-    runtime = Runtime(config, loop, logger)
+    runtime = Runtime(config, access_files.access, loop, logger)
     wakeup = Wakeup()
     access_files.attach(runtime.hub, logger)
     loop.set_exception_handler(lambda _, context: runtime.on_loop_error(context))
@@ -161,7 +161,7 @@ async def _serve(
     if http:
         from kvnode.runtime.http.server import HttpServer
 
-        http_server = HttpServer(runtime.hub, loop, logger, HTTP_CONNECTIONS_MAX)
+        http_server = HttpServer(runtime.hub, runtime.cluster_status, logger, HTTP_CONNECTIONS_MAX)
         http_servers = await serve_at(http, lambda _: http_server.make_protocol())
         logger.info(log_events.LISTENING_FOR_HTTP, address=config.http)
     tasks = asyncio.gather(access_files.watch(), address_book.dial_all(runtime.hub, wakeup))
@@ -188,8 +188,7 @@ async def _run_incarnations(config: Config, runtime: Runtime, wakeup: Wakeup, lo
     """Run one incarnation after another, until the process is asked to stop or fails."""
     incarnations_without_node = 0
     while True:
-        access = runtime.hub.access
-        opening = asyncio.ensure_future(open_machine(config, access, runtime.timeline_logger, runtime.resend))
+        opening = asyncio.ensure_future(open_machine(config, runtime.process, runtime.timeline_logger))
         waits: list[asyncio.Future[Any]] = [opening, runtime.stopped]
         await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
         if not opening.done():  # The process is stopping while the log is still being read.

@@ -22,11 +22,18 @@ from kvnode.log.errors import DamageError
 from kvnode.log.files import Files
 from kvnode.log.identity import cluster_id
 from kvnode.log.recovery import open_log
+from kvnode.log.timed_files import Counters
 from kvnode.log.wal import LogOptions
 from kvnode.node.applying import Applier
 from kvnode.node.disk_ops import Event, Outputs
+from kvnode.node.monitoring.counters import Baseline
+from kvnode.node.monitoring.reports.timeline import Timeline
 from kvnode.node.node import Node
+from kvnode.node.process import Process
+from kvnode.node.protocol.reports import StatusReport
 from kvnode.node.repair.repair_mode import RepairMode
+from kvnode.node.sessions.memory import Unsent
+from kvnode.node.stats.incidents import Incidents
 from kvnode.runtime.disk.log_writer import LogReader, LogWriter
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
@@ -51,6 +58,7 @@ class Machine:
         self.directory = directory
         self.life = 0
         self.access = Access()
+        self.on_report: Callable[[str, StatusReport], None] = lambda peer, report: None
         self.machine: Node | RepairMode | None = None
         self.log: Any = None
         self.wall_offset_ms = 0.0
@@ -131,6 +139,7 @@ class Machine:
                 config,
                 self.cluster_id,
                 tuple(self.log.gaps),
+                Incidents(),
                 random=random,
                 now_ms=now_ms,
                 origin=self.log.identity.origin,
@@ -141,21 +150,23 @@ class Machine:
             self.log = recovered.log
             if recovered.is_damaged:
                 on_corruption("; ".join(recovered.findings))
-            self.machine = Node(
-                config,
-                self.cluster_id,
-                recovered,
-                applier,
-                access=self.access,
-                log_counters=tuple,
+            process = Process(
+                self.access,
+                Timeline(self.id, f"{self.id} {self.life}", now_ms),
+                Incidents(),
+                Baseline(),
                 clock=partial(next, count(0.0, 0.001)),
                 stopwatch=self._read_stopwatch,
+                get_unsent=Unsent,
+                on_report=lambda peer, report: self.on_report(peer, report),
                 resend=self.resend,
-                random=random,
-                now_ms=now_ms,
-                wall_ms=wall_ms,
+                announce_script=lambda frames: None,
+                poll_for_kills=lambda: None,
             )
-            self.machine.compatibility.run_id = f"{self.id} {self.life}"
+            counters = Counters()  # The log's own counters measure real time.
+            self.machine = Node(
+                config, self.cluster_id, recovered, applier, process, counters, random, now_ms=now_ms, wall_ms=wall_ms
+            )
         self.writing = LogWriter(self.log, self.post_all, lambda: self.now_ms / 1000)
         self.reading = LogReader(self.log, self.post_all)
         self.writing.begin()

@@ -219,7 +219,7 @@ class Operator:
             founder = self.network.hosts[reply.split()[1]]
             founder.join = self._cluster_id
             if founder.node is not None:
-                object.__setattr__(founder.node.config, "join", founder.join)  # as a reload of the config file does
+                founder.node.config.update(join=founder.join)  # as a reload of the config file does
 
     def on_closed(self, connection: Connection) -> None:
         self._pending.pop(connection, None)

@@ -635,7 +635,7 @@ class Cluster:
         self._wait_for_identity()
         if len(self.hosts) == 1:
             self.hosts[self.leader].join = self.cluster_id
-            object.__setattr__(self[self.leader].config, "join", self.cluster_id)  # as a reloaded config file does
+            self[self.leader].config.update(join=self.cluster_id)  # as a reloaded config file does
         reply = self.ask_to_add(member_id)
         assert reply == b"OK", reply
         self.start_joiner(member_id)

@@ -140,10 +140,11 @@ class NodeHost(Host):
         subscriptions: Subscriptions,
         tracking: Tracking,
         script_kills: ScriptKills,
+        baseline: Baseline,
     ) -> None:
         self.sessions = sessions
         self.gate = sessions.gate
-        self.baseline = Baseline()  # The runtime replaces it with that of the process.
+        self.baseline = baseline
         self.store = sessions.applier.evaluation
         self.slow_log = slow_log
         self.status = status

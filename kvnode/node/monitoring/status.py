@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import replace
 from math import inf
 from typing import Final
@@ -14,6 +13,7 @@ from kvnode import log_events, versions
 from kvnode.config.members import Member
 from kvnode.latencies import Latencies
 from kvnode.log.identity import EMPTY_ORIGIN
+from kvnode.log.timed_files import Counters
 from kvnode.node.checkpoints import Checkpoints
 from kvnode.node.cluster.cluster import Cluster
 from kvnode.node.cluster.member_changes import why_not_promoted
@@ -60,9 +60,9 @@ class NodeStatus:
         cluster: Cluster,
         repair: Repair,
         checkpoints: Checkpoints,
-        log_counters: Callable[[], Fields],
+        log_counters: Counters,
     ) -> None:
-        self.config, self.checkpoints, self._log_counters = sessions.config, checkpoints, log_counters
+        self.config, self.checkpoints, self.log_counters = sessions.config, checkpoints, log_counters
         self._sessions, self._clients = sessions, clients
         self._peers, self._catch_up = peers, peers.catch_up
         self._admission, self._time = cluster.admission, cluster.time
@@ -78,8 +78,6 @@ class NodeStatus:
         self._is_checkpoint_overdue = False
         self._limit_warned_ms: dict[str, float] = {}
         self.commit_latencies = Latencies()
-        self.fsync_latencies = Latencies()  # The runtime replaces it with that of the log.
-        self.reset_fsync_max: Callable[[], None] = lambda: None  # The runtime provides it.
         self.leader_changes = self._last_led_term = 0
         self._swept_data = DataSummary(self._applier.keyspace)
 
@@ -89,6 +87,9 @@ class NodeStatus:
         if self._raft.leader is not None and self._raft.term != self._last_led_term:
             self._last_led_term = self._raft.term
             self.leader_changes += 1
+
+    def reset_fsync_max(self) -> None:
+        self.log_counters.fsync_max_us = 0
 
     # INFO
 
@@ -141,7 +142,13 @@ class NodeStatus:
         yield "aof_current_size", self._raft.index.bytes
         yield "disk_full", int(not has_disk_space)
         yield "disk_stalled_ms", round(self._disk.stalled_ms)
-        yield from self._log_counters()
+        yield "log_appends", self.log_counters.appends
+        yield "log_records", self.log_counters.records
+        yield "log_bytes_written", self.log_counters.bytes_written
+        yield "fsyncs", self.log_counters.fsyncs
+        yield "fsync_total_us", self.log_counters.fsync_latencies.total_us
+        yield "fsync_last_us", self.log_counters.fsync_last_us
+        yield "fsync_max_us", self.log_counters.fsync_max_us
         yield from self.checkpoints.fields()
         yield "rdb_changes_since_last_save", max(0, self._applier.applied_seq - self.checkpoints.seq)
         yield "rdb_saves", self.turn.incidents.checkpoints_made

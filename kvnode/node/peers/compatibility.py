@@ -58,11 +58,11 @@ class Compatibility:
     """Checks peers' handshakes. `conflicts` maps each refused member to the reason, until it connects again."""
 
     def __init__(
-        self, turn: Turn, node_id: str, origin: str, identity: str, cluster_version: Callable[[], int]
+        self, turn: Turn, node_id: str, run_id: str, origin: str, identity: str, cluster_version: Callable[[], int]
     ) -> None:
         self.origin = origin
         self.identity = identity
-        self.run_id = ""  # The runtime sets it before the first handshake.
+        self.run_id = run_id
         self.conflicts: dict[str, str] = {}
         self._turn = turn
         self._node_id = node_id

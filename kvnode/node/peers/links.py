@@ -153,14 +153,15 @@ class Links:
 
     def __init__(
         self,
-        turn: Turn,
-        clocks: Clocks,
-        on_open: Callable[[Link], None],
-        on_message: Callable[[Link, Message], None],
-        on_gone: Callable[[Link], None],
         config: Config,
         cluster_id: str,
         compatibility: Compatibility,
+        turn: Turn,
+        on_open: Callable[[Link], None],
+        on_message: Callable[[Link, Message], None],
+        on_gone: Callable[[Link], None],
+        on_large_frame: Callable[[], None],
+        refuses: dict[str, str],
     ) -> None:
         self.compatibility = compatibility
         self.contacts = Contacts(config)
@@ -173,10 +174,10 @@ class Links:
         self._config = config
         self.dialed: dict[tuple[str, str], Link] = {}
         self.accepted: dict[tuple[str, str], Link] = {}
-        self.refuses: dict[str, str] = {}
-        self.on_large_frame: Callable[[], None] = lambda: None
+        self._refuses = refuses
+        self.on_large_frame = on_large_frame
         self._turn = turn
-        self._clocks = clocks
+        self.clocks = Clocks(turn)
         self._on_open, self._on_message, self._on_gone = on_open, on_message, on_gone
         self.cluster_id = cluster_id
         self._address = str(config.me)
@@ -426,7 +427,7 @@ class Links:
         reason = self._why_refuse(hello, link.uris)
         if reason is not None:
             self._turn.outputs.link_writes.append((link.id, frame(["refused", reason])))
-            level = "debug" if reason in self.refuses.values() else "warning"
+            level = "debug" if reason in self._refuses.values() else "warning"
             if reason == ANOTHER_CLUSTER:
                 self._close_foreign_link(link, hello)
             else:
@@ -456,7 +457,7 @@ class Links:
         elif self._is_confirmed(link):
             self.versions[link.peer] = hello[8] if len(hello) > 8 and type(hello[8]) is int else 0
             if len(hello) > 9 and type(hello[9]) is int and 0 <= hello[9] < 2**wire.TERM_BITS:
-                self._clocks.on_told(link.peer, hello[9])
+                self.clocks.on_told(link.peer, hello[9])
             return True
         elif link.channel == wire.RECORDS:
             return True
@@ -513,12 +514,12 @@ class Links:
         if receiver != self._node_id and (receiver != "" or channel != wire.RECORDS):
             return f"the connection is meant for member {receiver!r:.80}, but reached {self._node_id}"
         if channel == wire.RECORDS and sender == "":
-            return self.refuses.get(channel)
+            return self._refuses.get(channel)
         if channel not in wire.CHANNELS:
             return f"{channel!r:.20} is not a known channel"
         if sender not in self.contacts.peers and (reason := self._why_no_visitor(sender, hello, uris)):
             return reason
-        return self.refuses.get(channel)
+        return self._refuses.get(channel)
 
     def _why_no_visitor(self, sender: object, hello: list[Any], uris: tuple[str, ...] | None) -> str:
         """Make an unknown sender a visitor, or return why it is refused."""

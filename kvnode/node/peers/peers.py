@@ -12,12 +12,10 @@ from typing import Any, Final
 
 from kvnode import log_events, versions
 from kvnode.config.config import Config
-from kvnode.log.identity import Identity
 from kvnode.net.frames import LARGE_FRAME_BYTES
 from kvnode.node.disk_ops import ReadRecords
 from kvnode.node.peers import wire
 from kvnode.node.peers.catch_up_progress import CatchUp
-from kvnode.node.peers.clocks import Clocks
 from kvnode.node.peers.compatibility import Compatibility
 from kvnode.node.peers.links import Link, Links, Message
 from kvnode.node.peers.tail import Tail
@@ -26,7 +24,6 @@ from kvnode.node.protocol.forwarding import ForwardReplies, ForwardScripts, Repl
 from kvnode.node.turn import Turn
 from kvnode.raft import Raft
 from kvnode.raft import messages as m
-from kvnode.store.keyspace import KeySpace
 
 SENDING: Final = (CONTROL, DATA)
 REPLIES_BYTES_MAX: Final = 2 * 1024 * 1024
@@ -44,23 +41,20 @@ class Peers:
         self,
         config: Config,
         cluster_id: str,
-        identity: Identity,
+        compatibility: Compatibility,
         turn: Turn,
         raft: Raft,
-        keyspace: KeySpace,
         on_message: Callable[[Link, Message], None],
         on_gone: Callable[[Link], None],
+        on_large_frame: Callable[[], None],
     ) -> None:
         self.raft = raft
         self.tail = Tail(raft.index.last_seq)
         self.catch_up = CatchUp(turn)
-        self.clocks = Clocks(turn)
-        compatibility = Compatibility(
-            turn, config.id, identity.origin, identity.cluster_identity, lambda: keyspace.version
-        )
         self.links = Links(
-            turn, self.clocks, self._link_opened, on_message, self._link_lost, config, cluster_id, compatibility
+            config, cluster_id, compatibility, turn, self._link_opened, on_message, self._link_lost, on_large_frame, {}
         )
+        self.clocks = self.links.clocks
         self.contacts = self.links.contacts
         self.contacts.follow(raft.memberships)
         self._turn = turn

@@ -45,7 +45,6 @@ from kvnode.node.disk_ops import (
     RepairGap,
     TruncateAtGap,
 )
-from kvnode.node.peers.clocks import Clocks
 from kvnode.node.peers.compatibility import Compatibility
 from kvnode.node.peers.links import Link, Links, Message
 from kvnode.node.peers.wire import CONTROL, DATA, RECORDS
@@ -53,6 +52,7 @@ from kvnode.node.protocol.checkpoints import CheckpointPiece, FetchCheckpoint
 from kvnode.node.protocol.repair import Fetch, Fetched
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX, Answer, RecordFetcher, records_after
 from kvnode.node.repair.transfer import CheckpointReceiver, piece_of, read_op_for
+from kvnode.node.stats.incidents import Incidents
 from kvnode.node.turn import Turn
 
 REFUSAL = "the node is in repair mode, repairing its corrupt log from peers"
@@ -97,6 +97,7 @@ class RepairMode:
         config: Config,
         cluster_id: str,
         gaps: tuple[Gap, ...],
+        incidents: Incidents,
         *,
         random: Random,
         now_ms: float,
@@ -104,7 +105,7 @@ class RepairMode:
         cluster_identity: str = "",
         has_joined: bool = False,
     ) -> None:
-        self.current_turn = turn = Turn(now_ms)
+        self.current_turn = turn = Turn(incidents, now_ms)
         self._gaps = gaps
         self._at = RecordEnd()
         self._is_writing = self._is_full = False
@@ -119,13 +120,10 @@ class RepairMode:
         self._excluded_peers: set[str] = set()  # peers to skip because their records did not complete the gap
         self._given_by: set[str] = set()
         self._entries = self._bytes = 0
-        clocks = Clocks(turn)
-        compatibility = Compatibility(turn, config.id, origin, cluster_identity, lambda: 0)  # The version is unknown.
-        self._links = Links(
-            turn, clocks, self._link_opened, self._take_message, self._link_lost, config, cluster_id, compatibility
-        )
+        compatibility = Compatibility(turn, config.id, "", origin, cluster_identity, lambda: 0)  # No version is known.
+        callbacks = self._link_opened, self._take_message, self._link_lost, lambda: None
+        self._links = Links(config, cluster_id, compatibility, turn, *callbacks, {CONTROL: REFUSAL, DATA: REFUSAL})
         self.contacts = self._links.contacts
-        self._links.refuses = {CONTROL: REFUSAL, DATA: REFUSAL}
         self.on_dialed, self.on_accepted = self._links.on_dialed, self._links.on_accepted
         self.on_link_bytes, self.on_link_closed = self._links.on_bytes, self._links.on_closed
         self._fetcher = RecordFetcher(self, turn, self._links, random.getrandbits(48))

@@ -20,6 +20,7 @@ from kvnode.node.monitoring.slow_log import SlowLog
 from kvnode.node.monitoring.status import NodeStatus
 from kvnode.node.peers.commit_notices import CommitNotices
 from kvnode.node.peers.peers import Peers
+from kvnode.node.process import Process
 from kvnode.node.protocol import forwarding
 from kvnode.node.protocol.peers import ClientsDelayed, CommitsWanted, UnprotectedQueues
 from kvnode.node.protocol.pubsub import SubscriberCounts
@@ -55,6 +56,7 @@ class Services:
         status: NodeStatus,
         deferred_applier: DeferredApplier,
         feed: Source,
+        process: Process,
         nonce: int,
     ) -> None:
         """`nonce` differs on every start, so that a late reply from before a restart cannot match a new request."""
@@ -88,7 +90,8 @@ class Services:
             self.readers,
             self.subscriptions,
             self.tracking,
-            ScriptKills(sessions, peers, nonce),
+            ScriptKills(sessions, peers, process.poll_for_kills, process.announce_script, nonce),
+            process.baseline,
         )
         self._commands = NodeCommands(host, self.reads)
         shared = self.reads, self.waits, self.waiters, self._commands, Transactions(sessions, host, nonce)

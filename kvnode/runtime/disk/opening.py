@@ -7,7 +7,7 @@ import gc
 import os
 import sys
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -15,7 +15,6 @@ from random import Random
 from typing import Any, Final, TypeVar
 
 from kvnode import log_events
-from kvnode.access.state import Access
 from kvnode.config.config import Config
 from kvnode.log.directory import OUTDATED, owner_of
 from kvnode.log.errors import DamageError, DiskError, LogError
@@ -29,8 +28,8 @@ from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.wal import LogOptions, WriteAheadLog
 from kvnode.node.applying import Applier
 from kvnode.node.cluster.split_guard import SecondCluster
-from kvnode.node.long_turns import Resend
 from kvnode.node.node import Node
+from kvnode.node.process import Process
 from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.node.stats.incidents import Incidents
 from kvnode.runtime.loading import PROGRESS
@@ -42,8 +41,6 @@ PATIENCE_S: Final = 2.0
 """If reading the log takes longer than this, a progress line is written to the server log."""
 NICENESS: Final = 10
 """Nice increment for the thread that reads the log."""
-INCIDENTS: Final = Incidents()
-"""The counters that all incarnations of this process share."""
 
 T = TypeVar("T")
 
@@ -55,7 +52,7 @@ class StartError(Exception):
 
 
 async def open_machine(
-    config: Config, access: Access, logger: Any, resend: Resend
+    config: Config, process: Process, logger: Any
 ) -> tuple[Node | RepairMode, WriteAheadLog | DamagedLog]:
     """Open the log, and return a state machine together with the log. Raises StartError or DiskError.
 
@@ -79,11 +76,11 @@ async def open_machine(
     }
     try:
         try:
-            return await _open_node(config, access, identity, about, logger, resend)
+            return await _open_node(config, process, identity, about, logger)
         except DamageError as damage:
             if not damage.gaps or owner.is_alone:
                 raise
-        return await _open_in_repair_mode(config, identity, about, logger)
+        return await _open_in_repair_mode(config, process.incidents, identity, about, logger)
     except DiskError:
         raise
     except LogError as error:
@@ -117,12 +114,12 @@ def _with_stored_cluster_name(config: Config, logger: Any) -> Config:
     if found.cluster_id != cluster_id(found.members, given):
         return config
     logger.warning(log_events.CLUSTER_NAME_UNCLEANED, cluster_name=repr(given))
-    object.__setattr__(config, "cluster_name", given)  # The Config is shared.
+    config.update(cluster_name=given)
     return config
 
 
 async def _open_node(
-    config: Config, access: Access, identity: str, about: dict[str, Any], logger: Any, resend: Resend
+    config: Config, process: Process, identity: str, about: dict[str, Any], logger: Any
 ) -> tuple[Node, WriteAheadLog]:
     began = time.monotonic()
     PROGRESS.begin()
@@ -136,7 +133,7 @@ async def _open_node(
     recovered = await _read_with_progress(reading, config, logger)
     gc.collect()
     gc.freeze()  # The loaded data is long-lived, so exclude it from later collections.
-    _report_opened(recovered, logger)
+    _report_opened(recovered, process.incidents, logger)
     logger.info(
         log_events.LOG_REPLAYED,
         directory=str(config.data),
@@ -148,23 +145,8 @@ async def _open_node(
         bytes=recovered.bytes,
         ms=round((time.monotonic() - began) * 1000),
     )
-    node = Node(
-        config,
-        identity,
-        recovered,
-        applier,
-        access=access,
-        log_counters=lambda: _log_counters(recovered.log),
-        clock=time.thread_time,
-        stopwatch=time.perf_counter,
-        resend=resend,
-        random=Random(),
-        now_ms=time.monotonic() * 1000,
-        wall_ms=time.time() * 1000,
-    )
-    node.current_turn.incidents = INCIDENTS
-    node.status.fsync_latencies = recovered.log.counters.fsync_latencies
-    node.status.reset_fsync_max = partial(setattr, recovered.log.counters, "fsync_max_us", 0)
+    counters, now_ms, wall_ms = recovered.log.counters, time.monotonic() * 1000, time.time() * 1000
+    node = Node(config, identity, recovered, applier, process, counters, Random(), now_ms=now_ms, wall_ms=wall_ms)
     return node, recovered.log
 
 
@@ -202,9 +184,9 @@ def _lower_priority() -> None:
             os.nice(NICENESS)
 
 
-def _report_opened(recovered: Recovered, logger: Any) -> None:
-    INCIDENTS.found["directory"] += recovered.is_damaged
-    INCIDENTS.found["checkpoint"] += recovered.corrupt_checkpoints
+def _report_opened(recovered: Recovered, incidents: Incidents, logger: Any) -> None:
+    incidents.found["directory"] += recovered.is_damaged
+    incidents.found["checkpoint"] += recovered.corrupt_checkpoints
     identity = recovered.identity
     level, event = logger.warning, log_events.REPAIRED_LOCALLY
     if recovered.is_damaged:
@@ -222,7 +204,7 @@ def _report_opened(recovered: Recovered, logger: Any) -> None:
 
 
 async def _open_in_repair_mode(
-    config: Config, identity: str, about: dict[str, Any], logger: Any
+    config: Config, incidents: Incidents, identity: str, about: dict[str, Any], logger: Any
 ) -> tuple[RepairMode, DamagedLog]:
     log = await _read_with_progress(partial(DamagedLog.open, config.data, **about), config, logger)
     for damage in (*log.origin.findings, *log.gaps):
@@ -230,28 +212,17 @@ async def _open_in_repair_mode(
     # The node enters repair mode.
     logger.warning(log_events.REPAIR_STARTED)
     now_ms, origin = time.monotonic() * 1000, log.identity.origin
-    INCIDENTS.found["log"] += len(log.gaps)
-    INCIDENTS.found["checkpoint"] += len(log.origin.findings)
+    incidents.found["log"] += len(log.gaps)
+    incidents.found["checkpoint"] += len(log.origin.findings)
     machine = RepairMode(
         config,
         identity,
         tuple(log.gaps),
+        incidents,
         random=Random(),
         now_ms=now_ms,
         origin=origin,
         cluster_identity=log.identity.cluster_identity,
         has_joined=about["has_joined"],
     )
-    machine.current_turn.incidents = INCIDENTS
     return machine, log
-
-
-def _log_counters(log: WriteAheadLog) -> Iterable[tuple[str, object]]:
-    counters = log.counters
-    yield "log_appends", counters.appends
-    yield "log_records", counters.records
-    yield "log_bytes_written", counters.bytes_written
-    yield "fsyncs", counters.fsyncs
-    yield "fsync_total_us", counters.fsync_latencies.total_us
-    yield "fsync_last_us", counters.fsync_last_us
-    yield "fsync_max_us", counters.fsync_max_us

@@ -24,7 +24,6 @@ from kvnode.latencies import BOUNDS_US, Latencies
 from kvnode.node.node import Node
 from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.connections import Hub
-from kvnode.runtime.disk.opening import INCIDENTS
 from kvnode.runtime.http.metrics_table import DEFINITIONS, HISTOGRAMS, INFO_HELP, STATES
 from kvnode.runtime.http.process_metrics import ProcessMetrics
 from kvnode.runtime.loading import PROGRESS
@@ -88,7 +87,7 @@ class Metrics(Collector):
             values = _without_node(hub.config, hub.machine if isinstance(hub.machine, RepairMode) else None)
         else:
             values = chain(_from_info(node), _replication(node), _storage(node), _usage(node))
-            yield _histogram("fsync_duration_seconds", node.status.fsync_latencies)
+            yield _histogram("fsync_duration_seconds", node.status.log_counters.fsync_latencies)
             yield _histogram("commit_duration_seconds", node.status.commit_latencies)
         for name, value in chain(values, self._of_process(), _security(hub)):
             yield _family(name, value)
@@ -100,12 +99,12 @@ class Metrics(Collector):
         if space := self._disk_space.latest:
             yield "disk_free_bytes", space[0]
             yield "disk_size_bytes", space[1]
-        yield "corruptions_found_total", INCIDENTS.found
-        yield "corruptions_repaired_total", INCIDENTS.repaired
-        yield "divergences_total", INCIDENTS.divergences
-        yield "checkpoints_made_total", INCIDENTS.checkpoints_made
-        yield "checkpoints_received_total", INCIDENTS.checkpoints_received
-        yield "checkpoint_failures_total", INCIDENTS.checkpoints_failed
+        yield "corruptions_found_total", self._hub.incidents.found
+        yield "corruptions_repaired_total", self._hub.incidents.repaired
+        yield "divergences_total", self._hub.incidents.divergences
+        yield "checkpoints_made_total", self._hub.incidents.checkpoints_made
+        yield "checkpoints_received_total", self._hub.incidents.checkpoints_received
+        yield "checkpoint_failures_total", self._hub.incidents.checkpoints_failed
 
 
 def _family(name: str, value: float | Mapping[str, float]) -> Metric:

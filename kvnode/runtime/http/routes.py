@@ -34,7 +34,7 @@ Handler = Callable[[Request], Response | Deferred]
 
 
 class Routes:
-    def __init__(self, hub: Hub, logger: Any) -> None:
+    def __init__(self, hub: Hub, status: ClusterStatus, logger: Any) -> None:
         self._hub = hub
         self._logger = logger
         self._reused: dict[tuple[str, str], tuple[float, Response]] = {}
@@ -42,7 +42,7 @@ class Routes:
         self._probes: dict[str, Handler] = {"/healthz": self._health, "/readyz": self._readiness}
         self._pages: dict[str, Handler] = {"/metrics": self._get_metrics, **_read_files()}
         self._metrics = Metrics(hub)
-        self._status = ClusterStatus(hub)
+        self._status = status
 
     def respond(self, request: Request) -> Response | Deferred:
         path = request.path

@@ -12,6 +12,7 @@ from kvnode.runtime.connections import Hub
 from kvnode.runtime.http.connection import HttpConnection
 from kvnode.runtime.http.messages import Deferred, Request, Response
 from kvnode.runtime.http.routes import Routes
+from kvnode.runtime.http.status import ClusterStatus
 from kvnode.runtime.http.stream import Stream
 
 TIME_SHARE: Final = 0.2
@@ -27,10 +28,10 @@ SWEEP_S: Final = 1.0
 class HttpServer:
     """Each iteration of the event loop gives one step to one connection, in round-robin order."""
 
-    def __init__(self, hub: Hub, loop: asyncio.AbstractEventLoop, logger: Any, connections_max: int) -> None:
-        self.respond: Callable[[Request], Response | Deferred] = Routes(hub, logger).respond
+    def __init__(self, hub: Hub, status: ClusterStatus, logger: Any, connections_max: int) -> None:
+        self.respond: Callable[[Request], Response | Deferred] = Routes(hub, status, logger).respond
         self._hub = hub
-        self._loop = loop
+        self._loop = asyncio.get_running_loop()
         self._logger = logger
         self._connections_max = connections_max
         self._connections: set[HttpConnection] = set()

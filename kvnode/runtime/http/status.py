@@ -80,7 +80,6 @@ class ClusterStatus:
             return self._answered
         self._round_ms = now_ms
         self._follow_members()
-        node.reporter.on_report = self._on_report
         for member, peer in self._peers.items():
             can_answer = (member, CONTROL) in node.peers.links.accepted
             if can_answer and node.reporter.can_exchange(member):
@@ -102,7 +101,7 @@ class ClusterStatus:
         if query is not None:
             self._hub.post("on_status_wanted", member, query)
 
-    def _on_report(self, member: str, report: StatusReport) -> None:
+    def on_report(self, member: str, report: StatusReport) -> None:
         if member in self._peers:
             self._send(member, self._peers[member].on_report(_now_ms(), report))
         if not self._awaits_answers():

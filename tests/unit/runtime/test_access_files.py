@@ -26,7 +26,7 @@ def files(tmp_path):
     files.check_exposure(Exposure(clients=True, peers=True))
     logger = structlog.testing.CapturingLogger()
     with closing(asyncio.new_event_loop()) as files.loop:
-        files.hub = Hub(config, files.loop, logger, lambda: None)
+        files.hub = Hub(config, files.access, files.loop, logger, lambda: None)
         files.attach(files.hub, logger)
         yield files
 

@@ -10,6 +10,7 @@ import pytest
 import uvloop
 from structlog.testing import CapturingLogger
 
+from kvnode.access.state import Access
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.script_kill.poller import Poller
 from kvnode.runtime.tls.contexts import load_tls
@@ -23,7 +24,7 @@ def test_a_connection_that_has_missed_a_reload_is_closed(tmp_path, reloaded):
     node = led_by("A", "A")["A"]
 
     async def hand_over(listener):
-        hub = Hub(node.config, asyncio.get_running_loop(), CapturingLogger(), lambda: None)
+        hub = Hub(node.config, Access(), asyncio.get_running_loop(), CapturingLogger(), lambda: None)
         hub.node = node
         poller = Poller(hub, node, [listener])
         for _ in range(3):
@@ -54,7 +55,7 @@ def test_a_job_returns_if_its_worker_gives_up_on_a_new_connection():
     worker.ask("BLPOP queue:q 0")
 
     async def give_up(listener):
-        hub = Hub(node.config, asyncio.get_running_loop(), CapturingLogger(), lambda: None)
+        hub = Hub(node.config, Access(), asyncio.get_running_loop(), CapturingLogger(), lambda: None)
         poller = Poller(hub, node, [listener])
         with socket.create_connection(listener.getsockname()) as caller:
             for request in (b"", b"HELLO 3\r\n", b"HSET running job 1\r\n"):

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from kvnode.access.state import Access
 from kvnode.config.config import Config
 from kvnode.log.errors import DiskError
 from kvnode.runtime import exit_codes
@@ -72,7 +73,7 @@ def fatal_error_after(action: Callable[[asyncio.AbstractEventLoop, Runtime], Any
 
     async def run() -> BaseException | None:
         loop = asyncio.get_running_loop()
-        runtime = Runtime(Config("A", Path("data"), ()), loop, Log())
+        runtime = Runtime(Config("A", Path("data"), ()), Access(), loop, Log())
         loop.set_exception_handler(lambda _, context: runtime.on_loop_error(context))
         action(loop, runtime)
         await asyncio.sleep(0)

@@ -6,6 +6,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
+from kvnode.access.state import Access
 from kvnode.config.config import Config
 from kvnode.runtime.connections import HANDSHAKE_WARNING_INTERVAL_S, Hub
 
@@ -35,7 +36,7 @@ def test_oldest_excess_handshakes_are_closed_with_a_rate_limited_warning() -> No
     now_s = 0.0
     log = Log()
     config = Config("A", Path("data"), (), handshakes_max=3)
-    hub = Hub(config, cast(Any, SimpleNamespace(time=lambda: now_s)), log, lambda: None)
+    hub = Hub(config, Access(), cast(Any, SimpleNamespace(time=lambda: now_s)), log, lambda: None)
     links = [Link(number) for number in range(10)]
     for link in links[:4]:
         hub.add_pending_handshake(cast(Any, link))

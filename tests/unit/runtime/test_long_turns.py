@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 import uvloop
 
+from kvnode.access.state import Access
 from kvnode.config.config import Config
 from kvnode.node.disk_ops import Event, Outputs
 from kvnode.runtime.connections import LinkConnection
@@ -25,7 +26,7 @@ HEARTBEAT_MS = 5
 async def connected_runtime(sock: socket.socket) -> AsyncIterator[tuple[Runtime, LinkConnection]]:
     """Yield a runtime with one link, on `sock`. It has no state machine yet."""
     loop = asyncio.get_running_loop()
-    runtime = Runtime(Config("A", Path("data"), (), heartbeat_ms=HEARTBEAT_MS), loop, None)
+    runtime = Runtime(Config("A", Path("data"), (), heartbeat_ms=HEARTBEAT_MS), Access(), loop, None)
     link: Any = LinkConnection(runtime.hub)
     link.raw, _ = await loop.create_connection(asyncio.Protocol, sock=sock)
     link.transport, link.is_new = link.raw, False

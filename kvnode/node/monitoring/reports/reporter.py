@@ -42,11 +42,11 @@ _INFO_FIELDS: Final = (
 
 
 class Reporter:
-    """The runtime replaces `timeline` with that of the process, and `on_report` if it shows the cluster's status."""
-
-    def __init__(self, peers: Peers, status: NodeStatus) -> None:
-        self.timeline = Timeline(peers.raft.id, "", status.turn.now_ms)
-        self.on_report: Callable[[str, StatusReport], None] = lambda peer, report: None
+    def __init__(
+        self, peers: Peers, status: NodeStatus, timeline: Timeline, on_report: Callable[[str, StatusReport], None]
+    ) -> None:
+        self.timeline = timeline
+        self.on_report = on_report
         self.silence_ms = max(SILENCE_MS, status.config.election_timeout_ms)
         self.queries: dict[str, StatusQuery] = {}
         self._peers = peers
@@ -56,7 +56,7 @@ class Reporter:
     def message_handlers(self) -> dict[type, Callable[..., object]]:
         return {
             StatusQuery: self.queries.__setitem__,
-            StatusReport: lambda peer, report: self.on_report(peer, report),
+            StatusReport: self.on_report,
             AbsentMembers: self._status.health.on_absent_members,
         }
 

@@ -41,6 +41,7 @@ class Viewer:
         hub.running_node = lambda: Hub.running_node(hub)
         self.hub: Any = hub
         self.status = status.ClusterStatus(self.hub)
+        cluster.hosts[id].on_report = self.status.on_report
 
     def refresh(self) -> asyncio.Future[None] | None:
         async def refresh() -> asyncio.Future[None] | None:

@@ -10,11 +10,13 @@ from typing import Any, cast
 
 import pytest
 
+from kvnode.access.state import Access
 from kvnode.config.config import Config, Member
 from kvnode.log.damage import Gap
 from kvnode.log.errors import DiskError
 from kvnode.log.mark import RecordEnd
 from kvnode.node.repair.repair_mode import RepairMode
+from kvnode.node.stats.incidents import Incidents
 from kvnode.runtime.connections import ClientConnection
 from kvnode.runtime.loop import Runtime
 from kvnode.runtime.peers.dialing import Wakeup
@@ -74,7 +76,7 @@ def test_fatal_error_while_reopening_the_log_is_not_a_clean_shutdown(
     async def run_node() -> None:
         opening = HangingOpen()
         monkeypatch.setattr(serve, "open_machine", opening)
-        runtime = Runtime(Config("A", Path("data"), ()), asyncio.get_running_loop(), None)
+        runtime = Runtime(Config("A", Path("data"), ()), Access(), asyncio.get_running_loop(), None)
         running = asyncio.ensure_future(serve._run_incarnations(cast(Any, None), runtime, Wakeup(), None))
         await opening.has_begun.wait()
         runtime.fail(error)
@@ -158,7 +160,7 @@ GAP = Gap(
 
 def repair_mode() -> RepairMode:
     config = Config("A", Path("data"), tuple(Member(id, "host", 3000, "host", 13000) for id in "ABC"))
-    return RepairMode(config, "cluster", (GAP,), random=Random(1), now_ms=0.0)
+    return RepairMode(config, "cluster", (GAP,), Incidents(), random=Random(1), now_ms=0.0)
 
 
 def test_repair_mode_handles_link_and_disk_space_events() -> None:

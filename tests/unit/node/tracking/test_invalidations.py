@@ -196,7 +196,7 @@ def test_the_key_that_was_read_longest_ago_is_evicted_with_an_invalidation():
 
 def test_the_table_is_bounded_in_bytes():
     cluster = led_by("A", tracking_table_max_keys=0)
-    object.__setattr__(cluster["B"].config, "client_memory_bytes_max", 800_000)
+    cluster["B"].config.update(client_memory_bytes_max=800_000)
     cluster["B"].sessions.memory.measure()
     client = tracking(cluster, "B")
     replies = [reply for number in range(30) for reply in exchange(client, f"GET {number:05000}")]

@@ -13,6 +13,7 @@ from typing import Any, cast
 import pytest
 import structlog.testing
 
+from kvnode.access.state import Access
 from kvnode.config.config import Config
 from kvnode.log.checkpoint import Checkpoint, checkpoint_seqs, write_checkpoint
 from kvnode.log.errors import DiskError
@@ -673,7 +674,9 @@ def test_slowest_fsync_is_logged_with_a_count_of_the_others(slow: list[tuple[str
     noted: list[tuple[str, int]] = []
     slow_log = SimpleNamespace(event=lambda *event: noted.append(event))
     node = SimpleNamespace(services=SimpleNamespace(slow_log=slow_log))
-    runtime = Runtime(Config("A", DIRECTORY, ()), cast(Any, SimpleNamespace(time=time, create_future=dict)), logger)
+    runtime = Runtime(
+        Config("A", DIRECTORY, ()), Access(), cast(Any, SimpleNamespace(time=time, create_future=dict)), logger
+    )
     waiting = deque(slow)
     runtime._log_slow_fsyncs(cast(Any, node), waiting)
     (call,) = logger.calls

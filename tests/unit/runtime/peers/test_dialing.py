@@ -12,6 +12,7 @@ import pytest
 import uvloop
 from structlog.testing import CapturingLogger
 
+from kvnode.access.state import Access
 from kvnode.config.config import Config, Member
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.peers import dialing
@@ -30,7 +31,7 @@ def test_an_interrupted_dial_leaves_no_closed_link(tmp_path, monkeypatch, transp
     async def dial(port, iterations):
         loop, errors = asyncio.get_running_loop(), []
         loop.set_exception_handler(lambda _, context: errors.append(context))
-        hub = Hub(config, loop, CapturingLogger(), lambda: None)
+        hub = Hub(config, Access(), loop, CapturingLogger(), lambda: None)
         hub.use_tls(load_tls(config))
         hub.machine = SimpleNamespace(channels=("control",))
         member = Member("B", "127.0.0.1", 1, "127.0.0.1", port)

@@ -16,6 +16,7 @@ import pytest
 import uvloop
 from structlog.testing import CapturingLogger
 
+from kvnode.access.state import Access
 from kvnode.config.config import Config, Member
 from kvnode.node.peers.contacts import Contacts
 from kvnode.runtime.connections import ClientConnection, Hub, LinkConnection
@@ -39,7 +40,7 @@ class Server:
         self.config = Config("A", Path("data"), MEMBERS, handshakes_max=8, **self.authority.node_options("A"))
         self.loop, self.logger, self.errors = uvloop.new_event_loop(), CapturingLogger(), []
         self.loop.set_exception_handler(lambda _, context: self.errors.append(context))
-        self.hub = Hub(self.config, self.loop, self.logger, lambda: None)
+        self.hub = Hub(self.config, Access(), self.loop, self.logger, lambda: None)
         self.hub.machine = self.hub.node = SimpleNamespace(contacts=Contacts(self.config))
         self.reload()
         self.listeners = {

@@ -14,6 +14,7 @@ import pytest
 import structlog.testing
 import uvloop
 
+from kvnode.access.state import Access
 from kvnode.config.config import Config, Member
 from kvnode.runtime.disk.opening import open_machine
 from kvnode.runtime.loop import Runtime
@@ -58,7 +59,7 @@ def test_the_old_data_is_freed_before_a_restart_loads_the_new(tmp_path: Path, mo
 
     async def run() -> None:
         loop, logger = asyncio.get_running_loop(), structlog.testing.CapturingLogger()
-        runtime = Runtime(config, loop, logger)
+        runtime = Runtime(config, Access(), loop, logger)
 
         async def open_and_restart(*arguments: Any) -> Any:
             alive_at_opening.extend(marker() is not None for marker in markers)
