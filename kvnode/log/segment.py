@@ -1,4 +1,4 @@
-"""Log segment files, and the in-memory index of their records.
+"""Log segment files, their size limits, and the in-memory index of their records.
 
 A segment is named after its first seq, as in 00000000000000000001.log. It holds a header and consecutive records:
 
@@ -17,6 +17,7 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -27,6 +28,8 @@ from kvnode.log.identity import Identity
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import (
     FORMAT_VERSION,
+    HEADER_BYTES,
+    PAYLOAD_BYTES_MAX,
     BadRecord,
     SegmentHeader,
     decode_header,
@@ -35,6 +38,24 @@ from kvnode.log.record import (
 HEADER_BYTES_MAX: Final = 64 * 1024
 ZEROS_CHUNK_BYTES: Final = 256 * 1024
 _NAME: Final = re.compile(r"(\d{20})\.log\Z")
+
+
+@dataclass(frozen=True, slots=True)
+class LogOptions:
+    """Size limits and thresholds of the log.
+
+    - `segment_bytes`: a segment is sealed when an append would grow it beyond this size.
+    - `record_bytes_max`: the largest record that may be written.
+    - `reserve_bytes`: the size of the `reserve` file, or 0 for none.
+    - `fsync_warn_ms`: an fsync that takes longer than this is reported as slow.
+    - `preallocate_bytes`: how much space is preallocated at a time, or 0 for none.
+    """
+
+    segment_bytes: int = 64 * 1024 * 1024
+    record_bytes_max: int = HEADER_BYTES + PAYLOAD_BYTES_MAX
+    reserve_bytes: int = 1024 * 1024
+    fsync_warn_ms: int = 1_000
+    preallocate_bytes: int = 1024 * 1024
 
 
 def segment_name(first_seq: int) -> str:

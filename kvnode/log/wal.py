@@ -24,7 +24,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -41,16 +41,11 @@ from kvnode.log.hard_state import HardState, encode_hard_state
 from kvnode.log.identity import Identity, encode_identity
 from kvnode.log.mark import BEGINNING, RecordEnd, encode_mark
 from kvnode.log.operations import Operations
-from kvnode.log.record import (
-    HEADER_BYTES,
-    PAYLOAD_BYTES_MAX,
-    Record,
-    encode_header,
-    why_not_next,
-)
+from kvnode.log.record import Record, encode_header, why_not_next
 from kvnode.log.repair.draft import rewrite_with_patch
 from kvnode.log.repair.scrub import place_header, place_records
 from kvnode.log.reserve import Reserve
+from kvnode.log.segment import LogOptions as LogOptions
 from kvnode.log.segment import Segment, header_after, segment_name
 from kvnode.log.stored import StoredLog
 from kvnode.log.timed_files import Counters, TimedFiles
@@ -58,24 +53,6 @@ from kvnode.log.timed_files import Counters, TimedFiles
 PREALLOCATED_WRITES_MIN: Final = 16
 """Space is preallocated only if it fits this many writes of the current size, because the current write waits for it.
 """
-
-
-@dataclass(frozen=True, slots=True)
-class LogOptions:
-    """Size limits and thresholds of the log.
-
-    - `segment_bytes`: a segment is sealed when an append would grow it beyond this size.
-    - `record_bytes_max`: the largest record that may be written.
-    - `reserve_bytes`: the size of the `reserve` file, or 0 for none.
-    - `fsync_warn_ms`: an fsync that takes longer than this is reported as slow.
-    - `preallocate_bytes`: how much space is preallocated at a time, or 0 for none.
-    """
-
-    segment_bytes: int = 64 * 1024 * 1024
-    record_bytes_max: int = HEADER_BYTES + PAYLOAD_BYTES_MAX
-    reserve_bytes: int = 1024 * 1024
-    fsync_warn_ms: int = 1_000
-    preallocate_bytes: int = 1024 * 1024
 
 
 class WriteAheadLog(StoredLog):

@@ -38,8 +38,8 @@ from kvnode.log.repair.layout import LogLayout, resolve
 from kvnode.log.repair.origin import Origin, find_origin
 from kvnode.log.repair.runs import Run, SegmentRuns
 from kvnode.log.repair.survey import read_segments
+from kvnode.log.segment import LogOptions
 from kvnode.log.timed_files import Counters, TimedFiles
-from kvnode.log.wal import LogOptions
 
 
 class DamagedLog:
