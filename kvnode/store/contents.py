@@ -117,8 +117,8 @@ class Contents:
         """Return the key's expiry time, or 0 if it has none."""
         return self.db.expiries.time_of(key)
 
-    def is_expired(self, key: bytes, ahead_ms: int = 0) -> bool:
-        return 0 < self.db.expiries.time_of(key) <= self.now_ms + ahead_ms
+    def is_expired(self, key: bytes) -> bool:
+        return 0 < self.db.expiries.time_of(key) <= self.now_ms
 
     # Deferred work
 

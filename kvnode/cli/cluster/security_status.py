@@ -15,6 +15,7 @@ from kvclient.errors import code_of
 from kvclient.requests import command
 from kvnode.admin.connector import Connector, explain
 from kvnode.admin.errors import Denied
+from kvnode.admin.formatting import count
 from kvnode.config.config import ConfigError, parse_members
 from kvnode.config.members import is_loopback
 
@@ -53,9 +54,7 @@ def _expiry(members: Sequence[Fields], what: str, now_s: float) -> Iterator[str]
         expires_s = member.get(f"tls_{what.lower()}_expires")
         if isinstance(expires_s, int) and expires_s - now_s <= EXPIRY_WARNING_DAYS * DAY_S:
             days = int((expires_s - now_s) // DAY_S)
-            when = (
-                f"expires in {_count(days, 'day')}" if days > 0 else "has expired" if days else "expires within a day"
-            )
+            when = f"expires in {count(days, 'day')}" if days > 0 else "has expired" if days else "expires within a day"
             date = time.strftime("%Y-%m-%dT%H:%MZ", time.gmtime(expires_s))
             groups.setdefault(f"{when} ({date})", []).append(member["id"])
     for when, ids in groups.items():
@@ -92,7 +91,7 @@ def _open_ports(members: Sequence[Fields]) -> list[str]:
 
     def plain(mode: str, counter: str, noun: str) -> list[str]:
         return [
-            f"{member['id']} ({member[mode]}, {_count(member.get(counter, 0), noun)})"
+            f"{member['id']} ({member[mode]}, {count(member.get(counter, 0), noun)})"
             for member in with_tls
             if member[mode] != "required"
         ]
@@ -106,15 +105,11 @@ def _open_ports(members: Sequence[Fields]) -> list[str]:
         "tls_peers allows plain links": plain("tls_peers", "plain_peer_links", "plain link"),
         "tls_clients allows plain clients": plain("tls_clients", "plain_clients", "plain client"),
         "The default user needs no password": [
-            f"{member['id']} ({_count(member['anonymous_clients'], 'anonymous client')})" for member in open_default
+            f"{member['id']} ({count(member['anonymous_clients'], 'anonymous client')})" for member in open_default
         ],
         "Passwords do not protect the data while the peer port is open": ids(open_peers, _has_users),
     }
     return [f"{finding}: {', '.join(where)}." for finding, where in findings.items() if where]
-
-
-def _count(number: int, noun: str) -> str:
-    return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 
 def compare_users(connector: Connector, statuses: Sequence[Fields], timeout: float) -> list[str]:
