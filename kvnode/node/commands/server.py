@@ -125,11 +125,9 @@ def config_set(host: Host, session: Session, args: Command) -> Reply:
             if reason := host.why_addresses_are_fixed():
                 raise ConfigError([reason])
         change(config, wanted)
-        object.__setattr__(config, "members", members)  # Update in place, as `change` does.
     except ConfigError as error:
         raise CommandError(f"ERR CONFIG SET failed - {'; '.join(error.faults)}") from None
-    for field, new in new_fields.items():
-        object.__setattr__(config, field, new)
+    config.update(members=members, **new_fields)
     config.encoding_thresholds.update(new_thresholds)
     host.apply_settings()
     return OK
