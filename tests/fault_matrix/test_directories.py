@@ -10,6 +10,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
+import pytest
+
 from kvnode.log.directory import read_mark
 from kvnode.log.files import REAL
 from kvnode.log.identity import decode_identity
@@ -184,6 +186,7 @@ def test_d20_two_of_three_wiped(make_cluster: MakeFaulty) -> None:
 # D22
 
 
+@pytest.mark.alone  # The node copies 10 GB to discarded/, which would stall the fsyncs of other clusters.
 def test_d22_huge_sparse_segment(make_cluster: MakeFaulty) -> None:
     """The segment ends in zeros, with or without garbage after them. Startup reads it all in bounded memory."""
     cluster = make_cluster("d22.sparse", **SHORT_TIMEOUTS)
@@ -197,8 +200,10 @@ def test_d22_huge_sparse_segment(make_cluster: MakeFaulty) -> None:
             with path.open("ab") as file:
                 file.write(junk)
             log_offset = len(cluster.log_text(id))
+            traffic.fleet.pause()  # A node reads its log at a low priority, so the traffic would starve it.
             cluster.launch(id)
             eventually(lambda: cluster.maybe_info(id), "it serves", size(60, 1200))  # noqa: B023
+            traffic.fleet.resume()
             logged = cluster.log_text(id)[log_offset:]
             truncated = re.findall(r"Truncated (\d+) bytes", logged)  # The kill can also tear the last record.
             assert any(int(count) > 64 * MIB for count in truncated) == bool(junk)

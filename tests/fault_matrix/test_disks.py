@@ -14,6 +14,7 @@ import pytest
 from kvnode.log.directory import read_mark
 from kvnode.log.files import REAL
 from tests.fault_matrix.traffic import (
+    LIGHT_PAUSE_MS,
     LONG_TIMEOUTS,
     NOISE_MS,
     SLOWDOWN_MAX,
@@ -43,7 +44,7 @@ __all__ = ["small_disks"]
 def test_d05_flipped_bytes_at_a_minority(make_cluster: MakeFaulty) -> None:
     """Corrupt random bytes in a stopped leader's or follower's log. The others keep serving, and it is repaired."""
     cluster, rng = make_cluster("d05", segment_bytes=16384, **SHORT_TIMEOUTS), Random("d05")
-    with under_traffic(cluster, "d05") as traffic:
+    with under_traffic(cluster, "d05", pause_ms=LIGHT_PAUSE_MS) as traffic:
         traffic.wait_for(500)
         for number in range(size(5, 64)):
             leader = wait_for_leader_among(cluster, cluster.ids)
@@ -107,7 +108,7 @@ PARTIAL_SIZES = size((1, 10, 11, 40, -1), (*range(1, 70), -1, -2))
 def test_d11_part_of_a_write_then_an_error(make_cluster: MakeFaulty) -> None:
     """The node exits, and recovery removes the partial record. A short write without an error is completed."""
     cluster = make_cluster("d11", **SHORT_TIMEOUTS)
-    with under_traffic(cluster, "d11") as traffic:
+    with under_traffic(cluster, "d11", pause_ms=LIGHT_PAUSE_MS) as traffic:
         for number, length in enumerate(PARTIAL_SIZES):
             leader = wait_for_leader_among(cluster, cluster.ids)
             id = leader if number % 2 else nodes_except(cluster, leader)[0]

@@ -17,6 +17,7 @@ import pytest
 from tests.checker.history import OK
 from tests.fault_matrix.traffic import (
     DEFAULT_TIMEOUTS,
+    LIGHT_PAUSE_MS,
     LONG_TIMEOUTS,
     NOISE_MS,
     SLOWDOWN_MAX,
@@ -80,7 +81,7 @@ def test_n01_leader_isolated(make_network: MakeProxied, is_timed: bool) -> None:
 def test_n02_follower_isolated_repeatedly(make_network: MakeProxied) -> None:
     """Each isolation outlasts the election timeout, but the follower causes no election when it rejoins."""
     cluster = make_network("n02", **LONG_TIMEOUTS)
-    with under_traffic(cluster, "n02") as traffic:
+    with under_traffic(cluster, "n02", pause_ms=LIGHT_PAUSE_MS) as traffic:
         leader, (one, _) = cluster.wait_for_leader(), cluster.followers()
         for _ in range(size(2, 50)):
             cluster.links.add_rule(links.isolate(cluster.ids, one), held=True)

@@ -53,6 +53,8 @@ LONG_TIMEOUTS: dict[str, object] = {"heartbeat_ms": 100, "election_timeout_ms": 
 """For rows that must have no election, even on a busy machine."""
 DEFAULT_TIMEOUTS: dict[str, object] = {"heartbeat_ms": 100, "election_timeout_ms": 500, "election_timeout_max_ms": 1000}
 """kvnode's defaults, for which the failover target of two seconds applies."""
+LIGHT_PAUSE_MS = 100.0
+"""The clients' pause in long rows for which their rate does not matter. Every restart replays what they wrote."""
 SLOWDOWN_MAX = 2.0
 """The factor by which a fault may slow down the unaffected nodes."""
 NOISE_MS = 50.0

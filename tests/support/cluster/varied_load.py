@@ -10,12 +10,12 @@ from itertools import count
 
 import redis
 
-from tests.support.cluster.harness import HANG_S, POLL_S, eventually
+from tests.support.cluster.harness import HANG_S, eventually
 from tests.support.cluster.load import NOT_APPLIED_CODES, WriteOutcomes, code_of
 
 SCRIPT = "redis.call('HINCRBY', KEYS[2], 'calls', 1) return redis.call('RPUSH', KEYS[1], ARGV[1])"
-WRITER_PAUSE_S = 0.1
-"""Earlier releases run uncompiled. A faster load would only lengthen their checkpoints and replays."""
+PAUSE_S = 0.2
+"""With a shorter pause, the leader's consumers take nearly every element, and `wait_for` waits long for the others."""
 WRITES = {
     "string": lambda client, token: client.append("string", f"{token} "),
     "expiring": lambda client, token: client.set(f"expiring:{token}", token, ex=3600),
@@ -67,7 +67,7 @@ class VariedLoad:
 
     def _repeat(self, step, member, kind):
         client = self._client(member)
-        while not self._stopping.wait(WRITER_PAUSE_S if kind == "write" else POLL_S):
+        while not self._stopping.wait(PAUSE_S):
             try:
                 with suppress(redis.ConnectionError):
                     client.ping()
