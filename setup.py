@@ -34,7 +34,7 @@ COMPILED = {
     "kvnode/log": "checkpoint files mark metadata operations record recovery segment stored timed_files wal window",
     "kvnode/log/repair": "runs",
     "kvnode/net": "fields frames replies requests",
-    "kvnode/node": "applying disk_health disk_ops long_turns node restart storage turn",
+    "kvnode/node": "applying disk_health disk_ops events long_turns node restart storage turn",
     "kvnode/node/checkpoint_builder": "changes fold renames runs",
     "kvnode/node/cluster": "cluster cluster_time voter_admission",
     "kvnode/node/feed": "blocked page readers request scope source",

@@ -18,7 +18,7 @@ class Throttled(CommandError):
 
 
 class Access:
-    """The runtime replaces `users` when a file changes, and then posts `on_client_users_changed` to the node."""
+    """The runtime replaces `users` when a file changes, and then posts USERS_CHANGED to the node."""
 
     def __init__(
         self,

@@ -104,18 +104,6 @@ class Checkpoints:
     def seq(self) -> int:
         return self.newest.end.seq if self.newest else 0
 
-    def handlers(self) -> dict[str, Callable[..., object]]:
-        """Return the handlers of the disk events that concern checkpoints."""
-        return {
-            "on_sealed": self.on_sealed,
-            "on_space": self.on_space,
-            "on_first_restore_point": self.on_first_restore_point,
-            "on_checkpoint": self.on_made,
-            "on_no_checkpoint": self.on_not_made,
-            "on_compacted": self.on_compacted,
-            "on_history": self.on_history,
-        }
-
     def retention_fields(self) -> Iterable[tuple[str, object]]:
         """Yield the INFO fields that `status` also needs."""
         earliest = self._earliest_restorable()

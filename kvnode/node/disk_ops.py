@@ -1,7 +1,7 @@
-"""The outputs of a turn, including the disk operations that it requests.
+"""The disk operations that a turn can request.
 
 The writer thread, or the simulator, performs log operations in order. Each `perform` method returns the event that
-reports the result to the node. An event is the name of one of the node's handlers and its arguments.
+reports the result to the node.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from kvnode.log.record import BadRecord, Record, split
 from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.retention import restore_points
 from kvnode.log.wal import WriteAheadLog
+from kvnode.node import events as ev
 from kvnode.node.checkpoint_builder.job import run_job
 
-Event = tuple[str, tuple[Any, ...]]
 ENDS, DIFFERS, DAMAGED, BEHIND = "ends", "differs", "damaged", "behind"
 """Why a log has no records to return after a given seq: it ends there, has a different record there, has an unreadable
 record there, or starts later.
@@ -42,19 +42,19 @@ class AppendRecords:
         self.records += records
         self.is_missed = self.is_missed and is_missed
 
-    def perform(self, log: WriteAheadLog) -> Event:
+    def perform(self, log: WriteAheadLog) -> ev.Event:
         log.append(self.records)
         last = self.records[-1]
-        return "on_appended", (last.last_seq, last.term)
+        return ev.APPENDED(last.last_seq, last.term)
 
 
 @dataclass(frozen=True, slots=True)
 class TruncateLog:
     after_seq: int
 
-    def perform(self, log: WriteAheadLog) -> Event:
+    def perform(self, log: WriteAheadLog) -> ev.Event:
         log.truncate(self.after_seq)
-        return "on_truncated", (self.after_seq,)
+        return ev.TRUNCATED(self.after_seq)
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,9 +62,9 @@ class SaveHardState:
     term: int
     vote: str | None
 
-    def perform(self, log: WriteAheadLog) -> Event:
+    def perform(self, log: WriteAheadLog) -> ev.Event:
         log.save_hard_state(self.term, self.vote)
-        return "on_hard_state_saved", (self.term, self.vote)
+        return ev.HARD_STATE_SAVED(self.term, self.vote)
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,9 +72,9 @@ class SaveOrigin:
     origin: str
     cluster_identity: str
 
-    def perform(self, log: WriteAheadLog) -> Event:
+    def perform(self, log: WriteAheadLog) -> ev.Event:
         log.save_identity(replace(log.identity, origin=self.origin, cluster_identity=self.cluster_identity))
-        return "on_origin_saved", ()
+        return ev.IDENTITY_SAVED()
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,16 +83,16 @@ class SaveJoined:
 
     founders: tuple[str, ...] = ()
 
-    def perform(self, log: WriteAheadLog) -> Event:
+    def perform(self, log: WriteAheadLog) -> ev.Event:
         log.save_identity(replace(log.identity, members=log.identity.members or self.founders, has_joined=True))
-        return "on_origin_saved", ()
+        return ev.IDENTITY_SAVED()
 
 
 @dataclass(frozen=True, slots=True)
 class SaveVoter:
-    def perform(self, log: WriteAheadLog) -> Event:
+    def perform(self, log: WriteAheadLog) -> ev.Event:
         log.save_identity(replace(log.identity, may_vote=True, set_aside=""))
-        return "on_voter_saved", ()
+        return ev.VOTER_SAVED()
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,9 +102,9 @@ class TruncateDivergedLog:
     after_seq: int
     reason: str
 
-    def perform(self, log: WriteAheadLog) -> Event:
+    def perform(self, log: WriteAheadLog) -> ev.Event:
         log.truncate_diverged(self.after_seq, self.reason)
-        return "on_diverged_log_truncated", (self.after_seq,)
+        return ev.DIVERGED_LOG_TRUNCATED(self.after_seq)
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,7 +120,7 @@ class ReadRecords:
     last_seq: int
     size: int
 
-    def perform(self, log: WriteAheadLog) -> Event:
+    def perform(self, log: WriteAheadLog) -> ev.Event:
         parts: list[bytes] = []
         at, left = self.after_seq, self.size
         while at < self.last_seq:  # A read stops early at the end of a segment.
@@ -129,10 +129,10 @@ class ReadRecords:
             except DiskError:  # The scrubber will check this range and repair it.
                 at_next = at
             if at_next == at:
-                return "on_read", (self.peer, self.token, b"")
+                return ev.RECORDS_READ(self.peer, self.token, b"")
             parts.append(data)
             at, left = at_next, left - len(data)
-        return "on_read", (self.peer, self.token, b"".join(parts))
+        return ev.RECORDS_READ(self.peer, self.token, b"".join(parts))
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,12 +143,12 @@ class RepairRecords:
     to_seq: int
     data: bytes
 
-    def perform(self, log: WriteAheadLog) -> Event:
+    def perform(self, log: WriteAheadLog) -> ev.Event:
         try:
             log.repair(self.before, self.to_seq, self.data)
         except (DoesNotFit, NoSpaceError) as error:  # Usually a full disk. Other operations need not wait for this.
-            return "on_not_repaired", (self.before.seq, self.to_seq, str(error))
-        return "on_repaired", (self.before.seq, self.to_seq)
+            return ev.REPAIR_FAILED(self.before.seq, self.to_seq, str(error))
+        return ev.REPAIRED(self.before.seq, self.to_seq)
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,12 +159,12 @@ class ScrubRecords:
     after_checksum: int
     expected: list[tuple[int, int]]
 
-    def perform(self, log: WriteAheadLog) -> Event:
+    def perform(self, log: WriteAheadLog) -> ev.Event:
         try:
             bad, size = log.scrub(self.after_seq, self.after_checksum, self.expected)
         except DiskError as error:  # For example, too many open files. The records may still be intact.
-            return "on_not_scrubbed", (self.after_seq, str(error))
-        return "on_scrubbed", (self.after_seq, self.expected, bad, size)
+            return ev.SCRUB_FAILED(self.after_seq, str(error))
+        return ev.SCRUBBED(self.after_seq, self.expected, bad, size)
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,13 +176,13 @@ class FetchRecords:
     after_seq: int
     bytes_max: int
 
-    def perform(self, log: WriteAheadLog) -> Event:
+    def perform(self, log: WriteAheadLog) -> ev.Event:
         try:
             data, _ = log.read(self.after_seq, self.bytes_max)
             split(data)
         except (BadRecord, DiskError):
-            return "on_fetched", (self.link_id, self.token, self.after_seq, b"", DAMAGED)
-        return "on_fetched", (self.link_id, self.token, self.after_seq, data, "" if data else ENDS)
+            return ev.FETCHED(self.link_id, self.token, self.after_seq, b"", DAMAGED)
+        return ev.FETCHED(self.link_id, self.token, self.after_seq, data, "" if data else ENDS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,12 +192,12 @@ class RepairGap:
     records: list[Record]
     is_first: bool
 
-    def perform(self, log: DamagedLog) -> Event:
+    def perform(self, log: DamagedLog) -> ev.Event:
         try:
             is_closed = log.repair(self.records, is_first=self.is_first)
         except DoesNotFit as error:
-            return "on_does_not_fit", (str(error), tuple(log.gaps))
-        return "on_gap_healed", (is_closed, tuple(log.gaps))
+            return ev.GAP_WRITE_REJECTED(str(error), tuple(log.gaps))
+        return ev.GAP_WRITTEN(is_closed, tuple(log.gaps))
 
 
 @dataclass(frozen=True, slots=True)
@@ -206,8 +206,8 @@ class TruncateAtGap:
 
     reason: str
 
-    def perform(self, log: DamagedLog) -> Event:
-        return "on_truncated_at_gap", (str(log.truncate_at_gap(self.reason)),)
+    def perform(self, log: DamagedLog) -> ev.Event:
+        return ev.TRUNCATED_AT_GAP(str(log.truncate_at_gap(self.reason)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -220,19 +220,19 @@ class FetchFromDamaged:
     after_checksum: int
     bytes_max: int
 
-    def perform(self, log: DamagedLog) -> Event:
+    def perform(self, log: DamagedLog) -> ev.Event:
         data, _ = log.read(self.after_seq, self.after_checksum, self.bytes_max)
         why = "" if data else ENDS if log.checksum_at(self.after_seq) == self.after_checksum else DIFFERS
         if not data and self.after_seq < log.base.seq:
             why = BEHIND
-        return "on_fetched", (self.link_id, self.token, self.after_seq, data, why)
+        return ev.FETCHED(self.link_id, self.token, self.after_seq, data, why)
 
 
 @dataclass(frozen=True, slots=True)
 class SealSegment:
-    def perform(self, log: WriteAheadLog) -> Event:
+    def perform(self, log: WriteAheadLog) -> ev.Event:
         log.seal()
-        return "on_sealed", ()
+        return ev.SEALED()
 
 
 @dataclass(frozen=True, slots=True)
@@ -241,7 +241,7 @@ class MakeCheckpoint:
 
     seq: int
 
-    def perform(self, log: WriteAheadLog) -> Event:
+    def perform(self, log: WriteAheadLog) -> ev.Event:
         return run_job(log.files, log.directory, self.seq)
 
 
@@ -255,7 +255,7 @@ class CompactLog:
     may_free_space: bool
     is_full: bool
 
-    def perform(self, log: WriteAheadLog) -> Event:
+    def perform(self, log: WriteAheadLog) -> ev.Event:
         if self.may_free_space and self.is_full:
             log.compact(self.verified, 0, sys.maxsize)
         elif self.may_free_space and (excess := log.space().history_to_delete):
@@ -264,30 +264,30 @@ class CompactLog:
         else:
             log.compact(self.verified, self.retain_bytes, 0, self.pinned)
         points = restore_points(log.files, log.directory, self.verified[-1])
-        return "on_compacted", (log.base, [point for point in points if not point.seq or point.seq in self.verified])
+        return ev.COMPACTED(log.base, [point for point in points if not point.seq or point.seq in self.verified])
 
 
 @dataclass(frozen=True, slots=True)
 class ReadFirstRestorePoint:
     """Read the restore point of a log that has no checkpoint yet, once its first record is committed."""
 
-    def perform(self, log: WriteAheadLog) -> Event:
+    def perform(self, log: WriteAheadLog) -> ev.Event:
         points = []
         with suppress(OSError):  # For example, too many open files. The first checkpoint corrects the list.
             points = restore_points(log.files, log.directory, 0)
-        return "on_first_restore_point", (points,)
+        return ev.FIRST_RESTORE_POINT_READ(points)
 
 
 @dataclass(frozen=True, slots=True)
 class ReadHistory:
     """Read the next part of the retained log, working backward from the oldest indexed record."""
 
-    def perform(self, log: WriteAheadLog) -> Event:
+    def perform(self, log: WriteAheadLog) -> ev.Event:
         try:
             found = log.read_history()
         except BadRecord as bad:
-            return "on_history", (False, log.base, bad.reason)
-        return "on_history", (found, log.base, "")
+            return ev.HISTORY_READ(False, log.base, bad.reason)
+        return ev.HISTORY_READ(found, log.base, "")
 
 
 @dataclass(frozen=True, slots=True)
@@ -300,9 +300,9 @@ class ReadCheckpoint:
     offset: int
     bytes_max: int
 
-    def perform(self, log: WriteAheadLog | DamagedLog) -> Event:
+    def perform(self, log: WriteAheadLog | DamagedLog) -> ev.Event:
         seq, size, data = read_part(log.files, log.directory, self.seq, self.offset, self.bytes_max)
-        return "on_checkpoint_read", (self.link_id, self.token, seq, size, data)
+        return ev.CHECKPOINT_READ(self.link_id, self.token, seq, size, data)
 
 
 @dataclass(frozen=True, slots=True)
@@ -313,11 +313,11 @@ class ReadFeedRecords:
     after_seq: int
     bytes_max: int
 
-    def perform(self, log: WriteAheadLog) -> Event:
+    def perform(self, log: WriteAheadLog) -> ev.Event:
         data = b""
         with suppress(DiskError):
             data, _ = log.read(self.after_seq, self.bytes_max)
-        return "on_feed_read", (self.token, (data, log.base.seq))
+        return ev.FEED_READ(self.token, (data, log.base.seq))
 
 
 @dataclass(frozen=True, slots=True)
@@ -329,19 +329,19 @@ class ReadFeedFrame:
     offset: int
     skipped: int
 
-    def perform(self, log: WriteAheadLog) -> Event:
+    def perform(self, log: WriteAheadLog) -> ev.Event:
         path = checkpoint_path(log.directory, self.seq)
         try:
-            return "on_feed_read", (self.token, ("", *read_later_frame(log.files, path, self.offset, self.skipped)))
+            return ev.FEED_READ(self.token, ("", *read_later_frame(log.files, path, self.offset, self.skipped)))
         except (BadRecord, OSError) as error:
             why = BEHIND if isinstance(error, FileNotFoundError) else DAMAGED
-            return "on_feed_read", (self.token, (why, [], (), 0))
+            return ev.FEED_READ(self.token, (why, [], (), 0))
 
 
 @dataclass(frozen=True, slots=True)
 class FindPart:
-    def perform(self, log: WriteAheadLog | DamagedLog) -> Event:
-        return "on_part_found", find_part(log.files, log.directory)
+    def perform(self, log: WriteAheadLog | DamagedLog) -> ev.Event:
+        return ev.PART_FOUND(*find_part(log.files, log.directory))
 
 
 @dataclass(frozen=True, slots=True)
@@ -353,17 +353,17 @@ class SavePiece:
     data: bytes
     size: int
 
-    def perform(self, log: WriteAheadLog | DamagedLog) -> Event:
+    def perform(self, log: WriteAheadLog | DamagedLog) -> ev.Event:
         end = self.offset + len(self.data)
         with log.operations("save an incoming checkpoint"):
             save_piece(log.files, log.directory, self.seq, self.offset, self.data)
             if end < self.size:
-                return "on_piece_saved", (self.seq, end, "")
+                return ev.PIECE_SAVED(self.seq, end, "")
             try:
                 receive(log.files, log.directory, log.identity.cluster_id, self.seq)
             except BadRecord as bad:
-                return "on_piece_saved", (0, 0, bad.reason)
-        return "on_received", (self.seq,)
+                return ev.PIECE_SAVED(0, 0, bad.reason)
+        return ev.CHECKPOINT_RECEIVED(self.seq)
 
 
 def add_append(ops: list[Any], record: Record, *, is_missed: bool) -> None:
@@ -400,38 +400,3 @@ Read = (
     | ReadFeedRecords
     | ReadFeedFrame
 )
-
-
-class Outputs:
-    """The actions that one turn requests from the runtime. Writes to the same connection are in order.
-
-    Rarely used fields are tuples, because an empty tuple needs no allocation."""
-
-    def __init__(self) -> None:
-        self.client_writes: list[tuple[int, bytes]] = []
-        self.client_aborts: tuple[int, ...] = ()
-        """Connections to close immediately, because their clients are not reading replies."""
-        self.client_closes: list[int] = []
-        """Connections to close once their output has been sent."""
-        self.client_idle_closes: tuple[int, ...] = ()
-        """Idle connections to close during shutdown. Unlike `client_closes`, those with unread input stay open."""
-        self.client_reading: dict[int, bool] | None = None
-        """The connections from which to resume (True) or pause (False) reading."""
-        self.link_writes: list[tuple[int, bytes]] = []
-        self.link_closes: list[int] = []
-        self.disk: list[Op | RepairGap | TruncateAtGap | CheckpointOp] = []
-        self.checkpoint_jobs: tuple[MakeCheckpoint, ...] = ()
-        self.reads: list[Read] = []
-        self.log_events: list[tuple[str, str, dict[str, object]]] = []
-        """(level, event, fields) for the server log."""
-        self.restart = False
-        """Whether to close everything, reopen the log and start a new node."""
-        self.wants_turn = False
-        """Whether work remains, so that the next turn should start immediately."""
-        self.deadline_ms = 0.0
-        """The latest time at which the next turn must start."""
-
-    def set_reading(self, session_id: int, is_reading: bool) -> None:
-        if self.client_reading is None:
-            self.client_reading = {}
-        self.client_reading[session_id] = is_reading

@@ -17,11 +17,12 @@ from kvnode.config.config import Config
 from kvnode.log.recovery import Recovered
 from kvnode.log.timed_files import Counters
 from kvnode.node import applying
+from kvnode.node import events as ev
 from kvnode.node.applying import Applier, DeferredApplier
 from kvnode.node.checkpoints import Checkpoints
 from kvnode.node.cluster.cluster import Cluster
 from kvnode.node.disk_health import DiskHealth
-from kvnode.node.disk_ops import Event, Outputs, SaveVoter
+from kvnode.node.disk_ops import SaveVoter
 from kvnode.node.feed.source import Source
 from kvnode.node.long_turns import LongTurns
 from kvnode.node.monitoring.reports.reporter import Reporter
@@ -39,11 +40,11 @@ from kvnode.node.repair.repair import Repair
 from kvnode.node.restart import INTERVAL_MS, Restart
 from kvnode.node.service.services import Services
 from kvnode.node.sessions import intake
-from kvnode.node.sessions.clients import Clients
+from kvnode.node.sessions.clients import CLIENT_CONNECTED, Clients
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.stats.command_stats import CommandStats
 from kvnode.node.storage import Storage
-from kvnode.node.turn import Turn
+from kvnode.node.turn import Outputs, Turn
 from kvnode.raft import LogIndex, Options, Raft
 from kvnode.raft import messages as m
 
@@ -142,28 +143,50 @@ class Node:
         self._logged_identity = ""  # the applied cluster identity last reported to `admission`
         self._sweep_due_ms = now_ms
         self._progress_at_sweep = (0, 0)
-        self._handlers = self._route_events()
+        self._handlers = dict(self._route_events())
         self._message_handlers = self._route_messages()
 
-    def _route_events(self) -> dict[str, Callable[..., object]]:
-        return {
-            **self.clients.handlers(),
-            **self.peers.handlers(),
-            **self.cluster.handlers(),
-            **self.repair.handlers(),
-            **self.checkpoints.handlers(),
-            "on_appended": self.storage.on_appended,
-            "on_truncated": self.storage.on_truncated,
-            "on_hard_state_saved": self.raft.hard_state_saved,
-            "on_disk_full": self._on_disk_full,
-            "on_disk_room": self.disk.on_room,
-            "on_received": self.restart.on_received,
-            "on_diverged_log_truncated": self.restart.on_diverged_log_truncated,
-            "on_feed_read": self.services.readers.on_disk_read,
-            "on_status_wanted": self.reporter.ask,
-            "on_client_users_changed": self.services.host.on_users_changed,
-            "on_shutdown": self.services.transfer.shut_down,
-        }
+    def _route_events(self) -> list[ev.Route]:
+        """`turn` itself handles the bytes from clients and links."""
+        return [
+            CLIENT_CONNECTED.to(self.clients.on_client),
+            ev.CLIENT_TAKEN.to(self.clients.on_taken),
+            ev.CLIENT_EOF.to(self.clients.on_eof),
+            ev.CLIENT_BACKED_UP.to(self.clients.on_backed_up),
+            ev.CLIENT_GONE.to(self.sessions.forget_client),
+            ev.LINK_DIALED.to(self.peers.links.on_dialed),
+            ev.LINK_ACCEPTED.to(self.peers.links.on_accepted),
+            ev.LINK_CLOSED.to(self.peers.links.on_closed),
+            ev.USERS_CHANGED.to(self.services.host.on_users_changed),
+            ev.STATUS_WANTED.to(self.reporter.ask),
+            ev.SHUTDOWN.to(self.services.transfer.shut_down),
+            ev.SPACE_MEASURED.to(self.checkpoints.on_space),
+            ev.DISK_FULL.to(self._on_disk_full),
+            ev.DISK_HAS_SPACE.to(self.disk.on_room),
+            ev.APPENDED.to(self.storage.on_appended),
+            ev.TRUNCATED.to(self.storage.on_truncated),
+            ev.HARD_STATE_SAVED.to(self.raft.hard_state_saved),
+            ev.IDENTITY_SAVED.to(lambda: None),
+            ev.VOTER_SAVED.to(self.cluster.admission.on_saved),
+            ev.RECORDS_READ.to(self.repair.scrubber.on_read),
+            ev.FEED_READ.to(self.services.readers.on_disk_read),
+            ev.SEALED.to(self.checkpoints.on_sealed),
+            ev.CHECKPOINT_MADE.to(self.checkpoints.on_made),
+            ev.CHECKPOINT_FAILED.to(self.checkpoints.on_not_made),
+            ev.COMPACTED.to(self.checkpoints.on_compacted),
+            ev.FIRST_RESTORE_POINT_READ.to(self.checkpoints.on_first_restore_point),
+            ev.HISTORY_READ.to(self.checkpoints.on_history),
+            ev.CHECKPOINT_READ.to(self.repair.record_server.on_checkpoint_read),
+            ev.PART_FOUND.to(self.repair.checkpoint_receiver.on_part_found),
+            ev.PIECE_SAVED.to(self.repair.checkpoint_receiver.on_piece_saved),
+            ev.CHECKPOINT_RECEIVED.to(self.restart.on_received),
+            ev.SCRUBBED.to(self.repair.scrubber.on_scrubbed),
+            ev.SCRUB_FAILED.to(self.repair.scrubber.on_not_scrubbed),
+            ev.REPAIRED.to(self.repair.scrubber.on_repaired),
+            ev.REPAIR_FAILED.to(self.repair.scrubber.on_not_repaired),
+            ev.FETCHED.to(self.repair.record_server.on_fetched),
+            ev.DIVERGED_LOG_TRUNCATED.to(self.restart.on_diverged_log_truncated),
+        ]
 
     def _route_messages(self) -> dict[type, Callable[..., object]]:
         """All other peer messages go to Raft."""
@@ -185,7 +208,7 @@ class Node:
 
     # The turn
 
-    def turn(self, now_ms: float, wall_ms: float, events: Iterable[Event]) -> Outputs:
+    def turn(self, now_ms: float, wall_ms: float, events: Iterable[ev.Event]) -> Outputs:
         """Process the events in order. The caller must perform all outputs. Any exception is fatal to the node."""
         turn = self.current_turn
         turn.begin(now_ms, wall_ms)
@@ -195,16 +218,15 @@ class Node:
             self.long_turns.begin_turn()
             self.cluster.time.begin_turn()
             self.sessions.begin_turn()
-        for event in events:
-            handler, arguments = event
-            if self.restart.is_over and handler != "on_diverged_log_truncated":
+        for kind, arguments in events:
+            if self.restart.is_over and kind is not ev.DIVERGED_LOG_TRUNCATED:
                 continue
-            if handler == "on_client_bytes":  # The most common event. A direct call is 3 times as fast.
+            if kind is ev.CLIENT_BYTES:  # The most common event. A direct call is 3 times as fast.
                 self.clients.on_bytes(arguments[0], arguments[1])
-            elif handler == "on_link_bytes":
+            elif kind is ev.LINK_BYTES:
                 self.peers.links.on_bytes(arguments[0], arguments[1])
             else:
-                self._handlers[handler](*arguments)
+                self._handlers[kind](*arguments)
         if not self.restart.is_over:
             self._do_what_is_due()
             self._settle()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from kvnode.node.disk_ops import Outputs
+from kvnode.node.disk_ops import CheckpointOp, MakeCheckpoint, Op, Read, RepairGap, TruncateAtGap
 from kvnode.node.stats.incidents import Incidents
 
 COMMANDS_PER_TURN = 5_000
@@ -16,6 +16,41 @@ FULL_TURN_BYTES: Final = 4 * 1024 * 1024
 """What a turn that spends its whole budget may have allocated besides input and replies, such as subscriptions."""
 COPY_COST_SHIFT: Final = 12
 """Copying costs one unit of the budget per 4 KiB."""
+
+
+class Outputs:
+    """The actions that one turn requests from the runtime. Writes to the same connection are in order.
+
+    Rarely used fields are tuples, because an empty tuple needs no allocation."""
+
+    def __init__(self) -> None:
+        self.client_writes: list[tuple[int, bytes]] = []
+        self.client_aborts: tuple[int, ...] = ()
+        """Connections to close immediately, because their clients are not reading replies."""
+        self.client_closes: list[int] = []
+        """Connections to close once their output has been sent."""
+        self.client_idle_closes: tuple[int, ...] = ()
+        """Idle connections to close during shutdown. Unlike `client_closes`, those with unread input stay open."""
+        self.client_reading: dict[int, bool] | None = None
+        """The connections from which to resume (True) or pause (False) reading."""
+        self.link_writes: list[tuple[int, bytes]] = []
+        self.link_closes: list[int] = []
+        self.disk: list[Op | RepairGap | TruncateAtGap | CheckpointOp] = []
+        self.checkpoint_jobs: tuple[MakeCheckpoint, ...] = ()
+        self.reads: list[Read] = []
+        self.log_events: list[tuple[str, str, dict[str, object]]] = []
+        """(level, event, fields) for the server log."""
+        self.restart = False
+        """Whether to close everything, reopen the log and start a new node."""
+        self.wants_turn = False
+        """Whether work remains, so that the next turn should start immediately."""
+        self.deadline_ms = 0.0
+        """The latest time at which the next turn must start."""
+
+    def set_reading(self, session_id: int, is_reading: bool) -> None:
+        if self.client_reading is None:
+            self.client_reading = {}
+        self.client_reading[session_id] = is_reading
 
 
 class Turn:

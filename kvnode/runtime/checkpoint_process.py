@@ -33,8 +33,9 @@ from kvnode.log.files import REAL, file_size
 from kvnode.log.mark import RecordEnd
 from kvnode.log.space import measure_space, segment_sizes
 from kvnode.log.viewing.listing import read_mark
+from kvnode.node import events as ev
 from kvnode.node.checkpoint_builder.job import PACKAGE_REPLACED, failure, run_job
-from kvnode.node.disk_ops import Event, MakeCheckpoint
+from kvnode.node.disk_ops import MakeCheckpoint
 
 WORK_S: Final = 0.001
 """A request may have to wait for a slice of work, so this is short compared with the latency of a write."""
@@ -82,7 +83,7 @@ class CheckpointProcess:
     pause_s: float | None = None
     rest_s = 0.0
 
-    def __init__(self, directory: Path, due_bytes: int, post_all: Callable[[list[Event]], None]) -> None:
+    def __init__(self, directory: Path, due_bytes: int, post_all: Callable[[list[ev.Event]], None]) -> None:
         self._directory = directory
         self._due_bytes = due_bytes
         self._post_all = post_all
@@ -106,7 +107,7 @@ class CheckpointProcess:
         if self._process is not None:
             self._process.kill()
 
-    def _fold(self, op: MakeCheckpoint) -> Event:
+    def _fold(self, op: MakeCheckpoint) -> ev.Event:
         try:
             answer = self._run(op.seq)
         except (OSError, ValueError) as error:
@@ -118,7 +119,7 @@ class CheckpointProcess:
         cluster_id, end, time_ms, entries, size, digest = answer["made"]
         path = checkpoint_path(self._directory, op.seq)
         made = Checkpoint(path, cluster_id, RecordEnd(*end), time_ms, entries, size, bytes.fromhex(digest))
-        return "on_checkpoint", (made, answer["verified"], answer["repaired"], answer["lost"])
+        return ev.CHECKPOINT_MADE(made, answer["verified"], answer["repaired"], answer["lost"])
 
     def _run(self, seq: int) -> Any:
         request = [LOADED_FINGERPRINT, str(self._directory.absolute()), seq, self._due_bytes]
@@ -226,8 +227,8 @@ def build_checkpoint(node_fd: int, directory: Path, seq: int, due_bytes: int) ->
     """Run the job and return its result as JSON. The process exits as soon as `node_fd` reaches end of file."""
     gc.disable()  # The job creates no reference cycles.
     threading.Thread(target=_exit_with_node, args=(node_fd,), daemon=True).start()
-    event, arguments = run_job(REAL, directory, seq, make_throttle(directory, due_bytes))
-    if event == "on_no_checkpoint":
+    kind, arguments = run_job(REAL, directory, seq, make_throttle(directory, due_bytes))
+    if kind is ev.CHECKPOINT_FAILED:
         _, reason, cause, size = arguments
         return json.dumps({"failed": reason, "cause": cause, "size": size})
     made, verified, repaired, lost = arguments

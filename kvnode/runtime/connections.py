@@ -23,12 +23,13 @@ from kvnode.access.state import Access
 from kvnode.config.config import Config, Member
 from kvnode.config.members import MEMBER_URI
 from kvnode.net.frames import frame
-from kvnode.node.disk_ops import Event
+from kvnode.node import events as ev
 from kvnode.node.monitoring.reports.timeline import Timeline
 from kvnode.node.node import Node
 from kvnode.node.peers.links import TLS_REQUIRED, WRONG_PORT
 from kvnode.node.peers.wire import DATA
 from kvnode.node.repair.repair_mode import RepairMode
+from kvnode.node.sessions.clients import CLIENT_CONNECTED
 from kvnode.node.sessions.memory import Unsent, eviction_fields
 from kvnode.node.sessions.session import Session
 from kvnode.node.stats.incidents import Incidents
@@ -90,7 +91,7 @@ class Hub:
         self.output = ClientOutput(config, loop, logger, self._on_backed_up)
         self.throttled: dict[ClientConnection, None] = {}  # in the order of their release
         self.input_bytes = 0  # what clients have sent since the last turn, or since `on_much_input`
-        self.events: list[Event] = []
+        self.events: list[ev.Event] = []
         self.is_turn_due = False
         # Safety: CLIENT TRACKING must not take an id from another node or an earlier run for one of these.
         self.next_id: Callable[[], int] = count(1 + int.from_bytes(os.urandom(5))).__next__
@@ -104,9 +105,9 @@ class Hub:
         """Return the node, unless it has stopped to reopen its log. Its state is then out of date."""
         return None if self.node is None or self.node.restart.is_over else self.node
 
-    def post(self, handler: str, *arguments: Any) -> None:
+    def post(self, kind: ev.Kind[*ev.Arguments], *arguments: *ev.Arguments) -> None:
         """Queue an event and schedule a turn. All events of one event-loop iteration go into the same turn."""
-        self.events.append((handler, arguments))
+        self.events.append((kind, arguments))
         if not self.is_turn_due and self.machine is not None:
             self.want_turn()
 
@@ -161,7 +162,7 @@ class Hub:
         for client in list(self.loading.values()):
             client.on_users_changed()
         if self.node is not None:
-            self.post("on_client_users_changed")
+            self.post(ev.USERS_CHANGED)
 
     def use_tls(self, tls: Tls | None) -> None:
         """Put certificates and modes into effect, and close the connections that they forbid.
@@ -265,8 +266,7 @@ class ClientConnection(Connection):
                 set_keepalive(transport.get_extra_info("socket"), self.hub.config.tcp_keepalive)
         self.hub.clients[self.id] = self
         if self.hub.node is not None:
-            self.is_known = True
-            self._post("on_client", self.address, _local_host(transport), session, self.is_sentinel)
+            self._announce(session)
         elif len(self.hub.clients) > self.hub.config.clients_max:
             self.transport.abort()
         else:
@@ -275,9 +275,13 @@ class ClientConnection(Connection):
             self.loading.session.is_sentinel = self.is_sentinel
             hub.loading[self.id] = self.loading
 
-    def _post(self, handler: str, *arguments: object) -> None:
+    def _announce(self, session: Session | None) -> None:
+        self.is_known = True
+        self._post(CLIENT_CONNECTED, self.address, _local_host(self.raw), session, self.is_sentinel)
+
+    def _post(self, kind: ev.Kind[int, *ev.Arguments], *arguments: *ev.Arguments) -> None:
         if self.is_known:
-            self.hub.post(handler, self.id, *arguments)
+            self.hub.post(kind, self.id, *arguments)
 
     def on_secured(self, tls: Tls) -> None:
         if self.loading is not None:
@@ -289,10 +293,10 @@ class ClientConnection(Connection):
         if self.loading is not None:
             self.loading.receive(data)
         elif self.is_known:
-            self.hub.post("on_client_bytes", self.id, data)
+            self.hub.post(ev.CLIENT_BYTES, self.id, data)
             if len(data) >= LARGE_READ_BYTES:
                 self.set_reading(False)
-                self.hub.post("on_client_taken", self.id)
+                self.hub.post(ev.CLIENT_TAKEN, self.id)
         self.hub.input_bytes += len(data)
         if self.hub.input_bytes > INPUT_BYTES_PER_TURN:
             self.hub.on_much_input()
@@ -300,12 +304,11 @@ class ClientConnection(Connection):
     def loaded(self) -> None:
         """Hand the session over to the node that has just started."""
         if self.loading is not None:
-            self.is_known = True
-            self._post("on_client", self.address, _local_host(self.transport), self.loading.session)
+            self._announce(self.loading.session)
             self.loading = None
             del self.hub.loading[self.id]
             if self.is_backed_up:
-                self._post("on_client_backed_up", True)
+                self._post(ev.CLIENT_BACKED_UP, True)
                 self.set_reading(True)
 
     def cork(self) -> bool:
@@ -324,7 +327,7 @@ class ClientConnection(Connection):
         return True
 
     def eof_received(self) -> bool:
-        self._post("on_client_eof")
+        self._post(ev.CLIENT_EOF)
         return self.loading is None  # Stay half-open, because the client may still read replies.
 
     def connection_lost(self, error: Exception | None) -> None:
@@ -332,7 +335,7 @@ class ClientConnection(Connection):
         self.hub.clients.pop(self.id, None)
         self.hub.loading.pop(self.id, None)
         self.hub.output.discard(self.id)
-        self._post("on_client_gone")
+        self._post(ev.CLIENT_GONE)
 
     def pause_writing(self) -> None:
         self.hub.output.on_full(self.id, self)
@@ -344,7 +347,7 @@ class ClientConnection(Connection):
         """A node decides for itself whether to read on. Without one, every command would be answered at once."""
         self.is_backed_up = is_backed_up
         if self.loading is None:
-            self._post("on_client_backed_up", is_backed_up)
+            self._post(ev.CLIENT_BACKED_UP, is_backed_up)
         else:
             self.set_reading(not is_backed_up)
 
@@ -424,9 +427,9 @@ class LinkConnection(Connection):
         Without TLS, an accepted connection is also announced before its first byte, so the node can time it out."""
         if self.member is None:
             self.write = self._write_first
-            self.hub.post("on_accepted", self.id, self.address, uris)
+            self.hub.post(ev.LINK_ACCEPTED, self.id, self.address, uris)
         else:
-            self.hub.post("on_dialed", self.id, self.member.id, self.channel, self.address, uris)
+            self.hub.post(ev.LINK_DIALED, self.id, self.member.id, self.channel, self.address, uris)
 
     def update_timeout(self) -> None:
         """Set TCP_USER_TIMEOUT. It also expires if the peer's receive buffer stays full, so a script suspends it."""
@@ -451,7 +454,7 @@ class LinkConnection(Connection):
             if not self.accept_first_bytes(data, WRONG_PORT if data.startswith(b"*") else PLAIN_PEER_REFUSAL):
                 return
             self._announce(None)
-        self.hub.post("on_link_bytes", self.id, data)
+        self.hub.post(ev.LINK_BYTES, self.id, data)
 
     def eof_received(self) -> bool:
         return False
@@ -472,5 +475,5 @@ class LinkConnection(Connection):
         self.release_tls()
         self.hub.pending_handshakes.pop(self.id, None)
         if self.hub.links.pop(self.id, None) is not None:
-            self.hub.post("on_link_closed", self.id)
+            self.hub.post(ev.LINK_CLOSED, self.id)
         self.closed.set()

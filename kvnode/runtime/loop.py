@@ -19,10 +19,11 @@ from kvnode.access.state import Access
 from kvnode.config.config import Config
 from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.wal import WriteAheadLog
-from kvnode.node.disk_ops import Event, Outputs
+from kvnode.node import events as ev
 from kvnode.node.node import Node
 from kvnode.node.process import Process
 from kvnode.node.repair.repair_mode import RepairMode
+from kvnode.node.turn import Outputs
 from kvnode.runtime.checkpoint_process import CheckpointProcess
 from kvnode.runtime.client_output import SLICE_BYTES, STEP_BYTES
 from kvnode.runtime.connections import Hub
@@ -145,13 +146,13 @@ class Runtime:
 
     # Events
 
-    def _post_all(self, events: list[Event]) -> None:
+    def _post_all(self, events: list[ev.Event]) -> None:
         self.hub.events += events
         if not self.hub.is_turn_due:
             self.hub.is_turn_due = True
             self._turn()
 
-    def _post_from_thread(self, events: list[Event]) -> None:
+    def _post_from_thread(self, events: list[ev.Event]) -> None:
         self.loop.call_soon_threadsafe(self._post_all, events)
 
     def _fail_from_thread(self, error: BaseException) -> None:
@@ -354,7 +355,7 @@ class Runtime:
             server.close()
         self._stop_deadline_s = self.loop.time() + DRAIN_S_MAX
         self.loop.call_at(self._stop_deadline_s, self._stop)
-        self.hub.post("on_shutdown")
+        self.hub.post(ev.SHUTDOWN)
 
     def _stop(self) -> None:
         if not self.stopped.done():

@@ -15,10 +15,13 @@ from kvnode.config.config import Config, Member
 from kvnode.log.errors import DamageError, DiskError, LogError
 from kvnode.log.record import Record
 from kvnode.log.wal import LogOptions
+from kvnode.node import events as ev
 from kvnode.node.cluster.split_guard import SecondCluster
-from kvnode.node.disk_ops import AppendRecords, Event, Outputs
+from kvnode.node.disk_ops import AppendRecords
 from kvnode.node.peers.links import Removed
 from kvnode.node.repair.repair_mode import RepairMode
+from kvnode.node.sessions.clients import CLIENT_CONNECTED
+from kvnode.node.turn import Outputs
 from tests.simulation.machine import EPOCH_MS, Machine
 from tests.simulation.network import Connection, Network
 from tests.simulation.world import SLOW_DISK_TRANSFERS, Violation, World
@@ -68,7 +71,7 @@ class Host(Machine):
         self.stopping_since_ms: float | None = None
         self.watch: Callable[[Host], None] = lambda host: None
         """Called after each turn."""
-        self.before_turn: Callable[[Host, list[Event]], None] = lambda host, events: None
+        self.before_turn: Callable[[Host, list[ev.Event]], None] = lambda host, events: None
         self.on_record: Callable[[Host, Record], None] = lambda host, record: None
         """Called for a record that no node has written before."""
         self.on_reply: Callable[[Connection], None] = lambda connection: None
@@ -264,7 +267,7 @@ class Host(Machine):
         if self.is_up and self.stopping_since_ms is None and not self.is_paused:
             self.world.log(f"{self.id} is told to stop")
             self.stopping_since_ms = self.world.now_ms
-            self.post("on_shutdown")
+            self.post(ev.SHUTDOWN)
             self.world.after(DRAIN_MS, self._post_turn)
 
     def _maybe_stopped(self) -> bool:
@@ -307,7 +310,7 @@ class Host(Machine):
 
     # Turns
 
-    def post_all(self, events: list[Event]) -> None:
+    def post_all(self, events: list[ev.Event]) -> None:
         super().post_all(events)
         self._post_turn()
 
@@ -508,16 +511,16 @@ class Host(Machine):
 
     def on_dialed(self, connection: Connection) -> None:
         self.connections[connection.ids[0]] = connection
-        self.post("on_dialed", connection.ids[0], connection.ends[1].id, connection.channel, "sim")
+        self.post(ev.LINK_DIALED, connection.ids[0], connection.ends[1].id, connection.channel, "sim")
 
     def on_accepted(self, connection: Connection) -> None:
         self.connections[connection.ids[1]] = connection
-        self.post("on_accepted", connection.ids[1], "sim")
+        self.post(ev.LINK_ACCEPTED, connection.ids[1], "sim")
 
     def on_client(self, connection: Connection) -> None:
         self.clients[connection.ids[1]] = connection
         if self.node is not None:
-            self.post("on_client", connection.ids[1], connection.ends[0].id)
+            self.post(CLIENT_CONNECTED, connection.ids[1], connection.ends[0].id)
 
     def must_serve(self, connection: Connection) -> bool:
         """Whether the process that accepted this connection is still running and not shutting down."""
@@ -534,22 +537,22 @@ class Host(Machine):
             return
         number = connection.ids[side]
         if connection.is_between_members:
-            self.post("on_link_bytes", number, data)
+            self.post(ev.LINK_BYTES, number, data)
         elif self.node is None:
             self.network.close(self.clients.pop(number), 1)  # A node in repair mode would reply -LOADING.
         else:
-            self.post_from_client("on_client_bytes", number, data)
+            self.post_from_client(ev.CLIENT_BYTES, number, data)
 
     def on_finished(self, connection: Connection) -> None:
         """Handle a client's half-close."""
         if connection.lives[1] == self.life and self.node is not None:
-            self.post_from_client("on_client_eof", connection.ids[1])
+            self.post_from_client(ev.CLIENT_EOF, connection.ids[1])
 
     def on_backed_up(self, connection: Connection, is_backed_up: bool) -> None:
         """Handle a client that stops or resumes reading its replies."""
         if connection.lives[1] == self.life and self.node is not None:
             connection.was_held = True
-            self.post("on_client_backed_up", connection.ids[1], is_backed_up)
+            self.post(ev.CLIENT_BACKED_UP, connection.ids[1], is_backed_up)
 
     def on_closed(self, connection: Connection) -> None:
         side = connection.side_of(self)
@@ -557,6 +560,6 @@ class Host(Machine):
             return
         if connection.is_between_members:
             if self.connections.pop(connection.ids[side], None) is not None:
-                self.post("on_link_closed", connection.ids[side])
+                self.post(ev.LINK_CLOSED, connection.ids[side])
         elif self.clients.pop(connection.ids[1], None) is not None and self.node is not None:
-            self.post("on_client_gone", connection.ids[1])
+            self.post(ev.CLIENT_GONE, connection.ids[1])

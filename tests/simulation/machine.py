@@ -24,8 +24,8 @@ from kvnode.log.identity import cluster_id
 from kvnode.log.recovery import open_log
 from kvnode.log.timed_files import Counters
 from kvnode.log.wal import LogOptions
+from kvnode.node import events as ev
 from kvnode.node.applying import Applier
-from kvnode.node.disk_ops import Event, Outputs
 from kvnode.node.monitoring.counters import Baseline
 from kvnode.node.monitoring.reports.timeline import Timeline
 from kvnode.node.node import Node
@@ -34,6 +34,7 @@ from kvnode.node.protocol.reports import StatusReport
 from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.node.sessions.memory import Unsent
 from kvnode.node.stats.incidents import Incidents
+from kvnode.node.turn import Outputs
 from kvnode.runtime.disk.log_writer import LogReader, LogWriter
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
@@ -71,10 +72,10 @@ class Machine:
 
     def _reset_process(self) -> None:
         """Reset the state that is lost when the process exits."""
-        self.events: list[Event] = []
+        self.events: list[ev.Event] = []
         self.connections: dict[int, Any] = {}
         self.clients: dict[int, Any] = {}
-        self._held: dict[int, list[Event]] = {}
+        self._held: dict[int, list[ev.Event]] = {}
         self._intact_after_job: set[int] = set()
 
     def __repr__(self) -> str:
@@ -178,15 +179,15 @@ class Machine:
 
     # Inputs
 
-    def post(self, handler: str, *arguments: Any) -> None:
-        self.post_all([(handler, arguments)])
+    def post(self, kind: ev.Kind, *arguments: Any) -> None:
+        self.post_all([(kind, arguments)])
 
-    def post_all(self, events: list[Event]) -> None:
+    def post_all(self, events: list[ev.Event]) -> None:
         self.events += events
-        for handler, _ in events:
-            if handler == "on_checkpoint":
+        for kind, _ in events:
+            if kind is ev.CHECKPOINT_MADE:
                 self._intact_after_job = intact_restore_points(self.disk, self.directory)
-            elif handler == "on_compacted":
+            elif kind is ev.COMPACTED:
                 self._check_retention()
 
     def _check_retention(self) -> None:
@@ -196,12 +197,12 @@ class Machine:
         if excused.isdisjoint(kept) and not intact_restore_points(self.disk, self.directory):
             raise Violation(f"retention at {self.id} has kept only corrupt checkpoints: {kept}")
 
-    def post_from_client(self, handler: str, number: int, *arguments: Any) -> None:
+    def post_from_client(self, kind: ev.Kind, number: int, *arguments: Any) -> None:
         """Post an event from a client connection, or hold it while the node has paused reading."""
         if number in self._held:
-            self._held[number].append((handler, (number, *arguments)))
+            self._held[number].append((kind, (number, *arguments)))
         else:
-            self.post(handler, number, *arguments)
+            self.post(kind, number, *arguments)
 
     # Outputs
 
@@ -237,13 +238,13 @@ class Machine:
                     self._held.setdefault(session_id, [])
             elif events := self._held.pop(session_id, []):
                 self.post_all(events)
-        active = {arguments[0] for handler, arguments in self.events if handler == "on_client_bytes"}
+        active = {arguments[0] for kind, arguments in self.events if kind is ev.CLIENT_BYTES}
         ends = [session_id for session_id in outputs.client_idle_closes if session_id not in active]
         for session_id in (*outputs.client_aborts, *outputs.client_closes, *ends):
             if session_id in self.clients:
                 self.disconnect(self.clients.pop(session_id))
-                self.post("on_client_gone", session_id)
+                self.post(ev.CLIENT_GONE, session_id)
         for link_id in outputs.link_closes:
             if link_id in self.connections:
                 self.disconnect(self.connections.pop(link_id))
-                self.post("on_link_closed", link_id)
+                self.post(ev.LINK_CLOSED, link_id)

@@ -14,7 +14,7 @@ from typing import Any
 import hiredis
 
 from kvnode import versions
-from kvnode.node.disk_ops import Event
+from kvnode.node import events as ev
 from kvnode.node.node import Node
 from kvnode.node.queues.waiters import Waiters
 from kvnode.store.digest import digest
@@ -59,10 +59,10 @@ class Queues:
         for client in (*self.workers, *self.subscribers):
             self.world.after(client.random.random() * 1500, client.start)
 
-    def _note_disconnects(self, host: Host, events: list[Event]) -> None:
+    def _note_disconnects(self, host: Host, events: list[ev.Event]) -> None:
         """Mark the blocking commands whose node is about to see a disconnect while they have no attempt in flight."""
-        for handler, arguments in events:
-            if handler in ("on_client_eof", "on_client_gone") and (node := host.node) is not None:
+        for kind, arguments in events:
+            if kind in (ev.CLIENT_EOF, ev.CLIENT_GONE) and (node := host.node) is not None:
                 for call in reversed(self.calls):
                     connection = call.connection
                     if call.timeout_ms is not None and connection.ends[1] is host and connection.ids[1] == arguments[0]:
@@ -198,7 +198,7 @@ class Queues:
             raise Violation(f"S8 the members' digests differ: {digests}")
 
 
-def _is_idle(node: Node, session_id: int, call: Call, events: list[Event]) -> bool:
+def _is_idle(node: Node, session_id: int, call: Call, events: list[ev.Event]) -> bool:
     """Whether a blocking command is waiting without a started attempt, or has not started at all."""
     waiter = node.services.waiters._waiters.get(session_id)
     if waiter is not None:
@@ -207,7 +207,7 @@ def _is_idle(node: Node, session_id: int, call: Call, events: list[Event]) -> bo
     if session is not None and any(call.command in batch.commands[batch.position :] for batch in session.batches):
         return not any(call.command in other.commands for other in session.pending_replies) and session.queue is None
     data = hiredis.pack_command(tuple(call.command))
-    return any(name == "on_client_bytes" and args[0] == session_id and data in args[1] for name, args in events)
+    return any(kind is ev.CLIENT_BYTES and args[0] == session_id and data in args[1] for kind, args in events)
 
 
 def _elements(value: Any) -> list[bytes]:

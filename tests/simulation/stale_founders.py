@@ -10,7 +10,7 @@ rejoins when the operator follows its advice. No other node stops as a second cl
 from __future__ import annotations
 
 from kvnode.log.record import Record
-from kvnode.node.disk_ops import Event
+from kvnode.node import events as ev
 from tests.simulation.fault_model import FaultModel, may_vote
 from tests.simulation.host import Host
 from tests.simulation.member_operator import Operator
@@ -85,7 +85,7 @@ class StaleFounders:
             number, connection = host.clients.popitem()
             connection.lives = (0, 0)  # The client sees the end of a process.
             host.disconnect(connection)
-            host.post("on_client_gone", number)
+            host.post(ev.CLIENT_GONE, number)
 
     def _take_back(self, host: Host) -> None:
         """Follow the advice of the error: move the directory away, and use the current settings."""
@@ -105,15 +105,15 @@ class StaleFounders:
                 self._old_disk = host.disk.after_crash("synced")
             self._on_record(host, record)
 
-    def _note_handshakes(self, host: Host, events: list[Event]) -> None:
+    def _note_handshakes(self, host: Host, events: list[ev.Event]) -> None:
         self._before_turn(host, events)
-        for handler, arguments in events if host is self._sole else ():
-            if handler == "on_accepted" and (connection := host.connections.get(arguments[0])):
+        for kind, arguments in events if host is self._sole else ():
+            if kind is ev.LINK_ACCEPTED and (connection := host.connections.get(arguments[0])):
                 node = connection.ends[0].node
                 is_new = self.world.now_ms - connection.since_ms < 1
                 if is_new and connection.channel == "control" and node and node.raft.memberships[0].seq:
                     self._dials.add(arguments[0])
-            elif handler == "on_link_bytes" and arguments[0] in self._dials:
+            elif kind is ev.LINK_BYTES and arguments[0] in self._dials:
                 data = arguments[1]
                 if len(data) >= 4 + int.from_bytes(data[:4]):  # A broken connection may truncate the handshake.
                     self._met_in_life = host.life

@@ -44,11 +44,13 @@ from kvnode.log.record import BadRecord, Record, split
 from kvnode.log.recovery import open_log
 from kvnode.log.wal import LogOptions, WriteAheadLog
 from kvnode.net.frames import Frames, unpack
+from kvnode.node import events as ev
 from kvnode.node.cluster.split_guard import SecondCluster
-from kvnode.node.disk_ops import Outputs
 from kvnode.node.node import Node
 from kvnode.node.peers import wire
 from kvnode.node.peers.links import Removed
+from kvnode.node.sessions.clients import CLIENT_CONNECTED
+from kvnode.node.turn import Outputs
 from kvnode.raft.state import Campaign
 from kvnode.store.types.strings import string_of
 from tests.simulation.machine import EPOCH_MS, Machine
@@ -78,8 +80,8 @@ class Link:
         self.ids = {sender: sender.next_id(), receiver: receiver.next_id()}
         self.in_flight: dict[Host, deque[bytes]] = {sender: deque(), receiver: deque()}
         sender.connections[self.ids[sender]] = receiver.connections[self.ids[receiver]] = self
-        sender.post("on_dialed", self.ids[sender], receiver.id, channel, receiver.id)
-        receiver.post("on_accepted", self.ids[receiver], sender.id)
+        sender.post(ev.LINK_DIALED, self.ids[sender], receiver.id, channel, receiver.id)
+        receiver.post(ev.LINK_ACCEPTED, self.ids[receiver], sender.id)
 
     def other(self, host: Host) -> Host:
         return self.receiver if host is self.sender else self.sender
@@ -88,12 +90,12 @@ class Link:
         """Deliver what was written before an orderly close, such as a refusal, unless the test holds it."""
         queue = self.in_flight[receiver]
         while queue and self.ids[receiver] in receiver.connections and receiver.cluster.can_deliver(self, receiver):
-            receiver.post("on_link_bytes", self.ids[receiver], queue.popleft())
+            receiver.post(ev.LINK_BYTES, self.ids[receiver], queue.popleft())
 
     def close(self) -> None:
         for host, link_id in self.ids.items():
             if host.connections.pop(link_id, None) is not None:
-                host.post("on_link_closed", link_id)
+                host.post(ev.LINK_CLOSED, link_id)
         self.sender.cluster.needs_redial = True
 
 
@@ -324,7 +326,7 @@ class Client:
         self.replies: list[Any] = []
         self._reader = hiredis.Reader()
         host.clients[self.id] = self
-        host.post("on_client", self.id, f"client:{self.id}")
+        host.post(CLIENT_CONNECTED, self.id, f"client:{self.id}")
 
     def send(self, *requests: str | list[bytes]) -> Client:
         """Send the requests in one write. The node does not process them yet."""
@@ -332,7 +334,7 @@ class Client:
         return self
 
     def send_bytes(self, data: bytes) -> None:
-        self.host.post_from_client("on_client_bytes", self.id, data)
+        self.host.post_from_client(ev.CLIENT_BYTES, self.id, data)
 
     def ask(self, request: str | list[bytes]) -> Any:
         """Send a request, settle the cluster, and return the reply."""
@@ -362,7 +364,7 @@ class Client:
     def close(self) -> None:
         self.is_closed = True
         if self.host.clients.pop(self.id, None) is not None:
-            self.host.post("on_client_gone", self.id)
+            self.host.post(ev.CLIENT_GONE, self.id)
 
 
 def _encode(request: str | list[bytes]) -> bytes:
@@ -566,7 +568,7 @@ class Cluster:
         for link in list(self.links.values()):
             for receiver, queue in link.in_flight.items():
                 if queue and link.ids[receiver] in receiver.connections and self.can_deliver(link, receiver):
-                    receiver.post("on_link_bytes", link.ids[receiver], queue.popleft())
+                    receiver.post(ev.LINK_BYTES, link.ids[receiver], queue.popleft())
                     moved = True
         return moved
 

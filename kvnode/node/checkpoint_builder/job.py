@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from kvnode.log.checkpoint import Checkpoint, checkpoint_path, checkpoint_seqs, verify_checkpoint
 from kvnode.log.errors import LogError, NoSpaceError
@@ -12,6 +12,7 @@ from kvnode.log.files import Files, file_size
 from kvnode.log.record import BadRecord
 from kvnode.log.segment import segment_name
 from kvnode.log.timed_files import ADVICE
+from kvnode.node import events as ev
 from kvnode.node.checkpoint_builder.fold import FoldError, Rest, make_checkpoint, measure_checkpoint, read_from_disk
 
 # Why a job failed.
@@ -30,7 +31,7 @@ class DoesNotFitError(LogError):
         self.size = size
 
 
-def run_job(files: Files, directory: Path, seq: int, rest: Rest = lambda: None) -> tuple[str, tuple[Any, ...]]:
+def run_job(files: Files, directory: Path, seq: int, rest: Rest = lambda: None) -> ev.Event:
     """Return the event that tells the node the result. `rest` is called regularly."""
     repaired: list[str] = []
     lost: list[str] = []
@@ -45,11 +46,11 @@ def run_job(files: Files, directory: Path, seq: int, rest: Rest = lambda: None) 
         return failure(seq, str(error), NO_SPACE, error.size)
     except (LogError, OSError) as error:
         return failure(seq, str(error), CORRUPT if isinstance(error, FoldError) else OTHER)
-    return "on_checkpoint", (made, [*verified, seq], repaired, lost)
+    return ev.CHECKPOINT_MADE(made, [*verified, seq], repaired, lost)
 
 
-def failure(seq: int, reason: str, cause: str = OTHER, size: int = 0) -> tuple[str, tuple[Any, ...]]:
-    return "on_no_checkpoint", (seq, reason, cause, size)
+def failure(seq: int, reason: str, cause: str = OTHER, size: int = 0) -> ev.Event:
+    return ev.CHECKPOINT_FAILED(seq, reason, cause, size)
 
 
 def _scrub(files: Files, directory: Path, seq: int, rest: Rest, repaired: list[str], lost: list[str]) -> bool:

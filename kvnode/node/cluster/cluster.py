@@ -47,8 +47,5 @@ class Cluster:
             fields = {"seq": committed.seq, "voters": ",".join(committed.voters), "learner": committed.learner}
             self._turn.log_event("info", log_events.MEMBERS_CHANGED, fields | {"removed": ",".join(removed)})
 
-    def handlers(self) -> dict[str, Callable[..., object]]:
-        return {"on_origin_saved": lambda: None, "on_voter_saved": self.admission.on_saved}
-
     def message_handlers(self) -> dict[type, Callable[..., object]]:
         return {**self.admission.message_handlers(), **self.time.message_handlers()}

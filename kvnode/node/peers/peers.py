@@ -66,14 +66,6 @@ class Peers:
         self._last_token = 0
         self._reading: dict[str, int] = {}  # member -> token of the disk read in flight for it
 
-    def handlers(self) -> dict[str, Callable[..., object]]:
-        return {
-            "on_dialed": self.links.on_dialed,
-            "on_accepted": self.links.on_accepted,
-            "on_link_bytes": self.links.on_bytes,
-            "on_link_closed": self.links.on_closed,
-        }
-
     def is_up(self, peer: str) -> bool:
         """Whether the outgoing control and data connections to the peer are open."""
         return all((peer, channel) in self.links.dialed for channel in SENDING)

@@ -26,15 +26,6 @@ class Repair:
         self.record_server = RecordServer(turn, peers, self.scrubber, self.checkpoint_receiver)
         self.divergence_detector = DivergenceDetector(turn, peers, resync, nonces.comparison)
 
-    def handlers(self) -> dict[str, Callable[..., object]]:
-        return {
-            **self.scrubber.handlers(),
-            "on_fetched": self.record_server.on_fetched,
-            "on_checkpoint_read": self.record_server.on_checkpoint_read,
-            "on_part_found": self.checkpoint_receiver.on_part_found,
-            "on_piece_saved": self.checkpoint_receiver.on_piece_saved,
-        }
-
     def message_handlers(self) -> dict[type, Callable[..., object]]:
         return dict.fromkeys(get_args(ComparingMessage), self.divergence_detector.on_message)
 

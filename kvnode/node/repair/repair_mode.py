@@ -34,17 +34,8 @@ from kvnode.log.errors import DoesNotFit
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import Record
 from kvnode.log.repair.filler import select_missing_records
-from kvnode.node.disk_ops import (
-    BEHIND,
-    DAMAGED,
-    DIFFERS,
-    ENDS,
-    Event,
-    FetchFromDamaged,
-    Outputs,
-    RepairGap,
-    TruncateAtGap,
-)
+from kvnode.node import events as ev
+from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS, FetchFromDamaged, RepairGap, TruncateAtGap
 from kvnode.node.peers.compatibility import Compatibility
 from kvnode.node.peers.links import Link, Links, Message
 from kvnode.node.peers.wire import CONTROL, DATA, RECORDS
@@ -53,7 +44,7 @@ from kvnode.node.protocol.repair import Fetch, Fetched
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX, Answer, RecordFetcher, records_after
 from kvnode.node.repair.transfer import CheckpointReceiver, piece_of, read_op_for
 from kvnode.node.stats.incidents import Incidents
-from kvnode.node.turn import Turn
+from kvnode.node.turn import Outputs, Turn
 
 REFUSAL = "the node is in repair mode, repairing its corrupt log from peers"
 FIRST_ANSWERS_MS = 3000.0
@@ -124,26 +115,40 @@ class RepairMode:
         callbacks = self._link_opened, self._take_message, self._link_lost, lambda: None
         self._links = Links(config, cluster_id, compatibility, turn, *callbacks, {CONTROL: REFUSAL, DATA: REFUSAL})
         self.contacts = self._links.contacts
-        self.on_dialed, self.on_accepted = self._links.on_dialed, self._links.on_accepted
-        self.on_link_bytes, self.on_link_closed = self._links.on_bytes, self._links.on_closed
         self._fetcher = RecordFetcher(self, turn, self._links, random.getrandbits(48))
         self._checkpoint_receiver = CheckpointReceiver(turn, self._links, random.getrandbits(48))
-        self.on_part_found, self.on_piece_saved = (
-            self._checkpoint_receiver.on_part_found,
-            self._checkpoint_receiver.on_piece_saved,
-        )
+        self._handlers = dict(self._route_events())
         self._began_ms = now_ms
         self._repair_next_gap()
+
+    def _route_events(self) -> list[ev.Route]:
+        return [
+            ev.LINK_DIALED.to(self._links.on_dialed),
+            ev.LINK_ACCEPTED.to(self._links.on_accepted),
+            ev.LINK_BYTES.to(self._links.on_bytes),
+            ev.LINK_CLOSED.to(self._links.on_closed),
+            ev.SHUTDOWN.to(self.on_shutdown),
+            ev.DISK_FULL.to(self.on_disk_full),
+            ev.DISK_HAS_SPACE.to(lambda: None),  # The pending write may have been rejected, so this proves nothing.
+            ev.CHECKPOINT_READ.to(self.on_checkpoint_read),
+            ev.PART_FOUND.to(self._checkpoint_receiver.on_part_found),
+            ev.PIECE_SAVED.to(self._checkpoint_receiver.on_piece_saved),
+            ev.CHECKPOINT_RECEIVED.to(self.on_received),
+            ev.FETCHED.to(self.on_fetched),
+            ev.GAP_WRITTEN.to(self.on_gap_written),
+            ev.GAP_WRITE_REJECTED.to(self.on_gap_write_rejected),
+            ev.TRUNCATED_AT_GAP.to(self.on_truncated_at_gap),
+        ]
 
     def __repr__(self) -> str:
         return f"RepairMode gaps={len(self._gaps)} at={self._at.seq}"
 
-    def turn(self, now_ms: float, wall_ms: float, events: Iterable[Event]) -> Outputs:
+    def turn(self, now_ms: float, wall_ms: float, events: Iterable[ev.Event]) -> Outputs:
         """Handle the events in order. The caller must execute all outputs. An exception is fatal to the node."""
         turn = self.current_turn
         turn.now_ms, turn.wall_ms = now_ms, wall_ms  # The wall clock is reported to peers.
-        for handler, arguments in events:
-            getattr(self, handler)(*arguments)
+        for kind, arguments in events:
+            self._handlers[kind](*arguments)
         if now_ms >= self._begin_due_ms:
             self._begin_due_ms = inf
             self._begin_gap()
@@ -274,7 +279,7 @@ class RepairMode:
 
     # Disk events
 
-    def on_gap_healed(self, is_closed: bool, gaps: tuple[Gap, ...]) -> None:
+    def on_gap_written(self, is_closed: bool, gaps: tuple[Gap, ...]) -> None:
         self._is_writing = False
         self._gaps = gaps
         if is_closed:
@@ -286,7 +291,7 @@ class RepairMode:
         else:
             self._ask()
 
-    def on_does_not_fit(self, reason: str, gaps: tuple[Gap, ...]) -> None:
+    def on_gap_write_rejected(self, reason: str, gaps: tuple[Gap, ...]) -> None:
         """Restart the repair of the first gap, because its draft was discarded or the files on disk have changed."""
         self._is_writing = False
         is_same = bool(gaps) and gaps[0] == self._gaps[0]
@@ -309,9 +314,6 @@ class RepairMode:
         if not self._is_full:
             self._is_full = True
             self.current_turn.log_event("error", log_events.REPAIR_DISK_FULL, {"reason": text})
-
-    def on_disk_room(self) -> None:
-        """Do nothing. The pending write was completed or rejected, which does not prove that there is free space."""
 
     def on_truncated_at_gap(self, cut: str) -> None:
         self.current_turn.log_event("warning", log_events.RECORDS_DISCARDED, {"what": cut})

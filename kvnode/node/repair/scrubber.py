@@ -15,7 +15,6 @@ replicate its log past them, and the other members can elect a leader without it
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf
 
@@ -83,16 +82,6 @@ class Scrubber:
         """Schedule an immediate check of the records after `after_seq`."""
         if after_seq not in self._suspects and len(self._suspects) < SUSPECTS_MAX:
             self._suspects.append(after_seq)
-
-    def handlers(self) -> dict[str, Callable[..., object]]:
-        """Return the handlers of the disk events that concern reading and repairing the log."""
-        return {
-            "on_read": self.on_read,
-            "on_scrubbed": self.on_scrubbed,
-            "on_not_scrubbed": self.on_not_scrubbed,
-            "on_repaired": self.on_repaired,
-            "on_not_repaired": self.on_not_repaired,
-        }
 
     def on_read(self, peer: str, token: int, data: bytes) -> None:
         """Handle the result of reading records for a peer, and schedule a check if they were unreadable."""

@@ -5,7 +5,6 @@ user."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
 from kvnode import log_events
@@ -14,6 +13,7 @@ from kvnode.config.config import Config
 from kvnode.net.refused import Refused
 from kvnode.net.replies import encode_error
 from kvnode.net.requests import Requests
+from kvnode.node.events import Kind
 from kvnode.node.sessions.gate import TOO_MUCH_INPUT, UNAUTHENTICATED_BYTES_MAX, changes_user, need_no_check
 from kvnode.node.sessions.intake import SHORT_BYTES, Intake
 from kvnode.node.sessions.session import Command, RequestBatch, Session, take_first
@@ -41,6 +41,10 @@ class Rate:
         self.per_second, self._total = (total - self._total) * 1000 / elapsed_ms, total
 
 
+CLIENT_CONNECTED: Final[Kind[int, str, str, Session | None, bool]] = Kind()
+"""The event for `Clients.on_client`. All other events are in node/events.py."""
+
+
 class Clients:
     def __init__(self, config: Config, sessions: Sessions) -> None:
         self.config = config
@@ -58,17 +62,6 @@ class Clients:
         self._monitors = sessions.monitors
         self._failures_logged = self._gate.access.denials.totals[AUTH]
         sessions.on_held_done = self._on_held_done
-
-    def handlers(self) -> dict[str, Callable[..., object]]:
-        """Return the handlers of the events of client connections."""
-        return {
-            "on_client": self.on_client,
-            "on_client_bytes": self.on_bytes,
-            "on_client_taken": self.on_taken,
-            "on_client_eof": self.on_eof,
-            "on_client_backed_up": self.on_backed_up,
-            "on_client_gone": self._sessions.forget_client,
-        }
 
     def on_client(
         self,

@@ -1,7 +1,7 @@
 """Performs disk operations in order, and queues them while the disk is full.
 
 A full disk is not a fatal error. The operation that failed and all later ones are queued and retried periodically. The
-node receives ("on_disk_full", (reason,)), and then ("on_disk_room", ()) once the queue is empty. In the meantime:
+node receives DISK_FULL, and then DISK_HAS_SPACE once the queue is empty. In the meantime:
 
 - A hard state write goes ahead of the queue, because the cluster must still be able to elect a leader.
 - A truncation removes the truncated records from the queue.
@@ -12,7 +12,7 @@ Hard state writes, small appends and segment rollovers may use the log's reserve
 Other operations are retried only after the reserve has been restored, so they cannot consume it. Appends are never
 reordered.
 
-The node also receives "on_disk_full" when free space is merely low. It then rejects new writes while operations that
+The node also receives DISK_FULL when free space is merely low. It then rejects new writes while operations that
 free space (DEL, FLUSHALL, a checkpoint) can still be written. On a completely full disk, they would be stuck behind the
 record that did not fit.
 """
@@ -28,15 +28,8 @@ from kvnode.log.errors import NoSpaceError
 from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.space import UNLIMITED, mebibytes
 from kvnode.log.wal import WriteAheadLog
-from kvnode.node.disk_ops import (
-    AppendRecords,
-    CompactLog,
-    Event,
-    SaveHardState,
-    SealSegment,
-    TruncateDivergedLog,
-    TruncateLog,
-)
+from kvnode.node import events as ev
+from kvnode.node.disk_ops import AppendRecords, CompactLog, SaveHardState, SealSegment, TruncateDivergedLog, TruncateLog
 
 IDLE_S: Final = 0.25
 """After this long without work, the log is considered idle and the durable marker is synced."""
@@ -63,7 +56,7 @@ catch-up a little, but reduces write latency for other nodes that share the disk
 class Performable(Protocol):
     """A disk operation from node/disk_ops.py. `perform` runs it on a log and returns the completion event."""
 
-    def perform(self, log: Any) -> Event: ...
+    def perform(self, log: Any) -> ev.Event: ...
 
 
 class LogReader:
@@ -72,7 +65,7 @@ class LogReader:
     pause_s: float | None = None
     rest_s = 0.0
 
-    def __init__(self, log: WriteAheadLog | DamagedLog, post_all: Callable[[list[Event]], None]) -> None:
+    def __init__(self, log: WriteAheadLog | DamagedLog, post_all: Callable[[list[ev.Event]], None]) -> None:
         self._log = log
         self._post_all = post_all
 
@@ -93,7 +86,7 @@ class LogWriter:
     def __init__(
         self,
         log: WriteAheadLog | DamagedLog,
-        post_all: Callable[[list[Event]], None],
+        post_all: Callable[[list[ev.Event]], None],
         clock: Callable[[], float] = time.monotonic,
         stop_checkpoints: Callable[[], None] = lambda: None,
     ) -> None:
@@ -131,7 +124,7 @@ class LogWriter:
         last = ops[-1] if ops else None
         nobody_waits = isinstance(last, AppendRecords) and last.is_missed
         began_s = self._clock() if nobody_waits else 0.0
-        events: list[Event] = []
+        events: list[ev.Event] = []
         for op in ops:
             if isinstance(op, TruncateDivergedLog):
                 # Safety: A running build could otherwise save the diverged state after its checkpoints are deleted.
@@ -165,7 +158,7 @@ class LogWriter:
     def pause(self) -> None:
         """Do the idle work: retry queued operations, check free space and sync the durable marker."""
         if self._is_full:
-            events: list[Event] = []
+            events: list[ev.Event] = []
             self._retry(events)
             if events:
                 self._post_all(events)
@@ -195,7 +188,7 @@ class LogWriter:
         self._throttle_s_per_byte = 2 * THROTTLE_S / spare if spare and space.needs_checkpoint else 0.0
         if space != self._space:
             self._space = space
-            self._post_all([("on_space", (space,))])
+            self._post_all([ev.SPACE_MEASURED(space)])
         if space.spare < 0 and not self._is_low:
             self._is_low = True
             reason = (
@@ -203,11 +196,11 @@ class LogWriter:
                 f"{(space.reserved + space.margin) // 1024:,} KiB are reserved for the next checkpoint and deletions. "
                 f"Another {mebibytes(space.needed())} would be enough."
             )
-            self._post_all([("on_disk_full", (reason,))])
+            self._post_all([ev.DISK_FULL(reason)])
         elif spare >= space.margin and self._is_low:
             self._is_low = False
             if not self._is_full:
-                self._post_all([("on_disk_room", ())])
+                self._post_all([ev.DISK_HAS_SPACE()])
 
     def _throttle(self, bytes_written: int) -> None:
         rest_s = (bytes_written - self._throttled_bytes) * self._throttle_s_per_byte
@@ -215,12 +208,12 @@ class LogWriter:
             self._throttled_bytes = bytes_written
             self.rest_s = max(self.rest_s, min(rest_s, THROTTLE_REST_S_MAX))
 
-    def _become_full(self, why: str) -> Event:
+    def _become_full(self, why: str) -> ev.Event:
         self._is_full = True
         self._retry_at_s = self._clock() + RETRY_S
-        return "on_disk_full", (why,)
+        return ev.DISK_FULL(why)
 
-    def _enqueue(self, op: Performable, events: list[Event]) -> None:
+    def _enqueue(self, op: Performable, events: list[ev.Event]) -> None:
         if isinstance(op, SaveHardState):
             self._hard_states.append(op)
         else:
@@ -246,14 +239,14 @@ class LogWriter:
             kept.append(op)
         self._queued = kept
 
-    def _retry(self, events: list[Event]) -> None:
+    def _retry(self, events: list[ev.Event]) -> None:
         self._retry_at_s = self._clock() + RETRY_S
         has_disk_space = self._has_reserve()
         if has_disk_space:
             self._append_bytes_left = float(RESERVE_APPEND_BYTES_MAX)
         self._perform_queued(events, has_disk_space)
 
-    def _perform_queued(self, events: list[Event], has_disk_space: bool) -> None:
+    def _perform_queued(self, events: list[ev.Event], has_disk_space: bool) -> None:
         """Perform queued operations, hard state writes first.
 
         `has_disk_space` means that the reserve is intact, so any operation may be tried. Without it, or after a write
@@ -277,7 +270,7 @@ class LogWriter:
         if has_disk_space:
             self._is_full = False
             if not self._is_low:
-                events.append(("on_disk_room", ()))
+                events.append(ev.DISK_HAS_SPACE())
 
     def _has_reserve(self) -> bool:
         return self._reserved is None or self._reserved.refill_reserve()

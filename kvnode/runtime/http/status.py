@@ -10,6 +10,7 @@ import time
 from math import inf
 from typing import Final
 
+from kvnode.node import events as ev
 from kvnode.node.monitoring.reports.timeline import TimelineEvent
 from kvnode.node.peers.wire import CONTROL
 from kvnode.node.protocol.reports import StatusQuery, StatusReport
@@ -99,7 +100,7 @@ class ClusterStatus:
 
     def _send(self, member: str, query: StatusQuery | None) -> None:
         if query is not None:
-            self._hub.post("on_status_wanted", member, query)
+            self._hub.post(ev.STATUS_WANTED, member, query)
 
     def on_report(self, member: str, report: StatusReport) -> None:
         if member in self._peers:

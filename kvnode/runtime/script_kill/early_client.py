@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Any, cast
 
 from kvnode.net.requests import Requests
-from kvnode.node.disk_ops import Event
+from kvnode.node.events import Event
 from kvnode.node.node import Node
 from kvnode.node.sessions.session import Session
 from kvnode.runtime.connections import ClientConnection, Hub

@@ -17,11 +17,12 @@ from functools import partial
 from typing import Final
 
 from kvnode.net.frames import FrameError, Frames
+from kvnode.node import events as ev
 from kvnode.node.commands.during_script import answer_all, can_answer
-from kvnode.node.disk_ops import Event
 from kvnode.node.node import Node
 from kvnode.node.peers import wire
 from kvnode.node.protocol.script_kill import KillScript
+from kvnode.node.sessions.clients import CLIENT_CONNECTED
 from kvnode.node.sessions.session import Session
 from kvnode.runtime.connections import ClientConnection, Hub, LinkConnection
 from kvnode.runtime.script_kill.early_client import EarlyClient
@@ -80,16 +81,16 @@ class Poller:
 
         Safety: The node must see that a client has given up, as a worker then drops its job (queues/delays.py)."""
         if (gone := self._abandoned) is not None:
-            self._hub.post("on_client", gone.id, gone.address)
-            self._hub.post("on_client_bytes", gone.id, b"")
-            self._hub.post("on_client_gone", gone.id)
+            self._hub.post(CLIENT_CONNECTED, gone.id, gone.address, "", None, False)
+            self._hub.post(ev.CLIENT_BYTES, gone.id, b"")
+            self._hub.post(ev.CLIENT_GONE, gone.id)
         self._handlers.clear()  # They form a reference cycle.
         for early in self._early.values():
             task = asyncio.create_task(early.hand_over())
             _hand_overs.add(task)
             task.add_done_callback(_hand_overs.discard)
 
-    def _read(self, connection: ClientConnection | LinkConnection, fd: int) -> list[Event] | None:
+    def _read(self, connection: ClientConnection | LinkConnection, fd: int) -> list[ev.Event] | None:
         """Return the events that one read causes, or None if there is nothing more to read in this turn."""
         try:
             data = os.read(fd, READ_BYTES) if connection.raw.is_reading() else b""
@@ -129,10 +130,10 @@ class Poller:
             client.close()
         return events == []
 
-    def _answer(self, session: Session, events: list[Event], write: Callable[[bytes], None]) -> None:
+    def _answer(self, session: Session, events: list[ev.Event], write: Callable[[bytes], None]) -> None:
         """Answer the first event and remove it, if possible. Only the end of a TLS stream can follow it."""
-        handler, arguments = events[0]
-        if handler == "on_client_bytes" and (replies := answer_all(self._host, session, arguments[1])) is not None:
+        kind, arguments = events[0]
+        if kind is ev.CLIENT_BYTES and (replies := answer_all(self._host, session, arguments[1])) is not None:
             session.heard_ms = time.monotonic() * 1000
             write(replies)
             del events[0]

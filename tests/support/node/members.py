@@ -7,6 +7,7 @@ from typing import Any
 from kvnode import versions
 from kvnode.config.members import MEMBER_URI
 from kvnode.net.frames import frame, unpack
+from kvnode.node import events as ev
 from kvnode.node.peers import wire
 from tests.support.small_cluster import Client, Cluster, led_by
 
@@ -51,8 +52,8 @@ def handshake(cluster, sender, *, at="A", certificate="", **changes):
     newest = versions.SUPPORTED
     hello = [wire.MAGIC, wire.VERSION, cluster.cluster_id, sender, at, wire.RECORDS, None, None, newest, None]
     link_id = host.next_id()
-    host.post("on_accepted", link_id, "elsewhere:1", (MEMBER_URI + certificate,) if certificate else None)
-    host.post("on_link_bytes", link_id, frame([*hello, newest, ours.origin, "run", *last.values()]))
+    host.post(ev.LINK_ACCEPTED, link_id, "elsewhere:1", (MEMBER_URI + certificate,) if certificate else None)
+    host.post(ev.LINK_BYTES, link_id, frame([*hello, newest, ours.origin, "run", *last.values()]))
     host.turn()
     if host.why_stopped:
         return link_id, host.why_stopped

@@ -2,6 +2,7 @@
 
 from kvnode.access.rules import parse_users
 from kvnode.access.users import OPEN, Users
+from kvnode.node import events as ev
 from tests.support.every_command import USERS
 from tests.support.small_cluster import led_by
 
@@ -10,7 +11,7 @@ def load_users(cluster, text, ids=None):
     """Do what the runtime does when the ACL file changes."""
     for id in ids or cluster.hosts:
         cluster.hosts[id].access.users = Users(OPEN.by_name | parse_users(text))
-        cluster.hosts[id].post("on_client_users_changed")
+        cluster.hosts[id].post(ev.USERS_CHANGED)
     cluster.settle()
 
 

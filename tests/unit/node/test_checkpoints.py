@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.log.checkpoint import checkpoint_path, read_checkpoint
+from kvnode.node import events as ev
 from kvnode.node.disk_ops import CompactLog, SavePiece
 from kvnode.node.peers import wire
 from kvnode.node.repair import transfer
@@ -345,7 +346,7 @@ def test_sender_pins_a_checkpoint_until_the_transfer_is_idle_or_the_disk_is_full
         cluster.run(PIN_IDLE_MS)
         write_and_checkpoint(cluster, b"a")
     else:
-        sender.post("on_disk_full", "Only 9 KiB are left.")
+        sender.post(ev.DISK_FULL, "Only 9 KiB are left.")
         cluster.run(200)
     assert base(sender) == seqs(sender)[0] > seq
 

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from kvnode import log_events
+from kvnode.node import events as ev
 from kvnode.node.disk_health import FREE_SPACE_STABLE_MS, TRANSFER_RETRY_MS
 from tests.support.node.clients import info_fields
 from tests.support.node.failovers import drop_timeout_now
@@ -421,7 +422,7 @@ def test_briefly_freed_space_causes_no_transfer() -> None:
         cluster.run(250)
         cluster.fill_disk("A", "B", "C")
         for host in cluster.hosts.values():
-            host.post("on_disk_full", "again")
+            host.post(ev.DISK_FULL, "again")
         cluster.run(100)
     assert cluster.leaders == ["A"]
     assert cluster["A"].raft.term == 1
@@ -545,7 +546,7 @@ def test_unreachable_members_are_not_reported_as_full_disks() -> None:
 def test_new_leader_with_a_full_disk_logs_only_its_no_op_and_transfers_leadership() -> None:
     cluster = led_by("A", "ABCDE")
     cluster.fill_disk("B", reserve=1)
-    cluster.hosts["B"].post("on_disk_full", "No space left on device")
+    cluster.hosts["B"].post(ev.DISK_FULL, "No space left on device")
     cluster.run(150)
     client = cluster.client("A").send("SET k 1")
     cluster.settle()
@@ -564,7 +565,7 @@ def test_new_leader_with_a_full_disk_logs_only_its_no_op_and_transfers_leadershi
 def test_new_leader_with_a_full_disk_waits_a_bounded_time_for_its_peers() -> None:
     cluster = led_by("A", "ABCDE")
     cluster.fill_disk("B", reserve=1)
-    cluster.hosts["B"].post("on_disk_full", "No space left on device")
+    cluster.hosts["B"].post(ev.DISK_FULL, "No space left on device")
     cluster.crash("A")
     cluster.hold("C>B D>B E>B")
     cluster.campaign("B")

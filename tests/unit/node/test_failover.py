@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from kvnode.node import events as ev
 from tests.support.node.clients import Writers, check_converged, codes, info
 from tests.support.small_cluster import Cluster, led_by
 
@@ -120,7 +121,7 @@ def test_a_shutdown_under_load_takes_less_than_half_a_second_and_delays_no_write
     writers = Writers(cluster, "AABBCC")
     writers.write(30)
     writers.send()
-    cluster.hosts[stopped].post("on_shutdown")
+    cluster.hosts[stopped].post(ev.SHUTDOWN)
     deadline_ms = cluster.now_ms + 500
     while not cluster[stopped].is_drained:
         writers.write(1)
@@ -139,7 +140,7 @@ def test_a_leader_that_shuts_down_without_a_quorum_answers_a_logged_write_at_its
     cluster.crash("B", "C")
     client = cluster.client("A").send("SET key value", "GET key")
     cluster.settle()
-    cluster.hosts["A"].post("on_shutdown")
+    cluster.hosts["A"].post(ev.SHUTDOWN)
     cluster.run(REQUEST_TIMEOUT_MS + LATE_MS)
     assert codes(client.take()) == ["-UNKNOWN", "-CLUSTERDOWN"]
     assert cluster["A"].is_drained

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.node import applying
+from kvnode.node import events as ev
 from kvnode.node.peers import wire
 from kvnode.node.peers.compatibility import PeerInfo
 from kvnode.raft import messages as m
@@ -31,11 +32,11 @@ def long_turn(cluster: Cluster, ms: float) -> None:
     for id in "BC":
         link = cluster.links["A", id, wire.CONTROL]
         follower = cluster.hosts[id]
-        follower.post("on_link_bytes", link.ids[follower], link.in_flight[follower].popleft())
+        follower.post(ev.LINK_BYTES, link.ids[follower], link.in_flight[follower].popleft())
         follower.turn()
         back = cluster.links[id, "A", wire.CONTROL]
         while back.in_flight[leader]:
-            leader.post("on_link_bytes", back.ids[leader], back.in_flight[leader].popleft())
+            leader.post(ev.LINK_BYTES, back.ids[leader], back.in_flight[leader].popleft())
 
 
 def pulse(cluster: Cluster, id: str, ms: int) -> None:
@@ -193,13 +194,13 @@ def run_script_in_step(cluster: Cluster, meanwhile: list[tuple[Client, str]]) ->
     while len(links[0].in_flight[followers[0]]) > 1:
         cluster.now_ms += next(durations_ms, 0)
         for link, follower in zip(links, followers, strict=True):
-            follower.post("on_link_bytes", link.ids[follower], link.in_flight[follower].popleft())
+            follower.post(ev.LINK_BYTES, link.ids[follower], link.in_flight[follower].popleft())
             follower.turn()
     assert cluster.now_ms - began_ms > leader.up.config.request_timeout_ms
     for follower in followers:  # The runtime reads the links before the next turn.
         back = cluster.links[follower.id, "A", wire.CONTROL]
         while back.in_flight[leader]:
-            leader.post("on_link_bytes", back.ids[leader], back.in_flight[leader].popleft())
+            leader.post(ev.LINK_BYTES, back.ids[leader], back.in_flight[leader].popleft())
     cluster.release("A>B A>C")
     cluster.run(1_000)
 
@@ -239,7 +240,7 @@ def step_slowly(cluster: Cluster, ms: float) -> None:
     for link in cluster.links.values():  # A step delivers only one message per link, which is less than a turn sends.
         for receiver, queue in link.in_flight.items():
             while len(queue) > 1 and link.channel == wire.CONTROL and cluster.can_deliver(link, receiver):
-                receiver.post("on_link_bytes", link.ids[receiver], queue.popleft())
+                receiver.post(ev.LINK_BYTES, link.ids[receiver], queue.popleft())
     cluster._step()
 
 

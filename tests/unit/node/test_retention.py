@@ -11,6 +11,7 @@ from kvnode.log.record import BadRecord
 from kvnode.log.retention import plan_retention
 from kvnode.log.segment import segment_name
 from kvnode.log.space import UNLIMITED
+from kvnode.node import events as ev
 from kvnode.node.checkpoint_builder.job import NO_SPACE, PACKAGE_REPLACED
 from kvnode.node.protocol.checkpoints import FetchCheckpoint
 from tests.simulation.corruption import intact_restore_points
@@ -69,7 +70,7 @@ def test_nothing_is_deleted_while_the_newest_checkpoint_cannot_be_rebuilt():
     older, newest = seqs(host)
     corrupt(host, newest)
     host.corrupt(older + 1)
-    host.post("on_disk_full", "No space left on device")
+    host.post(ev.DISK_FULL, "No space left on device")
     cluster.run(3000)
     assert (seqs(host), host.log.base.seq) == ([older, newest], older)
 
@@ -251,10 +252,10 @@ def test_checkpoint_that_did_not_fit_is_retried_as_soon_as_history_is_deleted():
     cluster, host = with_checkpoints(3)
     kept = seqs(host)
     # This shortage is over before anything is deleted, which postpones the next attempt to free space.
-    host.post("on_space", replace(UNLIMITED, free=0, margin=1, history=1))
+    host.post(ev.SPACE_MEASURED, replace(UNLIMITED, free=0, margin=1, history=1))
     cluster.run(300)
     assert seqs(host) == kept
-    host.post("on_no_checkpoint", kept[-1] + 1, "a quota is exceeded", NO_SPACE, 0)
+    host.post(ev.CHECKPOINT_FAILED, kept[-1] + 1, "a quota is exceeded", NO_SPACE, 0)
     add_checkpoints(cluster, 2)
     assert seqs(host)[0] >= kept[-1]
     assert seqs(host)[-1] > kept[-1]
@@ -262,7 +263,7 @@ def test_checkpoint_that_did_not_fit_is_retried_as_soon_as_history_is_deleted():
 
 def test_warning_omits_an_unknown_amount_of_space():
     cluster, host = with_checkpoints(1)
-    host.post("on_no_checkpoint", 99, "a quota is exceeded", NO_SPACE, 10_000)
+    host.post(ev.CHECKPOINT_FAILED, 99, "a quota is exceeded", NO_SPACE, 10_000)
     cluster.run(10)
     (fields,) = [fields for _, text, fields in host.log_events if text == "no checkpoint was made"]
     assert "disk_bytes_needed" not in fields
@@ -271,7 +272,7 @@ def test_warning_omits_an_unknown_amount_of_space():
 def test_replaced_package_is_logged_once_and_shown_until_a_job_succeeds():
     cluster, host = with_checkpoints(1)
     for _ in range(2):
-        host.post("on_no_checkpoint", seqs(host)[-1], "restart the node", PACKAGE_REPLACED, 0)
+        host.post(ev.CHECKPOINT_FAILED, seqs(host)[-1], "restart the node", PACKAGE_REPLACED, 0)
     cluster.run(10)
     assert (host.up.status.state(), events(host).count("no checkpoint was made")) == ("no checkpoints", 1)
     add_checkpoints(cluster, 1)

@@ -8,6 +8,7 @@ import pytest
 
 from kvnode.access.rules import parse_permissions
 from kvnode.net.requests import Requests
+from kvnode.node import events as ev
 from kvnode.node.commands.during_script import answer_all, can_answer
 from kvnode.node.peers import wire
 from kvnode.node.protocol.script_kill import KillScript, ScriptRunning
@@ -71,7 +72,7 @@ def kill_at_follower(cluster, client, requests=("SCRIPT KILL",)):
     """Let B take a turn in the middle of the leader's, and return the kills that it sends."""
     follower, link = cluster.hosts["B"], cluster.links["A", "B", wire.CONTROL]
     while link.in_flight[follower]:
-        follower.post("on_link_bytes", link.ids[follower], link.in_flight[follower].popleft())
+        follower.post(ev.LINK_BYTES, link.ids[follower], link.in_flight[follower].popleft())
     client.send(*requests)
     follower.turn()
     return cluster.messages("B>A", KillScript)

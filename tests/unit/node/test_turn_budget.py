@@ -7,6 +7,7 @@ from collections.abc import Iterable
 import pytest
 
 from kvnode.node import applying
+from kvnode.node import events as ev
 from kvnode.node.sessions import intake
 from kvnode.node.sessions.session import OUTCOMES_BYTES_MAX
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE
@@ -92,7 +93,7 @@ def test_partly_executed_write_is_retried_on_the_new_leader() -> None:
 def test_partly_executed_write_is_rolled_back_when_all_disks_fill_up() -> None:
     cluster, client = large_write()
     cluster.fill_disk("A", "B", "C")
-    cluster.hosts["A"].post("on_disk_full", "No space left on device")
+    cluster.hosts["A"].post(ev.DISK_FULL, "No space left on device")
     cluster["A"].disk._refuse("MISCONF the disks are full")
     cluster.run(5000)
     replies = client.take()

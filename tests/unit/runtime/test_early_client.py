@@ -11,6 +11,7 @@ import uvloop
 from structlog.testing import CapturingLogger
 
 from kvnode.access.state import Access
+from kvnode.node import events as ev
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.script_kill.poller import Poller
 from kvnode.runtime.tls.contexts import load_tls
@@ -39,7 +40,7 @@ def test_a_connection_that_has_missed_a_reload_is_closed(tmp_path, reloaded):
         await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
         for client in hub.clients.values():
             client.close()
-        received = [arguments[1] for handler, arguments in hub.events if handler == "on_client_bytes"]
+        received = [arguments[1] for kind, arguments in hub.events if kind is ev.CLIENT_BYTES]
         assert (received, len(hub.clients)) == (([b"GET k\r\n"], 1) if reloaded == "nothing" else ([], 0))
 
     with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(listener.getsockname()) as caller:

@@ -15,7 +15,8 @@ import uvloop
 
 from kvnode.access.state import Access
 from kvnode.config.config import Config
-from kvnode.node.disk_ops import Event, Outputs
+from kvnode.node import events as ev
+from kvnode.node.turn import Outputs
 from kvnode.runtime.connections import LinkConnection
 from kvnode.runtime.loop import Runtime
 
@@ -59,10 +60,10 @@ def test_a_heartbeat_is_sent_in_order_without_returning_to_the_event_loop() -> N
 
 @pytest.mark.system
 def test_the_links_are_read_before_the_turn_that_follows_a_long_one() -> None:
-    turns: list[list[Event]] = []
+    turns: list[list[ev.Event]] = []
 
     class Machine:
-        def turn(self, now_ms: float, wall_ms: float, events: list[Event]) -> Outputs:
+        def turn(self, now_ms: float, wall_ms: float, events: list[ev.Event]) -> Outputs:
             turns.append(events)
             if len(turns) == 1:
                 theirs.send(b"reply")
@@ -78,7 +79,7 @@ def test_the_links_are_read_before_the_turn_that_follows_a_long_one() -> None:
                 runtime.loop.call_soon(runtime._post_all, [])
             while len(turns) < 2:  # noqa: ASYNC110 - there is no event to wait for
                 await asyncio.sleep(0)
-            assert turns[1] == [("on_link_bytes", (link.id, b"reply"))]
+            assert turns[1] == [ev.LINK_BYTES(link.id, b"reply")]
 
     ours, theirs = socket.socketpair()
     with ours, theirs:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.log.directory import segment_paths
+from kvnode.node import events as ev
 from tests.support.node.clients import Writers, check_converged, info
 from tests.support.small_cluster import DIRECTORY, Cluster, led_by
 
@@ -26,7 +27,7 @@ def test_a_single_node_serves_at_once_and_keeps_its_writes_after_a_crash() -> No
     client = cluster.client("A").send("WAIT 1 100", "INCR counter", "GET counter")
     cluster.run(200)
     assert client.take() == [0, 1, b"1"]
-    cluster.hosts["A"].post("on_shutdown")
+    cluster.hosts["A"].post(ev.SHUTDOWN)
     cluster.run(300)
     assert cluster["A"].is_drained
 

@@ -3,6 +3,7 @@
 import pytest
 
 from kvnode.net.frames import frame
+from kvnode.node import events as ev
 from kvnode.node.cluster import cluster_version
 from kvnode.node.peers import wire
 from kvnode.versions import SUPPORTED
@@ -103,11 +104,11 @@ def test_a_release_that_lacks_the_version_is_refused_in_both_directions(version,
     cluster = led_by("A", cluster_version_max=version)
     cluster.crash("C")
     host = cluster.hosts["A"]
-    host.post("on_accepted", 998, "C:1")
+    host.post(ev.LINK_ACCEPTED, 998, "C:1")
     hello = [wire.MAGIC, 1, cluster.cluster_id, "C", "A", "data", None, None, 1, 0, *fields]
-    host.post("on_link_bytes", 998, frame(hello))
-    host.post("on_dialed", 999, "C", "data", "C:1")
-    host.post("on_link_bytes", 999, frame(["welcome", 1, *fields]))
+    host.post(ev.LINK_BYTES, 998, frame(hello))
+    host.post(ev.LINK_DIALED, 999, "C", "data", "C:1")
+    host.post(ev.LINK_BYTES, 999, frame(["welcome", 1, *fields]))
     host.turn()
     assert host.outputs.link_closes == ([998, 999] if is_refused else [])
 

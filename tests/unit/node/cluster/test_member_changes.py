@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from kvnode.node import events as ev
 from kvnode.node.peers import wire
 from kvnode.node.protocol.cluster import AdmissionTarget, MemberReply, MemberRequest, MembersTarget
 from tests.support.node.clients import check_converged, codes, info, script
@@ -250,7 +251,7 @@ def test_sent_request_has_an_unknown_outcome_if_its_node_reopens_its_log():
     client = cluster.client("B")
     client.send("MEMBER REMOVE C")
     cluster.run(100)
-    cluster.hosts["B"].post("on_received", 1)
+    cluster.hosts["B"].post(ev.CHECKPOINT_RECEIVED, 1)
     cluster.run(100)
     assert codes(client.replies) == ["-UNKNOWN"]
 

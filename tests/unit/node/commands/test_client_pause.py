@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from kvnode.node import events as ev
 from tests.support.forms import size
 from tests.support.info_fields import parse_info
 from tests.support.small_cluster import led_by
@@ -96,7 +97,7 @@ def test_the_write_of_a_client_that_gives_up_is_dropped(node):
     cluster = paused("1000 WRITE")
     client = cluster.client(node).send("INCR a")
     cluster.run(cluster["A"].sessions.client_pause.left_ms() - 2)
-    client.host.post_from_client("on_client_eof", client.id)
+    client.host.post_from_client(ev.CLIENT_EOF, client.id)
     cluster.run(300)
     assert client.is_closed
     assert ask(cluster, "GET a") is None
@@ -127,7 +128,7 @@ def test_a_pause_does_not_delay_a_shutdown(node):
     cluster = paused()
     client = cluster.client(node).send("INCR a", "INCR a")
     cluster.run(200)
-    cluster.hosts[node].post("on_shutdown")
+    cluster.hosts[node].post(ev.SHUTDOWN)
     cluster.run_until(lambda: cluster[node].is_drained, 1000)
     assert client.replies == ["-CLUSTERDOWN this node is shutting down; the command was not applied"] * 2
 

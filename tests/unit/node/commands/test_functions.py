@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.cli.inspect_log.entries import named_operands
+from kvnode.node import events as ev
 from kvnode.node.commands.script_host import LINES_PER_SECOND
 from kvnode.node.protocol.forwarding import Forward
 from kvnode.reply import CommandAborted
@@ -270,7 +271,7 @@ def test_a_full_disk_allows_deleting_a_library_but_not_for_every_user():
     admin.ask(COUNTER)
     cluster.fill_disk(*"ABC", reserve=5)
     for host in cluster.hosts.values():
-        host.post("on_disk_full", "No space left on device")
+        host.post(ev.DISK_FULL, "No space left on device")
     cluster.run(150)
     assert admin.wait_for("FUNCTION FLUSH").startswith("-MISCONF")  # Its record could exceed the reserved space.
     assert confined.wait_for("FUNCTION DELETE lib").startswith("-NOPERM")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from kvnode.node import events as ev
 from kvnode.node.peers import wire
 from kvnode.node.peers.compatibility import PeerInfo
 from kvnode.raft import messages as m
@@ -168,7 +169,7 @@ def test_a_non_voter_is_refused() -> None:
 
 def test_a_member_that_is_shutting_down_is_refused_until_it_restarts() -> None:
     cluster = led_by("A")
-    cluster.hosts["C"].post("on_shutdown")
+    cluster.hosts["C"].post(ev.SHUTDOWN)
     cluster.settle()
     check_refused(cluster, TO["C"], "-ERR C is shutting down")
     cluster.crash("C")
@@ -181,7 +182,7 @@ def test_a_member_that_is_shutting_down_is_refused_until_it_restarts() -> None:
 def test_a_leader_that_shuts_down_avoids_a_successor_that_does_too() -> None:
     cluster = led_by("A")
     for node in "BA":
-        cluster.hosts[node].post("on_shutdown")
+        cluster.hosts[node].post(ev.SHUTDOWN)
         cluster.settle()
     assert cluster.leaders == ["C"]
 
@@ -201,7 +202,7 @@ def test_a_member_with_a_full_disk_is_refused() -> None:
 def test_without_a_fit_follower_the_error_names_each_cause() -> None:
     cluster = led_by("A")
     fill(cluster, "C")
-    cluster.hosts["B"].post("on_shutdown")
+    cluster.hosts["B"].post(ev.SHUTDOWN)
     cluster.settle()
     check_refused(cluster, SENTINEL, "-NOGOODSLAVE B is shutting down; C has a full disk", nodes="AC")
 
@@ -256,7 +257,7 @@ def test_a_transfer_is_abandoned_at_once_if_the_target_fails_while_it_catches_up
     assert cluster.client("A").ask("SET k v") == b"OK"
     assert cluster.client("A").ask(TO["C"]) == b"OK"
     cluster.hold("A>C")
-    cluster.hosts["C"].post("on_shutdown")
+    cluster.hosts["C"].post(ev.SHUTDOWN)
     cluster.settle()
     cluster.start_disk("C")
     assert cluster.client("A").ask("INCR n") == 1
@@ -279,6 +280,6 @@ def test_no_new_message_is_sent_to_a_leader_of_release_0_2_0() -> None:
     error = "-ERR the leader A runs release 0.2.0 or earlier, which transfers leadership only on SIGTERM"
     check_refused(cluster, "FAILOVER", error, nodes="B")
     cluster.hold("B")
-    cluster.hosts["B"].post("on_shutdown")
+    cluster.hosts["B"].post(ev.SHUTDOWN)
     cluster.settle()
     assert (cluster.messages("B>A"), cluster.messages("B>C")) == ([], [wire.ShuttingDown()])

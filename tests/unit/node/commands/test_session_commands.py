@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from kvnode.node import events as ev
 from kvnode.node.commands import clients
 from kvnode.node.commands.table import WORDS_MAX
 from kvnode.store.keyspace import KeySpace
@@ -85,7 +86,7 @@ def test_node_reports_not_serving_during_shutdown() -> None:
     cluster = led_by("A")
     client = cluster.client("B")
     cluster.settle()
-    cluster.hosts["B"].post("on_shutdown")
+    cluster.hosts["B"].post(ev.SHUTDOWN)
     assert info_fields(client, "replication")["serving"] == "0"
 
 
@@ -224,7 +225,7 @@ def test_client_kill_aborts_a_connection_with_unsent_output() -> None:
     cluster = led_by("A")
     a, b = cluster.client("A"), cluster.client("A")
     host = cluster.hosts["A"]
-    host.post("on_client_backed_up", b.id, True)
+    host.post(ev.CLIENT_BACKED_UP, b.id, True)
     a.send(f"CLIENT KILL ID {b.id}")
     host.turn()
     assert host.outputs.client_aborts == (b.id,)

@@ -2,6 +2,7 @@
 
 import pytest
 
+from kvnode.node import events as ev
 from kvnode.node.feed import blocked, readers
 from kvnode.node.peers.commit_notices import COMMITS_WANTED_MS
 from kvnode.node.protocol.peers import CommitsWanted
@@ -150,7 +151,7 @@ def test_departed_readers_leave_nothing_behind():
 def test_a_reader_does_not_delay_a_shutdown():
     cluster = led_by("A")
     client = block(cluster)
-    cluster.hosts["B"].post("on_shutdown")
+    cluster.hosts["B"].post(ev.SHUTDOWN)
     cluster.run(300)
     assert codes(client.take()) == ["-CLUSTERDOWN"]
     assert cluster["B"].is_drained

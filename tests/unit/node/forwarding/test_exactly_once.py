@@ -6,6 +6,7 @@ In every test, A is the first leader and the client is connected to B.
 import pytest
 
 from kvnode.log.record import encode
+from kvnode.node import events as ev
 from kvnode.node.forwarding import outcomes
 from kvnode.node.protocol.forwarding import Fence, Forward, ForwardReplies
 from kvnode.node.sessions.session import UNLOGGED_BYTES_MAX
@@ -232,7 +233,7 @@ def test_a_reply_waits_for_the_handshake_of_the_leaders_new_link():
     cluster.settle()
     cluster._dial()
     link = cluster.links["A", "B", "data"]
-    step_until(cluster, lambda: any(event[0] == "on_link_bytes" for event in cluster.hosts["B"].events))
+    step_until(cluster, lambda: any(event[0] is ev.LINK_BYTES for event in cluster.hosts["B"].events))
     cluster.hold_link(link)  # B has received the hello, and its welcome is delayed.
     cluster.settle()
     assert cluster["B"].peers.can_forward_to("A")
@@ -424,7 +425,7 @@ def test_a_request_that_a_rollback_ended_does_not_resume():
     assert cluster["A"].services.leader.evaluation.effects == [("SET", b"n", b"1")]
     cluster.hold("A>B")
     cluster.fill_disk("B", "C")
-    cluster.hosts["B"].post("on_disk_full", "No space left on device")
+    cluster.hosts["B"].post(ev.DISK_FULL, "No space left on device")
     cluster.start_disk("B", "C")
     cluster.run(100)
     assert cluster["A"].disk.refusal
@@ -454,7 +455,7 @@ def test_a_delete_on_full_disks_does_not_log_a_large_read():
     cluster.client("A").ask(f"MSET a 1 b 2 page {'x' * 100_000}")
     cluster.fill_disk("A", "B", "C", reserve=10)
     for member in "CBA":
-        cluster.hosts[member].post("on_disk_full", "No space left on device")
+        cluster.hosts[member].post(ev.DISK_FULL, "No space left on device")
         cluster.run(100)
     assert cluster["A"].disk.refusal
     cluster.hosts["A"].reader_is_stopped = True  # A checkpoint would replace the records.

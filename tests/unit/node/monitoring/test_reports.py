@@ -11,6 +11,7 @@ import pytest
 
 from kvnode import log_events
 from kvnode.net.frames import FrameError
+from kvnode.node import events as ev
 from kvnode.node.monitoring.reports import sentences
 from kvnode.node.monitoring.reports.timeline import EVENTS_PER_KIND, Timeline
 from kvnode.node.peers import wire
@@ -126,7 +127,7 @@ def test_a_silent_member_turns_unreachable_and_keeps_its_positions(cluster: Clus
 def test_only_the_latest_of_the_queries_that_have_piled_up_is_answered(cluster: Cluster) -> None:
     link, host = cluster.links["B", "C", wire.CONTROL], cluster.hosts["C"]
     cluster.hold("C>B")
-    host.post("on_link_bytes", link.ids[host], b"".join(wire.encode(StatusQuery(n, "", 0)) for n in range(100)))
+    host.post(ev.LINK_BYTES, link.ids[host], b"".join(wire.encode(StatusQuery(n, "", 0)) for n in range(100)))
     cluster.settle()
     assert [report.token for report in cluster.messages("C>B", StatusReport)] == [99]
 

@@ -15,6 +15,7 @@ import pytest
 from kvnode.log.record import encode as encode_record
 from kvnode.log.record import frame as frame_record
 from kvnode.net.frames import FrameError, frame
+from kvnode.node import events as ev
 from kvnode.node.peers import links, wire
 from kvnode.node.peers.record_validation import RUN_BYTES_MAX
 from kvnode.raft import messages as m
@@ -137,19 +138,19 @@ class FakePeer:
         """Send the messages on a new link, and return whether it stays open."""
         link_id = self.host.next_id()
         if channel == "answers":
-            self.host.post("on_dialed", link_id, "C", "records", "C:1")
+            self.host.post(ev.LINK_DIALED, link_id, "C", "records", "C:1")
             handshake: list[Any] = ["welcome", wire.VERSION, SUPPORTED, ""]
         else:
-            self.host.post("on_accepted", link_id, "C:1")
+            self.host.post(ev.LINK_ACCEPTED, link_id, "C:1")
             handshake = [wire.MAGIC, wire.VERSION, self.cluster.cluster_id, "C", self.host.id, channel]
             handshake += [None, None, SUPPORTED, None, SUPPORTED, ""]
-        self.host.post("on_link_bytes", link_id, frame(handshake))
+        self.host.post(ev.LINK_BYTES, link_id, frame(handshake))
         for array in arrays:
             body = msgpack.packb(array)
-            self.host.post("on_link_bytes", link_id, len(body).to_bytes(4, "big") + body)
+            self.host.post(ev.LINK_BYTES, link_id, len(body).to_bytes(4, "big") + body)
         self.host.turn()
         is_open = link_id not in self.host.outputs.link_closes
-        self.host.post("on_link_closed", link_id)
+        self.host.post(ev.LINK_CLOSED, link_id)
         return is_open
 
     def dropped(self) -> int:

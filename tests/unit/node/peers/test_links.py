@@ -8,6 +8,7 @@ import pytest
 
 from kvnode.log.identity import cluster_id
 from kvnode.net.frames import Frames, frame, unpack
+from kvnode.node import events as ev
 from kvnode.node.disk_ops import ENDS
 from kvnode.node.peers import links, peers, wire
 from kvnode.node.peers.wire import CHANNELS, CONTROL, DATA, RECORDS
@@ -33,9 +34,9 @@ def host() -> Host:
 def dial(host: Host, handshake: list[Any], *data: bytes, address: str = "somewhere:1") -> list[Any]:
     """Connect with this handshake, and return the host's first reply."""
     link_id = host.next_id()
-    host.post("on_accepted", link_id, address)
+    host.post(ev.LINK_ACCEPTED, link_id, address)
     for each in (frame(handshake), *data):
-        host.post("on_link_bytes", link_id, each)
+        host.post(ev.LINK_BYTES, link_id, each)
     host.turn()
     written = b"".join(data for link, data in host.outputs.link_writes if link == link_id)
     answer = unpack(Frames(1000).feed(written)[0])
@@ -83,7 +84,7 @@ def test_cluster_mismatch_is_logged_once_until_it_changes(host: Host) -> None:
 
 
 def test_handshake_includes_a_short_member_list(host: Host) -> None:
-    host.post("on_dialed", 1000, "B", DATA, "B:1")
+    host.post(ev.LINK_DIALED, 1000, "B", DATA, "B:1")
     host.turn()
     (written,) = (data for link, data in host.outputs.link_writes if link == 1000)
     extra_fields = ["A", "B", "C"], "", SUPPORTED, int(host.wall_ms), SUPPORTED, "", host.up.compatibility.run_id
@@ -147,12 +148,12 @@ def is_open_after(host: Host, channel: str, data: bytes, *, is_dialed: bool) -> 
     """Return whether a new link stays open after B sends `data`."""
     link_id = host.next_id()
     if is_dialed:
-        host.post("on_dialed", link_id, "B", channel, "B:1")
-        host.post("on_link_bytes", link_id, frame(["welcome", wire.VERSION]))
+        host.post(ev.LINK_DIALED, link_id, "B", channel, "B:1")
+        host.post(ev.LINK_BYTES, link_id, frame(["welcome", wire.VERSION]))
     else:
-        host.post("on_accepted", link_id, "B:1")
-        host.post("on_link_bytes", link_id, frame(hello(channel=channel)))
-    host.post("on_link_bytes", link_id, data)
+        host.post(ev.LINK_ACCEPTED, link_id, "B:1")
+        host.post(ev.LINK_BYTES, link_id, frame(hello(channel=channel)))
+    host.post(ev.LINK_BYTES, link_id, data)
     host.turn()
     return link_id not in host.outputs.link_closes
 
@@ -194,15 +195,15 @@ def test_large_forwarded_replies_are_split_across_messages() -> None:
 
 
 def test_a_redis_client_on_the_peer_port_gets_an_error_reply(host: Host) -> None:
-    host.post("on_accepted", 1000, "somewhere:1")
-    host.post("on_link_bytes", 1000, b"*1\r\n$4\r\nPING\r\n")
+    host.post(ev.LINK_ACCEPTED, 1000, "somewhere:1")
+    host.post(ev.LINK_BYTES, 1000, b"*1\r\n$4\r\nPING\r\n")
     host.turn()
     assert [data for link, data in host.outputs.link_writes if link == 1000] == [links.WRONG_PORT]
     assert 1000 in host.outputs.link_closes
 
 
 def test_dialing_a_client_port_logs_the_cause(host: Host) -> None:
-    host.post("on_dialed", 1000, "B", DATA, "B:1")
-    host.post("on_link_bytes", 1000, b"-ERR Protocol error\r\n")
+    host.post(ev.LINK_DIALED, 1000, "B", DATA, "B:1")
+    host.post(ev.LINK_BYTES, 1000, b"-ERR Protocol error\r\n")
     host.turn()
     assert "client port, not a peer port" in str(dropped(host)[0]["reason"])

@@ -9,6 +9,7 @@ import pytest
 from kvnode.log.identity import cluster_id
 from kvnode.log.record import encode as encode_record
 from kvnode.net.frames import Frames, frame, unpack
+from kvnode.node import events as ev
 from kvnode.node.peers import tail as tails
 from kvnode.node.peers import wire
 from kvnode.node.peers.tail import Tail
@@ -23,11 +24,11 @@ GOOD = [wire.MAGIC, wire.VERSION, OURS, "B", "A", "data"]
 def handshake(hello: list[Any], *, pieces: int = 1) -> tuple[list[Any], bool]:
     """Return A's reply to the handshake, and whether A closes the connection."""
     host = Cluster("ABC", down="BC").hosts["A"]
-    host.post("on_accepted", 99, "somewhere")
+    host.post(ev.LINK_ACCEPTED, 99, "somewhere")
     data = frame(hello)
     step = -(-len(data) // pieces)
     for start in range(0, len(data), step):
-        host.post("on_link_bytes", 99, data[start : start + step])
+        host.post(ev.LINK_BYTES, 99, data[start : start + step])
     host.turn()
     written = b"".join(data for link, data in host.outputs.link_writes if link == 99)
     answers = [unpack(body) for body in Frames(1000).feed(written)]
@@ -89,8 +90,8 @@ def test_extra_handshake_fields_are_ignored() -> None:
 )
 def test_garbage_in_place_of_a_handshake_closes_the_connection(data: bytes) -> None:
     host = Cluster("ABC", down="BC").hosts["A"]
-    host.post("on_accepted", 99, "somewhere")
-    host.post("on_link_bytes", 99, data * 3)
+    host.post(ev.LINK_ACCEPTED, 99, "somewhere")
+    host.post(ev.LINK_BYTES, 99, data * 3)
     host.turn()
     assert host.outputs.link_closes == [99]
 
@@ -98,7 +99,7 @@ def test_garbage_in_place_of_a_handshake_closes_the_connection(data: bytes) -> N
 def test_handshake_timeout_drops_the_connection() -> None:
     cluster = Cluster("ABC", down="BC")
     host = cluster.hosts["A"]
-    host.post("on_accepted", 99, "somewhere")
+    host.post(ev.LINK_ACCEPTED, 99, "somewhere")
     cluster.run(4900)
     assert [line[1] for line in host.log_events].count("link dropped") == 0
     cluster.run(200)
@@ -139,11 +140,11 @@ def test_accepted_connection_survives_the_close_of_the_one_it_replaced() -> None
     cluster = led_by("A")
     host = cluster.hosts["A"]
     link = cluster.links["B", "A", "data"]
-    host.post("on_accepted", 99, "B again")
-    host.post("on_link_bytes", 99, frame([*GOOD, None, None, SUPPORTED, None, SUPPORTED, ""]))
+    host.post(ev.LINK_ACCEPTED, 99, "B again")
+    host.post(ev.LINK_BYTES, 99, frame([*GOOD, None, None, SUPPORTED, None, SUPPORTED, ""]))
     host.turn()
     assert host.outputs.link_closes == [link.ids[host]]
-    host.post("on_link_closed", link.ids[host])
+    host.post(ev.LINK_CLOSED, link.ids[host])
     host.turn()
     assert cluster["A"].peers.links.accepted["B", "data"].id == 99
 
@@ -152,9 +153,9 @@ def test_redialed_connection_survives_the_close_of_the_one_it_replaced() -> None
     cluster = led_by("A")
     host = cluster.hosts["A"]
     old = cluster.links["A", "B", "data"].ids[host]
-    host.post("on_dialed", 98, "B", "data", "B again")
-    host.post("on_link_bytes", 98, frame(["welcome", wire.VERSION, SUPPORTED, ""]))
-    host.post("on_link_closed", old)
+    host.post(ev.LINK_DIALED, 98, "B", "data", "B again")
+    host.post(ev.LINK_BYTES, 98, frame(["welcome", wire.VERSION, SUPPORTED, ""]))
+    host.post(ev.LINK_CLOSED, old)
     host.turn()
     assert cluster["A"].peers.is_up("B")
     assert "B" in cluster["A"].raft.links
@@ -227,7 +228,7 @@ def test_short_disk_read_is_retried() -> None:
     cluster = restarted()
     host = cluster.hosts["A"]
     lost = host.reads.popleft()
-    host.post("on_read", lost.peer, lost.token, b"")
+    host.post(ev.RECORDS_READ, lost.peer, lost.token, b"")
     host.turn()
     assert "records could not be read for a member" in [line[1] for line in host.log_events]
     host.reader_is_stopped = False

@@ -12,6 +12,7 @@ from kvnode.log.identity import cluster_id
 from kvnode.log.metadata import encode_metadata
 from kvnode.log.record import BadRecord
 from kvnode.net.frames import frame
+from kvnode.node import events as ev
 from kvnode.node.monitoring.info import members
 from kvnode.node.peers import wire
 from kvnode.runtime.peers import addresses
@@ -22,14 +23,14 @@ from tests.support.small_cluster import Host, led_by
 def accept(host: Host, link_id: int, run_id: Any) -> None:
     hello = [wire.MAGIC, wire.VERSION, cluster_id("ABC"), "C", "A", "control"]
     hello += [None, None, SUPPORTED, None, SUPPORTED, "", run_id, host.up.compatibility.identity]
-    host.post("on_accepted", link_id, "somewhere:1")
-    host.post("on_link_bytes", link_id, frame(hello))
+    host.post(ev.LINK_ACCEPTED, link_id, "somewhere:1")
+    host.post(ev.LINK_BYTES, link_id, frame(hello))
     host.turn()
 
 
 def dial(host: Host, link_id: int, channel: str, run_id: str) -> None:
-    host.post("on_dialed", link_id, "C", channel, "C:1")
-    host.post("on_link_bytes", link_id, frame(["welcome", wire.VERSION, SUPPORTED, "", run_id]))
+    host.post(ev.LINK_DIALED, link_id, "C", channel, "C:1")
+    host.post(ev.LINK_BYTES, link_id, frame(["welcome", wire.VERSION, SUPPORTED, "", run_id]))
     host.turn()
 
 
@@ -55,14 +56,14 @@ def test_a_second_process_with_a_members_id_does_not_displace_it(host: Host) -> 
 def test_the_process_at_the_members_address_displaces_any_other(host: Host) -> None:
     dial(host, 901, "records", "old")
     accept(host, 902, "old")
-    host.post("on_link_bytes", 902, wire.encode(wire.OriginAdopted("")))
+    host.post(ev.LINK_BYTES, 902, wire.encode(wire.OriginAdopted("")))
     dial(host, 903, "control", "new")
     assert open_links(host) == {903}
 
 
 def test_a_restarted_member_is_accepted_once_its_old_connections_have_closed(host: Host) -> None:
     dial(host, 901, "control", "old")
-    host.post("on_link_closed", 901)
+    host.post(ev.LINK_CLOSED, 901)
     accept(host, 902, "new")
     assert open_links(host) == {902}
 

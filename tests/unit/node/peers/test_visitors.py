@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.net.frames import frame
+from kvnode.node import events as ev
 from kvnode.node.peers import contacts, links, wire
 from tests.support.node.clients import check_converged
 from tests.support.node.members import handshake, restart, voters
@@ -37,7 +38,7 @@ def test_visitor_is_dialed_at_its_declared_address_until_it_has_left(monkeypatch
     cluster.run(300)
     assert cluster["A"].contacts.addresses()["D"].peer_address == "elsewhere:14000"
     assert cluster["A"].raft.peers == ("B", "C")
-    cluster.hosts["A"].post("on_link_closed", link_id)
+    cluster.hosts["A"].post(ev.LINK_CLOSED, link_id)
     cluster.run(300)
     assert cluster["A"].contacts.peers == ("B", "C")
 
@@ -116,7 +117,7 @@ def test_member_of_another_cluster_is_not_told_that_it_was_removed():
 def test_voter_believes_its_removal_only_if_the_peer_could_check_its_identity(has_identity):
     host = (led_by("A") if has_identity else Cluster()).hosts["C"]
     link_id = host.next_id()
-    host.post("on_dialed", link_id, "A", wire.CONTROL, "host:13000")
-    host.post("on_link_bytes", link_id, frame(["refused", links.REMOVED]))
+    host.post(ev.LINK_DIALED, link_id, "A", wire.CONTROL, "host:13000")
+    host.post(ev.LINK_BYTES, link_id, frame(["refused", links.REMOVED]))
     host.turn()
     assert host.is_removed == has_identity

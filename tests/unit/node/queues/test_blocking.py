@@ -2,6 +2,7 @@
 
 import pytest
 
+from kvnode.node import events as ev
 from kvnode.node.protocol.forwarding import Forward
 from kvnode.node.queues import waiters
 from tests.support.node.failovers import any_fault
@@ -29,7 +30,7 @@ def blocked_clients(cluster, node):
 
 
 def end_input(client):
-    client.host.post("on_client_eof", client.id)
+    client.host.post(ev.CLIENT_EOF, client.id)
 
 
 def is_empty(cluster, node):
@@ -248,7 +249,7 @@ def test_a_graceful_stop_delivers_the_pop_in_flight_and_closes_the_other_waiters
     requests = cluster.links["B", "A", "data"]
     cluster.hold_link(requests)
     write(cluster, "RPUSH k a")
-    cluster.hosts["B"].post("on_shutdown")
+    cluster.hosts["B"].post(ev.SHUTDOWN)
     cluster.run(300)
     assert (second.take(), second.is_closed, cluster["B"].is_drained) == ([], True, False)
     cluster.release_link(requests)
@@ -350,7 +351,7 @@ def test_reply_modes_apply_to_the_waiter(node):
 def fill_disks(cluster):
     cluster.fill_disk("A", "B", "C", reserve=10)
     for node in "CBA":
-        cluster.hosts[node].post("on_disk_full", "No space left on device")
+        cluster.hosts[node].post(ev.DISK_FULL, "No space left on device")
     cluster.run(300)
 
 
@@ -386,7 +387,7 @@ def test_a_long_pop_is_refused_at_once_on_a_full_disk():
 def test_a_queued_long_pop_is_dropped_with_its_client():
     cluster = led_by("A")
     write(cluster, [b"RPUSH", b"k", *[b"x"] * 3_000])
-    cluster.hosts["A"].post("on_client_bytes", cluster.client("A").id, _encode([b"RPUSH", b"big", *[b"x"] * 3_000]))
+    cluster.hosts["A"].post(ev.CLIENT_BYTES, cluster.client("A").id, _encode([b"RPUSH", b"big", *[b"x"] * 3_000]))
     client = cluster.client("A").send("BLMPOP 0 1 k LEFT COUNT 3000")
     leader = cluster["A"].services.leader
     while not any(pending.session.id == 0 for pending in leader.wide):

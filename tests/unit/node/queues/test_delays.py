@@ -4,6 +4,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from kvnode.node import events as ev
 from kvnode.node.protocol.peers import ClientsDelayed
 from kvnode.node.queues.receipts import HOLD_MS, SCAN_MS
 from tests.support.forms import size
@@ -103,7 +104,7 @@ def test_a_long_pause_neither_confirms_nor_returns_a_job(gives_up):
         cluster.run(RETURN_MS)
         assert has_receipt(cluster)
         if gives_up:
-            cluster.hosts["B"].post("on_client_eof", recorder.id)
+            cluster.hosts["B"].post(ev.CLIENT_EOF, recorder.id)
     assert returns(cluster) == gives_up
 
 

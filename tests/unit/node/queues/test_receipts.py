@@ -7,6 +7,7 @@ import pytest
 
 from kvclient.cli.status import details
 from kvnode.log.space import UNLIMITED
+from kvnode.node import events as ev
 from kvnode.node.disk_health import COPIES_SHARE
 from kvnode.node.queues.receipts import HOLD_MS, SCAN_MS, WORKER_PATIENCE_MS
 from tests.support.node.failovers import any_fault
@@ -131,7 +132,7 @@ def test_a_waiting_pop_confirms_the_last_one_before_the_node_stops(node, delay_m
     for worker in workers:
         worker.send("BLPOP queue:q 0")
     cluster.run(delay_ms)
-    cluster.hosts[node].post("on_shutdown")
+    cluster.hosts[node].post(ev.SHUTDOWN)
     cluster.run_until(lambda: cluster[node].is_drained)
     cluster.crash(node)
     assert ask(cluster, "EXISTS queue:q kvnode:receipts", "C") == 0
@@ -219,7 +220,7 @@ def test_a_job_returns_if_a_stopping_node_has_turned_its_worker_away():
     cluster = with_jobs()
     cluster.client("B").send("WAIT 5 2000")
     assert ask(cluster, "BLPOP queue:q 0", "B") == [b"queue:q", b"a"]
-    cluster.hosts["B"].post("on_shutdown")
+    cluster.hosts["B"].post(ev.SHUTDOWN)
     cluster.settle()
     assert ask(cluster, "HSET unacked 1 a", "B").startswith("-CLUSTERDOWN this node is shutting down")
     for _ in range(500):
@@ -340,14 +341,14 @@ def test_a_pop_is_not_confirmed_while_its_reply_is_still_in_the_node(end, left):
     cluster = with_jobs()
     client = cluster.client("B")
     client.ask("BLPOP queue:q 0")
-    cluster.hosts["B"].post("on_client_backed_up", client.id, True)
+    cluster.hosts["B"].post(ev.CLIENT_BACKED_UP, client.id, True)
     cluster.run(1.5 * HOLD_MS)
     if end == "crash":
         cluster.crash("B")
     elif end == "close":
         client.close()
     elif end == "read":
-        cluster.hosts["B"].post("on_client_backed_up", client.id, False)
+        cluster.hosts["B"].post(ev.CLIENT_BACKED_UP, client.id, False)
     cluster.run(RETURN_MS)
     assert queue(cluster) == left
 
@@ -424,8 +425,8 @@ LOW_DISK = replace(UNLIMITED, free=COPIES_SHARE * 25_000, margin=COPIES_SHARE * 
 def fill_disks(cluster, space=LOW_DISK):
     cluster.fill_disk("A", "B", "C", reserve=100)
     for node in "CBA":
-        cluster.hosts[node].post("on_space", space)
-        cluster.hosts[node].post("on_disk_full", "No space left on device")
+        cluster.hosts[node].post(ev.SPACE_MEASURED, space)
+        cluster.hosts[node].post(ev.DISK_FULL, "No space left on device")
     cluster.run(300)
     assert ask(cluster, "SET k v").startswith("-MISCONF")
 
@@ -443,7 +444,7 @@ def test_receipts_use_only_a_share_of_the_margin_between_two_checkpoints(node):
     cluster.run(500)
     assert (len(worker.take()), ask(cluster, "LLEN queue:q")) == (2, 3)
     for host in cluster.hosts.values():
-        host.post("on_space", replace(LOW_DISK, seq=1))
+        host.post(ev.SPACE_MEASURED, replace(LOW_DISK, seq=1))
     cluster.run(500)
     assert len(worker.take()) == 2
     assert ask(cluster, "DEL queue:q") == 1
@@ -457,7 +458,7 @@ def test_a_protected_pop_leaves_the_reserve_of_a_completely_full_disk_to_deletio
     assert (worker.take(), ask(cluster, "LPOP queue:q")) == ([], b"a")
     cluster.free_disk("A", "B", "C")
     for node in "CBA":
-        cluster.hosts[node].post("on_disk_room")
+        cluster.hosts[node].post(ev.DISK_HAS_SPACE)
     cluster.run(2_000)
     assert worker.take() == [[b"queue:q", b"b"]]
 

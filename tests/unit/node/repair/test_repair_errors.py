@@ -15,7 +15,9 @@ from kvnode.config.config import Config, Member
 from kvnode.log.damage import Gap
 from kvnode.log.errors import DiskError
 from kvnode.log.mark import RecordEnd
+from kvnode.node import events as ev
 from kvnode.node.repair.repair_mode import RepairMode
+from kvnode.node.sessions.clients import CLIENT_CONNECTED
 from kvnode.node.stats.incidents import Incidents
 from kvnode.runtime.connections import ClientConnection
 from kvnode.runtime.loop import Runtime
@@ -96,7 +98,7 @@ class FakeRuntime:
         self.output = self.tls_guard = self.config = self
         self.input_bytes = self.tcp_keepalive = self.inherited_keepalive_s = 0
         self.tls = None
-        self.posted: list[str] = []
+        self.posted: list[ev.Kind] = []
 
     def why_plain_is_refused(self, kind: int) -> str:
         return ""
@@ -107,8 +109,8 @@ class FakeRuntime:
     def discard(self, client_id: int) -> None:
         pass
 
-    def post(self, handler: str, *_: object) -> None:
-        self.posted.append(handler)
+    def post(self, kind: ev.Kind, *_: object) -> None:
+        self.posted.append(kind)
 
 
 class Transport:
@@ -134,13 +136,13 @@ def test_connection_from_before_an_internal_restart_posts_no_events() -> None:
     connection = ClientConnection(cast(Any, runtime))
     connection.connection_made(cast(Any, Transport()))
     connection.set_backed_up(True)
-    assert runtime.posted == ["on_client", "on_client_backed_up"]
+    assert runtime.posted == [CLIENT_CONNECTED, ev.CLIENT_BACKED_UP]
     connection.is_known = False  # The runtime does this to every connection at an internal restart.
     connection.set_backed_up(False)
     connection.data_received(b"PING\r\n")
     assert connection.eof_received()
     connection.connection_lost(None)
-    assert runtime.posted == ["on_client", "on_client_backed_up"]
+    assert runtime.posted == [CLIENT_CONNECTED, ev.CLIENT_BACKED_UP]
     assert not runtime.clients
 
 
@@ -166,8 +168,8 @@ def repair_mode() -> RepairMode:
 def test_repair_mode_handles_link_and_disk_space_events() -> None:
     """The runtime posts these events to whichever state machine is running."""
     machine = repair_mode()
-    for handler in ("on_dialed", "on_accepted", "on_link_bytes", "on_link_closed", "on_disk_full", "on_disk_room"):
-        assert callable(getattr(machine, handler))
+    for kind in (ev.LINK_DIALED, ev.LINK_ACCEPTED, ev.LINK_BYTES, ev.LINK_CLOSED, ev.DISK_FULL, ev.DISK_HAS_SPACE):
+        assert kind in machine._handlers
 
 
 def test_unrepairable_corruption_does_not_block_other_repairs() -> None:
@@ -207,14 +209,14 @@ def test_full_disk_is_logged_once_while_repair_retries() -> None:
     now_ms = 0.0
     for _ in range(100):
         now_ms += 100
-        full = ("on_disk_full", ("There is no room.",))
-        events: list[Any] = [full, ("on_does_not_fit", ("seq 20 should follow", (GAP,))), ("on_disk_room", ())]
+        full = ev.DISK_FULL("There is no room.")
+        events: list[Any] = [full, ev.GAP_WRITE_REJECTED("seq 20 should follow", (GAP,)), ev.DISK_HAS_SPACE()]
         logged += [
             event for _, event, _ in machine.turn(now_ms, 0.0, events if now_ms % 2500 == 100 else []).log_events
         ]
     assert [event for event in logged if "disk" in event] == ["the disk is full: healing goes on when there is room"]
     assert 1 < begun <= 6
-    logged += [event for _, event, _ in machine.turn(now_ms, 0.0, [("on_gap_healed", (True, ()))]).log_events]
+    logged += [event for _, event, _ in machine.turn(now_ms, 0.0, [ev.GAP_WRITTEN(True, ())]).log_events]
     assert logged[-2:] == ["the disk has room again", "healed: the log is whole again"]
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from kvnode.node import events as ev
 from kvnode.node.peers import wire
 from kvnode.node.service.leader import EXPIRED_KEYS_MAX
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE
@@ -258,7 +259,7 @@ def test_large_multi_key_read_hides_expired_keys(at: str) -> None:
 def test_keys_expire_on_a_nearly_full_disk(at: str) -> None:
     cluster = with_a_key(3000)
     for host in cluster.hosts.values():
-        host.post("on_disk_full", "Only 9 KiB are left.")
+        host.post(ev.DISK_FULL, "Only 9 KiB are left.")
     cluster.run(4000)
     client = cluster.client(at)
     assert client.ask("SET other v").startswith("-MISCONF")

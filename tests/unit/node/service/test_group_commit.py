@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from kvnode.node import events as ev
 from kvnode.node.service.batches import LINGER_MS
 from tests.support.small_cluster import Client, Cluster, led_by
 
@@ -79,7 +80,7 @@ def test_batch_that_waits_for_a_commit_does_not_busy_loop() -> None:
         cluster.settle()
     for link in cluster.links.values():
         if link.receiver is leader and link.in_flight[leader]:
-            leader.post("on_link_bytes", link.ids[leader], link.in_flight[leader].popleft())
+            leader.post(ev.LINK_BYTES, link.ids[leader], link.in_flight[leader].popleft())
     leader.turn()
     clients[0].send("SET k 3")
     cluster.run(LINGER_MS + 1)

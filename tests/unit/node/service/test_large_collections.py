@@ -3,6 +3,7 @@
 import pytest
 
 from kvnode.log.record import encode
+from kvnode.node import events as ev
 from kvnode.node.applying import Applier
 from kvnode.store.effects import wrap
 from kvnode.store.keyspace import KeySpace
@@ -70,7 +71,7 @@ def test_a_range_is_removed_on_full_disks():
     assert client.ask([b"ZADD", b"z", *scored(1_500, 1_000)]) == 1_500
     cluster.fill_disk("A", "B", "C", reserve=10)
     for member in "CBA":
-        cluster.hosts[member].post("on_disk_full", "No space left on device")
+        cluster.hosts[member].post(ev.DISK_FULL, "No space left on device")
         cluster.run(100)
     assert client.ask("SET k v").startswith("-MISCONF")
     cluster.hosts["A"].reader_is_stopped = True  # A checkpoint would replace the records.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.config import settings
+from kvnode.node import events as ev
 from kvnode.node.peers import peers
 from kvnode.node.sessions.session import REPLY_BYTES_MAX
 from tests.support.small_cluster import led_by
@@ -48,10 +49,10 @@ def test_reply_bytes_per_session_and_turn_are_bounded() -> None:
     host = cluster.hosts["A"]
     client = cluster.client("A").send(*["GET k"] * 10)
     host.turn()
-    cluster.hosts["A"].post("on_client_backed_up", client.id, True)
+    cluster.hosts["A"].post(ev.CLIENT_BACKED_UP, client.id, True)
     cluster.settle()
     assert len(client.take()) <= 3
-    cluster.hosts["A"].post("on_client_backed_up", client.id, False)
+    cluster.hosts["A"].post(ev.CLIENT_BACKED_UP, client.id, False)
     cluster.settle()
     assert 5 <= len(client.take()) <= 10
 
@@ -91,7 +92,7 @@ def test_protocol_error_closes_the_connection_after_pending_replies() -> None:
 def test_a_client_that_ends_its_input_or_quits_is_answered_then_closed(at: str) -> None:
     cluster = led_by("A")
     half_closed = cluster.client(at).send("SET k 1", "GET k")
-    cluster.hosts[at].post("on_client_eof", half_closed.id)
+    cluster.hosts[at].post(ev.CLIENT_EOF, half_closed.id)
     quitting = cluster.client(at).send("INCR n", "QUIT", "INCR n")
     cluster.settle()
     assert half_closed.take() == [b"OK", b"1"]

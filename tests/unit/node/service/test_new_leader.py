@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from kvnode.node import events as ev
 from kvnode.raft.core import Role
 from tests.support.small_cluster import Cluster, led_by
 
@@ -124,7 +125,7 @@ def test_delayed_batch_does_not_prevent_a_leader_transfer() -> None:
     clients[0].send("SET last 1")
     cluster.hosts["A"].turn()
     assert cluster["A"].services.leader.evaluation.effects, "the batch waits for the other clients"
-    cluster.hosts["A"].post("on_shutdown")
+    cluster.hosts["A"].post(ev.SHUTDOWN)
     cluster.hosts["A"].turn()
     cluster.now_ms += 3
     for _ in range(3):
@@ -137,7 +138,7 @@ def test_delayed_batch_does_not_prevent_a_leader_transfer() -> None:
 
 def test_node_does_not_campaign_during_shutdown() -> None:
     cluster = led_by("A")
-    cluster.hosts["B"].post("on_shutdown")
+    cluster.hosts["B"].post(ev.SHUTDOWN)
     cluster.crash("A", "C")
     roles = set()
     for _ in range(100):

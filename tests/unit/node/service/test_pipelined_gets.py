@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from kvnode.node import events as ev
 from kvnode.node.sessions.session import REPLY_BYTES_MAX
 from tests.support.small_cluster import Client, Cluster, led_by
 
@@ -93,9 +94,9 @@ def test_large_get_replies_are_spread_over_turns() -> None:
     host = cluster.hosts["A"]
     client.send(*["GET long"] * 40)
     host.turn()
-    host.post("on_client_backed_up", client.id, True)
+    host.post(ev.CLIENT_BACKED_UP, client.id, True)
     cluster.settle()
     assert len(client.take()) == REPLY_BYTES_MAX // 100_000 + 1
-    host.post("on_client_backed_up", client.id, False)
+    host.post(ev.CLIENT_BACKED_UP, client.id, False)
     cluster.settle()
     assert client.take()

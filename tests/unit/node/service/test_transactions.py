@@ -7,6 +7,7 @@ from unittest.mock import ANY
 import pytest
 
 from kvnode.node import applying
+from kvnode.node import events as ev
 from kvnode.store import evaluation
 from kvnode.store.commands.transactions import ANSWERED, pack
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE
@@ -195,11 +196,11 @@ def test_command_delayed_past_its_timeout_is_still_queued(at: str) -> None:
     cluster = led_by("A")
     client = cluster.client(at)
     assert client.ask("MULTI") == b"OK"
-    cluster.hosts[at].post("on_client_backed_up", client.id, True)
+    cluster.hosts[at].post(ev.CLIENT_BACKED_UP, client.id, True)
     client.send("SET a 1")
     cluster.run(5_000)
     client.send("SET b 1", "EXEC")
-    cluster.hosts[at].post("on_client_backed_up", client.id, False)
+    cluster.hosts[at].post(ev.CLIENT_BACKED_UP, client.id, False)
     cluster.run(50)
     assert client.take() == [b"QUEUED", b"QUEUED", [b"OK", b"OK"]]
 

@@ -3,6 +3,7 @@
 import pytest
 
 from kvnode.access.throttle import BURST, INTERVAL_MS
+from kvnode.node import events as ev
 from kvnode.node.sessions.gate import TOO_MUCH_INPUT, UNAUTHENTICATED_MS_MAX, changes_user
 from tests.support.every_command import SPECS, USERS, as_array
 from tests.support.node.clients import codes
@@ -108,7 +109,7 @@ def test_auth_is_refused_inside_a_transaction(id):
 def test_held_commands_are_answered_after_a_half_close(id):
     cluster = secured()
     client = cluster.client(id).send("AUTH admin admin-pw", "SET k 1", "RESET", "GET k")
-    client.host.post_from_client("on_client_eof", client.id)
+    client.host.post_from_client(ev.CLIENT_EOF, client.id)
     cluster.settle()
     assert (client.take(), client.is_closed) == ([b"OK", b"OK", b"RESET", NO_AUTH], True)
 
@@ -117,7 +118,7 @@ def test_held_commands_are_dropped_with_the_commands_before_them():
     cluster = secured()
     client = log_in(cluster, "A", "admin").send("BLPOP queue 0", "AUTH admin admin-pw", "SET k 1")
     cluster.settle()
-    client.host.post_from_client("on_client_eof", client.id)
+    client.host.post_from_client(ev.CLIENT_EOF, client.id)
     cluster.run(100)
     assert (client.is_closed, cluster.local("A", "k")) == (True, None)
 
@@ -192,7 +193,7 @@ def test_clients_with_an_old_password_do_not_slow_down_the_others():
 def test_throttled_attempts_do_not_pile_up():
     cluster = secured()
     guessers = [cluster.client("A").send(f"AUTH admin guess{number}") for number in range(100)]
-    guessers[-1].host.post_from_client("on_client_eof", guessers[-1].id)
+    guessers[-1].host.post_from_client(ev.CLIENT_EOF, guessers[-1].id)
     cluster.run(100)
     assert guessers[-1].is_closed
     cluster.run(4_000)

@@ -4,6 +4,7 @@ import pytest
 
 from kvnode import log_events
 from kvnode.config.config import KIB, MIB
+from kvnode.node import events as ev
 from kvnode.node import turn
 from kvnode.node.forwarding import sender
 from kvnode.node.service.read_queues import PATIENCE_MS
@@ -24,14 +25,14 @@ class NonReadingClient(Client):
 
     def receive(self, data):
         if not self.unread:
-            self.host.post("on_client_backed_up", self.id, True)
+            self.host.post(ev.CLIENT_BACKED_UP, self.id, True)
         self.unread += data
 
     def read(self):
         if self.unread:
             super().receive(self.unread)
             self.unread = b""
-            self.host.post("on_client_backed_up", self.id, False)
+            self.host.post(ev.CLIENT_BACKED_UP, self.id, False)
 
 
 def unsent_at(host):
@@ -261,7 +262,7 @@ def test_a_client_may_write_a_whole_pipeline_before_it_reads(cluster, at):
         client.send(*[[b"INCR", b"k" * 500]] * 100)
         cluster.run(200)
         assert client.id not in client.host._held
-    client.host.post_from_client("on_client_eof", client.id)
+    client.host.post_from_client(ev.CLIENT_EOF, client.id)
     while client.unread:
         client.read()
         cluster.run(10)
@@ -332,7 +333,7 @@ def test_the_long_reads_of_clients_that_have_left_go_last(cluster):
     cluster.client("A").ask([b"SADD", b"set", *names(2000)])
     crowd = [cluster.client("A").send("SMEMBERS set") for _ in range(100)]
     for each in crowd:
-        each.host.post_from_client("on_client_eof", each.id)
+        each.host.post_from_client(ev.CLIENT_EOF, each.id)
     client = cluster.client("A").send("SMEMBERS set")
     list(step_slowly(cluster, 20, lambda: client.replies))
     assert len(client.take()[0]) == 2000

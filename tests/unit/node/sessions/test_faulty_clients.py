@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from kvnode.node import events as ev
 from kvnode.node import turn
 from tests.support.small_cluster import led_by
 
@@ -44,7 +45,7 @@ def test_leader_accepts_writes_after_a_commit_a_local_read_and_a_protocol_error_
     leader = cluster.hosts["A"]
     for link in cluster.links.values():
         while link.receiver is leader and link.in_flight[leader]:  # Deliver the acknowledgments.
-            leader.post("on_link_bytes", link.ids[leader], link.in_flight[leader].popleft())
+            leader.post(ev.LINK_BYTES, link.ids[leader], link.in_flight[leader].popleft())
     reader.send("GET k")
     faulty.send_bytes(b"GET / HTTP/1.1\r\nHost: a\r\n")
     leader.turn()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from kvnode.node import events as ev
 from kvnode.node.peers.wire import Forward
 from tests.support.small_cluster import Cluster, led_by
 
@@ -186,7 +187,7 @@ def test_timeout_error_reports_a_shutdown() -> None:
     cluster = Cluster("ABC", down="BC")
     client = cluster.client("A").send("SET k 1")
     cluster.settle()
-    cluster.hosts["A"].post("on_shutdown")
+    cluster.hosts["A"].post(ev.SHUTDOWN)
     cluster.run(4100)
     assert client.take() == ["-CLUSTERDOWN this node is shutting down; the command was not applied"]
     assert cluster["A"].is_drained
@@ -197,7 +198,7 @@ def test_shutdown_transfers_leadership_and_answers_pending_requests() -> None:
     cluster.stop_disk("B", "C")
     client = cluster.client("A").send("INCR n")
     cluster.settle()
-    cluster.hosts["A"].post("on_shutdown")
+    cluster.hosts["A"].post(ev.SHUTDOWN)
     cluster.settle()
     assert not cluster["A"].is_drained
     cluster.start_disk("B", "C")
@@ -272,7 +273,7 @@ def test_shutdown_closes_a_connection_after_its_last_reply() -> None:
     asks.send("INCR n")
     pipelines.send("INCR m", "INCR m")
     cluster.settle()
-    cluster.hosts["A"].post("on_shutdown")
+    cluster.hosts["A"].post(ev.SHUTDOWN)
     pipelines.send("INCR m")
     cluster.settle()
     assert not asks.is_closed
@@ -289,7 +290,7 @@ def test_follower_shutdown_waits_for_requests_in_flight() -> None:
     cluster = led_by("A")
     client = cluster.client("B")
     cluster.settle()
-    cluster.hosts["B"].post("on_shutdown")
+    cluster.hosts["B"].post(ev.SHUTDOWN)
     cluster.settle()
     assert not cluster["B"].is_drained
     assert client.ask("INCR n") == 1
@@ -305,7 +306,7 @@ def test_pipelining_client_does_not_prevent_shutdown() -> None:
     cluster.stop_disk("B", "C")
     client.send("INCR n", "INCR n")
     cluster.settle()
-    host.post("on_shutdown")
+    host.post(ev.SHUTDOWN)
     cluster.run(250)  # The node stops reading from the client while its replies are still pending.
     assert host.up.sessions.clients[client.id].is_paused
     cluster.start_disk("B", "C")

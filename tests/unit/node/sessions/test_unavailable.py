@@ -2,6 +2,7 @@
 
 import pytest
 
+from kvnode.node import events as ev
 from kvnode.node.sessions.unavailable import replies_before_closing
 from tests.support.node.clients import codes
 from tests.support.node.secured import log_in, secured
@@ -80,7 +81,7 @@ def test_pop_with_an_unknown_outcome_blocks_neither_shutdown_nor_client_kill(end
     client = cluster.client("A").send("BLPOP jobs 0")
     cluster.run(2 * TIMEOUT_MS)
     if end == "shutdown":
-        cluster.hosts["A"].post("on_shutdown")
+        cluster.hosts["A"].post(ev.SHUTDOWN)
     else:
         cluster.client("A").ask(f"CLIENT KILL ID {client.id}")
     cluster.run(300)
@@ -133,7 +134,7 @@ def test_a_waiting_subscription_is_closed_with_the_setting_or_after_the_end_of_i
     cluster.run(2 * TIMEOUT_MS)
     client = cluster.client("B").send("SUBSCRIBE news")
     if not closes:
-        client.host.post("on_client_eof", client.id)
+        client.host.post(ev.CLIENT_EOF, client.id)
     cluster.run(TIMEOUT_MS + 200)
     assert outcome(client) == ([], True)
 
@@ -150,7 +151,7 @@ def test_a_waiting_subscription_is_closed_with_the_setting_or_after_the_end_of_i
 )
 def test_a_connection_that_opens_during_a_shutdown(closes, commands, replies):
     cluster = led_by("A", close_when_unavailable=closes)
-    cluster.hosts["B"].post("on_shutdown")
+    cluster.hosts["B"].post(ev.SHUTDOWN)
     client = cluster.client("B").send(*commands)
     cluster.settle()
     assert outcome(client) == (replies, True)
@@ -224,6 +225,6 @@ def test_a_stopping_node_closes_kvclient_with_its_last_reply_and_keeps_serving_a
     cluster.run(10)
     assert len(client.take()) == 2
     client.send("SET k v")
-    cluster.hosts["B"].post("on_shutdown")
+    cluster.hosts["B"].post(ev.SHUTDOWN)
     cluster.run(50)
     assert outcome(client) == ([b"OK"], is_closed)

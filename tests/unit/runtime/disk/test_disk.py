@@ -22,15 +22,8 @@ from kvnode.log.mark import RecordEnd, decode_mark
 from kvnode.log.record import Record
 from kvnode.log.recovery import open_log
 from kvnode.log.wal import LogOptions, WriteAheadLog
-from kvnode.node.disk_ops import (
-    AppendRecords,
-    Event,
-    ReadRecords,
-    SaveHardState,
-    SaveVoter,
-    TruncateDivergedLog,
-    TruncateLog,
-)
+from kvnode.node import events as ev
+from kvnode.node.disk_ops import AppendRecords, ReadRecords, SaveHardState, SaveVoter, TruncateDivergedLog, TruncateLog
 from kvnode.runtime.disk import disk
 from kvnode.runtime.disk.disk import GROUP_BYTES, Worker
 from kvnode.runtime.disk.log_writer import (
@@ -49,8 +42,9 @@ from tests.support.log.memory_disk import MemoryDisk
 from tests.support.log.memory_logs import DIRECTORY, MEMBERS, chain, raws, segment_paths
 
 RESERVE_BYTES = 200_000
-FULL = ("on_disk_full", None)
-SPACE_FREED = ("on_disk_room", ())
+BLOCKED = ev.Kind()()
+FULL = (ev.DISK_FULL, None)
+SPACE_FREED = ev.DISK_HAS_SPACE()
 
 
 class Rig:
@@ -62,7 +56,7 @@ class Rig:
         self.log = self.open(self.disk)
         self.log.save_hard_state(1, None)
         self.now_s = 100.0
-        self.events: list[Event] = []
+        self.events: list[ev.Event] = []
         self.writing = LogWriter(self.log, self.events.extend, lambda: self.now_s)
         self.writing.begin()
 
@@ -83,20 +77,20 @@ class Rig:
     def free_space(self) -> None:
         self.disk.capacity = None
 
-    def perform(self, *ops: Performable) -> list[Event]:
+    def perform(self, *ops: Performable) -> list[ev.Event]:
         """Perform the operations and return their events, without the reason of a full disk."""
         self.writing.perform(ops)
         return self.taken()
 
-    def pause(self) -> list[Event]:
+    def pause(self) -> list[ev.Event]:
         pause_s = self.writing.pause_s
         assert pause_s is not None
         self.now_s += pause_s
         self.writing.pause()
         return self.taken()
 
-    def taken(self) -> list[Event]:
-        taken = [(name, None if name == "on_disk_full" else what) for name, what in self.events]
+    def taken(self) -> list[ev.Event]:
+        taken = [(kind, None if kind is ev.DISK_FULL else what) for kind, what in self.events]
         self.events.clear()
         return taken  # type: ignore[return-value]
 
@@ -114,8 +108,8 @@ def appends(records: list[Record]) -> list[Performable]:
     return [AppendRecords([record]) for record in records]
 
 
-def appended(record: Record) -> Event:
-    return "on_appended", (record.last_seq, record.term)
+def appended(record: Record) -> ev.Event:
+    return ev.APPENDED(record.last_seq, record.term)
 
 
 LARGE = bytes(RESERVE_APPEND_BYTES_MAX)
@@ -132,7 +126,7 @@ def test_full_disk_at_startup_is_reported() -> None:
     rig.log.release_reserve()
     rig.fill()
     rig.writing.begin()
-    assert rig.events == [("on_disk_full", ("There is not enough free disk space to create the reserve file.",))]
+    assert rig.events == [ev.DISK_FULL("There is not enough free disk space to create the reserve file.")]
     rig.taken()
     assert rig.pause() == []
     rig.free_space()
@@ -162,8 +156,8 @@ def test_disk_full_event_includes_the_cause() -> None:
     rig = Rig()
     rig.fill()
     rig.writing.perform([AppendRecords(chain(1, value=LARGE))])
-    [(name, (why,))] = rig.events
-    assert name == "on_disk_full"
+    [(kind, (why,))] = rig.events
+    assert kind is ev.DISK_FULL
     assert why.startswith("Cannot write 00000000000000000001.log in /data: No space left on device.")
 
 
@@ -174,7 +168,7 @@ def test_operations_completed_before_the_disk_filled_up_are_reported() -> None:
     rig.disk.capacity = rig.disk.bytes_used + 1000 + len(rig.disk.file(DIRECTORY / "ballot").data)
     large = chain(1, term=2, after=records[-1], value=LARGE)
     assert rig.perform(hard_state, *appends(records), *appends(large)) == [
-        ("on_hard_state_saved", (2, "B")),
+        ev.HARD_STATE_SAVED(2, "B"),
         *map(appended, records),
         FULL,
     ]
@@ -186,11 +180,11 @@ def test_hard_state_bypasses_queued_appends_and_uses_the_reserve() -> None:
     rig.fill(100)
     assert rig.perform(*appends([record])) == [FULL]
     assert rig.has_reserve(), "a large append does not release the reserve"
-    assert rig.perform(SaveHardState(2, None)) == [("on_hard_state_saved", (2, None))]
+    assert rig.perform(SaveHardState(2, None)) == [ev.HARD_STATE_SAVED(2, None)]
     assert not rig.has_reserve()
     assert rig.perform(SaveHardState(3, "C"), SaveHardState(4, "A")) == [
-        ("on_hard_state_saved", (3, "C")),
-        ("on_hard_state_saved", (4, "A")),
+        ev.HARD_STATE_SAVED(3, "C"),
+        ev.HARD_STATE_SAVED(4, "A"),
     ]
     assert rig.pause() == []
     assert rig.has_reserve(), "the new hard state frees the space of the old one"
@@ -214,7 +208,7 @@ def test_small_appends_may_use_part_of_the_reserve() -> None:
     assert not rig.has_reserve()
     assert rig.disk.capacity is not None
     assert rig.disk.capacity - rig.disk.bytes_used > RESERVE_BYTES - RESERVE_APPEND_BYTES_MAX - 1000, "the rest is kept"
-    assert rig.perform(SaveHardState(2, "B")) == [("on_hard_state_saved", (2, "B"))]
+    assert rig.perform(SaveHardState(2, "B")) == [ev.HARD_STATE_SAVED(2, "B")]
     assert rig.pause() == []
     assert rig.records() == raws(done)
     rig.free_space()
@@ -264,12 +258,12 @@ def test_promotion_and_truncation_wait_until_the_reserve_is_refilled() -> None:
     rig.fill()
     assert rig.perform(SaveVoter(), TruncateLog(records[1].last_seq), SaveHardState(2, None)) == [
         FULL,
-        ("on_hard_state_saved", (2, None)),
+        ev.HARD_STATE_SAVED(2, None),
     ]
     assert not rig.log.identity.may_vote
     assert rig.records() == raws(records)
     rig.free_space()
-    assert rig.pause() == [("on_voter_saved", ()), ("on_truncated", (records[1].last_seq,)), SPACE_FREED]
+    assert rig.pause() == [ev.VOTER_SAVED(), ev.TRUNCATED(records[1].last_seq), SPACE_FREED]
     assert rig.log.identity.may_vote
     assert rig.records() == raws(records[:2])
 
@@ -285,18 +279,16 @@ def test_truncation_removes_queued_records(kept: int) -> None:
     rig.perform(*appends(records[2:4]), SaveVoter(), *appends(records[4:]))
     cut_at = records[kept - 1].last_seq if kept else 0
     later = chain(2, term=2, after=records[kept - 1] if kept else None)
-    assert rig.perform(TruncateLog(cut_at), SaveHardState(2, "B"), *appends(later)) == [
-        ("on_hard_state_saved", (2, "B"))
-    ]
+    assert rig.perform(TruncateLog(cut_at), SaveHardState(2, "B"), *appends(later)) == [ev.HARD_STATE_SAVED(2, "B")]
     rig.free_space()
     events = rig.pause()
-    expected: list[Event] = []
+    expected: list[ev.Event] = []
     if kept > 2:
         expected.append(appended(records[min(kept, 4) - 1]))
-    expected.append(("on_voter_saved", ()))
+    expected.append(ev.VOTER_SAVED())
     if kept > 4:
         expected.append(appended(records[kept - 1]))
-    assert events == [*expected, ("on_truncated", (cut_at,)), appended(later[-1]), SPACE_FREED]
+    assert events == [*expected, ev.TRUNCATED(cut_at), appended(later[-1]), SPACE_FREED]
     assert rig.records() == raws(records[:kept] + later)
 
 
@@ -310,7 +302,7 @@ def test_diverged_log_is_truncated_once_space_is_freed() -> None:
     assert rig.perform(TruncateDivergedLog(records[0].last_seq, "why")) == []
     assert not rig.log.identity.set_aside, "the demotion needs space too"
     rig.free_space()
-    assert rig.pause() == [("on_diverged_log_truncated", (records[0].last_seq,)), SPACE_FREED]
+    assert rig.pause() == [ev.DIVERGED_LOG_TRUNCATED(records[0].last_seq), SPACE_FREED]
     assert rig.records() == raws(records[:1])
     assert rig.log.identity.set_aside == "why"
 
@@ -338,8 +330,8 @@ def test_hard_states_are_saved_in_order_and_before_the_records_of_their_term() -
     assert rig.pause() == []
     rig.free_space()
     assert rig.pause() == [
-        ("on_hard_state_saved", (2, "B")),
-        ("on_hard_state_saved", (3, None)),
+        ev.HARD_STATE_SAVED(2, "B"),
+        ev.HARD_STATE_SAVED(3, None),
         appended(records[0]),
         SPACE_FREED,
     ]
@@ -412,7 +404,7 @@ def test_random_operations_match_a_model_while_free_space_varies(seed: int) -> N
     rig = Rig(reserve_bytes=random.choice((0, 30_000, RESERVE_BYTES)))
     model: list[Record] = []
     term, reported = 1, 0
-    asked: list[Event] = []
+    asked: list[ev.Event] = []
     logs: list[list[bytes]] = [[]]
     for step in range(80):
         kind = random.choice(("append", "append", "append", "cut", "ballot", "fill", "room", "pause", "pause"))
@@ -424,11 +416,11 @@ def test_random_operations_match_a_model_while_free_space_varies(seed: int) -> N
         elif kind == "cut":
             del model[random.randint(max(0, len(model) - 4), len(model)) :]
             rig.writing.perform([TruncateLog(model[-1].last_seq if model else 0)])
-            asked.append(("on_truncated", (model[-1].last_seq if model else 0,)))
+            asked.append(ev.TRUNCATED(model[-1].last_seq if model else 0))
         elif kind == "ballot":
             term += 1
             rig.writing.perform([SaveHardState(term, "A")])
-            asked.append(("on_hard_state_saved", (term, "A")))
+            asked.append(ev.HARD_STATE_SAVED(term, "A"))
         elif kind == "fill":
             rig.fill(random.choice((0, 3000, 50_000)))
         elif kind == "room":
@@ -437,19 +429,19 @@ def test_random_operations_match_a_model_while_free_space_varies(seed: int) -> N
             rig.now_s += rig.writing.pause_s
             rig.writing.pause()
         on_disk = rig.log.last_seq
-        for name, what in rig.events[reported:]:
-            if name == "on_appended":
+        for kind, what in rig.events[reported:]:
+            if kind is ev.APPENDED:
                 # The record is on disk, unless the same retry also reports a truncation.
-                assert what[0] <= on_disk or any(event[0] == "on_truncated" for event in rig.events[reported:]), (
+                assert what[0] <= on_disk or any(event[0] is ev.TRUNCATED for event in rig.events[reported:]), (
                     seed,
                     step,
                 )
-            elif name == "on_hard_state_saved":
+            elif kind is ev.HARD_STATE_SAVED:
                 assert rig.log.hard_state.term >= what[0], (seed, step)
         reported = len(rig.events)
         logs.append(raws(model))
         found = rig.records()
-        if [name for name, _ in rig.events if name.startswith("on_disk")][-1:] != ["on_disk_full"]:
+        if [kind for kind, _ in rig.events if kind in (ev.DISK_FULL, ev.DISK_HAS_SPACE)][-1:] != [ev.DISK_FULL]:
             assert found == logs[-1], (seed, step)
             del logs[:-1]
         assert any(found == log[: len(found)] for log in logs), (
@@ -460,20 +452,18 @@ def test_random_operations_match_a_model_while_free_space_varies(seed: int) -> N
     rig.writing.perform([])
     assert rig.records() == raws(model), seed
     assert rig.log.hard_state.term == term
-    assert events_named("on_hard_state_saved", rig.events) == events_named("on_hard_state_saved", asked), (
-        "all are saved in order"
-    )
+    assert events_of(ev.HARD_STATE_SAVED, rig.events) == events_of(ev.HARD_STATE_SAVED, asked), "all are saved in order"
     cuts = [
         (e[1][0], a[1][0])
-        for e, a in zip(events_named("on_truncated", rig.events), events_named("on_truncated", asked), strict=True)
+        for e, a in zip(events_of(ev.TRUNCATED, rig.events), events_of(ev.TRUNCATED, asked), strict=True)
     ]
     assert all(reported <= asked for reported, asked in cuts), "a later truncation may have been merged"
-    states = [name for name, _ in rig.events if name.startswith("on_disk")]
-    assert states == ["on_disk_full", "on_disk_room"] * (len(states) // 2), "the events alternate"
+    states = [kind for kind, _ in rig.events if kind in (ev.DISK_FULL, ev.DISK_HAS_SPACE)]
+    assert states == [ev.DISK_FULL, ev.DISK_HAS_SPACE] * (len(states) // 2), "the events alternate"
 
 
-def events_named(name: str, events: list[Event]) -> list[Event]:
-    return [event for event in events if event[0] == name]
+def events_of(kind: ev.Kind, events: list[ev.Event]) -> list[ev.Event]:
+    return [event for event in events if event[0] == kind]
 
 
 # The worker thread
@@ -486,19 +476,19 @@ class BlockingOp:
     begun: threading.Event
     may_end: threading.Event
 
-    def perform(self, log: Any) -> Event:
+    def perform(self, log: Any) -> ev.Event:
         self.begun.set()
         assert self.may_end.wait(10)
-        return "on_blocked", ()
+        return BLOCKED
 
 
 class EventSink:
     def __init__(self) -> None:
-        self.events: list[Event] = []
+        self.events: list[ev.Event] = []
         self.failures: list[BaseException] = []
         self._changed = threading.Condition()
 
-    def post_all(self, events: list[Event]) -> None:
+    def post_all(self, events: list[ev.Event]) -> None:
         with self._changed:
             self.events += events
             self._changed.notify_all()
@@ -508,9 +498,9 @@ class EventSink:
             self.failures.append(error)
             self._changed.notify_all()
 
-    def wait_for(self, name: str) -> None:
+    def wait_for(self, kind: ev.Kind) -> None:
         with self._changed:
-            assert self._changed.wait_for(lambda: any(event[0] == name for event in self.events) or self.failures, 10)
+            assert self._changed.wait_for(lambda: any(event[0] == kind for event in self.events) or self.failures, 10)
 
 
 @pytest.mark.system
@@ -527,9 +517,9 @@ def test_queued_appends_share_one_fsync() -> None:
     block.may_end.set()
     worker.stop()
     assert posted.events == [
-        ("on_blocked", ()),
+        BLOCKED,
         appended(records[3]),
-        ("on_hard_state_saved", (2, None)),
+        ev.HARD_STATE_SAVED(2, None),
         appended(records[8]),
     ]
     assert rig.disk.calls.count(("fdatasync", segment_paths(rig.disk)[0].name)) == 2
@@ -548,7 +538,7 @@ def test_group_commit_size_is_bounded() -> None:
         worker.put(op)
     block.may_end.set()
     worker.stop()
-    assert posted.events == [("on_blocked", ()), appended(records[2]), appended(records[4])]
+    assert posted.events == [BLOCKED, appended(records[2]), appended(records[4])]
     assert posted.failures == []
 
 
@@ -587,7 +577,7 @@ def test_worker_sleeps_for_the_throttle_delay(monkeypatch: pytest.MonkeyPatch) -
     worker = Worker("writer", LogWriter(rig.log, posted.post_all, lambda: next(clock)), posted.fail)
     missed, new = chain(2)
     worker.put(AppendRecords([missed], is_missed=True))
-    posted.wait_for("on_appended")
+    posted.wait_for(ev.APPENDED)
     worker.put(AppendRecords([new]))
     worker.stop()
     assert posted.events == [appended(missed), appended(new)]
@@ -602,14 +592,14 @@ def test_stopping_on_a_full_disk_drops_queued_appends() -> None:
     large = chain(1, after=written[-1], value=LARGE)
     rig.fill(1000)
     worker.put(AppendRecords(written))
-    posted.wait_for("on_appended")
+    posted.wait_for(ev.APPENDED)
     worker.put(AppendRecords(large))
-    posted.wait_for("on_disk_full")
+    posted.wait_for(ev.DISK_FULL)
     worker.put(SaveHardState(2, "B"))
     worker.stop()
     rig.log.close()
     assert posted.failures == []
-    assert posted.events[-1] == ("on_hard_state_saved", (2, "B"))
+    assert posted.events[-1] == ev.HARD_STATE_SAVED(2, "B")
     assert appended(large[0]) not in posted.events
     assert rig.records() == raws(written)
 
@@ -621,11 +611,11 @@ def test_worker_retries_automatically_when_space_is_freed() -> None:
     large = chain(1, value=LARGE)
     rig.fill(1000)
     worker.put(AppendRecords(large))
-    posted.wait_for("on_disk_full")
+    posted.wait_for(ev.DISK_FULL)
     rig.free_space()
-    posted.wait_for("on_disk_room")
+    posted.wait_for(ev.DISK_HAS_SPACE)
     worker.stop()
-    assert [name for name, _ in posted.events] == ["on_disk_full", "on_appended", "on_disk_room"]
+    assert [kind for kind, _ in posted.events] == [ev.DISK_FULL, ev.APPENDED, ev.DISK_HAS_SPACE]
 
 
 @pytest.mark.system
@@ -649,9 +639,9 @@ def test_reader_does_not_sync_the_durable_marker() -> None:
     rig.disk.calls.clear()
     reader = Worker("reader", LogReader(rig.log, posted.post_all), posted.fail)
     reader.put(ReadRecords("B", 7, 0, records[-1].last_seq, sum(record.size for record in records)))
-    posted.wait_for("on_read")
+    posted.wait_for(ev.RECORDS_READ)
     reader.stop()
-    assert posted.events == [("on_read", ("B", 7, b"".join(raws(records))))]
+    assert posted.events == [ev.RECORDS_READ("B", 7, b"".join(raws(records)))]
     assert LogReader(rig.log, posted.post_all).pause_s is None, "the reader has no timer"
     assert rig.disk.calls == []
 

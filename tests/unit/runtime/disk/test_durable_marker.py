@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from kvnode.log.mark import decode_mark
-from kvnode.node.disk_ops import AppendRecords, Event
+from kvnode.node import events as ev
+from kvnode.node.disk_ops import AppendRecords
 from kvnode.runtime.disk.log_writer import IDLE_S, MARK_S, LogWriter
 from tests.support.log.memory_disk import MemoryDisk
 from tests.support.log.memory_logs import DIRECTORY, chain, open_memory
@@ -21,7 +22,7 @@ def test_marker_is_synced_once_a_second_without_delaying_acknowledgments() -> No
     def marked() -> int:
         return decode_mark(disk.file(MARK).synced).seq
 
-    def post_all(events: list[Event]) -> None:
+    def post_all(events: list[ev.Event]) -> None:
         marked_at_acknowledgment.append(marked())
 
     writing = LogWriter(log, post_all, lambda: now_s)
@@ -38,8 +39,8 @@ def test_marker_is_synced_once_a_second_without_delaying_acknowledgments() -> No
 
 def test_writer_syncs_no_marker_in_repair_mode() -> None:
     class Op:
-        def perform(self, log: object) -> Event:
-            return "on_done", ()
+        def perform(self, log: object) -> ev.Event:
+            return ev.GAP_WRITTEN(True, ())
 
     times = iter((0.0, 5.0, 9.0))
     writing = LogWriter(object(), lambda events: None, lambda: next(times))  # type: ignore[arg-type]

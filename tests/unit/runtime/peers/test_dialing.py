@@ -14,6 +14,7 @@ from structlog.testing import CapturingLogger
 
 from kvnode.access.state import Access
 from kvnode.config.config import Config, Member
+from kvnode.node import events as ev
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.peers import dialing
 from kvnode.runtime.tls.contexts import load_tls
@@ -52,7 +53,9 @@ def test_an_interrupted_dial_leaves_no_closed_link(tmp_path, monkeypatch, transp
             link.write_now(b"heartbeat")
             link.transport.abort()
             await link.closed.wait()
-        dialed, closed = ({id for name, (id, *_) in hub.events if name == n} for n in ("on_dialed", "on_link_closed"))
+        dialed, closed = (
+            {id for kind, (id, *_) in hub.events if kind is each} for each in (ev.LINK_DIALED, ev.LINK_CLOSED)
+        )
         assert dialed <= closed
         assert not errors
 

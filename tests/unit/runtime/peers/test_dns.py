@@ -16,6 +16,7 @@ import pytest
 import uvloop
 
 from kvnode.config.config import Member
+from kvnode.node import events as ev
 from kvnode.runtime.peers import dialing as names_module
 from kvnode.runtime.peers.dialing import Name, Wakeup, keep_dialing, look_up
 from kvnode.runtime.tls.guard import TlsGuard
@@ -175,8 +176,8 @@ class FakeHub:
     def next_id(self) -> int:
         return next(self._ids)
 
-    def post(self, handler: str, link_id: int, *arguments: Any) -> None:
-        if handler == "on_dialed":
+    def post(self, kind: ev.Kind, link_id: int, *arguments: Any) -> None:
+        if kind is ev.LINK_DIALED:
             self.dialed.put_nowait(arguments[2])
 
 

@@ -18,7 +18,9 @@ from structlog.testing import CapturingLogger
 
 from kvnode.access.state import Access
 from kvnode.config.config import Config, Member
+from kvnode.node import events as ev
 from kvnode.node.peers.contacts import Contacts
+from kvnode.node.sessions.clients import CLIENT_CONNECTED
 from kvnode.runtime.connections import ClientConnection, Hub, LinkConnection
 from kvnode.runtime.tls import connection as tls_connection
 from kvnode.runtime.tls import guard as tls_guard
@@ -59,11 +61,11 @@ class Server:
 
         self.loop.run_until_complete(poll())
 
-    def events(self, handler):
-        return [arguments for name, arguments in self.hub.events if name == handler]
+    def events(self, wanted):
+        return [arguments for kind, arguments in self.hub.events if kind is wanted]
 
     def received(self):
-        return b"".join(data for _, data in self.events("on_client_bytes"))
+        return b"".join(data for _, data in self.events(ev.CLIENT_BYTES))
 
     def reasons(self):
         return [call.kwargs.get("reason") for call in self.logger.calls]
@@ -167,12 +169,12 @@ def test_a_request_that_comes_with_the_handshake_and_a_half_close_gets_its_reply
             caller.tls.unwrap()
     caller.send()
     caller.socket.shutdown(socket.SHUT_WR)
-    server.run_until(lambda: server.events("on_client_eof"))
+    server.run_until(lambda: server.events(ev.CLIENT_EOF))
     assert server.received() == b"request" * 5000
     caller.accepted.write(b"reply")
     caller.accepted.transport.close()
     assert caller.read_until_close_notify() == b"reply"
-    assert len(server.events("on_client_eof")) == 1
+    assert len(server.events(ev.CLIENT_EOF)) == 1
 
 
 def test_a_large_reply_waits_as_plaintext_counts_as_unread_and_keeps_its_order(server):
@@ -236,8 +238,8 @@ def test_unfinished_handshakes_count_and_time_out(server, monkeypatch):
     links[0].handshake()
     links.append(Caller(server, kind=LinkConnection))
     assert [link.is_closed for link in links] == [True] + [False] * 8
-    assert len(server.events("on_client")) == 3
-    assert not server.events("on_accepted")
+    assert len(server.events(CLIENT_CONNECTED)) == 3
+    assert not server.events(ev.LINK_ACCEPTED)
     server.logger.calls.clear()
     monkeypatch.setattr(tls_connection, "HANDSHAKE_TIMEOUT_S", (0, 0, 0))
     server.hub.check_tls()
@@ -252,7 +254,7 @@ def test_stricter_modes_close_what_they_forbid(server):
     certified = Caller(server, server.authority.client("app")).establish()
     plain.socket.sendall(b"PING\r\n")
     link.socket.sendall(b"\0")
-    server.run_until(lambda: server.received() and server.events("on_link_bytes"))
+    server.run_until(lambda: server.received() and server.events(ev.LINK_BYTES))
     assert dict(server.hub.tls_fields()).items() >= {("plain_clients", 1), ("plain_peer_links", 1)}
     for settings, closed in [
         ({"tls_clients": "optional", "tls_peers": "dial"}, 0),
@@ -363,7 +365,7 @@ def test_garbage_and_closes_at_any_point_end_only_that_connection(server):
 def test_connecting_and_leaving_is_not_logged(server):
     for kind in (ClientConnection, LinkConnection):
         Caller(server, kind=kind).socket.close()
-    server.run_until(lambda: server.events("on_client_eof") and not server.hub.links)
+    server.run_until(lambda: server.events(ev.CLIENT_EOF) and not server.hub.links)
     assert not server.logger.calls
 
 

@@ -16,6 +16,7 @@ import uvloop
 
 from kvnode.access.state import Access
 from kvnode.config.config import Config, Member
+from kvnode.node import events as ev
 from kvnode.runtime.disk.opening import open_machine
 from kvnode.runtime.loop import Runtime
 from kvnode.runtime.peers.dialing import Wakeup
@@ -70,7 +71,7 @@ def test_the_old_data_is_freed_before_a_restart_loads_the_new(tmp_path: Path, mo
             markers.append(weakref.ref(node.applier.keyspace.on_script_flush))
             gc.freeze()
             if len(markers) < 3:
-                runtime.hub.post("on_received", 0)
+                runtime.hub.post(ev.CHECKPOINT_RECEIVED, 0)
             else:
                 loop.call_later(0.1, runtime.drain)
             return node, log
