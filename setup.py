@@ -34,18 +34,18 @@ COMPILED = {
     "kvnode/log": "checkpoint files mark metadata operations record recovery segment stored timed_files wal window",
     "kvnode/log/repair": "runs",
     "kvnode/net": "fields frames replies requests",
-    "kvnode/node": "applying disk_health disk_ops events long_turns node restart storage turn",
+    "kvnode/node": "applying context disk_health disk_ops events long_turns node read_barriers restart storage turn",
     "kvnode/node/checkpoint_builder": "changes fold renames runs",
     "kvnode/node/cluster": "cluster cluster_time voter_admission",
     "kvnode/node/feed": "blocked page readers request scope source",
     "kvnode/node/forwarding": "outcomes scripts sender",
     "kvnode/node/peers": "catch_up_progress clocks commit_notices links peers record_validation tail wire",
     "kvnode/node/protocol": "checkpoints cluster forwarding peers repair",
-    "kvnode/node/pubsub": "barriers counts subscriptions",
+    "kvnode/node/pubsub": "counts order subscriptions",
     "kvnode/node/queues": "delays queues receipts waiters",
-    "kvnode/node/service": "batches executor follower leader read_queues reads receiver replica_waits scheduler "
-    "services transactions",
-    "kvnode/node/sessions": "client_pause clients gate intake memory session sessions",
+    "kvnode/node/service": "batches common_steps executor follower leader long_writes read_queues reads receiver "
+    "replica_waits scheduler services transactions",
+    "kvnode/node/sessions": "client_pause clients deadlines gate intake memory parts requests session sessions",
     "kvnode/node/stats": "command_stats error_stats",
     "kvnode/node/tracking": "changes inbox probes stamps tables tracker tracking",
     "kvnode/raft": "candidate core follower index leader messages progress read_index state",
@@ -54,8 +54,9 @@ COMPILED = {
     "kvnode/runtime/http": "stream",
     "kvnode/runtime/tls": "connection transport",
     "kvnode/scripting": "clock machine memory scripts source stopped_calls values",
-    "kvnode/store": "command_table contents database digits effects evaluation events expiries journal key_batches "
-    "keyspace libraries limits memory_limit nested_calls running scan_order script_sources sequence table view watches",
+    "kvnode/store": "command_table contents database digits effects evaluation events expiries host journal "
+    "key_batches keyspace libraries limits memory_limit nested_calls running scan_order script_sources sequence table "
+    "view watches",
     "kvnode/store/commands": "functions hashes lists receipts scripts transactions",
     "kvnode/store/commands/keys": "expiry",
     "kvnode/store/commands/sets": "sets",

@@ -20,6 +20,7 @@ from kvnode.store.evaluation import UNDO_SLICE
 from kvnode.store.execution.slicing import finish
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import MIB
+from tests.support.store.hosts import new_evaluation
 
 Request = list[bytes]
 
@@ -43,8 +44,8 @@ class Leader:
         self.keyspace = KeySpace()
         self.keyspace.raise_version(versions.SUPPORTED)
         self.keyspace.now_ms = NOW_MS
-        self.store = running.evaluation_of(self.keyspace)
-        self.store.scripts = Scripts(10_000, 256 * MIB, time.process_time)
+        self.store = new_evaluation(self.keyspace)
+        self.store.host.scripts = Scripts(10_000, 256 * MIB, time.process_time)
         self._seq = 0
 
     def ask(self, *request: bytes) -> Reply:

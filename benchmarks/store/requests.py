@@ -216,7 +216,7 @@ class Workload:
         return self._payload
 
     def prepare(self, leader: Leader) -> None:
-        leader.store.scripts.load(SCRIPT)
+        leader.store.host.scripts.load(SCRIPT)
         if self._spec.name.startswith(("FCALL", "FUNCTION")):
             count = self._shape.repeats if self._spec.name == "FUNCTION|DELETE" else 1
             names = [b"old%d" % number for number in range(count)]

@@ -14,8 +14,10 @@ from kvnode.membership import Membership
 from kvnode.node.turn import Turn
 from kvnode.raft import Raft
 from kvnode.store.effects import Entry
+from kvnode.store.evaluation import Evaluation
+from kvnode.store.host import REPLAY, EvaluationHost
 from kvnode.store.keyspace import KeySpace
-from kvnode.store.running import evaluation_of
+from kvnode.store.running import grows, run
 
 ENTRIES_PER_TURN = 20_000
 """The budget of a turn. Effects that take longer than ENTRY_S are charged by their time, so this is at most 20 ms."""
@@ -85,17 +87,24 @@ class Applier:
 
     def __init__(self, keyspace: KeySpace, applied_seq: int = 0) -> None:
         self.keyspace = keyspace
-        self.evaluation = evaluation_of(keyspace)
+        self.evaluation = Evaluation(keyspace, REPLAY, run, grows)
         self.led_term = 0
         self.applied_seq = applied_seq
         self.checkpoint_seq = 0
         """The seq of the newest applied CHECKPOINT entry."""
         self.budget = 0
-        self.on_appended: Callable[[Record], None] = lambda record: None
-        self.on_applied: Callable[[Record], None] = lambda record: None
+        self._on_appended: Callable[[Record], None] = lambda record: None
+        self._on_applied: Callable[[Record], None] = lambda record: None
         self._records: deque[Record] = deque()
         self._rest: Sequence[Entry] = ()  # the next step of `_records[0]`, if it is partly applied
         self._later_steps: Iterator[Sequence[Entry]] = iter(())
+
+    def end_replay(
+        self, host: EvaluationHost, on_appended: Callable[[Record], None], on_applied: Callable[[Record], None]
+    ) -> None:
+        """Hand the state over to a node, which is built after the log has been replayed."""
+        self.evaluation.host, self.keyspace.on_script_flush = host, host.scripts.flush
+        self._on_appended, self._on_applied = on_appended, on_applied
 
     @property
     def is_halfway(self) -> bool:
@@ -106,7 +115,7 @@ class Applier:
 
     def append(self, record: Record) -> None:
         self._records.append(record)
-        self.on_appended(record)
+        self._on_appended(record)
 
     def begin_state(self, seq: int) -> Callable[[Sequence[Entry]], None]:
         """Reset the state to load the checkpoint at `seq`. Return the function that applies its entries."""
@@ -176,7 +185,7 @@ class Applier:
 
     def _has_applied(self, record: Record) -> None:
         self.applied_seq = record.last_seq
-        self.on_applied(record)
+        self._on_applied(record)
         if record.size > LARGE_RECORD_BYTES:  # The copies outlive the record, and are freed over several turns.
             self.keyspace.garbage += [list(entry[1]) for entry in record.entries if entry[0] == "TX"]
         if is_checkpoint(record):
@@ -196,7 +205,7 @@ class Applier:
         else:
             self._later_steps = _steps(record.entries)
             self._rest = next(self._later_steps, ())
-        stopwatch = self.evaluation.stopwatch
+        stopwatch = self.evaluation.host.stopwatch
         began_s = stopwatch()
         count = cost = 0
         while self._rest and cost < ENTRIES_PER_TURN:

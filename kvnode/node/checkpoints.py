@@ -140,7 +140,7 @@ class Checkpoints:
         """Request a checkpoint. Return the reason if that is not possible, or else None."""
         if self._raft.leading is not None:
             self._is_wanted = True
-            return self._applier.evaluation.why_not_version(versions.CHECKPOINTS) or None
+            return self._applier.evaluation.host.why_not_version(versions.CHECKPOINTS) or None
         if self._raft.leader is None:
             return "there is no leader"
         if self._peers.links.versions.get(self._raft.leader, 0) < versions.CHECKPOINTS:
@@ -177,7 +177,7 @@ class Checkpoints:
         if term != raft.term:
             logged_seq = 0  # The entry may have been truncated since.
         last_seq = max(logged_seq, self._applier.checkpoint_seq, self.seq)
-        if raft.index.last_seq == last_seq or self._applier.evaluation.why_not_version(versions.CHECKPOINTS):
+        if raft.index.last_seq == last_seq or self._applier.evaluation.host.why_not_version(versions.CHECKPOINTS):
             return False
         # Each CHECKPOINT entry starts a new segment, which uses space. Do not append one per DEL while jobs fail.
         may_help = self.seq >= last_seq or self._turn.now_ms >= self._logged_ms + FOLD_AGAIN_MS

@@ -20,9 +20,11 @@ from math import inf
 from typing import Final
 
 from kvnode import versions
+from kvnode.node.context import NodeContext
 from kvnode.node.peers import wire
 from kvnode.node.peers.peers import Peers
 from kvnode.node.protocol.peers import Busy
+from kvnode.node.read_barriers import NO_BARRIER, ReadBarriers
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.raft.leader import Leader
 from kvnode.scripting.clock import elapsed_limit_ms
@@ -39,14 +41,15 @@ Resend = Callable[[dict[int, bytes]], None]
 class LongTurns:
     """Sends the pulses and tracks the cooldown, which lasts until `cooldown_until_ms` at the latest."""
 
-    def __init__(self, sessions: Sessions, peers: Peers, stopwatch: Callable[[], float], resend: Resend) -> None:
+    def __init__(
+        self, node: NodeContext, sessions: Sessions, read_barriers: ReadBarriers, peers: Peers, resend: Resend
+    ) -> None:
         self.cooldown_until_ms = -inf
+        self._node = node
         self._sessions = sessions
-        self._config = sessions.config
-        self._turn = sessions.turn
+        self._turn = node.turn
         self._peers = peers
         self._raft = peers.raft
-        self._stopwatch = stopwatch
         self._resend = resend
         self._timed_turn = self._long_turn = -1  # the last turns in which `pulse` was called, and in which it sent
         self._began_s = self._due_s = self._began_ms = 0.0
@@ -56,7 +59,8 @@ class LongTurns:
         self._halfway_seq = -1  # the applied seq at the last sweep, if the node was in the middle of a change then
         self._leader_busy_ms = -inf  # when the leader last sent `Busy`
         self._leader: Leader | None = None  # the leadership to which the cooldown belongs
-        self._ticket = 0  # the read round that ends the cooldown
+        self._read_barriers = read_barriers
+        self._barrier = NO_BARRIER  # the one that ends the cooldown
 
     def pulse(self) -> None:
         """Resend the last heartbeats once per heartbeat interval. This may be called in the middle of a command.
@@ -66,7 +70,7 @@ class LongTurns:
 
         Safety: it stops once the turn has outlasted any script. Otherwise a bug that loops here would keep a stuck
         leader in place and disable the watchdog."""
-        now_s, config = self._stopwatch(), self._config
+        now_s, config = self._turn.stopwatch(), self._node.config
         if self._timed_turn != self._turn.number:
             self._began_s, self._began_ms, self._told_ms = now_s, self._turn.now_ms, 0
             self._heartbeats = self._peers.sent_heartbeats.copy()  # `end_turn` adds some that are not sent yet.
@@ -103,7 +107,7 @@ class LongTurns:
 
     def sweep(self) -> None:
         """Extend the deadlines if the node has been in the middle of the same change since the last sweep."""
-        applier = self._sessions.applier
+        applier = self._node.applier
         seq = applier.applied_seq if applier.is_halfway else -1
         if 0 <= seq == self._halfway_seq:
             self._extend_deadlines(self._counted_ms, 0)
@@ -112,7 +116,7 @@ class LongTurns:
     def _extend_deadlines(self, since_ms: float, told_ms: int) -> None:
         self._counted_ms = self._turn.now_ms
         ms = self._turn.now_ms - since_ms
-        self._sessions.extend_deadlines(ms)
+        self._sessions.deadlines.extend(ms)
         if ms > told_ms:
             for link_id in self._waiting_links():
                 self._turn.outputs.link_writes.append((link_id, wire.encode(Busy(int(ms) - told_ms))))
@@ -121,7 +125,7 @@ class LongTurns:
         if peer == self._raft.leader:
             self._leader_busy_ms = self._turn.now_ms
         if self._depends_on(peer):
-            self._sessions.extend_deadlines(float(busy.duration_ms))
+            self._sessions.deadlines.extend(float(busy.duration_ms))
 
     @property
     def is_leader_busy(self) -> bool:
@@ -145,13 +149,13 @@ class LongTurns:
         turn, raft, leader = self._turn, self._raft, self._leader
         if leader is None:
             if self._long_turn == turn.number and raft.leading is not None:
-                self._leader, self._ticket = raft.leading, raft.read() or 0
+                self._leader, self._barrier = raft.leading, self._read_barriers.request()
                 self.cooldown_until_ms = inf  # The next turn sets it, because `now_ms` is from before the script.
                 turn.outputs.wants_turn = True
             return
         self.cooldown_until_ms = min(self.cooldown_until_ms, turn.now_ms + raft.options.election_timeout_ms)
         is_written = raft.commit_seq == raft.durable_seq == raft.index.last_seq and batch_due_ms == inf
-        is_done = is_written and leader.read_index.confirmed >= self._ticket
+        is_done = is_written and (self._barrier.is_confirmed or self._barrier.is_canceled)
         if is_done or raft.leading is not leader or turn.now_ms >= self.cooldown_until_ms:
             self._leader, self.cooldown_until_ms = None, -inf
             turn.outputs.wants_turn = True

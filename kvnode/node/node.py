@@ -21,7 +21,7 @@ from kvnode.node import events as ev
 from kvnode.node.applying import Applier, DeferredApplier
 from kvnode.node.checkpoints import Checkpoints
 from kvnode.node.cluster.cluster import Cluster
-from kvnode.node.disk_health import DiskHealth
+from kvnode.node.context import NodeContext
 from kvnode.node.disk_ops import SaveVoter
 from kvnode.node.feed.source import Source
 from kvnode.node.long_turns import LongTurns
@@ -36,12 +36,13 @@ from kvnode.node.process import Process
 from kvnode.node.protocol import forwarding
 from kvnode.node.protocol.checkpoints import Behind, CheckpointMade, CheckpointWanted
 from kvnode.node.protocol.peers import Busy
+from kvnode.node.read_barriers import ReadBarriers
 from kvnode.node.repair.repair import Repair
 from kvnode.node.restart import INTERVAL_MS, Restart
 from kvnode.node.service.services import Services
 from kvnode.node.sessions import intake
 from kvnode.node.sessions.clients import CLIENT_CONNECTED, Clients
-from kvnode.node.sessions.sessions import Sessions
+from kvnode.node.sessions.sessions import SessionListeners, Sessions
 from kvnode.node.stats.command_stats import CommandStats
 from kvnode.node.storage import Storage
 from kvnode.node.turn import Outputs, Turn
@@ -84,6 +85,8 @@ class Node:
     service/      `services`             runs commands, with commands/, feed/, forwarding/, pubsub/ and tracking/
     """
 
+    clients: Clients
+    services: Services
     channels = wire.CHANNELS
 
     def __init__(
@@ -104,16 +107,21 @@ class Node:
         self.current_turn = turn = Turn(process.incidents, now_ms, wall_ms, process.stopwatch)
         self.raft = raft = _recover_raft(config, recovered, applier, random, now_ms)
         self.applier = applier
-        applier.evaluation.stopwatch = process.stopwatch
-        self.deferred_applier = DeferredApplier(turn, raft, applier)
-        self.disk = disk = DiskHealth(turn, raft)
+        self.deferred_applier = deferred_applier = DeferredApplier(turn, raft, applier)
+        self.context = node = NodeContext(config, turn, raft, applier, CommandStats(process.clock))
+        self.disk = disk = node.disk
+        self.read_barriers = reads = ReadBarriers(raft)
         nonces = Nonces(random)
 
-        # The parts, each from its own package. A part is given only those above it.
-        stats = CommandStats(process.clock)
-        self.sessions = sessions = Sessions(config, process.access, turn, raft, applier, disk, stats)
-        sessions.memory.get_unsent = process.get_unsent
-        self.clients = clients = Clients(config, sessions)
+        # A part is given those that were built before it, and reaches later ones through callbacks.
+        listeners = SessionListeners(
+            on_input_end=lambda session: self.services.on_input_end(session),
+            on_no_space=lambda session: self.services.receipts.forget_since(session.started_ms),
+            on_held_done=lambda session: self.clients.on_held_done(session),
+            on_unparsed_ready=lambda session: self.clients.intake.wake(session),
+        )
+        self.sessions = sessions = Sessions(node, process.access, process.get_unsent, listeners)
+        self.clients = clients = Clients(node, sessions, lambda: self.services.is_log_behind())
         identity, run_id = recovered.identity, process.timeline.run_id
         self.compatibility = Compatibility(
             turn, config.id, run_id, identity.origin, identity.cluster_identity, lambda: applier.keyspace.version
@@ -122,20 +130,20 @@ class Node:
             config, cluster_id, self.compatibility, turn, raft, self._on_message, self._on_link_lost, self._pulse
         )
         self.contacts = peers.contacts
-        self.long_turns = LongTurns(sessions, peers, process.stopwatch, process.resend)
-        applier.evaluation.pulse = self.long_turns.pulse
-        self.cluster = cluster = Cluster(sessions, peers, recovered, nonces)
+        self.long_turns = LongTurns(node, sessions, reads, peers, process.resend)
+        self.cluster = cluster = Cluster(node, sessions, reads, peers, recovered, nonces)
         self.storage = Storage(turn, peers, applier, cluster.time, disk)
         self.repair = repair = Repair(config, turn, peers, self._resync, nonces)
         self.checkpoints = Checkpoints(config, turn, peers, repair.record_server, applier, disk, recovered)
-        self.status = status = NodeStatus(sessions, clients, peers, cluster, repair, self.checkpoints, log_counters)
+        self.status = status = NodeStatus(
+            node, sessions, clients, peers, cluster, repair, self.checkpoints, log_counters
+        )
         self.reporter = Reporter(peers, status, process.timeline, process.on_report)
         feed = Source(peers, applier, self.checkpoints, repair)
         self.services = Services(
-            sessions, peers, cluster.time, status, self.deferred_applier, feed, process, nonces.request
+            node, sessions, reads, peers, cluster, status, deferred_applier, feed, process, self._pulse, nonces.request
         )
-        self.restart = Restart(sessions, repair.checkpoint_receiver, self.services.scheduler, self._stop_serving)
-        clients.intake.is_log_behind = self.services.is_log_behind
+        self.restart = Restart(node, sessions, repair.checkpoint_receiver, self.services.scheduler, self._stop_serving)
 
         self._followed_term, self._followed_leader = raft.term, raft.leader
         self._led_term = 0
@@ -288,7 +296,6 @@ class Node:
             self._led_term = 0
             self.sessions.lost_leadership_ms = self.current_turn.now_ms
         self.services.cancel_reads()
-        self.cluster.admission.cancel()
         self.services.on_leader_change()
         self.peers.on_change()
         self.disk.on_change()
@@ -318,18 +325,12 @@ class Node:
         for peer, message in output.messages:
             self.peers.send(peer, message)
         for ticket, seq in output.reads_ready:
-            self.cluster.admission.on_read_ready(ticket)
-            self.services.reads.on_ready(ticket, seq)
-            if self.services.readers.count:
-                self.services.readers.on_read_ready(ticket, seq)
-            if self.services.subscriptions.barriers.queue:
-                self.services.subscriptions.barriers.on_read_ready(ticket, seq)
-            if self.services.tracking.is_active:
-                self.services.tracking.probes.on_read_ready(ticket, seq)
+            self.services.reads.on_confirmed(self.read_barriers.confirm(ticket, seq), seq)
+            self.cluster.admission.send_targets()
         if output.disk_space_changed:
             self._check_disk()
-        if output.reads_canceled and self._is_leader_change_handled():
-            self.services.cancel_reads()  # The reads were canceled without a change of term or leader.
+        if output.reads_canceled and self._is_leader_change_handled():  # Only the role has changed.
+            self.services.cancel_reads()
         for peer, reason in output.drop_links:
             self.peers.drop(peer, reason)
         for after_seq in output.suspect_after:
@@ -358,8 +359,8 @@ class Node:
         self.services.leader.maybe_resume()
         if self.applier.keyspace.free_some():
             self.current_turn.outputs.wants_turn = True
-        if self.services.waits.pending:
-            self.services.waits.check()
+        if self.services.replica_waits.pending:
+            self.services.replica_waits.check()
         self.services.reads.on_applied(self.applier.applied_seq)
         leader = self.raft.leading
         if leader is not None and applied_before < leader.noop_seq <= self.applier.applied_seq:
@@ -382,7 +383,7 @@ class Node:
         self.clients.sweep()
         self.repair.sweep()
         self.checkpoints.sweep()
-        if self.services.leader.large_write is None:
+        if self.services.leader.long_writes.running is None:
             self.cluster.version.maybe_log(self.services.batches.propose_alone)
             self.checkpoints.maybe_log(self.services.batches.propose_alone, self.services.leader.take_freed())
         if self.sessions.is_drain_period_over():

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvnode import log_events
+from kvnode.node.context import NodeContext
 from kvnode.node.disk_ops import TruncateDivergedLog
 from kvnode.node.protocol.checkpoints import Behind
 from kvnode.node.repair.transfer import CheckpointReceiver
@@ -28,6 +29,7 @@ class Restart:
 
     def __init__(
         self,
+        node: NodeContext,
         sessions: Sessions,
         checkpoint_receiver: CheckpointReceiver,
         scheduler: Scheduler,
@@ -35,8 +37,8 @@ class Restart:
     ) -> None:
         """`follow` makes the node process its loss of leadership, and disconnect its waiters and subscribers."""
         self.is_over = False
-        self._turn = sessions.turn
-        self._raft = sessions.raft
+        self._turn = node.turn
+        self._raft = node.raft
         self._sessions = sessions
         self._checkpoint_receiver = checkpoint_receiver
         self._scheduler = scheduler

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvnode import log_events, versions
+from kvnode.node.context import NodeContext
 from kvnode.node.long_turns import Resend
 from kvnode.node.peers import wire
 from kvnode.node.peers.peers import Peers
@@ -39,11 +40,18 @@ class ScriptKills:
     """`poll` may call `kill_own` and `on_kill` in the middle of a turn."""
 
     def __init__(
-        self, sessions: Sessions, peers: Peers, poll: Callable[[], None], send_now: Resend, nonce: int
+        self,
+        node: NodeContext,
+        sessions: Sessions,
+        peers: Peers,
+        poll: Callable[[], None],
+        send_now: Resend,
+        nonce: int,
     ) -> None:
         self.poll = poll
         self.send_now = send_now
         self.is_polling = False
+        self._node = node
         self._sessions = sessions
         self._peers = peers
         self._last_run = nonce
@@ -76,7 +84,7 @@ class ScriptKills:
             self._own, self._killer = ScriptRunning(self._last_run, is_function), ""
         if self._killer:
             fields: dict[str, object] = {"script": name.decode(), "by": self._killer}
-            self._sessions.turn.log_event("warning", log_events.SCRIPT_KILLED, fields)
+            self._node.turn.log_event("warning", log_events.SCRIPT_KILLED, fields)
             raise ScriptStopped(f"ERR Script killed by user with {_command_for(self._own)}, and rolled back")
         self._announce(self._own)
 
@@ -87,14 +95,8 @@ class ScriptKills:
 
     def _announce(self, message: ScriptRunning | ScriptEnded) -> None:
         """Only a link that has carried a heartbeat is sure to have nothing queued that must come first."""
-        if self._sessions.keyspace.version >= versions.SCRIPT_KILL:
+        if self._node.keyspace.version >= versions.SCRIPT_KILL:
             self.send_now(dict.fromkeys(self._peers.sent_heartbeats, wire.encode(message)))
-
-    def describe_caller(self) -> bytes:
-        """Safety: A script may loop only for lack of a permission, which must not get other users' calls refused."""
-        caller = self._sessions.caller
-        rules = caller.permissions.text if caller.is_restricted and caller.permissions is not None else b""
-        return b"%d %b" % (caller.database, rules)
 
     def kill_own(self, is_function: bool, killer: str) -> None:
         """Have this node's script stop when `poll` returns. Raises CommandError."""
@@ -110,16 +112,16 @@ class ScriptKills:
 
     def kill_leaders(self, is_function: bool, pending: PendingReply) -> None:
         """Ask the leader to kill its script, and answer `pending` later. Raises CommandError."""
-        if self._sessions.keyspace.version < versions.SCRIPT_KILL:
+        if self._node.keyspace.version < versions.SCRIPT_KILL:
             raise CommandError(f"{NOT_BUSY} Below cluster version {versions.SCRIPT_KILL}, only the leader can tell.")
         self._peers.send(self._announcer, KillScript(_killable(self._leaders, is_function).run))
         self._waiting.append(pending)
 
     def _on_running(self, peer: str, running: ScriptRunning) -> None:
-        if peer == self._sessions.raft.leader:
+        if peer == self._node.raft.leader:
             if running != self._leaders:
                 self._finish(CommandError(UNKNOWN))
-            self._leaders, self._announcer, self._announced_ms = running, peer, self._sessions.turn.now_ms
+            self._leaders, self._announcer, self._announced_ms = running, peer, self._node.turn.now_ms
 
     def _on_ended(self, peer: str, ended: ScriptEnded) -> None:
         if self._leaders is not None and self._leaders.run == ended.run:
@@ -127,15 +129,14 @@ class ScriptKills:
 
     def sweep(self) -> None:
         """Forget the stopped calls that may run again, and a script whose leader is lost."""
-        sessions = self._sessions
-        sessions.applier.evaluation.scripts.stopped.sweep(sessions.turn.now_ms)
+        self._node.evaluation.host.scripts.stopped.sweep(self._node.turn.now_ms)
         if self._leaders is not None:
-            is_silent = sessions.turn.now_ms - self._announced_ms > sessions.config.request_timeout_ms
-            if is_silent or sessions.raft.leader != self._announcer:
+            is_silent = self._node.turn.now_ms - self._announced_ms > self._node.config.request_timeout_ms
+            if is_silent or self._node.raft.leader != self._announcer:
                 self._finish(CommandError(UNKNOWN))
 
     def _finish(self, reply: Reply) -> None:
         waiting, self._waiting, self._leaders = self._waiting, [], None
         for pending in waiting:
-            if pending.conditions and not pending.session.is_gone:
+            if pending.is_wanted:
                 self._sessions.answer(pending, reply)

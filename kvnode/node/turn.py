@@ -10,7 +10,11 @@ from kvnode.node.stats.incidents import Incidents
 
 COMMANDS_PER_TURN = 5_000
 """The work budget of a turn, about 20 ms. Once it is spent, the remaining clients are served in the next turn.
-Expensive work counts as several single-key commands (see sessions/session.py)."""
+The unit is one single-key command, about 4 microseconds."""
+SLICE_COST: Final = 1_000
+"""The cost of one slice of a long-running command."""
+WORDS_COST_SHIFT: Final = 8
+"""Incoming requests cost one unit per 256 bytes, because they may have many short arguments."""
 TURN_S: Final = 0.02
 FULL_TURN_BYTES: Final = 4 * 1024 * 1024
 """What a turn that spends its whole budget may have allocated besides input and replies, such as subscriptions."""
@@ -63,7 +67,7 @@ class Turn:
     def __init__(
         self, incidents: Incidents, now_ms: float, wall_ms: float = 0.0, stopwatch: Callable[[], float] = float
     ) -> None:
-        self._stopwatch = stopwatch
+        self.stopwatch = stopwatch
         self._timed_number = -1
         self._timed_since_s = 0.0
         self.now_ms = now_ms
@@ -91,7 +95,7 @@ class Turn:
         """Whether any budget is left. Call this before work of unknown cost, such as a script.
 
         The budget drops to 0 once TURN_S has passed since the first call in this turn."""
-        now_s = self._stopwatch()
+        now_s = self.stopwatch()
         if self._timed_number != self.number:
             self._timed_number, self._timed_since_s = self.number, now_s
         elif now_s - self._timed_since_s >= TURN_S:

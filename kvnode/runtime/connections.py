@@ -272,7 +272,7 @@ class ClientConnection(Connection):
         else:
             hub = self.hub
             self.loading = LoadingClient(hub.config, hub.access, hub.loading, self.transport, self.id, self.address)
-            self.loading.session.is_sentinel = self.is_sentinel
+            self.loading.session.info.is_sentinel = self.is_sentinel
             hub.loading[self.id] = self.loading
 
     def _announce(self, session: Session | None) -> None:

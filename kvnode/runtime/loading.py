@@ -23,10 +23,10 @@ from kvnode.node.commands.sentinel import turns_away
 from kvnode.node.commands.table import answer
 from kvnode.node.monitoring import info
 from kvnode.node.monitoring.counters import Baseline
-from kvnode.node.service.transactions import ABORTED, Queue
 from kvnode.node.sessions.gate import TOO_MUCH_INPUT, UNAUTHENTICATED_BYTES_MAX, Gate
+from kvnode.node.sessions.requests import ABORTED, Command, RequestBatch, Transaction
 from kvnode.node.sessions.sentinel_access import denial_of
-from kvnode.node.sessions.session import Command, RequestBatch, Session
+from kvnode.node.sessions.session import ClientSession, Session
 from kvnode.node.sessions.unavailable import must_wait
 from kvnode.node.stats.error_stats import ErrorStats
 from kvnode.reply import OK, CommandError, Reply
@@ -113,7 +113,7 @@ class LoadingClient(Host):
         self.all = all
         self.transport = transport
         self._is_answering = False  # The client that sends ACL LOAD gets its reply even if that removes its user.
-        self.session = Session(id, address, Requests(config.request_bytes_max, config.arguments_max), _now_ms())
+        self.session = ClientSession(id, address, Requests(config.request_bytes_max, config.arguments_max), _now_ms())
         self.baseline = BASELINE
         self.gate = Gate(config, access)
         self.gate.log_out(self.session, _now_ms())
@@ -125,9 +125,9 @@ class LoadingClient(Host):
 
     def close_if_overdue(self) -> None:
         session = self.session
-        if session.permissions is None and _now_ms() >= session.authenticate_by_ms:
+        if session.login.permissions is None and _now_ms() >= session.login.authenticate_by_ms:
             self.transport.abort()
-        elif session.unchecked and _now_ms() >= session.unchecked[0].deadline_ms:
+        elif session.input.unchecked and _now_ms() >= session.input.unchecked[0].deadline_ms:
             self.transport.close()
 
     def receive(self, data: bytes) -> None:
@@ -136,19 +136,19 @@ class LoadingClient(Host):
         Commands cannot be deferred to a later turn here, so all commands beyond ANSWER_BYTES_MAX get -LOADING.
         """
         session, refusal = self.session, _refusal()
-        session.heard_ms = _now_ms()
+        session.input.heard_ms = _now_ms()
         replies: list[bytes] = []
         left = ANSWER_BYTES_MAX
         self._is_answering = True
-        commands = session.requests.feed(data)
+        commands = session.input.requests.feed(data)
         for position, command in enumerate(commands):
-            if session.unchecked or self._must_wait(command):
+            if session.input.unchecked or self._must_wait(command):
                 self._keep_for_node(commands[position:], len(data))
                 break
             session.last_command = command
             reply: Reply = refusal
             if left > 0 or _is_select(command):
-                reply = self._answer(self.gate.check(session, command, session.heard_ms), refusal)
+                reply = self._answer(self.gate.check(session, command, session.input.heard_ms), refusal)
             replies.append(b"" if reply is NOTHING else session.encode(reply, 0))
             left -= COMMAND_BYTES + len(replies[-1])
             if session.is_ending:
@@ -156,11 +156,11 @@ class LoadingClient(Host):
         session.done += len(replies)
         session.trim_last_command()
         self._is_answering = False
-        if session.permissions is None and session.requests.buffered_bytes > UNAUTHENTICATED_BYTES_MAX:
-            session.requests.fail(TOO_MUCH_INPUT)
-        if session.requests.fault is not None and not session.is_ending:
-            if not session.unchecked:
-                replies.append(session.encode(CommandError(session.requests.fault), 0))
+        if session.login.permissions is None and session.input.requests.buffered_bytes > UNAUTHENTICATED_BYTES_MAX:
+            session.input.requests.fail(TOO_MUCH_INPUT)
+        if session.input.requests.fault is not None and not session.is_ending:
+            if not session.input.unchecked:
+                replies.append(session.encode(CommandError(session.input.requests.fault), 0))
             session.is_ending = True
         data = b"".join(replies)
         PROGRESS.errors.scan(data)
@@ -171,31 +171,33 @@ class LoadingClient(Host):
     def _must_wait(self, command: Command) -> bool:
         session = self.session
         return (
-            session.permissions is not None
-            and session.queue is None
+            session.login.permissions is not None
+            and session.transaction is None
             and not session.wants_errors
-            and not session.is_sentinel
+            and not session.info.is_sentinel
             and must_wait(command)
-            and not denial_of(session, session.permissions, resolve(command), command)  # A denial need not wait.
+            and not denial_of(session, session.login.permissions, resolve(command), command)  # A denial need not wait.
         )
 
     def _keep_for_node(self, commands: list[Command], size: int) -> None:
-        """Queue commands unchecked. The node passes them through its gate when it takes over the session."""
+        """Transaction commands unchecked. The node passes them through its gate when it takes over the session."""
         session, config = self.session, self.config
-        is_patient = not session.unchecked and resolve(commands[0]).subscribes and not config.close_when_unavailable
-        session.unchecked.append(
+        is_patient = (
+            not session.input.unchecked and resolve(commands[0]).subscribes and not config.close_when_unavailable
+        )
+        session.input.unchecked.append(
             RequestBatch(commands, inf if is_patient else _now_ms() + config.request_timeout_ms, size)
         )
-        session.queued_bytes += size
-        session.is_ending |= session.queued_bytes > KEPT_BYTES_MAX
+        session.input.queued_bytes += size
+        session.is_ending |= session.input.queued_bytes > KEPT_BYTES_MAX
 
     def _answer(self, command: Command, refusal: CommandError) -> Reply:
-        queue: Queue | None = self.session.queue
+        queue = self.session.transaction
         try:
             if isinstance(command, Refused):
                 self.session.is_ending |= command.closes
                 if command.ends_transaction:
-                    self.session.queue = None
+                    self.session.transaction = None
                 raise CommandError(command.text)
             spec = resolve(command)
             if is_eval(command):  # The client may send only the SHA1 from now on.
@@ -214,7 +216,7 @@ class LoadingClient(Host):
                 queue.fault = ABORTED
             return error
 
-    def _transact(self, queue: Queue | None, name: str, refusal: CommandError) -> Reply:
+    def _transact(self, queue: Transaction | None, name: str, refusal: CommandError) -> Reply:
         """Accept MULTI and reject the commands inside the transaction, as Redis does.
 
         Safety: MULTI itself must not be rejected. Loading could finish before the following commands arrive, and the
@@ -222,13 +224,13 @@ class LoadingClient(Host):
         """
         session = self.session
         if name == "MULTI" and queue is None:
-            session.queue = Queue(session.database)
+            session.transaction = Transaction(session.database)
             return OK
         if queue is None:
             raise CommandError(f"ERR {name} without MULTI")
         if name not in ("EXEC", "DISCARD"):
             raise refusal
-        session.queue = None
+        session.transaction = None
         return OK if name == "DISCARD" else CommandError(queue.fault) if queue.fault else refusal
 
     # Methods required by Host

@@ -99,7 +99,7 @@ class Runtime:
         if self.hub.node is None:
             PROGRESS.why = SET_ASIDE
         else:
-            self.hub.node.sessions.stats.errors.take(PROGRESS.errors)
+            self.hub.node.context.stats.errors.take(PROGRESS.errors)
             BASELINE.on_log_reopened()
         self.over = self.loop.create_future()
         self._log = log

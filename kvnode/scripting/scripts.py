@@ -24,11 +24,7 @@ class Scripts:
     """Compiles, caches and runs scripts. The least recently used script is evicted first.
 
     `clock`, `stopwatch` and `pulse` are described in ScriptClock. A script may keep half of `memory_max` bytes, and may
-    allocate up to twice `memory_max` between two checks.
-
-    A long script calls `on_long` at intervals, with its name and whether it is a function, and then `on_long_end`.
-    `on_long` kills it by raising ScriptStopped. `get_caller` returns what else distinguishes calls, such as a database.
-    """
+    allocate up to twice `memory_max` between two checks."""
 
     def __init__(
         self,
@@ -47,9 +43,6 @@ class Scripts:
         self._bytes = 0
         self._scripts: OrderedDict[bytes, Script] = OrderedDict()
         self._shas: dict[bytes, bytes] = {}  # By source, so that each source is hashed only once.
-        self.on_long: Callable[[bytes, bool], None] = lambda name, is_function: None
-        self.on_long_end: Callable[[], None] = lambda: None
-        self.get_caller: Callable[[], bytes] = bytes
         self.stopped = StoppedCalls()
         self._running: bytes | None = None  # the name of the running script
         self._is_function = self._is_long = False
@@ -113,16 +106,17 @@ class Scripts:
             self._running = None
             if self._is_long:
                 self._is_long = False
-                self.on_long_end()
+                self.host.on_long_end()
 
     def _identify(self, script: Script, name: bytes, keys: list[bytes], args: list[bytes]) -> list[bytes]:
         """A function may run again as soon as its library has been corrected."""
-        return [self.get_caller(), name, script.source if script.is_library else b"", b"%d" % len(keys), *keys, *args]
+        source = script.source if script.is_library else b""
+        return [self.host.describe_caller(), name, source, b"%d" % len(keys), *keys, *args]
 
     def _poll(self) -> None:
         if self._running is not None:
             self._is_long = True
-            self.on_long(self._running, self._is_function)
+            self.host.on_long(self._running, self._is_function)
 
     def library_name(self, source: bytes) -> bytes:
         return library_name(source)

@@ -103,6 +103,13 @@ def version_of(args: list[bytes]) -> int:
     return max([0 if spec is None else spec.version for spec in (find(names[0]), find_full(b"|".join(names)))])
 
 
+def try_resolve(args: list[bytes]) -> CommandSpec | None:
+    try:
+        return resolve(args)
+    except CommandError:
+        return None
+
+
 def wrong_arity(command: CommandSpec) -> CommandError:
     prefix = "EXECABORT Transaction discarded because of:" if command.name == "EXEC" else "ERR"
     return CommandError(f"{prefix} wrong number of arguments for '{command.name.lower()}' command")

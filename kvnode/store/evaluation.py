@@ -14,6 +14,7 @@ from kvnode import versions
 from kvnode.reply import CommandAborted
 from kvnode.store import events
 from kvnode.store.effects import FIELD_BYTES, Entry, split
+from kvnode.store.host import EvaluationHost
 from kvnode.store.journal import OPEN, STEP, Batch
 from kvnode.store.keyspace import DATABASE_EFFECTS, EFFECTS, KEY_EFFECTS, KeySpace
 from kvnode.store.memory_limit import MemoryLimit
@@ -30,6 +31,7 @@ IN_BYTES: Final = 5  # what the log needs to name an effect's database
 PADDING_SHIFT: Final = 4
 """Padding counts toward the size of a batch at 1/16, so that a transaction can still create several large bitmaps."""
 
+Run = Callable[["Evaluation", list[bytes], bool, bool], Any]
 Savepoint = tuple[int, int, int, int, int]
 """A position in the open batch: its numbers of journal items and effects, `bytes`, `event_bytes`, `function_calls`."""
 
@@ -47,16 +49,18 @@ class Evaluation(View):
 
     effects: list[Entry]
 
-    def __init__(self, keyspace: KeySpace) -> None:
+    def __init__(
+        self, keyspace: KeySpace, host: EvaluationHost, run: Run, grows: Callable[[list[bytes]], bool]
+    ) -> None:
+        """`run` runs a command inside a transaction or script. `grows` tells whether that may add data (running.py)."""
         super().__init__(keyspace)
+        self.host, self.run, self.grows = host, run, grows
         self.journal = keyspace.journal
         self.watches = keyspace.watches
         self.effects = []
         self.bytes = 0
         self.event_bytes = 0
         """The part of `bytes` that keyspace notifications take."""
-        self.admit_events: Callable[[int], bool] = lambda size: True
-        """Tells whether the disk has space for notifications of this size."""
         self._dropped_at = 0  # what `bytes` was when the open batch ran out of space for notifications
         self.expired_keys = 0
         self.memory_limit = MemoryLimit(keyspace)
@@ -65,21 +69,6 @@ class Evaluation(View):
         """The CPU time that scripts have used since the node last reset this, for the slow log."""
         self.is_partial = False
         """Whether a command that runs in slices has started and not finished."""
-        self.why_not_version: Callable[[int], str] = lambda version: ""
-        """Returns why entries that need this cluster version cannot be logged yet, or "" if they can."""
-        self.stopwatch: Callable[[], float] = float
-        """Returns seconds, and decides when a transaction yields."""
-        self.pulse: Callable[[], None] = lambda: None
-        """Keeps heartbeats going during work that cannot yield."""
-        self.count_subscribers: Callable[[bytes, bool], int] = lambda channel, is_shard: 0
-        self.run: Any = None
-        """Runs a command inside a transaction or script (running.py)."""
-        self.grows: Callable[[list[bytes]], bool] = bool
-        """Tells whether such a command may add data (running.py)."""
-        self.scripts: Any = None
-        """Compiles and runs scripts (scripting/scripts.py)."""
-        self.check_script_call: Callable[[Any, list[bytes]], None] = lambda spec, command: None
-        """Raises CommandError if the user whose script is running may not call the command."""
         self.caller_scripts = RecentScripts()
         """The scripts of the connection whose command is running."""
         self.function_calls = 0
@@ -89,6 +78,9 @@ class Evaluation(View):
     def __repr__(self) -> str:
         return f"Evaluation open={len(self.effects)} of {self.keyspace!r}"
 
+    def pulse(self) -> None:
+        self.host.pulse()
+
     # Effects
 
     def require_version_1(self) -> None:
@@ -97,7 +89,7 @@ class Evaluation(View):
 
     def require_version(self, version: int) -> None:
         """Raise NotYet while a member may not support a cluster version. Call this before a command's first effect."""
-        if self.keyspace.version < version and (reason := self.why_not_version(version)):
+        if self.keyspace.version < version and (reason := self.host.why_not_version(version)):
             raise NotYet(f"CLUSTERDOWN {reason}; the command was not applied")
 
     def apply(self, effect: Entry, is_replacement: bool = False) -> Any:
@@ -231,7 +223,7 @@ class Evaluation(View):
         if self._dropped_at:
             return
         before, size = self.bytes, EFFECT_BYTES + len(channel) + len(message)
-        if self.event_bytes + size <= events.BATCH_BYTES_MAX and self.admit_events(size):
+        if self.event_bytes + size <= events.BATCH_BYTES_MAX and self.host.admit_events(size):
             self.apply(("PUBLISH", channel, message))
         else:
             self.apply(("PUBLISH", events.DROPPED, b""))
@@ -274,7 +266,7 @@ class Evaluation(View):
         """Safety: A library's Lua variables must not remember a call whose writes were rolled back."""
         if self.function_calls != function_calls:
             self.function_calls = 0
-            self.scripts.reset_libraries()
+            self.host.scripts.reset_libraries()
 
     # Batches
 
@@ -303,7 +295,7 @@ class Evaluation(View):
 
     def undo_some(self, count: int) -> bool:
         """Undo up to `count` steps of a rollback, or fewer if they take long. Return whether more remain."""
-        until_s = self.stopwatch() + UNDO_S
+        until_s = self.host.stopwatch() + UNDO_S
         while self._undoing:
             steps = self._undoing[-1].steps
             stride = min(count, UNDO_STRIDE, len(steps) // STEP)
@@ -311,6 +303,6 @@ class Evaluation(View):
             count -= stride
             if not steps:
                 self._undoing.pop()
-            if count <= 0 or self.stopwatch() >= until_s:
+            if count <= 0 or self.host.stopwatch() >= until_s:
                 break
         return bool(self._undoing)

@@ -15,7 +15,6 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.databases import parse_database
 from kvnode.store.execution.slicing import LongCommand, Slices
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, WRITE, CommandSpec, is_common_reply
-from kvnode.store.keyspace import KeySpace
 from kvnode.store.table import SPREAD_MIN, free_some
 
 EFFECTS_MAX: Final = 3_000_000
@@ -37,14 +36,6 @@ SIMPLE: Final[dict[str, Callable[[Evaluation, list[bytes]], Reply]]] = {
     "TIME": lambda store, args: [b"%d" % (store.now_ms // 1000), b"%d" % (store.now_ms % 1000 * 1000)],
 }
 """The session commands that scripts may call."""
-
-
-def evaluation_of(keyspace: KeySpace) -> Evaluation:
-    """Return an evaluation that can run transactions and scripts."""
-    evaluation = Evaluation(keyspace)
-    evaluation.run = run
-    evaluation.grows = grows
-    return evaluation
 
 
 def run(store: Evaluation, command: list[bytes], is_script: bool, may_write: bool) -> Reply | LongCommand:
@@ -230,7 +221,7 @@ def _resolve_for_script(store: Evaluation, command: list[bytes], may_write: bool
         raise CommandError(f"ERR {known if find(command[0]) else 'Unknown Redis command called from script'}") from None
     if (spec.evaluate is None or len(spec.internal_name) or spec.group == "scripting") and spec.name not in SIMPLE:
         raise CommandError("ERR This Redis command is not allowed from script")
-    store.check_script_call(spec, command)
+    store.host.check_script_call(spec, command)
     if spec.kind is WRITE and not may_write:
         raise CommandError("ERR Write commands are not allowed from read-only scripts.")
     return spec

@@ -39,7 +39,7 @@ from kvnode.net.refused import Refused
 from kvnode.net.replies import RESP2, RESP3, encode
 from kvnode.net.requests import Requests
 from kvnode.node.feed.request import Request
-from kvnode.node.service.transactions import ABORTED, QUEUED
+from kvnode.node.sessions.requests import ABORTED, QUEUED
 from kvnode.reply import OK, CommandError
 from kvnode.scripting.scripts import Scripts
 from kvnode.store.command_table import resolve
@@ -48,9 +48,9 @@ from kvnode.store.execution.slicing import finish
 from kvnode.store.execution.spec import CommandSpec, Kind
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
-from kvnode.store.running import evaluation_of
 from tests.checker.commands import ROWS_WITHOUT_FEED, SETTING, CommandGenerator
 from tests.checker.multi_state import ANY_ERROR, MultiState
+from tests.support.store.hosts import new_evaluation
 
 NOT_APPLIED = ("CLUSTERDOWN ", "LOADING ", "MISCONF ", "ERR max number of clients")
 ANYTHING: Final[Any] = object()
@@ -154,8 +154,8 @@ class Conversation:
         self._parser = Requests(request_bytes_max)
         self._reader = hiredis.Reader()
         self.keyspace = KeySpace(limits)
-        self._evaluation = evaluation_of(self.keyspace)
-        self._evaluation.scripts = Scripts(SCRIPT_MS_MAX, SCRIPT_BYTES_MAX, lambda: 0.0)
+        self._evaluation = new_evaluation(self.keyspace)
+        self._evaluation.host.scripts = Scripts(SCRIPT_MS_MAX, SCRIPT_BYTES_MAX, lambda: 0.0)
         self._multi = MultiState()
         self._key_generation = 0
         self._generator = CommandGenerator(random, b"%b0." % prefix)

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import kvnode.node.commands.table  # noqa: F401 - This adds the session commands to the table.
 from kvnode.net.refused import Refused
-from kvnode.node.service.transactions import QUEUED
+from kvnode.node.sessions.requests import QUEUED
 from kvnode.reply import OK, CommandError
 from kvnode.store.command_table import find, resolve
 

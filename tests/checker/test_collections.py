@@ -15,13 +15,13 @@ import pytest
 import kvnode.node.commands.table  # noqa: F401 - This adds XGROUP to the table.
 from kvnode.net.replies import RESP2, RESP3, encode
 from kvnode.store.keyspace import KeySpace
-from kvnode.store.running import evaluation_of
 from tests.checker import brute_force, collection_log, collection_models, history, witness
 from tests.checker.collection_models import KINDS, Collections, may_write, normalize, words
 from tests.checker.collection_workloads import MEMBERS, Queues, Sets, SortedSets, Streams, collection_workloads
 from tests.checker.history import FAIL, OK, UNKNOWN, Error, History, Operation
 from tests.checker.simulated import Run, schedule_operations
 from tests.checker.verdict import Outcome
+from tests.support.store.hosts import new_evaluation
 
 STEPS_PER_OPERATION_MAX = 20
 
@@ -42,7 +42,7 @@ def simulate(seed: int, workloads: list[Any], operations: int, processes: int = 
         if effect < inf:
             effects.append((effect, random.random(), number, workload.database))
     keyspace, reader, log = KeySpace(), hiredis.Reader(), []
-    store = evaluation_of(keyspace)
+    store = new_evaluation(keyspace)
     for _, _, number, database in sorted(effects):
         operation = recorded[number]
         keyspace.select(database)

@@ -10,12 +10,12 @@ from hypothesis import strategies as st
 
 from kvnode.reply import CommandError, Status
 from kvnode.store.command_table import resolve
-from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.spec import Kind as CommandKind
 from kvnode.store.keyspace import KeySpace
 from tests.checker import linearizable, witness
 from tests.checker.history import OK, Error, Operation
 from tests.checker.models import KINDS, evaluate, may_write, words
+from tests.support.store.hosts import new_evaluation
 
 KEYS = st.sampled_from([b"a", b"b", b"c"])
 VALUES = st.sampled_from([b"", b"x", b"7", b"-3", b"9223372036854775807", b"01", b"99999999999999999999999"])
@@ -57,7 +57,7 @@ def test_models_agree_with_the_store(commands: list[tuple[str, Any, Any]]) -> No
     keyspace = KeySpace()
     state: dict[bytes, bytes] = {}
     for kind, key, argument in commands:
-        evaluation = Evaluation(keyspace)
+        evaluation = new_evaluation(keyspace)
         request = words(kind, key, argument)
         row = resolve(request)
         try:

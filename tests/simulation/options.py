@@ -20,7 +20,7 @@ from kvnode.node.feed import readers as feed_readers
 from kvnode.node.forwarding import sender
 from kvnode.node.peers import tail
 from kvnode.node.pubsub import subscriptions
-from kvnode.node.service import batches, executor, follower, leader, reads
+from kvnode.node.service import batches, common_steps, executor, follower, reads
 from kvnode.node.sessions import intake, memory, session, sessions
 from kvnode.node.tracking import changes as recent_changes
 from kvnode.node.tracking import tracking
@@ -192,7 +192,7 @@ class Options:
             (sender, "FORWARD_BYTES_MAX", self.forward_bytes_max),
             (executor, "UNLOGGED_BYTES_MAX", min(reply_bytes_max, session.UNLOGGED_BYTES_MAX)),
             (reads, "REPLY_BYTES_MAX", reply_bytes_max),
-            (leader, "REPLY_BYTES_MAX", reply_bytes_max),
+            (common_steps, "REPLY_BYTES_MAX", reply_bytes_max),
             (executor, "REPLY_BYTES_MAX", reply_bytes_max),
             (keys, "RENAME_COPIES_BYTES_MAX", 4),
             (sessions, "REPLY_BYTES_MAX", reply_bytes_max),

@@ -205,7 +205,9 @@ def _is_idle(node: Node, session_id: int, call: Call, events: list[ev.Event]) ->
         return waiter.attempt is None or not waiter.attempt.pending_replies
     session = node.sessions.clients.get(session_id)
     if session is not None and any(call.command in batch.commands[batch.position :] for batch in session.batches):
-        return not any(call.command in other.commands for other in session.pending_replies) and session.queue is None
+        return (
+            not any(call.command in other.commands for other in session.pending_replies) and session.transaction is None
+        )
     data = hiredis.pack_command(tuple(call.command))
     return any(kind is ev.CLIENT_BYTES and args[0] == session_id and data in args[1] for kind, args in events)
 

@@ -10,9 +10,10 @@ from kvnode.store.command_table import resolve
 from kvnode.store.execution.spec import WRITE
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import DEFAULT_LIMITS
-from kvnode.store.running import evaluation_of, run_in_slices
+from kvnode.store.running import run_in_slices
 from kvnode.store.types.registry import effects_of
 from tests.support.key_space import committed_content, content
+from tests.support.store.hosts import new_evaluation
 
 
 def words(*args):
@@ -41,7 +42,7 @@ class Leader:
     """A leader's store, and a follower that applies each record when it is committed."""
 
     def __init__(self, limits=DEFAULT_LIMITS, evaluation=None, version=0):
-        self.evaluation = evaluation_of(KeySpace(limits)) if evaluation is None else evaluation
+        self.evaluation = new_evaluation(KeySpace(limits)) if evaluation is None else evaluation
         self.keyspace = self.evaluation.keyspace
         self.keyspace.raise_version(version)
         self.follower = KeySpace(limits)

@@ -10,20 +10,30 @@ from kvnode.node.cluster.cluster_time import ClusterTime
 from kvnode.node.cluster.cluster_version import ClusterVersion
 from kvnode.node.cluster.split_guard import SplitGuard
 from kvnode.node.cluster.voter_admission import VoterAdmission
+from kvnode.node.context import NodeContext
 from kvnode.node.disk_ops import SaveJoined
 from kvnode.node.nonces import Nonces
 from kvnode.node.peers.peers import Peers
+from kvnode.node.read_barriers import ReadBarriers
 from kvnode.node.sessions.sessions import Sessions
 
 
 class Cluster:
-    def __init__(self, sessions: Sessions, peers: Peers, recovered: Recovered, nonces: Nonces) -> None:
-        config, turn, applier = sessions.config, sessions.turn, sessions.applier
+    def __init__(
+        self,
+        node: NodeContext,
+        sessions: Sessions,
+        reads: ReadBarriers,
+        peers: Peers,
+        recovered: Recovered,
+        nonces: Nonces,
+    ) -> None:
+        config, turn, applier = node.config, node.turn, node.applier
         self.time = ClusterTime(
             turn, peers, peers.clocks, applier.keyspace, recovered.time_ms, nonces.request, sessions.retry_waiting
         )
         self.split_guard = SplitGuard(config, turn, peers)
-        self.admission = VoterAdmission(config, turn, peers, self.split_guard, recovered.identity, nonces.admission)
+        self.admission = VoterAdmission(node, reads, peers, self.split_guard, recovered.identity, nonces.admission)
         self.version = ClusterVersion(config, turn, peers, applier, nonces.cluster_identity)
         self._config, self._turn, self._peers = config, turn, peers
         self._has_joined = recovered.identity.has_joined

@@ -46,7 +46,6 @@ class ClusterVersion:
         self._reported = self._keyspace.version
         self._target = 0  # the version that all members have advertised since `_target_since_ms`
         self._target_since_ms = turn.now_ms
-        applier.evaluation.why_not_version = self.why_not_version
         self._warn_if_not_held()
 
     def _warn_if_not_held(self) -> None:

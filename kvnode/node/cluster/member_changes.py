@@ -12,9 +12,9 @@ from dataclasses import replace
 from kvnode import log_events, versions
 from kvnode.config.members import ConfigError, Member, check_new_member, parse_member
 from kvnode.membership import Membership
+from kvnode.node.context import NodeContext
 from kvnode.node.peers.contacts import logged_members
 from kvnode.node.peers.peers import Peers
-from kvnode.node.sessions.sessions import Sessions
 from kvnode.raft.leader import NON_VOTER, Leader
 from kvnode.reply import CommandError
 from kvnode.store.effects import Entry
@@ -24,13 +24,17 @@ class MemberChanges:
     """`propose` logs an entry in a record of its own. It may be called only while `can_propose` returns True."""
 
     def __init__(
-        self, sessions: Sessions, peers: Peers, propose: Callable[[Entry], None], can_propose: Callable[[], bool]
+        self,
+        node: NodeContext,
+        peers: Peers,
+        propose: Callable[[Entry], None],
+        can_propose: Callable[[], bool],
     ) -> None:
-        self._config = sessions.config
-        self._turn = sessions.turn
-        self._raft = sessions.raft
-        self._disk = sessions.disk
-        self._evaluation = sessions.applier.evaluation
+        self._config = node.config
+        self._turn = node.turn
+        self._raft = node.raft
+        self._disk = node.disk
+        self._evaluation = node.evaluation
         self._peers = peers
         self._propose = propose
         self._can_propose = can_propose
@@ -146,7 +150,7 @@ class MemberChanges:
             raise CommandError(self._disk.refusal)
         if leader.is_transferring or not self._can_propose():
             return False
-        if reason := self._evaluation.why_not_version(versions.MEMBERSHIP):
+        if reason := self._evaluation.host.why_not_version(versions.MEMBERSHIP):
             raise CommandError(f"TRYAGAIN {reason}")
         if not leader.may_change_members:
             raise CommandError("TRYAGAIN the previous change of members is not committed yet")

@@ -48,13 +48,13 @@ from math import inf
 from typing import Final
 
 from kvnode import log_events, versions
-from kvnode.config.config import Config
 from kvnode.log.identity import EMPTY_ORIGIN, Identity, is_restored_at
 from kvnode.node.cluster.split_guard import SplitGuard
+from kvnode.node.context import NodeContext
 from kvnode.node.disk_ops import SaveJoined, SaveOrigin
 from kvnode.node.peers.peers import Peers
 from kvnode.node.protocol.cluster import AdmissionAnswer, AdmissionQuestion, AdmissionTarget, MembersTarget
-from kvnode.node.turn import Turn
+from kvnode.node.read_barriers import ReadBarrier, ReadBarriers
 
 ASK_INTERVAL_MS: Final = 200.0
 
@@ -65,8 +65,9 @@ class VoterAdmission:
     `should_persist` tells the node to persist its voter status, after the hard state that Raft has queued."""
 
     def __init__(
-        self, config: Config, turn: Turn, peers: Peers, guard: SplitGuard, identity: Identity, nonce: int
+        self, node: NodeContext, reads: ReadBarriers, peers: Peers, guard: SplitGuard, identity: Identity, nonce: int
     ) -> None:
+        config, turn = node.config, node.turn
         self._guard = guard
         self.raft = peers.raft
         self.is_done = peers.links.has_vote = peers.raft.may_vote
@@ -92,7 +93,8 @@ class VoterAdmission:
         self._terms: dict[str, int] = {}
         self._target: MembersTarget | None = None
         self._ask_due_ms = turn.now_ms
-        self._asked_by: list[tuple[int, str, MembersTarget]] = []  # (ticket, member, its target)
+        self._asked_by: list[tuple[ReadBarrier, str, MembersTarget]] = []  # (barrier, member, its target)
+        self._read_barriers = reads
 
     # The non-voter
 
@@ -219,23 +221,19 @@ class VoterAdmission:
         if raft.leading is None or peer not in raft.peers:
             return
         raft.leading.note_non_voter(peer)
-        ticket = None if raft.is_changing_members else raft.read()
-        if ticket is not None:
+        if not raft.is_changing_members and not (barrier := self._read_barriers.request()).is_canceled:
             target = MembersTarget(question.nonce, raft.term, raft.commit_seq, membership.seq, list(membership.voters))
-            self._asked_by.append((ticket, peer, target))
+            self._asked_by.append((barrier, peer, target))
 
-    def on_read_ready(self, ticket: int) -> None:
+    def send_targets(self) -> None:
         """Send the targets for which a quorum has now confirmed this leader. Non-voters do not count toward it."""
         if not self._asked_by:
             return
-        for number, peer, target in self._asked_by:
-            if number > ticket or target.members_seq != self.raft.membership.seq:
+        for barrier, peer, target in self._asked_by:
+            if not barrier.is_confirmed or target.members_seq != self.raft.membership.seq:
                 continue
             if target.members_seq or self._compatibility.cluster_version() >= versions.MEMBERSHIP:
                 self._peers.send(peer, target)
             else:
                 self._peers.send(peer, AdmissionTarget(target.nonce, target.term, target.seq))
-        self._asked_by = [asked for asked in self._asked_by if asked[0] > ticket]
-
-    def cancel(self) -> None:
-        self._asked_by.clear()
+        self._asked_by = [asked for asked in self._asked_by if not (asked[0].is_confirmed or asked[0].is_canceled)]

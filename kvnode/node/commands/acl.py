@@ -17,7 +17,8 @@ from kvnode.access.permissions import Selector
 from kvnode.access.rules import AclError, describe
 from kvnode.access.users import User
 from kvnode.node.commands.host import Host
-from kvnode.node.sessions.session import Command, Session
+from kvnode.node.sessions.requests import Command
+from kvnode.node.sessions.session import Session
 from kvnode.reply import OK, CommandError, Members, Reply
 from kvnode.store.command_table import all_commands, find, find_full, resolve
 from kvnode.store.commands.sorted_sets.scores import score_reply
@@ -44,7 +45,7 @@ def _optional_argument(args: Command) -> bytes | None:
 
 @command("ACL|WHOAMI", "session loading @none", "Return the name of this connection's user")
 def acl_whoami(host: Host, session: Session, args: Command) -> Reply:
-    return session.username
+    return session.login.username
 
 
 @command(

@@ -7,7 +7,8 @@ from typing import Final
 from kvnode import versions
 from kvnode.node.commands.host import CommandContext, Host, NodeHost
 from kvnode.node.sessions.description import describe
-from kvnode.node.sessions.session import Command, Session
+from kvnode.node.sessions.requests import Command
+from kvnode.node.sessions.session import Session
 from kvnode.reply import OK, CommandError, Reply, Verbatim
 from kvnode.store.execution.arguments import keyword, parse_int64, printable, syntax_error
 from kvnode.store.execution.slicing import LongCommand
@@ -120,11 +121,11 @@ def _chosen(among: list[Session], option: bytes, value: bytes, me: Session, cont
             return _of_type(among, value)
         case b"ADDR":
             address = value.decode("utf-8", "surrogateescape")
-            return [each for each in among if each.address == address]
+            return [each for each in among if each.info.address == address]
         case b"LADDR":
             return among if value == context.config.me.client_address.encode() else []
         case b"USER":
-            return [each for each in among if each.username == value]
+            return [each for each in among if each.login.username == value]
         case b"MAXAGE":
             age_s = parse_int64(value, "ERR maxage is not an integer or out of range")
             if age_s < 1:

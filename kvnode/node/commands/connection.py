@@ -8,7 +8,8 @@ from kvnode.access.users import DEFAULT
 from kvnode.net.replies import RESP2
 from kvnode.node.commands.host import Host
 from kvnode.node.monitoring import info
-from kvnode.node.sessions.session import Command, Session
+from kvnode.node.sessions.requests import Command
+from kvnode.node.sessions.session import Session
 from kvnode.reply import OK, CommandError, Reply, Status
 from kvnode.store.execution.arguments import keyword, printable, syntax_error
 from kvnode.store.execution.databases import parse_database
@@ -68,7 +69,7 @@ def quit_(host: Host, session: Session, args: Command) -> Reply:
 def reset(host: Host, session: Session, args: Command) -> Reply:
     host.unsubscribe_all(session)
     session.reset()
-    session.name = b""
+    session.info.name = b""
     host.gate.log_out(session, host.context().now_ms)
     return Status("RESET")
 
@@ -95,7 +96,7 @@ def hello(host: Host, session: Session, args: Command) -> Reply:
                 raise CommandError("ERR Protocol version is not an integer or out of range")
             raise CommandError("NOPROTO unsupported protocol version")
         protocol = int(args[1])
-    name, credentials = session.name, None
+    name, credentials = session.info.name, None
     while options:
         option = keyword(options[0])
         if option == b"SETNAME" and len(options) >= 2:
@@ -110,16 +111,16 @@ def hello(host: Host, session: Session, args: Command) -> Reply:
     context = host.context()
     if credentials is not None:
         host.gate.log_in(session, *credentials, context.now_ms)
-    elif session.permissions is None:
+    elif session.login.permissions is None:
         raise CommandError(HELLO_NEEDS_AUTH)
-    session.protocol, session.name = protocol, name
+    session.protocol, session.info.name = protocol, name
     role = b"master" if host.reported_role(session).says_master else b"replica"
     return {
         b"server": b"redis",
         b"version": info.REDIS_VERSION.encode(),
         b"proto": protocol,
         b"id": session.id,
-        **({b"mode": b"sentinel"} if session.is_sentinel else {b"mode": b"standalone", b"role": role}),
+        **({b"mode": b"sentinel"} if session.info.is_sentinel else {b"mode": b"standalone", b"role": role}),
         b"modules": [],
     }
 
@@ -154,12 +155,12 @@ def client_id(host: Host, session: Session, args: Command) -> Reply:
 
 @command("CLIENT|GETNAME", "session loading", "Return this connection's name")
 def client_getname(host: Host, session: Session, args: Command) -> Reply:
-    return session.name or None
+    return session.info.name or None
 
 
 @command("CLIENT|SETNAME connection-name", "session loading", "Give this connection a name")
 def client_setname(host: Host, session: Session, args: Command) -> Reply:
-    session.name = _connection_name(args[2])
+    session.info.name = _connection_name(args[2])
     return OK
 
 
@@ -171,7 +172,7 @@ def client_setinfo(host: Host, session: Session, args: Command) -> Reply:
     if not _is_name(args[3]):
         name = attribute.decode().lower()
         raise CommandError(f"ERR {name} cannot contain spaces, newlines or special characters.")
-    session.library[attribute] = args[3]
+    session.info.library[attribute] = args[3]
     return OK
 
 
@@ -190,12 +191,12 @@ def accept_on_off(host: Host, session: Session, args: Command) -> Reply:
 def client_reply(host: Host, session: Session, args: Command) -> Reply:
     mode = keyword(args[2])
     if mode == b"ON":
-        session.is_silent = session.skips_reply = False
+        session.output.is_silent = session.output.skips_reply = False
         return OK
     if mode == b"OFF":
-        session.is_silent = True
+        session.output.is_silent = True
     elif mode == b"SKIP":
-        session.skips_reply = True
+        session.output.skips_reply = True
     else:
         raise syntax_error()
     return NOTHING

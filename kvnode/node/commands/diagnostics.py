@@ -7,7 +7,8 @@ from typing import Any, Final
 
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.monitoring import info
-from kvnode.node.sessions.session import Command, Session
+from kvnode.node.sessions.requests import Command
+from kvnode.node.sessions.session import Session
 from kvnode.reply import OK, CommandError, Reply, Verbatim
 from kvnode.store.digest import digest
 from kvnode.store.execution.arguments import parse_int64
@@ -98,7 +99,7 @@ def latency_histogram(host: NodeHost, session: Session, args: Command) -> Reply:
 @command("MEMORY|STATS", "session @none", "Return this node's memory usage and key count")
 def memory_stats(host: NodeHost, session: Session, args: Command) -> Reply:
     """Return the subset of Redis's fields that kvnode tracks."""
-    memory: dict[str, Any] = dict(info.memory(host.sessions.config))
+    memory: dict[str, Any] = dict(info.memory(host.node.config))
     return {
         "peak.allocated": memory["used_memory_peak"],
         "total.allocated": memory["used_memory"],

@@ -10,7 +10,8 @@ from kvnode.net.replies import RESP3
 from kvnode.node.commands.host import Host, NodeHost
 from kvnode.node.commands.sentinel import announced_address
 from kvnode.node.pubsub.subscriptions import push
-from kvnode.node.sessions.session import Command, Session
+from kvnode.node.sessions.requests import Command
+from kvnode.node.sessions.session import Session
 from kvnode.reply import Reply
 from kvnode.store.execution.spec import command
 
@@ -21,28 +22,28 @@ from kvnode.store.execution.spec import command
     "Return the cluster's identity and members, or null if they are not known yet. In RESP3, also push each change",
 )
 def client_members(host: Host, session: Session, args: Command) -> Reply:
-    session.follows_members = True
+    session.info.follows_members = True
     return _describe(host, session) if isinstance(host, NodeHost) else None
 
 
 def announce_members(host: NodeHost) -> None:
     """Push the members if they have changed. The node calls this periodically."""
-    sessions, raft = host.sessions, host.sessions.raft
-    state = host.status.cluster_identity(), raft.memberships[0].seq, raft.membership, sessions.config.members
+    sessions, raft = host.sessions, host.node.raft
+    state = host.status.cluster_identity(), raft.memberships[0].seq, raft.membership, host.node.config.members
     if state == sessions.announced_members:
         return
     sessions.announced_members = state
     for session in sessions.clients.values():
-        is_listening = session.follows_members and session.protocol == RESP3 and not session.is_ending
+        is_listening = session.info.follows_members and session.protocol == RESP3 and not session.is_ending
         if is_listening and (members := _describe(host, session)) is not None:
             data = push([b"members", members], RESP3)
             sessions.bytes_sent += len(data)
-            sessions.turn.outputs.client_writes.append((session.id, data))
+            host.node.turn.outputs.client_writes.append((session.id, data))
 
 
 def _describe(host: NodeHost, session: Session) -> Reply:
     """`addr` and `laddr` are the ends of the connection, from which a client can tell that it is behind a proxy."""
-    config, raft, identity = host.sessions.config, host.sessions.raft, host.status.cluster_identity()
+    config, raft, identity = host.node.config, host.node.raft, host.status.cluster_identity()
     if not identity:
         return None
     return {
@@ -53,6 +54,6 @@ def _describe(host: NodeHost, session: Session) -> Reply:
         "removed": list(raft.memberships[0].removed),  # An uncommitted removal may be undone.
         "seq": raft.membership.seq,
         "committed_seq": raft.memberships[0].seq,
-        "addr": session.address,
-        "laddr": str(Address(session.local_host, config.me.client_port)),
+        "addr": session.info.address,
+        "laddr": str(Address(session.info.local_host, config.me.client_port)),
     }

@@ -13,7 +13,8 @@ from kvnode.net.refused import Refused
 from kvnode.net.requests import Requests
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.commands.table import answer
-from kvnode.node.sessions.session import Command, Session
+from kvnode.node.sessions.requests import Command
+from kvnode.node.sessions.session import Session
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.command_table import resolve
 from kvnode.store.execution.arguments import keyword, printable
@@ -29,15 +30,15 @@ COMMANDS_MAX: Final = 8
 
 def can_answer(host: NodeHost, session: Session) -> bool:
     """Safety: A reply must not overtake an earlier one, which may still be among the turn's outputs."""
-    is_answered = session.is_idle and session.answered_turn != host.sessions.turn.number
+    is_answered = session.is_idle and session.output.answered_turn != host.node.turn.number
     gets_pushes = session.subscriber is not None or session.is_monitor or session.tracker is not None
-    is_halfway = session.queue is not None or session.requests.is_partial
-    return is_answered and not (gets_pushes or is_halfway or session.is_ending or session.is_sentinel)
+    is_halfway = session.transaction is not None or session.input.requests.is_partial
+    return is_answered and not (gets_pushes or is_halfway or session.is_ending or session.info.is_sentinel)
 
 
 def answer_all(host: NodeHost, session: Session, data: bytes) -> bytes | None:
     """Return the replies to `data`. If any of it must wait for the script, do nothing and return None."""
-    config = host.sessions.config
+    config = host.node.config
     requests = Requests(config.request_bytes_max, config.arguments_max)
     commands = requests.feed(data)
     if requests.is_partial or requests.fault or len(commands) > COMMANDS_MAX:
@@ -61,15 +62,15 @@ def _may_run(host: NodeHost, session: Session, command: Command) -> bool:
 
 def _answer(host: NodeHost, session: Session, command: Command) -> Reply:
     """Safety: Like any other command, a kill passes the gate."""
-    command = host.gate.check(session, command, host.sessions.turn.now_ms)
+    command = host.gate.check(session, command, host.node.turn.now_ms)
     if isinstance(command, Refused):
         session.is_ending |= command.closes
         return CommandError(command.text)
     try:
         spec = resolve(command)
-        host.sessions.stats.of(spec.name).calls += 1
+        host.node.stats.of(spec.name).calls += 1
         if spec.name in KILLS:
-            killer = f"{printable(session.username)} at {session.address}"
+            killer = f"{printable(session.login.username)} at {session.info.address}"
             host.script_kills.kill_own(spec.name == "FUNCTION|KILL", killer)
             return OK
         reply = answer(host, session, spec, command)

@@ -11,7 +11,8 @@ from kvnode.node.commands.connection import LATER
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.commands.leader_transfer import ErrorCodes
 from kvnode.node.commands.sentinel import announced_address, check_service_name
-from kvnode.node.sessions.session import Command, Session
+from kvnode.node.sessions.requests import Command
+from kvnode.node.sessions.session import Session
 from kvnode.reply import CommandError, Reply
 from kvnode.store.execution.arguments import keyword, parse_int64, printable, syntax_error
 from kvnode.store.execution.spec import command
@@ -47,7 +48,7 @@ def _target(host: NodeHost, session: Session, options: Command) -> str:
             raise CommandError("ERR ABORT, FORCE and TIMEOUT are not supported: a transfer ends by itself")
         raise syntax_error()
     address = Address(printable(options[1], 255), parse_int64(options[2]))
-    config, members = host.sessions.config, host.status.members()
+    config, members = host.node.config, host.status.members()
     ids = {str(announced_address(config, session, member)).lower(): member.id for member in members}
     ids |= {member.client_address.lower(): member.id for member in members}
     if (member_id := ids.get(str(address).lower())) is not None:

@@ -13,6 +13,7 @@ from kvnode.config.config import Config
 from kvnode.node.commands.leader_transfer import LeaderTransfer
 from kvnode.node.commands.member_requests import MemberRequests
 from kvnode.node.commands.saves import Saves
+from kvnode.node.context import NodeContext
 from kvnode.node.feed.readers import Readers
 from kvnode.node.monitoring import info
 from kvnode.node.monitoring.counters import Baseline
@@ -104,7 +105,7 @@ class Host(ABC):
         """Put the settings that CONFIG SET can change into effect."""
         config = self.context().config
         for session in self.clients().values():
-            session.requests.set_limits(config.request_bytes_max, config.arguments_max)
+            session.input.requests.set_limits(config.request_bytes_max, config.arguments_max)
 
     def apply_users(self, session: Session) -> None:
         """Put reloaded users into effect for one connection."""
@@ -118,8 +119,11 @@ class Host(ABC):
         default = access.users.by_name[DEFAULT]
         yield "acl_users", len(access.users.by_name)
         yield "default_user", "off" if not default.is_on else "password" if default.needs_password else "open"
-        sessions = [each for each in self.clients().values() if each.permissions is not None]
-        yield "anonymous_clients", sum(each.username == DEFAULT and not each.password_hash for each in sessions)
+        sessions = [each for each in self.clients().values() if each.login.permissions is not None]
+        yield (
+            "anonymous_clients",
+            sum(each.login.username == DEFAULT and not each.login.password_hash for each in sessions),
+        )
         for reason, count in access.denials.totals.items():
             yield f"acl_access_denied_{reason.replace('command', 'cmd')}", count
         yield from access.runtime_fields()
@@ -130,6 +134,7 @@ class NodeHost(Host):
 
     def __init__(
         self,
+        node: NodeContext,
         sessions: Sessions,
         slow_log: SlowLog,
         status: NodeStatus,
@@ -142,13 +147,14 @@ class NodeHost(Host):
         script_kills: ScriptKills,
         baseline: Baseline,
     ) -> None:
+        self.node = node
         self.sessions = sessions
         self.gate = sessions.gate
         self.baseline = baseline
-        self.store = sessions.applier.evaluation
+        self.store = node.evaluation
         self.slow_log = slow_log
         self.status = status
-        self.saves = Saves(sessions, status.checkpoints)
+        self.saves = Saves(node, sessions, status.checkpoints)
         self.transfer = transfer
         self.member_requests = member_requests
         self.waiters = waiters
@@ -158,8 +164,8 @@ class NodeHost(Host):
         self.script_kills = script_kills
 
     def context(self) -> CommandContext:
-        turn = self.sessions.turn
-        return CommandContext(self.sessions.config, turn.now_ms, turn.wall_ms, self.status.replication_info())
+        turn = self.node.turn
+        return CommandContext(self.node.config, turn.now_ms, turn.wall_ms, self.status.replication_info())
 
     def clients(self) -> Mapping[int, Session]:
         return self.sessions.clients
@@ -168,7 +174,7 @@ class NodeHost(Host):
         sections = self.status.sections(is_in_script=self.script_kills.is_polling)
         sections["Raft"] = chain(sections["Raft"], [("leader_running", self.script_kills.running_kind())])
         names = "pubsub_channels", "pubsub_patterns", "pubsubshard_channels"
-        errors = self.sessions.stats.errors
+        errors = self.node.stats.errors
         channels = zip(names, map(len, self.subscriptions.by_name), strict=True)
         sections["Stats"] = chain(sections["Stats"], channels, [("total_error_replies", errors.total)])
         sections["Stats"] = chain(sections["Stats"], self.tracking.totals())
@@ -196,17 +202,17 @@ class NodeHost(Host):
         return self.status.expects_leader()
 
     def why_addresses_are_fixed(self) -> str:
-        if self.sessions.raft.membership.seq:
+        if self.node.raft.membership.seq:
             return "this cluster has changed its members, so replace a machine with `kvnode member replace`"
         return ""
 
     def close_when_answered(self, session: Session) -> None:
         self.sessions.close_when_answered(session)
-        if session.is_backed_up:
-            self.sessions.turn.outputs.client_aborts += (session.id,)
+        if session.output.is_backed_up:
+            self.node.turn.outputs.client_aborts += (session.id,)
 
     def cluster_settings(self) -> Mapping[bytes, bytes]:
-        if not self.sessions.applier.applied_seq:
+        if not self.node.applier.applied_seq:
             raise CommandError(NO_LEADER)
         return self.store.keyspace.settings
 
@@ -220,10 +226,10 @@ class NodeHost(Host):
 
     def apply_settings(self) -> None:
         super().apply_settings()
-        config, limits = self.sessions.config, self.store.limits
+        config, limits = self.node.config, self.store.limits
         limits.reply_bytes_max = config.output_bytes_max
         limits.transaction_bytes_max = config.transaction_bytes_max
         limits.transaction_time_max_ms = config.transaction_time_max_ms
-        self.store.scripts.set_limits(config.script_time_max_ms, config.script_memory_bytes_max)
+        self.store.host.scripts.set_limits(config.script_time_max_ms, config.script_memory_bytes_max)
         self.store.memory_limit.bytes_max = config.maxmemory
         self.slow_log.configure(config.slowlog_threshold_us, config.slowlog_len_max)

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from kvnode import log_events, versions
+from kvnode.node.context import NodeContext
 from kvnode.node.monitoring.status import NodeStatus
 from kvnode.node.peers import wire
 from kvnode.node.peers.peers import Peers
@@ -40,10 +41,10 @@ class _Request:
 
 
 class LeaderTransfer:
-    def __init__(self, sessions: Sessions, peers: Peers, status: NodeStatus, first_id: int) -> None:
+    def __init__(self, node: NodeContext, sessions: Sessions, peers: Peers, status: NodeStatus, first_id: int) -> None:
         self._sessions = sessions
-        self._turn = sessions.turn
-        self._raft = sessions.raft
+        self._turn = node.turn
+        self._raft = node.raft
         self._peers = peers
         self._status = status
         self._last_id = first_id
@@ -111,7 +112,7 @@ class LeaderTransfer:
 
     def _answer(self, request_id: int, reply: Reply) -> None:
         pending = self._requests.pop(request_id).pending
-        if pending.conditions and not pending.session.is_gone:
+        if pending.is_wanted:
             self._sessions.answer(pending, reply)
 
     def sweep(self) -> None:

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from kvnode import versions
 from kvnode.node.cluster.member_changes import MemberChanges
+from kvnode.node.context import NodeContext
 from kvnode.node.monitoring.status import NodeStatus
 from kvnode.node.peers import wire
 from kvnode.node.peers.peers import Peers
@@ -30,10 +31,17 @@ class _Request:
 
 class MemberRequests:
     def __init__(
-        self, sessions: Sessions, peers: Peers, status: NodeStatus, changes: MemberChanges, first_id: int
+        self,
+        node: NodeContext,
+        sessions: Sessions,
+        peers: Peers,
+        status: NodeStatus,
+        changes: MemberChanges,
+        first_id: int,
     ) -> None:
+        self._node = node
         self._sessions = sessions
-        self._raft = sessions.raft
+        self._raft = node.raft
         self._peers = peers
         self._status = status
         self._changes = changes
@@ -52,9 +60,9 @@ class MemberRequests:
     def sweep(self) -> None:
         """Send and decide requests. This happens between commands, because a change ends the open batch."""
         for request_id, request in list(self._requests.items()):
-            if request.pending.session.is_gone or not request.pending.conditions:
+            if not request.pending.is_wanted:
                 del self._requests[request_id]
-            elif request.pending.deadline_ms <= self._sessions.turn.now_ms:
+            elif request.pending.deadline_ms <= self._node.turn.now_ms:
                 reason = self._status.why_no_writes() or "the leader has not confirmed the change in time"
                 self._answer(request_id, self._error(request, reason))
             elif request.awaited_term != self._raft.term and self._raft.leader is not None:
@@ -75,7 +83,7 @@ class MemberRequests:
         if leader == self._raft.id:
             request.pending.is_logged, request.awaited_term = True, message.term
             self._on_reply(leader, self._decide(message))
-        elif reason := self._sessions.applier.evaluation.why_not_version(versions.MEMBERSHIP):
+        elif reason := self._node.evaluation.host.why_not_version(versions.MEMBERSHIP):
             self._answer(request_id, CommandError(f"TRYAGAIN {reason}"))
         elif self._peers.can_forward_to(leader):
             request.pending.is_logged, request.awaited_term = True, message.term
@@ -103,5 +111,5 @@ class MemberRequests:
 
     def _answer(self, request_id: int, reply: Reply) -> None:
         pending = self._requests.pop(request_id).pending
-        if pending.conditions and not pending.session.is_gone:
+        if pending.is_wanted:
             self._sessions.answer(pending, reply)

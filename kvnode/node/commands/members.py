@@ -5,7 +5,8 @@ from __future__ import annotations
 from kvnode.config.members import MEMBER_CHARS_MAX, ConfigError, parse_member, why_invalid_id
 from kvnode.node.commands.connection import LATER
 from kvnode.node.commands.host import NodeHost
-from kvnode.node.sessions.session import Command, Session
+from kvnode.node.sessions.requests import Command
+from kvnode.node.sessions.session import Session
 from kvnode.reply import CommandError, Reply
 from kvnode.store.execution.arguments import printable
 from kvnode.store.execution.spec import command
@@ -27,7 +28,7 @@ def member_add(host: NodeHost, session: Session, args: Command) -> Reply:
 
 @command("MEMBER|REMOVE id", "session sets_mode", "Remove another member for good")
 def member_remove(host: NodeHost, session: Session, args: Command) -> Reply:
-    member, raft = printable(args[2], 80), host.sessions.raft
+    member, raft = printable(args[2], 80), host.node.raft
     if fault := why_invalid_id(member):
         raise CommandError(f"ERR {fault}")
     if member == raft.id and raft.membership.voters != (member,):

@@ -8,7 +8,8 @@ from typing import Final
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.protocol.pubsub import CHANNEL, PATTERN, SHARD_CHANNEL
 from kvnode.node.pubsub.subscriptions import push
-from kvnode.node.sessions.session import Command, RequestBatch, Session
+from kvnode.node.sessions.requests import Command, RequestBatch
+from kvnode.node.sessions.session import Session
 from kvnode.reply import CommandError, Encoded, Reply
 from kvnode.store.execution.slicing import LongCommand
 from kvnode.store.execution.spec import CommandSpec, command
@@ -77,9 +78,9 @@ def unsubscribe(host: NodeHost, session: Session, args: Command) -> Reply:
 
 def _take_names(host: NodeHost, session: Session, args: Command) -> list[bytes]:
     """Return the first names of a request. Any others become the session's next command."""
-    turn, end = host.sessions.turn, 1 + NAMES_AT_ONCE
+    turn, end = host.node.turn, 1 + NAMES_AT_ONCE
     if len(args) > end:
-        deadline_ms = turn.now_ms + host.sessions.config.request_timeout_ms
+        deadline_ms = host.sessions.deadlines.from_now()
         session.batches.insert(0, RequestBatch([[args[0], *islice(args, end, None)]], deadline_ms, 0))
     turn.budget -= min(len(args), end) + len(args) // 50
     return args[1:end]

@@ -7,9 +7,9 @@ from functools import partial
 from math import inf
 from typing import Final
 
-from kvnode.net.requests import Requests
 from kvnode.node.checkpoints import Checkpoints
-from kvnode.node.sessions.session import Attempt, PendingReply, RequestBatch, Session
+from kvnode.node.context import NodeContext
+from kvnode.node.sessions.session import Attempt, PendingReply
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import OK, CommandError, Reply
 
@@ -29,9 +29,10 @@ class _Save:
 
 
 class Saves:
-    def __init__(self, sessions: Sessions, checkpoints: Checkpoints) -> None:
+    def __init__(self, node: NodeContext, sessions: Sessions, checkpoints: Checkpoints) -> None:
+        self._node = node
         self._sessions = sessions
-        self._turn = sessions.turn
+        self._turn = node.turn
         self._checkpoints = checkpoints
         self._saves: list[_Save] = []
 
@@ -39,17 +40,14 @@ class Saves:
         """A linearizable read comes first, because this node may lag."""
         save = _Save(pending, self._turn.incidents.checkpoints_failed)
         self._saves.append(save)
-        read = Attempt(Session(0, "save", Requests(), self._turn.now_ms))
-        read.batches.append(RequestBatch([[b"EXISTS", b""]], pending.deadline_ms, 0))
-        read.on_done = partial(self._on_read, save)
-        self._sessions.take_attempt(read)
+        self._sessions.run_own("save", 0, [[b"EXISTS", b""]], pending.deadline_ms, partial(self._on_read, save))
 
     def _on_read(self, save: _Save, read: Attempt) -> None:
         if read.reply.startswith(b":"):
             save.seq, save.why_not = self._sessions.known_seq, ""
 
     def sweep(self) -> None:
-        self._saves = [save for save in self._saves if save.pending.conditions and not save.pending.session.is_gone]
+        self._saves = [save for save in self._saves if save.pending.is_wanted]
         for save in self._saves:
             if (reply := self._advance(save)) is not None:
                 self._sessions.answer(save.pending, reply)
@@ -64,10 +62,10 @@ class Saves:
             return CommandError("CLUSTERDOWN this node is shutting down; the checkpoint may still be created")
         if self._turn.incidents.checkpoints_failed > save.failures:
             return CommandError("ERR the checkpoint failed; this node's server log has the reason")
-        if sessions.applier.checkpoint_seq < save.seq and now_ms >= save.asked_ms + ASK_AGAIN_MS:
+        if self._node.applier.checkpoint_seq < save.seq and now_ms >= save.asked_ms + ASK_AGAIN_MS:
             save.asked_ms, save.why_not = now_ms, self._checkpoints.want() or ""
         if save.seq and self._checkpoints.is_folding:
-            pending.session.postpone(now_ms + sessions.config.request_timeout_ms, pending)
+            sessions.deadlines.renew(pending.session, pending)
         if now_ms < pending.deadline_ms:
             return None
         reason = save.why_not or "the checkpoint did not start in time (see `kvnode status`)"

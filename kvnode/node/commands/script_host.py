@@ -1,4 +1,4 @@
-"""Gives scripts and functions access to their caller's permissions and to the server log."""
+"""Gives scripts and functions access to their caller's permissions, to SCRIPT KILL and to the server log."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class NodeScriptHost(ScriptHost):
             spec = find_full(b"|".join(command[:2]))
         if spec is None or spec.internal_name:
             raise CommandError("ERR Invalid command passed to redis.acl_check_cmd()")
-        permissions = self._host.sessions.caller.permissions
+        permissions = self._host.sessions.caller.login.permissions
         if permissions is None:
             return False
         missing = [b""] * (abs(spec.arity) - len(command))  # As in Redis, missing arguments are not checked.
@@ -36,15 +36,28 @@ class NodeScriptHost(ScriptHost):
         return denial is None or (denial.name == b"" and b"" not in command)
 
     def may_use_all_keys(self, command: list[bytes]) -> bool:
-        permissions = self._host.sessions.caller.permissions
+        permissions = self._host.sessions.caller.login.permissions
         selectors = [] if permissions is None else permissions.selectors_for(resolve(command), command)
         return any(selector.keys_for(READS | WRITES).matches_all for selector in selectors)
 
+    def describe_caller(self) -> bytes:
+        """Safety: A script may loop only for lack of a permission, which must not get other users' calls refused."""
+        caller = self._host.sessions.caller
+        permissions = caller.login.permissions
+        rules = permissions.text if caller.is_restricted and permissions is not None else b""
+        return b"%d %b" % (caller.database, rules)
+
+    def on_long(self, name: bytes, is_function: bool) -> None:
+        self._host.script_kills.on_long_script(name, is_function)
+
+    def on_long_end(self) -> None:
+        self._host.script_kills.on_long_script_end()
+
     def log(self, level: int, script: bytes, message: bytes) -> None:
         """Safety: The message is a field of a fixed event, which the logger escapes, so it cannot forge a line."""
-        if LOG_LEVELS.index(LEVELS[level]) < LOG_LEVELS.index(self._host.sessions.config.log_level):
+        if LOG_LEVELS.index(LEVELS[level]) < LOG_LEVELS.index(self._host.node.config.log_level):
             return
-        turn = self._host.sessions.turn
+        turn = self._host.node.turn
         if (second := int(turn.now_ms // 1000)) != self._second:
             self._second, self._lines = second, 0
         self._lines += 1

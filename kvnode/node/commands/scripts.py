@@ -10,7 +10,8 @@ from kvnode import versions
 from kvnode.node.commands.connection import LATER
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.script_kills import NOT_BUSY
-from kvnode.node.sessions.session import Command, Session
+from kvnode.node.sessions.requests import Command
+from kvnode.node.sessions.session import Session
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.commands import scripts
 from kvnode.store.evaluation import Evaluation
@@ -19,7 +20,7 @@ from kvnode.store.execution.spec import command
 
 @command("SCRIPT|LOAD script", "session", "Store a script on every node and return its SHA1")
 def load(host: NodeHost, session: Session, args: Command) -> Reply:
-    host.sessions.turn.has_time()  # Compiling counts toward the length of the turn.
+    host.node.turn.has_time()  # Compiling counts toward the length of the turn.
     return scripts.remember(host.store, session.scripts, args[2])
 
 
@@ -32,7 +33,7 @@ def exists(host: NodeHost, session: Session, args: Command) -> Reply:
 def flush(host: NodeHost, session: Session, args: Command) -> Reply:
     if not _is_valid_flush(args):
         raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
-    host.store.scripts.flush()
+    host.store.host.scripts.flush()
     for client in host.clients().values():
         client.scripts.clear()
     return OK
@@ -43,7 +44,7 @@ def flush(host: NodeHost, session: Session, args: Command) -> Reply:
 def kill(host: NodeHost, session: Session, args: Command) -> Reply:
     """A leader that is running a script answers in during_script.py instead. As in Redis, MULTI kills nothing."""
     is_in_multi = not session.pending_replies or session.pending_replies[-1].commands[0] is not args
-    if is_in_multi or host.sessions.raft.leading is not None:
+    if is_in_multi or host.node.raft.leading is not None:
         raise CommandError(NOT_BUSY)
     host.script_kills.kill_leaders(args[0].upper() == b"FUNCTION", session.pending_replies[-1])
     return LATER

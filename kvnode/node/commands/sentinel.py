@@ -18,7 +18,8 @@ from kvnode.config.config import Config, Member
 from kvnode.config.members import Address
 from kvnode.node.commands.host import Host, NodeHost
 from kvnode.node.monitoring.info import Fields, Topology
-from kvnode.node.sessions.session import Command, Session
+from kvnode.node.sessions.requests import Command
+from kvnode.node.sessions.session import Session
 from kvnode.reply import CommandError, NullArray, Reply, Status
 from kvnode.store.execution.spec import CommandSpec, command
 
@@ -47,7 +48,7 @@ def turns_away(host: Host, session: Session, spec: CommandSpec, args: Command) -
     4 after an error. The Sentinel port closes at any command, because Lettuce moves on only if its handshake fails, and
     redis-rs accepts an empty list as the answer."""
     asks_for_address = spec.name == "SENTINEL|GET-MASTER-ADDR-BY-NAME" and _is_service_name(host, args[2])
-    if not (asks_for_address or session.is_sentinel) or session.wants_errors or host.topology().master is not None:
+    if not (asks_for_address or session.info.is_sentinel) or session.wants_errors or host.topology().master is not None:
         return False
     return spec.waits_for_election or not host.expects_leader()
 
@@ -146,7 +147,7 @@ def myid(host: Host, session: Session, args: Command) -> Reply:
 
 def announce_switch(host: NodeHost, old: Member, new: Member) -> None:
     """Send Sentinel's events for a new leader to this node's subscribers. node-redis reacts only to the second."""
-    config = host.sessions.config
+    config = host.node.config
 
     def message_for(template: str, session: Session) -> bytes:
         before, after = (announced_address(config, session, member) for member in (old, new))
@@ -158,7 +159,7 @@ def announce_switch(host: NodeHost, old: Member, new: Member) -> None:
 
 def announce_voters(host: NodeHost, old: tuple[Member, ...], new: tuple[Member, ...], leader: Member) -> None:
     """Send Sentinel's events for added and removed voters, so that subscribers ask for the addresses again."""
-    config = host.sessions.config
+    config = host.node.config
 
     def message_for(member: Member, role: str, session: Session) -> bytes:
         instance = "{name} {ip} {port}".format_map(_instance(config, session, member, role, is_up=True))
@@ -224,7 +225,7 @@ def _instance(config: Config, session: Session, member: Member, role: str, *, is
     return {
         "name": {"master": config.sentinel_service_name, "slave": address, "sentinel": member.id}[role],
         "ip": address.host,
-        "port": address.port + (config.sentinel_port_offset if role == "sentinel" and session.is_sentinel else 0),
+        "port": address.port + (config.sentinel_port_offset if role == "sentinel" and session.info.is_sentinel else 0),
         "runid": member.id,
         "flags": role if is_up else f"s_down,{role},disconnected",
         "down-after-milliseconds": config.election_timeout_ms,
@@ -239,7 +240,7 @@ def announced_address(config: Config, session: Session, member: Member) -> Addre
     host = member.host
     if _is_wildcard(host):
         is_local = member.id == config.id or _is_wildcard(member.peer_host)
-        host = (session.local_host or host) if is_local else member.peer_host
+        host = (session.info.local_host or host) if is_local else member.peer_host
     return Address(host, member.client_port)
 
 

@@ -14,7 +14,8 @@ from kvnode.node.commands import log_settings, sentinel, thresholds
 from kvnode.node.commands.connection import LATER
 from kvnode.node.commands.host import WORDS_MAX, Host, NodeHost
 from kvnode.node.monitoring import info
-from kvnode.node.sessions.session import Command, Session
+from kvnode.node.sessions.requests import Command
+from kvnode.node.sessions.session import Session
 from kvnode.reply import OK, CommandError, Reply, Status, Verbatim
 from kvnode.store import events
 from kvnode.store.commands import pause
@@ -142,7 +143,7 @@ def _why_not_replicated(host: Host, args: Command) -> CommandError:
 
 @command("CONFIG|RESETSTAT", "session", "Reset the counters in this node's INFO")
 def config_resetstat(host: NodeHost, session: Session, args: Command) -> Reply:
-    host.sessions.stats.reset()
+    host.node.stats.reset()
     host.waiters.protection.clear()
     host.status.reset_fsync_max()
     host.baseline.reset([*host.sections(set()).values(), host.security_fields()])
@@ -166,15 +167,15 @@ def cluster(host: Host, session: Session, args: Command) -> Reply:
 )
 def info_(host: Host, session: Session, args: Command) -> Reply:
     wanted = {printable(name).lower() for name in args[1:]}
-    if session.is_sentinel:
+    if session.info.is_sentinel:
         return Verbatim(info.text(sentinel.port_sections(host, session), wanted))
     sections = {**host.sections(wanted), "Security": host.security_fields()}
     sections = {title: host.baseline.subtract_from(fields) for title, fields in sections.items()}
     sections["Replication"] = info.replication(host.reported_role(session))
     if isinstance(host, NodeHost):
-        sections["Raft"] = chain(sections["Raft"], host.waiters.protection.info_fields(session.permissions))
+        sections["Raft"] = chain(sections["Raft"], host.waiters.protection.info_fields(session.login.permissions))
     # Ray and monitoring tools take any server with this section for a Sentinel, which has no data.
-    if "sentinel" in wanted and session.uses_sentinel:
+    if "sentinel" in wanted and session.info.uses_sentinel:
         sections["Sentinel"] = sentinel.info_fields(host, session)
     return Verbatim(info.text(sections, wanted))
 
@@ -191,7 +192,7 @@ def time(host: Host, session: Session, args: Command) -> Reply:
     "Return this node's role (master, slave or sentinel) and replication position",
 )
 def role(host: Host, session: Session, args: Command) -> Reply:
-    if session.is_sentinel:
+    if session.info.is_sentinel:
         return ["sentinel", [host.context().config.sentinel_service_name]]
     return info.role(host.reported_role(session))
 

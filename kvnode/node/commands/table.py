@@ -22,7 +22,8 @@ from kvnode.node.commands import (
     tracking,
 )
 from kvnode.node.commands.host import WORDS_MAX, Host
-from kvnode.node.sessions.session import Command, Session
+from kvnode.node.sessions.requests import Command
+from kvnode.node.sessions.session import Session
 from kvnode.reply import CommandError, Reply
 from kvnode.store.command_table import all_commands, register
 from kvnode.store.execution.slicing import LongCommand
@@ -86,6 +87,6 @@ def answer(host: Host, session: Session, spec: CommandSpec, command: Command) ->
         name = spec.name.lower()
         raise CommandError(f"ERR too many arguments for '{name}' command ({len(command)}, the limit is {WORDS_MAX})")
     if spec.group == "sentinel":
-        session.uses_sentinel = True
+        session.info.uses_sentinel = True
     reply: Reply | LongCommand = spec.answer(host, session, command)
     return reply

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.node.commands.host import Host, NodeHost
-from kvnode.node.sessions.session import Command, Session
+from kvnode.node.sessions.requests import Command
+from kvnode.node.sessions.session import Session
 from kvnode.node.tracking.tracker import Tracker
 from kvnode.reply import OK, CommandError, Members, Reply
 from kvnode.store.execution.arguments import keyword, parse_int64, printable, syntax_error
@@ -33,8 +34,9 @@ def client_tracking(host: NodeHost, session: Session, args: Command) -> Reply:
         raise syntax_error()
     if prefixes and b"BCAST" not in flags:
         raise CommandError("ERR PREFIX option requires BCAST mode to be enabled")
-    caching_word = _check_modes(session.tracker, flags)
-    _check_prefixes(sorted(session.tracker.prefixes) if session.tracker else [], prefixes)
+    current = _tracker_of(session)
+    caching_word = _check_modes(current, flags)
+    _check_prefixes(sorted(current.prefixes) if current else [], prefixes)
     tracker = host.tracking.start(session, (prefixes or [b""]) if b"BCAST" in flags else [])
     tracker.is_excepted &= tracker.caching_word == caching_word
     tracker.redirect, tracker.caching_word, tracker.is_noloop = redirect, caching_word, b"NOLOOP" in flags
@@ -63,11 +65,15 @@ def _parse_options(host: Host, session: Session, options: list[bytes]) -> tuple[
 
 def _check_target(session: Session, target: Session | None) -> None:
     """Safety: A restricted user must not be able to flood another user's connection, or to get it closed."""
-    if target is None or target.is_sentinel:
+    if target is None or target.info.is_sentinel:
         hint = "both connections must go to the same node"
         raise CommandError(f"ERR The client ID you want redirect to does not exist; {hint}")
-    if session.is_restricted and (target.username != session.username or target.permissions is None):
+    if session.is_restricted and (target.login.username != session.login.username or target.login.permissions is None):
         raise CommandError("NOPERM this user may redirect invalidations only to its own connections")
+
+
+def _tracker_of(session: Session) -> Tracker | None:
+    return session.tracker if isinstance(session.tracker, Tracker) else None
 
 
 def _check_modes(tracker: Tracker | None, flags: set[bytes]) -> bytes:
@@ -98,7 +104,7 @@ def _check_prefixes(existing: list[bytes], new: list[bytes]) -> None:
 @command("CLIENT|CACHING <YES|NO>", "session loading", "Track the keys of the next command (OPTIN), or do not (OPTOUT)")
 def client_caching(host: Host, session: Session, args: Command) -> Reply:
     """The tracker acts on this command when it is answered, because the commands around it may still run again."""
-    if session.tracker is None:
+    if (tracker := _tracker_of(session)) is None:
         raise CommandError(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode "
             "enabled"
@@ -106,7 +112,7 @@ def client_caching(host: Host, session: Session, args: Command) -> Reply:
     word = keyword(args[2])
     if word not in MODES_BY_WORD:
         raise syntax_error()
-    if word != session.tracker.caching_word:
+    if word != tracker.caching_word:
         mode = MODES_BY_WORD[word].decode()
         raise CommandError(f"ERR CLIENT CACHING {word.decode()} is only valid when tracking is enabled in {mode} mode.")
     return OK
@@ -114,14 +120,13 @@ def client_caching(host: Host, session: Session, args: Command) -> Reply:
 
 @command("CLIENT|GETREDIR", "session loading", "Return the ID of the connection that gets this one's invalidations")
 def client_getredir(host: Host, session: Session, args: Command) -> Reply:
-    return -1 if session.tracker is None else int(session.tracker.redirect)
+    return -1 if (tracker := _tracker_of(session)) is None else tracker.redirect
 
 
 @command("CLIENT|TRACKINGINFO", "session loading sets_mode", "Return this connection's tracking modes")
 def client_trackinginfo(host: Host, session: Session, args: Command) -> Reply:
     """It waits for earlier replies (`sets_mode`), which may include that to CLIENT CACHING."""
-    tracker: Tracker | None = session.tracker
-    if tracker is None:
+    if (tracker := _tracker_of(session)) is None:
         return {b"flags": Members([b"off"]), b"redirect": -1, b"prefixes": []}
     flags = {
         b"on": True,

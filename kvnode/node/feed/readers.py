@@ -1,6 +1,6 @@
 """Takes each call of CHANGES from its arrival to its reply. Between calls, only its cursor may stay pinned.
 
-1. The call waits like a linearizable read, until this node has applied what was committed before it.
+1. The call waits for a read barrier, until this node has applied what was committed before it.
 2. It waits in a queue, and its page is filled (source.py).
 3. With BLOCK and an empty page, it waits for a record that may concern it, and returns to step 2.
 
@@ -15,12 +15,14 @@ from math import inf
 from typing import Any, Final
 
 from kvnode.log.record import Record
+from kvnode.node.context import NodeContext
 from kvnode.node.feed.blocked import BlockedReaders
 from kvnode.node.feed.page import Page
 from kvnode.node.feed.request import Cursor, Request
 from kvnode.node.feed.scope import Scope
 from kvnode.node.feed.source import Filling, NotReady, Source
 from kvnode.node.peers.commit_notices import CommitNotices
+from kvnode.node.read_barriers import NO_BARRIER, ReadBarriers
 from kvnode.node.sessions.session import PendingReply, Session
 from kvnode.node.sessions.sessions import NO_LEADER, SHUTTING_DOWN, UNBLOCKED, Sessions
 from kvnode.reply import CommandError, Encoded, Reply
@@ -36,7 +38,7 @@ UNKNOWN: Final = -1
 class Reader:
     """One call. `request.cursor` advances while it is blocked, which it may be until `end_ms`.
 
-    `read_seq` is what Raft has returned for `ticket`. `blocked_seq` is the seq at which it first found nothing."""
+    `blocked_seq` is the seq at which it first found nothing."""
 
     def __init__(self, pending: PendingReply, request: Request, now_ms: float) -> None:
         self.pending = pending
@@ -44,7 +46,8 @@ class Reader:
         self.request = request
         self.may_block = request.block_ms > 0
         self.end_ms = now_ms + request.block_ms
-        self.ticket = self.read_seq = self.blocked_seq = UNKNOWN
+        self.barrier = NO_BARRIER
+        self.blocked_seq = UNKNOWN
         self.is_over = False
 
 
@@ -69,12 +72,15 @@ class _Queue:
 class Readers:
     """`count` is the number of calls in progress. While it is 0, the node calls neither `run` nor `on_applied`."""
 
-    def __init__(self, sessions: Sessions, notices: CommitNotices, source: Source) -> None:
+    def __init__(
+        self, node: NodeContext, sessions: Sessions, read_barriers: ReadBarriers, notices: CommitNotices, source: Source
+    ) -> None:
         self.count = 0
+        self._node = node
         self._sessions = sessions
-        self._turn = sessions.turn
-        self._raft = sessions.raft
-        self._applier = sessions.applier
+        self._turn = node.turn
+        self._applier = node.applier
+        self._read_barriers = read_barriers
         self._notices = notices
         self._source = source
         self._readers: dict[int, Reader] = {}  # by session id
@@ -108,23 +114,12 @@ class Readers:
         for reader in confirming:
             if reader.is_over:
                 continue
-            if reader.ticket == UNKNOWN and (ticket := self._raft.read()) is not None:
-                reader.ticket = ticket
-            if UNKNOWN < reader.read_seq <= self._applier.applied_seq:
+            if reader.barrier.is_canceled:
+                reader.barrier = self._read_barriers.request()
+            if reader.barrier.is_passed(self._applier.applied_seq):
                 self._enqueue(reader)
             else:
                 self._confirming.append(reader)
-
-    def on_read_ready(self, ticket: int, seq: int) -> None:
-        for reader in self._confirming:
-            if reader.read_seq == UNKNOWN < reader.ticket <= ticket:
-                reader.read_seq = seq
-
-    def cancel(self) -> None:
-        """Forget the tickets that Raft has canceled."""
-        for reader in self._confirming:
-            if reader.read_seq == UNKNOWN:
-                reader.ticket = UNKNOWN
 
     # Step 2: filling pages
 
@@ -154,8 +149,8 @@ class Readers:
         """Run one slice, and return whether more remain. Safety: Each page uses the user's current permissions."""
         if queue.page is None or queue.filling is None:
             session = reader.session
-            scope = Scope(reader.request.prefix, session.permissions, reader.pending.commands[0])
-            queue.page = Page(reader.request, scope, session.protocol, self._sessions.config.output_bytes_max)
+            scope = Scope(reader.request.prefix, session.login.permissions, reader.pending.commands[0])
+            queue.page = Page(reader.request, scope, session.protocol, self._node.config.output_bytes_max)
             queue.filling = self._source.fill(queue.page)
         page, result = queue.page, queue.result
         queue.result = None
@@ -186,13 +181,13 @@ class Readers:
 
     def _on_filled(self, reader: Reader, page: Page) -> None:
         cursor = reader.request.cursor = page.cursor
-        if self._raft.divergence is not None:
-            self._refuse(reader, str(self._raft.divergence))
+        if self._node.raft.divergence is not None:
+            self._refuse(reader, str(self._node.raft.divergence))
         elif page.rows or not reader.may_block or cursor.frame or cursor.seq < self._applier.applied_seq:
             if page.unexamined_bytes < 0:
                 self._applier.evaluation.pulse()  # A large entry takes a while to join and to free.
             self._answer(reader, Encoded(page.encode()))
-        elif page.scope.permissions is not reader.session.permissions:
+        elif page.scope.permissions is not reader.session.login.permissions:
             self._enqueue(reader)
         else:
             self._block(reader, page.scope)
@@ -214,10 +209,10 @@ class Readers:
     def _wake(self, reader: Reader, cursor: Cursor) -> None:
         self._blocked.remove(reader.session.id)
         reader.request.cursor = cursor
-        reader.session.postpone(self._turn.now_ms + self._sessions.config.request_timeout_ms, reader.pending)
+        self._sessions.deadlines.renew(reader.session, reader.pending)
         if self._is_due(reader):
             reader.may_block = False
-            reader.ticket = reader.read_seq = UNKNOWN
+            reader.barrier = NO_BARRIER
             self._confirming.append(reader)
         else:
             self._enqueue(reader)
@@ -248,7 +243,7 @@ class Readers:
             return
         self._end(reader)
         if reader.blocked_seq != UNKNOWN or not isinstance(reply, CommandError):  # The wait does not count.
-            reader.session.postpone(self._turn.now_ms + self._sessions.config.request_timeout_ms)
+            self._sessions.deadlines.renew(reader.session)
         self._sessions.answer(reader.pending, reply)
 
     def _refuse(self, reader: Reader, reason: str) -> None:
@@ -275,14 +270,13 @@ class Readers:
         if reader is not None and (session.is_gone or reader.request.block_ms):
             self._end(reader)
             session.end_input()
-            reader.pending.replies, reader.pending.conditions = [b""], 0
-            self._sessions.release(session)
+            self._sessions.answer_encoded(reader.pending, b"")
 
     def sweep(self) -> None:
         """Check the timeouts, and retry the calls for which this node was not ready."""
         sessions, now_ms = self._sessions, self._turn.now_ms
         for reader in [self._readers[id] for id in self._blocked.prefixes]:
-            if sessions.is_draining or sessions.is_cut_off:
+            if sessions.is_draining or sessions.deadlines.is_cut_off:
                 self._answer(reader, CommandError(SHUTTING_DOWN if sessions.is_draining else NO_LEADER))
             elif self._is_due(reader):
                 self.recheck(reader.session)
@@ -292,7 +286,7 @@ class Readers:
             if reader.pending.deadline_ms <= now_ms:
                 self._answer(reader, CommandError(NO_LEADER))
         for queue in (self._near, self._far):
-            if queue.token and now_ms - queue.asked_ms >= sessions.config.request_timeout_ms:
+            if queue.token and now_ms - queue.asked_ms >= self._node.config.request_timeout_ms:
                 while queue.readers:
                     self._refuse(queue.pop(), "this node's disk has not answered in time")
         self._far.readers += self._delayed

@@ -16,7 +16,8 @@ from typing import Any, Final
 
 from kvnode import versions
 from kvnode.node.protocol.forwarding import ForwardScripts
-from kvnode.node.sessions.session import Command, RemoteSession, Session
+from kvnode.node.sessions.requests import Command
+from kvnode.node.sessions.session import RemoteSession, Session
 from kvnode.node.turn import Turn
 from kvnode.reply import CommandError
 from kvnode.store.commands.scripts import FLUSH, as_eval, find_source, is_eval, key_count, remember, sha_in
@@ -113,7 +114,7 @@ class ForwardedScripts:
             self._sent.clear()
         if reply.is_flushed:
             session.scripts.clear()
-            self._store.scripts.flush()  # This node may not have applied the entry yet.
+            self._store.host.scripts.flush()  # This node may not have applied the entry yet.
         for source in reply.sources:
             session.scripts.add(sha_of(source), source)
 

@@ -21,12 +21,14 @@ from kvnode import log_events, versions
 from kvnode.invariant import invariant
 from kvnode.log.record import Record
 from kvnode.net.frames import FrameError
+from kvnode.node.context import NodeContext
 from kvnode.node.forwarding import outcomes
 from kvnode.node.forwarding.scripts import ForwardedScripts
 from kvnode.node.peers.peers import Peers
 from kvnode.node.protocol.forwarding import Fence, Forward, ForwardReplies, ForwardScripts, LoggedForward, ReplyPart
 from kvnode.node.protocol.tracking import Stamps, StampsWanted
-from kvnode.node.sessions.session import Command, PendingReply, RequestBatch, Session
+from kvnode.node.sessions.requests import Command, RequestBatch
+from kvnode.node.sessions.session import PendingReply, Session
 from kvnode.node.sessions.sessions import Sessions, may_write
 from kvnode.node.tracking.stamps import attach_stamps
 from kvnode.store.commands.scripts import LOAD
@@ -64,12 +66,15 @@ class Request:
 
 
 class ForwardSender:
-    def __init__(self, sessions: Sessions, peers: Peers, scripts: ForwardedScripts, first_request_id: int) -> None:
+    def __init__(
+        self, node: NodeContext, sessions: Sessions, peers: Peers, scripts: ForwardedScripts, first_request_id: int
+    ) -> None:
         self.scripts = scripts
-        self._raft = sessions.raft
+        self._raft = node.raft
+        self._node = node
         self._sessions = sessions
-        self._turn = sessions.turn
-        self._keyspace = sessions.applier.keyspace
+        self._turn = node.turn
+        self._keyspace = node.keyspace
         self._peers = peers
         # Ids start at a random number so that an outcome meant for an earlier run cannot match a request from this one.
         self._request_id = first_request_id
@@ -119,10 +124,13 @@ class ForwardSender:
         if session.is_restricted and any(map(has_script, commands)):
             # Safety: Without the user's rules, the leader would allow every call of the script.
             invariant(self._keyspace.version >= versions.SCRIPT_PERMISSIONS, "the leader may ignore a script's rules")
-            user = [session.username, b"" if session.permissions is None else session.permissions.text]
+            user = [
+                session.login.username,
+                b"" if session.login.permissions is None else session.login.permissions.text,
+            ]
             size += len(user[0]) + len(user[1]) + 2 * WORD_BYTES
         if size >= FORWARD_BYTES_MAX:
-            if size > self._sessions.config.record_bytes_max:
+            if size > self._node.config.record_bytes_max:
                 self._sessions.answer_refused(pending, TOO_LONG)
                 return
             self._peers.links.on_large_frame()
@@ -134,7 +142,7 @@ class ForwardSender:
         memory = 0 if pending.deadline_ms == inf else size + PARSED_WORD_BYTES * words  # A WAIT may never end.
         self._requests[self._request_id] = Request(pending, leader, self._raft.term, self._are_unsent_logged, memory)
         if session.tracker is not None:
-            pending.read_seq = self._sessions.applier.applied_seq
+            pending.read_seq = self._node.applier.applied_seq
             if self._keyspace.version >= versions.STAMPS:
                 self._stamps_wanted.append(self._request_id)
         self._window_bytes += memory
@@ -183,7 +191,7 @@ class ForwardSender:
 
     def _run_again(self, request_id: int) -> None:
         pending = self._remove(request_id)
-        if pending.conditions:
+        if pending.is_waiting:
             self._sessions.run_again(pending)
 
     # The leader's replies
@@ -207,28 +215,27 @@ class ForwardSender:
             if done:
                 whole = b"".join(request.reply_parts) if request.reply_parts else data
                 self._deliver(pending, done, whole, last_write_seq, request.stamps)
-            elif pending.conditions:
-                pending.session.put_back(pending)
+            elif pending.is_waiting:
+                pending.cancel()
                 if pending.deadline_ms > self._turn.now_ms:
                     self.keep_waiting(pending.session)
                 self._sessions.wait(pending.session)  # refused, so retry later rather than immediately
 
     def keep_waiting(self, session: Session) -> None:
         """A client that waits for the leader does not time out while the leader answers others."""
-        self._sessions.keep_waiting(session, self._answered_ms + self._sessions.config.request_timeout_ms)
+        self._sessions.deadlines.keep_waiting(session, self._answered_ms + self._node.config.request_timeout_ms)
 
     def _deliver(
         self, pending: PendingReply, done: int, data: bytes, last_write_seq: int, stamps: list[list[Any]] | None = None
     ) -> None:
         """Answer the first `done` commands with the replies in `data`, and requeue the rest."""
-        if pending.conditions == 0:
+        if not pending.is_waiting:
             return
         session = pending.session
         self._written_seq, self._answered_ms = max(self._written_seq, last_write_seq), self._turn.now_ms
         session.last_write_seq = max(session.last_write_seq, last_write_seq)
-        pending.replies = [b"" if session.drops_reply() else data]
+        pending.complete([b"" if session.drops_reply() else data])
         pending.is_joined = done > 1
-        pending.conditions = 0
         if (rest := pending.commands[done:]) and not session.is_gone:
             session.batches.insert(0, RequestBatch(rest, pending.deadline_ms, 0))
         if session.tracker is not None:
@@ -262,7 +269,7 @@ class ForwardSender:
         """Fail the requests that have timed out, and ask for the fence that the others wait for."""
         raft = self._raft
         for request_id, request in list(self._requests.items()):
-            if request.is_logged and self._sessions.awaits_outcome(request.pending):
+            if request.is_logged and self._sessions.deadlines.awaits_outcome(request.pending):
                 continue
             if request.pending.deadline_ms <= self._turn.now_ms:
                 self._give_up(request_id)
@@ -272,13 +279,13 @@ class ForwardSender:
         elif raft.leader is not None:
             self._peers.send(raft.leader, fence)
         self._forget_outcomes()
-        if self._sessions.applier.applied_seq >= self._awaited_seq:
+        if self._node.applier.applied_seq >= self._awaited_seq:
             self._awaited_seq, self._awaited_ms = self._written_seq, self._turn.now_ms
         self._is_lagging = self._turn.now_ms - self._awaited_ms > LAG_MS_MAX
 
     def _give_up(self, request_id: int) -> None:
         pending = self._remove(request_id)
-        if pending.conditions and not pending.session.is_gone:
+        if pending.is_wanted:
             self._sessions.answer_unknown(pending)
 
     def on_applied(self, record: Record) -> None:

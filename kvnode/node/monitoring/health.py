@@ -12,6 +12,7 @@ from math import inf
 from typing import Final
 
 from kvnode import versions
+from kvnode.node.context import NodeContext
 from kvnode.node.peers.peers import Peers
 from kvnode.node.protocol.reports import AbsentMembers
 from kvnode.node.sessions.sessions import Sessions
@@ -22,9 +23,10 @@ NOBODY: Final = AbsentMembers(0, [], [])
 
 
 class Health:
-    def __init__(self, sessions: Sessions, peers: Peers) -> None:
+    def __init__(self, node: NodeContext, sessions: Sessions, peers: Peers) -> None:
+        self._node = node
         self._sessions, self._peers = sessions, peers
-        self._turn, self._raft = sessions.turn, sessions.raft
+        self._turn, self._raft = node.turn, node.raft
         self._absent, self._absent_ms = NOBODY, -inf  # the last message that was sent or received
 
     def is_reachable(self, member: str) -> bool:
@@ -51,7 +53,7 @@ class Health:
         if raft.leader is not None:
             return timeout_ago_ms if peer == raft.leader else -inf
         elections_ago_ms = now_ms - UNREACHABLE_AFTER_TIMEOUTS * raft.options.election_timeout_max_ms
-        if self._sessions.disk.changed_ms < elections_ago_ms and raft.counts(peer):
+        if self._node.disk.changed_ms < elections_ago_ms and raft.counts(peer):
             return elections_ago_ms
         return self._sessions.lost_leadership_ms - raft.options.election_timeout_ms
 
@@ -67,7 +69,7 @@ class Health:
     def sweep(self) -> None:
         """As the leader, name the absent members for as long as there are any, and once more after that."""
         raft = self._raft
-        if self._sessions.applier.keyspace.version < versions.ABSENT_MEMBERS:
+        if self._node.keyspace.version < versions.ABSENT_MEMBERS:
             return
         unavailable = [peer for peer in raft.peers if not self.is_available(peer)]
         if unavailable or self._absent.unavailable:

@@ -14,7 +14,8 @@ from itertools import islice
 from typing import Any, Final, TypeVar
 
 from kvnode.config.settings import SLOW_US
-from kvnode.node.sessions.session import Command, Session
+from kvnode.node.sessions.requests import Command
+from kvnode.node.sessions.session import Session
 from kvnode.node.stats.command_stats import CommandStats
 from kvnode.node.stats.redaction import shown
 from kvnode.node.turn import Turn
@@ -78,7 +79,7 @@ class SlowLog:
             self._last_id += 1
             words: list[Reply] = list(shown(command, WORDS_MAX, WORD_BYTES_MAX))
             at_s = int(self._turn.wall_ms / 1000)
-            self.entries.appendleft([self._last_id, at_s, took_us, words, session.address, session.name])
+            self.entries.appendleft([self._last_id, at_s, took_us, words, session.info.address, session.info.name])
         if took_us >= SLOW_US:
             self.event("command", took_us // 1000)
 

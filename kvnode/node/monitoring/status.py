@@ -17,6 +17,7 @@ from kvnode.log.timed_files import Counters
 from kvnode.node.checkpoints import Checkpoints
 from kvnode.node.cluster.cluster import Cluster
 from kvnode.node.cluster.member_changes import why_not_promoted
+from kvnode.node.context import NodeContext
 from kvnode.node.disk_health import reason_of
 from kvnode.node.monitoring import info
 from kvnode.node.monitoring.data_summary import DataSummary
@@ -54,6 +55,7 @@ VERSION_0: Final = (
 class NodeStatus:
     def __init__(
         self,
+        node: NodeContext,
         sessions: Sessions,
         clients: Clients,
         peers: Peers,
@@ -62,16 +64,16 @@ class NodeStatus:
         checkpoints: Checkpoints,
         log_counters: Counters,
     ) -> None:
-        self.config, self.checkpoints, self.log_counters = sessions.config, checkpoints, log_counters
+        self.config, self.checkpoints, self.log_counters = node.config, checkpoints, log_counters
         self._sessions, self._clients = sessions, clients
         self._peers, self._catch_up = peers, peers.catch_up
         self._admission, self._time = cluster.admission, cluster.time
-        self.health = Health(sessions, peers)
+        self.health = Health(node, sessions, peers)
         self._split_guard = cluster.split_guard
         self._scrubber, self._divergence_detector = repair.scrubber, repair.divergence_detector
         self._checkpoint_receiver = repair.checkpoint_receiver
-        self.turn, self._raft, self._applier = sessions.turn, sessions.raft, sessions.applier
-        self._disk, self._stats = sessions.disk, sessions.stats
+        self.turn, self._raft, self._applier = node.turn, node.raft, node.applier
+        self._disk, self._stats = node.disk, node.stats
         self._started_ms = self._leader_ms = self._clock_agreed_ms = self.turn.now_ms
         self._has_told_leaderless = self._has_told_ahead = self._has_logged_skew = False
         self._checkpoint_due_ms = self.turn.now_ms

@@ -27,7 +27,7 @@ class ClusterCounts:
 
     def __init__(self, peers: Peers, evaluation: Evaluation) -> None:
         self.totals: list[dict[bytes, int]] = [{} for _ in KINDS]
-        self.patterns = Patterns(lambda: evaluation.pulse())
+        self.patterns = Patterns(evaluation.pulse)
         self.has_changes = False
         self._peers = peers
         self._evaluation = evaluation
@@ -36,9 +36,8 @@ class ClusterCounts:
         self._by_member: dict[str, Counts] = {self._id: {}}
         self._unsent: dict[str, dict[tuple[int, bytes], None]] = {}
         self._informed: dict[str, int] = {}  # for each peer, the id of the link that has carried all earlier counts
-        evaluation.count_subscribers = self._receivers
 
-    def _receivers(self, channel: bytes, is_shard: bool) -> int:
+    def receivers(self, channel: bytes, is_shard: bool) -> int:
         """Return the reply to PUBLISH or SPUBLISH."""
         if is_shard:
             return self.totals[SHARD_CHANNEL].get(channel, 0)

@@ -12,11 +12,14 @@ from typing import Final
 from kvnode import log_events, versions
 from kvnode.log.record import Record
 from kvnode.net.replies import RESP3, encode
+from kvnode.node.context import NodeContext
 from kvnode.node.protocol.pubsub import CHANNEL, KINDS, PATTERN, SHARD_CHANNEL
-from kvnode.node.pubsub.barriers import NO_LIMIT, Barriers
 from kvnode.node.pubsub.counts import ClusterCounts
+from kvnode.node.pubsub.order import NO_LIMIT, MessageOrder
 from kvnode.node.pubsub.patterns import Patterns
-from kvnode.node.sessions.session import Session, Subscriber
+from kvnode.node.read_barriers import ReadBarriers
+from kvnode.node.sessions.parts import Subscriber
+from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import CommandError, Reply, over_limit
 from kvnode.store import events
@@ -64,22 +67,25 @@ class Subscriptions:
     `is_current`: this node has caught up with a leader since it started or was cut off. Until then, it starts no
     subscription, because the subscriber would receive old messages."""
 
-    def __init__(self, sessions: Sessions, counts: ClusterCounts) -> None:
+    def __init__(
+        self, node: NodeContext, sessions: Sessions, read_barriers: ReadBarriers, counts: ClusterCounts
+    ) -> None:
         self.counts = counts
         self.count = 0
         self.backlog: deque[Entry] = deque()
         self.is_current = False
         self.by_name: list[dict[bytes, dict[Session, None]]] = [{} for _ in KINDS]
         self._sentinel_by_name: list[dict[bytes, dict[Session, None]]] = [{} for _ in KINDS]
-        self._sentinel_patterns = Patterns(lambda: sessions.applier.evaluation.pulse())
+        self._sentinel_patterns = Patterns(node.evaluation.pulse)
+        self._node = node
         self._sessions = sessions
-        self._turn = sessions.turn
+        self._turn = node.turn
         self._backlog_bytes = 0
         self._bytes = self._patterns_bytes = 0  # what the distinct names count toward the two limits
         self._patterns_left: list[bytes] = []  # the patterns that have yet to get the backlog's first message
         self._outboxes: dict[Session, list[bytes]] = {}
         self._delivered_turn = self._delivered_bytes = 0
-        self.barriers = Barriers(sessions)
+        self.order = MessageOrder(node, sessions, read_barriers)
         self._seqs: deque[int] = deque()  # for each message in the backlog, the last seq of its record
         sessions.memory.shared.append(lambda: self._backlog_bytes + self._bytes)
 
@@ -87,16 +93,16 @@ class Subscriptions:
 
     def _table(self, session: Session, kind: int) -> dict[bytes, dict[Session, None]]:
         """Safety: Subscribers on the Sentinel port are kept apart, because channel rules do not restrict them."""
-        return self._sentinel_by_name[kind] if session.is_sentinel else self.by_name[kind]
+        return self._sentinel_by_name[kind] if session.info.is_sentinel else self.by_name[kind]
 
     def check_room(self, session: Session, kind: int, names: list[bytes]) -> None:
         """Raise CommandError if new subscriptions would exceed this node's limits.
 
         Safety: Below version 3, a member may run a release that compiles every pattern of the cluster and tries all of
         them on each new channel. With more patterns, one message would stall it until its watchdog ends it."""
-        sessions, known = self._sessions, self._table(session, kind)
-        limit = sessions.config.subscription_bytes_max
-        is_old = kind == PATTERN and sessions.applier.keyspace.version < versions.MANY_PATTERNS
+        known = self._table(session, kind)
+        limit = self._node.config.subscription_bytes_max
+        is_old = kind == PATTERN and self._node.keyspace.version < versions.MANY_PATTERNS
         if not is_old and self._bytes + NAME_BYTES_MIN * len(names) + PATTERN_WEIGHT * sum(map(len, names)) <= limit:
             return
         new = {name for name in names if name not in known}
@@ -119,7 +125,7 @@ class Subscriptions:
         if session.subscriber is None:
             session.subscriber = Subscriber()
             self.count += 1
-            self.barriers.exempt(session)
+            self.order.exempt(session)
         if name not in session.subscriber.names[kind]:
             session.subscriber.names[kind][name] = None
             session.registered_bytes += SUBSCRIPTION_BYTES + len(name)
@@ -127,11 +133,11 @@ class Subscriptions:
         if name not in table:
             table[name] = {}
             self._count_name(kind, name, 1)
-            if session.is_sentinel and kind == PATTERN:
+            if session.info.is_sentinel and kind == PATTERN:
                 self._sentinel_patterns.add(name)
         subscribers = table[name]
         subscribers[session] = None
-        if not session.is_sentinel:
+        if not session.info.is_sentinel:
             self.counts.set_local(kind, name, len(subscribers))
 
     def unsubscribe(self, session: Session, kind: int, name: bytes) -> None:
@@ -149,9 +155,9 @@ class Subscriptions:
         if not subscribers:
             del table[name]
             self._count_name(kind, name, -1)
-            if session.is_sentinel and kind == PATTERN:
+            if session.info.is_sentinel and kind == PATTERN:
                 self._sentinel_patterns.remove(name)
-        if not session.is_sentinel:
+        if not session.info.is_sentinel:
             self.counts.set_local(kind, name, len(subscribers))
 
     def unsubscribe_all(self, session: Session) -> None:
@@ -160,7 +166,7 @@ class Subscriptions:
                 for number, name in enumerate(list(subscriber.names[kind]), 1):
                     self.unsubscribe(session, kind, name)
                     if number % MANY_NAMES == 0:  # Any number of clients may disconnect in one turn.
-                        self._sessions.applier.evaluation.pulse()
+                        self._node.evaluation.pulse()
 
     # Delivering
 
@@ -220,10 +226,10 @@ class Subscriptions:
             turn.outputs.wants_turn = True
 
     def _may_deliver(self) -> bool:
-        return len(self._seqs) > 0 and self._seqs[0] <= self.barriers.deliverable_seq
+        return len(self._seqs) > 0 and self._seqs[0] <= self.order.deliverable_seq
 
-    def advance_barriers(self) -> None:
-        self.barriers.advance(self._seqs[0] if self._seqs else NO_LIMIT)
+    def advance_order(self) -> None:
+        self.order.advance(self._seqs[0] if self._seqs else NO_LIMIT)
         if self._may_deliver():
             self._turn.outputs.wants_turn = True
 
@@ -236,7 +242,7 @@ class Subscriptions:
                 self._send({session: None}, [b"message", channel, message_for(session)])
             for pattern in patterns.matching(channel):
                 for session in tables[PATTERN].get(pattern, {}):
-                    if session.is_sentinel or pattern != b"*":
+                    if session.info.is_sentinel or pattern != b"*":
                         self._send({session: None}, [b"pmessage", pattern, channel, message_for(session)])
         self._flush()
 
@@ -272,10 +278,10 @@ class Subscriptions:
         """Close all subscriptions if this node is cut off, so that their clients can go elsewhere.
 
         Also close those whose command has timed out behind a barrier, because this node lags too far."""
-        for session in self.barriers.take_overdue():
+        for session in self.order.take_overdue():
             self.unsubscribe_all(session)
             self._sessions.close_when_answered(session)
-        if self._sessions.is_cut_off:
+        if self._sessions.deadlines.is_cut_off:
             self.is_current = False
             self.close_all("this node has no leader or cannot write to its disk")
 
@@ -290,7 +296,7 @@ class Subscriptions:
     def _close_event_subscribers(self) -> None:
         """Close the connections that may have missed keyspace notifications, after the messages before the gap."""
         self._flush()
-        self._sessions.applier.evaluation.pulse()
+        self._node.evaluation.pulse()
         affected: dict[Session, None] = {}
         for channel, subscribers in self.by_name[CHANNEL].items():
             if channel.startswith(events.CHANNEL_PREFIXES):

@@ -10,12 +10,12 @@ from math import inf
 from typing import Final
 
 from kvnode import versions
+from kvnode.node.context import NodeContext
 from kvnode.node.peers.peers import Peers
 from kvnode.node.protocol.peers import ClientsDelayed
 from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import Sessions
-from kvnode.reply import CommandError
-from kvnode.store.command_table import resolve
+from kvnode.store.command_table import try_resolve
 
 CHECK_MS: Final = 100.0
 DELAYED_MS: Final = 200.0
@@ -31,7 +31,7 @@ class Request:
 
     def __init__(self, session: Session, since_ms: float, follows_delay: bool) -> None:
         self.number = session.done
-        self.failed_ms = session.failed_ms
+        self.failed_ms = session.timeouts.failed_ms
         self.since_ms = since_ms
         self.follows_delay = follows_delay
 
@@ -39,11 +39,12 @@ class Request:
 class Delays:
     """`failed_ms` is the arrival of the newest delayed request that has failed, or whose client has left."""
 
-    def __init__(self, sessions: Sessions, peers: Peers) -> None:
+    def __init__(self, node: NodeContext, sessions: Sessions, peers: Peers) -> None:
         self.failed_ms = -inf
+        self._node = node
         self._sessions = sessions
         self._peers = peers
-        self._turn = sessions.turn
+        self._turn = node.turn
         self._requests: dict[Session, Request] = {}
         self._spans: dict[str, tuple[float, float]] = {}  # each member's oldest and newest delayed arrival
         self._own_failed_ms = -inf
@@ -63,9 +64,9 @@ class Delays:
         arrivals += self._check_requests()
         self._checked_ms = self._turn.now_ms
         if arrivals:
-            self._spans[self._sessions.config.id] = min(arrivals), max(arrivals)
+            self._spans[self._node.config.id] = min(arrivals), max(arrivals)
             self._report()
-        elif self._spans.pop(self._sessions.config.id, None) is not None:
+        elif self._spans.pop(self._node.config.id, None) is not None:
             self._report()
 
     def follows_stall(self) -> bool:
@@ -80,44 +81,44 @@ class Delays:
         One that waited for memory stays delayed until it is read, because a disconnect is seen only after that."""
         now_ms, before = self._turn.now_ms, self._requests
         for session, earlier in before.items():
-            if session.failed_ms != earlier.failed_ms:
+            if session.timeouts.failed_ms != earlier.failed_ms:
                 self._fail(session)
         self._requests = {}
         arrivals: list[float] = []
         for session in self._sessions.clients.values():
             request = before.get(session) if before else None
             follows_delay = request is not None and self._checked_ms - request.since_ms >= DELAYED_MS
-            if not _waits_for_cluster(session) and not (follows_delay and session.requests.is_partial):
+            if not _waits_for_cluster(session) and not (follows_delay and session.input.requests.is_partial):
                 continue
             if request is None or request.number != session.done:
-                request = Request(session, max(session.heard_ms, self._checked_ms), follows_delay)
+                request = Request(session, max(session.input.heard_ms, self._checked_ms), follows_delay)
             self._requests[session] = request
             if request.follows_delay or now_ms - request.since_ms >= DELAYED_MS:
-                arrivals += request.since_ms, session.heard_ms
+                arrivals += request.since_ms, session.input.heard_ms
         return arrivals
 
     def on_input_end(self, session: Session) -> None:
         """Safety: A client that leaves without its reply, or is evicted, may be a worker that now drops its job."""
         request = self._requests.get(session)
         was_delayed = False
-        if request is not None and (request.number == session.done or session.requests.is_partial):
+        if request is not None and (request.number == session.done or session.input.requests.is_partial):
             was_delayed = request.follows_delay or self._turn.now_ms - request.since_ms >= DELAYED_MS
-        was_unread = self.follows_stall() and session.heard_ms >= self._stall_start_ms + STALL_MS
-        if was_delayed or was_unread or (session.is_gone and session.is_backed_up):
+        was_unread = self.follows_stall() and session.input.heard_ms >= self._stall_start_ms + STALL_MS
+        if was_delayed or was_unread or (session.is_gone and session.output.is_backed_up):
             self._fail(session)
 
     def _fail(self, session: Session) -> None:
-        if session.heard_ms > self._own_failed_ms:
-            self._own_failed_ms = session.heard_ms
-            self.failed_ms = max(self.failed_ms, session.heard_ms)
+        if session.input.heard_ms > self._own_failed_ms:
+            self._own_failed_ms = session.input.heard_ms
+            self.failed_ms = max(self.failed_ms, session.input.heard_ms)
             self._report()
 
     def _report(self) -> None:
         """Every report repeats the last failure, because an earlier report may have been lost."""
-        if self._sessions.keyspace.version >= versions.DELAY_REPORTS:
-            oldest_ms, newest_ms = self._spans.get(self._sessions.config.id, (-inf, -inf))
+        if self._node.keyspace.version >= versions.DELAY_REPORTS:
+            oldest_ms, newest_ms = self._spans.get(self._node.config.id, (-inf, -inf))
             report = ClientsDelayed(self._age(oldest_ms), self._age(newest_ms), self._age(self._own_failed_ms))
-            for peer in self._sessions.raft.peers:
+            for peer in self._node.raft.peers:
                 self._peers.send(peer, report)
 
     def _age(self, time_ms: float) -> int:
@@ -135,15 +136,13 @@ def _waits_for_cluster(session: Session) -> bool:
         if session.pending_replies[0].is_waiter:
             return False
         command = session.pending_replies[0].commands[0]
-    elif session.is_backed_up:
+    elif session.output.is_backed_up:
         return False
     elif session.batches:
         command = session.batches[0].commands[session.batches[0].position]
     else:
-        return session.unparsed is not None
-    try:
-        spec = resolve(command)
-    except CommandError:
+        return session.input.unparsed is not None
+    if (spec := try_resolve(command)) is None:
         return False
     is_other = spec.is_local or spec.whole or spec.waits_for_replicas or spec.blocks is not None
     return spec.controls_transaction or not is_other

@@ -13,9 +13,9 @@ from kvnode import versions
 from kvnode.access.patterns import PatternSet
 from kvnode.access.permissions import Permissions
 from kvnode.config.parsing import key_patterns
+from kvnode.node.context import NodeContext
 from kvnode.node.peers.peers import Peers
 from kvnode.node.protocol.peers import UnprotectedQueues
-from kvnode.node.sessions.sessions import Sessions
 from kvnode.store.command_table import resolve
 from kvnode.store.execution.blocking import AnyElement, Wait
 
@@ -63,10 +63,10 @@ def pattern_of(key: bytes) -> str:
 
 
 class Queues:
-    def __init__(self, sessions: Sessions, peers: Peers) -> None:
-        self._sessions = sessions
-        self._config = sessions.config
-        self._turn = sessions.turn
+    def __init__(self, node: NodeContext, peers: Peers) -> None:
+        self._node = node
+        self._config = node.config
+        self._turn = node.turn
         self._peers = peers
         self._settings = ("", "", "")
         self._protected = self._exempt = PatternSet(())
@@ -131,8 +131,8 @@ class Queues:
         self._report_due_ms = now_ms + REPORT_MS
         self._read_settings()
         self._listed = {queue: pop for queue, pop in self._listed.items() if now_ms - pop[0] < LISTED_MS}
-        if self._sessions.keyspace.version >= versions.QUEUE_REPORTS:
-            for peer in self._sessions.raft.peers:
+        if self._node.keyspace.version >= versions.QUEUE_REPORTS:
+            for peer in self._node.raft.peers:
                 self._peers.send(peer, UnprotectedQueues([list(queue) for queue in self._listed]))
 
     def on_report(self, peer: str, report: UnprotectedQueues) -> None:

@@ -9,18 +9,20 @@ and a dead node therefore need no handling: the element returns.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from itertools import chain, islice, takewhile
 from math import inf
 from typing import Final
 
 from kvnode import log_events, versions
-from kvnode.net.requests import Requests
+from kvnode.node.context import NodeContext
 from kvnode.node.queues.delays import DELAYED_MS, Delays
-from kvnode.node.sessions.session import Attempt, Command, RequestBatch, Session
+from kvnode.node.sessions.requests import Command
+from kvnode.node.sessions.session import Attempt, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import CommandError
-from kvnode.store.commands.receipts import RECEIPTS, RETURN, protected
+from kvnode.store.commands.receipts import RECEIPTS, RETURN
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE
 from kvnode.store.types.hashes import HASH
 
@@ -30,9 +32,6 @@ RECORDING_MS_MAX: Final = 1_500
 """A later request does not delay the confirmation. A cluster that stays slow would otherwise repeat every job."""
 CONFIRM_MS_MIN: Final = 200
 """A shorter timeout could end a confirmation before the sweep that starts it."""
-WORKER_PATIENCE_MS: Final = 120_000.0
-"""With `close_when_unavailable`, the commands of a connection that has received a job wait this much longer. An RQ
-worker exits if its connection closes while it has a job."""
 SCAN_MS: Final = 5_000
 """The leader returns the receipts that it finds in two scans in a row."""
 SENDING_MS_MAX: Final = 2_000
@@ -58,14 +57,16 @@ class Delivery:
 
 
 class Receipts:
-    def __init__(self, sessions: Sessions, delays: Delays, nonce: int) -> None:
+    def __init__(self, node: NodeContext, sessions: Sessions, delays: Delays, nonce: int) -> None:
         """`nonce` differs on every start, so that ids never collide with those of an earlier run."""
+        self._node = node
         self._sessions = sessions
         self._delays = delays
-        self._turn = sessions.turn
-        self._prefix = b"%b-%x-" % (sessions.config.id.encode(), nonce)
+        self._turn = node.turn
+        self._prefix = b"%b-%x-" % (node.config.id.encode(), nonce)
         self._last_number = 0
         self._delivered: dict[bytes, Delivery] = {}  # by receipt id, oldest first
+        self._last_ids: dict[Session, bytes] = {}  # the receipt that each connection's next protected pop deletes
         self._finished: list[bytes] = []  # the deliveries whose workers wait for another job
         self._late_reply_ms = -inf  # when a slow pop was last answered
         self._no_space_ms = -inf  # when a connection last got its first error for lack of space
@@ -74,54 +75,53 @@ class Receipts:
         self._seen: dict[int, set[bytes]] = {}  # the ids that the last scan found, by database
         self._scan_due_ms = 0.0
         self._warned: set[str] = set()
-        sessions.stats.errors.on_no_space = self._forget_since
 
     @property
     def _now_ms(self) -> float:
         """A clock that stands still during a long command or a pause, in which no job can be recorded."""
-        return self._turn.now_ms - self._sessions.extended_ms - self._paused_ms
+        return self._turn.now_ms - self._sessions.deadlines.extended_ms - self._paused_ms
 
     # At the client's node
 
     def new_id(self) -> bytes:
         """Return the id for an attempt's receipt, or b"" if the cluster version has no receipts."""
-        if self._sessions.applier.keyspace.version < versions.RECEIPTS:
+        if self._node.keyspace.version < versions.RECEIPTS:
             return b""
         self._last_number += 1
         return b"%b%010x" % (self._prefix, self._last_number)
 
-    def wrap(self, session: Session, pop: Command, receipt_id: bytes) -> Command:
-        """Return the pop that leaves a receipt. It also confirms the connection's last pop, which saves a commit."""
-        delivered = self._delivered.get(session.receipt_id)
-        if delivered is None or delivered.database != session.database:
-            session.receipt_id = b""
-        elif not self._may_confirm(delivered):
+    def confirmed_by_next_pop(self, session: Session) -> bytes:
+        """Return the id of the receipt that the connection's next pop may delete, which saves a commit, or b""."""
+        delivered = self._delivered.get(self._last_ids.get(session, b""))
+        if delivered is not None and delivered.database == session.database:
+            if self._may_confirm(delivered):
+                return self._last_ids[session]
             delivered.is_finished = True
-            session.receipt_id = b""
-        return protected(pop, receipt_id, session.receipt_id)
+        self._last_ids.pop(session, None)
+        return b""
 
     def on_delivered(self, session: Session, receipt_id: bytes, attempted_ms: float) -> None:
         """Note that the reply to a pop that began at `attempted_ms` is being written to an open connection."""
         if self._turn.now_ms - attempted_ms >= DELAYED_MS:
             self._late_reply_ms = self._turn.now_ms
-        self._delivered.pop(session.receipt_id, None)
+        self._delivered.pop(self._last_ids.pop(session, b""), None)
         self._delivered[receipt_id] = Delivery(session, self._now_ms, self._turn.now_ms)
         # Safety: A pop that is already queued does not show that the client has received this reply.
-        session.receipt_id = b"" if session.batches or session.unchecked or session.unparsed else receipt_id
-        if session.closes_when_unavailable and not session.wants_errors:
-            session.patience_ms = WORKER_PATIENCE_MS
+        if not (session.batches or session.input.unchecked or session.input.unparsed):
+            self._last_ids[session] = receipt_id
+        self._sessions.deadlines.on_job(session)
 
     def on_input_end(self, session: Session) -> None:
         """Safety: A client that leaves without a word right after a late reply may have given up before it arrived."""
+        self._last_ids.pop(session, None)
         if self._turn.now_ms - self._late_reply_ms < DELAYED_MS or self._delays.follows_stall():
             for receipt_id in [id for id, delivery in self._delivered.items() if delivery.session is session]:
-                if session.heard_ms <= self._delivered[receipt_id].turn_ms:
+                if session.input.heard_ms <= self._delivered[receipt_id].turn_ms:
                     del self._delivered[receipt_id]
 
-    def on_blocked(self, session: Session) -> None:
+    def on_blocked(self, receipt_id: bytes) -> None:
         """Note that a pop has found nothing. The next sweep confirms the connection's last pop in its place."""
-        if session.receipt_id:
-            self._finished.append(session.receipt_id)
+        self._finished.append(receipt_id)
 
     def _may_confirm(self, delivery: Delivery) -> bool:
         """Safety: Any request since the reply may be the one that records the job. None must wait, or have failed."""
@@ -133,7 +133,7 @@ class Receipts:
         left_ms = delivery.replied_ms + RECORDING_MS_MAX - self._now_ms
         return not self._delays.any_between(delivery.turn_ms, self._turn.now_ms + left_ms)
 
-    def _forget_since(self, started_ms: float) -> None:
+    def forget_since(self, started_ms: float) -> None:
         """Safety: A connection that lacks space may be the one on which a worker records its job, which it then drops.
 
         Only its first such error counts, and only for pops after it was opened. Producers that keep trying would
@@ -153,7 +153,7 @@ class Receipts:
         # Safety: A node that is shutting down may have turned away the connection on which the worker records its job.
         if self._delivered and not self._sessions.is_draining:
             self._confirm()
-        if self._sessions.raft.leading is not None and self._now_ms >= self._scan_due_ms:
+        if self._node.raft.leading is not None and self._now_ms >= self._scan_due_ms:
             self._scan()
 
     def _confirm(self) -> None:
@@ -179,13 +179,11 @@ class Receipts:
                 sent.append(receipt_id)
         for database, deliveries in self._take(sent).items():
             end_ms = min([delivery.replied_ms for delivery in deliveries.values()]) + timeout_ms
-            probe = self._attempt(database, [[b"EXISTS", RECEIPTS]], end_ms - now_ms)
-            probe.on_done = partial(self._on_probed, deliveries, end_ms)
-            self._sessions.take_attempt(probe)
+            self._run(database, [[b"EXISTS", RECEIPTS]], end_ms - now_ms, partial(self._on_probed, deliveries, end_ms))
 
     @property
     def _timeout_ms(self) -> float:
-        return float(max(self._sessions.config.request_timeout_ms, CONFIRM_MS_MIN))
+        return float(max(self._node.config.request_timeout_ms, CONFIRM_MS_MIN))
 
     def _take(self, ids: list[bytes]) -> dict[int, dict[bytes, Delivery]]:
         """Remove those of the deliveries that may be confirmed, and return them by database."""
@@ -199,7 +197,7 @@ class Receipts:
     def _is_unsent(self, delivery: Delivery) -> bool:
         """Safety: A reply that is still in this node's memory is lost with the node or with its connection."""
         session = delivery.session
-        return session.is_backed_up and (session.is_gone or self._now_ms - delivery.first_ms < SENDING_MS_MAX)
+        return session.output.is_backed_up and (session.is_gone or self._now_ms - delivery.first_ms < SENDING_MS_MAX)
 
     def _on_probed(self, deliveries: dict[bytes, Delivery], end_ms: float, probe: Attempt) -> None:
         """Safety: A read must have shown that there is still a quorum. A leader that has lost it would log the
@@ -213,13 +211,10 @@ class Receipts:
 
     def _delete(self, database: int, ids: list[bytes], timeout_ms: float) -> None:
         commands = [[b"HDEL", RECEIPTS, *ids[at : at + IDS_AT_ONCE]] for at in range(0, len(ids), IDS_AT_ONCE)]
-        self._sessions.take_attempt(self._attempt(database, commands, timeout_ms))
+        self._run(database, commands, timeout_ms, lambda attempt: None)
 
-    def _attempt(self, database: int, commands: list[Command], timeout_ms: float) -> Attempt:
-        attempt = Attempt(Session(0, "receipts", Requests(), self._turn.now_ms))
-        attempt.database = database
-        attempt.batches.append(RequestBatch(commands, self._turn.now_ms + timeout_ms, 0))
-        return attempt
+    def _run(self, database: int, commands: list[Command], timeout_ms: float, then: Callable[[Attempt], None]) -> None:
+        self._sessions.run_own("receipts", database, commands, self._turn.now_ms + timeout_ms, then)
 
     # On the leader
 
@@ -228,7 +223,7 @@ class Receipts:
         self._seen = {}
 
     def _scan(self) -> None:
-        applier = self._sessions.applier
+        applier = self._node.applier
         if applier.is_halfway or applier.keyspace.version < versions.RECEIPTS:
             return
         self._scan_due_ms = self._now_ms + SCAN_MS
@@ -243,9 +238,7 @@ class Receipts:
             if old := ids & before.get(database, set()):
                 # The newest pop is undone first, so that a node's elements regain their order.
                 commands = [[RETURN, receipt_id] for receipt_id in sorted(old, reverse=True)]
-                attempt = self._attempt(database, commands, SCAN_MS)
-                attempt.on_done = self._on_returned
-                self._sessions.take_attempt(attempt)
+                self._run(database, commands, SCAN_MS, self._on_returned)
 
     def _on_returned(self, attempt: Attempt) -> None:
         lines = attempt.reply.split(b"\r\n")

@@ -20,11 +20,14 @@ from math import inf
 from typing import Final
 
 from kvnode.net.replies import encode
+from kvnode.node.context import NodeContext
 from kvnode.node.queues.queues import Queues
 from kvnode.node.queues.receipts import Receipts
-from kvnode.node.sessions.session import Attempt, PendingReply, RequestBatch, Session
+from kvnode.node.sessions.requests import RequestBatch
+from kvnode.node.sessions.session import Attempt, PendingReply, Session
 from kvnode.node.sessions.sessions import NO_LEADER, UNBLOCKED, Sessions, may_write
 from kvnode.reply import CommandError, NullArray
+from kvnode.store.commands.receipts import protected
 from kvnode.store.effects import Entry
 from kvnode.store.execution.blocking import Demand, Wait
 
@@ -44,7 +47,7 @@ class Waiter:
 
     `is_woken`: it needs a new attempt. `is_blocked`: an attempt has found nothing, at `seq_prefix` if the client uses
     CLIENT REPLYSEQ. `last_reply` is set once it must stop waiting. It is sent unless the attempt in flight succeeds.
-    `receipt_id` names the receipt of the last attempt, if that leaves one."""
+    `receipt_id` names the receipt of the last attempt, if that leaves one, and `confirmed_id` one that it deletes."""
 
     def __init__(self, pending: PendingReply, wait: Wait, end_ms: float) -> None:
         self.pending = pending
@@ -55,7 +58,7 @@ class Waiter:
         self.end_ms = end_ms
         self.attempt: Attempt | None = None
         self.is_woken = self.is_blocked = self.is_over = self.was_refused = False
-        self.seq_prefix = self.receipt_id = b""
+        self.seq_prefix = self.receipt_id = self.confirmed_id = b""
         self.last_reply: bytes | None = None
 
     @property
@@ -79,13 +82,14 @@ class WaitQueue:
 class Waiters:
     """`count` is the number of waiters. While it is 0, the node need not call `run` or report changes."""
 
-    def __init__(self, sessions: Sessions, protection: Queues, receipts: Receipts) -> None:
+    def __init__(self, node: NodeContext, sessions: Sessions, protection: Queues, receipts: Receipts) -> None:
         self.count = 0
         self.protection = protection
         self._receipts = receipts
+        self._node = node
         self._sessions = sessions
-        self._turn = sessions.turn
-        self._applier = sessions.applier
+        self._turn = node.turn
+        self._applier = node.applier
         self._waiters: dict[int, Waiter] = {}  # by session id
         self._queues: dict[bytes, dict[tuple[int, object], WaitQueue]] = {}  # by key, then by database and queue
         self._changed: dict[bytes, None] = {}  # the keys whose queues must be checked
@@ -153,7 +157,7 @@ class Waiters:
         effects = self._applier.evaluation.effects
         if not effects or self._applier.is_halfway or self._tracked_reads:
             return False
-        logged_seq = self._sessions.raft.index.last_seq
+        logged_seq = self._node.raft.index.last_seq
         start, self._noted_seq = max(0, self._noted_seq - logged_seq), logged_seq + len(effects)
         for at in range(start, len(effects)):
             verb: str = effects[at][0]
@@ -233,9 +237,9 @@ class Waiters:
     def _attempt(self, waiter: Waiter) -> None:
         """Each attempt gets the full request timeout."""
         waiter.is_woken = False
-        waiter.attempt = attempt = Attempt(waiter.session)
-        attempt.started_ms = self._turn.now_ms
-        attempt.on_done = self._on_attempt_done
+        waiter.attempt = attempt = Attempt(
+            waiter.session.info, waiter.session, self._turn.now_ms, self._on_attempt_done
+        )
         waiter.pending.read_seq = self._applier.applied_seq
         command = waiter.wait.question or waiter.wait.attempt
         is_protected = self.protection.protects(waiter.database, waiter.wait)
@@ -245,19 +249,17 @@ class Waiters:
             return
         waiter.receipt_id = self._receipts.new_id() if is_protected else b""
         if waiter.receipt_id:
-            command = self._receipts.wrap(waiter.session, command, waiter.receipt_id)
-        may_leave = waiter.receipt_id != b"" and self._sessions.config.close_when_unavailable != 0
+            waiter.confirmed_id = self._receipts.confirmed_by_next_pop(waiter.session)
+            command = protected(command, waiter.receipt_id, waiter.confirmed_id)
+        may_leave = waiter.receipt_id != b"" and self._node.config.close_when_unavailable != 0
         attempt.awaits_outcome = not may_leave and may_write(command)
-        deadline_ms = self._turn.now_ms + self._sessions.config.request_timeout_ms
-        attempt.batches.append(RequestBatch([command], deadline_ms, 0))
-        self._sessions.take_attempt(attempt)
+        self._sessions.take_attempt(attempt, [command], self._sessions.deadlines.from_now())
 
     def _on_attempt_done(self, attempt: Attempt) -> None:
-        session = attempt.client
-        waiter = self._waiters.get(session.id)
+        waiter = None if attempt.client is None else self._waiters.get(attempt.client.id)
         if waiter is None or waiter.attempt is not attempt:
             return  # `close_all` has ended it.
-        waiter.attempt = None
+        session, waiter.attempt = waiter.session, None
         session.last_write_seq, session.reported_seq = attempt.last_write_seq, attempt.reported_seq
         start = attempt.reply.find(b"\n", len(b"*2\r\n")) + 1 if attempt.tells_seq else 0
         reply = attempt.reply[start:]
@@ -269,8 +271,8 @@ class Waiters:
                 waiter.is_woken = True
                 self._refused.append(waiter)
         elif reply in NULLS:
-            if waiter.receipt_id:
-                self._receipts.on_blocked(session)
+            if waiter.receipt_id and waiter.confirmed_id:
+                self._receipts.on_blocked(waiter.confirmed_id)
             self._sessions.blocked += not waiter.is_blocked
             waiter.is_blocked, waiter.seq_prefix = True, attempt.reply[:start]
             if not self._end_if_due(waiter, self._null(waiter)) and waiter.is_woken:
@@ -297,13 +299,13 @@ class Waiters:
 
     def _refusal(self, attempt: Attempt) -> bytes:
         """Return the last reply of a waiter that has timed out before any of its attempts could run."""
-        return attempt.reply if attempt.client.wants_errors else CLOSE
+        return attempt.reply if attempt.wants_errors else CLOSE
 
     def _end_if_due(self, waiter: Waiter, on_timeout: bytes) -> bool:
         if waiter.last_reply is not None:
             self._end(waiter, waiter.last_reply)
         elif waiter.end_ms <= self._turn.now_ms:
-            self._end(waiter, CLOSE if self._sessions.is_cut_off else on_timeout)
+            self._end(waiter, CLOSE if self._sessions.deadlines.is_cut_off else on_timeout)
         return waiter.is_over
 
     def _stop(self, waiter: Waiter, last_reply: bytes) -> None:
@@ -328,10 +330,8 @@ class Waiters:
         self._leave_queues(waiter)
         if reply == CLOSE or waiter.last_reply == CLOSE:
             session.end_input()
-        session.postpone(self._turn.now_ms + self._sessions.config.request_timeout_ms)  # The wait does not count.
-        pending.replies = [b"" if session.drops_reply() else reply]
-        pending.conditions = 0
-        self._sessions.release(session)
+        self._sessions.deadlines.renew(session)
+        self._sessions.answer_encoded(pending, b"" if session.drops_reply() else reply)
 
     def disconnect(self, session: Session) -> None:
         """Safety: The end of a client's input ends its wait. Otherwise a dead client would take an element."""
@@ -355,13 +355,13 @@ class Waiters:
     def sweep(self) -> None:
         """Retry refused attempts. Close all waiters if this node cannot serve them, so that they can go elsewhere."""
         sessions = self._sessions
-        if sessions.is_draining or sessions.is_cut_off:
+        if sessions.is_draining or sessions.deadlines.is_cut_off:
             for waiter in list(self._waiters.values()):
                 if sessions.is_draining or waiter.is_blocked or waiter.attempt is None:
                     self._stop(waiter, CLOSE)
         self._woken += self._refused
         self._refused.clear()
-        if sessions.disk.refusal is not None:
+        if self._node.disk.refusal is not None:
             self.check_all_keys()  # A refused waiter lets the next one try, and a pop may have been rolled back.
 
     def close_all(self) -> None:

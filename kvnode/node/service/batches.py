@@ -16,6 +16,7 @@ from kvnode.latencies import Latencies
 from kvnode.log.record import encode as encode_record
 from kvnode.net.frames import LARGE_FRAME_BYTES
 from kvnode.node.cluster.cluster_time import ClusterTime
+from kvnode.node.context import NodeContext
 from kvnode.node.forwarding.outcomes import OpenOutcomes
 from kvnode.node.sessions.session import CommitWaiters, PendingReply, RemoteSession, Session
 from kvnode.node.sessions.sessions import Sessions
@@ -84,12 +85,12 @@ class Batches:
     `open` holds the replies that wait for the batch being built, and `outcomes` describes its forwarded writes.
     `below_uncommitted_limit` is True while the uncommitted records total less than `uncommitted_bytes_max`."""
 
-    def __init__(self, sessions: Sessions, time: ClusterTime, commit_latencies: Latencies) -> None:
+    def __init__(self, node: NodeContext, sessions: Sessions, time: ClusterTime, commit_latencies: Latencies) -> None:
         self._sessions = sessions
-        self._turn = sessions.turn
-        self._raft = sessions.raft
-        self._applier = sessions.applier
-        self._evaluation = sessions.applier.evaluation
+        self._turn = node.turn
+        self._raft = node.raft
+        self._applier = node.applier
+        self._evaluation = node.evaluation
         self._time = time
         self._commit_latencies = commit_latencies
         self.open = CommitWaiters()
@@ -97,7 +98,7 @@ class Batches:
         self.open_bytes = self.uncommitted_bytes = 0
         self.below_uncommitted_limit = True
         self._delay = GroupCommitDelay(self._turn)
-        self._uncommitted_bytes_max = sessions.config.uncommitted_bytes_max
+        self._uncommitted_bytes_max = node.config.uncommitted_bytes_max
         self._logged: deque[CommitWaiters] = deque()
         self._outcome_unknown: list[CommitWaiters] = []
 
@@ -160,7 +161,7 @@ class Batches:
             logged = (
                 pending.waiters.last_seq
                 for pending in session.pending_replies
-                if pending.conditions and pending.waiters
+                if pending.is_waiting and pending.waiters
             )
             newest_seq = max(logged, default=self._raft.commit_seq)
             session.reported_seq = min(session.reported_seq, newest_seq)
@@ -184,7 +185,7 @@ class Batches:
         """Requeue the reads that wait for a logged record, unless a logged command of their session follows them."""
         for waiters in self._logged:
             for pending in waiters.pending_replies:
-                if pending.conditions and not pending.session.is_gone:
+                if pending.is_wanted:
                     in_flight = pending.session.pending_replies
                     rest = in_flight[in_flight.index(pending) :]
                     if not any(each.is_logged for each in rest):
@@ -241,10 +242,8 @@ class Batches:
         sessions = self._sessions
         for pending in waiters.pending_replies:
             pending.waiters = None
-            if pending.conditions:
-                pending.conditions -= 1
-                if pending.conditions == 0:
-                    sessions.release(pending.session)
+            if pending.satisfy():
+                sessions.release(pending.session)
         waiters.pending_replies.clear()  # break the reference cycle, so that no garbage collection is needed
 
     def _resolve_unknown_outcomes(self) -> None:
@@ -267,12 +266,12 @@ class Batches:
         """Retry each session's commands from its first lost reply onward, and return the affected sessions.
 
         Anything logged after a lost record is lost too."""
-        waiting = [pending for waiters in lost for pending in waiters.pending_replies if pending.conditions]
+        waiting = [pending for waiters in lost for pending in waiters.pending_replies if pending.is_waiting]
         sessions = {id(pending.session): pending.session for pending in waiting}.values()
         for session in sessions:
             pending_replies = session.pending_replies
             first = next(
-                (i for i, pending in enumerate(pending_replies) if pending.conditions and pending.waiters in lost),
+                (i for i, pending in enumerate(pending_replies) if pending.is_waiting and pending.waiters in lost),
                 len(pending_replies),
             )
             for pending in reversed(pending_replies[first:]):
@@ -312,12 +311,8 @@ class Batches:
         for pending in reversed(pending_replies[:kept]):
             if pending.is_logged:
                 later = pending
-            elif pending.conditions:
-                if pending.waiters is not None:
-                    pending.waiters.pending_replies.remove(pending)
-                pending.conditions, pending.waiters = 0, None
-                if later is not None and later.conditions and later.waiters is not None:
-                    later.waiters.add(pending)
+            elif pending.is_waiting:
+                pending.wait_only_for(later.waiters if later is not None and later.is_waiting else None)
             pending.is_blocker = True
         if kept:
             self._sessions.release(session)
@@ -330,12 +325,12 @@ class Batches:
                 continue
             waiters.deadline_ms = inf
             for pending in waiters.pending_replies:
-                if pending.deadline_ms <= now_ms and not self._sessions.awaits_outcome(pending):
+                if pending.deadline_ms <= now_ms and not self._sessions.deadlines.awaits_outcome(pending):
                     self._sessions.answer_unknown(pending)
                 else:
                     waiters.deadline_ms = min(waiters.deadline_ms, pending.deadline_ms)
         self._outcome_unknown = [
             waiters
             for waiters in self._outcome_unknown
-            if any(pending.conditions for pending in waiters.pending_replies)
+            if any(pending.is_waiting for pending in waiters.pending_replies)
         ]

@@ -3,22 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Generator
+from enum import Enum
 from typing import Any, Final, cast
 
 from kvnode.invariant import invariant
 from kvnode.net.refused import Refused
 from kvnode.net.replies import encode, encode_in_slices
+from kvnode.node.context import NodeContext
 from kvnode.node.monitoring.slow_log import SlowLog
+from kvnode.node.read_barriers import ReadBarrier, ReadBarriers
 from kvnode.node.service.batches import Batches
-from kvnode.node.sessions.session import (
-    REPLY_BYTES_MAX,
-    UNLOGGED_BYTES_MAX,
-    Command,
-    PendingReply,
-    RemoteSession,
-    RequestBatch,
-    Session,
-)
+from kvnode.node.sessions.requests import Command, RequestBatch
+from kvnode.node.sessions.session import REPLY_BYTES_MAX, UNLOGGED_BYTES_MAX, PendingReply, RemoteSession, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.stats.command_stats import Calls
 from kvnode.reply import CommandError, Encoded, Reply
@@ -35,31 +31,41 @@ NEVER: Final = 1 << 60
 SLOW_SCRIPT_S: Final = 0.02
 
 
+class Stop(Enum):
+    """Why a run has ended."""
+
+    DONE = 0  # The next command, if any, belongs to another run or turn.
+    BATCH_FULL = 1  # The open batch must be proposed.
+    STUCK = 2  # The next command must wait: too much is uncommitted, too many replies are held, or it raised NotYet.
+    LONG = 3  # It must run in slices, or wait for memory.
+    CUT_SHORT = 4  # The forwarded request must end here (see UNLOGGED_BYTES_MAX).
+
+
 class Executor:
-    """After `run`, the following describe the commands that ran and why the next one did not.
+    """After `run`, the following describe the commands that ran.
 
     `has_read`: they accessed the keyspace, which even an error reply can reveal. `wrote`: they added to the open
-    batch. `is_full`: that batch must be proposed. `is_stuck`: the next command must wait, because too much of the log
-    is uncommitted, too many replies are held, or it raised NotYet. `takes_long`: it must run in slices, or wait for
-    memory. `is_cut_short`: the forwarded request must end here (see UNLOGGED_BYTES_MAX). `written`: the number of
-    commands up to the last one that wrote.
+    batch. `written`: the number of commands up to the last one that wrote, if their outcome is logged.
 
     `bytes_left` limits the effects of writes other than SET. One that exceeds it is undone, and counts as long."""
 
-    def __init__(self, sessions: Sessions, batches: Batches, slow_log: SlowLog) -> None:
-        self.has_read = self.wrote = self.is_full = self.is_stuck = self.takes_long = self.is_cut_short = False
+    def __init__(
+        self, node: NodeContext, sessions: Sessions, batches: Batches, read_barriers: ReadBarriers, slow_log: SlowLog
+    ) -> None:
+        self.has_read = self.wrote = False
         self.written = 0
         self.bytes_left = NEVER
+        self._node = node
         self._sessions = sessions
         self._memory = sessions.memory
-        self._raft = sessions.raft
-        self._turn = sessions.turn
-        self._stats = sessions.stats
-        self._slow_log = slow_log
-        self._evaluation = sessions.applier.evaluation
+        self._raft = node.raft
+        self._stats = node.stats
+        self.slow_log = slow_log
+        self._evaluation = node.evaluation
         self._memory_limit = self._evaluation.memory_limit
         self._batches = batches
-        self._batch_bytes_max = sessions.config.batch_bytes_max
+        self._read_barriers = read_barriers
+        self._batch_bytes_max = node.config.batch_bytes_max
         self._reply_bytes_max = REPLY_BYTES_MAX
         # Cache the last data command, unless its other arguments decide which it is or whether it blocks.
         self._last_spec: CommandSpec | None = None
@@ -68,10 +74,11 @@ class Executor:
         self._last_calls = Calls()
         self._has_written = False  # whether the current command wrote
 
-    def run(self, pending: PendingReply, batch: RequestBatch, end: int) -> None:
+    def run(self, pending: PendingReply, batch: RequestBatch, end: int) -> Stop:
         """Execute the batch's commands up to position `end` at most, and add their replies to `pending`."""
         session, evaluation = pending.session, self._evaluation
-        self.has_read = self.wrote = self.is_full = self.is_stuck = self.takes_long = False
+        self.has_read = self.wrote = False
+        self.written, stop = 0, Stop.DONE
         evaluation.seen = 0
         evaluation.script_seconds = 0.0
         self._sessions.evaluate_for(session)
@@ -82,7 +89,7 @@ class Executor:
         fits = self._batches.below_uncommitted_limit and batch.size + self._batches.open_bytes <= self._batch_bytes_max
         reply_bytes = 0
         is_delayed, is_tight = self._memory.delays(session), self._memory.is_tight
-        times_all, began_s = self._slow_log.times_all, 0.0
+        times_all, began_s = self.slow_log.times_all, 0.0
         # The request is cut short when `reply_bytes` exceeds `cut_at`. Each write moves that point.
         logs_outcome, cut_at = False, NEVER
         if isinstance(session, RemoteSession) and session.logs_outcome:
@@ -98,17 +105,24 @@ class Executor:
             reply: Reply
             try:
                 spec = self._spec_of(session, command)
-                if spec is None or is_delayed:
-                    self.is_stuck = spec is not None
+                if spec is None:
                     break
-                if not self._may_run(spec, command, reads_locally=reads_locally, fits=fits):
+                if is_delayed:
+                    stop = Stop.STUCK
+                    break
+                if spec is not GET and spec is not SET and not self._node.turn.has_time():
+                    break
+                if spec.kind is READ:
+                    if reads_locally:
+                        break
+                elif not fits and (stop := self._reserve(command)) is not Stop.DONE:
                     break
                 reply = self._evaluate(spec, command)
                 if is_tight and spec.kind is READ and not self._memory.has_room(size_of(reply)):
                     raise TakesLong("ERR the reply must wait for memory")
                 self._last_calls.calls += 1
             except CommandError as error:
-                if self._runs_later(error, batch):
+                if (stop := self._stop_for(error, batch)) is not Stop.DONE:
                     break
                 reply = CommandError(command.text) if isinstance(command, Refused) else error
                 has_run = not self._stats.refused(command)
@@ -118,9 +132,9 @@ class Executor:
                 reply = self._encoded_with_pulses(reply, session.protocol)
             if times_all:
                 if has_run:
-                    self._slow_log.note(session, command, self._stats.clock() - began_s)
+                    self.slow_log.note(session, command, self._stats.clock() - began_s)
             elif evaluation.script_seconds > 0.0:
-                self._slow_log.note(session, command, evaluation.script_seconds)
+                self.slow_log.note(session, command, evaluation.script_seconds)
                 evaluation.script_seconds = 0.0
             if is_plain:
                 encoded = encode(reply, session.protocol)
@@ -128,17 +142,47 @@ class Executor:
                 encoded = self.encode_with_seq(pending, reply, self.wrote, self._has_written)
             pending.replies.append(encoded)
             reply_bytes += len(encoded)
-            if logs_outcome and self._has_written:
-                self.written, cut_at = len(pending.replies), reply_bytes + UNLOGGED_BYTES_MAX
-                self.is_full |= evaluation.bytes + self._batches.outcomes.size + reply_bytes > self._batch_bytes_max
-            if self.is_full or reply_bytes > self._reply_bytes_max:
+            if self._has_written:
+                size = evaluation.bytes
+                if logs_outcome:
+                    self.written, cut_at = len(pending.replies), reply_bytes + UNLOGGED_BYTES_MAX
+                    size += self._batches.outcomes.size + reply_bytes
+                if size > self._batch_bytes_max:
+                    stop = Stop.BATCH_FULL
+                    break
+            if reply_bytes > self._reply_bytes_max:
                 break
         if session.database:
             evaluation.keyspace.select(0)
-        self.is_cut_short = reply_bytes > cut_at
         pending.reply_bytes = reply_bytes
         if fits and pending.replies:
             self._batches.open_bytes += batch.size
+        return Stop.CUT_SHORT if reply_bytes > cut_at else stop
+
+    def hold_reply(self, pending: PendingReply, wrote: bool, has_read: bool, written: int) -> None:
+        """Safety: Hold the reply until the data that it depends on is committed and leadership is confirmed.
+
+        Safety: A forwarded write and its outcome share a record, even if the request has been dropped or times out. The
+        follower would otherwise conclude that the write was not applied, and send it again."""
+        session = pending.session
+        if wrote:
+            session.last_write_seq = self._raft.index.last_seq + len(self._evaluation.effects)
+        seen = OPEN if wrote else self._evaluation.seen
+        self._batches.add(pending, seen)
+        if seen == OPEN:
+            pending.is_logged = True
+        elif has_read:
+            pending.hold()
+            self.barrier().pending_replies.append(pending)
+        if written and isinstance(session, RemoteSession) and session.logs_outcome:
+            self._batches.outcomes.add(session, pending, written)
+        if pending.satisfy():  # The commands have run.
+            self._sessions.release(session)
+
+    def barrier(self) -> ReadBarrier:
+        barrier = self._read_barriers.request()
+        invariant(not barrier.is_canceled, "no read barrier although the leader has committed in its term")
+        return barrier
 
     def _encoded_with_pulses(self, reply: Reply, protocol: int) -> Reply:
         data = finish(encode_in_slices(reply, protocol), self._evaluation.pulse)
@@ -158,22 +202,15 @@ class Executor:
             self._last_calls = self._stats.of(spec.name)
         return spec
 
-    def _may_run(self, spec: CommandSpec, command: Command, *, reads_locally: bool, fits: bool) -> bool:
-        """Check the limits of the turn and of the open batch."""
-        if spec is not GET and spec is not SET and not self._turn.has_time():
-            return False
-        if spec.kind is READ:
-            return not reads_locally
-        if fits:
-            return True
+    def _reserve(self, command: Command) -> Stop:
+        """Count a write toward the open batch. Return DONE if there is room for it."""
         batches, size = self._batches, sum(map(len, command))
-        self.is_stuck = not batches.below_uncommitted_limit
-        if self.is_stuck:
-            return False
-        self.is_full = batches.open_bytes + size > self._batch_bytes_max and bool(self._evaluation.effects)
-        if not self.is_full:
-            batches.open_bytes += size
-        return not self.is_full
+        if not batches.below_uncommitted_limit:
+            return Stop.STUCK
+        if batches.open_bytes + size > self._batch_bytes_max and self._evaluation.effects:
+            return Stop.BATCH_FULL
+        batches.open_bytes += size
+        return Stop.DONE
 
     def _evaluate(self, spec: CommandSpec, command: Command) -> Reply:
         """GET and SET are called directly rather than through their specs, which saves about 15% in pipelines."""
@@ -210,7 +247,6 @@ class Executor:
             self._check_write(spec, reply, savepoint)
         if evaluation.finish(first):
             self.wrote = self._has_written = True
-            self.is_full = evaluation.bytes > self._batch_bytes_max
         return reply  # type: ignore[no-any-return]
 
     def _check_write(self, spec: CommandSpec, reply: Any, savepoint: Savepoint) -> None:
@@ -233,16 +269,14 @@ class Executor:
             raise TakesLong("ERR the write is too large for a full disk")
         self.bytes_left -= size
 
-    def _runs_later(self, error: CommandError, batch: RequestBatch) -> bool:
-        """Whether the command that raised `error` is tried again instead of failing."""
-        patience_ms = self._sessions.config.request_timeout_ms / 2
-        self.takes_long = isinstance(error, TakesLong)
-        self.is_stuck = isinstance(error, NotYet) and batch.deadline_ms > self._turn.now_ms + patience_ms
-        if self.takes_long or self.is_stuck:
+    def _stop_for(self, error: CommandError, batch: RequestBatch) -> Stop:
+        """Return why the command that raised `error` is tried again, or DONE if it fails."""
+        may_wait = batch.deadline_ms > self._node.turn.now_ms + self._node.config.request_timeout_ms / 2
+        if isinstance(error, TakesLong) or (isinstance(error, NotYet) and may_wait):
             self._evaluation.nested.clear()  # They are counted when they run again.
-        else:
-            self._stats.take_nested(self._evaluation.nested)
-        return self.takes_long or self.is_stuck
+            return Stop.LONG if isinstance(error, TakesLong) else Stop.STUCK
+        self._stats.take_nested(self._evaluation.nested)
+        return Stop.DONE
 
     def encode_with_seq(self, pending: PendingReply, reply: Reply, wrote: bool, owns_entry: bool) -> bytes:
         """`wrote`: any command of `pending` has added an entry. `owns_entry`: the last one is this command's write."""

@@ -18,18 +18,16 @@ from kvnode import versions
 from kvnode.net.refused import Refused
 from kvnode.node.commands.scripts import replicated
 from kvnode.node.commands.server import names_cluster_setting
+from kvnode.node.context import NodeContext
 from kvnode.node.forwarding.sender import FORWARD_BYTES_MAX, LEFT_MS_MAX, ForwardSender
 from kvnode.node.peers.peers import Peers
-from kvnode.node.queues.waiters import Waiters
-from kvnode.node.service.node_commands import NodeCommands
-from kvnode.node.service.reads import Reads
-from kvnode.node.service.replica_waits import ReplicaWaits
-from kvnode.node.service.transactions import Transactions
+from kvnode.node.service.common_steps import CommonSteps
 from kvnode.node.sessions.intake import SHORT_BYTES
-from kvnode.node.sessions.session import Command, RequestBatch, Session
+from kvnode.node.sessions.requests import Command, RequestBatch
+from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import CommandError
-from kvnode.store.command_table import resolve, version_of
+from kvnode.store.command_table import resolve, try_resolve, version_of
 from kvnode.store.commands import scripts
 from kvnode.store.commands.transactions import commands_in, has_script
 from kvnode.store.execution.spec import CommandSpec, Kind
@@ -40,25 +38,19 @@ NOT_APPLIED: Final = "The command was not applied"
 class FollowerService:
     def __init__(
         self,
+        node: NodeContext,
         sessions: Sessions,
         peers: Peers,
         free: Callable[[Session, RequestBatch, CommandSpec], bool],
         sender: ForwardSender,
-        reads: Reads,
-        waits: ReplicaWaits,
-        waiters: Waiters,
-        session_commands: NodeCommands,
-        transactions: Transactions,
+        common: CommonSteps,
     ) -> None:
         """`free` is `LeaderService.free`, which runs commands that free space when the disk is full."""
-        self.raft = sessions.raft
+        self.raft = node.raft
+        self._node = node
         self._sessions = sessions
-        self._turn = sessions.turn
-        self._reads = reads
-        self._waits = waits
-        self._waiters = waiters
-        self._session_commands = session_commands
-        self._transactions = transactions
+        self._turn = node.turn
+        self._common = common
         self._peers = peers
         self._free = free
         self._sender = sender
@@ -69,33 +61,19 @@ class FollowerService:
         """Run the session's queued commands until one has to wait."""
         if len(session.batches) > 1 and not session.pending_replies:
             session.merge_batches()  # Otherwise a client that sends many small writes would wait a commit for each.
-        while (batch := session.batch) is not None and not session.pending_replies and not session.is_backed_up:
-            if self._sessions.should_yield(session):
-                self._sessions.run_next_turn(session)
-                return
+        while (batch := self._common.next_batch(session, may_overlap=False)) is not None:
             command = batch.commands[batch.position]
-            if session.subscriber is not None:
-                if self._session_commands.host.subscriptions.barriers.must_wait(session, batch):
-                    return
-                if self._session_commands.refuse_for_subscriber(session, batch):
-                    continue
-            if session.queue is not None:
-                self._transactions.run(session, batch)
-                continue
-            is_paused = self._sessions.are_paused if self._sessions.keyspace.settings else False
-            if is_paused and self._sessions.hold_for_pause(session, batch):
-                return
             try:
                 spec = resolve(command)
             except CommandError as error:
                 reply = CommandError(command.text) if isinstance(command, Refused) else error
-                self._sessions.answer(self._sessions.start(session, batch), reply)
+                self._sessions.answer_next(session, batch, reply)
                 continue
             if spec.controls_transaction:
-                self._transactions.run(session, batch)
+                self._common.transactions.run(session, batch)
                 continue
             if (wait := session.wait_of(spec, command)) is not None:
-                self._waiters.start(session, batch, wait)
+                self._common.waiters.start(session, batch, wait)
                 continue
             if self.raft.divergence is not None and not spec.is_local:
                 # Safety: This log has diverged from the leader's, so reads could return wrong data. Forwarding writes
@@ -104,7 +82,7 @@ class FollowerService:
                     self._sessions.wait(session)  # the divergence may be resolved before the request times out
                     return
                 refusal = f"CLUSTERDOWN {self.raft.divergence}, so this node is not serving requests. {NOT_APPLIED}"
-                self._sessions.answer(self._sessions.start(session, batch), CommandError(refusal))
+                self._sessions.answer_next(session, batch, CommandError(refusal))
                 continue
             if self._sessions.refuse_expired(session, batch, spec):
                 continue
@@ -115,19 +93,20 @@ class FollowerService:
     def _run(self, session: Session, batch: RequestBatch, command: Command, spec: CommandSpec) -> bool:
         """Start a run of commands of one kind. Return False if it must wait for a leader, or for its answers."""
         if spec.is_local:
-            is_version_known = self._sessions.applier.applied_seq > 0
+            is_version_known = self._node.applier.applied_seq > 0
             if spec.group == "scripting" and not is_version_known and batch.deadline_ms > self._turn.now_ms:
                 return False  # The cluster version decides whether SCRIPT LOAD is replicated.
-            host, may_wait = self._session_commands.host, batch.deadline_ms > self._turn.now_ms
+            host, may_wait = self._common.commands.host, batch.deadline_ms > self._turn.now_ms
             if may_wait and not is_version_known and names_cluster_setting(spec.name, command):
                 return False
             if may_wait and spec.waits_for_election and host.status.expects_leader():
                 return False
             is_subscription = spec.subscribes and spec.group == "pubsub"  # CLIENT TRACKING waits for its own probe.
-            if is_subscription and not host.subscriptions.is_current and (self._keeps_waiting(session) or may_wait):
+            is_early = is_subscription and not host.subscriptions.is_current
+            if is_early and (self._sessions.deadlines.wait_to_subscribe(session) or may_wait):
                 return False
-            return self._session_commands.run(session, batch, spec)
-        if spec.kind is Kind.READ and not self._reads.is_for_leader(session, spec, command):
+            return self._common.commands.run(session, batch, spec)
+        if spec.kind is Kind.READ and not self._common.reads.is_for_leader(session, spec, command):
             return self._read(session, batch)
         if self.raft.leading:
             return self._run_on_read_only_leader(session, batch, spec)
@@ -138,7 +117,7 @@ class FollowerService:
             return self._refuse_below_version(session, batch, needed)
         if spec.waits_for_replicas:
             pending = self._sessions.start(session, batch)
-            pending.deadline_ms = max(pending.deadline_ms, self._end_of_wait_ms(command))
+            self._sessions.deadlines.allow_until(pending, self._end_of_wait_ms(command))
             self._sender.send(leader, pending, may_run_scripts=False)
         elif self._sender.is_window_full and batch.memory() > SHORT_BYTES:
             self._sender.keep_waiting(session)
@@ -147,21 +126,13 @@ class FollowerService:
             self._forward_writes(leader, session, batch)
         return True
 
-    def _keeps_waiting(self, session: Session) -> bool:
-        """Whether a subscription waits for a leader without a time limit. If so, renew the session's deadlines."""
-        if session.closes_when_unavailable or session.wants_errors or session.is_ending or self._sessions.is_draining:
-            return False
-        for batch in session.batches:
-            batch.deadline_ms = self._turn.now_ms + self._sessions.config.request_timeout_ms
-        return True
-
     def _missing_version(self, session: Session, command: Command) -> int:
         """Return the cluster version that the cluster must reach before the command may be forwarded, or 0.
 
         Safety: Below version 2, the leader may run an older release. It would use database 0 instead of the session's,
         and would run a restricted user's script without checking its calls. A leader that lacks a command would commit
         the rest of a transaction that uses it."""
-        version = self._sessions.applier.keyspace.version
+        version = self._node.keyspace.version
         if version < versions.SUPPORTED:
             needed = max(map(version_of, commands_in(command)), default=0)
             if version < needed:
@@ -175,12 +146,12 @@ class FollowerService:
     def _refuse_below_version(self, session: Session, batch: RequestBatch, version: int) -> bool:
         """Return False if the command should wait, because this node may just not have applied the version yet."""
         sessions = self._sessions
-        is_version_known = sessions.applier.applied_seq > 0
-        if not is_version_known or batch.deadline_ms > self._turn.now_ms + sessions.config.request_timeout_ms / 2:
+        is_version_known = self._node.applier.applied_seq > 0
+        if not is_version_known or batch.deadline_ms > self._turn.now_ms + self._node.config.request_timeout_ms / 2:
             return False
-        reason = sessions.applier.evaluation.why_not_version(version)
+        reason = self._node.evaluation.host.why_not_version(version)
         error = CommandError(f"CLUSTERDOWN {reason}; the command was not applied")
-        sessions.answer(sessions.start(session, batch), error)
+        sessions.answer_next(session, batch, error)
         return True
 
     def _end_of_wait_ms(self, command: Command) -> float:
@@ -188,47 +159,45 @@ class FollowerService:
         if not command[2].isdigit():
             return 0.0  # the leader will reject the invalid timeout
         timeout_ms = min(int(command[2][:20]), LEFT_MS_MAX)
-        return self._turn.now_ms + timeout_ms + self._sessions.config.request_timeout_ms if timeout_ms else inf
+        return self._turn.now_ms + timeout_ms + self._node.config.request_timeout_ms if timeout_ms else inf
 
     def _run_on_read_only_leader(self, session: Session, batch: RequestBatch, spec: CommandSpec) -> bool:
         """Handle a command on a leader that cannot write to its log. Return False if the command should wait."""
-        refusal = self._sessions.disk.refusal
+        refusal = self._node.disk.refusal
         if refusal is None or spec.kind is Kind.READ:  # a read here is waiting for an expired key to be deleted
             return False
         if spec.frees and not spec.is_wide(batch.commands[batch.position]):
             if self._free(session, batch, spec):
                 return True
-            if self._sessions.disk.uncommitted_ms < self._sessions.config.heartbeat_ms:
+            if self._node.disk.uncommitted_ms < self._node.config.heartbeat_ms:
                 return False  # The records before it may still commit.
         pending = self._sessions.start(session, batch)
         if spec.kind is Kind.WRITE:
             self._sessions.answer(pending, CommandError(refusal))
         else:
-            self._waits.start(pending)
+            self._common.replica_waits.start(pending)
         return True
 
     def _read(self, session: Session, batch: RequestBatch) -> bool:
-        ticket = None
-        if not session.reads_locally:
-            ticket = self.raft.read()
-            if ticket is None:
-                return False
+        barrier = None if session.reads_locally else self._common.reads.barriers.request()
+        if barrier is not None and barrier.is_canceled:
+            return False
 
         def fits(spec: CommandSpec, command: Command) -> bool:
-            return spec.kind is Kind.READ and not self._reads.is_for_leader(session, spec, command)
+            return spec.kind is Kind.READ and not self._common.reads.is_for_leader(session, spec, command)
 
         pending = self._sessions.start(session, batch, _count(session, batch, fits))
-        if ticket is None:
-            self._reads.read_locally(pending)
+        if barrier is None:
+            self._common.reads.read_locally(pending)
         else:
-            self._reads.add(pending, ticket)
+            self._common.reads.defer(pending, barrier)
         return True
 
     # Forwarding
 
     def _forward_writes(self, leader: str, session: Session, batch: RequestBatch) -> None:
         reads_too = not session.reads_locally
-        is_upgrading = self._sessions.applier.keyspace.version < versions.SUPPORTED
+        is_upgrading = self._node.keyspace.version < versions.SUPPORTED
         may_run_scripts, inlined_bytes = False, 0
 
         def fits(spec: CommandSpec, command: Command) -> bool:
@@ -236,7 +205,7 @@ class FollowerService:
             if inlined_bytes >= FORWARD_BYTES_MAX:
                 return False
             if spec.kind is Kind.SESSION and spec.name == "SCRIPT|LOAD":  # A pipeline of these takes one round trip.
-                command[:] = replicated(self._session_commands.host.store, session, spec.name, command) or command
+                command[:] = replicated(self._common.commands.host.store, session, spec.name, command) or command
                 return command[0] == scripts.LOAD
             if is_upgrading and self._missing_version(session, command):
                 return False
@@ -252,12 +221,9 @@ class FollowerService:
 def _count(session: Session, batch: RequestBatch, fits: Callable[[CommandSpec, Command], bool]) -> int:
     """Return how many consecutive commands, starting at the batch's position, satisfy `fits` and can run together."""
     commands = batch.commands
-    stop = batch.position + 1 if session.skips_reply else len(commands)
+    stop = batch.position + 1 if session.output.skips_reply else len(commands)
     for end in range(batch.position, stop):
-        try:
-            spec = resolve(commands[end])
-            if session.wait_of(spec, commands[end]) is not None or not fits(spec, commands[end]):
-                return end - batch.position
-        except CommandError:
+        spec = try_resolve(commands[end])
+        if spec is None or session.wait_of(spec, commands[end]) is not None or not fits(spec, commands[end]):
             return end - batch.position
     return stop - batch.position

@@ -7,21 +7,16 @@ from typing import Final
 
 from kvnode.access.state import Throttled
 from kvnode.config.config import Member
-from kvnode.net.refused import Refused
-from kvnode.net.replies import RESP2
 from kvnode.node.commands import server
 from kvnode.node.commands.connection import LATER, NOTHING
 from kvnode.node.commands.host import NodeHost
-from kvnode.node.commands.pubsub import check_allowed
-from kvnode.node.commands.script_host import NodeScriptHost
 from kvnode.node.commands.scripts import replicated
 from kvnode.node.commands.sentinel import announce_switch, announce_voters, turns_away
 from kvnode.node.commands.table import answer
 from kvnode.node.service.reads import Reads
-from kvnode.node.sessions.session import RequestBatch, Session
+from kvnode.node.sessions.requests import RequestBatch
+from kvnode.node.sessions.session import Session
 from kvnode.reply import CommandError, Encoded, Reply
-from kvnode.scripting.scripts import Scripts
-from kvnode.store.command_table import resolve
 from kvnode.store.execution.slicing import LongCommand
 from kvnode.store.execution.spec import CommandSpec
 
@@ -36,33 +31,24 @@ COSTS: Final = {
     "ACL|LOAD": 10_000,
     "ACL|LOG": 250,
 }
-"""Worst-case costs, charged to the turn's budget (see sessions/session.py). They limit the long replies per turn."""
+"""Worst-case costs, charged to the turn's budget (see turn.py). They limit the long replies per turn."""
 
 
 class NodeCommands:
     def __init__(self, host: NodeHost, reads: Reads) -> None:
         self.host = host
-        self._sessions = sessions = host.sessions
-        self._turn = sessions.turn
+        self._sessions = host.sessions
+        self._node = host.node
+        self._turn = host.node.turn
         self._reads = reads
         self._slow_log = host.slow_log
         self._announced: Member | None = None  # the last leader that this node has named to Sentinel clients
         self._announced_voters: tuple[Member, ...] = ()
         self._announced_members_seq = -1
-        config, evaluation = sessions.config, sessions.applier.evaluation
-        clocks = sessions.stats.clock, evaluation.stopwatch, evaluation.pulse
-        evaluation.scripts = Scripts(
-            config.script_time_max_ms, config.script_memory_bytes_max, *clocks, host=NodeScriptHost(host)
-        )
-        evaluation.keyspace.on_script_flush = evaluation.scripts.flush
-        evaluation.scripts.on_long = host.script_kills.on_long_script
-        evaluation.scripts.on_long_end = host.script_kills.on_long_script_end
-        evaluation.scripts.get_caller = host.script_kills.describe_caller
-        self.host.apply_settings()
 
     def announce_leader(self) -> None:
         """Tell Sentinel clients if the leader or the voters have changed. The node calls this periodically."""
-        old, raft = self._announced, self._sessions.raft
+        old, raft = self._announced, self._node.raft
         has_new_leader = old is None or old.id != raft.leader
         has_new_voters = raft.membership.seq != self._announced_members_seq and not raft.is_changing_members
         if raft.leader is None or not (has_new_leader or has_new_voters):
@@ -79,20 +65,6 @@ class NodeCommands:
                 announce_voters(self.host, self._announced_voters, topology.voters, topology.master)
             self._announced_voters, self._announced_members_seq = topology.voters, raft.membership.seq
 
-    def refuse_for_subscriber(self, session: Session, batch: RequestBatch) -> bool:
-        """Refuse the next command if a connection with subscriptions may not send it. Return whether it did."""
-        if session.protocol != RESP2:
-            return False
-        command = batch.commands[batch.position]
-        try:
-            if isinstance(command, Refused):
-                raise CommandError(command.text)
-            check_allowed(resolve(command))
-        except CommandError as error:
-            self._sessions.answer(self._sessions.start(session, batch), error)
-            return True
-        return False
-
     def run(self, session: Session, batch: RequestBatch, spec: CommandSpec) -> bool:
         """Evaluate the batch's next command, or replace it with an internal one for the caller to run.
 
@@ -105,7 +77,7 @@ class NodeCommands:
             batch.replace_next(internal)
             return True
         pending = self._sessions.start(session, batch)
-        stats, cost = self._sessions.stats, COSTS.get(spec.name, 0)
+        stats, cost = self._node.stats, COSTS.get(spec.name, 0)
         self._turn.budget -= cost
         self._turn.has_time()  # The cost of some commands grows with their arguments or with the number of clients.
         times_all = self._slow_log.times_all
@@ -119,7 +91,7 @@ class NodeCommands:
                 reply = answer(self.host, session, spec, command)
         except CommandError as error:
             if isinstance(error, Throttled) and not session.is_ending and pending.deadline_ms > self._turn.now_ms:
-                session.put_back(pending)
+                pending.cancel()
                 return False
             reply = error
             stats.refused(command)
@@ -130,11 +102,9 @@ class NodeCommands:
             if times_all:
                 self._slow_log.note(session, command, stats.clock() - began)
         if reply is NOTHING:
-            pending.replies, pending.conditions = [b""], 0
-            self._sessions.release(session)
+            self._sessions.answer_encoded(pending, b"")
         elif isinstance(reply, Encoded) and spec.name.endswith("SUBSCRIBE") and session.drops_reply():
-            pending.replies, pending.conditions = [reply.data], 0  # As in Redis, CLIENT REPLY suppresses no push.
-            self._sessions.release(session)
+            self._sessions.answer_encoded(pending, reply.data)  # As in Redis, CLIENT REPLY suppresses no push.
         elif isinstance(reply, Generator):
             self._reads.start_session_command(pending, reply, spec)
         elif reply is not LATER:

@@ -13,19 +13,14 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-from kvnode.node.sessions.session import Attempt, PendingReply
+from kvnode.node.context import NodeContext
+from kvnode.node.sessions.session import PendingReply
 from kvnode.node.sessions.sessions import Sessions
 
 PATIENCE_MS: Final = 3_000.0
 PATIENCE_MS_MIN: Final = 200.0
 """If a queue gets no memory for this long, the largest holders are disconnected. That halves its patience, because the
 reads that take their place may belong to the same crowd."""
-
-
-def _may_have_left(pending: PendingReply) -> bool:
-    """A close looks like a half-close. Such a client's read goes last and gets no more time, but is not dropped."""
-    session = pending.session
-    return (session.client if isinstance(session, Attempt) else session).is_ending
 
 
 class ReadQueue:
@@ -45,11 +40,11 @@ class ReadQueue:
 
 
 class ReadQueues:
-    def __init__(self, sessions: Sessions) -> None:
+    def __init__(self, node: NodeContext, sessions: Sessions) -> None:
         self.queues: dict[tuple[str, int], ReadQueue] = {}
         self._sessions = sessions
         self._memory = sessions.memory
-        self._turn = sessions.turn
+        self._turn = node.turn
         self._memory.shared.append(self._reserved_bytes)
 
     def _reserved_bytes(self) -> int:
@@ -85,7 +80,7 @@ class ReadQueues:
                 self.queues[kind] = self.queues.pop(kind)  # The other queues go first next time.
                 queue.running = pending = queue.waiting.popleft()
                 queue.starved_ms = inf
-                self._postpone(queue, pending)
+                self._sessions.deadlines.wait_in_queue(pending, queue.advanced_ms)
                 evaluate(pending)
                 if pending.replies and not queue.is_busy:
                     self.on_done(pending)
@@ -104,20 +99,15 @@ class ReadQueues:
         self._memory.make_room(self._reserved_bytes())
         return True
 
-    def _postpone(self, queue: ReadQueue, pending: PendingReply) -> None:
-        if pending.conditions and not _may_have_left(pending) and not self._sessions.is_draining:
-            deadline_ms = queue.advanced_ms + self._sessions.config.request_timeout_ms
-            pending.session.postpone(deadline_ms, pending)
-
     def take_overdue(self) -> list[PendingReply]:
         """Remove and return the waiting reads that have timed out, or that nobody waits for."""
         overdue: list[PendingReply] = []
         for queue in self.queues.values():
             waiting, queue.waiting = queue.waiting, deque()
-            for pending in sorted(waiting, key=_may_have_left):
+            for pending in sorted(waiting, key=lambda each: each.session.may_have_left):  # Those go last.
                 if pending.deadline_ms <= self._turn.now_ms:
-                    self._postpone(queue, pending)
-                if pending.deadline_ms > self._turn.now_ms and pending.conditions and not pending.session.is_gone:
+                    self._sessions.deadlines.wait_in_queue(pending, queue.advanced_ms)
+                if pending.deadline_ms > self._turn.now_ms and pending.is_wanted:
                     queue.waiting.append(pending)
                 else:
                     pending.long_read = None  # It refers to `pending`.

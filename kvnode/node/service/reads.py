@@ -1,8 +1,7 @@
 """Reads that wait for leadership confirmation, for the log to be applied, or for their next slice of time.
 
-The leader evaluates ordinary reads on arrival, and they wait here only for a ReadIndex round. Other reads, such as
-those on a follower or of the whole keyspace, are deferred. They are evaluated once Raft has confirmed their ticket and
-the seq that it returned has been applied.
+The leader evaluates ordinary reads on arrival, and they wait here only for their read barrier. Other
+reads, such as those on a follower or of the whole keyspace, are deferred until they have passed it (read_barriers.py).
 
 Safety: Deferred reads see the live keyspace, which on the leader includes uncommitted writes. Their replies wait until
 those are committed, even after READONLY. After a rollback, the reads run again.
@@ -19,20 +18,16 @@ from typing import Any, Final
 from kvnode.net.replies import encode_in_slices
 from kvnode.node.applying import DeferredApplier
 from kvnode.node.cluster.cluster_time import ClusterTime
+from kvnode.node.context import NodeContext
 from kvnode.node.monitoring.slow_log import SlowLog
+from kvnode.node.read_barriers import ReadBarrier, ReadBarriers
 from kvnode.node.service.batches import Batches
 from kvnode.node.service.read_queues import ReadQueue, ReadQueues
 from kvnode.node.sessions.memory import SMALL_BYTES
-from kvnode.node.sessions.session import (
-    REPLY_BYTES_MAX,
-    SLICE_COST,
-    Command,
-    PendingReply,
-    RemoteSession,
-    RequestBatch,
-    Session,
-)
+from kvnode.node.sessions.requests import Command, RequestBatch
+from kvnode.node.sessions.session import REPLY_BYTES_MAX, PendingReply, RemoteSession, Session
 from kvnode.node.sessions.sessions import NO_LEADER, Sessions
+from kvnode.node.turn import SLICE_COST
 from kvnode.reply import CommandError, Reply, over_limit
 from kvnode.store.command_table import GET, resolve
 from kvnode.store.commands.transactions import size_of
@@ -55,90 +50,71 @@ BLOCKED: Final = "blocked"
 """Yielded by a long read that cannot continue in this turn."""
 
 
-class Ticket:
-    """A ReadIndex request and the replies waiting for its confirmation."""
-
-    def __init__(self, number: int) -> None:
-        self.number = number
-        self.pending_replies: list[PendingReply] = []
-
-
 class Reads:
     """Queues waiting reads and evaluates the deferred ones."""
 
     def __init__(
         self,
+        node: NodeContext,
         sessions: Sessions,
+        read_barriers: ReadBarriers,
         batches: Batches,
         deferred_applier: DeferredApplier,
         slow_log: SlowLog,
         time: ClusterTime,
     ) -> None:
-        self._keyspace = sessions.applier.keyspace
+        self._keyspace = node.keyspace
         self._view = View(self._keyspace)
         self._local_view = View(self._keyspace, hides_expired=True)
         self._batches = batches
+        self._node = node
         self._sessions = sessions
-        self._turn = sessions.turn
-        self._stats = sessions.stats
+        self._turn = node.turn
+        self._stats = node.stats
         self._deferred_applier = deferred_applier
         self._applier = deferred_applier.applier
         self._slow_log = slow_log
         self._time = time
-        self._tickets: list[Ticket] = []  # in request order
+        self.barriers = read_barriers
         self._applying: list[tuple[int, int, PendingReply]] = []  # a heap by seq
         self._order = count()
         self._long: deque[PendingReply] = deque()
         self._memory = sessions.memory
-        self._queues = ReadQueues(sessions)
+        self._queues = ReadQueues(node, sessions)
 
     # Confirming
 
-    def add(self, pending: PendingReply, ticket: int) -> None:
-        """Make `pending` wait for `ticket`."""
-        if pending.replies:
-            pending.conditions += 1  # evaluated on arrival
-        else:
-            pending.is_deferred = True
-        # Most reads share the previous read's ticket. Checking the last one is cheaper than a dict lookup.
-        if not self._tickets or self._tickets[-1].number != ticket:
-            self._tickets.append(Ticket(ticket))
-        self._tickets[-1].pending_replies.append(pending)
+    def defer(self, pending: PendingReply, barrier: ReadBarrier) -> None:
+        """Evaluate the commands once they have passed `barrier`."""
+        pending.is_deferred = True
+        barrier.pending_replies.append(pending)
 
-    def on_ready(self, ticket: int, seq: int) -> None:
+    def on_confirmed(self, confirmed: list[PendingReply], seq: int) -> None:
         applied_seq = self._applier.applied_seq
-        ready = [waiting for waiting in self._tickets if waiting.number <= ticket]
-        self._tickets = [waiting for waiting in self._tickets if waiting.number > ticket]
-        for waiting in ready:
-            for pending in waiting.pending_replies:
-                if pending.conditions == 0:
-                    continue  # already refused or requeued
-                if pending.replies:
-                    pending.conditions -= 1
-                    if pending.conditions == 0:
-                        self._sessions.release(pending.session)
-                elif seq <= applied_seq and self._may_evaluate():
-                    self._evaluate(pending)
-                else:
-                    heappush(self._applying, (seq, next(self._order), pending))
+        for pending in confirmed:
+            if not pending.is_waiting:
+                continue
+            if not pending.is_deferred:
+                if pending.satisfy():
+                    self._sessions.release(pending.session)
+            elif seq <= applied_seq and self._may_evaluate():
+                self._evaluate(pending)
+            else:
+                heappush(self._applying, (seq, next(self._order), pending))
 
-    def cancel(self) -> None:
-        """Cancel all tickets and retry the deferred reads that were waiting for them.
-
-        Reads that were evaluated on arrival have already been handled by `Batches.lose_leadership`."""
-        tickets, self._tickets = self._tickets, []
-        for waiting in tickets:
-            for pending in waiting.pending_replies:
-                if pending.conditions and not pending.replies:
-                    self._sessions.run_again(pending)
+    def on_canceled(self, canceled: list[PendingReply]) -> None:
+        """Retry the deferred reads. `Batches.lose_leadership` has handled those that were evaluated on arrival."""
+        for pending in canceled:
+            if pending.is_waiting and pending.is_deferred:
+                self._sessions.run_again(pending)
 
     def restart(self) -> None:
         """Retry the deferred reads, because writes that they have seen, or that precede them, are being rolled back.
 
         A long read of a committed snapshot continues. Otherwise repeated rollbacks on a full disk could starve it."""
         for session in self._sessions.all():
-            if session.is_blocked and (last := session.pending_replies[-1]).is_deferred and last.conditions:
-                is_unaffected = last.is_detached and last.read_seq <= self._sessions.raft.commit_seq
+            if session.is_blocked and (last := session.pending_replies[-1]).is_deferred and last.is_waiting:
+                is_unaffected = last.is_detached and last.read_seq <= self._node.raft.commit_seq
                 if not is_unaffected:
                     self._sessions.run_again(last)
 
@@ -156,7 +132,7 @@ class Reads:
             return False
         if not self._time.is_confirmed:
             return any(map(expiries.time_of, spec.keys_of(command)))
-        ahead_ms = 0 if self._sessions.raft.leading else EXPIRES_SOON_MS
+        ahead_ms = 0 if self._node.raft.leading else EXPIRES_SOON_MS
         return expiries.any_expired(spec.keys_of(command), keyspace.now_ms + ahead_ms)
 
     @property
@@ -180,7 +156,7 @@ class Reads:
 
         Safety: They also wait until a deposed leader has begun its rollback. The new leader's commit seq may already
         cover the seqs of lost writes, which would then count as committed."""
-        is_deposed = 0 < self._applier.led_term < self._sessions.raft.term
+        is_deposed = 0 < self._applier.led_term < self._node.raft.term
         return self._turn.budget > 0 and not self._applier.is_halfway and not is_deposed
 
     def read_locally(self, pending: PendingReply) -> None:
@@ -230,20 +206,20 @@ class Reads:
         seq = pending.read_seq if pending.is_deferred else self._sessions.known_seq
         if spec.name == "MGET" and isinstance(reply, list):
             self._stats.looked_up(reply)
-        if session.is_silent or session.skips_reply:
+        if session.output.is_silent or session.output.skips_reply:
             return self._encode(pending, reply, seq)
         data = yield from encode_in_slices(reply, session.protocol)
         return b"*2\r\n:%d\r\n%b" % (seq, data) if session.tells_seq else data
 
     def _encode(self, pending: PendingReply, reply: Reply, seq: int) -> bytes:
-        pending.skips_reply = pending.session.skips_reply  # A retry must skip the reply too.
+        pending.skips_reply = pending.session.output.skips_reply  # A retry must skip the reply too.
         return pending.session.encode(reply, seq)
 
     def _wait_for_expiry(self, pending: PendingReply) -> Generator[Any, None, None]:
         """Wait until the keys that had expired when the request arrived are deleted. Later ones could starve it."""
         keyspace, turn = self._keyspace, self._turn
-        arrived_ms = min(turn.now_ms, pending.deadline_ms - self._sessions.config.request_timeout_ms)
-        while keyspace.db.expiries.count and self._sessions.raft.leading is not None and not self._time.is_confirmed:
+        arrived_ms = min(turn.now_ms, pending.deadline_ms - self._node.config.request_timeout_ms)
+        while keyspace.db.expiries.count and self._node.raft.leading is not None and not self._time.is_confirmed:
             yield BLOCKED
         while True:
             time_ms = keyspace.now_ms - int(turn.now_ms - arrived_ms)  # Cluster time may be corrected meanwhile.
@@ -256,13 +232,13 @@ class Reads:
     def _seq_of(self, seen: int) -> int:
         """Convert a value of `View.seen` to the seq of the state that was read."""
         if seen == OPEN:
-            return self._sessions.raft.index.last_seq + len(self._applier.evaluation.effects)
+            return self._node.raft.index.last_seq + len(self._applier.evaluation.effects)
         return max(seen, self._applier.applied_seq)
 
     def _evaluate(self, pending: PendingReply) -> None:
         """Evaluate a deferred run of reads, up to the first long one. The session runs any others later."""
         session = pending.session
-        if pending.conditions == 0 or session.is_gone:
+        if not pending.is_wanted:
             return
         if self._keyspace.settings and self._sessions.requeue_if_paused(pending):
             return
@@ -338,7 +314,7 @@ class Reads:
         """A forwarded request does not wait here, because the writes before this read would time out with it."""
         session = pending.session
         if isinstance(session, RemoteSession) and (session.done or len(session.pending_replies) > 1):
-            session.put_back(pending)
+            pending.cancel()
             self._sessions.cut_short(session)
         else:
             queue.waiting.append(pending)
@@ -370,9 +346,8 @@ class Reads:
     def _finish(self, pending: PendingReply) -> None:
         """Release the replies, or hold them until everything that they may reveal is committed."""
         pending.long_read = None
-        pending.conditions = 0
-        self._batches.add(pending, OPEN if pending.read_seq > self._sessions.raft.index.last_seq else pending.read_seq)
-        if pending.conditions and pending.deadline_ms <= self._turn.now_ms:
+        self._batches.add(pending, OPEN if pending.read_seq > self._node.raft.index.last_seq else pending.read_seq)
+        if not pending.satisfy() and pending.deadline_ms <= self._turn.now_ms:
             self._sessions.answer_refused(pending)  # Waiting for the next sweep would delay each read of a pipeline.
         else:
             self._sessions.release(pending.session)
@@ -387,7 +362,7 @@ class Reads:
         blocked: list[PendingReply] = []
         while self._long:
             pending = self._long.popleft()
-            if pending.long_read is None or pending.conditions == 0 or pending.session.is_gone:
+            if pending.long_read is None or not pending.is_wanted:
                 if pending.long_read is not None:
                     pending.long_read.close()
                     pending.long_read = None
@@ -427,11 +402,10 @@ class Reads:
 
     def expire(self) -> None:
         """Refuse the reads that have timed out. A read has no effect, so its outcome is never unknown."""
-        waiting = [pending for ticket in self._tickets for pending in ticket.pending_replies]
-        waiting += [pending for _, _, pending in self._applying]
+        waiting = self.barriers.pending_replies() + [pending for _, _, pending in self._applying]
         for error, replies in ((NO_LEADER, waiting), (TOO_SLOW, [*self._long, *self._queues.take_overdue()])):
             for pending in replies:
-                if pending.conditions and pending.deadline_ms <= self._turn.now_ms:
+                if pending.is_waiting and pending.deadline_ms <= self._turn.now_ms:
                     self._sessions.answer_refused(pending, pending.timeout_error or error)
 
 

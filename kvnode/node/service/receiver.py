@@ -7,12 +7,15 @@ from functools import lru_cache
 
 from kvnode.access.permissions import UNRESTRICTED, Permissions
 from kvnode.access.rules import AclError, parse_permissions
+from kvnode.node.context import NodeContext
 from kvnode.node.forwarding.scripts import ForwardedScripts
 from kvnode.node.peers.peers import Peers
 from kvnode.node.protocol.forwarding import Fence, Forward, LoggedForward
 from kvnode.node.protocol.tracking import StampsWanted
 from kvnode.node.service.batches import Batches
-from kvnode.node.sessions.session import RemoteSession, RequestBatch
+from kvnode.node.sessions.parts import ClientInfo
+from kvnode.node.sessions.requests import RequestBatch
+from kvnode.node.sessions.session import RemoteSession
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.tracking.stamps import StampSender
 
@@ -28,12 +31,18 @@ def _permissions(rules: bytes) -> Permissions | None:
 
 class ForwardReceiver:
     def __init__(
-        self, sessions: Sessions, peers: Peers, scripts: ForwardedScripts, batches: Batches, can_log: Callable[[], bool]
+        self,
+        node: NodeContext,
+        sessions: Sessions,
+        peers: Peers,
+        scripts: ForwardedScripts,
+        batches: Batches,
+        can_log: Callable[[], bool],
     ) -> None:
         """`can_log` is `LeaderService.can_serve`."""
         self._sessions = sessions
-        self._raft = sessions.raft
-        self._turn = sessions.turn
+        self._raft = node.raft
+        self._turn = node.turn
         self._peers = peers
         self._scripts = scripts
         self._batches = batches
@@ -54,10 +63,10 @@ class ForwardReceiver:
             for request in forward.requests:
                 self._sessions.outcome(peer, [request[0], 0, b"", 0])
             return
-        logs_outcome = isinstance(forward, LoggedForward)
+        logs_outcome, info = isinstance(forward, LoggedForward), ClientInfo(f"member {peer}")
         stamped = self._stamps_wanted.pop(peer, None) if self._stamps_wanted else None
         for request_id, protocol, tells_seq, last_write_seq, left_ms, commands, *more in forward.requests:
-            session = RemoteSession(peer, request_id, forward.term, self._turn.now_ms)
+            session = RemoteSession(peer, info, request_id, forward.term, self._turn.now_ms)
             reply = self._scripts.resolve(session, more[0]) if more and more[0] else None
             if reply is not None:
                 self._peers.send(peer, reply)
@@ -66,16 +75,18 @@ class ForwardReceiver:
             session.logs_outcome = logs_outcome
             session.protocol = protocol
             session.database = more[1] if len(more) > 1 else 0
-            session.permissions = UNRESTRICTED  # The follower has checked the commands, but not the calls of scripts.
+            session.login.permissions = (
+                UNRESTRICTED  # The follower has checked the commands, but not the calls of scripts.
+            )
             if len(more) > 2:
-                session.username, session.permissions = more[2], _permissions(more[3])
+                session.login.username, session.login.permissions = more[2], _permissions(more[3])
             if stamped is not None and request_id in stamped:
                 session.tracker = StampSender(self._peers, peer, request_id)
             session.tells_seq = tells_seq
             session.last_write_seq = last_write_seq
             size = sum(sum(map(len, command)) for command in commands)
             session.batches.append(RequestBatch(commands, self._turn.now_ms + left_ms, size))
-            session.queued_bytes = size
+            session.input.queued_bytes = size
             self._turn.allocated += size
             self._sessions.take_remote(session)
 
@@ -89,7 +100,7 @@ class ForwardReceiver:
             self.unlogged_fences.add(peer)
 
     def log_fences(self) -> None:
-        """Safety: A fence is logged after all writes of its requests, so it waits for a large write in progress."""
+        """Safety: A fence is logged after all writes of its requests, so it waits for a long write in progress."""
         if self._can_log():
             for peer in sorted(self.unlogged_fences):
                 self._batches.propose_fence(peer, self._fences[peer].request_id)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvnode.node.context import NodeContext
 from kvnode.node.peers.peers import Peers
 from kvnode.node.protocol.forwarding import ForwardReplies, ForwardScripts
 from kvnode.node.service.follower import FollowerService
@@ -30,14 +31,17 @@ def _reordered(runnable: list[Session], turn_number: int) -> list[Session]:
     for session in runnable:
         (much if _has_much_work(session) else little).append(session)
     if len(little) > FEW_SESSIONS:
-        little.sort(key=lambda session: session.heard_ms, reverse=turn_number % 4 == 1)
+        little.sort(key=lambda session: session.input.heard_ms, reverse=turn_number % 4 == 1)
     return little + much if turn_number % 2 else much + little
 
 
 class Scheduler:
-    def __init__(self, sessions: Sessions, leading: LeaderService, following: FollowerService, peers: Peers) -> None:
+    def __init__(
+        self, node: NodeContext, sessions: Sessions, leading: LeaderService, following: FollowerService, peers: Peers
+    ) -> None:
+        self._node = node
         self._sessions = sessions
-        self._raft = sessions.raft
+        self._raft = node.raft
         self._leading = leading
         self._following = following
         self._peers = peers
@@ -46,23 +50,23 @@ class Scheduler:
         sessions = self._sessions
         while sessions.runnable:
             runnable, sessions.runnable = sessions.runnable, []
-            if sessions.turn.follows_full_turn:
-                runnable = _reordered(runnable, sessions.turn.number)
+            if self._node.turn.follows_full_turn:
+                runnable = _reordered(runnable, self._node.turn.number)
             serves = self._leading.can_serve()
             for session in runnable:
                 session.is_queued = False
-                if sessions.turn.budget <= 0:
+                if self._node.turn.budget <= 0:
                     sessions.run_next_turn(session, is_reached=False)
                 elif isinstance(session, Attempt) and session.is_canceled:
                     session.batches.clear()  # Safety: No pop starts for a client that has stopped waiting.
                     sessions.release(session)
-                elif serves and (session.id >= 0 or (isinstance(session, RemoteSession) and self._is_current(session))):
+                elif serves and (not isinstance(session, RemoteSession) or self._is_current(session)):
                     self._leading.run(session)
                 elif isinstance(session, RemoteSession):
                     self._run_remote(session)
                 else:
                     self._following.run(session)
-                if session.is_paused:
+                if session.input.is_paused:
                     sessions.maybe_resume(session)
 
     def _is_current(self, session: RemoteSession) -> bool:
@@ -74,7 +78,7 @@ class Scheduler:
 
         Hold it while this leader may still serve it. Otherwise report its remaining commands as not run."""
         leader = self._raft.leading
-        is_late = session.batch is not None and session.batch.deadline_ms <= self._sessions.turn.now_ms
+        is_late = session.batch is not None and session.batch.deadline_ms <= self._node.turn.now_ms
         if self._is_current(session) and leader and not leader.is_transferring and not is_late:
             self._following.run(session)  # refuses the writes or makes the session wait
         elif not session.pending_replies:

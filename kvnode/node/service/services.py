@@ -6,12 +6,14 @@ from collections.abc import Callable
 
 from kvnode.log.record import Record
 from kvnode.node.applying import DeferredApplier
-from kvnode.node.cluster.cluster_time import ClusterTime
+from kvnode.node.cluster.cluster import Cluster
 from kvnode.node.cluster.member_changes import MemberChanges
 from kvnode.node.commands.discovery import announce_members
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.commands.leader_transfer import LeaderTransfer
 from kvnode.node.commands.member_requests import MemberRequests
+from kvnode.node.commands.script_host import NodeScriptHost
+from kvnode.node.context import NodeContext
 from kvnode.node.feed.readers import Readers
 from kvnode.node.feed.source import Source
 from kvnode.node.forwarding.scripts import ForwardedScripts
@@ -31,56 +33,60 @@ from kvnode.node.queues.delays import Delays
 from kvnode.node.queues.queues import Queues
 from kvnode.node.queues.receipts import Receipts
 from kvnode.node.queues.waiters import Waiters
+from kvnode.node.read_barriers import ReadBarriers
 from kvnode.node.script_kills import ScriptKills
 from kvnode.node.service.batches import Batches
+from kvnode.node.service.common_steps import CommonSteps
 from kvnode.node.service.follower import FollowerService
 from kvnode.node.service.leader import LeaderService
-from kvnode.node.service.node_commands import NodeCommands
 from kvnode.node.service.reads import Reads
 from kvnode.node.service.receiver import ForwardReceiver
-from kvnode.node.service.replica_waits import ReplicaWaits
 from kvnode.node.service.scheduler import Scheduler
-from kvnode.node.service.transactions import Transactions
 from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.tracking.tracking import Tracking
 from kvnode.raft.leader import URGENT_NOTICE_ENTRIES_MAX
+from kvnode.scripting.scripts import Scripts
+from kvnode.store.host import EvaluationHost
 
 
 class Services:
     def __init__(
         self,
+        node: NodeContext,
         sessions: Sessions,
+        read_barriers: ReadBarriers,
         peers: Peers,
-        time: ClusterTime,
+        cluster: Cluster,
         status: NodeStatus,
         deferred_applier: DeferredApplier,
         feed: Source,
         process: Process,
+        pulse: Callable[[], None],
         nonce: int,
     ) -> None:
         """`nonce` differs on every start, so that a late reply from before a restart cannot match a new request."""
+        self._node = node
         self._sessions = sessions
-        self._raft = sessions.raft
         self._peers = peers
         self._status = status
-        self.slow_log = slow_log = SlowLog(sessions.turn, sessions.stats)
-        self.batches = batches = Batches(sessions, time, status.commit_latencies)
-        self.reads = Reads(sessions, batches, deferred_applier, slow_log, time)
-        self.waits = ReplicaWaits(sessions)
-        self._delays = Delays(sessions, peers)
-        self._receipts = Receipts(sessions, self._delays, nonce)
-        self.queues = Queues(sessions, peers)
-        self.waiters = Waiters(sessions, self.queues, self._receipts)
-        self._notices = CommitNotices(sessions.turn, peers, sessions.keyspace)
-        self.readers = Readers(sessions, self._notices, feed)
-        self.counts = ClusterCounts(peers, sessions.applier.evaluation)
-        self.subscriptions = Subscriptions(sessions, self.counts)
-        self.tracking = Tracking(sessions, self._notices.ask)
-        self.transfer = LeaderTransfer(sessions, peers, status, nonce)
-        changes = MemberChanges(sessions, peers, batches.propose_alone, self._can_propose)
-        self.member_requests = MemberRequests(sessions, peers, status, changes, nonce)
+        self.slow_log = slow_log = SlowLog(node.turn, node.stats)
+        self.batches = batches = Batches(node, sessions, cluster.time, status.commit_latencies)
+        self.reads = Reads(node, sessions, read_barriers, batches, deferred_applier, slow_log, cluster.time)
+        self._delays = Delays(node, sessions, peers)
+        self.receipts = Receipts(node, sessions, self._delays, nonce)
+        self.queues = Queues(node, peers)
+        self.waiters = Waiters(node, sessions, self.queues, self.receipts)
+        self._notices = CommitNotices(node.turn, peers, node.keyspace)
+        self.readers = Readers(node, sessions, read_barriers, self._notices, feed)
+        self.counts = ClusterCounts(peers, node.evaluation)
+        self.subscriptions = Subscriptions(node, sessions, read_barriers, self.counts)
+        self.tracking = Tracking(node, sessions, read_barriers, self._notices.ask)
+        self.transfer = LeaderTransfer(node, sessions, peers, status, nonce)
+        changes = MemberChanges(node, peers, batches.propose_alone, self._can_propose)
+        self.member_requests = MemberRequests(node, sessions, peers, status, changes, nonce)
         self.host = host = NodeHost(
+            node,
             sessions,
             slow_log,
             status,
@@ -90,20 +96,29 @@ class Services:
             self.readers,
             self.subscriptions,
             self.tracking,
-            ScriptKills(sessions, peers, process.poll_for_kills, process.announce_script, nonce),
+            ScriptKills(node, sessions, peers, process.poll_for_kills, process.announce_script, nonce),
             process.baseline,
         )
-        self._commands = NodeCommands(host, self.reads)
-        shared = self.reads, self.waits, self.waiters, self._commands, Transactions(sessions, host, nonce)
-        self.leader = LeaderService(sessions, batches, time, slow_log, *shared)
-        scripts = ForwardedScripts(sessions.turn, sessions.applier.evaluation)
-        self.sender = ForwardSender(sessions, peers, scripts, nonce)
-        self.receiver = ForwardReceiver(sessions, peers, scripts, batches, self.leader.can_serve)
-        follower = FollowerService(sessions, peers, self.leader.free, self.sender, *shared)
-        self.scheduler = Scheduler(sessions, self.leader, follower, peers)
-        sessions.applier.on_appended = self._on_appended
-        sessions.applier.on_applied = self._on_applied
-        sessions.on_input_end = self._on_input_end
+        common = CommonSteps(host, self.reads, nonce)
+        self._commands, self.replica_waits = common.commands, common.replica_waits
+        self.leader = LeaderService(node, sessions, batches, cluster.time, common)
+        scripts = ForwardedScripts(node.turn, node.evaluation)
+        self.sender = ForwardSender(node, sessions, peers, scripts, nonce)
+        self.receiver = ForwardReceiver(node, sessions, peers, scripts, batches, self.leader.can_serve)
+        follower = FollowerService(node, sessions, peers, self.leader.free, self.sender, common)
+        self.scheduler = Scheduler(node, sessions, self.leader, follower, peers)
+        limits = node.config.script_time_max_ms, node.config.script_memory_bytes_max
+        evaluation_host = EvaluationHost(
+            why_not_version=cluster.version.why_not_version,
+            admit_events=node.disk.admit_events,
+            check_script_call=sessions.check_script_call,
+            count_subscribers=self.counts.receivers,
+            stopwatch=process.stopwatch,
+            pulse=pulse,
+            scripts=Scripts(*limits, process.clock, process.stopwatch, pulse, NodeScriptHost(host)),
+        )
+        node.applier.end_replay(evaluation_host, self._on_appended, self._on_applied)
+        host.apply_settings()
 
     def message_handlers(self) -> dict[type, Callable[..., object]]:
         return {
@@ -123,9 +138,9 @@ class Services:
         }
 
     def _can_propose(self) -> bool:
-        if self._sessions.disk.refusal is None:
+        if self._node.disk.refusal is None:
             return self.leader.can_serve()
-        return self._sessions.raft.has_disk_space and self.leader.large_write is None  # Only other disks are full.
+        return self._node.raft.has_disk_space and self.leader.long_writes.running is None  # Only other disks are full.
 
     def run_commands(self) -> None:
         if self.receiver.unlogged_fences:
@@ -145,10 +160,10 @@ class Services:
             self.scheduler.run()
         if self.readers.count:
             self.readers.run()
-        if self.subscriptions.barriers.queue:
-            self.subscriptions.advance_barriers()
-        if self.leader.wide:
-            self.leader.run_wide()
+        if self.subscriptions.order.queue:
+            self.subscriptions.advance_order()
+        if self.leader.long_writes.queue:
+            self.leader.long_writes.run()
         if self._sessions.monitors.backlog:
             self._sessions.bytes_sent += self._sessions.monitors.deliver()
         if self.counts.has_changes:
@@ -156,7 +171,7 @@ class Services:
 
     def is_log_behind(self) -> bool:
         """Whether further writes would only wait for earlier ones. The leader's own clients get a follower's window."""
-        if self._raft.leading is None:
+        if self._node.raft.leading is None:
             return self.sender.is_behind
         return self.batches.uncommitted_bytes >= WINDOW_BYTES or self._sessions.memory.is_congested
 
@@ -181,9 +196,9 @@ class Services:
         if self.tracking.is_active:
             self.tracking.on_applied(record)
 
-    def _on_input_end(self, session: Session) -> None:
+    def on_input_end(self, session: Session) -> None:
         self._delays.on_input_end(session)
-        self._receipts.on_input_end(session)
+        self.receipts.on_input_end(session)
         self.waiters.disconnect(session)
         self.readers.disconnect(session)
         if session.is_gone:
@@ -191,22 +206,20 @@ class Services:
             self.tracking.stop(session)
 
     def cancel_reads(self) -> None:
-        self.reads.cancel()
-        self.readers.cancel()
-        self.subscriptions.barriers.cancel()
-        self.tracking.probes.cancel()
+        self.reads.on_canceled(self.reads.barriers.cancel())
+        self.tracking.probes.drop_barrier()
 
     def on_leader_change(self) -> None:
         self._status.on_leader_change()
         self.sender.on_change()
         self.receiver.on_change()
-        self._receipts.on_leader_change()
+        self.receipts.on_leader_change()
         self.waiters.check_all_keys()  # A pop may have been rolled back.
 
     def sweep(self) -> None:
         """Check all timeouts."""
         self.batches.expire()
-        self.leader.expire()
+        self.leader.long_writes.expire()
         self.sender.sweep()
         self.reads.expire()
         self.transfer.sweep()
@@ -214,12 +227,12 @@ class Services:
         self.host.saves.sweep()
         self.host.script_kills.sweep()
         if self._gets_records():
-            self._sessions.had_leader_ms = self._sessions.turn.now_ms
+            self._sessions.deadlines.had_leader_ms = self._node.turn.now_ms
         self.waiters.sweep()
         self.readers.sweep()
         self.queues.sweep()
         self._delays.sweep()
-        self._receipts.sweep()
+        self.receipts.sweep()
         if self.tracking.is_active:
             self.tracking.sweep()
         self.subscriptions.sweep()
@@ -229,7 +242,7 @@ class Services:
 
     def _gets_records(self) -> bool:
         """Whether this node leads, or reaches the leader and can write its records."""
-        raft = self._raft
+        raft = self._node.raft
         if raft.leading is not None:
             return True
         can_write = raft.has_disk_space and not raft.is_disk_stalled and raft.divergence is None
@@ -241,7 +254,7 @@ class Services:
         replication = self._status.replication_info()
         if replication.is_master or (replication.is_linked and not replication.is_syncing):
             self.subscriptions.is_current = True
-            self._sessions.had_leader_ms = self._sessions.turn.now_ms
+            self._sessions.deadlines.had_leader_ms = self._node.turn.now_ms
             self._sessions.retry_waiting()
 
     def stop(self) -> None:

@@ -19,18 +19,17 @@ from kvnode.node.commands import server
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.commands.scripts import replicated
 from kvnode.node.commands.table import answer
-from kvnode.node.sessions.session import COMMAND_BYTES, WORD_BYTES, Command, RequestBatch, Session
+from kvnode.node.context import NodeContext
+from kvnode.node.sessions.requests import ABORTED, Command, RequestBatch, Transaction
+from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import Sessions
-from kvnode.reply import OK, CommandError, Encoded, Reply
+from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.command_table import find, resolve
 from kvnode.store.commands.scripts import FLUSH, as_eval, find_source, sha_in
 from kvnode.store.commands.transactions import ANSWERED, WATCH, pack, remember_scripts
-from kvnode.store.execution.databases import parse_database
 from kvnode.store.execution.slicing import finish
 from kvnode.store.execution.spec import SESSION, CommandSpec
 
-QUEUED: Final = Encoded(b"+QUEUED\r\n")
-ABORTED: Final = "EXECABORT Transaction discarded because of previous errors."
 SCRIPT_EVICTED: Final = (
     "EXECABORT Transaction discarded because this connection has used too many scripts, and one that EVALSHA names may "
     "have been evicted. Use EVAL or SCRIPT LOAD."
@@ -40,70 +39,19 @@ LOCAL_SECONDS_MAX: Final = 0.25
 TAKES_TOO_LONG: Final = (
     f"EXECABORT Transaction discarded because its SCRIPT and server commands take more than {LOCAL_SECONDS_MAX} s."
 )
-WORDS_MAX: Final = 1024 * 1024
 PACKED_WORDS_PER_UNIT: Final = 16
 """EXEC costs one unit of the turn's budget for this many queued arguments."""
 
 
-class Queue:
-    """The commands queued since MULTI.
-
-    `fault` is the error that EXEC will return, if any. `needs_node` is set if this node must run or rewrite some of the
-    commands before they go to the leader."""
-
-    def __init__(self, database: int) -> None:
-        self._database = database
-        self.commands: list[Command] = []
-        self.words = self.size = 0
-        self.fault = ""
-        self.needs_node = False
-
-    @property
-    def memory(self) -> int:
-        count = len(self.commands)
-        return self.size + WORD_BYTES * (self.words - count) + COMMAND_BYTES * count if count else 0
-
-    def add(self, command: Command, bytes_max: int) -> Reply:
-        """Queue `command` and return the immediate reply, QUEUED or an error."""
-        reply: Reply = QUEUED
-        try:
-            spec = resolve(command)
-            if spec.sets_mode or spec.no_multi:
-                self._check_mode(spec, command)
-            if spec.kind is SESSION or spec.group == "scripting":
-                self.needs_node = True
-            self.words += len(command) + 1
-            for word in command:  # under mypyc, this loop is much faster than `sum(map(...))`
-                self.size += len(word)
-            if self.words > WORDS_MAX or self.size > bytes_max:
-                limits = f"the limits are {WORDS_MAX} arguments and {bytes_max} bytes"
-                raise CommandError(f"ERR the transaction is too long ({limits})")
-        except CommandError as error:
-            reply = CommandError(command.text) if isinstance(command, Refused) else error
-            self.fault = ABORTED
-        self.commands.append(command)
-        return reply
-
-    def _check_mode(self, spec: CommandSpec, command: Command) -> None:
-        """Safety: A change of database aborts the transaction, or its later commands would use the wrong one."""
-        if spec.name != "SELECT":
-            raise CommandError(f"ERR {spec.name.replace('|', ' ')} is not allowed inside a transaction")
-        try:
-            number = parse_database(command[1])
-        except CommandError:
-            return  # As in Redis, EXEC reports this.
-        if number != self._database:
-            raise CommandError("ERR SELECT cannot change the database inside a transaction")
-
-
 class Transactions:
-    def __init__(self, sessions: Sessions, host: NodeHost, nonce: int) -> None:
+    def __init__(self, node: NodeContext, sessions: Sessions, host: NodeHost, nonce: int) -> None:
         """`nonce` differs on every start, so that watch ids never collide with those of an earlier run."""
+        self._node = node
         self._sessions = sessions
         self._host = host
-        self._prefix = f"{sessions.config.id}.{nonce}.".encode()
+        self._prefix = f"{node.config.id}.{nonce}.".encode()
         self._last_watch = 0
-        self._store = sessions.applier.evaluation
+        self._store = node.evaluation
 
     def run(self, session: Session, batch: RequestBatch) -> bool:
         """Handle the next command, which controls a transaction or is inside MULTI.
@@ -113,8 +61,8 @@ class Transactions:
             return False
         replies: list[Reply] = []
         commands = batch.commands
-        queue: Queue | None = session.queue
-        bytes_max = self._sessions.config.record_bytes_max
+        queue = session.transaction
+        bytes_max = self._node.config.record_bytes_max
         spec: CommandSpec | None = None
         for position in range(batch.position, len(commands)):
             command = commands[position]
@@ -122,14 +70,14 @@ class Transactions:
             if spec is not None and spec.not_queued:
                 if spec.name != "MULTI" or queue is not None or len(command) > 1:
                     break
-                session.queue = queue = Queue(session.database)
-                self._sessions.stats.of("MULTI").calls += 1
+                session.transaction = queue = Transaction(session.database)
+                self._node.stats.of("MULTI").calls += 1
                 replies.append(OK)
             elif queue is None:
                 break
             elif spec is None and isinstance(command, Refused) and command.ends_transaction:
                 self._drop_commands(session, queue)
-                session.queue = queue = None
+                session.transaction = queue = None
                 session.watch = b""
                 replies.append(CommandError(command.text))
             else:
@@ -140,17 +88,16 @@ class Transactions:
             self._take(session, batch)
             return True
         pending = self._sessions.start(session, batch, len(replies))
-        pending.replies = [session.encode(reply, self._sessions.known_seq) for reply in replies]
-        pending.conditions = 0
+        pending.complete([session.encode(reply, self._sessions.known_seq) for reply in replies])
         if spec is not None and spec.name == "EXEC" and session.batch is batch:
-            session.kept_back = session.take_replies()  # send these in one write with the reply to EXEC
+            session.output.kept_back = self._sessions.take_replies(session)  # They go out with the reply to EXEC.
         else:
             self._sessions.release(session)
         return True
 
     def _take(self, session: Session, batch: RequestBatch) -> None:
         """Handle a command that is not queued. WATCH and EXEC are replaced in the batch by commands for the leader."""
-        command, queue = batch.commands[batch.position], session.queue
+        command, queue = batch.commands[batch.position], session.transaction
         spec = _find(command)
         name = "" if spec is None else spec.name
         reply: Reply = OK
@@ -162,10 +109,10 @@ class Transactions:
                     queue.fault = ABORTED
                     self._drop_commands(session, queue)
                 if name == "EXEC":
-                    session.queue, session.watch = None, b""
+                    session.transaction, session.watch = None, b""
                 raise
             if name in ("RESET", "QUIT"):
-                session.queue, session.watch = None, b""
+                session.transaction, session.watch = None, b""
                 return
             if name == "MULTI":
                 raise CommandError("ERR MULTI calls can not be nested")
@@ -179,20 +126,20 @@ class Transactions:
             elif queue is None:
                 raise CommandError(f"ERR {name} without MULTI")
             else:
-                watch, session.queue, session.watch = session.watch, None, b""
+                watch, session.transaction, session.watch = session.watch, None, b""
                 if name == "EXEC":
                     if queue.fault:
                         raise CommandError(queue.fault)
                     commands = self._prepare(session, queue.commands) if queue.needs_node else queue.commands
                     batch.replace_next(pack(watch, commands))
-                    self._sessions.turn.budget -= queue.words // PACKED_WORDS_PER_UNIT
-                    self._sessions.turn.charge_copy(queue.size)
+                    self._node.turn.budget -= queue.words // PACKED_WORDS_PER_UNIT
+                    self._node.turn.charge_copy(queue.size)
                     return
         except CommandError as error:
             reply = error
-        self._sessions.answer(self._sessions.start(session, batch), reply)
+        self._sessions.answer_next(session, batch, reply)
 
-    def _drop_commands(self, session: Session, queue: Queue) -> None:
+    def _drop_commands(self, session: Session, queue: Transaction) -> None:
         """Free the commands of a transaction that will be aborted."""
         for command in queue.commands:
             remember_scripts(self._store, session.scripts, command)
@@ -209,9 +156,9 @@ class Transactions:
         """Return the commands as the leader needs them. Raises CommandError if the transaction must not run."""
         if session.scripts.has_evicted and any(self._lacks_script(session, command) for command in commands):
             raise CommandError(SCRIPT_EVICTED)
-        self._sessions.turn.has_time()
+        self._node.turn.has_time()
         prepared: list[Command] = []
-        inlined, follows_flush, clock = 0, False, self._sessions.stats.clock
+        inlined, follows_flush, clock = 0, False, self._node.stats.clock
         deadline_s = clock() + LOCAL_SECONDS_MAX
         for command in commands:
             spec = resolve(command)
@@ -225,7 +172,7 @@ class Transactions:
                 command = self._run_locally(session, spec, command, follows_flush)
                 follows_flush |= command[0] == FLUSH
             prepared.append(command)
-        self._sessions.turn.has_time()
+        self._node.turn.has_time()
         return prepared
 
     def _lacks_script(self, session: Session, command: Command) -> bool:
@@ -249,8 +196,8 @@ class Transactions:
             reply = finish(reply) if isinstance(reply, Generator) else reply
         except CommandError as error:
             reply = error
-            self._sessions.stats.refused(command)
-        self._sessions.stats.of(spec.name).calls += 1
+            self._node.stats.refused(command)
+        self._node.stats.of(spec.name).calls += 1
         return [ANSWERED, encode(reply, session.protocol)]
 
 

@@ -10,9 +10,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvnode.node.sessions.session import Attempt, Command, RequestBatch, Session
-from kvnode.reply import CommandError
-from kvnode.store.command_table import resolve
+from kvnode.node.sessions.requests import Command, RequestBatch
+from kvnode.node.sessions.session import Attempt, RemoteSession, Session
+from kvnode.store.command_table import try_resolve
 from kvnode.store.commands.pause import PAUSE, SETTING, UNPAUSE, parse_setting
 from kvnode.store.commands.receipts import RECEIPTS
 from kvnode.store.commands.transactions import WATCH, commands_in
@@ -44,10 +44,10 @@ class ClientPause:
 
     def holds(self, session: Session, command: Command) -> bool:
         """The nodes' own commands go on. A confirmation from just before the pause would otherwise time out."""
-        is_own = isinstance(session, Attempt) and not session.client.id
-        if is_own or (session.id < 0 and command[:2] == [b"HDEL", RECEIPTS]):
+        is_own = isinstance(session, Attempt) and session.client is None
+        if is_own or (isinstance(session, RemoteSession) and command[:2] == [b"HDEL", RECEIPTS]):
             return False
-        return any(self._includes(_spec_of(each)) for each in commands_in(command))
+        return any(self._includes(try_resolve(each)) for each in commands_in(command))
 
     def _includes(self, spec: CommandSpec | None) -> bool:
         if spec is None or spec.kind is SESSION or spec.internal_name in (PAUSE, UNPAUSE):
@@ -68,10 +68,3 @@ class ClientPause:
                 session.batches.insert(1, batch.split(at))
                 break
         return False
-
-
-def _spec_of(command: Command) -> CommandSpec | None:
-    try:
-        return resolve(command)
-    except CommandError:
-        return None

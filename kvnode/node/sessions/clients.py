@@ -5,18 +5,20 @@ user."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from kvnode import log_events
 from kvnode.access.denials import AUTH
-from kvnode.config.config import Config
 from kvnode.net.refused import Refused
 from kvnode.net.replies import encode_error
 from kvnode.net.requests import Requests
+from kvnode.node.context import NodeContext
 from kvnode.node.events import Kind
 from kvnode.node.sessions.gate import TOO_MUCH_INPUT, UNAUTHENTICATED_BYTES_MAX, changes_user, need_no_check
 from kvnode.node.sessions.intake import SHORT_BYTES, Intake
-from kvnode.node.sessions.session import Command, RequestBatch, Session, take_first
+from kvnode.node.sessions.requests import Command, RequestBatch
+from kvnode.node.sessions.session import ClientSession, Session, take_first
 from kvnode.node.sessions.sessions import SHUTTING_DOWN, Sessions
 from kvnode.node.sessions.unavailable import INTRODUCTION, must_wait
 
@@ -46,22 +48,22 @@ CLIENT_CONNECTED: Final[Kind[int, str, str, Session | None, bool]] = Kind()
 
 
 class Clients:
-    def __init__(self, config: Config, sessions: Sessions) -> None:
-        self.config = config
+    def __init__(self, node: NodeContext, sessions: Sessions, is_log_behind: Callable[[], bool]) -> None:
+        self.config = node.config
         self.connections_received = self.connections_rejected = self.commands_received = 0
         self.bytes_received = 0
         self.command_rate, self.input_rate, self.output_rate = Rate(), Rate(), Rate()
         self._swept_turn = 0
+        self._node = node
         self._sessions = sessions
-        self._turn = sessions.turn
-        self.intake = Intake(sessions, self._parse)
+        self._turn = node.turn
+        self.intake = Intake(node, sessions, self._parse, is_log_behind)
         self._partial_since: dict[int, tuple[int, float]] = {}  # session id -> (request number, first seen at)
         self._too_late: set[int] = set()  # connections that were opened during the shutdown and have sent nothing
         self._sweep_due_ms = self._warning_due_ms = self._turn.now_ms
         self._gate = sessions.gate
         self._monitors = sessions.monitors
         self._failures_logged = self._gate.access.denials.totals[AUTH]
-        sessions.on_held_done = self._on_held_done
 
     def on_client(
         self,
@@ -77,23 +79,22 @@ class Clients:
         sessions = self._sessions
         if session is None:
             requests = Requests(self.config.request_bytes_max, self.config.arguments_max)
-            session = Session(session_id, address, requests, self._turn.now_ms)
-            session.is_sentinel = is_sentinel
+            session = ClientSession(session_id, address, requests, self._turn.now_ms)
+            session.info.is_sentinel = is_sentinel
             self._gate.log_out(session, self._turn.now_ms)
         if len(sessions.clients) >= self.config.clients_max or sessions.is_draining:
             self.connections_rejected += 1
-            if sessions.is_draining and not session.unchecked and len(self._too_late) < self.config.clients_max:
+            if sessions.is_draining and not session.input.unchecked and len(self._too_late) < self.config.clients_max:
                 self._too_late.add(session_id)
             else:
                 self._reject(session_id, "" if sessions.is_draining else TOO_MANY_CLIENTS)
             return
-        session.local_host = local_host
-        session.errors = sessions.stats.errors
-        session.closes_when_unavailable = self.config.close_when_unavailable != 0
+        session.info.local_host = local_host
+        session.output.closes_when_unavailable = self.config.close_when_unavailable != 0
         sessions.clients[session_id] = session
-        if session.follows_members:  # It asked while the members were not known yet.
+        if session.info.follows_members:  # It asked while the members were not known yet.
             sessions.announced_members = None
-        if session.unchecked:  # These commands have waited for the log to be loaded.
+        if session.input.unchecked:  # These commands have waited for the log to be loaded.
             self._check_input(session)
             sessions.enqueue(session)
 
@@ -101,7 +102,7 @@ class Clients:
         """Close a connection that has no session, after the error if there is one."""
         if error:
             refusal = encode_error(error)
-            self._sessions.stats.errors.scan(refusal)
+            self._node.stats.errors.scan(refusal)
             self._turn.outputs.client_writes.append((session_id, refusal))
         self._turn.outputs.client_closes.append(session_id)
 
@@ -119,9 +120,14 @@ class Clients:
                 self._reject_late(session_id, data)
             return
         turn, intake, size = self._turn, self.intake, len(data)
-        session.heard_ms = turn.now_ms
+        session.input.heard_ms = turn.now_ms
         self.bytes_received += size
-        if size > SHORT_BYTES or intake.short_left <= 0 or session.unparsed is not None or session.is_backed_up:
+        if (
+            size > SHORT_BYTES
+            or intake.short_left <= 0
+            or session.input.unparsed is not None
+            or session.output.is_backed_up
+        ):
             intake.add(session, data)
         else:
             intake.short_left -= size
@@ -130,42 +136,44 @@ class Clients:
 
     def _parse(self, session: Session, data: bytes) -> None:
         turn = self._turn
-        commands = session.requests.feed(data)
-        fault = session.requests.fault
+        commands = session.input.requests.feed(data)
+        fault = session.input.requests.fault
         if fault is not None:
             # Queue the error as the last command, so that the earlier commands are answered first.
-            turn.log_event("info", log_events.CLIENT_DROPPED, {"address": session.address, "reason": fault})
+            turn.log_event("info", log_events.CLIENT_DROPPED, {"address": session.info.address, "reason": fault})
             commands = [*commands, Refused(fault)]
-            session.is_ending, session.unparsed = True, None
+            session.is_ending, session.input.unparsed = True, None
         if not commands:
-            session.partial_bytes += len(data)
+            session.input.partial_bytes += len(data)
         else:
             self.commands_received += len(commands)
             if len(commands) > 1 or session.pending_replies or session.batches:
                 # kvclient sends its introduction together with HELLO, but may wait for each reply after that.
-                session.pipelines = session.pipelines or commands[-1] != INTRODUCTION
-            size, session.partial_bytes = len(data) + session.partial_bytes, 0
-            batch = RequestBatch(commands, turn.now_ms + self.config.request_timeout_ms + session.patience_ms, size)
-            session.queued_bytes += size
-            if not session.is_held and need_no_check(session, commands):
+                session.input.pipelines = session.input.pipelines or commands[-1] != INTRODUCTION
+            size, session.input.partial_bytes = len(data) + session.input.partial_bytes, 0
+            batch = RequestBatch(commands, self._sessions.deadlines.for_input(session), size)
+            session.input.queued_bytes += size
+            if not session.input.is_held and need_no_check(session, commands):
                 if self._monitors.watching:
                     self._monitors.add(session, batch)
                 session.batches.append(batch)
             else:
-                session.unchecked.append(batch)
+                session.input.unchecked.append(batch)
                 self._check_input(session)
             self._sessions.enqueue(session)
-            if session.queued_bytes > self._sessions.queue_bytes_max:
+            if session.input.queued_bytes > self._sessions.queue_bytes_max:
                 self._sessions.pause(session)
             if fault is not None:
-                self._sessions.on_input_end(session)  # A waiter drops all commands behind it, including these.
-        if session.permissions is None:
+                self._sessions.listeners.on_input_end(
+                    session
+                )  # A waiter drops all commands behind it, including these.
+        if session.login.permissions is None:
             self._limit_unauthenticated(session)
 
     def on_taken(self, session_id: int) -> None:
         """Resume reading after a large chunk of input has been parsed. The runtime pauses the connection until then."""
         session = self._sessions.clients.get(session_id)
-        if session is not None and not session.is_paused:
+        if session is not None and not session.input.is_paused:
             self._turn.outputs.set_reading(session_id, True)
 
     def on_eof(self, session_id: int) -> None:
@@ -176,7 +184,7 @@ class Clients:
             if session.is_idle:
                 self._turn.outputs.client_closes.append(session_id)
             else:
-                self._sessions.on_input_end(session)
+                self._sessions.listeners.on_input_end(session)
                 if self._sessions.are_paused:
                     self._sessions.enqueue(session)  # Its delayed commands must be dropped before the pause ends.
 
@@ -184,10 +192,10 @@ class Clients:
         """Record whether the client has too many unread replies. Meanwhile, its commands neither run nor time out."""
         session = self._sessions.clients.get(session_id)
         if session is not None:
-            session.is_backed_up, session.backed_up_ms = is_backed_up, self._turn.now_ms
+            session.output.is_backed_up, session.output.backed_up_ms = is_backed_up, self._turn.now_ms
             self.intake.wake(session)
             if not is_backed_up:
-                session.postpone(self._turn.now_ms + self.config.request_timeout_ms)
+                self._sessions.deadlines.renew(session)
                 self._sessions.enqueue(session)
 
     def sweep(self) -> None:
@@ -210,10 +218,12 @@ class Clients:
         if not timeout_ms:
             return
         for session in list(self._sessions.clients.values()):
-            listens = session.subscriber is not None or session.is_monitor or session.is_backed_up
-            if listens or not session.is_idle or session.answered_turn >= self._swept_turn:
-                session.served_ms = now_ms
-            elif now_ms - max(session.heard_ms, session.served_ms) >= timeout_ms and not session.is_ending:
+            listens = session.subscriber is not None or session.is_monitor or session.output.is_backed_up
+            if listens or not session.is_idle or session.output.answered_turn >= self._swept_turn:
+                session.timeouts.served_ms = now_ms
+            elif (
+                now_ms - max(session.input.heard_ms, session.timeouts.served_ms) >= timeout_ms and not session.is_ending
+            ):
                 self._sessions.close_when_answered(session)
         self._swept_turn = self._turn.number
 
@@ -222,52 +232,51 @@ class Clients:
     def _check_input(self, session: Session) -> None:
         """Move the session's unchecked commands to its queue, until one of them requires the rest to be held."""
         now_ms, denials = self._turn.now_ms, 0
-        while session.unchecked and not session.is_held:
-            batch = session.unchecked[0]
+        while session.input.unchecked and not session.input.is_held:
+            batch = session.input.unchecked[0]
             checked: list[Command] = []
             closes = False
-            while batch.position < len(batch.commands) and not session.is_held:
+            while batch.position < len(batch.commands) and not session.input.is_held:
                 command = batch.commands[batch.position]
                 batch.position += 1
                 checked.append(result := self._gate.check(session, command, now_ms))
                 if result is not command:
-                    self._sessions.stats.denied(command)
+                    self._node.stats.denied(command)
                     denials += 1
                     closes = isinstance(result, Refused) and result.closes
-                session.is_held = closes or denials >= DENIALS_AT_ONCE or changes_user(result[0])
+                session.input.is_held = closes or denials >= DENIALS_AT_ONCE or changes_user(result[0])
             if batch.position == len(batch.commands):
-                take_first(session.unchecked)
+                take_first(session.input.unchecked)
                 size = batch.size
             else:
                 size = min(batch.size, sum([sum(map(len, command)) for command in checked]))
                 batch.size -= size
-            # The time that the commands were held does not count toward their timeout.
-            passed = RequestBatch(checked, now_ms + self.config.request_timeout_ms + session.patience_ms, size)
+            passed = RequestBatch(checked, self._sessions.deadlines.for_input(session), size)
             if self._monitors.watching:
                 self._monitors.add(session, passed)  # Safety: Monitors see only what has passed the gate.
             session.batches.append(passed)
             if closes:
-                session.is_ending, session.unparsed = True, None
-                session.unchecked.clear()
+                session.is_ending, session.input.unparsed = True, None
+                session.input.unchecked.clear()
 
-    def _on_held_done(self, session: Session) -> None:
-        session.is_held = False
+    def on_held_done(self, session: Session) -> None:
+        session.input.is_held = False
         self._check_input(session)
-        if session.permissions is None and not session.is_ending:
+        if session.login.permissions is None and not session.is_ending:
             self._limit_unauthenticated(session)
 
     def _limit_unauthenticated(self, session: Session) -> None:
         """A pipeline that starts with AUTH is paused at the limit instead of being cut."""
-        if not session.is_held:
-            if not session.is_ending and session.requests.buffered_bytes > UNAUTHENTICATED_BYTES_MAX:
+        if not session.input.is_held:
+            if not session.is_ending and session.input.requests.buffered_bytes > UNAUTHENTICATED_BYTES_MAX:
                 self._end_partial(session, TOO_MUCH_INPUT)
-        elif session.queued_bytes + session.requests.buffered_bytes > UNAUTHENTICATED_BYTES_MAX:
+        elif session.input.queued_bytes + session.input.requests.buffered_bytes > UNAUTHENTICATED_BYTES_MAX:
             self._sessions.pause(session)
 
     def _sweep_unauthenticated(self) -> None:
         now_ms, sessions = self._turn.now_ms, self._sessions
-        for session in [session for session in sessions.clients.values() if session.permissions is None]:
-            if now_ms >= session.authenticate_by_ms:  # No error is sent, because it would answer no request.
+        for session in [session for session in sessions.clients.values() if session.login.permissions is None]:
+            if now_ms >= session.login.authenticate_by_ms:  # No error is sent, because it would answer no request.
                 sessions.close_when_answered(session)
                 self._turn.outputs.client_aborts += (session.id,)
         access = self._gate.access
@@ -284,8 +293,8 @@ class Clients:
     def _end_old_partial_requests(self) -> None:
         since, self._partial_since = self._partial_since, {}
         for session in list(self._sessions.clients.values()):
-            requests = session.requests
-            if not requests.is_partial or session.is_ending or session.is_paused or session.is_backed_up:
+            requests = session.input.requests
+            if not requests.is_partial or session.is_ending or session.input.is_paused or session.output.is_backed_up:
                 continue  # a client cannot finish its request while reading is paused
             number, since_ms = since.get(session.id, (0, 0.0))
             if number != requests.number:
@@ -297,5 +306,5 @@ class Clients:
             self._partial_since[session.id] = (requests.number, since_ms)
 
     def _end_partial(self, session: Session, text: str) -> None:
-        session.requests.fail(text)
+        session.input.requests.fail(text)
         self._parse(session, b"")

@@ -3,32 +3,30 @@
 from __future__ import annotations
 
 from kvnode.config.config import Config
-from kvnode.node.sessions.session import Session, Subscriber
+from kvnode.node.sessions.parts import Subscriber
+from kvnode.node.sessions.session import Session
 from kvnode.store.command_table import find, find_full
 
 
 def describe(session: Session, config: Config, now_ms: float, is_blocked: bool = False, unsent_bytes: int = 0) -> str:
     """Return the supported Redis 7.0 fields in Redis's order."""
-    library = session.library
-    age_s, idle_s = (int((now_ms - since_ms) / 1000) for since_ms in (session.started_ms, session.heard_ms))
+    library = session.info.library
+    age_s, idle_s = (int((now_ms - since_ms) / 1000) for since_ms in (session.started_ms, session.input.heard_ms))
     total = session.own_memory() + session.memory_in_flight() + unsent_bytes
-    queued = -1 if session.queue is None else len(session.queue.commands)
+    queued = -1 if session.transaction is None else len(session.transaction.commands)
     channels, patterns, shard_channels = map(len, (session.subscriber or Subscriber()).names)
     flags = "O" * session.is_monitor
     flags += "P" * (session.subscriber is not None) + "x" * (queued >= 0) + "b" * is_blocked
-    redirect = -1
-    if session.id > 0 and (tracker := session.tracker) is not None:  # That of a forwarded request has no modes.
-        redirect = tracker.redirect
-        flags += "t" + "R" * (redirect != 0 and tracker.target is None) + "B" * bool(tracker.prefixes)
-    flags += "r" * session.is_readonly
+    tracking, redirect = ("", -1) if session.tracker is None else session.tracker.describe()
+    flags += tracking + "r" * session.is_readonly
     return (
-        f"id={session.id} addr={session.address.replace(' ', '-')} laddr={config.me.client_address} "
-        f"name={session.name.decode()} age={age_s} idle={idle_s} flags={flags or 'N'} "
+        f"id={session.id} addr={session.info.address.replace(' ', '-')} laddr={config.me.client_address} "
+        f"name={session.info.name.decode()} age={age_s} idle={idle_s} flags={flags or 'N'} "
         f"db={session.database} sub={channels} psub={patterns} ssub={shard_channels} multi={queued} "
         f"qbuf={session.input_memory()} qbuf-free=0 argv-mem=0 multi-mem={session.transaction_memory()} "
-        f"obl={session.pending_bytes} oll=0 "
-        f"omem={unsent_bytes} tot-mem={total} events={'w' if session.is_backed_up else 'r'} "
-        f"cmd={_last_command(session)} user={session.username.decode(errors='replace')} redir={redirect} "
+        f"obl={session.output.pending_bytes} oll=0 "
+        f"omem={unsent_bytes} tot-mem={total} events={'w' if session.output.is_backed_up else 'r'} "
+        f"cmd={_last_command(session)} user={session.login.username.decode(errors='replace')} redir={redirect} "
         f"resp={session.protocol} "
         f"lib-name={library.get(b'LIB-NAME', b'').decode()} lib-ver={library.get(b'LIB-VER', b'').decode()}"
     )

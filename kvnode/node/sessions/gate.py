@@ -16,11 +16,12 @@ from kvnode.access.users import DEFAULT, User, hash_password
 from kvnode.config.config import Config
 from kvnode.net.refused import Refused
 from kvnode.node.sessions.description import describe
+from kvnode.node.sessions.requests import Command
 from kvnode.node.sessions.sentinel_access import SENTINEL_PORT_COMMANDS, denial_of
-from kvnode.node.sessions.session import Command, Session
+from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.unavailable import INTRODUCTION
 from kvnode.reply import CommandError
-from kvnode.store.command_table import resolve, unknown_command
+from kvnode.store.command_table import resolve, try_resolve, unknown_command
 from kvnode.store.commands.transactions import commands_in
 from kvnode.store.execution.arguments import keyword, printable
 from kvnode.store.execution.spec import CommandSpec
@@ -50,8 +51,8 @@ def changes_user(name: bytes) -> bool:
 
 def need_no_check(session: Session, commands: list[Command]) -> bool:
     """The hot path: return True if all commands are allowed and none can change the user."""
-    permissions = session.permissions
-    if permissions is None or session.is_sentinel:
+    permissions = session.login.permissions
+    if permissions is None or session.info.is_sentinel:
         return False
     for command in commands:
         if permissions.is_unrestricted:
@@ -72,8 +73,8 @@ class Gate:
 
     def log_out(self, session: Session, now_ms: float) -> None:
         """Give a new or reset connection the default user if that is open, and otherwise no permissions at all."""
-        session.username, session.password_hash, session.permissions = DEFAULT, "", None
-        session.authenticate_by_ms = now_ms + UNAUTHENTICATED_MS_MAX
+        session.login.username, session.login.password_hash, session.login.permissions = DEFAULT, "", None
+        session.login.authenticate_by_ms = now_ms + UNAUTHENTICATED_MS_MAX
         user = self.access.users.anonymous
         if user is not None:
             _become(session, user, "")
@@ -81,7 +82,7 @@ class Gate:
     def log_in(self, session: Session, name: bytes, password: bytes, now_ms: float) -> None:
         """Raises CommandError. As in Redis, the connection then keeps its current user."""
         password_hash = hash_password(password)
-        user = self.access.authenticate(session.address, name, password_hash, now_ms)
+        user = self.access.authenticate(session.info.address, name, password_hash, now_ms)
         if user is None:
             self._record(session, Denial(AUTH, b"AUTH"), "toplevel", self.access.name_to_log(name, password), now_ms)
             raise CommandError(WRONG_PASSWORD)
@@ -96,32 +97,32 @@ class Gate:
 
     def check(self, session: Session, command: Command, now_ms: float) -> Command:
         """Return the command if the session may send it, and otherwise a Refused."""
-        permissions = session.permissions
+        permissions = session.login.permissions
         if permissions is None:
             return _check_unauthenticated(session, command)
         if command[0].startswith(b"\0"):  # Safety: Internal commands wrap others, which would not be checked.
             return Refused(unknown_command(command).text)
-        if session.is_sentinel and command[0] and keyword(command[0]) not in SENTINEL_PORT_COMMANDS:
+        if session.info.is_sentinel and command[0] and keyword(command[0]) not in SENTINEL_PORT_COMMANDS:
             hint = f"the client port is {self._config.me.client_port}"
             return Refused(f"ERR unknown command '{printable(command[0])}' on the Sentinel port; {hint}")
         if permissions.is_unrestricted or permissions.allows_quickly(command) or command == INTRODUCTION:
             return command
-        try:
-            spec = resolve(command)
-        except CommandError:
+        if (spec := try_resolve(command)) is None:
             return command  # It fails in the same way when it runs.
         denial = denial_of(session, permissions, spec, command)
         if denial is None:
             return command
         if spec.name != "CLIENT|MEMBERS":  # kvclient sends it unasked, so its denial must not raise an alert.
-            self._record(session, denial, "toplevel" if session.queue is None else "multi", session.username, now_ms)
+            self._record(
+                session, denial, "toplevel" if session.transaction is None else "multi", session.login.username, now_ms
+            )
         if spec.name == "EXEC":
             return Refused(f"EXECABORT Transaction discarded because of: {denial.error()}", ends_transaction=True)
         return Refused(denial.error())
 
     def check_script_call(self, session: Session, spec: CommandSpec, command: Command, now_ms: float) -> None:
         """Raise CommandError if the session's script may not call the command."""
-        permissions = session.permissions
+        permissions = session.login.permissions
         if permissions is None:
             denial: Denial | None = Denial(COMMAND, spec.name.lower().encode())
         elif permissions.is_unrestricted or permissions.allows_quickly(command):
@@ -129,7 +130,7 @@ class Gate:
         else:
             denial = permissions.check(spec, command)
         if denial is not None:
-            self._record(session, denial, "lua", session.username, now_ms)
+            self._record(session, denial, "lua", session.login.username, now_ms)
             raise CommandError(denial.script_error())
 
     def _record(self, session: Session, denial: Denial, context: str, username: bytes, now_ms: float) -> None:
@@ -142,19 +143,17 @@ class Gate:
 
         Safety: That is so if its credentials are no longer valid, or if it has passed the gate with something that is
         now denied and not finished, such as a blocking command, a subscription or MONITOR."""
-        before = session.permissions
-        user = self.access.users.find(session.username, session.password_hash)
+        before = session.login.permissions
+        user = self.access.users.find(session.login.username, session.login.password_hash)
         if user is None and _is_about_to_authenticate(session):
-            before = session.permissions = None
+            before = session.login.permissions = None
         if user is None:
             return before is None
-        session.permissions = user.permissions
+        session.login.permissions = user.permissions
         if before is not None and before.text == user.permissions.text:
             return True
         for command in _unfinished(session):
-            try:
-                spec = resolve(command)
-            except CommandError:
+            if (spec := try_resolve(command)) is None:
                 continue
             if not spec.internal_name and denial_of(session, user.permissions, spec, command) is not None:
                 return False
@@ -162,14 +161,18 @@ class Gate:
 
 
 def _become(session: Session, user: User, password_hash: str) -> None:
-    session.username, session.password_hash, session.permissions = user.name, password_hash, user.permissions
-    session.unauthenticated_bytes = 0
+    session.login.username, session.login.password_hash, session.login.permissions = (
+        user.name,
+        password_hash,
+        user.permissions,
+    )
+    session.login.unauthenticated_bytes = 0
 
 
 def _check_unauthenticated(session: Session, command: Command) -> Command:
     """Even an unknown command gets NOAUTH. Its own error would repeat the arguments, which may hold a password."""
-    session.unauthenticated_bytes += sum([len(word) + ARGUMENT_BYTES for word in command])
-    if session.unauthenticated_bytes > UNAUTHENTICATED_BYTES_MAX:
+    session.login.unauthenticated_bytes += sum([len(word) + ARGUMENT_BYTES for word in command])
+    if session.login.unauthenticated_bytes > UNAUTHENTICATED_BYTES_MAX:
         return Refused(TOO_MUCH_INPUT, closes=True)
     name = command[0]
     if isinstance(command, Refused) or changes_user(name) or (len(name) == 4 and name.upper() == b"QUIT"):
@@ -179,7 +182,7 @@ def _check_unauthenticated(session: Session, command: Command) -> Command:
 
 def _is_about_to_authenticate(session: Session) -> bool:
     """Whether the session is the open default user only because it has just connected."""
-    is_new = not session.password_hash and not session.done and session.queue is None
+    is_new = not session.login.password_hash and not session.done and session.transaction is None
     return is_new and all(changes_user(command[0]) for command in _unfinished(session))
 
 
@@ -191,8 +194,8 @@ def _unfinished(session: Session) -> Iterator[Command]:
     for batch in session.batches:
         for command in batch.commands[batch.position :]:
             yield from commands_in(command)
-    if session.queue is not None:
-        yield from session.queue.commands
+    if session.transaction is not None:
+        yield from session.transaction.commands
     yield from _subscriptions(session)
     if session.is_monitor:
         yield MONITOR

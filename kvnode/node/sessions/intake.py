@@ -13,8 +13,10 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final
 
+from kvnode.node.context import NodeContext
 from kvnode.node.sessions.memory import SMALL_BYTES
-from kvnode.node.sessions.session import WORD_BYTES, Session, Unparsed
+from kvnode.node.sessions.requests import WORD_BYTES, Unparsed
+from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import Sessions
 
 WORK_PER_TURN = 512 * 1024
@@ -34,12 +36,12 @@ UNREAD_MS: Final = 1_000.0
 
 
 def _waits_for_node(session: Session) -> bool:
-    return session.unparsed is not None and not session.is_backed_up and not session.is_blocked
+    return session.input.unparsed is not None and not session.output.is_backed_up and not session.is_blocked
 
 
 def _backlog(session: Session) -> int:
     """Return the memory of the session's requests that wait only for the cluster."""
-    if session.is_gone or session.is_backed_up:
+    if session.is_gone or session.output.is_backed_up:
         return 0
     size = session.memory_in_flight()
     if session.batches and not session.is_blocked:
@@ -52,15 +54,22 @@ class Intake:
 
     `is_log_behind` returns whether more writes would only wait for the earlier ones."""
 
-    def __init__(self, sessions: Sessions, parse: Callable[[Session, bytes], None]) -> None:
+    def __init__(
+        self,
+        node: NodeContext,
+        sessions: Sessions,
+        parse: Callable[[Session, bytes], None],
+        is_log_behind: Callable[[], bool],
+    ) -> None:
         self.short_left = self._work_left = WORK_PER_TURN
-        self.is_log_behind: Callable[[], bool] = bool
+        self.is_log_behind = is_log_behind
         self.waiting: dict[Session, None] = {}  # all sessions with unparsed input
         self._ready: OrderedDict[Session, None] = OrderedDict()  # those that may be able to go on, round-robin
         self._large: OrderedDict[Session, None] = OrderedDict()  # those that wait to be favored
+        self._node = node
         self._sessions = sessions
         self._memory = sessions.memory
-        self._turn = sessions.turn
+        self._turn = node.turn
         self._parse = parse
         self._refilled_turn = 0
         self._favored: set[Session] = set()
@@ -69,44 +78,43 @@ class Intake:
         self._earlier_favored: set[Session] = set()  # those that may still have a backlog
         self._backlogged_turn = -1
         self._leader_ms = self._turn.now_ms  # when the node last knew a leader
-        sessions.on_unparsed_ready = self.wake
 
     def add(self, session: Session, data: bytes) -> None:
         """Take input that is not short, or that cannot be parsed at once."""
         self._refill()
-        is_next = session.unparsed is None and not self._ready and self._work_left > 0
+        is_next = session.input.unparsed is None and not self._ready and self._work_left > 0
         if is_next and not self._memory.is_tight and self._can_use(session):
             self._parse_counted(session, data)
             return
-        if session.unparsed is None:
-            session.unparsed = Unparsed()
+        if session.input.unparsed is None:
+            session.input.unparsed = Unparsed()
             self.waiting[session] = None
-        session.unparsed.add(data)
+        session.input.unparsed.add(data)
         self._turn.allocated += len(data)
         self.wake(session)
 
     def wake(self, session: Session) -> None:
         """Reconsider a session whose queue has shrunk, or whose client has stopped or resumed reading."""
-        if session.unparsed is not None and session not in self._large and self._can_use(session):
+        if session.input.unparsed is not None and session not in self._large and self._can_use(session):
             self._ready[session] = None
         if self._reads_ahead(session):
             self._sessions.resume(session)
-        elif session.unparsed is not None:
+        elif session.input.unparsed is not None:
             self._sessions.pause(session)
 
     def _reads_ahead(self, session: Session) -> bool:
         """Beyond a share of the budget, a client that reads its replies gets back pressure."""
-        if not session.is_backed_up or session.permissions is None:
+        if not session.output.is_backed_up or session.login.permissions is None:
             return False
-        memory, unparsed = self._memory, session.unparsed
-        if unparsed is None or self._turn.now_ms - session.backed_up_ms >= UNREAD_MS:
+        memory, unparsed = self._memory, session.input.unparsed
+        if unparsed is None or self._turn.now_ms - session.output.backed_up_ms >= UNREAD_MS:
             return True
         return not memory.is_tight and unparsed.size < memory.limit // 4
 
     def _can_use(self, session: Session) -> bool:
-        if session.is_backed_up or (session.is_held and session.permissions is None):
+        if session.output.is_backed_up or (session.input.is_held and session.login.permissions is None):
             return False
-        return session.queued_bytes <= (SHORT_BYTES if self._memory.is_tight else self._sessions.queue_bytes_max)
+        return session.input.queued_bytes <= (SHORT_BYTES if self._memory.is_tight else self._sessions.queue_bytes_max)
 
     def _refill(self) -> None:
         """A node that is behind with the commands that it has takes in little, and pays off what it has overdrawn."""
@@ -120,11 +128,14 @@ class Intake:
                 self._work_left = WORK_PER_TURN
 
     def _parse_counted(self, session: Session, data: bytes) -> None:
-        words, queued = 0 if session.requests.is_inside_bulk(len(data)) else data.count(b"$"), session.queued_bytes
+        words, queued = (
+            0 if session.input.requests.is_inside_bulk(len(data)) else data.count(b"$"),
+            session.input.queued_bytes,
+        )
         self._parse(session, data)
-        if session.queued_bytes > queued and session.batches:
+        if session.input.queued_bytes > queued and session.batches:
             words = max(words, 2 * len(session.batches[-1].commands))  # They may be inline commands.
-        self._work_left -= min(len(data), 8 * words) + (len(data) + session.queued_bytes - queued) // 16
+        self._work_left -= min(len(data), 8 * words) + (len(data) + session.input.queued_bytes - queued) // 16
         self._turn.allocated += len(data) + 2 * WORD_BYTES * words
 
     def run(self) -> None:
@@ -133,23 +144,23 @@ class Intake:
         self._choose_favored()
         while self._ready and self._work_left > 0:
             session = self._ready.popitem(last=False)[0]
-            if session.unparsed is None or not self._can_use(session):
+            if session.input.unparsed is None or not self._can_use(session):
                 continue
             if session in self._favored:
-                if session.unparsed.memory >= PIECE_BYTES:
+                if session.input.unparsed.memory >= PIECE_BYTES:
                     self._favored_until_ms = self._turn.now_ms + FAVOR_MS
             elif self._memory.is_tight and session.unfinished_memory() > SMALL_BYTES:
                 self._large[session] = None
                 if not self._favored:
                     self._choose_favored()
                 continue
-            self._parse_piece(session, session.unparsed)
+            self._parse_piece(session, session.input.unparsed)
 
     def _parse_piece(self, session: Session, unparsed: Unparsed) -> None:
         is_careful = self._memory.is_tight and session not in self._favored
         data = unparsed.take(PIECE_BYTES // 4 if is_careful else PIECE_BYTES)
         if not unparsed.size:
-            session.unparsed = None
+            session.input.unparsed = None
             del self.waiting[session]
         self._parse_counted(session, data)
         self._sessions.maybe_resume(session)
@@ -203,7 +214,7 @@ class Intake:
         """Some input is parsed even while the log is behind, so that its commands get an answer."""
         self._work_left = min(self._work_left + WORK_PER_TURN // 16, WORK_PER_TURN)
         for session in list(self.waiting):
-            if session.unparsed is None:  # Its input has been dropped.
+            if session.input.unparsed is None:  # Its input has been dropped.
                 del self.waiting[session]
                 self._large.pop(session, None)
                 self._ready.pop(session, None)
@@ -214,9 +225,8 @@ class Intake:
     def _expire_backlog(self) -> None:
         """Without a leader, each favorite would otherwise wait for its own timeout before the next one is read."""
         now_ms = self._turn.now_ms
-        if self._sessions.raft.leader is not None:
+        if self._node.raft.leader is not None:
             self._leader_ms = now_ms
-        elif self._large and now_ms - self._leader_ms >= self._sessions.config.request_timeout_ms:
+        elif self._large and now_ms - self._leader_ms >= self._node.config.request_timeout_ms:
             for session in self._earlier_favored:
-                for batch in session.batches:
-                    batch.deadline_ms = min(batch.deadline_ms, now_ms)
+                self._sessions.deadlines.expire(session)

@@ -52,13 +52,14 @@ class ClientMemory:
         clients: dict[int, Session],
         all_sessions: Callable[[], Iterable[Session]],
         disconnect: Callable[[int], None],
+        get_unsent: Callable[[], Unsent],
     ) -> None:
         self.limit = config.client_memory_limit
         self.used = self.evicted = 0
         self.is_tight = self.is_congested = False
         self.slow_members: set[str] = set()
         self.unsent = Unsent()
-        self.get_unsent: Callable[[], Unsent] = Unsent
+        self.get_unsent = get_unsent
         self.shared: list[Callable[[], int]] = []
         self.measure_after_bytes = 0  # the value of `Turn.allocated` at which the next measurement is due
         self._config = config
@@ -122,7 +123,7 @@ class ClientMemory:
         unsent = self.unsent
         held = unsent.clients.copy()  # A connection that is closing may have no session.
         for session in self._clients.values():
-            if not (spares_waiting and session.unparsed is not None and not session.is_backed_up):
+            if not (spares_waiting and session.input.unparsed is not None and not session.output.is_backed_up):
                 held[session.id] = held.get(session.id, 0) + session.own_memory()
         least = self.limit // 4 // max(1, len(held), len(self._clients))
         largest = sorted([(id in unsent.stalled, size, id) for id, size in held.items() if size > least])
@@ -136,7 +137,7 @@ class ClientMemory:
             self._turn.log_event(
                 "warning",
                 log_events.CLIENT_EVICTED,
-                eviction_fields(client_id, client.address if client else "?", size),
+                eviction_fields(client_id, client.info.address if client else "?", size),
             )
             self._disconnect(client_id)
 

@@ -14,7 +14,8 @@ from typing import Final
 
 from kvnode import log_events
 from kvnode.net.refused import Refused
-from kvnode.node.sessions.session import Command, RequestBatch, Session
+from kvnode.node.sessions.requests import Command, RequestBatch
+from kvnode.node.sessions.session import Session
 from kvnode.node.stats.redaction import shown
 from kvnode.node.turn import TURN_S, Turn
 from kvnode.reply import CommandError
@@ -38,9 +39,9 @@ class _Source:
     """A client's address, and the database that it will be in once the commands shown so far have run."""
 
     def __init__(self, session: Session) -> None:
-        self.address = session.address.encode("ascii", "replace").replace(b" ", b"-")
+        self.address = session.info.address.encode("ascii", "replace").replace(b" ", b"-")
         self.database = session.database
-        self._in_transaction = session.queue is not None
+        self._in_transaction = session.transaction is not None
         for batch in session.batches:
             for command in batch.commands[batch.position :]:
                 self.follow(command)
@@ -70,11 +71,10 @@ class _Arrival:
 class Monitors:
     """`watching` maps each monitor to the number of the first arrival that it receives."""
 
-    def __init__(self, turn: Turn, stopwatch: Callable[[], float], close: Callable[[Session], None]) -> None:
+    def __init__(self, turn: Turn, close: Callable[[Session], None]) -> None:
         self.watching: dict[Session, int] = {}
         self.backlog: deque[_Arrival] = deque()
         self._turn = turn
-        self._stopwatch = stopwatch
         self._close = close
         self._sources: dict[Session, _Source] = {}
         self._arrivals = self.backlog_bytes = 0
@@ -97,7 +97,7 @@ class Monitors:
 
     def add(self, session: Session, batch: RequestBatch) -> None:
         """Show a batch that has passed the gate. Call this only if `watching`, and before the batch is queued."""
-        if session.permissions is None:
+        if session.login.permissions is None:
             return
         source = self._sources.get(session)
         if source is None or not session.batches:
@@ -129,7 +129,7 @@ class Monitors:
         """Format the oldest commands. Return each line with the number of its arrival."""
         lines: list[tuple[int, bytes]] = []
         bytes_left = OUTPUT_BYTES_PER_TURN // len(self.watching)
-        until_s = self._stopwatch() + TURN_S
+        until_s = self._turn.stopwatch() + TURN_S
         while self.backlog and bytes_left > 0:
             arrival = self.backlog[0]
             command, source = arrival.commands.popleft(), arrival.source
@@ -141,7 +141,7 @@ class Monitors:
                 line = b'+%b [%d %b] "%b"\r\n' % (arrival.time, source.database, source.address, words)
                 lines.append((arrival.number, line))
                 bytes_left -= len(line)
-            if self._stopwatch() >= until_s:
+            if self._turn.stopwatch() >= until_s:
                 break
         return lines
 

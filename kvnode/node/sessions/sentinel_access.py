@@ -6,7 +6,8 @@ from typing import Final
 
 from kvnode.access.denials import CHANNEL, Denial
 from kvnode.access.permissions import Permissions
-from kvnode.node.sessions.session import Command, Session
+from kvnode.node.sessions.requests import Command
+from kvnode.node.sessions.session import Session
 from kvnode.store.command_table import resolve
 from kvnode.store.commands.publish import SENTINEL_CHANNELS
 from kvnode.store.execution.spec import CommandSpec
@@ -28,6 +29,6 @@ def denial_of(session: Session, permissions: Permissions, spec: CommandSpec, com
     if denial is None or denial.reason != CHANNEL or spec.name not in _EVENT_NAMES:
         return denial
     # Safety: The subscription must be unable to receive an application's messages. The Sentinel port has none.
-    gets_only_events = session.is_sentinel or _EVENT_NAMES[spec.name].issuperset(command[1:])
+    gets_only_events = session.info.is_sentinel or _EVENT_NAMES[spec.name].issuperset(command[1:])
     may_look_up = permissions.check(resolve(_LOOK_UP_LEADER), _LOOK_UP_LEADER) is None
     return None if gets_only_events and may_look_up else denial

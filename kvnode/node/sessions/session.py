@@ -1,32 +1,45 @@
-"""The state of one client connection, and the units in which its commands are processed.
+"""A session, which runs commands in order, and the states that its replies pass through.
 
-    RequestBatch    commands that arrived together; they run in order and share a deadline
-    PendingReply    commands that run together and are answered once all their conditions are met
-    CommitWaiters   the pending replies that wait for one log record to commit
+Commands wait in `Session.batches`. Those that start together get one `PendingReply`:
 
-Replies are sent in the order of the pending replies. On the leader, a session may have several in flight, because they
-are logged in order. Otherwise a pending reply is a *blocker*: the session runs nothing else until it is resolved.
+    WAITING --satisfy, complete--> READY --take--> SENT
+       |                             |
+       +-----------cancel------------+-----------> CANCELED
+
+WAITING   It has unmet conditions. The first is that its commands run, here or at the leader. `hold` adds one for the
+          commit of a record (`CommitWaiters`) and one for a read barrier (read_barriers.py). `satisfy` removes one.
+          `complete` sets the replies and drops all, as for the leader's response or a timeout (deadlines.py).
+READY     Its replies are final. It waits only for earlier replies, and with CLIENT TRACKING for invalidations.
+SENT      It has left the session (`Sessions.release`).
+CANCELED  Its commands have had no effect and are back in `Session.batches`. They get a new pending reply.
+
+A queue may still hold a reply that has stopped waiting, or whose client has left, and must skip it (`is_wanted`).
+
+On the leader, a session may have several replies in flight, because they are logged in order. Otherwise a pending reply
+is a *blocker*: the session runs nothing else until it is sent or canceled.
 """
 
 from __future__ import annotations
 
-from collections import deque
+from abc import abstractmethod
 from collections.abc import Callable, Generator
-from itertools import chain
 from typing import Any, Final
 
-from kvnode.access.permissions import Permissions
-from kvnode.access.users import DEFAULT
+from kvnode.invariant import invariant
 from kvnode.net.replies import RESP2, encode
 from kvnode.net.requests import Requests
-from kvnode.node.sessions.unavailable import OWN_LIBRARY, replies_before_closing
-from kvnode.node.stats.error_stats import MAY_HOLD_ERRORS, ErrorStats
+from kvnode.node.sessions.parts import ClientInfo, Input, Login, Output, Subscriber, Timeouts
+from kvnode.node.sessions.requests import WORD_BYTES, Command, RequestBatch, Transaction, memory_of
+from kvnode.node.sessions.unavailable import OWN_LIBRARY
 from kvnode.reply import Reply
 from kvnode.store.execution.blocking import Wait
 from kvnode.store.execution.spec import CommandSpec
 from kvnode.store.script_sources import RecentScripts
 
-Command = list[bytes]
+WAITING: Final = 0
+READY: Final = 1
+SENT: Final = 2
+CANCELED: Final = 3
 
 REPLY_BYTES_MAX = 1024 * 1024
 """Maximum reply bytes per session and turn, so that a client that does not read its replies cannot exhaust memory. A
@@ -40,24 +53,10 @@ MERGE_WINDOW_MS: Final = 50.0
 MERGE_BYTES_MAX: Final = 64 * 1024
 """Limits on merging batches. The window is the time by which a merged command's deadline may come early."""
 
-# The unit of a turn's budget is one single-key command, about 4 microseconds. Other work is charged as follows.
-SLICE_COST: Final = 1_000
-"""The cost of one slice of a long-running command."""
-WORDS_COST_SHIFT: Final = 8
-"""Incoming requests cost one unit per 256 bytes, because they may have many short arguments."""
-
-# The memory that Python takes besides the bytes themselves, for the budget in memory.py.
-WORD_BYTES: Final = 48
-COMMAND_BYTES: Final = 96
-BATCH_BYTES: Final = 256
-
 NAME_BYTES_MAX: Final = 32
 """The name of every command and subcommand is shorter."""
-
-
-def memory_of(commands: list[Command]) -> int:
-    size: int = sum(map(len, chain.from_iterable(commands))) + WORD_BYTES * sum(map(len, commands))
-    return size + COMMAND_BYTES * len(commands) + BATCH_BYTES
+NO_INPUT: Final = Requests()
+"""The parser of the sessions that have no connection. It stays empty."""
 
 
 def take_first(waiting: list[Any]) -> Any:
@@ -69,67 +68,15 @@ def take_first(waiting: list[Any]) -> Any:
     return first
 
 
-class Unparsed:
-    """Input that has been read, but not parsed yet (see intake.py)."""
+class Stamp:
+    """The reply reflects all changes up to `seq`, which is committed by the time that the reply is ready.
 
-    def __init__(self) -> None:
-        self.size = self._offset = 0
-        self._chunks: deque[bytes] = deque()
+    `wrote`: the entry at `seq` is this command's. `script_keys` are those that its scripts read, or None if unknown."""
 
-    @property
-    def memory(self) -> int:
-        return self.size + self._offset + WORD_BYTES * len(self._chunks)
-
-    def add(self, data: bytes) -> None:
-        self._chunks.append(data)
-        self.size += len(data)
-
-    def take(self, size: int) -> bytes:
-        """Remove and return up to `size` bytes."""
-        parts: list[bytes] = []
-        while self._chunks and size > 0:
-            part = self._chunks[0][self._offset : self._offset + size]
-            parts.append(part)
-            size -= len(part)
-            self.size -= len(part)
-            self._offset += len(part)
-            if self._offset == len(self._chunks[0]):
-                self._chunks.popleft()
-                self._offset = 0
-        return b"".join(parts)
-
-
-class RequestBatch:
-    """Commands that arrived together.
-
-    `commands[position:]` have not run yet and are refused after `deadline_ms`. `size` is the approximate byte count.
-    `barrier` is what they wait for if the connection has subscriptions (see pubsub/barriers.py)."""
-
-    _memory = 0
-    pause_mark: object = None
-    """Where and in which mode CLIENT PAUSE holds the batch. This saves examining a transaction at every sweep."""
-
-    def __init__(self, commands: list[Command], deadline_ms: float, size: int) -> None:
-        self.commands = commands
-        self.deadline_ms = deadline_ms
-        self.position = 0
-        self.size = size
-        self.barrier: Any = None
-
-    def memory(self) -> int:
-        self._memory = self._memory or memory_of(self.commands)
-        return self._memory
-
-    def split(self, at: int) -> RequestBatch:
-        """Remove the commands from position `at` on, and return them as a batch."""
-        rest = RequestBatch(self.commands[at:], self.deadline_ms, 0)
-        rest.barrier = self.barrier
-        self.commands, self._memory = self.commands[:at], 0
-        return rest
-
-    def replace_next(self, command: Command) -> None:
-        self.commands[self.position] = command
-        self._memory = 0
+    def __init__(self, seq: int, wrote: bool, script_keys: list[bytes] | None) -> None:
+        self.seq = seq
+        self.wrote = wrote
+        self.script_keys = script_keys
 
 
 class CommitWaiters:
@@ -145,13 +92,13 @@ class CommitWaiters:
     def add(self, pending: PendingReply) -> None:
         self.pending_replies.append(pending)
         pending.waiters = self
-        pending.conditions += 1
+        pending.hold()
         if pending.deadline_ms < self.deadline_ms:
             self.deadline_ms = pending.deadline_ms
 
 
 class PendingReply:
-    """Commands that are answered together once `conditions`, the number of outstanding conditions, reaches 0.
+    """Commands that are answered together.
 
     `commands` are kept so that they can be retried if they are known to have had no effect. `replies` holds the encoded
     replies in order. `waiters` identifies the record whose commit is awaited. Rarely used fields have class-level
@@ -179,7 +126,7 @@ class PendingReply:
     """The newest seq whose changes a deferred read may have seen. The reply waits until that is committed.
 
     For a blocking or forwarded command of a tracking connection, it is a seq that the command has certainly seen."""
-    stamps: list[Any] | None = None
+    stamps: list[Stamp] | None = None
     """One for each command that has run, if the session has a tracker (see tracking/stamps.py)."""
     _memory = 0
 
@@ -189,8 +136,60 @@ class PendingReply:
         self.deadline_ms = deadline_ms
         self.replies: list[bytes] = []
         self.reply_bytes = 0
-        self.conditions = 0
         self.waiters: CommitWaiters | None = None
+        self._state = WAITING
+        self._conditions = 1
+
+    @property
+    def is_waiting(self) -> bool:
+        return self._state == WAITING
+
+    @property
+    def is_wanted(self) -> bool:
+        return self._state == WAITING and not self.session.is_gone
+
+    def hold(self) -> None:
+        invariant(self._state == WAITING, "a reply got a condition after it had stopped waiting")
+        self._conditions += 1
+
+    def satisfy(self) -> bool:
+        """Return whether this has made the reply ready. A reply that has stopped waiting ignores late conditions."""
+        self._conditions -= 1
+        if self._conditions or self._state != WAITING:
+            return False
+        self._state = READY
+        return True
+
+    def wait_only_for(self, waiters: CommitWaiters | None) -> None:
+        """Replace the conditions of commands that have run with the commit of one record, or with nothing."""
+        if self.waiters is not None:
+            self.waiters.pending_replies.remove(self)
+        self._conditions, self.waiters = 1, None
+        if waiters is not None:
+            waiters.add(self)
+        self.satisfy()
+
+    def complete(self, replies: list[bytes]) -> None:
+        invariant(self._state == WAITING, "a command was answered twice, or after it had been requeued")
+        self._state, self.replies = READY, replies
+
+    def cancel(self) -> None:
+        """Requeue the commands. They must be the session's newest, and be known to have had no effect."""
+        invariant(self._state <= READY, "a command was requeued twice, or after it had been answered")
+        self._state, self.waiters = CANCELED, None
+        session = self.session
+        session.pending_replies.remove(self)
+        session.output.pending_bytes -= self.reply_bytes
+        session.output.skips_reply |= self.skips_reply
+        session.batches.insert(0, RequestBatch(self.commands, self.deadline_ms, 0))
+
+    def take(self) -> None:
+        session = self.session
+        is_next = take_first(session.pending_replies) is self
+        invariant(is_next and self._state == READY, "a reply was sent early or out of order")
+        self._state = SENT
+        session.done += len(self.commands)
+        session.output.pending_bytes -= self.reply_bytes
 
     def memory(self) -> int:
         self._memory = self._memory or memory_of(self.commands)
@@ -203,78 +202,66 @@ class PendingReply:
         return self.is_logged or bool(self.replies)
 
 
-class Subscriber:
-    """A connection's subscriptions. `names` has its channels, its patterns and its shard channels, oldest first."""
+class ReplyTracker:
+    """What CLIENT TRACKING does on a request's path (tracking/stamps.py and tracking/tracker.py)."""
 
-    def __init__(self) -> None:
-        self.names: list[dict[bytes, None]] = [{}, {}, {}]
+    @abstractmethod
+    def on_script_call(self, spec: CommandSpec, command: Command) -> None: ...
+
+    @abstractmethod
+    def stamp(self, pending: PendingReply, seq: int, wrote: bool) -> None:
+        """Stamp the next command of `pending`, which has just run."""
+
+    def holds(self, pending: PendingReply) -> bool:
+        """Whether a ready reply must not be sent yet."""
+        return False
+
+    @abstractmethod
+    def on_reply(self, pending: PendingReply) -> None: ...
+
+    def describe(self) -> tuple[str, int]:
+        """Return the flags and the redirection for CLIENT LIST."""
+        return "", -1
 
 
 class Session:
-    """One client connection. Its `id` is positive, unlike those of the subclasses.
+    """A ClientSession, an Attempt or a RemoteSession. `isinstance` tells them apart.
 
     `protocol` is the RESP version, 2 or 3. READONLY sets `is_readonly`, and CLIENT REPLYSEQ ON sets `tells_seq`."""
 
-    def __init__(self, session_id: int, address: str, requests: Requests, now_ms: float) -> None:
+    def __init__(self, session_id: int, info: ClientInfo, requests: Requests, now_ms: float) -> None:
         self.id = session_id
-        self.address = address
-        self.local_host = ""  # the IP address of this machine that the client connected to, if known
-        self.is_sentinel = False  # the client connected to the Sentinel port
-        self.requests = requests
-        self.started_ms = self.heard_ms = now_ms  # when the client connected, and when it last sent data
-        self.served_ms = now_ms  # when a sweep last found that it had been answered, or was waiting for something
-        self.last_command: Command = []  # the last one that has started, for CLIENT LIST
-        self.unparsed: Unparsed | None = None
-        self.partial_bytes = 0  # the input that was parsed since a command was last completed
-        self.registered_bytes = 0  # the memory of its subscriptions, and of the keys that it waits for
-        self.failed_ms = -1e18  # the deadline of the last command that got a temporary error
-        self.postponed_ms = 0.0  # the total time by which `postpone` has moved its deadlines
-        self.batches: list[RequestBatch] = []  # commands that have not run yet
-        self.unchecked: list[RequestBatch] = []  # later commands, which have not passed the gate yet
-        self.is_held = False  # input stays unchecked until all checked commands are answered
-        self.username = DEFAULT
-        self.password_hash = ""  # empty if the client gave no password
-        self.permissions: Permissions | None = None  # None until the client has authenticated
-        self.authenticate_by_ms = 0.0
-        self.unauthenticated_bytes = 0
-        self.queued_bytes = 0
-        self.pending_bytes = 0  # total size of the replies that are being held
-        self.answered_turn = self.answered_bytes = 0  # the last turn that sent replies, and their total size
+        self.info = info
+        self.login = Login()
+        self.input = Input(requests, now_ms)
+        self.output = Output()
+        self.timeouts = Timeouts(now_ms)
+        self.started_ms = now_ms
+        self.batches: list[RequestBatch] = []  # commands that have passed the gate and have not run yet
         self.pending_replies: list[PendingReply] = []  # commands in flight, in order
-        self.kept_back: list[bytes] = []  # replies to send together with the next ones
+        self.last_command: Command = []  # the last one that has started, for CLIENT LIST
         self.done = 0  # number of commands answered
-        self.is_queued = self.is_paused = False
-        self.is_backed_up = False  # the client is not reading its replies
-        self.backed_up_ms = 0.0  # when that last changed
+        self.is_queued = False  # it is in `Sessions.runnable`
         self.is_ending = False  # no more input: close when everything is answered
         self.is_gone = False
-        self.closes_when_unavailable = False
-        self.is_turned_away = False  # the connection closes in place of its next reply
-        self.pipelines = False  # the client has sent commands before earlier ones were answered
-        self.last_write_seq = 0
-        self.reported_seq = 0  # the highest seq reported in a reply during this leader's term
-        self.name = b""
-        self.library: dict[bytes, bytes] = {}
-        self.scripts = RecentScripts()
-        self.subscriber: Subscriber | None = None  # set while the connection has subscriptions
-        self.tracker: Any = None  # set while CLIENT TRACKING is on (see tracking/)
-        self.is_monitor = False
-        self.receipt_id = b""  # the receipt that the next protected pop deletes
-        self.patience_ms = 0.0  # how much longer than `request_timeout_ms` its commands may wait
-        self.has_lacked_space = False
-        self.errors: ErrorStats | None = None  # counts the error replies, if this is a client of a running node
-        self.reset()
-
-    def reset(self) -> None:
-        """Set the connection's modes to their defaults, for a new connection or for RESET."""
         self.protocol = RESP2
         self.database = 0
-        self.is_readonly = self.tells_seq = False
-        self.is_silent = self.skips_reply = False
-        self.follows_members = False  # the client has sent CLIENT MEMBERS
-        self.uses_sentinel = False  # the client has sent a SENTINEL command
-        self.queue: Any = None  # the commands queued since MULTI, or None
+        self.is_readonly = self.tells_seq = self.is_monitor = False
+        self.last_write_seq = 0
+        self.reported_seq = 0  # the highest seq reported in a reply during this leader's term
+        self.registered_bytes = 0  # the memory of its subscriptions, and of the keys that it waits for
+        self.scripts = RecentScripts()
+        self.transaction: Transaction | None = None  # set from MULTI on
         self.watch = b""  # the id of the active WATCH, if any
+        self.subscriber: Subscriber | None = None  # set while the connection has subscriptions
+        self.tracker: ReplyTracker | None = None  # set while CLIENT TRACKING is on
+
+    def reset(self) -> None:
+        """Set the connection's modes to their defaults, for RESET."""
+        self.protocol, self.database = RESP2, 0
+        self.is_readonly = self.tells_seq = self.output.is_silent = self.output.skips_reply = False
+        self.info.follows_members = self.info.uses_sentinel = False
+        self.transaction, self.watch = None, b""
 
     @property
     def reads_locally(self) -> bool:
@@ -287,17 +274,17 @@ class Session:
     @property
     def is_restricted(self) -> bool:
         """Whether there is any command that the session may not run."""
-        return self.permissions is None or not self.permissions.is_unrestricted
+        return self.login.permissions is None or not self.login.permissions.is_unrestricted
 
     @property
     def wants_errors(self) -> bool:
         """Whether the client understands kvnode's temporary errors (see unavailable.py)."""
-        return self.tells_seq or self.library.get(b"LIB-NAME") == OWN_LIBRARY
+        return self.tells_seq or self.info.library.get(b"LIB-NAME") == OWN_LIBRARY
 
     @property
     def is_plain(self) -> bool:
         """Whether replies are sent as they are, without a seq and without being suppressed."""
-        return not (self.tells_seq or self.is_silent or self.skips_reply)
+        return not (self.tells_seq or self.output.is_silent or self.output.skips_reply)
 
     @property
     def batch(self) -> RequestBatch | None:
@@ -311,7 +298,14 @@ class Session:
 
     @property
     def is_idle(self) -> bool:
-        return not self.pending_replies and not self.batches and not self.unchecked and self.unparsed is None
+        return (
+            not self.pending_replies and not self.batches and not self.input.unchecked and self.input.unparsed is None
+        )
+
+    @property
+    def may_have_left(self) -> bool:
+        """Whether the client's input has ended. A close looks like a half-close."""
+        return self.is_ending
 
     def trim_last_command(self) -> None:
         """Keep only the words that name it. This is left to the measurement of memory, to spare the hot path."""
@@ -319,31 +313,31 @@ class Session:
 
     def wait_of(self, spec: CommandSpec, command: Command) -> Wait | None:
         """Return what the command waits for, if it blocks at this node. Attempts and forwarded requests never block."""
-        return spec.wait_of(command) if spec.blocks is not None and self.id > 0 else None
+        return spec.wait_of(command) if spec.blocks is not None and isinstance(self, ClientSession) else None
 
     def input_memory(self) -> int:
         """Return the memory of the requests that have not run, without those of a transaction."""
-        size = self.requests.buffered_bytes + WORD_BYTES * self.requests.buffered_arguments
+        size = self.input.requests.buffered_bytes + WORD_BYTES * self.input.requests.buffered_arguments
         for batch in self.batches:
             size += batch.memory()
-        for batch in self.unchecked:
+        for batch in self.input.unchecked:
             size += batch.memory()
-        return size if self.unparsed is None else size + self.unparsed.memory
+        return size if self.input.unparsed is None else size + self.input.unparsed.memory
 
     def transaction_memory(self) -> int:
-        return 0 if self.queue is None else int(self.queue.memory)
+        return 0 if self.transaction is None else self.transaction.memory
 
     def unfinished_memory(self) -> int:
         """Return the memory that only more input can free."""
-        size: int = self.requests.buffered_bytes
-        return size if self.queue is None else size + self.transaction_memory() + self.queued_bytes
+        size: int = self.input.requests.buffered_bytes
+        return size if self.transaction is None else size + self.transaction_memory() + self.input.queued_bytes
 
     def own_memory(self) -> int:
         """Return the memory that a disconnect would free, apart from unsent output."""
         size = self.input_memory() + self.transaction_memory() + self.registered_bytes + self.scripts.size
         for pending in self.pending_replies:
             size += 0 if pending.is_in_flight else pending.memory()
-        return size + WORD_BYTES * len(self.kept_back)
+        return size + WORD_BYTES * len(self.output.kept_back)
 
     def memory_in_flight(self) -> int:
         size = 0
@@ -351,22 +345,11 @@ class Session:
             size += pending.memory() if pending.is_in_flight else 0
         return size
 
-    def postpone(self, deadline_ms: float, pending: PendingReply | None = None) -> None:
-        """Give the commands that have not started, and those of `pending`, at least until `deadline_ms`."""
-        earliest_ms = deadline_ms
-        if pending is not None and pending.deadline_ms < deadline_ms:
-            earliest_ms, pending.deadline_ms = pending.deadline_ms, deadline_ms
-        for batch in self.batches:
-            earliest_ms = min(earliest_ms, batch.deadline_ms)
-            batch.deadline_ms = max(batch.deadline_ms, deadline_ms)
-        if earliest_ms < deadline_ms:  # Both may be infinite.
-            self.postponed_ms += deadline_ms - earliest_ms
-
     def free(self) -> None:
         """Drop what a closed connection holds. The queues that still refer to it no longer count toward the budget."""
-        self.requests.fail("ERR the connection is closed")
+        self.input.requests.fail("ERR the connection is closed")
         self.last_command = []
-        self.queue = None
+        self.transaction = None
         for pending in self.pending_replies:
             pending.replies = [reply if reply.startswith(b"-") else b"" for reply in pending.replies]
         # The others are never resolved, and would form a reference cycle.
@@ -375,16 +358,16 @@ class Session:
     def end_input(self) -> None:
         """Drop the commands that have not started, and accept no more."""
         self.is_ending = True
-        self.unparsed = None
+        self.input.unparsed = None
         self.batches.clear()
-        self.unchecked.clear()
+        self.input.unchecked.clear()
 
     def drops_reply(self) -> bool:
         """Return whether CLIENT REPLY suppresses the next reply. This consumes a pending SKIP."""
-        if self.skips_reply:
-            self.skips_reply = False
+        if self.output.skips_reply:
+            self.output.skips_reply = False
             return True
-        return self.is_silent
+        return self.output.is_silent
 
     def encode(self, reply: Reply, seq: int) -> bytes:
         """Encode the reply to a command that took effect at `seq`. Return b"" if the reply is suppressed."""
@@ -398,7 +381,7 @@ class Session:
         first, size, count = self.batches[0], 0, 0
         for batch in self.batches:
             is_close = 0 <= batch.deadline_ms - first.deadline_ms <= MERGE_WINDOW_MS
-            is_new = not batch.position and batch.size > 0 and batch.barrier is None
+            is_new = not batch.position and batch.size > 0 and not batch.place
             if not is_new or not is_close or size + batch.size > MERGE_BYTES_MAX:
                 break
             size += batch.size
@@ -407,78 +390,59 @@ class Session:
             commands = [command for batch in self.batches[:count] for command in batch.commands]
             self.batches[:count] = [RequestBatch(commands, first.deadline_ms, size)]
 
-    def put_back(self, pending: PendingReply) -> None:
-        """Requeue the commands of the newest pending reply, which must be known to have had no effect."""
-        self.pending_replies.remove(pending)
-        self.pending_bytes -= pending.reply_bytes
-        if pending.skips_reply:
-            self.skips_reply = True
-        pending.conditions = 0  # queues that still hold this reply will skip it
-        pending.waiters = None
-        self.batches.insert(0, RequestBatch(pending.commands, pending.deadline_ms, 0))
+    def next_ready(self) -> PendingReply | None:
+        """Return the oldest pending reply if it may be sent."""
+        if not self.pending_replies or self.output.is_turned_away:
+            return None
+        pending = self.pending_replies[0]
+        return None if pending.is_waiting or (self.tracker is not None and self.tracker.holds(pending)) else pending
 
-    def take_replies(self) -> list[bytes]:
-        """Remove and return the replies that are ready, stopping at the first pending reply that is still waiting."""
-        replies: list[bytes] | None = None
-        while self.pending_replies and self.pending_replies[0].conditions == 0 and not self.is_turned_away:
-            if self.tracker is not None and self.tracker.holds(self.pending_replies[0]):
-                break
-            pending: PendingReply = take_first(self.pending_replies)
-            self.done += len(pending.commands)
-            self.pending_bytes -= pending.reply_bytes
-            if self.errors is not None:
-                for data in pending.replies:  # On the hot path, a reply costs only this test of its first byte.
-                    if pending.is_joined or (data and MAY_HOLD_ERRORS[data[0]]):
-                        if self.errors.count(pending.commands, pending.replies, pending.is_joined or self.tells_seq):
-                            self._drop_temporary_error(pending)
-                        if self.errors.lacks_space and not self.has_lacked_space:
-                            self.has_lacked_space = True
-                            self.errors.on_no_space(self.started_ms)
-                        break
-            if self.tracker is not None and not self.is_turned_away:
-                self.tracker.on_reply(pending)
-            if replies is None:
-                replies = pending.replies  # usually the only one, so avoid a copy
-            else:
-                replies += pending.replies
-        if replies and self.kept_back:
-            replies, self.kept_back = self.kept_back + replies, []
-        return replies or []
+    @abstractmethod
+    def collect(self, replies: list[bytes]) -> list[bytes]:
+        """Receive the replies that have been taken, and return what must be written to the session's connection."""
 
-    def _drop_temporary_error(self, pending: PendingReply) -> None:
-        """Safety: No reply may follow a dropped one, because the client would match it to the wrong command."""
-        self.failed_ms = pending.deadline_ms
-        if not self.wants_errors:
-            kept = replies_before_closing(pending.commands, pending.replies, self.closes_when_unavailable)
-            if kept is not None:
-                pending.replies, self.is_turned_away = kept, True
+
+class ClientSession(Session):
+    """One client connection."""
+
+    def __init__(self, session_id: int, address: str, requests: Requests, now_ms: float) -> None:
+        super().__init__(session_id, ClientInfo(address), requests, now_ms)
+
+    def collect(self, replies: list[bytes]) -> list[bytes]:
+        if replies and self.output.kept_back:
+            replies, self.output.kept_back = self.output.kept_back + replies, []
+        return replies
 
 
 class Attempt(Session):
     """Runs a blocked client's command once, without blocking (see queues/waiters.py), or commands of the node itself.
 
-    Its `id` is 0. `reply` holds the encoded replies, and stays empty if `is_canceled` kept the command from running.
+    `reply` holds the encoded replies, and stays empty if `is_canceled` kept the command from running.
     `awaits_outcome`: once the command may have taken effect, it does not time out."""
 
-    def __init__(self, client: Session) -> None:
-        super().__init__(0, client.address, client.requests, client.heard_ms)
+    def __init__(
+        self, info: ClientInfo, client: Session | None, now_ms: float, on_done: Callable[[Attempt], None]
+    ) -> None:
+        super().__init__(0, info, NO_INPUT, now_ms)
         self.client = client
-        self.name = client.name
-        self.database = client.database
-        self.protocol = client.protocol
-        self.tells_seq = client.tells_seq
-        self.is_readonly = client.reads_locally
-        self.last_write_seq = client.last_write_seq
-        self.reported_seq = client.reported_seq
+        self.on_done = on_done
         self.is_canceled = self.awaits_outcome = False
         self.reply = b""
-        self.on_done: Callable[[Attempt], None] | None = None
+        if client is not None:
+            self.input.heard_ms = client.input.heard_ms
+            self.database, self.protocol = client.database, client.protocol
+            self.tells_seq, self.is_readonly = client.tells_seq, client.reads_locally
+            self.last_write_seq, self.reported_seq = client.last_write_seq, client.reported_seq
+
+    @property
+    def may_have_left(self) -> bool:
+        return self.client is not None and self.client.is_ending
 
     def own_memory(self) -> int:
-        return 0  # Its command and its parser are the client's.
+        return 0  # Its command is the client's.
 
-    def take_replies(self) -> list[bytes]:
-        self.reply += b"".join(super().take_replies())
+    def collect(self, replies: list[bytes]) -> list[bytes]:
+        self.reply += b"".join(replies)
         return []
 
 
@@ -489,8 +453,8 @@ class RemoteSession(Session):
     `logs_outcome` is set, `logged` counts the commands whose replies are in the log or in the open batch. Once
     `is_cut_short` is set, no command runs any more, not even one that is requeued."""
 
-    def __init__(self, peer: str, request_id: int, term: int, now_ms: float) -> None:
-        super().__init__(-request_id, f"member {peer}", Requests(), now_ms)
+    def __init__(self, peer: str, info: ClientInfo, request_id: int, term: int, now_ms: float) -> None:
+        super().__init__(-request_id, info, NO_INPUT, now_ms)
         self.peer = peer
         self.request_id = request_id
         self.term = term
@@ -514,11 +478,8 @@ class RemoteSession(Session):
     def unlogged_bytes(self) -> int:
         return sum(map(len, self.unlogged_replies())) if self.collected or self.pending_replies else 0
 
-    def take_replies(self) -> list[bytes]:
-        """Add ready replies to `collected` and return nothing.
-
-        If they exceed `OUTCOMES_BYTES_MAX`, drop the remaining commands. The peer forwards those again."""
-        replies = super().take_replies()
+    def collect(self, replies: list[bytes]) -> list[bytes]:
+        """If the replies exceed `OUTCOMES_BYTES_MAX`, drop the remaining commands. The peer forwards those again."""
         self.collected += replies
         for reply in replies:
             self._collected_bytes += len(reply)

@@ -7,35 +7,35 @@ command.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from math import inf
 from typing import Any, Final
 
 from kvnode import log_events
 from kvnode.access.state import Access
-from kvnode.config.config import Config
 from kvnode.invariant import InvariantError
-from kvnode.node.applying import Applier
-from kvnode.node.disk_health import DiskHealth
+from kvnode.node.context import NodeContext
 from kvnode.node.sessions.client_pause import ClientPause
+from kvnode.node.sessions.deadlines import Deadlines
 from kvnode.node.sessions.gate import Gate
-from kvnode.node.sessions.memory import ClientMemory
+from kvnode.node.sessions.memory import ClientMemory, Unsent
 from kvnode.node.sessions.monitors import Monitors
+from kvnode.node.sessions.parts import ClientInfo
+from kvnode.node.sessions.requests import Command, RequestBatch
 from kvnode.node.sessions.session import (
     REPLY_BYTES_MAX,
-    WORDS_COST_SHIFT,
     Attempt,
-    Command,
+    ClientSession,
     PendingReply,
     RemoteSession,
-    RequestBatch,
     Session,
     take_first,
 )
-from kvnode.node.stats.command_stats import CommandStats
-from kvnode.node.turn import Turn
-from kvnode.raft import Raft
+from kvnode.node.sessions.unavailable import replies_before_closing
+from kvnode.node.stats.error_stats import MAY_HOLD_ERRORS
+from kvnode.node.turn import WORDS_COST_SHIFT
 from kvnode.reply import CommandError, Reply
-from kvnode.store.command_table import resolve
+from kvnode.store.command_table import try_resolve
 from kvnode.store.commands.transactions import remember_scripts
 from kvnode.store.execution.spec import CommandSpec, Kind
 
@@ -50,6 +50,16 @@ UNBLOCKED: Final = "UNBLOCKED client unblocked via CLIENT UNBLOCK"
 SHUTTING_DOWN: Final = "CLUSTERDOWN this node is shutting down; the command was not applied"
 
 
+@dataclass
+class SessionListeners:
+    """The calls from `Sessions` to the parts above it."""
+
+    on_input_end: Callable[[Session], None]
+    on_no_space: Callable[[Session], None]  # its first error for a full disk or for `maxmemory`
+    on_held_done: Callable[[Session], None]  # the commands before its unchecked ones are answered
+    on_unparsed_ready: Callable[[Session], None]  # its queue may have room for more input
+
+
 class Sessions:
     """Owns all sessions, queues them for execution and releases their replies.
 
@@ -58,25 +68,15 @@ class Sessions:
     which are sent at the end of the turn. `script_flushes` lists the forwarded requests that ran SCRIPT FLUSH."""
 
     def __init__(
-        self,
-        config: Config,
-        access: Access,
-        turn: Turn,
-        raft: Raft,
-        applier: Applier,
-        disk: DiskHealth,
-        stats: CommandStats,
+        self, node: NodeContext, access: Access, get_unsent: Callable[[], Unsent], listeners: SessionListeners
     ) -> None:
-        self.config = config
-        self.gate = Gate(config, access)
-        self.keyspace = applier.keyspace
-        self.client_pause = ClientPause(applier.keyspace)
-        self.turn = turn
-        self.raft = raft
-        self.applier = applier
-        self.disk = disk
-        self.stats = stats
-        self.monitors = Monitors(turn, applier.evaluation.stopwatch, self.close_when_answered)
+        self._node = node
+        self._turn = node.turn
+        self.listeners = listeners
+        self.gate = Gate(node.config, access)
+        self.client_pause = ClientPause(node.keyspace)
+        self.deadlines = Deadlines(node, self.all, self.cut_short)
+        self.monitors = Monitors(node.turn, self.close_when_answered)
         self.clients: dict[int, Session] = {}
         self.announced_members: object = None  # what was last pushed (commands/discovery.py)
         self.runnable: list[Session] = []
@@ -86,15 +86,9 @@ class Sessions:
         self.queue_bytes_max = SESSION_QUEUE_BYTES_MAX
         self.drains_since_ms = inf
         self.lost_leadership_ms = -inf
-        self.had_leader_ms = turn.now_ms  # when this node last led, or could get records from the leader
         self.blocked = 0  # clients whose blocking command has found nothing yet
-        self.extended_ms = 0.0  # the total time by which deadlines have been extended
         self.redelivered = 0  # popped elements that this node has returned as the leader
-        self.on_input_end: Callable[[Session], None] = lambda session: None
-        self.on_held_done: Callable[[Session], None] = lambda session: None
-        self.on_unparsed_ready: Callable[[Session], None] = lambda session: None
         self._caller: Session | None = None
-        applier.evaluation.check_script_call = self._check_script_call
         self._attempts: dict[Session, Attempt] = {}
         self._remote: dict[int, RemoteSession] = {}
         self.waiting: dict[int, Session] = {}
@@ -102,26 +96,21 @@ class Sessions:
         self._not_reached: list[Session] = []
         self._deferred_ms = 0.0  # the time of the turn that left them over
         self._late_answers: list[tuple[PendingReply, Callable[[Command], str]]] = []
-        self.memory = ClientMemory(config, turn, self.clients, self.all, self._evict)
-        self.memory.shared += [lambda: self.monitors.backlog_bytes, lambda: applier.keyspace.watches.memory]
+        self.memory = ClientMemory(node.config, node.turn, self.clients, self.all, self._evict, get_unsent)
+        self.memory.shared += [lambda: self.monitors.backlog_bytes, lambda: node.keyspace.watches.memory]
 
     def all(self) -> Iterable[Session]:
         return [*self.clients.values(), *self._attempts.values(), *self._remote.values()]
 
     @property
-    def is_cut_off(self) -> bool:
-        """Whether this node has been without a leader for so long that its clients should try another node."""
-        return self.turn.now_ms - self.had_leader_ms > self.config.request_timeout_ms
-
-    @property
     def known_seq(self) -> int:
         """The seq to report with replies that this node produces itself. It never decreases."""
-        return self.raft.commit_seq if self.raft.leading else self.applier.applied_seq
+        return self._node.raft.commit_seq if self._node.raft.leading else self._node.applier.applied_seq
 
     def evaluate_for(self, session: Session) -> None:
         """Name the session whose commands the leader evaluates next, for the sake of their scripts."""
         self._caller = session
-        self.applier.evaluation.caller_scripts = session.scripts
+        self._node.evaluation.caller_scripts = session.scripts
 
     @property
     def caller(self) -> Session:
@@ -130,8 +119,8 @@ class Sessions:
             raise InvariantError("a script runs without a session")
         return self._caller
 
-    def _check_script_call(self, spec: CommandSpec, command: Command) -> None:
-        self.gate.check_script_call(self.caller, spec, command, self.turn.now_ms)
+    def check_script_call(self, spec: CommandSpec, command: Command) -> None:
+        self.gate.check_script_call(self.caller, spec, command, self._turn.now_ms)
         if self.caller.tracker is not None:
             self.caller.tracker.on_script_call(spec, command)
 
@@ -141,17 +130,17 @@ class Sessions:
         """Queue the work left over from the previous turn ahead of new work.
 
         Sessions that did not run at all go first, so that a client that never stops sending cannot starve them."""
-        if self.turn.allocated >= self.memory.measure_after_bytes:
+        if self._turn.allocated >= self.memory.measure_after_bytes:
             self.memory.measure()
         if self._late_answers:
             answers, self._late_answers = self._late_answers, []
             for pending, error_of in answers:
                 self._answer_all(pending, error_of)
         if self._next_turn or self._not_reached:
-            waited_ms = self.turn.now_ms - self._deferred_ms
+            waited_ms = self._turn.now_ms - self._deferred_ms
             for session in self._not_reached:
                 if session.batches:
-                    self.keep_waiting(session, session.batches[0].deadline_ms + waited_ms)
+                    self.deadlines.keep_waiting(session, session.batches[0].deadline_ms + waited_ms)
             later = self._not_reached + self._next_turn
             self._not_reached, self._next_turn = [], []
             for session in later:
@@ -168,7 +157,16 @@ class Sessions:
             session.is_queued = True
             self.runnable.append(session)
 
-    def take_attempt(self, attempt: Attempt) -> None:
+    def run_own(
+        self, name: str, database: int, commands: list[Command], deadline_ms: float, on_done: Callable[[Attempt], None]
+    ) -> None:
+        """Run commands of the node itself. `name` stands for the client's address in the slow log."""
+        attempt = Attempt(ClientInfo(name), None, self._turn.now_ms, on_done)
+        attempt.database = database
+        self.take_attempt(attempt, commands, deadline_ms)
+
+    def take_attempt(self, attempt: Attempt, commands: list[Command], deadline_ms: float) -> None:
+        attempt.batches.append(RequestBatch(commands, deadline_ms, 0))
         self._attempts[attempt] = attempt
         self.enqueue(attempt)
 
@@ -181,33 +179,12 @@ class Sessions:
         for session in waiting.values():
             self.enqueue(session)
 
-    def extend_deadlines(self, ms: float) -> None:
-        """Give all requests `ms` more time, which they have spent waiting for one long command (node/long_turns.py)."""
-        self.extended_ms += ms
-        latest_ms = self.turn.now_ms + self.config.request_timeout_ms  # A request may have arrived during that time.
-        self.had_leader_ms = min(self.had_leader_ms + ms, self.turn.now_ms)
-        for session in self.all():
-            for batch in session.batches + session.unchecked:
-                batch.deadline_ms = max(batch.deadline_ms, min(batch.deadline_ms + ms, latest_ms))
-            for pending in session.pending_replies:
-                pending.deadline_ms = max(pending.deadline_ms, min(pending.deadline_ms + ms, latest_ms))
-
-    def keep_waiting(self, session: Session, deadline_ms: float) -> None:
-        """Keep a session's commands from timing out before `deadline_ms`, because others are being served first.
-
-        Only the client's node can move a deadline, so a forwarded request that runs short of time returns to it."""
-        now_ms, timeout_ms = self.turn.now_ms, self.config.request_timeout_ms
-        if session.id > 0 and not self.is_draining:
-            session.postpone(min(deadline_ms, now_ms + timeout_ms))
-        elif isinstance(session, RemoteSession) and session.batches[0].deadline_ms < now_ms + timeout_ms / 2:
-            self.cut_short(session)
-
     @property
     def are_paused(self) -> bool:
         """Whether CLIENT PAUSE is in effect. A follower without a leader lets commands time out as usual.
 
         The hot path first tests `keyspace.settings`, which saves this call in most clusters."""
-        return self.client_pause.is_active() and (self.raft.leading is not None or not self.is_cut_off)
+        return self.client_pause.is_active() and (self._node.raft.leading is not None or not self.deadlines.is_cut_off)
 
     def hold_for_pause(self, session: Session, batch: RequestBatch) -> bool:
         """Call this while `are_paused`. Return whether the session must stop. Its commands then do not time out.
@@ -216,21 +193,23 @@ class Sessions:
         if not self.client_pause.holds_next(session, batch):
             return False
         if isinstance(session, RemoteSession):
-            if self.turn.now_ms > session.started_ms:  # Without a delay, a lagging follower would retry in a busy loop.
+            if (
+                self._turn.now_ms > session.started_ms
+            ):  # Without a delay, a lagging follower would retry in a busy loop.
                 self.cut_short(session)
             else:
                 self.wait(session)
         elif session.is_ending:
             self.close_when_answered(session)
         elif self.is_draining:
-            self.answer(self.start(session, batch), CommandError(SHUTTING_DOWN))
+            self.answer_next(session, batch, CommandError(SHUTTING_DOWN))
         else:
-            session.postpone(self.turn.now_ms + self.config.request_timeout_ms + session.patience_ms)
+            self.deadlines.wait_for_pause(session)
             self.wait(session)
         return True
 
     def requeue_if_paused(self, pending: PendingReply) -> bool:
-        """Requeue reads or a large write if a pause began while they waited to be evaluated. Return whether it did."""
+        """Requeue reads or a long write if a pause began while they waited to be evaluated. Return whether it did."""
         is_held = self.are_paused and self.client_pause.holds(pending.session, pending.commands[0])
         if is_held:
             self.run_again(pending)
@@ -238,23 +217,23 @@ class Sessions:
 
     def should_yield(self, session: Session) -> bool:
         """Whether the session must pause because the turn's budget or its own reply limit is used up."""
-        if self.turn.budget <= 0:
+        if self._turn.budget <= 0:
             return True
-        return session.answered_turn == self.turn.number and session.answered_bytes > REPLY_BYTES_MAX
+        return session.output.answered_turn == self._turn.number and session.output.answered_bytes > REPLY_BYTES_MAX
 
     def run_next_turn(self, session: Session, *, is_reached: bool = True) -> None:
         (self._next_turn if is_reached else self._not_reached).append(session)
-        self._deferred_ms = self.turn.now_ms
-        self.turn.outputs.wants_turn = True
+        self._deferred_ms = self._turn.now_ms
+        self._turn.outputs.wants_turn = True
 
     def take(self, session: Session, batch: RequestBatch, count: int) -> None:
         """Consume `count` commands from `batch` and charge them to the turn's budget.
 
         Call this before running or answering them, because a command may end the session or requeue other commands."""
-        turn = self.turn
+        turn = self._turn
         if batch.position == 0:
             turn.budget -= batch.size >> WORDS_COST_SHIFT
-            session.queued_bytes -= batch.size
+            session.input.queued_bytes -= batch.size
         batch.position += count
         session.last_command = batch.commands[batch.position - 1]
         if batch.position >= len(batch.commands):
@@ -265,7 +244,6 @@ class Sessions:
         """Consume `count` commands and return their pending reply, which blocks the session until it is resolved."""
         pending = PendingReply(session, batch.commands[batch.position : batch.position + count], batch.deadline_ms)
         self.take(session, batch, count)
-        pending.conditions = 1
         pending.is_blocker = True
         session.pending_replies.append(pending)
         return pending
@@ -275,99 +253,113 @@ class Sessions:
         session = pending.session
         if session.is_gone or pending.is_waiter:
             return
-        session.put_back(pending)
+        pending.cancel()
         self.enqueue(session)
 
     # Replies
 
     def release(self, session: Session) -> None:
         """Send the session's ready replies, then schedule its next commands or close it if it has ended."""
-        replies = session.take_replies()
-        is_here = session.id > 0 and not session.is_gone
+        replies = self.take_replies(session)
+        is_here = isinstance(session, ClientSession) and not session.is_gone
         if replies and is_here:
             data = replies[0] if len(replies) == 1 else b"".join(replies)
             if data:
-                turn = self.turn
+                turn = self._turn
                 size = len(data)
                 self.bytes_sent += size
                 turn.allocated += size
                 turn.outputs.client_writes.append((session.id, data))
-                if session.answered_turn != turn.number:
-                    session.answered_turn, session.answered_bytes = turn.number, 0
-                session.answered_bytes += size
-        if session.is_turned_away:
+                if session.output.answered_turn != turn.number:
+                    session.output.answered_turn, session.output.answered_bytes = turn.number, 0
+                session.output.answered_bytes += size
+        if session.output.is_turned_away:
             if is_here:
-                self.turn.outputs.client_closes.append(session.id)
+                self._turn.outputs.client_closes.append(session.id)
                 self.forget_client(session.id)
             return
-        if session.is_held and not session.batches and not session.pending_replies:
-            self.on_held_done(session)
-        if session.batches and (replies or session.id < 0):
-            self._note_progress(session)
+        if session.input.is_held and not session.batches and not session.pending_replies:
+            self.listeners.on_held_done(session)
+        if session.batches and (replies or isinstance(session, RemoteSession)):
+            self.deadlines.on_progress(session)
         if session.batches:
             if not session.is_blocked:
                 self.enqueue(session)
         elif not session.pending_replies:
-            if session.id < 0:
+            if isinstance(session, RemoteSession):
                 self.finish(session)
-            elif session.id == 0:
-                if (attempt := self._attempts.pop(session, None)) is not None and attempt.on_done is not None:
-                    attempt.on_done(attempt)
-            elif is_here and session.unparsed is None:
+            elif isinstance(session, Attempt):
+                if self._attempts.pop(session, None) is not None:
+                    session.on_done(session)
+            elif is_here and session.input.unparsed is None:
                 if session.is_ending:
-                    self.turn.outputs.client_closes.append(session.id)
-                elif self.is_draining and not session.pipelines:
-                    self.turn.outputs.client_idle_closes += (session.id,)
+                    self._turn.outputs.client_closes.append(session.id)
+                elif self.is_draining and not session.input.pipelines:
+                    self._turn.outputs.client_idle_closes += (session.id,)
 
-    def _note_progress(self, session: Session) -> None:
-        """Keep a pipeline from timing out while its commands succeed. A forwarded one returns, as in `keep_waiting`."""
-        now_ms, timeout_ms = self.turn.now_ms, self.config.request_timeout_ms
-        if not 0 < session.batches[0].deadline_ms - now_ms < timeout_ms / 2 or self.is_draining:
-            return
-        if session.id < 0:
-            if session.done:
-                session.batches.clear()
-        elif now_ms > session.failed_ms + timeout_ms:
-            session.postpone(now_ms + timeout_ms)
+    def take_replies(self, session: Session) -> list[bytes]:
+        """Take the session's ready replies, and return those that go to its connection."""
+        replies: list[bytes] | None = None
+        while (pending := session.next_ready()) is not None:
+            pending.take()
+            if isinstance(session, ClientSession):
+                for data in pending.replies:  # On the hot path, a reply costs only this test of its first byte.
+                    if pending.is_joined or (data and MAY_HOLD_ERRORS[data[0]]):
+                        self._handle_errors(session, pending)
+                        break
+            if session.tracker is not None and not session.output.is_turned_away:
+                session.tracker.on_reply(pending)
+            if replies is None:
+                replies = pending.replies  # usually the only one, so avoid a copy
+            else:
+                replies += pending.replies
+        return session.collect(replies or [])
+
+    def _handle_errors(self, session: Session, pending: PendingReply) -> None:
+        """Safety: No reply may follow a dropped one, because the client would match it to the wrong command."""
+        errors, output = self._node.stats.errors, session.output
+        if errors.count(pending.commands, pending.replies, pending.is_joined or session.tells_seq):
+            session.timeouts.failed_ms = pending.deadline_ms
+            if not session.wants_errors:
+                kept = replies_before_closing(pending.commands, pending.replies, output.closes_when_unavailable)
+                if kept is not None:
+                    pending.replies, output.is_turned_away = kept, True
+        if errors.lacks_space and not output.has_lacked_space:
+            output.has_lacked_space = True
+            self.listeners.on_no_space(session)
+
+    def answer_encoded(self, pending: PendingReply, data: bytes) -> None:
+        pending.complete([data])
+        self.release(pending.session)
+
+    def answer_next(self, session: Session, batch: RequestBatch, reply: Reply) -> None:
+        """Answer the batch's next command without running it."""
+        self.answer(self.start(session, batch), reply)
 
     def answer(self, pending: PendingReply, reply: Reply) -> None:
         """Complete a pending reply that has a single command."""
         if isinstance(reply, CommandError):
-            remember_scripts(self.applier.evaluation, pending.session.scripts, pending.commands[0])
-        pending.replies = [pending.session.encode(reply, self.known_seq)]
-        self.turn.charge_copy(len(pending.replies[0]))
-        pending.conditions = 0
-        self.release(pending.session)
+            remember_scripts(self._node.evaluation, pending.session.scripts, pending.commands[0])
+        data = pending.session.encode(reply, self.known_seq)
+        self._turn.charge_copy(len(data))
+        self.answer_encoded(pending, data)
 
     def _answer_all(self, pending: PendingReply, error_of: Callable[[Command], str]) -> None:
         session = pending.session
-        if pending.conditions == 0:
+        if not pending.is_waiting:
             return
-        if self.turn.budget <= 0:
+        if self._turn.budget <= 0:
             self._late_answers.append((pending, error_of))
             return
-        self.turn.budget -= len(pending.commands)
+        self._turn.budget -= len(pending.commands)
         pending.stamps = None  # Safety: Their seqs may never commit, or go to other clients' writes.
         if pending.skips_reply:  # the session may already have consumed the SKIP when the command was evaluated
-            session.skips_reply = False
-            pending.replies = [b""]
+            session.output.skips_reply = False
+            pending.complete([b""])
         else:
             errors = [CommandError(error_of(command)) for command in pending.commands]
-            pending.replies = [session.encode(error, self.known_seq) for error in errors]
-        pending.conditions = 0
+            pending.complete([session.encode(error, self.known_seq) for error in errors])
         self.release(session)
-
-    def awaits_outcome(self, pending: PendingReply) -> bool:
-        """Whether commands that were logged or forwarded keep waiting for their outcome after their deadline.
-
-        Safety: A blocking pop does, because its element would be lost if it committed after the client had left. The
-        leader leaves the decision about a forwarded one to the client's node."""
-        session = pending.session
-        if self.is_draining or not pending.is_logged or pending.conditions == 0:
-            return False
-        if isinstance(session, Attempt):
-            return session.awaits_outcome and not session.client.is_ending
-        return isinstance(session, RemoteSession) and session.logs_outcome and _is_blocking(pending.commands)
 
     def answer_unknown(self, pending: PendingReply) -> None:
         """Fail commands that were logged or forwarded and whose outcome is unknown.
@@ -382,19 +374,14 @@ class Sessions:
 
     def refuse_expired(self, session: Session, batch: RequestBatch, spec: CommandSpec | None = None) -> bool:
         """Refuse the next command if it needs a leader and timed out while still queued. Return whether it did."""
-        if batch.deadline_ms > self.turn.now_ms:
+        if batch.deadline_ms > self._turn.now_ms:
             return False
-        command = batch.commands[batch.position]
-        try:
-            spec = spec or resolve(command)
-        except CommandError:
+        spec = spec or try_resolve(batch.commands[batch.position])
+        if spec is None or spec.is_local or (spec.kind is Kind.READ and session.reads_locally):
             return False
-        if spec.is_local or (spec.kind is Kind.READ and session.reads_locally):
-            return False
-        self.stats.of(spec.name).rejected += 1
-        refusal = self.disk.refusal if spec.kind is Kind.WRITE else None
-        reply = CommandError(SHUTTING_DOWN if self.is_draining else refusal or NO_LEADER)
-        self.answer(self.start(session, batch), reply)
+        self._node.stats.of(spec.name).rejected += 1
+        refusal = self._node.disk.refusal if spec.kind is Kind.WRITE else None
+        self.answer_next(session, batch, CommandError(SHUTTING_DOWN if self.is_draining else refusal or NO_LEADER))
         return True
 
     def fail_all_commands(self, session: Session, refusal: str) -> None:
@@ -406,16 +393,16 @@ class Sessions:
         if isinstance(session, RemoteSession):
             self.finish(session)  # the peer retries the remaining commands on the next leader
         while (batch := session.batch) is not None:
-            self.answer(self.start(session, batch), CommandError(refusal))
+            self.answer_next(session, batch, CommandError(refusal))
 
     # Closing and pausing sessions
 
     def close_when_answered(self, session: Session) -> None:
         session.end_input()
         if session.is_idle:
-            self.turn.outputs.client_closes.append(session.id)
+            self._turn.outputs.client_closes.append(session.id)
         else:
-            self.on_input_end(session)
+            self.listeners.on_input_end(session)
 
     def forget_client(self, session_id: int) -> None:
         """Remove the session of a closed connection."""
@@ -425,14 +412,14 @@ class Sessions:
             session.end_input()
             self.waiting.pop(id(session), None)
             self.monitors.stop(session)
-            self.on_input_end(session)
+            self.listeners.on_input_end(session)
             session.free()
 
     def _evict(self, session_id: int) -> None:
         """Safety: The client counts as backed up, because its last reply may be dropped. A job in it must return."""
         if session_id in self.clients:
-            self.clients[session_id].is_backed_up = True
-        self.turn.outputs.client_aborts += (session_id,)
+            self.clients[session_id].output.is_backed_up = True
+        self._turn.outputs.client_aborts += (session_id,)
         self.forget_client(session_id)
 
     @property
@@ -441,24 +428,26 @@ class Sessions:
 
     def is_drain_period_over(self) -> bool:
         """Whether the shutdown grace period is over. After it, the node stops reading from clients."""
-        return self.turn.now_ms - self.drains_since_ms >= LINGER_HEARTBEATS * self.config.heartbeat_ms
+        return self._turn.now_ms - self.drains_since_ms >= LINGER_HEARTBEATS * self._node.config.heartbeat_ms
 
     def pause(self, session: Session) -> None:
         """Stop reading from this client."""
-        if not session.is_paused:
-            session.is_paused = True
-            self.turn.outputs.set_reading(session.id, False)
+        if not session.input.is_paused:
+            session.input.is_paused = True
+            self._turn.outputs.set_reading(session.id, False)
 
     def resume(self, session: Session) -> None:
-        if session.is_paused and not self.is_drain_period_over():
-            session.is_paused = False
-            self.turn.outputs.set_reading(session.id, True)
+        if session.input.is_paused and not self.is_drain_period_over():
+            session.input.is_paused = False
+            self._turn.outputs.set_reading(session.id, True)
 
     def maybe_resume(self, session: Session) -> None:
         """Take more input from a paused client once its queue is below the limit."""
-        if session.unparsed is not None:
-            self.on_unparsed_ready(session)
-        elif session.queued_bytes < self.queue_bytes_max and not (session.is_held and session.permissions is None):
+        if session.input.unparsed is not None:
+            self.listeners.on_unparsed_ready(session)
+        elif session.input.queued_bytes < self.queue_bytes_max and not (
+            session.input.is_held and session.login.permissions is None
+        ):
             self.resume(session)
 
     # Graceful shutdown: transfer leadership, answer the remaining requests, then exit
@@ -468,21 +457,21 @@ class Sessions:
 
         A client that does not pipeline is disconnected along with its next reply, so it sees the close before it sends
         another command. Other clients are disconnected when the node exits."""
-        self.raft.is_shutting_down = True
-        self.drains_since_ms = self.turn.now_ms
-        successor = self.raft.transfer()
+        self._node.raft.is_shutting_down = True
+        self.drains_since_ms = self._turn.now_ms
+        successor = self._node.raft.transfer()
         if successor is not None:
-            self.turn.log_event("info", log_events.TRANSFERRING_LEADERSHIP, {"to": successor})
+            self._turn.log_event("info", log_events.TRANSFERRING_LEADERSHIP, {"to": successor})
 
     @property
     def are_drained(self) -> bool:
         """Whether a node that is shutting down has nothing left to do."""
-        leader = self.raft.leading
+        leader = self._node.raft.leading
         if leader is not None and leader.is_transferring:
             return False
         # Peers that do not know the new leader yet still forward requests here. Stay up to refuse them, because a
         # broken connection would leave their outcome unknown below cluster version 2.
-        if self.turn.now_ms - self.lost_leadership_ms < LINGER_HEARTBEATS * self.config.heartbeat_ms:
+        if self._turn.now_ms - self.lost_leadership_ms < LINGER_HEARTBEATS * self._node.config.heartbeat_ms:
             return False
         if self.clients and not self.is_drain_period_over():
             return False  # a request may still be on its way
@@ -526,14 +515,4 @@ class Sessions:
 
 
 def may_write(command: Command) -> bool:
-    try:
-        return resolve(command).kind is Kind.WRITE
-    except CommandError:
-        return False
-
-
-def _is_blocking(commands: list[Command]) -> bool:
-    try:
-        return len(commands) == 1 and resolve(commands[0]).blocks is not None
-    except CommandError:
-        return False
+    return (spec := try_resolve(command)) is not None and spec.kind is Kind.WRITE

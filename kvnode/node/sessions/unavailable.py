@@ -9,8 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from kvnode.reply import CommandError
-from kvnode.store.command_table import resolve
+from kvnode.store.command_table import try_resolve
 
 OWN_LIBRARY: Final = b"kvclient"
 INTRODUCTION: Final = [b"CLIENT", b"SETINFO", b"LIB-NAME", OWN_LIBRARY]
@@ -25,9 +24,7 @@ _TEMPORARY: Final = re.compile(
 
 def must_wait(command: list[bytes]) -> bool:
     """Whether a command blocks or subscribes. Such a command never gets a temporary error."""
-    try:
-        spec = resolve(command)
-    except CommandError:
+    if (spec := try_resolve(command)) is None:
         return False
     return spec.subscribes or spec.wait_of(command) is not None
 

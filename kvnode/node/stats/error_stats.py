@@ -7,7 +7,6 @@ reply that the leader has encoded for a follower counts at the follower.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 from typing import Final
 
 from kvnode.config.settings import WORK_LIMITS
@@ -49,15 +48,13 @@ class ErrorStats:
     `limits` maps each setting in WORK_LIMITS to the number of errors that it has caused. `unlogged` has the latest such
     error of each setting, until the node writes it to the server log.
 
-    `lacks_space`: the replies of the last `count` include a NO_SPACE error. The session then calls `on_no_space` with
-    the time at which it started, unless it has done so before."""
+    `lacks_space`: the replies of the last `count` include a NO_SPACE error."""
 
     def __init__(self) -> None:
         self.counts: dict[str, int] = {}
         self.limits: dict[str, int] = dict.fromkeys(WORK_LIMITS, 0)
         self.unlogged: dict[str, str] = {}
         self.lacks_space = self._has_temporary = False
-        self.on_no_space: Callable[[float], None] = lambda started_ms: None
 
     @property
     def total(self) -> int:

@@ -9,8 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.access.categories import OTHER_REDIS_COMMANDS
-from kvnode.reply import CommandError
-from kvnode.store.command_table import find, resolve
+from kvnode.store.command_table import find, try_resolve
 from kvnode.store.commands import receipts, scripts, settings
 from kvnode.store.commands.transactions import ANSWERED, EXEC, WATCH, first_commands_in
 from kvnode.store.execution.arguments import keyword
@@ -37,9 +36,7 @@ def shown(command: list[bytes], words_max: int, word_bytes_max: int) -> list[byt
 
 
 def _without_secrets(command: list[bytes], words_max: int, word_bytes_max: int) -> list[bytes]:
-    try:
-        spec = resolve(command)
-    except CommandError:
+    if (spec := try_resolve(command)) is None:
         name = command[0]
         is_known = find(name) is not None or name[:32].decode("latin-1").lower() in OTHER_REDIS_COMMANDS
         return _hide_rest(command, [name if is_known else UNKNOWN_NAME])

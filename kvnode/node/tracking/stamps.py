@@ -6,7 +6,8 @@ from typing import Any, Final
 
 from kvnode.node.peers.peers import Peers
 from kvnode.node.protocol.tracking import Stamps
-from kvnode.node.sessions.session import Command, PendingReply
+from kvnode.node.sessions.requests import Command
+from kvnode.node.sessions.session import PendingReply, ReplyTracker, Stamp
 from kvnode.store.execution.spec import READ, CommandSpec
 
 SCRIPT_KEYS_BYTES_MAX: Final = 1024 * 1024
@@ -14,20 +15,7 @@ SCRIPT_KEYS_BYTES_MAX: Final = 1024 * 1024
 KEY_BYTES: Final = 48
 
 
-class Stamp:
-    """The reply reflects all changes up to `seq`, which is committed by the time that the reply is ready.
-
-    `wrote`: the entry at `seq` is this command's. `script_keys` are those that its scripts read, or None if unknown."""
-
-    def __init__(self, seq: int, wrote: bool, script_keys: list[bytes] | None) -> None:
-        self.seq = seq
-        self.wrote = wrote
-        self.script_keys = script_keys
-
-
-class Stamper:
-    """The base of `Session.tracker`. The session calls `holds` for a ready reply, and `on_reply` when it takes one."""
-
+class Stamper(ReplyTracker):
     def __init__(self) -> None:
         self._script_keys: dict[bytes, None] = {}
         self._script_bytes = self._stamped_bytes = 0
@@ -40,7 +28,6 @@ class Stamper:
                     self._script_bytes += KEY_BYTES + len(key)
 
     def stamp(self, pending: PendingReply, seq: int, wrote: bool) -> None:
-        """Stamp the next command of `pending`, which has just run."""
         if pending.stamps is None:
             pending.stamps, self._stamped_bytes = [], 0
         self._stamped_bytes += self._script_bytes
@@ -48,12 +35,6 @@ class Stamper:
         pending.stamps.append(Stamp(seq, wrote, list(self._script_keys) if is_complete else None))
         self._script_keys.clear()
         self._script_bytes = 0
-
-    def holds(self, pending: PendingReply) -> bool:
-        return False
-
-    def on_reply(self, pending: PendingReply) -> None:
-        raise NotImplementedError
 
 
 class StampSender(Stamper):

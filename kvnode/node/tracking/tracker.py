@@ -15,15 +15,17 @@ from typing import Final
 
 from kvnode.access.targets import READS
 from kvnode.net.replies import RESP3
-from kvnode.node.sessions.session import Command, PendingReply, Session
+from kvnode.node.context import NodeContext
+from kvnode.node.read_barriers import ReadBarriers
+from kvnode.node.sessions.requests import Command
+from kvnode.node.sessions.session import PendingReply, Session, Stamp
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.tracking.changes import FORGOTTEN, UNCHANGED, Changes
 from kvnode.node.tracking.inbox import AT_ONCE, Inbox, encode_invalidations
 from kvnode.node.tracking.probes import Probes
-from kvnode.node.tracking.stamps import Stamp, Stamper
+from kvnode.node.tracking.stamps import Stamper
 from kvnode.node.tracking.tables import KeyTable, ReadSet
-from kvnode.reply import CommandError
-from kvnode.store.command_table import resolve
+from kvnode.store.command_table import resolve, try_resolve
 from kvnode.store.commands.transactions import commands_in, has_script
 from kvnode.store.execution.arguments import keyword
 from kvnode.store.execution.spec import READ, SESSION, WRITE, CommandSpec
@@ -39,17 +41,18 @@ class Shared:
 
     `holding` are those that hold a reply back. `unsent` maps those with invalidations to the time of their first."""
 
-    def __init__(self, sessions: Sessions, changes: Changes) -> None:
+    def __init__(self, node: NodeContext, sessions: Sessions, read_barriers: ReadBarriers, changes: Changes) -> None:
+        self.node = node
         self.sessions = sessions
         self.changes = changes
         self.keys = KeyTable()
-        self.probes = Probes(sessions)
+        self.probes = Probes(node, sessions.deadlines, read_barriers)
         self.holding: dict[Tracker, None] = {}
         self.unsent: dict[Tracker, float] = {}
 
     def is_above(self, times: int) -> bool:
         """Whether the table is more than `times` as large as its limits allow."""
-        keys_max = self.sessions.config.tracking_table_max_keys
+        keys_max = self.node.config.tracking_table_max_keys
         if keys_max and len(self.keys.readers) > times * keys_max + (times - 1) * COMMAND_KEYS_MAX:
             return True
         return self.keys.memory > times * (self.sessions.memory.limit // 8)
@@ -64,7 +67,7 @@ class Tracker(Stamper):
     def __init__(self, session: Session, shared: Shared) -> None:
         super().__init__()
         self.session = session
-        self.permissions = session.permissions
+        self.permissions = session.login.permissions
         self.redirect = 0
         self.prefixes: tuple[bytes, ...] = ()
         self.caching_word = b""
@@ -77,6 +80,9 @@ class Tracker(Stamper):
         self._held: PendingReply | None = None
         self._awaited_seq = self._awaited_probe = 0  # The held reply waits for whichever comes first.
         self._own_seqs: set[int] = set()  # the held reply's writes, with NOLOOP
+
+    def describe(self) -> tuple[str, int]:
+        return "t" + "R" * (self.redirect != 0 and self.target is None) + "B" * bool(self.prefixes), self.redirect
 
     # Invalidations
 
@@ -91,7 +97,7 @@ class Tracker(Stamper):
 
     def follows(self, database: int, key: bytes) -> bool:
         """Safety: A broadcast names only keys that the user may read, in databases that the user may select."""
-        permissions = self.session.permissions
+        permissions = self.session.login.permissions
         if permissions is None or not key.startswith(self.prefixes):
             return False
         if permissions.is_unrestricted:
@@ -104,7 +110,7 @@ class Tracker(Stamper):
     def invalidate(self, seq: int, key: bytes | None) -> None:
         if not self.is_new:
             self.inbox.add(seq, key)
-            self._shared.unsent.setdefault(self, self._shared.sessions.turn.now_ms)
+            self._shared.unsent.setdefault(self, self._shared.node.turn.now_ms)
 
     def invalidate_all(self, seq: int) -> None:
         self._shared.keys.retire(self.reads)
@@ -121,7 +127,7 @@ class Tracker(Stamper):
         if pending is not self._held:
             self._held, self._awaited_seq = pending, self._seq_to_await(pending)
             # Without a probe, a follower learns of a commit only after its own disk has the record.
-            is_urgent = self._awaited_seq > self._shared.sessions.raft.commit_seq
+            is_urgent = self._awaited_seq > self._shared.node.raft.commit_seq
             self._awaited_probe = self._shared.probes.next_number(is_urgent)
             if self.is_noloop:
                 self._own_seqs = {stamp.seq for stamp in pending.stamps or () if stamp.wrote}
@@ -141,11 +147,11 @@ class Tracker(Stamper):
             pending.is_waiter = True  # A leader change must not run CLIENT TRACKING again.
             return UNCHANGED
         if pending.stamps:
-            return max([int(stamp.seq) for stamp in pending.stamps])
+            return max([stamp.seq for stamp in pending.stamps])
         if pending.is_logged:  # The stamps are lost.
             return 0 if _has_failed(pending) else UNCHANGED
         is_ping = len(pending.commands) > 0 and keyword(pending.commands[0][0]) == b"PING"
-        return UNCHANGED if is_ping and self.session.queue is None and self.session.subscriber is None else 0
+        return UNCHANGED if is_ping and self.session.transaction is None and self.session.subscriber is None else 0
 
     def on_reply(self, pending: PendingReply) -> None:
         """Track the keys that the commands have read, and put the invalidations between their replies."""
@@ -180,7 +186,7 @@ class Tracker(Stamper):
 
     def _note(self, command: Command, stamp: Stamp | None) -> None:
         """As in Redis, CLIENT CACHING applies to the next command other than CLIENT, or to the whole transaction."""
-        spec, is_queued = _spec_of(command), self.session.queue is not None
+        spec, is_queued = try_resolve(command), self.session.transaction is not None
         if spec is not None and spec.name.startswith("CLIENT|"):
             if spec.name == "CLIENT|CACHING" and self.caching_word and keyword(command[2]) == self.caching_word:
                 # Safety: NO inside a transaction is ignored, because the reads before it must be tracked.
@@ -200,7 +206,7 @@ class Tracker(Stamper):
         self._track(stamp.script_keys, before_write)
         seq = stamp.seq
         for each in reversed(commands_in(command)):
-            inner = spec if each is command else _spec_of(each)
+            inner = spec if each is command else try_resolve(each)
             if inner is not None and inner.kind is READ:
                 self._track(inner.keys_of(each), seq)
             elif inner is not None and inner.kind is WRITE:
@@ -211,9 +217,9 @@ class Tracker(Stamper):
         if not keys:
             return
         shared = self._shared
-        shared.sessions.turn.budget -= len(keys) // 2
+        shared.node.turn.budget -= len(keys) // 2
         if len(keys) > MANY_KEYS:
-            shared.sessions.applier.evaluation.pulse()
+            shared.node.evaluation.pulse()
         if len(keys) > COMMAND_KEYS_MAX or shared.is_above(2):  # Eviction has not kept up.
             self.invalidate_all(AT_ONCE)
             return
@@ -236,10 +242,3 @@ class Tracker(Stamper):
 
 def _has_failed(pending: PendingReply) -> bool:
     return not pending.is_joined and all(reply.startswith(FAILURES) for reply in pending.replies)
-
-
-def _spec_of(command: Command) -> CommandSpec | None:
-    try:
-        return resolve(command)
-    except CommandError:
-        return None

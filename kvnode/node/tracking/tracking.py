@@ -12,7 +12,9 @@ from typing import Final
 from kvnode import log_events
 from kvnode.log.record import Record
 from kvnode.net.replies import RESP3
+from kvnode.node.context import NodeContext
 from kvnode.node.pubsub.subscriptions import push
+from kvnode.node.read_barriers import ReadBarriers
 from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.tracking.changes import UNCHANGED, Changes
@@ -33,14 +35,17 @@ PREFIX_BYTES: Final = 512
 class Tracking:
     """`trackers` is keyed by session id. Unless `is_active`, the node calls none of the methods of a turn."""
 
-    def __init__(self, sessions: Sessions, want_commits: Callable[[], None]) -> None:
+    def __init__(
+        self, node: NodeContext, sessions: Sessions, read_barriers: ReadBarriers, want_commits: Callable[[], None]
+    ) -> None:
         self.is_active = False
         self.trackers: dict[int, Tracker] = {}
+        self._node = node
         self._sessions = sessions
-        self._turn = sessions.turn
+        self._turn = node.turn
         self._want_commits = want_commits
         self._changes = Changes(self._on_change)
-        self._shared = Shared(sessions, self._changes)
+        self._shared = Shared(node, sessions, read_barriers, self._changes)
         self.keys = self._shared.keys
         self.probes = self._shared.probes
         self.prefixes = PrefixTable()
@@ -64,7 +69,7 @@ class Tracking:
         """Turn tracking on unless it is, and add the prefixes."""
         if not self.trackers:
             self.is_active = True
-            self._changes.skip_to(self._sessions.applier.applied_seq)
+            self._changes.skip_to(self._node.applier.applied_seq)
             self.probes.restart()
             self._want_commits()
         if session.id not in self.trackers:
@@ -158,7 +163,7 @@ class Tracking:
             if session.protocol == RESP3:
                 self._write(session, push([b"tracking-redir-broken", tracker.redirect], RESP3))
             self._close([tracker], "the connection for their invalidations is closed")
-        elif is_full or waited_ms > self._sessions.config.request_timeout_ms:  # Until then, it may still subscribe.
+        elif is_full or waited_ms > self._node.config.request_timeout_ms:  # Until then, it may still subscribe.
             self._close([tracker], "the connection for their invalidations has neither RESP3 nor a subscription")
 
     def _send(self, tracker: Tracker) -> None:
@@ -178,19 +183,23 @@ class Tracking:
     def sweep(self) -> None:
         sessions, changes = self._sessions, self._changes
         self._want_commits()
-        is_late = changes.backlog and self._turn.now_ms - changes.backlog[0][1] > sessions.config.request_timeout_ms / 2
+        is_late = (
+            changes.backlog and self._turn.now_ms - changes.backlog[0][1] > self._node.config.request_timeout_ms / 2
+        )
         if is_late or changes.backlog_bytes > sessions.memory.limit // 4:
-            changes.skip_to(sessions.applier.applied_seq)
+            changes.skip_to(self._node.applier.applied_seq)
             self._on_change(AT_ONCE, 0, None)  # Safety: The skipped records may have changed any key.
         if self.probes.is_overdue:
             self.close_all("this node cannot confirm that it is up to date")
             self.probes.restart()
-        for tracker in [each for each in self.trackers.values() if each.permissions is not each.session.permissions]:
+        for tracker in [
+            each for each in self.trackers.values() if each.permissions is not each.session.login.permissions
+        ]:
             self._on_new_permissions(tracker)
 
     def _on_new_permissions(self, tracker: Tracker) -> None:
         """Safety: The client may cache keys of which it must no longer be told."""
-        before, now, command = tracker.permissions, tracker.session.permissions, [b"CLIENT", b"TRACKING", b"ON"]
+        before, now, command = tracker.permissions, tracker.session.login.permissions, [b"CLIENT", b"TRACKING", b"ON"]
         tracker.permissions = now
         if now is None or now.check(resolve(command), command) is not None:
             self._close([tracker], "their user may no longer run CLIENT TRACKING")

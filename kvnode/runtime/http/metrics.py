@@ -187,10 +187,10 @@ def _usage(node: Node) -> Values:
     databases = {str(number): db for number, db in node.applier.keyspace.databases.items() if db.count}
     yield "keys", {"0": 0} | {number: db.count for number, db in databases.items()}
     yield "expiring_keys", {"0": 0} | {number: db.expiries.count for number, db in databases.items()}
-    commands = {name.lower(): calls for name, calls in node.sessions.stats.counts()}
+    commands = {name.lower(): calls for name, calls in node.context.stats.counts()}
     yield "commands_total", {name: calls.calls for name, calls in commands.items()}
     yield "command_errors_total", {name: calls.failed + calls.rejected for name, calls in commands.items()}
-    yield "limit_errors_total", node.sessions.stats.errors.limits
+    yield "limit_errors_total", node.context.stats.errors.limits
 
 
 def _security(hub: Hub) -> Values:

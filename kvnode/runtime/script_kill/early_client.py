@@ -11,7 +11,7 @@ from typing import Any, cast
 from kvnode.net.requests import Requests
 from kvnode.node.events import Event
 from kvnode.node.node import Node
-from kvnode.node.sessions.session import Session
+from kvnode.node.sessions.session import ClientSession
 from kvnode.runtime.connections import ClientConnection, Hub
 
 
@@ -33,7 +33,7 @@ class EarlyClient(asyncio.Protocol):
         connection.attach(cast(asyncio.Transport, self))
         connection.is_known = True
         requests, now_ms = Requests(hub.config.request_bytes_max, hub.config.arguments_max), time.monotonic() * 1000
-        self.session = Session(connection.id, connection.address, requests, now_ms)
+        self.session = ClientSession(connection.id, connection.address, requests, now_ms)
         node.sessions.gate.log_out(self.session, now_ms)
 
     def discard(self) -> None:

@@ -134,7 +134,7 @@ class Poller:
         """Answer the first event and remove it, if possible. Only the end of a TLS stream can follow it."""
         kind, arguments = events[0]
         if kind is ev.CLIENT_BYTES and (replies := answer_all(self._host, session, arguments[1])) is not None:
-            session.heard_ms = time.monotonic() * 1000
+            session.input.heard_ms = time.monotonic() * 1000
             write(replies)
             del events[0]
 

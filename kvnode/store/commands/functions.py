@@ -79,15 +79,17 @@ def _load(store: Evaluation, args: list[bytes]) -> Reply:
         if keyword(option) != b"REPLACE":
             raise CommandError(f"ERR Unknown option given: {printable(option, QUOTED_BYTES_MAX)}")
     store.require_version(versions.FUNCTIONS)
-    name: bytes = store.scripts.library_name(args[-1])
+    name: bytes = store.host.scripts.library_name(args[-1])
     old = store.libraries().get(name)
     if old is not None and len(args) == 3:
         raise CommandError(f"ERR Library '{printable(name, QUOTED_BYTES_MAX)}' already exists")
     if old is None or old.source != args[-1]:
         _admit_change(store, args)
         _replace(store, [], _compile(store, args[-1:]))
-    elif store.scripts.host.may_use_all_keys(args):  # Applications load the same source at each start. It logs nothing.
-        store.scripts.reset_library(name)
+    elif store.host.scripts.host.may_use_all_keys(
+        args
+    ):  # Applications load the same source at each start. It logs nothing.
+        store.host.scripts.reset_library(name)
     return name
 
 
@@ -145,13 +147,13 @@ def _last_option(args: list[bytes], at: int, default: bytes) -> bytes:
 def _admit_change(store: Evaluation, args: list[bytes]) -> None:
     """Safety: A function runs with its caller's permissions, so its author can reach the keys of every caller."""
     store.require_version(versions.FUNCTIONS)
-    if not store.scripts.host.may_use_all_keys(args):
+    if not store.host.scripts.host.may_use_all_keys(args):
         raise CommandError(NEEDS_ALL_KEYS)
 
 
 def _compile(store: Evaluation, sources: list[bytes]) -> list[Library]:
     libraries: list[Library] = []
-    for fields in store.scripts.describe_libraries(sources):
+    for fields in store.host.scripts.describe_libraries(sources):
         libraries.append(Library(("FUNCTIONLOAD", *fields)))
         _check_limits(libraries)
     return libraries
@@ -191,7 +193,7 @@ def _replace(store: Evaluation, removed: list[bytes], added: list[Library]) -> N
 def _remove(store: Evaluation, names: list[bytes]) -> None:
     for name in names:
         store.apply(("FUNCTIONDELETE", name))
-        store.scripts.reset_library(name)
+        store.host.scripts.reset_library(name)
 
 
 @command(

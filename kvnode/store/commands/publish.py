@@ -47,4 +47,4 @@ def _log(store: Evaluation, verb: str, channel: bytes, message: bytes) -> int:
     store.limits.check_channel(channel)
     store.limits.check_value_bytes(len(message))
     store.apply((verb, channel, message))
-    return store.count_subscribers(channel, verb == "SPUBLISH")
+    return store.host.count_subscribers(channel, verb == "SPUBLISH")

@@ -72,7 +72,7 @@ def eval_(store: Evaluation, args: list[bytes]) -> Reply:
     if is_by_sha and len(args[1]) != SHA_BYTES:
         raise CommandError(NO_SCRIPT)
     count = key_count(args)
-    scripts = store.scripts
+    scripts = store.host.scripts
     sha = _compile_by_sha(store, args[1]) if is_by_sha else remember(store, store.caller_scripts, args[1])
     may_write = not name.endswith(b"_RO") and NO_WRITES not in scripts.flags_of(sha)
     if store.memory_limit.bytes_max:
@@ -84,7 +84,7 @@ def run_script(
     store: Evaluation, name: bytes, library: Library | None, args: list[bytes], count: int, may_write: bool
 ) -> Reply:
     """Run the script whose SHA1 is `name`, or a library's function. `args` is the request, which has `count` keys."""
-    scripts = store.scripts
+    scripts = store.host.scripts
 
     def call(command: list[bytes]) -> Reply:
         found: Any = store.run(store, command, True, may_write)
@@ -134,7 +134,7 @@ def _compile_by_sha(store: Evaluation, sha: bytes) -> bytes:
     if source is None:
         source = store.loaded_scripts().get(sha)
     if source is not None:
-        known: bytes = store.scripts.load(source)
+        known: bytes = store.host.scripts.load(source)
         return known
     if sha == sha.lower():
         raise CommandError(NO_SCRIPT)
@@ -143,8 +143,8 @@ def _compile_by_sha(store: Evaluation, sha: bytes) -> bytes:
 
 def remember(store: Evaluation, used: RecentScripts, source: bytes) -> bytes:
     """Compile a script, keep it for a connection and return its SHA1. Raises CommandError if it does not compile."""
-    sha: bytes = store.scripts.load(source)
-    used.add(sha, store.scripts.source_of(sha))  # Connections share the cache's copy of the source.
+    sha: bytes = store.host.scripts.load(source)
+    used.add(sha, store.host.scripts.source_of(sha))  # Connections share the cache's copy of the source.
     return sha
 
 
@@ -164,7 +164,7 @@ def find_source(store: Evaluation, used: RecentScripts, sha: bytes) -> bytes | N
     Replicated scripts are left to `loaded_scripts`, which orders the lookup with SCRIPT FLUSH."""
     source = used.get(sha)
     if source is None and store.keyspace.scripts.get(sha) is None:
-        source = store.scripts.source_of(sha)
+        source = store.host.scripts.source_of(sha)
         if source is not None:
             used.add(sha, source)
     return source
@@ -194,7 +194,7 @@ def _load(store: Evaluation, args: list[bytes]) -> Reply:
                 f"ERR too many loaded scripts (the limit is {LOADED_SCRIPTS_MAX} scripts or {LOADED_BYTES_MAX} bytes); "
                 "remove them with SCRIPT FLUSH, or use EVAL"
             )
-        store.scripts.load(args[1])
+        store.host.scripts.load(args[1])
         store.apply(("SCRIPTLOAD", args[1]))
     return sha
 

@@ -96,7 +96,7 @@ def remember_scripts(store: Evaluation, used: RecentScripts, command: list[bytes
     for each in commands_in(command):
         if scripts.is_eval(each):
             sha = sha_of(each[1])
-            used.add(sha, store.scripts.source_of(sha) or each[1])
+            used.add(sha, store.host.scripts.source_of(sha) or each[1])
 
 
 def execute_in_slices(store: Evaluation, args: list[bytes]) -> LongCommand:
@@ -169,7 +169,7 @@ class Pace:
     def __init__(self, store: Evaluation, what: str) -> None:
         self._what = what
         self._limits = store.limits
-        self._stopwatch = store.stopwatch
+        self._stopwatch = store.host.stopwatch
         self._since_s = self._stopwatch()
         self._spent_s = 0.0
 

@@ -15,6 +15,7 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
 from tests.support.key_space import committed_content, content
+from tests.support.store.hosts import new_evaluation
 
 LIMITS = Limits(key_bytes_max=8, value_bytes_max=24)
 NUMBERS = [
@@ -34,7 +35,7 @@ NUMBERS = [
 class Node:
     """A leader, and a follower that applies its records when the test says so."""
 
-    evaluation: Evaluation = field(default_factory=lambda: Evaluation(KeySpace(LIMITS)))
+    evaluation: Evaluation = field(default_factory=lambda: new_evaluation(KeySpace(LIMITS)))
     follower: KeySpace = field(default_factory=lambda: KeySpace(LIMITS))
     records: deque[tuple[int, list]] = field(default_factory=deque)
     last_seq: int = 0

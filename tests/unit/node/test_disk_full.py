@@ -368,7 +368,7 @@ def test_rolled_back_wait_is_registered_only_once() -> None:
     cluster.start_disk("A", "B", "C")
     cluster.run(150)
     assert client.take() == [ALL_FULL, 2]
-    assert cluster["A"].services.waits.pending == []
+    assert cluster["A"].services.replica_waits.pending == []
 
 
 def test_timed_out_write_behind_an_unknown_outcome_reports_the_full_disks() -> None:

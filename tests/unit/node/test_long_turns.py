@@ -139,7 +139,7 @@ def test_a_write_is_answered_before_the_next_script_starts(cluster: Cluster) -> 
     looper = cluster.client("A").send(ENDLESS, [*ENDLESS, b"another call"])
     cluster.stop_disk("B", "C")
     cluster.run(100)
-    assert cluster["A"].sessions.stats.of("EVAL").calls == 1
+    assert cluster["A"].context.stats.of("EVAL").calls == 1
     cluster.start_disk("B", "C")
     cluster.settle()
     assert writer.take() == [b"OK"]
@@ -248,11 +248,11 @@ def test_requests_wait_for_a_transaction_that_outlasts_their_timeout() -> None:
     cluster = led_by("A")
     cluster.hosts["A"].work_ms = 10
     own = cluster.client("A").send("MULTI", *["INCR n"] * 500, "EXEC", "GET n")
-    while cluster["A"].services.leader.large_write is None:
+    while cluster["A"].services.leader.long_writes.running is None:
         cluster._step()
     began_ms = cluster.now_ms
     others = [cluster.client(id).send(request) for id in "AB" for request in ("EXISTS other", "SET k v")]
-    while cluster["A"].services.leader.large_write is not None:
+    while cluster["A"].services.leader.long_writes.running is not None:
         step_slowly(cluster, 50)
     assert cluster.now_ms - began_ms > 5_000
     cluster.run(100)

@@ -13,7 +13,7 @@ from kvnode.node.commands.during_script import answer_all, can_answer
 from kvnode.node.peers import wire
 from kvnode.node.protocol.script_kill import KillScript, ScriptRunning
 from kvnode.node.script_kills import NOT_BUSY
-from kvnode.node.sessions.session import Session
+from kvnode.node.sessions.session import ClientSession
 from kvnode.scripting.stopped_calls import REFUSAL
 from kvnode.store.script_sources import sha_of
 from tests.support.node.clients import info_fields
@@ -54,7 +54,7 @@ def connect(cluster, rules=b"~* &* +@all"):
     client = cluster.client("A")
     client.ask("PING")
     session = cluster["A"].sessions.clients[client.id]
-    session.permissions = parse_permissions(rules)
+    session.login.permissions = parse_permissions(rules)
     return client, session
 
 
@@ -170,7 +170,7 @@ def test_a_new_connections_info_is_complete_and_omits_the_scripts_writes(at_poll
     run(cluster, "SET before 1")
     cluster.run(100)
     before, during = info_fields(cluster.client("A")), {}
-    host, session = cluster["A"].services.host, Session(999, "127.0.0.1:1", Requests(), 0)
+    host, session = cluster["A"].services.host, ClientSession(999, "127.0.0.1:1", Requests(), 0)
     host.gate.log_out(session, 0)
 
     def meanwhile():
@@ -208,4 +208,4 @@ def test_a_call_with_other_arguments_database_or_permissions_still_runs(cluster)
 
 
 def test_polling_does_not_use_up_a_scripts_time(cluster):
-    assert run(cluster, SLOW, meanwhile=lambda: [cluster["A"].sessions.stats.clock() for _ in range(500)]) == 7
+    assert run(cluster, SLOW, meanwhile=lambda: [cluster["A"].context.stats.clock() for _ in range(500)]) == 7

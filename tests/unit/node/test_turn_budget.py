@@ -60,7 +60,7 @@ def test_large_write_spans_several_turns_and_later_commands_wait_for_it() -> Non
     writer.ask("SET k 0")
     slow.send(pairs(b"v"))
     before = cluster["A"].current_turn.number
-    while cluster["A"].services.leader.large_write is None:
+    while cluster["A"].services.leader.long_writes.running is None:
         cluster._step()
     reader.send("PING", [b"EXISTS", KEYS[0], KEYS[-1]])
     writer.send("SET k 1")
@@ -77,7 +77,7 @@ def large_write() -> tuple[Cluster, Client]:
     client = cluster.client("A")
     assert client.ask("INCR n") == 1
     client.send(pairs(b"v"), "INCR n")
-    while cluster["A"].services.leader.large_write is None:
+    while cluster["A"].services.leader.long_writes.running is None:
         cluster._step()
     return cluster, client
 

@@ -111,7 +111,7 @@ def test_sentinel_names_no_master_and_no_usable_replica(client: LoadingClient) -
 
 @pytest.mark.parametrize("first", ["HELLO 3", "PING", "SENTINEL MASTERS"])
 def test_the_sentinel_port_closes_connections(client: LoadingClient, first: str) -> None:
-    client.session.is_sentinel = True
+    client.session.info.is_sentinel = True
     assert ask(client, first) == []
     assert was_closed(client)
 
@@ -127,9 +127,9 @@ def test_transaction_during_loading_is_aborted(client: LoadingClient) -> None:
 
 def test_loading_error_marks_the_open_transaction_as_failed(client: LoadingClient) -> None:
     assert ask(client, "MULTI") == [b"OK"]
-    assert not client.session.queue.fault
+    assert not client.session.transaction.fault
     assert ask(client, "SET a b") == [LOADING]
-    assert client.session.queue.fault
+    assert client.session.transaction.fault
 
 
 def test_info_estimates_the_remaining_loading_time(client: LoadingClient, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -20,6 +20,7 @@ from kvnode.store.view import View, indexed
 from tests.support.forms import size
 from tests.support.key_space import content
 from tests.support.leader import drain
+from tests.support.store.hosts import new_evaluation
 
 KEYS = [b"a", b"b", b"c"]
 NUMBERS = [0, 1, 15]
@@ -106,7 +107,7 @@ def test_a_rollback_restores_the_state_of_the_remaining_log(seed: int, monkeypat
     random = Random(seed)
     monkeypatch.setattr("kvnode.store.evaluation.UNDO_SLICE", 7)
     keyspace = KeySpace()
-    evaluation = Evaluation(keyspace)
+    evaluation = new_evaluation(keyspace)
     log: list[Entry] = []
     uncommitted: list[int] = []  # the last seq of each record
     commit_seq = 0
@@ -156,7 +157,7 @@ def test_the_random_effects_cover_strings_and_hashes_in_every_representation() -
 
 
 def test_a_long_rollback_runs_in_slices() -> None:
-    evaluation = Evaluation(KeySpace())
+    evaluation = new_evaluation(KeySpace())
     for number in range(10_000):
         evaluation.set(b"%d" % number, b"")
         if number % 3_000 == 0:

@@ -45,7 +45,7 @@ class Claim:
         self.is_forced = False
         self.rows = Rows([], entry_reply)
         self.deleted = Rows([], id_reply)
-        self.meter = Portion(store, store.stopwatch)
+        self.meter = Portion(store, store.host.stopwatch)
         self._unlogged: dict[bytes, bytes] = {}  # maps an id to its new delivery count, or to b"" if it is dropped
 
     def take(self, id_: bytes) -> bool:

@@ -255,7 +255,7 @@ def _read_group(store: Evaluation, args: list[bytes]) -> LongCommand:
         sources.append((key, stream, MAX_ID if text == b">" else parse_id(text)))
     check_name("consumer", request.consumer)  # Each pending entry repeats it.
     found: list[Reply] = []
-    meter = Portion(store, store.stopwatch)
+    meter = Portion(store, store.host.stopwatch)
     for (key, stream, id_), fits in _share(meter, sources, partial(_group_entries, request)):
         pages = meter.fitting(_group_entries(request, stream, id_, request.count))
         if id_ != MAX_ID:

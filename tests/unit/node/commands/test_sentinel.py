@@ -217,7 +217,7 @@ def test_addresses_come_from_the_member_list_unless_they_are_wildcards(
     for id, expected in (("A", at_leader), ("B", at_follower)):
         client = cluster.client(id)
         cluster.settle()
-        cluster[id].sessions.clients[client.id].local_host = "192.0.2.7"
+        cluster[id].sessions.clients[client.id].info.local_host = "192.0.2.7"
         assert client.ask("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster") == [expected, b"3000"]
         assert fields(client.ask("SENTINEL MASTER mymaster"))["ip"] == expected.decode()
         assert fields(client.ask("SENTINEL REPLICAS mymaster")[0])["master-host"] == expected.decode()

@@ -17,7 +17,7 @@ STACK_EXCHANGE = "SUBSCRIBE +switch-master +sentinel"
 def at_sentinel_port(cluster: Cluster, id: str, *requests: str) -> Client:
     client = cluster.client(id)
     cluster.settle()
-    cluster[id].sessions.clients[client.id].is_sentinel = True
+    cluster[id].sessions.clients[client.id].info.is_sentinel = True
     if requests:
         assert [reply for reply in pipeline(client, *requests) if isinstance(reply, str)] == []
     return client

@@ -284,7 +284,7 @@ def test_a_fence_discards_a_large_write_that_has_not_started():
     cluster.settle()
     client = cluster.client("B").send(LARGE_MSET)
     cluster.settle()
-    assert cluster["A"].services.leader.wide
+    assert cluster["A"].services.leader.long_writes.queue
     cluster.lose("A>B")
     cluster.run(100)
     cluster.start_disk("B", "C")
@@ -297,7 +297,7 @@ def test_a_fence_waits_for_a_large_write_in_progress():
     cluster = led_by("A")
     cluster.hosts["A"].work_ms = 11
     client = cluster.client("B").send(*LARGE_INCR)
-    step_until(cluster, lambda: cluster["A"].services.leader.large_write)
+    step_until(cluster, lambda: cluster["A"].services.leader.long_writes.running)
     (request_id,) = cluster["B"].services.sender._requests
     cluster["A"].on_peer_message("B", Fence(1, request_id))
     cluster.settle()

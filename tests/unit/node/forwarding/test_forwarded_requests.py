@@ -283,4 +283,4 @@ def test_commands_behind_a_forwarded_request_are_batched_into_the_next_one():
     cluster.settle()
     assert client.take() == list(range(1, 11))
     assert len(cluster.hosts["A"].records) == records + 1
-    assert cluster["B"].sessions.clients[client.id].queued_bytes == 0
+    assert cluster["B"].sessions.clients[client.id].input.queued_bytes == 0

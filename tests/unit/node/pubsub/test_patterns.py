@@ -108,7 +108,7 @@ def test_the_limit_counts_distinct_names_and_can_be_raised(verb, names):
         cluster.settle()
         assert client.take()[-1][-1] == len(names)
     assert second.ask(f"{verb} x").endswith("raise subscription_bytes_max with CONFIG SET on every node")
-    assert cluster["B"].sessions.stats.errors.limits["subscription_bytes_max"] == 1
+    assert cluster["B"].context.stats.errors.limits["subscription_bytes_max"] == 1
     for client in first, second:
         client.ask(f"{verb.replace('SUB', 'UNSUB')} {names[0]}")
     assert second.ask(f"{verb} x")[-1] == len(names)

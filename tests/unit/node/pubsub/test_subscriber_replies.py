@@ -167,7 +167,7 @@ def test_a_command_that_waits_for_a_lost_quorum_ends_with_its_connection():
     assert (client.take(), client.is_closed) == ([], True)
     cluster.heal()
     cluster.run(1_000)
-    assert not cluster["B"].services.subscriptions.barriers.queue
+    assert not cluster["B"].services.subscriptions.order.queue
 
 
 @any_node

@@ -390,7 +390,7 @@ def test_a_queued_long_pop_is_dropped_with_its_client():
     cluster.hosts["A"].post(ev.CLIENT_BYTES, cluster.client("A").id, _encode([b"RPUSH", b"big", *[b"x"] * 3_000]))
     client = cluster.client("A").send("BLMPOP 0 1 k LEFT COUNT 3000")
     leader = cluster["A"].services.leader
-    while not any(pending.session.id == 0 for pending in leader.wide):
+    while not any(pending.session.id == 0 for pending in leader.long_writes.queue):
         cluster.hosts["A"].turn()
     client.close()
     cluster.run(100)

@@ -9,7 +9,8 @@ from kvclient.cli.status import details
 from kvnode.log.space import UNLIMITED
 from kvnode.node import events as ev
 from kvnode.node.disk_health import COPIES_SHARE
-from kvnode.node.queues.receipts import HOLD_MS, SCAN_MS, WORKER_PATIENCE_MS
+from kvnode.node.queues.receipts import HOLD_MS, SCAN_MS
+from kvnode.node.sessions.deadlines import WORKER_PATIENCE_MS
 from tests.support.node.failovers import any_fault
 from tests.support.node.secured import log_in, secured
 from tests.support.small_cluster import Cluster, led_by

@@ -238,7 +238,7 @@ def test_keys_do_not_expire_during_a_long_transaction() -> None:
     cluster = with_a_key(30)
     cluster.hosts["A"].work_ms = 1
     client = cluster.client("A").send("MULTI", *["GET k"] * 200, "EXEC")
-    while cluster["A"].services.leader.large_write is None:
+    while cluster["A"].services.leader.long_writes.running is None:
         assert cluster._step()
     cluster.now_ms += 30
     cluster.run(100)

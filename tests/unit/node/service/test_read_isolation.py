@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from kvnode.node.disk_health import FREE_SPACE_STABLE_MS
-from kvnode.node.sessions.session import SLICE_COST
+from kvnode.node.turn import SLICE_COST
 from kvnode.raft import messages as m
 from kvnode.store.commands.keys.keys import RENAME_COPIES_BYTES_MAX
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE
@@ -124,7 +124,7 @@ def test_pipelined_local_reads_time_out_together_while_a_write_cannot_commit() -
     reader = connect(cluster, "READONLY")
     write_without_commit(cluster)
     reader.send(*["DBSIZE", "PING"] * 50)
-    cluster.run(cluster["A"].sessions.config.request_timeout_ms + 200)
+    cluster.run(cluster["A"].context.config.request_timeout_ms + 200)
     assert [str(reply).split()[0] for reply in reader.take()[::2]] == ["-CLUSTERDOWN"] * 50
 
 
@@ -312,7 +312,7 @@ def test_a_long_read_takes_no_snapshot_of_a_half_evaluated_command() -> None:
     reader = connect(cluster)
     cluster.client("A").send([b"HSET", b"h", *(b"%d" % number for number in range(20 * ARGUMENTS_PER_SLICE))])
     turn_until(cluster, lambda: len(cluster["A"].applier.keyspace))
-    assert cluster["A"].services.leader.large_write is not None
+    assert cluster["A"].services.leader.long_writes.running is not None
     reader.send("DEBUG DIGEST")
     cluster.run(20)
     assert reader.take() == [reader.ask("DEBUG DIGEST")]

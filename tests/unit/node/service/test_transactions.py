@@ -305,7 +305,7 @@ def test_key_bytes_count_toward_the_transaction_size_limit() -> None:
 def begin_long(client: Client, *commands: str) -> None:
     client.host.work_ms = 1
     client.send("MULTI", *commands, *["GET other"] * 200, "EXEC")
-    while client.host.up.services.leader.large_write is None:
+    while client.host.up.services.leader.long_writes.running is None:
         assert client.host.cluster._step()
 
 
@@ -317,7 +317,7 @@ def test_long_transaction_yields_to_other_clients_and_runs_once() -> None:
     other.send("PING", "GET n", "INCR n")
     while not other.replies:
         assert cluster._step()
-    assert cluster["A"].services.leader.large_write is not None
+    assert cluster["A"].services.leader.long_writes.running is not None
     cluster.run(50)
     assert (client.take()[-1][0], other.take()) == (1, [b"PONG", b"1", 2])
 
@@ -337,7 +337,7 @@ def test_rollback_of_a_long_transaction_with_a_flush_keeps_earlier_commits() -> 
     assert cluster["A"].raft.commit_seq == 1
     while cluster["A"].raft.commit_seq == 1:
         assert cluster._step()
-    assert cluster["A"].services.leader.large_write is not None
+    assert cluster["A"].services.leader.long_writes.running is not None
     cluster.partition("A")
     cluster.settle()
     client.close()

@@ -52,7 +52,7 @@ def test_hello_authenticates_and_changes_nothing_if_it_fails():
     client = secured().client("A")
     assert client.ask("HELLO 3").startswith("-NOAUTH HELLO must be called with the client already authenticated")
     assert pipeline(client, "HELLO 3 AUTH admin wrong SETNAME x", "AUTH default x") == [WRONG, WRONG]
-    assert (session_of(client).protocol, session_of(client).name) == (2, b"")
+    assert (session_of(client).protocol, session_of(client).info.name) == (2, b"")
     assert client.ask("HELLO 3 AUTH admin admin-pw SETNAME x")[b"proto"] == 3
     assert b" user=admin " in client.ask("CLIENT INFO")
 
@@ -71,7 +71,7 @@ def test_each_command_of_a_pipeline_has_the_user_that_precedes_it(id):
     client = cluster.client(id)
     replies = pipeline(client, as_admin, "INCR n", as_confined, "INCR n", as_admin, "INCR n", "RESET", "INCR n")
     assert codes(replies[1::2]) == [1, "-NOPERM", 2, "-NOAUTH"]
-    assert session_of(client).queued_bytes == 0
+    assert session_of(client).input.queued_bytes == 0
 
 
 @at_any_node
@@ -92,7 +92,7 @@ def test_a_script_that_is_retried_keeps_the_user_that_sent_it():
     cluster.stop_disk("A", "B", "C")
     script = [b"EVAL", b"redis.call('INCR', 'app:n') return redis.pcall('GET', 'secret')", b"0"]
     assert pipeline(client, script, "AUTH admin admin-pw") == []
-    assert session_of(client).username == b"confined"
+    assert session_of(client).login.username == b"confined"
     cluster.start_disk("A", "B", "C")
     cluster.run(100)
     assert codes(client.take()) == ["-ERR", b"OK"]
@@ -127,7 +127,7 @@ def test_a_long_pipeline_of_denied_commands_is_answered_in_order():
     client = log_in(secured(), "A", "confined")
     replies = pipeline(client, *["GET secret", "INCR app:n"] * 2_500)
     assert (set(codes(replies[::2])), replies[1::2]) == ({"-NOPERM"}, list(range(1, 2_501)))
-    assert session_of(client).queued_bytes == 0
+    assert session_of(client).input.queued_bytes == 0
     assert "cmdstat_get:calls=0,usec=0,usec_per_call=0.00,rejected_calls=2500" in client.ask("INFO all").decode()
 
 
@@ -155,7 +155,7 @@ def test_a_large_pipeline_may_follow_auth(id):
     client.send_bytes(LARGE_SET[50_000:] + b"STRLEN k\r\n")
     cluster.settle()
     assert client.take() == [b"OK", b"OK", 100_000]
-    assert not session_of(client).is_paused
+    assert not session_of(client).input.is_paused
 
 
 def test_a_connection_must_authenticate_in_time():
@@ -176,7 +176,7 @@ def test_failures_slow_down_further_attempts_from_the_address(id):
     right.send_bytes(LARGE_SET)
     cluster.settle()
     assert [each.replies for each in (*guessers, right)] == [[WRONG]] * BURST + [[]] * 6
-    assert session_of(right).is_paused
+    assert session_of(right).input.is_paused
     assert log_in(cluster, id, "confined").ask("PING") == b"PONG"
     cluster.run(4 * INTERVAL_MS)
     assert not right.replies

@@ -346,7 +346,7 @@ def test_the_leader_stops_building_replies_that_it_cannot_send(cluster):
     for _ in range(60):
         clients.append(cluster.client("A").send("MULTI", "GET large", "EXEC"))
         cluster.settle()
-    assert sum(each.pending_bytes for each in cluster["A"].sessions.all()) < LIMIT // 2
+    assert sum(each.output.pending_bytes for each in cluster["A"].sessions.all()) < LIMIT // 2
     assert cluster.client("A").ask("PING") == b"PONG"
     cluster.heal()
     cluster.run(500)

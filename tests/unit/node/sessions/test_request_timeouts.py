@@ -308,12 +308,12 @@ def test_pipelining_client_does_not_prevent_shutdown() -> None:
     cluster.settle()
     host.post(ev.SHUTDOWN)
     cluster.run(250)  # The node stops reading from the client while its replies are still pending.
-    assert host.up.sessions.clients[client.id].is_paused
+    assert host.up.sessions.clients[client.id].input.is_paused
     cluster.start_disk("B", "C")
     cluster.run(300)
     assert client.take() == [1, 2]
     assert host.up.is_drained
-    assert host.up.sessions.clients[client.id].is_paused
+    assert host.up.sessions.clients[client.id].input.is_paused
 
 
 def test_client_reply_skip_also_suppresses_a_timeout_error() -> None:

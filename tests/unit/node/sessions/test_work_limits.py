@@ -64,7 +64,7 @@ def test_a_limit_is_named_and_can_be_raised_for_an_open_connection(setting: str,
     for id in "ABC":
         assert cluster.client(id).ask(f"CONFIG SET {setting} {high}") == b"OK"
     assert not isinstance(last_reply(client, requests), str)
-    counts = {id: cluster[id].sessions.stats.errors.limits for id in "ABC"}
+    counts = {id: cluster[id].context.stats.errors.limits for id in "ABC"}
     assert [(id, name, n) for id in counts for name, n in counts[id].items() if n] == [(node, setting, 1)]
 
 
@@ -85,7 +85,7 @@ def test_a_limit_that_fails_a_call_of_a_script_is_counted_but_a_value_that_quote
     client.ask([b"SET", b"k", VALUE])
     error = client.ask([b"EVAL", b"return redis.call('MGET', 'k', 'k', 'k')", b"0"])
     client.ask([b"EVAL", b"return {ARGV[1]}", b"0", b"\r\n" + error.encode()])
-    assert cluster["A"].sessions.stats.errors.limits["output_bytes_max"] == 1
+    assert cluster["A"].context.stats.errors.limits["output_bytes_max"] == 1
 
 
 def test_empty_elements_count_toward_the_size_of_a_transaction() -> None:

@@ -17,6 +17,7 @@ from kvnode.store.types.strings import IN_PLACE_BYTES
 from tests.support.comparison import compare_short_commands
 from tests.support.key_space import content
 from tests.support.leader import answer
+from tests.support.store.hosts import new_evaluation
 
 EDGES = [0, 1, 2, IN_PLACE_BYTES - 1, IN_PLACE_BYTES, IN_PLACE_BYTES + 1, 64 * 1024 + 1]
 RUN = st.tuples(st.sampled_from([b"\0", b"\xff", b"\x12"]), st.sampled_from(EDGES))
@@ -34,7 +35,7 @@ def ask(evaluation: Evaluation, *args: bytes | int) -> object:
 
 
 def store_of(value: bytes, *, is_edited: bool) -> Evaluation:
-    evaluation = Evaluation(KeySpace())
+    evaluation = new_evaluation(KeySpace())
     evaluation.set(b"k", value[:-1] if is_edited else value)
     if is_edited and value:
         evaluation.apply(("APPEND", b"k", value[-1:]))
@@ -78,7 +79,7 @@ def test_setbit_matches_the_model(value: bytes, is_edited: bool, steps: list[tup
 
 @given(st.lists(VALUE, min_size=1, max_size=3), st.sampled_from([b"AND", b"OR", b"XOR", b"NOT"]))
 def test_bitop_matches_the_model(values: list[bytes], operation: bytes) -> None:
-    evaluation = Evaluation(KeySpace())
+    evaluation = new_evaluation(KeySpace())
     keys = [b"%d" % number for number in range(len(values))]
     for key, value in zip(keys, values, strict=True):
         evaluation.set(key, value)
@@ -97,7 +98,7 @@ def test_bitop_matches_the_model(values: list[bytes], operation: bytes) -> None:
 
 
 def test_a_value_is_created_and_grows_as_one_change() -> None:
-    evaluation = Evaluation(KeySpace())
+    evaluation = new_evaluation(KeySpace())
     assert ask(evaluation, b"SETBIT", b"a", 8, 0) == 0
     assert ask(evaluation, b"BITFIELD", b"b", b"SET", b"u8", 4, 255, b"INCRBY", b"i4", b"#2", 1) == [0, 0]
     assert ask(evaluation, b"BITFIELD", b"c", b"OVERFLOW", b"FAIL", b"SET", b"u8", 8, 256) == [None]
@@ -109,7 +110,7 @@ def test_a_value_is_created_and_grows_as_one_change() -> None:
 
 
 def test_limits() -> None:
-    evaluation = Evaluation(KeySpace(Limits(value_bytes_max=BITOP_BYTES_MAX)))
+    evaluation = new_evaluation(KeySpace(Limits(value_bytes_max=BITOP_BYTES_MAX)))
     last = 8 * BITOP_BYTES_MAX
     too_long = f"-ERR value is too long ({BITOP_BYTES_MAX + 1} bytes, the limit is {BITOP_BYTES_MAX}: value_bytes_max)"
     assert ask(evaluation, b"SETBIT", b"k", last, 0) == too_long
@@ -130,7 +131,7 @@ def test_limits() -> None:
 
 
 def test_the_highest_allowed_bit_offset() -> None:
-    evaluation = Evaluation(KeySpace())
+    evaluation = new_evaluation(KeySpace())
     size = DEFAULT_LIMITS.value_bytes_max
     assert ask(evaluation, b"SETBIT", b"k", 8 * size - 1, 1) == 0
     assert ask(evaluation, b"BITPOS", b"k", 1) == 8 * size - 1

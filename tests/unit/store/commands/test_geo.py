@@ -110,7 +110,7 @@ def test_scripts_get_nested_replies():
 
 def test_geo_and_hyperloglog_writes_need_cluster_version_3():
     leader = Leader(version=2)
-    leader.evaluation.why_not_version = lambda version: f"needs {version}"
+    leader.evaluation.host.why_not_version = lambda version: f"needs {version}"
     short = ("GEOADD k 1 1 a", f"GEOSEARCHSTORE d k {WORLD}", "PFADD k a", "PFMERGE k")
     for request in (*map(str.split, short), ("GEOADD", "k", *places(1_000))):
         assert leader.ask(*request).startswith("-CLUSTERDOWN needs 3")

@@ -13,7 +13,6 @@ from hypothesis import strategies as st
 from kvnode.reply import CommandError, Pairs, Reply
 from kvnode.store.command_table import resolve
 from kvnode.store.digest import digest
-from kvnode.store.evaluation import Evaluation
 from kvnode.store.journal import OPEN
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
@@ -23,6 +22,7 @@ from kvnode.store.view import View
 from tests.support import forms
 from tests.support.key_space import committed_content, content
 from tests.support.leader import Leader, drain
+from tests.support.store.hosts import new_evaluation
 from tests.support.store.modeling import LIMITS, NUMBERS, Node, is_int64, request, request_on
 
 MANY = {b"%d" % number: b"v%d" % number for number in range(5 * SPREAD_MIN)}
@@ -205,7 +205,7 @@ def test_replies_and_committed_state_match_the_model(steps: list) -> None:
 
 
 def test_effects_hold_only_written_and_deleted_fields() -> None:
-    evaluation = Evaluation(KeySpace(LIMITS))
+    evaluation = new_evaluation(KeySpace(LIMITS))
     for request_ in (
         "HSET h a 1 b 1 a 2",
         "HSETNX h a 3",
@@ -231,8 +231,8 @@ def test_effects_hold_only_written_and_deleted_fields() -> None:
 
 @pytest.mark.parametrize("name", ["HSET h a 1", "HSETNX h a 1", "HINCRBY h a 1", "HINCRBYFLOAT h a 1"])
 def test_hash_writes_are_refused_until_all_members_support_them(name: str) -> None:
-    evaluation = Evaluation(KeySpace())
-    evaluation.why_not_version = lambda version: "node B is of version 0.1.0"
+    evaluation = new_evaluation(KeySpace())
+    evaluation.host.why_not_version = lambda version: "node B is of version 0.1.0"
     text = "CLUSTERDOWN node B is of version 0.1.0; the command was not applied"
     assert refusal(evaluation, *name.encode().split()) == text
     assert not evaluation.effects
@@ -279,7 +279,7 @@ def test_a_large_hash_is_read_in_slices_as_of_one_moment(name: bytes) -> None:
 
 
 def test_wide_hash_requests_run_in_slices() -> None:
-    evaluation = Evaluation(KeySpace())
+    evaluation = new_evaluation(KeySpace())
 
     def run(*args: bytes) -> Reply:
         command = resolve(list(args))
@@ -307,7 +307,7 @@ def test_replies_have_a_size_limit(name: bytes, fields: dict[bytes, bytes]) -> N
 @given(st.sets(st.sampled_from(list(MANY)), max_size=20), st.integers(300, 3_000), st.booleans())
 def test_a_scan_returns_every_field_that_exists_throughout(gone: set[bytes], count: int, moves: bool) -> None:
     """Uncommitted writes add and delete thousands of other fields meanwhile, and the scan moves to another node."""
-    node = Node(Evaluation(KeySpace()), KeySpace())
+    node = Node(new_evaluation(KeySpace()), KeySpace())
     node.run(b"HSET", b"h", *words(MANY))
     node.log()
     node.apply_one()
@@ -330,7 +330,7 @@ def test_a_scan_returns_every_field_that_exists_throughout(gone: set[bytes], cou
 
 
 def test_a_scan_reports_the_uncommitted_changes_that_it_saw() -> None:
-    node = Node(Evaluation(KeySpace()), KeySpace())
+    node = Node(new_evaluation(KeySpace()), KeySpace())
     node.run(b"HSET", b"h", *words(MANY))
     node.log()
     node.apply_one()
@@ -395,7 +395,7 @@ def test_random_fields(fields: dict[bytes, bytes]) -> None:
 
 @pytest.mark.parametrize("args", [(), (b"-3", b"WITHVALUES"), (b"3000",)])
 def test_random_fields_report_the_uncommitted_record_that_they_saw(args: tuple[bytes, ...]) -> None:
-    evaluation = Evaluation(KeySpace())
+    evaluation = new_evaluation(KeySpace())
     evaluate(evaluation, b"HSET", b"h", *words(MANY))
     evaluation.mark_logged(1)
     for seen in (1, 0):

@@ -318,7 +318,7 @@ def test_key_commands_are_refused_until_all_members_support_their_effects(reques
     leader.ask("PEXPIREAT", "goes", "100")
     leader.commit()
     leader.keyspace.version = 0
-    leader.evaluation.why_not_version = lambda version: "B is of an older version"
+    leader.evaluation.host.why_not_version = lambda version: "B is of an older version"
     words = [leader.ask("DUMP", word[1:]) if word[0] == "$" else word for word in request_.split()]
     assert leader.ask(*words).startswith("-CLUSTERDOWN B is of an older version")
     assert leader.ask("RENAME", "s", "x") == b"OK"

@@ -143,7 +143,7 @@ def test_a_write_ends_before_it_reaches_its_time_limit():
     leader.ask("XGROUP", "SETID", "s", "g", 0)
     ticks = count()
     leader.keyspace.limits.transaction_time_max_ms = 2_000
-    leader.evaluation.stopwatch = lambda: next(ticks) / 10
+    leader.evaluation.host.stopwatch = lambda: next(ticks) / 10
     for id_ in ">0":
         found = read(leader, f"XREADGROUP GROUP g c STREAMS s {id_}")["s"]
         assert 0 < len(found) < len(IDS)

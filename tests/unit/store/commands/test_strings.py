@@ -20,6 +20,7 @@ from kvnode.store.types.strings import IN_PLACE_BYTES
 from tests.support.comparison import compare_short_commands
 from tests.support.key_space import content
 from tests.support.leader import answer
+from tests.support.store.hosts import new_evaluation
 
 
 def run(evaluation: Evaluation, request: str) -> Reply:
@@ -62,7 +63,7 @@ def run(evaluation: Evaluation, request: str) -> Reply:
     ],
 )
 def test_a_refusal_changes_nothing(request_: str, text: str) -> None:
-    evaluation = Evaluation(KeySpace(Limits(key_bytes_max=3, value_bytes_max=7)))
+    evaluation = new_evaluation(KeySpace(Limits(key_bytes_max=3, value_bytes_max=7)))
     evaluation.set(b"old", b"x2345")
     evaluation.mark_logged(1)
     with pytest.raises(CommandError) as error:
@@ -72,13 +73,13 @@ def test_a_refusal_changes_nothing(request_: str, text: str) -> None:
 
 
 def test_an_option_of_set_may_be_a_value() -> None:
-    evaluation = Evaluation(KeySpace())
+    evaluation = new_evaluation(KeySpace())
     run(evaluation, "SET EX NX")
     assert run(evaluation, "GET EX") == b"NX"
 
 
 def test_mget_has_a_reply_limit() -> None:
-    evaluation = Evaluation(KeySpace(Limits(reply_bytes_max=7)))
+    evaluation = new_evaluation(KeySpace(Limits(reply_bytes_max=7)))
     run(evaluation, "SET a 1234")
     assert run(evaluation, "MGET a b") == [b"1234", None]
     with pytest.raises(CommandError, match=r"reply is too long \(8 bytes, the limit is 7\); raise output_bytes_max"):
@@ -86,7 +87,7 @@ def test_mget_has_a_reply_limit() -> None:
 
 
 def test_flush_modes() -> None:
-    evaluation = Evaluation(KeySpace())
+    evaluation = new_evaluation(KeySpace())
     for request in ("FLUSHALL", "flushdb async", "FLUSHALL SYNC"):
         run(evaluation, "SET a 1")
         run(evaluation, request)
@@ -137,7 +138,7 @@ def test_string_commands_set_values_and_expiry_times(
     request_: str, reply: Reply, value: bytes | None, expiry: int
 ) -> None:
     """The key `old` has the value x and expires at 5000. The current time is 1000."""
-    evaluation = Evaluation(KeySpace())
+    evaluation = new_evaluation(KeySpace())
     evaluation.keyspace.now_ms = 1_000
     evaluation.set(b"old", b"x")
     evaluation.apply(("EXPIREAT", b"old", 5_000))
@@ -150,7 +151,7 @@ def test_string_commands_set_values_and_expiry_times(
 
 
 def test_a_command_without_changes_is_not_logged() -> None:
-    evaluation = Evaluation(KeySpace())
+    evaluation = new_evaluation(KeySpace())
     run(evaluation, "SET k 10")
     run(evaluation, "SET short-lived x PXAT 10")
     evaluation.mark_logged(1)
@@ -168,10 +169,10 @@ def test_a_command_without_changes_is_not_logged() -> None:
 
 
 def test_new_effects_are_refused_until_all_members_support_them() -> None:
-    evaluation = Evaluation(KeySpace())
+    evaluation = new_evaluation(KeySpace())
     run(evaluation, "SET k v")
     evaluation.mark_logged(1)
-    evaluation.why_not_version = lambda version: "C has not reported its version"
+    evaluation.host.why_not_version = lambda version: "C has not reported its version"
     for request in (
         "SET k w EX 1",
         "SETEX k 1 w",
@@ -188,7 +189,7 @@ def test_new_effects_are_refused_until_all_members_support_them() -> None:
 def test_a_wide_msetnx_creates_all_keys_or_none() -> None:
     words = [word for number in range(3_000) for word in (b"%d" % number, b"v")]
     command = resolve([b"MSETNX", *words])
-    evaluation = Evaluation(KeySpace())
+    evaluation = new_evaluation(KeySpace())
 
     def in_slices() -> Reply:
         assert command.is_wide([b"MSETNX", *words])
@@ -224,7 +225,7 @@ PARTS = st.lists(
 def test_append_and_setrange_match_the_model_at_every_size(
     start: bytes, parts: list[tuple], first: int, last: int
 ) -> None:
-    evaluation, follower = Evaluation(KeySpace()), KeySpace()
+    evaluation, follower = new_evaluation(KeySpace()), KeySpace()
     evaluation.set(b"k", start)
     follower.apply(evaluation.mark_logged(1))
     evaluation.journal.commit(1)
@@ -248,7 +249,7 @@ def test_append_and_setrange_match_the_model_at_every_size(
 
 
 def test_accessing_part_of_a_string_does_not_copy_it() -> None:
-    evaluation = Evaluation(KeySpace())
+    evaluation = new_evaluation(KeySpace())
     evaluation.set(b"k", bytes(LONG_BYTES))
     run(evaluation, "APPEND k x")
     evaluation.mark_logged(1)
@@ -281,7 +282,7 @@ def test_accessing_part_of_a_string_does_not_copy_it() -> None:
 
 @given(st.text("abc", max_size=9), st.text("abc", max_size=9))
 def test_lcs_returns_a_longest_common_subsequence(one: str, other: str) -> None:
-    evaluation = Evaluation(KeySpace())
+    evaluation = new_evaluation(KeySpace())
     answer(evaluation, b"MSET", b"a", one.encode(), b"b", other.encode())
 
     @cache
@@ -299,13 +300,13 @@ def test_lcs_returns_a_longest_common_subsequence(one: str, other: str) -> None:
 
 
 def test_lcs_accepts_any_number_of_repeated_options() -> None:
-    evaluation = Evaluation(KeySpace())
+    evaluation = new_evaluation(KeySpace())
     run(evaluation, "MSET a abc b xbc")
     assert run(evaluation, "LCS a b" + " LEN" * 100) == 2
 
 
 def test_lcs_has_a_limit() -> None:
-    evaluation = Evaluation(KeySpace())
+    evaluation = new_evaluation(KeySpace())
     answer(evaluation, b"MSET", b"a", b"ab" * 2_048, b"b", b"ba" * 2_048)
     assert run(evaluation, "LCS a b LEN") == 4_095
     run(evaluation, "APPEND b x")
@@ -405,6 +406,6 @@ def test_lcs_chooses_the_same_subsequence_as_redis(live_redis) -> None:
 
 def test_a_string_that_is_padded_with_megabytes_is_read_whole() -> None:
     size = 8 * 1024 * 1024
-    evaluation = Evaluation(KeySpace())
+    evaluation = new_evaluation(KeySpace())
     evaluation.apply(("SETRANGE", b"k", size, b"end"))
     assert evaluation.get(b"k") == bytes(size) + b"end"

@@ -33,7 +33,7 @@ def test_the_journal_holds_nothing_for_a_flush_of_nothing(leader):
 def test_a_slow_rollback_takes_several_turns(leader):
     for number in range(200):
         leader.ask("RPUSH", "l", number)
-    leader.evaluation.stopwatch = count().__next__
+    leader.evaluation.host.stopwatch = count().__next__
     leader.evaluation.roll_back()
     assert leader.evaluation.undo_some(20_000)
     leader.roll_back()

@@ -1,0 +1,154 @@
+"""When a request times out. Only this module moves a deadline.
+
+A command gets `request_timeout_ms` from the moment that it passes the gate (`for_input`). A retry keeps the deadline,
+and a forwarded request takes the remaining time along. The timeout is for a cluster that cannot serve, so the time
+counts only while no progress is visible:
+
+    The command waits for                                     Does the time count?          Method
+    a leader, a quorum, a disk or a cluster version           Yes
+    its own slices as a long read; AUTH throttling            Yes
+    parsing, or an earlier AUTH of its connection             No, it has not begun          for_input
+    one long script, write, rollback or record                No                            extend
+    its turn on a busy node                                   No                            keep_waiting
+    memory at the leader, or room in the forwarding window    Since others last advanced    keep_waiting
+    earlier large reads, or memory for one                    Since their queue advanced    wait_in_queue
+    earlier commands of its pipeline                          Not while those succeed       on_progress
+    the end of CLIENT PAUSE                                   Only if `is_cut_off`          wait_for_pause
+    its client to read replies                                No                            renew
+    a blocking command, CHANGES BLOCK or SAVE's checkpoint    No, nor for those behind it   renew
+    a leader, as a subscription                               No, for most clients          wait_to_subscribe
+    replicas, as WAIT                                         Not before its own timeout    allow_until
+    the outcome of a blocking pop that may be logged          No                            awaits_outcome
+
+Two rules change the time itself: a queue's worker gets more (`on_job`), and uploads that hold up others while there is
+no leader get no more (`expire`). A node that is shutting down stops waiting for turns, queues and pipelines.
+
+The queue that holds a command checks its deadline in each sweep. A write that was logged or forwarded then gets
+-UNKNOWN, and any other command is refused as not applied (sessions.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from kvnode.node.context import NodeContext
+from kvnode.node.sessions.session import Attempt, ClientSession, PendingReply, RemoteSession, Session
+from kvnode.store.command_table import try_resolve
+
+WORKER_PATIENCE_MS: Final = 120_000.0
+"""With `close_when_unavailable`, the commands of a connection that has received a job wait this much longer. An RQ
+worker exits if its connection closes while it has a job."""
+
+
+class Deadlines:
+    def __init__(
+        self, node: NodeContext, sessions: Callable[[], Iterable[Session]], cut_short: Callable[[RemoteSession], None]
+    ) -> None:
+        self.had_leader_ms = node.turn.now_ms  # when this node last led, or could get records from the leader
+        self.extended_ms = 0.0  # the total of `extend`
+        self._config, self._turn, self._raft = node.config, node.turn, node.raft
+        self._all_sessions = sessions
+        self._cut_short = cut_short
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether this node has been without a leader for so long that its clients should try another node."""
+        return self._turn.now_ms - self.had_leader_ms > self._config.request_timeout_ms
+
+    def from_now(self) -> float:
+        return self._turn.now_ms + self._config.request_timeout_ms
+
+    def for_input(self, session: Session) -> float:
+        return self.from_now() + session.timeouts.patience_ms
+
+    def on_job(self, session: Session) -> None:
+        if session.output.closes_when_unavailable and not session.wants_errors:
+            session.timeouts.patience_ms = WORKER_PATIENCE_MS
+
+    def extend(self, ms: float) -> None:
+        """Give all requests `ms` more time, which they have spent waiting for one long command (node/long_turns.py)."""
+        self.extended_ms += ms
+        latest_ms = self.from_now()  # A request may have arrived during that time.
+        self.had_leader_ms = min(self.had_leader_ms + ms, self._turn.now_ms)
+        for session in self._all_sessions():
+            for batch in session.batches + session.input.unchecked:
+                batch.deadline_ms = max(batch.deadline_ms, min(batch.deadline_ms + ms, latest_ms))
+            for pending in session.pending_replies:
+                pending.deadline_ms = max(pending.deadline_ms, min(pending.deadline_ms + ms, latest_ms))
+
+    def keep_waiting(self, session: Session, deadline_ms: float) -> None:
+        """Keep a session's commands from timing out before `deadline_ms`, because others are being served first.
+
+        Only the client's node can move a deadline, so a forwarded request that runs short of time returns to it."""
+        now_ms, timeout_ms = self._turn.now_ms, self._config.request_timeout_ms
+        if isinstance(session, ClientSession) and not self._raft.is_shutting_down:
+            _postpone(session, min(deadline_ms, now_ms + timeout_ms))
+        elif isinstance(session, RemoteSession) and session.batches[0].deadline_ms < now_ms + timeout_ms / 2:
+            self._cut_short(session)
+
+    def wait_in_queue(self, pending: PendingReply, advanced_ms: float) -> None:
+        if pending.is_waiting and not pending.session.may_have_left and not self._raft.is_shutting_down:
+            _postpone(pending.session, advanced_ms + self._config.request_timeout_ms, pending)
+
+    def on_progress(self, session: Session) -> None:
+        """Keep a pipeline from timing out while its commands succeed. A forwarded one returns, as in `keep_waiting`."""
+        now_ms, timeout_ms = self._turn.now_ms, self._config.request_timeout_ms
+        if not 0 < session.batches[0].deadline_ms - now_ms < timeout_ms / 2 or self._raft.is_shutting_down:
+            return
+        if isinstance(session, RemoteSession):
+            if session.done:
+                session.batches.clear()
+        elif now_ms > session.timeouts.failed_ms + timeout_ms:
+            self.renew(session)
+
+    def wait_for_pause(self, session: Session) -> None:
+        _postpone(session, self.for_input(session))
+
+    def renew(self, session: Session, pending: PendingReply | None = None) -> None:
+        _postpone(session, self.from_now(), pending)
+
+    def wait_to_subscribe(self, session: Session) -> bool:
+        """Return whether a subscription waits for a leader without a time limit."""
+        if (
+            session.output.closes_when_unavailable
+            or session.wants_errors
+            or session.is_ending
+            or self._raft.is_shutting_down
+        ):
+            return False
+        self.renew(session)
+        return True
+
+    def allow_until(self, pending: PendingReply, end_ms: float) -> None:
+        pending.deadline_ms = max(pending.deadline_ms, end_ms)
+
+    def expire(self, session: Session) -> None:
+        for batch in session.batches:
+            batch.deadline_ms = min(batch.deadline_ms, self._turn.now_ms)
+
+    def awaits_outcome(self, pending: PendingReply) -> bool:
+        """Whether commands that were logged or forwarded keep waiting for their outcome after their deadline.
+
+        Safety: A blocking pop does, because its element would be lost if it committed after the client had left. The
+        leader leaves the decision about a forwarded one to the client's node."""
+        session = pending.session
+        if self._raft.is_shutting_down or not pending.is_logged or not pending.is_waiting:
+            return False
+        if isinstance(session, Attempt):
+            return session.awaits_outcome and not session.may_have_left
+        spec = try_resolve(pending.commands[0]) if len(pending.commands) == 1 else None
+        is_blocking = spec is not None and spec.blocks is not None
+        return isinstance(session, RemoteSession) and session.logs_outcome and is_blocking
+
+
+def _postpone(session: Session, deadline_ms: float, pending: PendingReply | None = None) -> None:
+    """Give the commands that have not started, and those of `pending`, at least until `deadline_ms`."""
+    earliest_ms = deadline_ms
+    if pending is not None and pending.deadline_ms < deadline_ms:
+        earliest_ms, pending.deadline_ms = pending.deadline_ms, deadline_ms
+    for batch in session.batches:
+        earliest_ms = min(earliest_ms, batch.deadline_ms)
+        batch.deadline_ms = max(batch.deadline_ms, deadline_ms)
+    if earliest_ms < deadline_ms:  # Both may be infinite.
+        session.timeouts.postponed_ms += deadline_ms - earliest_ms

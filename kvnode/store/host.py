@@ -1,0 +1,30 @@
+"""What the evaluation of commands needs from the node around it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final, NoReturn
+
+from kvnode.invariant import InvariantError
+
+
+@dataclass
+class EvaluationHost:
+    """Safety: No field has a default, so that no check can be left out by accident."""
+
+    why_not_version: Callable[[int], str]  # why entries of this cluster version cannot be logged yet, or ""
+    admit_events: Callable[[int], bool]  # whether the disk has space for notifications of this size
+    check_script_call: Callable[[Any, list[bytes]], None]  # gets a spec and a request; raises CommandError to deny it
+    count_subscribers: Callable[[bytes, bool], int]  # of a channel, or of a shard channel
+    stopwatch: Callable[[], float]  # returns seconds, and decides when long work yields
+    pulse: Callable[[], None]  # keeps heartbeats going during work that cannot yield
+    scripts: Any  # the `Scripts` of scripting/, which the store does not import
+
+
+def _fail(*arguments: object) -> NoReturn:
+    raise InvariantError("a command was evaluated without a node")
+
+
+REPLAY: Final = EvaluationHost(_fail, _fail, _fail, _fail, stopwatch=float, pulse=lambda: None, scripts=None)
+"""The host while the log is replayed, which applies effects but evaluates no command."""

@@ -1,0 +1,28 @@
+"""Lets a store evaluate commands without a node."""
+
+from kvnode.scripting.host import ScriptHost
+from kvnode.store import running
+from kvnode.store.evaluation import Evaluation
+from kvnode.store.host import EvaluationHost
+
+
+class OpenScriptHost(ScriptHost):
+    def may_call(self, command):
+        return True
+
+    def may_use_all_keys(self, command):
+        return True
+
+
+def new_evaluation(keyspace):
+    """Return an evaluation whose host allows everything, and whose time stands still."""
+    host = EvaluationHost(
+        why_not_version=lambda version: "",
+        admit_events=lambda size: True,
+        check_script_call=lambda spec, command: None,
+        count_subscribers=lambda channel, is_shard: 0,
+        stopwatch=float,
+        pulse=lambda: None,
+        scripts=None,
+    )
+    return Evaluation(keyspace, host, running.run, running.grows)
