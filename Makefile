@@ -125,9 +125,10 @@ test: $(READY)   ## lint, types, the deterministic tests and the smoke tests; ne
 	@$(IN_ORDER) lint types test-unit test-smoke
 	@echo "Passed. tests/README.md describes the longer suites."
 
-lint: $(READY)   ## ruff
+lint: $(READY)   ## ruff, and the import rules in .importlinter
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
+	$(BIN)/lint-imports --no-cache --no-logo
 
 types: $(READY)  ## mypy --strict
 	$(BIN)/mypy

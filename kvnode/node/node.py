@@ -73,17 +73,9 @@ def _recover_raft(config: Config, recovered: Recovered, applier: Applier, random
 
 
 class Node:
-    """Builds the parts of a node around Raft and the keyspace, and routes events to them. They share `current_turn`.
+    """Builds the parts of a node around Raft and the keyspace, and routes events to them.
 
-    sessions/     `sessions`, `clients`  client connections and their queued commands
-    peers/        `peers`                the connections to the other members
-    cluster/      `cluster`              the members, cluster time, the cluster version and voter admission
-    disk/         `storage`, `disk`      Raft's disk writes, and a full or stalled disk
-    repair/       `repair`               corruption and divergence
-    checkpoints/  `checkpoints`          checkpoints and log compaction
-    monitoring/   `status`, `reporter`   INFO and the status reports
-    service/      `services`             runs commands, with commands/, feed/, forwarding/, pubsub/ and tracking/
-    """
+    docs/internals/ARCHITECTURE.md lists the parts, and .importlinter has their order."""
 
     clients: Clients
     services: Services

@@ -1,7 +1,4 @@
-"""Check the import rules, and that the command table and the manual name only things that exist.
-
-Imports that only the type checker sees count too.
-"""
+"""Check the rules that .importlinter cannot express, and that the manual names only things that exist."""
 
 from __future__ import annotations
 
@@ -10,7 +7,6 @@ import importlib
 import pkgutil
 import re
 from collections.abc import Iterable, Iterator
-from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
 import click
@@ -20,7 +16,9 @@ import kvnode
 from kvclient.cli.commands import main as kvclient_main
 from kvclient.requests import READS
 from kvnode.cli import main as kvnode_main
+from kvnode.net.requests import Requests
 from kvnode.node.commands.table import COMMANDS
+from kvnode.node.sessions.session import ClientSession
 from kvnode.reply import CommandError
 from kvnode.store.execution.spec import CommandSpec, Kind
 
@@ -32,143 +30,37 @@ MANUAL = [
     *sorted((ROOT / "docs").rglob("*.md")),
 ]
 
-# An import must point to a lower rank, or stay within its own package. Equal ranks know nothing of each other.
-RANKS = {
-    "__main__": 9,
-    "cli": 8,
-    "local": 7,
-    "admin": 6,
-    "runtime": 5,
-    "node": 4,
-    "config": 1,
-    "access": 2,
-    "net": 1,
-    "raft": 1,
-    "scripting": 1,
-    "log": 1,
-    "store": 1,
-    "invariant": 0,
-    "latencies": 0,
-    "log_events": 0,
-    "membership": -1,
-    "packing": 0,
-    "record_head": 0,
-    "reply": 0,
-    "versions": 0,
-    "__init__": 0,
-}
-ASYNC_AND_SOCKETS = {"asyncio", "uvloop", "socket", "socketserver", "selectors", "select", "ssl"}
-THREADS_AND_CLOCKS = {"threading", "_thread", "concurrent", "multiprocessing", "subprocess", "signal", "time"}
-# The log may use threads and clocks, because its writer is a thread and it times each fsync.
-FORBIDDEN = {
-    "node": ASYNC_AND_SOCKETS | THREADS_AND_CLOCKS,
-    "access": ASYNC_AND_SOCKETS | THREADS_AND_CLOCKS,
-    "net": ASYNC_AND_SOCKETS | THREADS_AND_CLOCKS,
-    "raft": ASYNC_AND_SOCKETS | THREADS_AND_CLOCKS,
-    "store": ASYNC_AND_SOCKETS | THREADS_AND_CLOCKS,
-    "scripting": ASYNC_AND_SOCKETS | THREADS_AND_CLOCKS,
-    "log": ASYNC_AND_SOCKETS,
-}
+
+def files_with(pattern: str, *folders: str) -> set[str]:
+    paths = [path for folder in folders for path in (ROOT / folder).rglob("*.py")]
+    return {str(path.relative_to(ROOT)) for path in paths if re.search(pattern, path.read_text(encoding="utf-8"))}
 
 
-def imports(source: str) -> Iterator[str]:
-    """Yield the full name of everything that is imported anywhere in `source`."""
-    for statement in ast.walk(ast.parse(source)):
-        if isinstance(statement, ast.Import):
-            yield from (alias.name for alias in statement.names)
-        elif isinstance(statement, ast.ImportFrom):
-            assert statement.level == 0, "imports are absolute here"
-            yield from (f"{statement.module}.{alias.name}" for alias in statement.names)
-        elif isinstance(statement, ast.Call):
-            name = ast.unparse(statement.func)
-            is_redirect = ast.unparse(statement).startswith("import_module(MOVED[")  # See kvclient/moved_modules.py.
-            is_command = ast.unparse(statement).startswith("import_module(f'kvnode.cli.")  # See kvnode/cli/__init__.py.
-            assert is_redirect or is_command or not name.endswith(("__import__", "import_module")), (
-                "a dynamic import cannot be checked"
-            )
+def test_only_known_modules_import_dynamically() -> None:
+    found = files_with(r"(__import__|import_module)\(", "kvnode", "kvclient")
+    assert found == {"kvnode/cli/__init__.py", "kvclient/moved_modules.py"}
 
 
-def part_of(name: str) -> str:
-    """Return the package or top-level module that a dotted name belongs to. The default is kvnode/__init__.py."""
-    second = name.split(".")[1] if "." in name else "__init__"
-    return second if second in RANKS else "__init__"
-
-
-def violations(part: str, source: str) -> list[str]:
-    """Return the imports that a module of this part of kvnode must not have."""
-    bad = []
-    for name in imports(source):
-        package = name.split(".")[0]
-        is_upward = package == "kvnode" and part_of(name) != part and RANKS[part_of(name)] >= RANKS[part]
-        is_random = part in FORBIDDEN and package == "random" and name != "random.Random"
-        is_client = package == "kvclient" and part not in ("cli", "local", "admin")
-        is_terminal = part != "cli" and (package in ("click", "rich") or name.startswith("kvclient.cli."))
-        if is_upward or is_random or is_client or is_terminal or package in FORBIDDEN.get(part, ()):
-            bad.append(name)
-    return bad
-
-
-EXPORTS = ROOT / "kvnode" / "__init__.py"
-"""It imports the public names from `local` only on first use, which tests/cluster/local checks."""
-MODULES = sorted({*(ROOT / "kvnode").rglob("*.py")} - {EXPORTS})
-
-
-@pytest.mark.parametrize("path", MODULES, ids=lambda path: str(path.relative_to(ROOT)))
-def test_imports_point_to_lower_layers(path: Path) -> None:
-    part = path.relative_to(ROOT / "kvnode").parts[0].removesuffix(".py")
-    assert part in RANKS, "a new part of kvnode needs a rank"
-    assert violations(part, path.read_text(encoding="utf-8")) == []
-
-
-@pytest.mark.parametrize("path", sorted((ROOT / "kvclient").rglob("*.py")), ids=lambda path: path.name)
-def test_kvclient_does_not_import_kvnode(path: Path) -> None:
-    assert [name for name in imports(path.read_text(encoding="utf-8")) if name.split(".")[0] == "kvnode"] == []
+def test_the_state_machine_has_no_randomness_of_its_own() -> None:
+    folders = [f"kvnode/{name}" for name in ("node", "access", "store", "raft", "log", "scripting", "net")]
+    assert files_with(r"import random\b|from random import (?!Random\n)", *folders) == set()
 
 
 @pytest.mark.parametrize(
-    ("part", "line"),
+    ("pattern", "owner"),
     [
-        ("raft", "from kvnode.log.record import Record"),
-        ("raft", "if TYPE_CHECKING:\n    from kvnode.node.node import Node"),
-        ("raft", "from kvnode import log"),
-        ("raft", "def f():\n    import kvnode.store"),
-        ("raft", "from random import random"),
-        ("net", "import asyncio.streams"),
-        ("log", "from socket import create_connection"),
-        ("store", "from kvnode.config.config import Config"),
-        ("scripting", "from kvnode.store.keyspace import KeySpace"),
-        ("node", "from time import monotonic"),
-        ("node", "from kvnode.runtime.loop import Runtime"),
-        ("invariant", "from kvnode.reply import Reply"),
-        ("runtime", "from kvclient import KVClient"),
-        ("admin", "import click"),
-        ("admin", "from kvclient.cli.terminal import echo"),
+        (r"raft\.read\(", "read_barriers.py"),
+        (r"(?<!self)(?<!outputs)(?<!waiters)\.deadline_ms [+-]?= ", "sessions/deadlines.py"),
+        (r"\._conditions|pending\._state", "sessions/session.py"),
     ],
 )
-def test_forbidden_import_is_detected(part: str, line: str) -> None:
-    assert len(violations(part, line)) == 1
+def test_one_module_owns_each_part_of_a_requests_state(pattern: str, owner: str) -> None:
+    assert files_with(pattern, "kvnode/node") == {f"kvnode/node/{owner}"}
 
 
-def graph(sources: dict[str, str]) -> dict[str, set[str]]:
-    """Map each module to those that it imports. `sources` maps dotted names to source text."""
-    found: dict[str, set[str]] = {}
-    for module, source in sources.items():
-        found[module] = set()
-        for name in imports(source):
-            while name and name not in sources:
-                name = name.rpartition(".")[0]
-            found[module] |= {name} - {"", module}
-    return found
-
-
-def dotted(path: Path) -> str:
-    return ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
-
-
-@pytest.mark.parametrize("package", ["kvnode", "kvclient"])
-def test_there_are_no_import_cycles(package: str) -> None:
-    paths = {*(ROOT / package).rglob("*.py")} - {EXPORTS}
-    TopologicalSorter(graph({dotted(path): path.read_text(encoding="utf-8") for path in paths})).prepare()
+def test_a_session_has_few_fields() -> None:
+    """A feature keeps its state in its own object (kvnode/node/sessions/parts.py)."""
+    assert len(vars(ClientSession(1, "", Requests(), 0))) <= 30
 
 
 @pytest.mark.parametrize("package", ["kvnode", "kvclient"])
@@ -176,12 +68,6 @@ def test_no_file_is_long(package: str) -> None:
     """This is only a ceiling. Split a file when it has two jobs, whatever its length."""
     sizes = {str(path): len(path.read_text(encoding="utf-8").splitlines()) for path in (ROOT / package).rglob("*.py")}
     assert {path: size for path, size in sizes.items() if size > 700} == {}
-
-
-def test_import_cycle_is_detected() -> None:
-    sources = {"a.b": "if TYPE_CHECKING:\n    from a.c import C", "a.c": "from a import d", "a.d": "import a.b"}
-    with pytest.raises(CycleError):
-        TopologicalSorter(graph(sources)).prepare()
 
 
 # The command table
@@ -322,15 +208,15 @@ def test_the_tests_that_the_testing_page_names_exist() -> None:
 def test_files_and_functions_in_the_architecture_pages_exist(page: str) -> None:
     (path,) = (ROOT / "docs").rglob(f"{page}.md")
     text = path.read_text(encoding="utf-8")
-    places = re.findall(r"`([a-z_/]+\.py)`(?: `(\w+)`)?", text)
+    places = re.findall(r"`([a-z_/]+\.py)`(?:\]\(\S+\))?(?: `(\w+)`)?", text)
     assert places
     for name, function in places:
         patterns = (name, f"kvnode/{name}", f"kvnode/**/{name}", f"kvclient/{name}")
         paths = [path for pattern in patterns for path in ROOT.glob(pattern)]
         assert paths, name
-        assert not function or any(f"def {function}" in path.read_text(encoding="utf-8") for path in paths), (
-            f"{name} {function}"
-        )
+        assert not function or any(
+            re.search(f"(def|class) {function}", path.read_text(encoding="utf-8")) for path in paths
+        ), f"{name} {function}"
 
 
 def test_subclasses_of_compiled_classes_are_compiled() -> None:

@@ -1,4 +1,4 @@
-"""Encodes and decodes peer messages. Each package declares its own in its messages.py.
+"""Encodes and decodes peer messages. They are declared in protocol/ and raft/messages.py.
 
 A frame is [code, field, …], with the fields in the order of the message class.
 

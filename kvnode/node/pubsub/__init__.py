@@ -3,5 +3,5 @@
 subscriptions  this node's subscribers, and the delivery of applied messages to them
 counts         the number of subscribers in the whole cluster, for the replies to PUBLISH and PUBSUB
 patterns       finds the patterns that match a channel
-messages       what members tell each other about their subscribers
+order          the place of a subscriber's commands among the messages
 """
