@@ -30,13 +30,10 @@ EVENTS_MAX: Final = 160
 
 
 class SlowLog:
-    """If `times_all` is set, whatever runs a command must time it and call `note`."""
-
     def __init__(self, turn: Turn, stats: CommandStats) -> None:
         self._turn = turn
         self._stats = stats
         self.entries: deque[list[Reply]] = deque(maxlen=0)
-        self.times_all = False
         self._threshold_us = SLOW_US
         self._last_id = -1
         self.events: dict[str, deque[tuple[int, int]]] = {}  # event name -> samples of (Unix time, latency in ms)
@@ -45,7 +42,7 @@ class SlowLog:
     def configure(self, threshold_us: int, len_max: int) -> None:
         """A negative threshold turns the slow log off. A shorter log keeps its newest entries."""
         self._threshold_us = threshold_us
-        self.times_all = 0 <= threshold_us < SLOW_US and len_max > 0
+        self._stats.times_all = 0 <= threshold_us < SLOW_US and len_max > 0
         if len_max != self.entries.maxlen:
             self.entries = deque(islice(self.entries, len_max), maxlen=len_max)
 

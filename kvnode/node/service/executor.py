@@ -89,7 +89,7 @@ class Executor:
         fits = self._batches.below_uncommitted_limit and batch.size + self._batches.open_bytes <= self._batch_bytes_max
         reply_bytes = 0
         is_delayed, is_tight = self._memory.delays(session), self._memory.is_tight
-        times_all, began_s = self.slow_log.times_all, 0.0
+        times_all, began_s = self._stats.times_all, 0.0
         # The request is cut short when `reply_bytes` exceeds `cut_at`. Each write moves that point.
         logs_outcome, cut_at = False, NEVER
         if isinstance(session, RemoteSession) and session.logs_outcome:

@@ -80,7 +80,7 @@ class NodeCommands:
         stats, cost = self._node.stats, COSTS.get(spec.name, 0)
         self._turn.budget -= cost
         self._turn.has_time()  # The cost of some commands grows with their arguments or with the number of clients.
-        times_all = self._slow_log.times_all
+        times_all = stats.times_all
         began = stats.clock() if cost or times_all else 0.0
         reply: Reply | LongCommand
         try:

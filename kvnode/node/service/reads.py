@@ -253,7 +253,7 @@ class Reads:
         reply: Any = None
         queue: ReadQueue | None = None
         reply_bytes = count = 0
-        times_all, began_s = self._slow_log.times_all, 0.0
+        times_all, began_s = self._stats.times_all, 0.0
         self._keyspace.select(session.database)
         for command in pending.commands:
             spec = resolve(command)

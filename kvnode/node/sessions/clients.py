@@ -62,7 +62,7 @@ class Clients:
         self._too_late: set[int] = set()  # connections that were opened during the shutdown and have sent nothing
         self._sweep_due_ms = self._warning_due_ms = self._turn.now_ms
         self._gate = sessions.gate
-        self._monitors = sessions.monitors
+        self._monitors, self._watching = sessions.monitors, sessions.monitors.watching  # Monitors is not compiled.
         self._failures_logged = self._gate.access.denials.totals[AUTH]
 
     def on_client(
@@ -154,7 +154,7 @@ class Clients:
             batch = RequestBatch(commands, self._sessions.deadlines.for_input(session), size)
             session.input.queued_bytes += size
             if not session.input.is_held and need_no_check(session, commands):
-                if self._monitors.watching:
+                if self._watching:
                     self._monitors.add(session, batch)
                 session.batches.append(batch)
             else:
@@ -252,7 +252,7 @@ class Clients:
                 size = min(batch.size, sum([sum(map(len, command)) for command in checked]))
                 batch.size -= size
             passed = RequestBatch(checked, self._sessions.deadlines.for_input(session), size)
-            if self._monitors.watching:
+            if self._watching:
                 self._monitors.add(session, passed)  # Safety: Monitors see only what has passed the gate.
             session.batches.append(passed)
             if closes:

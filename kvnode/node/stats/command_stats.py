@@ -37,6 +37,7 @@ class CommandStats:
     def __init__(self, clock: Callable[[], float]) -> None:
         self.clock = clock
         self.errors = ErrorStats()
+        self.times_all = False  # If set, whatever runs a command must time it and call `SlowLog.note`.
         self.misses = 0
         self._mget_keys = 0
         self._calls: defaultdict[str, Calls] = defaultdict(Calls)
