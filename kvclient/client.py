@@ -8,13 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import os
-import ssl
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
-from functools import partial
+from functools import cached_property, partial
 from math import inf
 from time import monotonic
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
 from kvclient import collection_requests, requests
 from kvclient.calls import LINKS_MAX, Calls, NodeStatus, document_method
@@ -23,11 +22,119 @@ from kvclient.feed import AsyncChangeFeed, ChangeFeed
 from kvclient.pipeline import Pipeline
 from kvclient.request_base import Argument, Arguments, Request
 from kvclient.subscription import AsyncSubscription, Subscription
-from kvclient.tls import TLS
-from kvclient.wire import Link, Timeouts, finish, in_background
+from kvclient.wire import Link, finish, in_background
 
 T = TypeVar("T")
 P = ParamSpec("P")
+
+
+class _Method(Generic[P, T]):
+    """Stands for a command's method. Each client gets a real function of the type declared here."""
+
+    def __init__(self, request: Callable[P, Request[T]]) -> None:
+        self.request = request
+
+    if TYPE_CHECKING:
+
+        @overload
+        def __get__(self, client: KVClient, owner: object) -> Callable[P, T]: ...
+        @overload
+        def __get__(self, client: AsyncKVClient, owner: object) -> Callable[P, Coroutine[Any, Any, T]]: ...
+        @overload
+        def __get__(self, client: object, owner: object) -> Callable[..., Any]: ...
+        def __get__(self, client: object, owner: object) -> Any: ...
+
+
+class _Commands(Calls):
+    """The commands of both clients."""
+
+    command = _Method(requests.command)
+    ping = _Method(requests.ping)
+    get = _Method(requests.get)
+    set = _Method(requests.set)
+    set_get = _Method(requests.set_get)
+    upd = _Method(requests.upd)
+    getdel = _Method(requests.getdel)
+    append = _Method(requests.append)
+    strlen = _Method(requests.strlen)
+    incr = _Method(requests.incr)
+    decr = _Method(requests.decr)
+    delete = _Method(requests.delete)
+    exists = _Method(requests.exists)
+    mget = _Method(requests.mget)
+    mset = _Method(requests.mset)
+    keys = _Method(requests.keys)
+    range = _Method(requests.range)
+    dbsize = _Method(requests.dbsize)
+    flushall = _Method(requests.flushall)
+    info = _Method(requests.info)
+    type = _Method(requests.type)
+    expire = _Method(requests.expire)
+    pexpire = _Method(requests.pexpire)
+    expireat = _Method(requests.expireat)
+    pexpireat = _Method(requests.pexpireat)
+    persist = _Method(requests.persist)
+    ttl = _Method(requests.ttl)
+    pttl = _Method(requests.pttl)
+    hset = _Method(requests.hset)
+    hget = _Method(requests.hget)
+    hmget = _Method(requests.hmget)
+    hgetall = _Method(requests.hgetall)
+    hdel = _Method(requests.hdel)
+    hlen = _Method(requests.hlen)
+    hincrby = _Method(requests.hincrby)
+    rename = _Method(requests.rename)
+    eval = _Method(requests.eval)
+    flushdb = _Method(requests.flushdb)
+    publish = _Method(requests.publish)
+    spublish = _Method(requests.spublish)
+    lpush = _Method(collection_requests.lpush)
+    rpush = _Method(collection_requests.rpush)
+    lpop = _Method(collection_requests.lpop)
+    rpop = _Method(collection_requests.rpop)
+    blpop = _Method(collection_requests.blpop)
+    brpop = _Method(collection_requests.brpop)
+    lmove = _Method(collection_requests.lmove)
+    blmove = _Method(collection_requests.blmove)
+    llen = _Method(collection_requests.llen)
+    lindex = _Method(collection_requests.lindex)
+    lrange = _Method(collection_requests.lrange)
+    lrem = _Method(collection_requests.lrem)
+    ltrim = _Method(collection_requests.ltrim)
+    sadd = _Method(collection_requests.sadd)
+    srem = _Method(collection_requests.srem)
+    spop = _Method(collection_requests.spop)
+    scard = _Method(collection_requests.scard)
+    sismember = _Method(collection_requests.sismember)
+    smembers = _Method(collection_requests.smembers)
+    sinter = _Method(collection_requests.sinter)
+    sunion = _Method(collection_requests.sunion)
+    sdiff = _Method(collection_requests.sdiff)
+    zadd = _Method(collection_requests.zadd)
+    zincrby = _Method(collection_requests.zincrby)
+    zrem = _Method(collection_requests.zrem)
+    zremrangebyscore = _Method(collection_requests.zremrangebyscore)
+    zcard = _Method(collection_requests.zcard)
+    zcount = _Method(collection_requests.zcount)
+    zscore = _Method(collection_requests.zscore)
+    zrank = _Method(collection_requests.zrank)
+    zrange = _Method(collection_requests.zrange)
+    zrangebyscore = _Method(collection_requests.zrangebyscore)
+    zpopmin = _Method(collection_requests.zpopmin)
+    zpopmax = _Method(collection_requests.zpopmax)
+    bzpopmin = _Method(collection_requests.bzpopmin)
+    bzpopmax = _Method(collection_requests.bzpopmax)
+    xadd = _Method(collection_requests.xadd)
+    xlen = _Method(collection_requests.xlen)
+    xrange = _Method(collection_requests.xrange)
+    xrevrange = _Method(collection_requests.xrevrange)
+    xdel = _Method(collection_requests.xdel)
+    xtrim = _Method(collection_requests.xtrim)
+    xread = _Method(collection_requests.xread)
+    xgroup_create = _Method(collection_requests.xgroup_create)
+    xreadgroup = _Method(collection_requests.xreadgroup)
+    xack = _Method(collection_requests.xack)
+    xautoclaim = _Method(collection_requests.xautoclaim)
 
 
 def _method(request: Callable[P, Request[T]]) -> Callable[Concatenate[KVClient, P], T]:
@@ -37,7 +144,7 @@ def _method(request: Callable[P, Request[T]]) -> Callable[Concatenate[KVClient, 
     return document_method(method, request)
 
 
-class KVClient(Calls):
+class KVClient(_Commands):
     """A synchronous client for a kvnode cluster. It is thread-safe and can be used after a fork.
 
     `nodes` is a "host:port" address, a list of addresses, or a comma-separated string. It defaults to the environment
@@ -138,94 +245,6 @@ class KVClient(Calls):
         answers = [in_background(partial(finish, self._status(node))) for node in asked]
         return [answer.result() for answer in answers]
 
-    command = _method(requests.command)
-    ping = _method(requests.ping)
-    get = _method(requests.get)
-    set = _method(requests.set)
-    set_get = _method(requests.set_get)
-    upd = _method(requests.upd)
-    getdel = _method(requests.getdel)
-    append = _method(requests.append)
-    strlen = _method(requests.strlen)
-    incr = _method(requests.incr)
-    decr = _method(requests.decr)
-    delete = _method(requests.delete)
-    exists = _method(requests.exists)
-    mget = _method(requests.mget)
-    mset = _method(requests.mset)
-    keys = _method(requests.keys)
-    range = _method(requests.range)
-    dbsize = _method(requests.dbsize)
-    flushall = _method(requests.flushall)
-    info = _method(requests.info)
-    type = _method(requests.type)
-    expire = _method(requests.expire)
-    pexpire = _method(requests.pexpire)
-    expireat = _method(requests.expireat)
-    pexpireat = _method(requests.pexpireat)
-    persist = _method(requests.persist)
-    ttl = _method(requests.ttl)
-    pttl = _method(requests.pttl)
-    hset = _method(requests.hset)
-    hget = _method(requests.hget)
-    hmget = _method(requests.hmget)
-    hgetall = _method(requests.hgetall)
-    hdel = _method(requests.hdel)
-    hlen = _method(requests.hlen)
-    hincrby = _method(requests.hincrby)
-    rename = _method(requests.rename)
-    eval = _method(requests.eval)
-    flushdb = _method(requests.flushdb)
-    publish = _method(requests.publish)
-    spublish = _method(requests.spublish)
-    lpush = _method(collection_requests.lpush)
-    rpush = _method(collection_requests.rpush)
-    lpop = _method(collection_requests.lpop)
-    rpop = _method(collection_requests.rpop)
-    blpop = _method(collection_requests.blpop)
-    brpop = _method(collection_requests.brpop)
-    lmove = _method(collection_requests.lmove)
-    blmove = _method(collection_requests.blmove)
-    llen = _method(collection_requests.llen)
-    lindex = _method(collection_requests.lindex)
-    lrange = _method(collection_requests.lrange)
-    lrem = _method(collection_requests.lrem)
-    ltrim = _method(collection_requests.ltrim)
-    sadd = _method(collection_requests.sadd)
-    srem = _method(collection_requests.srem)
-    spop = _method(collection_requests.spop)
-    scard = _method(collection_requests.scard)
-    sismember = _method(collection_requests.sismember)
-    smembers = _method(collection_requests.smembers)
-    sinter = _method(collection_requests.sinter)
-    sunion = _method(collection_requests.sunion)
-    sdiff = _method(collection_requests.sdiff)
-    zadd = _method(collection_requests.zadd)
-    zincrby = _method(collection_requests.zincrby)
-    zrem = _method(collection_requests.zrem)
-    zremrangebyscore = _method(collection_requests.zremrangebyscore)
-    zcard = _method(collection_requests.zcard)
-    zcount = _method(collection_requests.zcount)
-    zscore = _method(collection_requests.zscore)
-    zrank = _method(collection_requests.zrank)
-    zrange = _method(collection_requests.zrange)
-    zrangebyscore = _method(collection_requests.zrangebyscore)
-    zpopmin = _method(collection_requests.zpopmin)
-    zpopmax = _method(collection_requests.zpopmax)
-    bzpopmin = _method(collection_requests.bzpopmin)
-    bzpopmax = _method(collection_requests.bzpopmax)
-    xadd = _method(collection_requests.xadd)
-    xlen = _method(collection_requests.xlen)
-    xrange = _method(collection_requests.xrange)
-    xrevrange = _method(collection_requests.xrevrange)
-    xdel = _method(collection_requests.xdel)
-    xtrim = _method(collection_requests.xtrim)
-    xread = _method(collection_requests.xread)
-    xgroup_create = _method(collection_requests.xgroup_create)
-    xreadgroup = _method(collection_requests.xreadgroup)
-    xack = _method(collection_requests.xack)
-    xautoclaim = _method(collection_requests.xautoclaim)
-
 
 def _async_method(request: Callable[P, Request[T]]) -> Callable[Concatenate[AsyncKVClient, P], Coroutine[Any, Any, T]]:
     async def method(client: AsyncKVClient, /, *args: P.args, **options: P.kwargs) -> T:
@@ -234,7 +253,7 @@ def _async_method(request: Callable[P, Request[T]]) -> Callable[Concatenate[Asyn
     return document_method(method, request)
 
 
-class AsyncKVClient(Calls):
+class AsyncKVClient(_Commands):
     """An asyncio client with the same arguments, methods and errors as KVClient.
 
     Any number of tasks in one event loop can share a client. A forked child can use an inherited client in a new event
@@ -243,30 +262,11 @@ class AsyncKVClient(Calls):
     Canceling a call closes its connection, and the outcome of its command is unknown. A blocked command stops waiting.
     """
 
-    def __init__(
-        self,
-        nodes: str | Sequence[str] | None = None,
-        *,
-        db: int | None = None,
-        timeouts: Timeouts | None = None,
-        username: str | bytes | None = None,
-        password: str | bytes | None = None,
-        tls: bool | TLS | ssl.SSLContext | None = None,
-        discover: bool = True,
-        cluster_identity: str | None = None,
-    ) -> None:
-        super().__init__(
-            nodes,
-            db=db,
-            timeouts=timeouts,
-            username=username,
-            password=password,
-            tls=tls,
-            discover=discover,
-            cluster_identity=cluster_identity,
-        )
-        self._pid = os.getpid()
-        self._slots = asyncio.Semaphore(LINKS_MAX)
+    _pid = os.getpid()  # the process that `_slots` belongs to
+
+    @cached_property
+    def _slots(self) -> asyncio.Semaphore:
+        return asyncio.Semaphore(LINKS_MAX)
 
     async def _wait_for_one(self, openings: list[Future[str]], timeout_s: float) -> None:
         waiting = list(map(asyncio.wrap_future, openings))
@@ -355,90 +355,9 @@ class AsyncKVClient(Calls):
         asked = self._choose_nodes(nodes)
         return list(await asyncio.gather(*map(self._status, asked)))
 
-    command = _async_method(requests.command)
-    ping = _async_method(requests.ping)
-    get = _async_method(requests.get)
-    set = _async_method(requests.set)
-    set_get = _async_method(requests.set_get)
-    upd = _async_method(requests.upd)
-    getdel = _async_method(requests.getdel)
-    append = _async_method(requests.append)
-    strlen = _async_method(requests.strlen)
-    incr = _async_method(requests.incr)
-    decr = _async_method(requests.decr)
-    delete = _async_method(requests.delete)
-    exists = _async_method(requests.exists)
-    mget = _async_method(requests.mget)
-    mset = _async_method(requests.mset)
-    keys = _async_method(requests.keys)
-    range = _async_method(requests.range)
-    dbsize = _async_method(requests.dbsize)
-    flushall = _async_method(requests.flushall)
-    info = _async_method(requests.info)
-    type = _async_method(requests.type)
-    expire = _async_method(requests.expire)
-    pexpire = _async_method(requests.pexpire)
-    expireat = _async_method(requests.expireat)
-    pexpireat = _async_method(requests.pexpireat)
-    persist = _async_method(requests.persist)
-    ttl = _async_method(requests.ttl)
-    pttl = _async_method(requests.pttl)
-    hset = _async_method(requests.hset)
-    hget = _async_method(requests.hget)
-    hmget = _async_method(requests.hmget)
-    hgetall = _async_method(requests.hgetall)
-    hdel = _async_method(requests.hdel)
-    hlen = _async_method(requests.hlen)
-    hincrby = _async_method(requests.hincrby)
-    rename = _async_method(requests.rename)
-    eval = _async_method(requests.eval)
-    flushdb = _async_method(requests.flushdb)
-    publish = _async_method(requests.publish)
-    spublish = _async_method(requests.spublish)
-    lpush = _async_method(collection_requests.lpush)
-    rpush = _async_method(collection_requests.rpush)
-    lpop = _async_method(collection_requests.lpop)
-    rpop = _async_method(collection_requests.rpop)
-    blpop = _async_method(collection_requests.blpop)
-    brpop = _async_method(collection_requests.brpop)
-    lmove = _async_method(collection_requests.lmove)
-    blmove = _async_method(collection_requests.blmove)
-    llen = _async_method(collection_requests.llen)
-    lindex = _async_method(collection_requests.lindex)
-    lrange = _async_method(collection_requests.lrange)
-    lrem = _async_method(collection_requests.lrem)
-    ltrim = _async_method(collection_requests.ltrim)
-    sadd = _async_method(collection_requests.sadd)
-    srem = _async_method(collection_requests.srem)
-    spop = _async_method(collection_requests.spop)
-    scard = _async_method(collection_requests.scard)
-    sismember = _async_method(collection_requests.sismember)
-    smembers = _async_method(collection_requests.smembers)
-    sinter = _async_method(collection_requests.sinter)
-    sunion = _async_method(collection_requests.sunion)
-    sdiff = _async_method(collection_requests.sdiff)
-    zadd = _async_method(collection_requests.zadd)
-    zincrby = _async_method(collection_requests.zincrby)
-    zrem = _async_method(collection_requests.zrem)
-    zremrangebyscore = _async_method(collection_requests.zremrangebyscore)
-    zcard = _async_method(collection_requests.zcard)
-    zcount = _async_method(collection_requests.zcount)
-    zscore = _async_method(collection_requests.zscore)
-    zrank = _async_method(collection_requests.zrank)
-    zrange = _async_method(collection_requests.zrange)
-    zrangebyscore = _async_method(collection_requests.zrangebyscore)
-    zpopmin = _async_method(collection_requests.zpopmin)
-    zpopmax = _async_method(collection_requests.zpopmax)
-    bzpopmin = _async_method(collection_requests.bzpopmin)
-    bzpopmax = _async_method(collection_requests.bzpopmax)
-    xadd = _async_method(collection_requests.xadd)
-    xlen = _async_method(collection_requests.xlen)
-    xrange = _async_method(collection_requests.xrange)
-    xrevrange = _async_method(collection_requests.xrevrange)
-    xdel = _async_method(collection_requests.xdel)
-    xtrim = _async_method(collection_requests.xtrim)
-    xread = _async_method(collection_requests.xread)
-    xgroup_create = _async_method(collection_requests.xgroup_create)
-    xreadgroup = _async_method(collection_requests.xreadgroup)
-    xack = _async_method(collection_requests.xack)
-    xautoclaim = _async_method(collection_requests.xautoclaim)
+
+for _name, _declared in list(vars(_Commands).items()):
+    if isinstance(_declared, _Method):
+        delattr(_Commands, _name)
+        setattr(KVClient, _name, _method(_declared.request))
+        setattr(AsyncKVClient, _name, _async_method(_declared.request))
