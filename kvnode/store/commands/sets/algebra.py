@@ -7,7 +7,6 @@ after each yield, because a snapshot switches to a copy when the set changes.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from functools import partial
 from typing import Any, Final
 
 from kvnode.reply import CommandError, Reply
@@ -30,9 +29,6 @@ from kvnode.store.view import View
 LOOKUP_WORK: Final = 2
 FOR_ALL: Final = "O(N) for N members in all sets"
 FOR_SMALLEST: Final = "O(N*K) for N members in the smallest of K sets"
-
-Operation = Callable[[View, list[bytes]], Work]
-"""Combines the sets at some keys, and returns a new table."""
 
 
 def _slices(dicts: Iterable[dict[bytes, Any]]) -> Iterator[list[bytes]]:
@@ -104,13 +100,21 @@ def _difference(view: View, keys: list[bytes]) -> Work:
     return result
 
 
-def _read(operation: Operation, view: View, args: list[bytes]) -> LongCommand:
-    result = yield from paced(operation(view, args[1:]))
+_OPERATIONS: Final[dict[bytes, Callable[[View, list[bytes]], Work]]] = {
+    b"SUNION": _union,
+    b"SINTER": _intersection,
+    b"SDIFF": _difference,
+}
+"""Each combines the sets at some keys, and returns a new table."""
+
+
+def _read(view: View, args: list[bytes]) -> LongCommand:
+    result = yield from paced(_OPERATIONS[args[0].upper()](view, args[1:]))
     return (yield from list_members(view, result, result.dicts))
 
 
-def _write(operation: Operation, store: Evaluation, args: list[bytes]) -> LongCommand:
-    result: Table = yield from paced(operation(store, args[2:]))
+def _write(store: Evaluation, args: list[bytes]) -> LongCommand:
+    result: Table = yield from paced(_OPERATIONS[args[0].upper().removesuffix(b"STORE")](store, args[2:]))
     slices, is_quick = _slices(result.dicts), is_quick_result(result.count, result.size)
     return (yield from store_result(store, args[0].lower(), "SADD", args[1], slices, is_quick))
 
@@ -130,33 +134,25 @@ def _count(view: View, args: list[bytes]) -> LongCommand:
     "SUNION key [key ...]",
     "read",
     "List the members that are in any of the sets",
-    splits=partial(_read, _union),
+    splits=_read,
     complexity=FOR_ALL,
 )
-def sunion(view: View, args: list[bytes]) -> Reply | LongCommand:
-    return run_read(view, args, partial(_read, _union), SNAPSHOT, args[1:])
-
-
 @command(
     "SINTER key [key ...]",
     "read",
     "List the members that are in all of the sets",
-    splits=partial(_read, _intersection),
+    splits=_read,
     complexity=FOR_SMALLEST,
 )
-def sinter(view: View, args: list[bytes]) -> Reply | LongCommand:
-    return run_read(view, args, partial(_read, _intersection), SNAPSHOT, args[1:])
-
-
 @command(
     "SDIFF key [key ...]",
     "read",
     "List the members of the first set that are in none of the others",
-    splits=partial(_read, _difference),
+    splits=_read,
     complexity=FOR_ALL,
 )
-def sdiff(view: View, args: list[bytes]) -> Reply | LongCommand:
-    return run_read(view, args, partial(_read, _difference), SNAPSHOT, args[1:])
+def combine(view: View, args: list[bytes]) -> Reply | LongCommand:
+    return run_read(view, args, _read, SNAPSHOT, args[1:])
 
 
 @command(
@@ -174,30 +170,22 @@ def sintercard(view: View, args: list[bytes]) -> Reply | LongCommand:
     "SUNIONSTORE destination:key key [key ...]",
     "write grows (OW update, RO access)",
     "Store the union of sets and return its size",
-    splits=partial(_write, _union),
+    splits=_write,
     complexity=FOR_ALL,
 )
-def sunionstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
-    return run_write(store, args, partial(_write, _union))
-
-
 @command(
     "SINTERSTORE destination:key key [key ...]",
     "write grows (OW update, RO access)",
     "Store the intersection of sets and return its size",
-    splits=partial(_write, _intersection),
+    splits=_write,
     complexity=FOR_SMALLEST,
 )
-def sinterstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
-    return run_write(store, args, partial(_write, _intersection))
-
-
 @command(
     "SDIFFSTORE destination:key key [key ...]",
     "write grows (OW update, RO access)",
     "Store the difference between the first set and the others, and return its size",
-    splits=partial(_write, _difference),
+    splits=_write,
     complexity=FOR_ALL,
 )
-def sdiffstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
-    return run_write(store, args, partial(_write, _difference))
+def combine_and_store(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
+    return run_write(store, args, _write)

@@ -19,9 +19,9 @@ from kvnode.store.types.sets import SET
 from kvnode.store.types.sorted_sets import Scored, SortedSet, fields_of
 from kvnode.store.view import View
 
-UNION: Final = "union"
-INTER: Final = "inter"
-DIFF: Final = "diff"
+UNION: Final = b"ZUNION"
+INTER: Final = b"ZINTER"
+DIFF: Final = b"ZDIFF"
 INVALID_LIMIT: Final = "ERR LIMIT can't be negative"
 
 KEYS: Final = "numkeys:int key [key ...]"
@@ -62,14 +62,14 @@ def _tables(view: View, keys: list[bytes]) -> list[Table]:
 class Operation:
     """A parsed request. `at` is the position of `numkeys`, and `extra` is WITHSCORES or LIMIT if the command has it."""
 
-    def __init__(self, view: View, args: list[bytes], kind: str, at: int, extra: bytes = b"") -> None:
+    def __init__(self, view: View, args: list[bytes], at: int, extra: bytes = b"") -> None:
         count = parse_int64(args[at])
         if count < 1:
             raise CommandError(f"ERR at least 1 input key is needed for '{args[0].lower().decode()}' command")
         if count >= len(args) - at:
             raise syntax_error()
         check_key_count(count)
-        self.kind = kind
+        self.kind = keyword(args[0]).removesuffix(b"STORE").removesuffix(b"CARD")
         self.keys = args[at + 1 : at + 1 + count]
         self.tables = _tables(view, self.keys)  # As in Redis, the types are checked before the options.
         self.weights = [1.0] * count
@@ -158,11 +158,6 @@ class Operation:
             yield scored
 
 
-def _list(view: View, args: list[bytes], kind: str) -> Reply | LongCommand:
-    operation = Operation(view, args, kind, 1, b"WITHSCORES")
-    return run_read(view, operation, _sort_and_list, COPIES, operation.keys, is_short=operation.is_quick())
-
-
 def _sort_and_list(view: View, operation: Operation) -> LongCommand:
     operation.switch_to(view)
     yield  # Copying large sets takes a slice.
@@ -175,33 +170,22 @@ def _sort_and_list(view: View, operation: Operation) -> LongCommand:
     return (yield from list_in_slices(view, result.slices(0, result.count), operation.with_scores))
 
 
-def _store(store: Evaluation, args: list[bytes], kind: str) -> Reply | LongCommand:
-    return run_write(store, Operation(store, args, kind, 2), partial(_store_at, args[0].lower(), args[1]))
-
-
 def _store_at(event: bytes, key: bytes, store: Evaluation, operation: Operation) -> LongCommand:
     slices = map(fields_of, operation.slices(store.keyspace.garbage))
     return store_result(store, event, "ZADD", key, slices, operation.is_quick(), group=2)
 
 
 @command(f"ZUNION {KEYS} {SCORING} [WITHSCORES]", "read", "List the union of sorted sets", complexity=UNION_COST)
-def zunion(view: View, args: list[bytes]) -> Reply | LongCommand:
-    return _list(view, args, UNION)
-
-
 @command(f"ZINTER {KEYS} {SCORING} [WITHSCORES]", "read", "List the intersection of sorted sets", complexity=INTER_COST)
-def zinter(view: View, args: list[bytes]) -> Reply | LongCommand:
-    return _list(view, args, INTER)
-
-
 @command(
     f"ZDIFF {KEYS} [WITHSCORES]",
     "read",
     "List the members of the first sorted set that are in none of the others",
     complexity=DIFF_COST,
 )
-def zdiff(view: View, args: list[bytes]) -> Reply | LongCommand:
-    return _list(view, args, DIFF)
+def combine(view: View, args: list[bytes]) -> Reply | LongCommand:
+    operation = Operation(view, args, 1, b"WITHSCORES")
+    return run_read(view, operation, _sort_and_list, COPIES, operation.keys, is_short=operation.is_quick())
 
 
 @command(
@@ -210,28 +194,20 @@ def zdiff(view: View, args: list[bytes]) -> Reply | LongCommand:
     "Store the union of sorted sets, and return its size",
     complexity=UNION_COST,
 )
-def zunionstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
-    return _store(store, args, UNION)
-
-
 @command(
     f"ZINTERSTORE destination:key {KEYS} {SCORING}",
     "write grows (OW update, RO access)",
     "Store the intersection of sorted sets, and return its size",
     complexity=INTER_COST,
 )
-def zinterstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
-    return _store(store, args, INTER)
-
-
 @command(
     f"ZDIFFSTORE destination:key {KEYS}",
     "write grows (OW update, RO access)",
     "Store the members of the first sorted set that are in none of the others, and return their number",
     complexity=DIFF_COST,
 )
-def zdiffstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
-    return _store(store, args, DIFF)
+def combine_and_store(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
+    return run_write(store, Operation(store, args, 2), partial(_store_at, args[0].lower(), args[1]))
 
 
 @command(
@@ -241,7 +217,7 @@ def zdiffstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     complexity="O(N*K) for K inputs and N members in the smallest",
 )
 def zintercard(view: View, args: list[bytes]) -> Reply | LongCommand:
-    operation = Operation(view, args, INTER, 1, b"LIMIT")
+    operation = Operation(view, args, 1, b"LIMIT")
     return run_read(view, operation, _count, COPIES, operation.keys, is_short=operation.is_quick())
 
 

@@ -126,11 +126,8 @@ def bzpopmax(store: Evaluation, args: list[bytes]) -> Reply:
     return _pop_one_of(store, args, True)
 
 
-def _pop_many_of(store: Evaluation, keys: list[bytes], is_max: bool, count: int) -> Reply | LongCommand:
-    for key in keys:
-        if sorted_set(store, key).count:
-            return _pop_many(store, key, is_max, count, True)
-    return NullArray()
+def _wait_for_many(args: list[bytes]) -> Wait:
+    return for_element(args, parse_multi_pop(args, 2, ENDS)[0], SortedSet, args[1])
 
 
 @command(
@@ -139,15 +136,6 @@ def _pop_many_of(store: Evaluation, keys: list[bytes], is_max: bool, count: int)
     "Pop the members with the lowest or highest scores from the first non-empty sorted set",
     complexity=POP,
 )
-def zmpop(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
-    keys, end, count = parse_multi_pop(args, 1, ENDS)
-    return _pop_many_of(store, keys, end == b"MAX", count)
-
-
-def _wait_for_many(args: list[bytes]) -> Wait:
-    return for_element(args, parse_multi_pop(args, 2, ENDS)[0], SortedSet, args[1])
-
-
 @command(
     "BZMPOP timeout:float numkeys:int key [key ...] <MIN|MAX> [COUNT count:int]",
     "write frees (RW access delete)",
@@ -155,7 +143,12 @@ def _wait_for_many(args: list[bytes]) -> Wait:
     blocks=_wait_for_many,
     complexity=POP,
 )
-def bzmpop(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
-    keys, end, count = parse_multi_pop(args, 2, ENDS)
-    parse_timeout(args[1])
-    return _pop_many_of(store, keys, end == b"MAX", count)
+def zmpop(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
+    is_blocking = args[0].upper() == b"BZMPOP"
+    keys, end, count = parse_multi_pop(args, 2 if is_blocking else 1, ENDS)
+    if is_blocking:
+        parse_timeout(args[1])
+    for key in keys:
+        if sorted_set(store, key).count:
+            return _pop_many(store, key, end == b"MAX", count, True)
+    return NullArray()
