@@ -24,21 +24,18 @@ from math import inf
 from typing import Final
 
 from kvnode import log_events, versions
-from kvnode.config.config import Config
 from kvnode.log.checkpoint import Checkpoint
 from kvnode.log.mark import RecordEnd
 from kvnode.log.recovery import Recovered
 from kvnode.log.repair.runs import Run
 from kvnode.log.retention import RestorePoint
 from kvnode.log.space import UNLIMITED, Space
-from kvnode.node.applying import Applier
 from kvnode.node.checkpoint_builder import job
-from kvnode.node.disk_health import DiskHealth
+from kvnode.node.context import NodeContext
 from kvnode.node.disk_ops import CompactLog, MakeCheckpoint, ReadFirstRestorePoint, ReadHistory
 from kvnode.node.peers.peers import Peers
 from kvnode.node.protocol.checkpoints import Behind, CheckpointMade, CheckpointWanted
 from kvnode.node.repair.record_server import RecordServer
-from kvnode.node.turn import Turn
 from kvnode.store.effects import Entry
 
 FOLD_AGAIN_MS: Final = 10_000.0
@@ -51,40 +48,31 @@ class Checkpoints:
     `newest` is the latest local checkpoint, and `folded_wall_ms` is when it was made. `is_folding` is set while a job
     is building or verifying a checkpoint. `is_corrupt` is set while `newest` is corrupt and cannot be rebuilt."""
 
-    def __init__(
-        self,
-        config: Config,
-        turn: Turn,
-        peers: Peers,
-        records: RecordServer,
-        applier: Applier,
-        disk: DiskHealth,
-        recovered: Recovered,
-    ) -> None:
+    def __init__(self, node: NodeContext, peers: Peers, records: RecordServer, recovered: Recovered) -> None:
         self.newest = newest = recovered.checkpoint
         self.is_folding = False
         self.is_package_replaced = self.is_corrupt = False
-        self.folded_wall_ms = float(newest.time_ms) if newest else turn.wall_ms
-        self.has_read_history = peers.raft.index.base_seq == 0
-        self._config = config
-        self._turn = turn
+        self.folded_wall_ms = float(newest.time_ms) if newest else node.turn.wall_ms
+        self.has_read_history = node.raft.index.base_seq == 0
+        self._config = node.config
+        self._turn = node.turn
         self._peers = peers
         self._records = records
-        self._raft = peers.raft
-        self._applier = applier
-        self._disk = disk
+        self._raft = node.raft
+        self._applier = node.applier
+        self._disk = node.disk
         self._is_wanted = self._has_freed = False
         self._logged = 0, 0
         self._logged_ms = -inf
         self._job_started_ms = 0.0
         self._last_duration_s = -1
         self._attempted_seq = self._failed_seq = 0
-        self._check_pause_ms = max(CHECK_PAUSE_MS_MIN, config.scrub_pause_ms) if config.scrub_bytes_per_second else inf
-        self._check_due_ms = turn.now_ms  # Startup verifies only the checkpoint that it loads.
-        self._fold_due_ms = -inf
-        self._is_retained_log_busy = self._is_compacting = (
-            False  # Only one operation at a time reads or compacts the old log.
+        self._check_pause_ms = (
+            max(CHECK_PAUSE_MS_MIN, node.config.scrub_pause_ms) if node.config.scrub_bytes_per_second else inf
         )
+        self._check_due_ms = node.turn.now_ms  # Startup verifies only the checkpoint that it loads.
+        self._fold_due_ms = -inf
+        self._is_retained_log_busy = self._is_compacting = False  # One operation at a time uses the old log.
         self._verified: list[int] = []  # The result of the last job, until retention has used it.
         self._intact: list[int] = []  # The same, until the next job ends.
         self._restore_points = recovered.restore_points if recovered.commit_seq else []

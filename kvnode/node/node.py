@@ -18,7 +18,7 @@ from kvnode.log.recovery import Recovered
 from kvnode.log.timed_files import Counters
 from kvnode.node import applying
 from kvnode.node import events as ev
-from kvnode.node.applying import Applier, DeferredApplier
+from kvnode.node.applying import Applier
 from kvnode.node.checkpoints import Checkpoints
 from kvnode.node.cluster.cluster import Cluster
 from kvnode.node.context import NodeContext
@@ -99,11 +99,9 @@ class Node:
         self.current_turn = turn = Turn(process.incidents, now_ms, wall_ms, process.stopwatch)
         self.raft = raft = _recover_raft(config, recovered, applier, random, now_ms)
         self.applier = applier
-        self.deferred_applier = deferred_applier = DeferredApplier(turn, raft, applier)
-        self.context = node = NodeContext(config, turn, raft, applier, CommandStats(process.clock))
-        self.disk = disk = node.disk
+        self.context = node = NodeContext(config, turn, raft, applier, CommandStats(process.clock), Nonces(random))
+        self.disk, self.deferred_applier = node.disk, node.deferred_applier
         self.read_barriers = reads = ReadBarriers(raft)
-        nonces = Nonces(random)
 
         # A part is given those that were built before it, and reaches later ones through callbacks.
         listeners = SessionListeners(
@@ -118,23 +116,19 @@ class Node:
         self.compatibility = Compatibility(
             turn, config.id, run_id, identity.origin, identity.cluster_identity, lambda: applier.keyspace.version
         )
-        self.peers = peers = Peers(
-            config, cluster_id, self.compatibility, turn, raft, self._on_message, self._on_link_lost, self._pulse
-        )
+        self.peers = peers = Peers(node, cluster_id, self.compatibility, self._on_message, self._on_link_lost)
         self.contacts = peers.contacts
         self.long_turns = LongTurns(node, sessions, reads, peers, process.resend)
-        self.cluster = cluster = Cluster(node, sessions, reads, peers, recovered, nonces)
-        self.storage = Storage(turn, peers, applier, cluster.time, disk)
-        self.repair = repair = Repair(config, turn, peers, self._resync, nonces)
-        self.checkpoints = Checkpoints(config, turn, peers, repair.record_server, applier, disk, recovered)
+        self.cluster = cluster = Cluster(node, sessions, reads, peers, recovered)
+        self.storage = Storage(node, peers, cluster.time)
+        self.repair = repair = Repair(node, peers, self._resync)
+        self.checkpoints = Checkpoints(node, peers, repair.record_server, recovered)
         self.status = status = NodeStatus(
             node, sessions, clients, peers, cluster, repair, self.checkpoints, log_counters
         )
         self.reporter = Reporter(peers, status, process.timeline, process.on_report)
         feed = Source(peers, applier, self.checkpoints, repair)
-        self.services = Services(
-            node, sessions, reads, peers, cluster, status, deferred_applier, feed, process, self._pulse, nonces.request
-        )
+        self.services = Services(node, sessions, reads, peers, cluster, status, feed, process, self.long_turns.pulse)
         self.restart = Restart(node, sessions, repair.checkpoint_receiver, self.services.scheduler, self._stop_serving)
 
         self._followed_term, self._followed_leader = raft.term, raft.leader
@@ -434,9 +428,6 @@ class Node:
             if not link.is_dialed:
                 self.sessions.drop_remote(link.peer)
                 self.services.counts.forget(link.peer)
-
-    def _pulse(self) -> None:
-        self.long_turns.pulse()
 
     # Disk events
 

@@ -40,13 +40,7 @@ class ScriptKills:
     """`poll` may call `kill_own` and `on_kill` in the middle of a turn."""
 
     def __init__(
-        self,
-        node: NodeContext,
-        sessions: Sessions,
-        peers: Peers,
-        poll: Callable[[], None],
-        send_now: Resend,
-        nonce: int,
+        self, node: NodeContext, sessions: Sessions, peers: Peers, poll: Callable[[], None], send_now: Resend
     ) -> None:
         self.poll = poll
         self.send_now = send_now
@@ -54,7 +48,7 @@ class ScriptKills:
         self._node = node
         self._sessions = sessions
         self._peers = peers
-        self._last_run = nonce
+        self._last_run = node.nonces.request
         self._own: ScriptRunning | None = None  # the long script that this node is in the middle of
         self._killer = ""  # who has killed it, if anyone
         self._leaders: ScriptRunning | None = None  # the script that the leader has announced

@@ -9,24 +9,23 @@ from __future__ import annotations
 from kvnode import log_events
 from kvnode.log.record import Record
 from kvnode.node import disk_ops
-from kvnode.node.applying import Applier, is_checkpoint
+from kvnode.node.applying import is_checkpoint
 from kvnode.node.cluster.cluster_time import ClusterTime
-from kvnode.node.disk_health import DiskHealth
+from kvnode.node.context import NodeContext
 from kvnode.node.peers.peers import Peers
-from kvnode.node.turn import Turn
 from kvnode.raft import SaveHardState, TruncateSuffix
 from kvnode.record_head import RecordHead
 
 
 class Storage:
-    def __init__(self, turn: Turn, peers: Peers, applier: Applier, time: ClusterTime, disk: DiskHealth) -> None:
-        self._turn = turn
-        self._raft = peers.raft
+    def __init__(self, node: NodeContext, peers: Peers, time: ClusterTime) -> None:
+        self._turn = node.turn
+        self._raft = node.raft
         self._tail = peers.tail
-        self._applier = applier
+        self._applier = node.applier
         self._catch_up = peers.catch_up
         self._time = time
-        self._disk = disk
+        self._disk = node.disk
 
     def write(self, ops_of_raft: list[SaveHardState | TruncateSuffix | RecordHead]) -> None:
         disk = self._turn.outputs.disk

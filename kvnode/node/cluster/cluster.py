@@ -12,7 +12,6 @@ from kvnode.node.cluster.split_guard import SplitGuard
 from kvnode.node.cluster.voter_admission import VoterAdmission
 from kvnode.node.context import NodeContext
 from kvnode.node.disk_ops import SaveJoined
-from kvnode.node.nonces import Nonces
 from kvnode.node.peers.peers import Peers
 from kvnode.node.read_barriers import ReadBarriers
 from kvnode.node.sessions.sessions import Sessions
@@ -20,25 +19,17 @@ from kvnode.node.sessions.sessions import Sessions
 
 class Cluster:
     def __init__(
-        self,
-        node: NodeContext,
-        sessions: Sessions,
-        reads: ReadBarriers,
-        peers: Peers,
-        recovered: Recovered,
-        nonces: Nonces,
+        self, node: NodeContext, sessions: Sessions, reads: ReadBarriers, peers: Peers, recovered: Recovered
     ) -> None:
-        config, turn, applier = node.config, node.turn, node.applier
-        self.time = ClusterTime(
-            turn, peers, peers.clocks, applier.keyspace, recovered.time_ms, nonces.request, sessions.retry_waiting
-        )
+        config, turn = node.config, node.turn
+        self.time = ClusterTime(node, peers, recovered.time_ms, sessions.retry_waiting)
         self.split_guard = SplitGuard(config, turn, peers)
-        self.admission = VoterAdmission(node, reads, peers, self.split_guard, recovered.identity, nonces.admission)
-        self.version = ClusterVersion(config, turn, peers, applier, nonces.cluster_identity)
+        self.admission = VoterAdmission(node, reads, peers, self.split_guard, recovered.identity)
+        self.version = ClusterVersion(node, peers)
         self._config, self._turn, self._peers = config, turn, peers
         self._has_joined = recovered.identity.has_joined
-        self._reported = peers.raft.memberships[0]
-        if peers.raft.peers and not config.peers and not config.join:
+        self._reported = node.raft.memberships[0]
+        if node.raft.peers and not config.peers and not config.join:
             turn.log_event("warning", log_events.JOIN_MISSING, {"join": peers.links.cluster_id})
 
     def on_members_changed(self) -> None:

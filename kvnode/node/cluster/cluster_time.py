@@ -13,12 +13,11 @@ from collections.abc import Callable
 from typing import Final
 
 from kvnode import log_events, versions
+from kvnode.node.context import NodeContext
 from kvnode.node.peers import wire
-from kvnode.node.peers.clocks import Clocks, Reading, quorum_bounds
+from kvnode.node.peers.clocks import Reading, quorum_bounds
 from kvnode.node.peers.peers import Peers
 from kvnode.node.protocol.cluster import ClockReading, ClockReply, ClockRequest
-from kvnode.node.turn import Turn
-from kvnode.store.keyspace import KeySpace
 
 ROUND_INTERVAL_MS: Final = 250.0
 FRESH_MS: Final = 1000.0
@@ -51,35 +50,26 @@ class ClusterTime:
 
     `is_confirmed` means that a quorum or the leader has confirmed the time in this term."""
 
-    def __init__(
-        self,
-        turn: Turn,
-        peers: Peers,
-        clocks: Clocks,
-        keyspace: KeySpace,
-        last_record_ms: int,
-        first_round: int,
-        on_confirmed: Callable[[], None],
-    ) -> None:
+    def __init__(self, node: NodeContext, peers: Peers, last_record_ms: int, on_confirmed: Callable[[], None]) -> None:
         self.is_confirmed = False
-        self._turn = turn
+        self._turn = node.turn
         self._peers = peers
-        self._raft = peers.raft
-        self._clocks = clocks
-        self._keyspace = keyspace
+        self._raft = node.raft
+        self._clocks = peers.clocks
+        self._keyspace = node.keyspace
         self._on_confirmed = on_confirmed
         self._fresh_ms = max(FRESH_MS, float(self._raft.options.election_timeout_max_ms))
-        self._offset_ms = last_record_ms - turn.now_ms  # cluster time minus the monotonic clock
+        self._offset_ms = last_record_ms - node.turn.now_ms  # cluster time minus the monotonic clock
         self._is_set = False  # While false, the offset comes from the log and does not include the downtime.
         self._tracks_leader = False
         self._last_record_ms = last_record_ms
-        self._wall_offset_ms = turn.wall_ms - turn.now_ms
-        self._drift_checked_ms = turn.now_ms
+        self._wall_offset_ms = node.turn.wall_ms - node.turn.now_ms
+        self._drift_checked_ms = node.turn.now_ms
         self._lead_ms = 0.0
         self._unshared_ms = 0.0  # Below version 2: the drift that this node has gained as leader since its last record.
         self._rounds: list[Round] = []  # oldest first
-        self._round_number = first_round
-        self._round_due_ms = turn.now_ms
+        self._round_number = node.nonces.request
+        self._round_due_ms = node.turn.now_ms
 
     @property
     def now_ms(self) -> int:

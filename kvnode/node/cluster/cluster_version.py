@@ -15,11 +15,9 @@ from collections.abc import Callable
 from typing import Final
 
 from kvnode import log_events, versions
-from kvnode.config.config import Config
-from kvnode.node.applying import Applier
+from kvnode.node.context import NodeContext
 from kvnode.node.peers.peers import Peers
 from kvnode.node.peers.wire import CONTROL
-from kvnode.node.turn import Turn
 from kvnode.store.effects import Entry
 
 RAISE_DELAY_MS: Final = 60_000.0
@@ -35,17 +33,17 @@ def _entry(version: int) -> Entry:
 
 
 class ClusterVersion:
-    def __init__(self, config: Config, turn: Turn, peers: Peers, applier: Applier, random_identity: str) -> None:
-        self._random_identity = random_identity
-        self._identity_due_ms = turn.now_ms
-        self._config = config
-        self._turn = turn
+    def __init__(self, node: NodeContext, peers: Peers) -> None:
+        self._random_identity = node.nonces.cluster_identity
+        self._identity_due_ms = node.turn.now_ms
+        self._config = node.config
+        self._turn = node.turn
         self._peers = peers
-        self._raft = peers.raft
-        self._keyspace = applier.keyspace
+        self._raft = node.raft
+        self._keyspace = node.keyspace
         self._reported = self._keyspace.version
         self._target = 0  # the version that all members have advertised since `_target_since_ms`
-        self._target_since_ms = turn.now_ms
+        self._target_since_ms = node.turn.now_ms
         self._warn_if_not_held()
 
     def _warn_if_not_held(self) -> None:

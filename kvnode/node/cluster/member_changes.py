@@ -24,11 +24,7 @@ class MemberChanges:
     """`propose` logs an entry in a record of its own. It may be called only while `can_propose` returns True."""
 
     def __init__(
-        self,
-        node: NodeContext,
-        peers: Peers,
-        propose: Callable[[Entry], None],
-        can_propose: Callable[[], bool],
+        self, node: NodeContext, peers: Peers, propose: Callable[[Entry], None], can_propose: Callable[[], bool]
     ) -> None:
         self._config = node.config
         self._turn = node.turn

@@ -65,12 +65,12 @@ class VoterAdmission:
     `should_persist` tells the node to persist its voter status, after the hard state that Raft has queued."""
 
     def __init__(
-        self, node: NodeContext, reads: ReadBarriers, peers: Peers, guard: SplitGuard, identity: Identity, nonce: int
+        self, node: NodeContext, reads: ReadBarriers, peers: Peers, guard: SplitGuard, identity: Identity
     ) -> None:
         config, turn = node.config, node.turn
         self._guard = guard
-        self.raft = peers.raft
-        self.is_done = peers.links.has_vote = peers.raft.may_vote
+        self.raft = node.raft
+        self.is_done = peers.links.has_vote = node.raft.may_vote
         self.is_joining = bool(config.join) or identity.has_joined
         self._founders = identity.members
         self.should_persist = False
@@ -78,7 +78,7 @@ class VoterAdmission:
         self._peers = peers
         self._compatibility = peers.links.compatibility
         self._is_saving = False
-        self._nonce = nonce
+        self._nonce = node.nonces.admission
         # Whether this node lost its voter status because it may be missing data.
         self._was_set_aside = identity.set_aside != ""
         raft, gone = self.raft, config.gone_ids

@@ -41,13 +41,13 @@ class _Request:
 
 
 class LeaderTransfer:
-    def __init__(self, node: NodeContext, sessions: Sessions, peers: Peers, status: NodeStatus, first_id: int) -> None:
+    def __init__(self, node: NodeContext, sessions: Sessions, peers: Peers, status: NodeStatus) -> None:
         self._sessions = sessions
         self._turn = node.turn
         self._raft = node.raft
         self._peers = peers
         self._status = status
-        self._last_id = first_id
+        self._last_id = node.nonces.request
         self._requests: dict[int, _Request] = {}  # by id; at most one per client, because it blocks the session
 
     def message_handlers(self) -> dict[type, Callable[..., object]]:

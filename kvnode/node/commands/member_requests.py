@@ -31,13 +31,7 @@ class _Request:
 
 class MemberRequests:
     def __init__(
-        self,
-        node: NodeContext,
-        sessions: Sessions,
-        peers: Peers,
-        status: NodeStatus,
-        changes: MemberChanges,
-        first_id: int,
+        self, node: NodeContext, sessions: Sessions, peers: Peers, status: NodeStatus, changes: MemberChanges
     ) -> None:
         self._node = node
         self._sessions = sessions
@@ -45,7 +39,7 @@ class MemberRequests:
         self._peers = peers
         self._status = status
         self._changes = changes
-        self._last_id = first_id
+        self._last_id = node.nonces.request
         self._requests: dict[int, _Request] = {}  # by id; at most one per client, because it blocks the session
         self._received: list[tuple[str, MemberRequest]] = []
 

@@ -15,14 +15,13 @@ from contextlib import suppress
 from typing import Any, Final
 
 from kvnode import versions
+from kvnode.node.context import NodeContext
 from kvnode.node.protocol.forwarding import ForwardScripts
 from kvnode.node.sessions.requests import Command
 from kvnode.node.sessions.session import RemoteSession, Session
-from kvnode.node.turn import Turn
 from kvnode.reply import CommandError
 from kvnode.store.commands.scripts import FLUSH, as_eval, find_source, is_eval, key_count, remember, sha_in
 from kvnode.store.commands.transactions import EXEC, commands_in, pack, remember_scripts
-from kvnode.store.evaluation import Evaluation
 from kvnode.store.script_sources import RecentScripts, sha_of
 
 SENT: Final = True
@@ -34,9 +33,9 @@ OLD_CACHE_BYTES: Final = 512 * 1024
 
 
 class ForwardedScripts:
-    def __init__(self, turn: Turn, store: Evaluation) -> None:
-        self._turn = turn
-        self._store = store
+    def __init__(self, node: NodeContext) -> None:
+        self._turn = node.turn
+        self._store = node.evaluation
         self._sent: set[bytes] = set()  # to the current leader
         self._received: dict[str, RecentScripts] = {}  # from each follower
 

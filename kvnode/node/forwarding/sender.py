@@ -66,9 +66,7 @@ class Request:
 
 
 class ForwardSender:
-    def __init__(
-        self, node: NodeContext, sessions: Sessions, peers: Peers, scripts: ForwardedScripts, first_request_id: int
-    ) -> None:
+    def __init__(self, node: NodeContext, sessions: Sessions, peers: Peers, scripts: ForwardedScripts) -> None:
         self.scripts = scripts
         self._raft = node.raft
         self._node = node
@@ -77,7 +75,7 @@ class ForwardSender:
         self._keyspace = node.keyspace
         self._peers = peers
         # Ids start at a random number so that an outcome meant for an earlier run cannot match a request from this one.
-        self._request_id = first_request_id
+        self._request_id = node.nonces.request
         self._requests: dict[int, Request] = {}  # the unresolved requests by id, oldest first
         self._unsent: list[list[Any]] = []  # the requests of this turn, as they are sent
         self._unsent_bytes = 0

@@ -14,11 +14,10 @@ from itertools import islice
 from typing import Any, Final, TypeVar
 
 from kvnode.config.settings import SLOW_US
+from kvnode.node.context import NodeContext
 from kvnode.node.sessions.requests import Command
 from kvnode.node.sessions.session import Session
-from kvnode.node.stats.command_stats import CommandStats
 from kvnode.node.stats.redaction import shown
-from kvnode.node.turn import Turn
 from kvnode.reply import CommandError, Reply
 from kvnode.store.command_table import resolve
 
@@ -30,9 +29,9 @@ EVENTS_MAX: Final = 160
 
 
 class SlowLog:
-    def __init__(self, turn: Turn, stats: CommandStats) -> None:
-        self._turn = turn
-        self._stats = stats
+    def __init__(self, node: NodeContext) -> None:
+        self._turn = node.turn
+        self._stats = node.stats
         self.entries: deque[list[Reply]] = deque(maxlen=0)
         self._threshold_us = SLOW_US
         self._last_id = -1

@@ -9,21 +9,20 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode import versions
+from kvnode.node.context import NodeContext
 from kvnode.node.peers.peers import Peers
 from kvnode.node.protocol.peers import CommitsWanted
-from kvnode.node.turn import Turn
-from kvnode.store.keyspace import KeySpace
 
 COMMITS_WANTED_MS: Final = 1_000.0
 """How long the leader acts on a CommitsWanted message."""
 
 
 class CommitNotices:
-    def __init__(self, turn: Turn, peers: Peers, keyspace: KeySpace) -> None:
-        self._turn = turn
+    def __init__(self, node: NodeContext, peers: Peers) -> None:
+        self._turn = node.turn
         self._peers = peers
-        self._raft = peers.raft
-        self._keyspace = keyspace
+        self._raft = node.raft
+        self._keyspace = node.keyspace
         self._asked_term = 0
         self._renew_ms = 0.0
 

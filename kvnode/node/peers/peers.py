@@ -11,8 +11,8 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from kvnode import log_events, versions
-from kvnode.config.config import Config
 from kvnode.net.frames import LARGE_FRAME_BYTES
+from kvnode.node.context import NodeContext
 from kvnode.node.disk_ops import ReadRecords
 from kvnode.node.peers import wire
 from kvnode.node.peers.catch_up_progress import CatchUp
@@ -21,8 +21,6 @@ from kvnode.node.peers.links import Link, Links, Message
 from kvnode.node.peers.tail import Tail
 from kvnode.node.peers.wire import CONTROL, DATA, RECORDS
 from kvnode.node.protocol.forwarding import ForwardReplies, ForwardScripts, ReplyPart
-from kvnode.node.turn import Turn
-from kvnode.raft import Raft
 from kvnode.raft import messages as m
 
 SENDING: Final = (CONTROL, DATA)
@@ -39,25 +37,30 @@ class Peers:
 
     def __init__(
         self,
-        config: Config,
+        node: NodeContext,
         cluster_id: str,
         compatibility: Compatibility,
-        turn: Turn,
-        raft: Raft,
         on_message: Callable[[Link, Message], None],
         on_gone: Callable[[Link], None],
-        on_large_frame: Callable[[], None],
     ) -> None:
-        self.raft = raft
-        self.tail = Tail(raft.index.last_seq)
-        self.catch_up = CatchUp(turn)
+        self.raft = node.raft
+        self.tail = Tail(node.raft.index.last_seq)
+        self.catch_up = CatchUp(node.turn)
         self.links = Links(
-            config, cluster_id, compatibility, turn, self._link_opened, on_message, self._link_lost, on_large_frame, {}
+            node.config,
+            cluster_id,
+            compatibility,
+            node.turn,
+            self._link_opened,
+            on_message,
+            self._link_lost,
+            node.evaluation.pulse,
+            {},
         )
         self.clocks = self.links.clocks
         self.contacts = self.links.contacts
-        self.contacts.follow(raft.memberships)
-        self._turn = turn
+        self.contacts.follow(node.raft.memberships)
+        self._turn = node.turn
         self._on_gone = on_gone
         self._queues: dict[str, deque[_QueuedAppend]] = {}
         self.sent_heartbeats: dict[int, bytes] = {}

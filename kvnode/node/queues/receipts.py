@@ -57,13 +57,12 @@ class Delivery:
 
 
 class Receipts:
-    def __init__(self, node: NodeContext, sessions: Sessions, delays: Delays, nonce: int) -> None:
-        """`nonce` differs on every start, so that ids never collide with those of an earlier run."""
+    def __init__(self, node: NodeContext, sessions: Sessions, delays: Delays) -> None:
         self._node = node
         self._sessions = sessions
         self._delays = delays
         self._turn = node.turn
-        self._prefix = b"%b-%x-" % (node.config.id.encode(), nonce)
+        self._prefix = b"%b-%x-" % (node.config.id.encode(), node.nonces.request)
         self._last_number = 0
         self._delivered: dict[bytes, Delivery] = {}  # by receipt id, oldest first
         self._last_ids: dict[Session, bytes] = {}  # the receipt that each connection's next protected pop deletes

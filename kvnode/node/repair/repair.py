@@ -5,26 +5,22 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import get_args
 
-from kvnode.config.config import Config
-from kvnode.node.nonces import Nonces
+from kvnode.node.context import NodeContext
 from kvnode.node.peers.peers import Peers
 from kvnode.node.protocol.repair import ComparingMessage
 from kvnode.node.repair.divergence import DivergenceDetector
 from kvnode.node.repair.record_server import RecordServer
 from kvnode.node.repair.scrubber import Scrubber
 from kvnode.node.repair.transfer import CheckpointReceiver
-from kvnode.node.turn import Turn
 
 
 class Repair:
-    def __init__(
-        self, config: Config, turn: Turn, peers: Peers, resync: Callable[[int, str], None], nonces: Nonces
-    ) -> None:
+    def __init__(self, node: NodeContext, peers: Peers, resync: Callable[[int, str], None]) -> None:
         """`resync(after_seq, reason)` truncates a diverged log and restarts the node."""
-        self.scrubber = Scrubber(config, turn, peers, peers.tail, nonces.record_fetch)
-        self.checkpoint_receiver = CheckpointReceiver(turn, peers.links, nonces.checkpoint_fetch)
-        self.record_server = RecordServer(turn, peers, self.scrubber, self.checkpoint_receiver)
-        self.divergence_detector = DivergenceDetector(turn, peers, resync, nonces.comparison)
+        self.scrubber = Scrubber(node, peers)
+        self.checkpoint_receiver = CheckpointReceiver(node.turn, peers.links, node.nonces.checkpoint_fetch)
+        self.record_server = RecordServer(node.turn, peers, self.scrubber, self.checkpoint_receiver)
+        self.divergence_detector = DivergenceDetector(node.turn, peers, resync, node.nonces.comparison)
 
     def message_handlers(self) -> dict[type, Callable[..., object]]:
         return dict.fromkeys(get_args(ComparingMessage), self.divergence_detector.on_message)

@@ -19,15 +19,13 @@ from dataclasses import dataclass
 from math import inf
 
 from kvnode import log_events
-from kvnode.config.config import Config
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord, split
 from kvnode.log.repair.scrub import BadRange
+from kvnode.node.context import NodeContext
 from kvnode.node.disk_ops import DAMAGED, DIFFERS, ENDS, RepairRecords, ScrubRecords
 from kvnode.node.peers.peers import Peers
-from kvnode.node.peers.tail import Tail
 from kvnode.node.repair.record_fetcher import PAUSE_MS, Answer, RecordFetcher, records_after
-from kvnode.node.turn import Turn
 
 PIECE_BYTES = (256 * 1024, 1024 * 1024)
 """Minimum and maximum size of one read. Within these bounds, the size is what the scrub rate allows per sweep."""
@@ -48,15 +46,15 @@ class _Bad:
 
 
 class Scrubber:
-    def __init__(self, config: Config, turn: Turn, peers: Peers, tail: Tail, first_token: int) -> None:
-        self.raft = peers.raft
+    def __init__(self, node: NodeContext, peers: Peers) -> None:
+        self.raft = node.raft
         self._peers = peers
-        self._pause_ms = config.scrub_pause_ms
-        self._turn = turn
-        self._tail = tail
-        self._bytes_per_ms = config.scrub_bytes_per_second / 1000
+        self._pause_ms = node.config.scrub_pause_ms
+        self._turn = node.turn
+        self._tail = peers.tail
+        self._bytes_per_ms = node.config.scrub_bytes_per_second / 1000
         self._piece_bytes = min(max(PIECE_BYTES[0], int(self._bytes_per_ms * SWEEP_MS)), PIECE_BYTES[1])
-        self._due_ms = turn.now_ms + config.scrub_pause_ms if self._bytes_per_ms else inf
+        self._due_ms = node.turn.now_ms + node.config.scrub_pause_ms if self._bytes_per_ms else inf
         self.at_seq = 0  # progress of the current pass, or 0 between passes
         # A pass stops at the seq that was durable when it started. Otherwise it might never finish under load.
         self._pass_to_seq = self._found_before = 0
@@ -69,7 +67,7 @@ class Scrubber:
         self._healed_to = 0
         self._heal_due_ms = self._look_due_ms = self._noted_ms = -inf
         self.passes = self.bytes_read = self.found = self.healed = 0
-        self.fetcher = RecordFetcher(self, turn, peers.links, first_token)
+        self.fetcher = RecordFetcher(self, node.turn, peers.links, node.nonces.record_fetch)
 
     @property
     def damaged_entries(self) -> int:

@@ -17,12 +17,12 @@ from kvnode.store.command_table import resolve
 
 
 class CommonSteps:
-    def __init__(self, host: NodeHost, reads: Reads, nonce: int) -> None:
+    def __init__(self, host: NodeHost, reads: Reads) -> None:
         self.reads = reads
         self.waiters = host.waiters
         self.replica_waits = ReplicaWaits(host.node, host.sessions)
         self.commands = NodeCommands(host, reads)
-        self.transactions = Transactions(host.node, host.sessions, host, nonce)
+        self.transactions = Transactions(host.node, host)
         self._sessions = host.sessions
         self._keyspace = host.node.keyspace
         self._order = host.subscriptions.order

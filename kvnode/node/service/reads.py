@@ -16,7 +16,6 @@ from itertools import count
 from typing import Any, Final
 
 from kvnode.net.replies import encode_in_slices
-from kvnode.node.applying import DeferredApplier
 from kvnode.node.cluster.cluster_time import ClusterTime
 from kvnode.node.context import NodeContext
 from kvnode.node.monitoring.slow_log import SlowLog
@@ -59,7 +58,6 @@ class Reads:
         sessions: Sessions,
         read_barriers: ReadBarriers,
         batches: Batches,
-        deferred_applier: DeferredApplier,
         slow_log: SlowLog,
         time: ClusterTime,
     ) -> None:
@@ -71,8 +69,7 @@ class Reads:
         self._sessions = sessions
         self._turn = node.turn
         self._stats = node.stats
-        self._deferred_applier = deferred_applier
-        self._applier = deferred_applier.applier
+        self._applier = node.applier
         self._slow_log = slow_log
         self._time = time
         self.barriers = read_barriers
@@ -162,7 +159,7 @@ class Reads:
     def read_locally(self, pending: PendingReply) -> None:
         """Serve READONLY reads from this node's data, without confirmation from the leader."""
         pending.is_deferred = True
-        self._deferred_applier.apply()
+        self._node.deferred_applier.apply()
         if self._may_evaluate():
             self._evaluate(pending)
         else:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from kvnode.log.record import Record
-from kvnode.node.applying import DeferredApplier
 from kvnode.node.cluster.cluster import Cluster
 from kvnode.node.cluster.member_changes import MemberChanges
 from kvnode.node.commands.discovery import announce_members
@@ -59,32 +58,29 @@ class Services:
         peers: Peers,
         cluster: Cluster,
         status: NodeStatus,
-        deferred_applier: DeferredApplier,
         feed: Source,
         process: Process,
         pulse: Callable[[], None],
-        nonce: int,
     ) -> None:
-        """`nonce` differs on every start, so that a late reply from before a restart cannot match a new request."""
         self._node = node
         self._sessions = sessions
         self._peers = peers
         self._status = status
-        self.slow_log = slow_log = SlowLog(node.turn, node.stats)
+        self.slow_log = slow_log = SlowLog(node)
         self.batches = batches = Batches(node, sessions, cluster.time, status.commit_latencies)
-        self.reads = Reads(node, sessions, read_barriers, batches, deferred_applier, slow_log, cluster.time)
+        self.reads = Reads(node, sessions, read_barriers, batches, slow_log, cluster.time)
         self._delays = Delays(node, sessions, peers)
-        self.receipts = Receipts(node, sessions, self._delays, nonce)
+        self.receipts = Receipts(node, sessions, self._delays)
         self.queues = Queues(node, peers)
         self.waiters = Waiters(node, sessions, self.queues, self.receipts)
-        self._notices = CommitNotices(node.turn, peers, node.keyspace)
+        self._notices = CommitNotices(node, peers)
         self.readers = Readers(node, sessions, read_barriers, self._notices, feed)
         self.counts = ClusterCounts(peers, node.evaluation)
         self.subscriptions = Subscriptions(node, sessions, read_barriers, self.counts)
         self.tracking = Tracking(node, sessions, read_barriers, self._notices.ask)
-        self.transfer = LeaderTransfer(node, sessions, peers, status, nonce)
+        self.transfer = LeaderTransfer(node, sessions, peers, status)
         changes = MemberChanges(node, peers, batches.propose_alone, self._can_propose)
-        self.member_requests = MemberRequests(node, sessions, peers, status, changes, nonce)
+        self.member_requests = MemberRequests(node, sessions, peers, status, changes)
         self.host = host = NodeHost(
             node,
             sessions,
@@ -96,14 +92,14 @@ class Services:
             self.readers,
             self.subscriptions,
             self.tracking,
-            ScriptKills(node, sessions, peers, process.poll_for_kills, process.announce_script, nonce),
+            ScriptKills(node, sessions, peers, process.poll_for_kills, process.announce_script),
             process.baseline,
         )
-        common = CommonSteps(host, self.reads, nonce)
+        common = CommonSteps(host, self.reads)
         self._commands, self.replica_waits = common.commands, common.replica_waits
         self.leader = LeaderService(node, sessions, batches, cluster.time, common)
-        scripts = ForwardedScripts(node.turn, node.evaluation)
-        self.sender = ForwardSender(node, sessions, peers, scripts, nonce)
+        scripts = ForwardedScripts(node)
+        self.sender = ForwardSender(node, sessions, peers, scripts)
         self.receiver = ForwardReceiver(node, sessions, peers, scripts, batches, self.leader.can_serve)
         follower = FollowerService(node, sessions, peers, self.leader.free, self.sender, common)
         self.scheduler = Scheduler(node, sessions, self.leader, follower, peers)

@@ -22,7 +22,6 @@ from kvnode.node.commands.table import answer
 from kvnode.node.context import NodeContext
 from kvnode.node.sessions.requests import ABORTED, Command, RequestBatch, Transaction
 from kvnode.node.sessions.session import Session
-from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.command_table import find, resolve
 from kvnode.store.commands.scripts import FLUSH, as_eval, find_source, sha_in
@@ -44,12 +43,11 @@ PACKED_WORDS_PER_UNIT: Final = 16
 
 
 class Transactions:
-    def __init__(self, node: NodeContext, sessions: Sessions, host: NodeHost, nonce: int) -> None:
-        """`nonce` differs on every start, so that watch ids never collide with those of an earlier run."""
+    def __init__(self, node: NodeContext, host: NodeHost) -> None:
         self._node = node
-        self._sessions = sessions
+        self._sessions = host.sessions
         self._host = host
-        self._prefix = f"{node.config.id}.{nonce}.".encode()
+        self._prefix = f"{node.config.id}.{node.nonces.request}.".encode()
         self._last_watch = 0
         self._store = node.evaluation
 

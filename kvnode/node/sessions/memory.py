@@ -14,9 +14,8 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from kvnode import log_events
-from kvnode.config.config import Config
+from kvnode.node.context import NodeContext
 from kvnode.node.sessions.session import RemoteSession, Session
-from kvnode.node.turn import Turn
 
 SMALL_BYTES = 64 * 1024
 """A request or reply of up to this size does not wait for memory."""
@@ -47,14 +46,13 @@ class ClientMemory:
 
     def __init__(
         self,
-        config: Config,
-        turn: Turn,
+        node: NodeContext,
         clients: dict[int, Session],
         all_sessions: Callable[[], Iterable[Session]],
         disconnect: Callable[[int], None],
         get_unsent: Callable[[], Unsent],
     ) -> None:
-        self.limit = config.client_memory_limit
+        self.limit = node.config.client_memory_limit
         self.used = self.evicted = 0
         self.is_tight = self.is_congested = False
         self.slow_members: set[str] = set()
@@ -62,8 +60,8 @@ class ClientMemory:
         self.get_unsent = get_unsent
         self.shared: list[Callable[[], int]] = []
         self.measure_after_bytes = 0  # the value of `Turn.allocated` at which the next measurement is due
-        self._config = config
-        self._turn = turn
+        self._config = node.config
+        self._turn = node.turn
         self._clients = clients
         self._all_sessions = all_sessions
         self._disconnect = disconnect

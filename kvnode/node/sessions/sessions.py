@@ -96,7 +96,7 @@ class Sessions:
         self._not_reached: list[Session] = []
         self._deferred_ms = 0.0  # the time of the turn that left them over
         self._late_answers: list[tuple[PendingReply, Callable[[Command], str]]] = []
-        self.memory = ClientMemory(node.config, node.turn, self.clients, self.all, self._evict, get_unsent)
+        self.memory = ClientMemory(node, self.clients, self.all, self._evict, get_unsent)
         self.memory.shared += [lambda: self.monitors.backlog_bytes, lambda: node.keyspace.watches.memory]
 
     def all(self) -> Iterable[Session]:

@@ -212,7 +212,7 @@ def test_requests_wait_for_a_script_that_outlasts_their_timeout(node: str) -> No
     term = cluster["A"].raft.term
     others = [(cluster.client(id), request) for id in "ABC" for request in ("GET other", "SET k v", "BLPOP l 20")]
     own = cluster.client(node).send(LONG_WRITE, "INCR n", "GET n", "RPUSH l x x x")
-    while not any(handler.endswith("_bytes") for handler, _ in cluster.hosts["A"].events):
+    while not any(kind in (ev.CLIENT_BYTES, ev.LINK_BYTES) for kind, _ in cluster.hosts["A"].events):
         cluster._step()
     run_script_in_step(cluster, others)
     assert own.take() == [1, 2, b"2", 3]

@@ -19,6 +19,7 @@ from tests.support.scripting import fuzzing
 from tests.support.scripting.cases import SAME
 from tests.support.scripting.commands import TickingClock
 from tests.support.scripting.redis_calls import call_redis
+from tests.support.store.hosts import OpenScriptHost
 
 DATA = ["FLUSHALL", "MSET k v n 10", "HSET h f 1", "RPUSH l a b", "ZADD z 1.5 a"]
 DIFFERENT = {
@@ -42,7 +43,7 @@ VARYING = [case for case in CASES if re.search(r"'time'|'ttl'|'keys', '\*'|'scan
 @pytest.fixture(scope="module")
 def scripts() -> Scripts:
     (memory_max,) = [field.default for field in fields(Config) if field.name == "script_memory_bytes_max"]
-    return Scripts(60_000, memory_max, TickingClock(step_s=0.00001))
+    return Scripts(60_000, memory_max, TickingClock(step_s=0.00001), host=OpenScriptHost())
 
 
 def run_on_both(
