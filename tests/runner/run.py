@@ -77,7 +77,7 @@ class Run:
             self._run_lanes([[stage for stage in lane if stage in due] for lane in phase])
 
     def _interrupt(self, *_):
-        self.stop_reason = "Interrupted. The same command resumes the run."
+        self.stop_reason = "Interrupted." if self.is_scratch else "Interrupted. The same command resumes the run."
 
     def _run_lanes(self, lanes):
         running = {}
