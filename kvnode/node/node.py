@@ -30,7 +30,7 @@ from kvnode.node.monitoring.status import NodeStatus
 from kvnode.node.nonces import Nonces
 from kvnode.node.peers import wire
 from kvnode.node.peers.compatibility import Compatibility
-from kvnode.node.peers.links import Link, Message
+from kvnode.node.peers.links import Link
 from kvnode.node.peers.peers import Peers
 from kvnode.node.process import Process
 from kvnode.node.protocol import forwarding
@@ -84,13 +84,11 @@ class Node:
     def __init__(
         self,
         config: Config,
-        cluster_id: str,
         recovered: Recovered,
         applier: Applier,
         process: Process,
         log_counters: Counters,
         random: Random,
-        *,
         now_ms: float,
         wall_ms: float,
     ) -> None:
@@ -116,7 +114,7 @@ class Node:
         self.compatibility = Compatibility(
             turn, config.id, run_id, identity.origin, identity.cluster_identity, lambda: applier.keyspace.version
         )
-        self.peers = peers = Peers(node, cluster_id, self.compatibility, self._on_message, self._on_link_lost)
+        self.peers = peers = Peers(node, identity.cluster_id, self.compatibility, self._on_message, self._on_link_lost)
         self.contacts = peers.contacts
         self.long_turns = LongTurns(node, sessions, reads, peers, process.resend)
         self.cluster = cluster = Cluster(node, sessions, reads, peers, recovered)
@@ -389,7 +387,7 @@ class Node:
 
     # Peer events
 
-    def _on_message(self, link: Link, message: Message) -> None:
+    def _on_message(self, link: Link, message: wire.Message) -> None:
         if link.channel == wire.RECORDS:
             self.repair.record_server.on_message(link, message)
         else:
@@ -398,9 +396,9 @@ class Node:
             if not self.compatibility.identity and isinstance(message, (m.Append, m.Heartbeat, Behind)):
                 # Safety: without the identity, this node could fetch a checkpoint from a node of another cluster.
                 self.cluster.admission.adopt_identity(link.info.identity)
-            self.on_peer_message(link.peer, message)  # type: ignore[arg-type]
+            self.on_peer_message(link.peer, message)
 
-    def on_peer_message(self, peer: str, message: wire.PeerMessage) -> None:
+    def on_peer_message(self, peer: str, message: wire.Message) -> None:
         if self.restart.is_over:
             return  # An earlier event in this turn has stopped the node.
         handler = self._message_handlers.get(type(message))

@@ -98,11 +98,7 @@ def _within_file_limit(config: Config, logger: Any) -> Config:
         return config
     clients_max = max(1, min(config.clients_max, files_max - reserved))
     handshakes_max = min(config.handshakes_max, RESERVED_FILES // 4)
-    logger.warning(
-        log_events.FILE_LIMIT_LOW,
-        clients_max=clients_max,
-        handshakes_max=handshakes_max,
-    )
+    logger.warning(log_events.FILE_LIMIT_LOW, clients_max=clients_max, handshakes_max=handshakes_max)
     return replace(config, clients_max=clients_max, handshakes_max=handshakes_max)
 
 
@@ -135,10 +131,7 @@ async def _serve(
             loop.add_signal_handler(number, runtime.drain)
     others = [member.peer_host for member in config.peers]
     if _are_on_loopback(peers) and not all(map(is_loopback, others)):
-        logger.warning(
-            log_events.LISTENING_ON_LOOPBACK,
-            address=config.me.peer_address,
-        )
+        logger.warning(log_events.LISTENING_ON_LOOPBACK, address=config.me.peer_address)
 
     async def serve_at(listeners: list[socket.socket], make: Callable[[Hub], object]) -> list[asyncio.Server]:
         protocol = lambda: cast(asyncio.Protocol, make(runtime.hub))  # noqa: E731

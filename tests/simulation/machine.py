@@ -8,6 +8,7 @@ turns run, and what happens to network traffic and disk operations.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -136,17 +137,8 @@ class Machine:
             from kvnode.log.repair.damaged import DamagedLog
 
             self.log = DamagedLog.open(self.directory, **owner, files=self.disk)
-            self.machine = RepairMode(
-                config,
-                self.cluster_id,
-                tuple(self.log.gaps),
-                Incidents(),
-                random=random,
-                now_ms=now_ms,
-                origin=self.log.identity.origin,
-                cluster_identity=self.log.identity.cluster_identity,
-                has_joined=owner["has_joined"],
-            )
+            identity = replace(self.log.identity, has_joined=owner["has_joined"])
+            self.machine = RepairMode(config, identity, tuple(self.log.gaps), Incidents(), random, now_ms)
         else:
             self.log = recovered.log
             if recovered.is_damaged:
@@ -165,9 +157,7 @@ class Machine:
                 poll_for_kills=lambda: None,
             )
             counters = Counters()  # The log's own counters measure real time.
-            self.machine = Node(
-                config, self.cluster_id, recovered, applier, process, counters, random, now_ms=now_ms, wall_ms=wall_ms
-            )
+            self.machine = Node(config, recovered, applier, process, counters, random, now_ms, wall_ms)
         self.writing = LogWriter(self.log, self.post_all, lambda: self.now_ms / 1000)
         self.reading = LogReader(self.log, self.post_all)
         self.writing.begin()

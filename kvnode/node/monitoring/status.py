@@ -260,10 +260,8 @@ class NodeStatus:
         yield "members_seq", membership.seq
         yield "cluster_id", self._peers.links.cluster_id
         yield "join", self.config.join
-        yield (
-            "why_not_promoted",
-            why_not_promoted(raft.leading, self._peers) if raft.leading and membership.learner else "",
-        )
+        leader = raft.leading
+        yield "why_not_promoted", why_not_promoted(leader, self._peers) if leader and membership.learner else ""
         yield "admission_waits_for", "" if raft.may_vote else ",".join(self._admission.missing())
         receiver = self._checkpoint_receiver
         yield "checkpoint_fetched_bytes", receiver.offset if receiver.is_active else 0

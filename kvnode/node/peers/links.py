@@ -124,7 +124,7 @@ class Link:
         self.info = PeerInfo()
         self.sent_origin = self.sent_identity = ""
         self.hello: list[Any] = []  # a handshake that waits until this node has reached its sender
-        self.held: list[wire.PeerMessage] = []  # messages to send once the handshake is complete
+        self.held: list[wire.Message] = []  # messages to send once the handshake is complete
         self.frames = Frames(wire.HELLO_BYTES_MAX)
 
 
@@ -141,9 +141,6 @@ class _Line:
         self.times = 0
 
 
-Message = wire.PeerMessage | wire.RecordsMessage
-
-
 class Links:
     """Manages all peer connections of a node.
 
@@ -158,7 +155,7 @@ class Links:
         compatibility: Compatibility,
         turn: Turn,
         on_open: Callable[[Link], None],
-        on_message: Callable[[Link, Message], None],
+        on_message: Callable[[Link, wire.Message], None],
         on_gone: Callable[[Link], None],
         on_large_frame: Callable[[], None],
         refuses: dict[str, str],
@@ -197,7 +194,7 @@ class Links:
         self._refusals: dict[str, dict[str, str]] = {}  # member -> channel -> reason
         self._refused_ms: dict[str, float] = {}
 
-    def send(self, link: Link, message: Message) -> None:
+    def send(self, link: Link, message: wire.Message) -> None:
         self._turn.outputs.link_writes.append((link.id, wire.encode(message)))
 
     def answer(self, link_id: int, answer: Fetched | CheckpointPiece) -> None:
@@ -207,7 +204,7 @@ class Links:
             link.is_reply_pending = False
             self.send(link, answer)
 
-    def hold(self, peer: str, channel: str, message: wire.PeerMessage) -> None:
+    def hold(self, peer: str, channel: str, message: wire.Message) -> None:
         """Keep a message for a dialed link that is waiting for its welcome. Without such a link, drop it."""
         for link in self._links.values():
             if link.is_dialed and link.peer == peer and link.channel == channel:
@@ -286,18 +283,18 @@ class Links:
     def on_dialed(
         self, link_id: int, peer: str, channel: str, address: str, uris: tuple[str, ...] | None = None
     ) -> None:
-        self._links[link_id] = Link(link_id, address, peer, channel, is_dialed=True, now_ms=self._turn.now_ms)
+        link = self._links[link_id] = Link(link_id, address, peer, channel, is_dialed=True, now_ms=self._turn.now_ms)
         if peer not in self.contacts.peers:
-            self.close(self._links[link_id], "it is no longer a member", "debug")
+            self.close(link, "it is no longer a member", "debug")
             return
         self._refusals.setdefault(peer, {})
         if uris is not None and MEMBER_URI + peer not in uris:
-            self.close(self._links[link_id], f"the certificate names {_describe_uris(uris)}, not member {peer}")
+            self.close(link, f"the certificate names {_describe_uris(uris)}, not member {peer}")
             return
         who = self.cluster_id, self._node_id, peer, channel
         hello = [wire.MAGIC, wire.VERSION, *who, *self._told, self._version, int(self._turn.wall_ms)]
-        self._links[link_id].sent_origin = self.compatibility.origin
-        self._links[link_id].sent_identity = self.compatibility.identity
+        link.sent_origin = self.compatibility.origin
+        link.sent_identity = self.compatibility.identity
         self._turn.outputs.link_writes.append((link_id, frame(hello + self._own_fields())))
 
     def _own_fields(self) -> list[Any]:
@@ -568,13 +565,8 @@ class Links:
             elif reason not in self._refusals[link.peer].values():  # Dialing is retried, so log each reason once.
                 ours = f": this node has {_describe_config(self._members, self._cluster_name)}"
                 ours += "; if the members have changed or this node is new, check its setting join"
-                self._log_rate_limited(
-                    "warning",
-                    log_events.REFUSED_BY_MEMBER,
-                    link,
-                    f"{reason:.500}",
-                    ours if reason == ANOTHER_CLUSTER else "",
-                )
+                details = ours if reason == ANOTHER_CLUSTER else ""
+                self._log_rate_limited("warning", log_events.REFUSED_BY_MEMBER, link, f"{reason:.500}", details)
             self._refusals[link.peer][link.channel] = reason
             self._refused_ms[link.peer] = self._turn.now_ms
             self._turn.outputs.link_closes.append(link.id)

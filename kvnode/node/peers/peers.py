@@ -17,7 +17,7 @@ from kvnode.node.disk_ops import ReadRecords
 from kvnode.node.peers import wire
 from kvnode.node.peers.catch_up_progress import CatchUp
 from kvnode.node.peers.compatibility import Compatibility
-from kvnode.node.peers.links import Link, Links, Message
+from kvnode.node.peers.links import Link, Links
 from kvnode.node.peers.tail import Tail
 from kvnode.node.peers.wire import CONTROL, DATA, RECORDS
 from kvnode.node.protocol.forwarding import ForwardReplies, ForwardScripts, ReplyPart
@@ -40,7 +40,7 @@ class Peers:
         node: NodeContext,
         cluster_id: str,
         compatibility: Compatibility,
-        on_message: Callable[[Link, Message], None],
+        on_message: Callable[[Link, wire.Message], None],
         on_gone: Callable[[Link], None],
     ) -> None:
         self.raft = node.raft
@@ -108,7 +108,7 @@ class Peers:
 
     # Sending
 
-    def send(self, peer: str, message: wire.PeerMessage) -> None:
+    def send(self, peer: str, message: wire.Message) -> None:
         """Send a message, or drop it if the channel is down. Senders never assume delivery without a reply."""
         link = self.links.dialed.get((peer, wire.channel_of(message)))
         if link is None:

@@ -10,7 +10,7 @@ Raft instead, because a log mismatch before them takes precedence.
 from __future__ import annotations
 
 from dataclasses import fields
-from typing import Any, Final, get_type_hints
+from typing import Any, Final, get_args, get_type_hints
 
 from kvnode.config.members import why_invalid_id
 from kvnode.log.record import BadRecord, Record, split
@@ -44,7 +44,7 @@ from kvnode.node.protocol.peers import (
     UnprotectedQueues,
 )
 from kvnode.node.protocol.pubsub import KINDS, SubscriberCounts
-from kvnode.node.protocol.repair import CompareAnswer, CompareQuestion, ComparingMessage, Fetch, Fetched, Resync
+from kvnode.node.protocol.repair import CompareAnswer, CompareQuestion, Fetch, Fetched, Resync
 from kvnode.node.protocol.reports import FIELD_RULES, AbsentMembers, StatusQuery, StatusReport
 from kvnode.node.protocol.script_kill import KillScript, ScriptEnded, ScriptRunning
 from kvnode.node.protocol.tracking import Stamps, StampsWanted
@@ -68,24 +68,45 @@ ENVELOPE_BYTES_MAX: Final = 1024 * 1024
 
 
 # Do not pass these unions to isinstance: compiled code handles a tuple of classes much faster.
-PeerMessage = (
-    m.Message
+# A type's position in Message is its code on the wire, so only append to it.
+Message = (
+    m.Append
+    | m.AppendReply
+    | m.Heartbeat
+    | m.HeartbeatReply
+    | m.ReadIndexRequest
+    | m.ReadIndexReply
+    | m.LogPosition
+    | m.ConflictHint
+    | m.Damaged
+    | m.HigherTerm
+    | m.PreVoteRequest
+    | m.PreVoteReply
+    | m.VoteRequest
+    | m.VoteReply
+    | m.TimeoutNow
     | AdmissionQuestion
     | AdmissionAnswer
     | AdmissionTarget
     | Forward
     | ForwardReplies
-    | ForwardScripts
-    | Fence
-    | OriginAdopted
-    | IdentityAdopted
-    | ComparingMessage
+    | Fetch
+    | Fetched
+    | CompareQuestion
+    | CompareAnswer
+    | Resync
     | Behind
     | CheckpointWanted
     | CheckpointMade
+    | FetchCheckpoint
+    | CheckpointPiece
     | ClockReading
+    | ForwardScripts
+    | OriginAdopted
     | ClockRequest
     | ClockReply
+    | LoggedForward
+    | Fence
     | TransferRequest
     | TransferReply
     | ShuttingDown
@@ -94,6 +115,7 @@ PeerMessage = (
     | StatusReport
     | Busy
     | ReplyPart
+    | IdentityAdopted
     | MembersTarget
     | MemberRequest
     | MemberReply
@@ -111,67 +133,7 @@ RecordsMessage = Fetch | Fetched | FetchCheckpoint | CheckpointPiece
 _RECORDS: Final = (Fetch, FetchCheckpoint, Fetched, CheckpointPiece)
 ANSWERS: Final = (Fetched, CheckpointPiece)
 
-# A type's position is its code on the wire, so only append to this list.
-_TYPES: Final[tuple[type[Any], ...]] = (
-    m.Append,
-    m.AppendReply,
-    m.Heartbeat,
-    m.HeartbeatReply,
-    m.ReadIndexRequest,
-    m.ReadIndexReply,
-    m.LogPosition,
-    m.ConflictHint,
-    m.Damaged,
-    m.HigherTerm,
-    m.PreVoteRequest,
-    m.PreVoteReply,
-    m.VoteRequest,
-    m.VoteReply,
-    m.TimeoutNow,
-    AdmissionQuestion,
-    AdmissionAnswer,
-    AdmissionTarget,
-    Forward,
-    ForwardReplies,
-    Fetch,
-    Fetched,
-    CompareQuestion,
-    CompareAnswer,
-    Resync,
-    Behind,
-    CheckpointWanted,
-    CheckpointMade,
-    FetchCheckpoint,
-    CheckpointPiece,
-    ClockReading,
-    ForwardScripts,
-    OriginAdopted,
-    ClockRequest,
-    ClockReply,
-    LoggedForward,
-    Fence,
-    TransferRequest,
-    TransferReply,
-    ShuttingDown,
-    SubscriberCounts,
-    StatusQuery,
-    StatusReport,
-    Busy,
-    ReplyPart,
-    IdentityAdopted,
-    MembersTarget,
-    MemberRequest,
-    MemberReply,
-    CommitsWanted,
-    StampsWanted,
-    Stamps,
-    ClientsDelayed,
-    UnprotectedQueues,
-    AbsentMembers,
-    ScriptRunning,
-    KillScript,
-    ScriptEnded,
-)
+_TYPES: Final[tuple[type[Any], ...]] = get_args(Message)
 _APPEND: Final = 0
 _APPEND_FIELDS: Final = 7
 _DATA: Final[tuple[type[Any], ...]] = (
@@ -257,11 +219,11 @@ _RULES: Final = {
 }
 
 
-def channel_of(message: PeerMessage | RecordsMessage) -> str:
+def channel_of(message: Message) -> str:
     return _CHANNELS[type(message)]
 
 
-def encode(message: PeerMessage | RecordsMessage) -> bytes:
+def encode(message: Message) -> bytes:
     """Encode any message except an Append as a frame."""
     kind = type(message)
     return frame([_CODES[kind], *[getattr(message, name) for name in _FIELDS[kind]]])
@@ -283,7 +245,7 @@ def _append_fields(a: m.Append) -> list[Any]:
     return [_APPEND, a.term, a.prev_seq, a.prev_term, a.commit_seq, a.round, a.catch_up_to, a.last_seq]
 
 
-def decode(body: bytes) -> PeerMessage | RecordsMessage:
+def decode(body: bytes) -> Message:
     """Decode the body of a frame. Raises FrameError if it is invalid."""
     array = unpack(body)
     first: Any = array[0] if array else None
@@ -296,7 +258,7 @@ def decode(body: bytes) -> PeerMessage | RecordsMessage:
     values = array[1 : 1 + len(_FIELDS[kind])]
     if not _RULES[kind](values):
         raise FrameError(f"invalid {kind.__name__}: a field is missing, has the wrong type or is out of range")
-    message: PeerMessage | RecordsMessage = kind(*values)
+    message: Message = kind(*values)
     if isinstance(message, Fetched):
         _check_fetched(message)
     return message

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS, FetchRecords
-from kvnode.node.peers.links import Link, Message
+from kvnode.node.peers.links import Link
 from kvnode.node.peers.peers import Peers
+from kvnode.node.peers.wire import Message
 from kvnode.node.protocol.checkpoints import CheckpointPiece, FetchCheckpoint
 from kvnode.node.protocol.repair import Fetch, Fetched
 from kvnode.node.repair.pins import Pins

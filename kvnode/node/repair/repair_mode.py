@@ -31,14 +31,15 @@ from kvnode import log_events
 from kvnode.config.config import Config
 from kvnode.log.damage import Gap
 from kvnode.log.errors import DoesNotFit
+from kvnode.log.identity import Identity
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import Record
 from kvnode.log.repair.filler import select_missing_records
 from kvnode.node import events as ev
 from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS, FetchFromDamaged, RepairGap, TruncateAtGap
 from kvnode.node.peers.compatibility import Compatibility
-from kvnode.node.peers.links import Link, Links, Message
-from kvnode.node.peers.wire import CONTROL, DATA, RECORDS
+from kvnode.node.peers.links import Link, Links
+from kvnode.node.peers.wire import CONTROL, DATA, RECORDS, Message
 from kvnode.node.protocol.checkpoints import CheckpointPiece, FetchCheckpoint
 from kvnode.node.protocol.repair import Fetch, Fetched
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX, Answer, RecordFetcher, records_after
@@ -46,7 +47,7 @@ from kvnode.node.repair.transfer import CheckpointReceiver, piece_of, read_op_fo
 from kvnode.node.stats.incidents import Incidents
 from kvnode.node.turn import Outputs, Turn
 
-REFUSAL = "the node is in repair mode, repairing its corrupt log from peers"
+REFUSALS = dict.fromkeys((CONTROL, DATA), "the node is in repair mode, repairing its corrupt log from peers")
 FIRST_ANSWERS_MS = 3000.0
 """How long to wait after startup before warning that no peer has answered."""
 FULL_PAUSE_MS = 2000.0
@@ -86,22 +87,18 @@ class RepairMode:
     def __init__(
         self,
         config: Config,
-        cluster_id: str,
+        owner: Identity,
         gaps: tuple[Gap, ...],
         incidents: Incidents,
-        *,
         random: Random,
         now_ms: float,
-        origin: str = "",
-        cluster_identity: str = "",
-        has_joined: bool = False,
     ) -> None:
         self.current_turn = turn = Turn(incidents, now_ms)
         self._gaps = gaps
         self._at = RecordEnd()
         self._is_writing = self._is_full = False
         self._begin_due_ms = inf
-        self._has_joined = has_joined
+        self._has_joined = owner.has_joined
         self._lost_since_ms: float | None = None
         self._lost_ms_max = LOST_AFTER_ELECTION_TIMEOUTS * config.election_timeout_max_ms
         self._told: dict[str, str] | None = None
@@ -111,9 +108,10 @@ class RepairMode:
         self._excluded_peers: set[str] = set()  # peers to skip because their records did not complete the gap
         self._given_by: set[str] = set()
         self._entries = self._bytes = 0
-        compatibility = Compatibility(turn, config.id, "", origin, cluster_identity, lambda: 0)  # No version is known.
+        # The cluster version is unknown.
+        compatibility = Compatibility(turn, config.id, "", owner.origin, owner.cluster_identity, lambda: 0)
         callbacks = self._link_opened, self._take_message, self._link_lost, lambda: None
-        self._links = Links(config, cluster_id, compatibility, turn, *callbacks, {CONTROL: REFUSAL, DATA: REFUSAL})
+        self._links = Links(config, owner.cluster_id, compatibility, turn, *callbacks, REFUSALS)
         self.contacts = self._links.contacts
         self._fetcher = RecordFetcher(self, turn, self._links, random.getrandbits(48))
         self._checkpoint_receiver = CheckpointReceiver(turn, self._links, random.getrandbits(48))
@@ -156,10 +154,8 @@ class RepairMode:
         self._checkpoint_receiver.tick()
         self._links.expire()
         outputs, turn.outputs = turn.outputs, Outputs()
-        outputs.deadline_ms = min(
-            self._fetcher.deadline_ms(), self._checkpoint_receiver.deadline_ms(), self._begin_due_ms
-        )
-        outputs.deadline_ms = min(outputs.deadline_ms, now_ms + 1000)
+        fetch_due_ms = min(self._fetcher.deadline_ms(), self._checkpoint_receiver.deadline_ms())
+        outputs.deadline_ms = min(fetch_due_ms, self._begin_due_ms, now_ms + 1000)
         return outputs
 
     @property

@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from random import Random
 from typing import Any, Final, TypeVar
@@ -61,9 +62,9 @@ async def open_machine(
     _refuse_outdated(config)
     config = _with_stored_cluster_name(config, logger)
     owner = owner_of(REAL, config.data, config.id, config.member_ids, config.cluster_name, config.join)
-    identity, PROGRESS.has_joined = owner.cluster_id, owner.has_joined
+    PROGRESS.has_joined = owner.has_joined
     about = {
-        "cluster_id": identity,
+        "cluster_id": owner.cluster_id,
         "node_id": config.id,
         "members": owner.members,
         "has_joined": owner.has_joined,
@@ -76,11 +77,11 @@ async def open_machine(
     }
     try:
         try:
-            return await _open_node(config, process, identity, about, logger)
+            return await _open_node(config, process, about, logger)
         except DamageError as damage:
             if not damage.gaps or owner.is_alone:
                 raise
-        return await _open_in_repair_mode(config, process.incidents, identity, about, logger)
+        return await _open_in_repair_mode(config, process.incidents, about, logger)
     except DiskError:
         raise
     except LogError as error:
@@ -119,7 +120,7 @@ def _with_stored_cluster_name(config: Config, logger: Any) -> Config:
 
 
 async def _open_node(
-    config: Config, process: Process, identity: str, about: dict[str, Any], logger: Any
+    config: Config, process: Process, about: dict[str, Any], logger: Any
 ) -> tuple[Node, WriteAheadLog]:
     began = time.monotonic()
     PROGRESS.begin()
@@ -146,8 +147,7 @@ async def _open_node(
         ms=round((time.monotonic() - began) * 1000),
     )
     counters, now_ms, wall_ms = recovered.log.counters, time.monotonic() * 1000, time.time() * 1000
-    node = Node(config, identity, recovered, applier, process, counters, Random(), now_ms=now_ms, wall_ms=wall_ms)
-    return node, recovered.log
+    return Node(config, recovered, applier, process, counters, Random(), now_ms, wall_ms), recovered.log
 
 
 async def _read_with_progress(read: Callable[[], T], config: Config, logger: Any) -> T:
@@ -204,25 +204,13 @@ def _report_opened(recovered: Recovered, incidents: Incidents, logger: Any) -> N
 
 
 async def _open_in_repair_mode(
-    config: Config, incidents: Incidents, identity: str, about: dict[str, Any], logger: Any
+    config: Config, incidents: Incidents, about: dict[str, Any], logger: Any
 ) -> tuple[RepairMode, DamagedLog]:
     log = await _read_with_progress(partial(DamagedLog.open, config.data, **about), config, logger)
     for damage in (*log.origin.findings, *log.gaps):
         logger.error(log_events.LOG_CORRUPT, what=str(damage))
-    # The node enters repair mode.
     logger.warning(log_events.REPAIR_STARTED)
-    now_ms, origin = time.monotonic() * 1000, log.identity.origin
     incidents.found["log"] += len(log.gaps)
     incidents.found["checkpoint"] += len(log.origin.findings)
-    machine = RepairMode(
-        config,
-        identity,
-        tuple(log.gaps),
-        incidents,
-        random=Random(),
-        now_ms=now_ms,
-        origin=origin,
-        cluster_identity=log.identity.cluster_identity,
-        has_joined=about["has_joined"],
-    )
-    return machine, log
+    owner = replace(log.identity, has_joined=about["has_joined"])
+    return RepairMode(config, owner, tuple(log.gaps), incidents, Random(), time.monotonic() * 1000), log

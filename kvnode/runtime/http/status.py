@@ -11,6 +11,7 @@ from math import inf
 from typing import Final
 
 from kvnode.node import events as ev
+from kvnode.node.monitoring.reports.reporter import REPORTED_FIELDS
 from kvnode.node.monitoring.reports.timeline import TimelineEvent
 from kvnode.node.peers.wire import CONTROL
 from kvnode.node.protocol.reports import StatusQuery, StatusReport
@@ -26,27 +27,6 @@ WAIT_MS_MAX: Final = 150.0
 CLOCK_STEP_MS: Final = 20.0
 """A smaller change of the wall clock is ignored, so that an event has the same time in every document."""
 FORMER_MEMBERS_MAX: Final = 5
-
-REPORTED_FIELDS: Final = (
-    "role",
-    "state",
-    "term",
-    "run_id",
-    "version",
-    "oldest_seq",
-    "checkpoint_seq",
-    "last_seq",
-    "durable_seq",
-    "commit_seq",
-    "applied_seq",
-    "keys",
-    "uptime_ms",
-    "commits",
-    "commit_total_us",
-    "fsyncs",
-    "fsync_total_us",
-    "catch_up_entries_received",
-)
 
 
 class ClusterStatus:

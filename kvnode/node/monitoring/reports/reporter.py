@@ -24,8 +24,12 @@ EVENT_OVERHEAD_BYTES: Final = 61
 SILENCE_MS: Final = 1000.0
 """A member's report counts as outdated after this long, or after an election timeout if that is longer."""
 
-_INFO_FIELDS: Final = (
+REPORTED_FIELDS: Final = (
+    "role",
+    "state",
     "term",
+    "run_id",
+    "version",
     "oldest_seq",
     "checkpoint_seq",
     "last_seq",
@@ -33,12 +37,14 @@ _INFO_FIELDS: Final = (
     "commit_seq",
     "applied_seq",
     "keys",
+    "uptime_ms",
     "commits",
     "commit_total_us",
     "fsyncs",
     "fsync_total_us",
     "catch_up_entries_received",
 )
+"""The fields of a report that /status shows, in its order. Most are those of INFO."""
 
 
 class Reporter:
@@ -87,20 +93,17 @@ class Reporter:
         """Return this node's report. It has no events if `after_event` is None."""
         raft, now_ms, sections = self._peers.raft, self._turn.now_ms, self._status.sections()
         info: dict[str, Any] = dict([*sections["Persistence"], *sections["Raft"]])
+        info.update(run_id=self.timeline.run_id, uptime_ms=max(0, int(now_ms - self.timeline.started_ms)))
+        info.update(version=RELEASE, role=str(raft.role), state=info["state"][:NAME_CHARS_MAX])
         events, has_more_events = ([], False) if after_event is None else self._events_after(after_event)
         match_seqs, responsive = self._followers()
         return StatusReport(
             token=token,
-            run_id=self.timeline.run_id,
-            version=RELEASE,
-            role=str(raft.role),
-            state=info["state"][:NAME_CHARS_MAX],
-            uptime_ms=max(0, int(now_ms - self.timeline.started_ms)),
             match_seqs=match_seqs,
             responsive=responsive,
             events=events,
             has_more_events=has_more_events,
-            **{name: info.get(name, 0) for name in _INFO_FIELDS},
+            **{name: info[name] for name in REPORTED_FIELDS},
         )
 
     def _followers(self) -> tuple[list[int], list[bool]]:

@@ -14,6 +14,7 @@ from kvnode.access.state import Access
 from kvnode.config.config import Config, Member
 from kvnode.log.damage import Gap
 from kvnode.log.errors import DiskError
+from kvnode.log.identity import Identity
 from kvnode.log.mark import RecordEnd
 from kvnode.node import events as ev
 from kvnode.node.repair.repair_mode import RepairMode
@@ -162,7 +163,9 @@ GAP = Gap(
 
 def repair_mode() -> RepairMode:
     config = Config("A", Path("data"), tuple(Member(id, "host", 3000, "host", 13000) for id in "ABC"))
-    return RepairMode(config, "cluster", (GAP,), Incidents(), random=Random(1), now_ms=0.0)
+    return RepairMode(
+        config, Identity("cluster", "A", config.member_ids, True), (GAP,), Incidents(), random=Random(1), now_ms=0.0
+    )
 
 
 def test_repair_mode_handles_link_and_disk_space_events() -> None:
