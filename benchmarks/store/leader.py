@@ -20,7 +20,7 @@ from kvnode.store.evaluation import UNDO_SLICE
 from kvnode.store.execution.slicing import finish
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import MIB
-from tests.support.store.hosts import new_evaluation
+from tests.support.store.hosts import OpenScriptHost, new_evaluation
 
 Request = list[bytes]
 
@@ -45,7 +45,7 @@ class Leader:
         self.keyspace.raise_version(versions.SUPPORTED)
         self.keyspace.now_ms = NOW_MS
         self.store = new_evaluation(self.keyspace)
-        self.store.host.scripts = Scripts(10_000, 256 * MIB, time.process_time)
+        self.store.host.scripts = Scripts(10_000, 256 * MIB, time.process_time, host=OpenScriptHost())
         self._seq = 0
 
     def ask(self, *request: bytes) -> Reply:

@@ -1,15 +1,16 @@
-"""How a read is confirmed. Every linearizable read passes a *read barrier*, and only this module asks Raft for one.
+"""How a read is confirmed: it passes a *read barrier*. Only this module asks Raft for one.
 
-1. `request` returns a barrier for all that has arrived so far. Reads share it until Raft's message for it is sent.
-2. Raft shows that the leader was still the leader after that (raft/read_index.py). A leader has a quorum answer a new
-   round of heartbeats, and a follower asks the leader. No clock is involved.
+1. `request` returns a barrier for all that has arrived so far. Without a leader it returns NO_BARRIER; try again later.
+2. Raft shows, without a clock, that the leader still led after that (raft/read_index.py). A follower asks the leader.
+   The leader has a quorum answer a new round of heartbeats, unless it forms a quorum with the follower that asks.
 3. `confirm` gives the barrier the leader's commit seq, which covers every write that was acknowledged before step 1.
 4. The barrier is *passed* once this node has applied that seq. The read may then use the local state.
 
-A leader's keyspace is never behind, so it evaluates most reads on arrival and holds their replies until step 3. A read
-of its open batch needs no barrier, because that batch's commit shows the same (service/leader.py).
+A leader's keyspace is never behind, so it evaluates most reads on arrival. Their replies wait for step 3, and for the
+commit of what they saw. The commit of a record that is proposed after a read also confirms it. That replaces the
+barrier for a read of the open batch, and for one before a logged write of a deposed leader (service/batches.py).
 
-Safety: A change of term, leader or role cancels the unconfirmed barriers. Their reads start again, or time out.
+Safety: A change of term, leader or role cancels the unconfirmed barriers. Their other reads start again, or time out.
 
 The replies to reads wait in the barrier (service/reads.py). CHANGES, subscribers, CLIENT TRACKING, voter admission and
 the cooldown after a long turn keep their barrier and look at it.
@@ -49,7 +50,6 @@ class ReadBarriers:
         self._unconfirmed: list[ReadBarrier] = []  # by ticket
 
     def request(self) -> ReadBarrier:
-        """Return NO_BARRIER if no leader can confirm a read yet."""
         ticket = self._raft.read()
         if ticket is None:
             return NO_BARRIER
@@ -76,4 +76,7 @@ class ReadBarriers:
         return replies
 
     def pending_replies(self) -> list[PendingReply]:
+        """Return those that still wait. The others are dropped, because a barrier may stay unconfirmed for long."""
+        for barrier in self._unconfirmed:
+            barrier.pending_replies = [pending for pending in barrier.pending_replies if pending.is_waiting]
         return [pending for barrier in self._unconfirmed for pending in barrier.pending_replies]

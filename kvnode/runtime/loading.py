@@ -180,7 +180,7 @@ class LoadingClient(Host):
         )
 
     def _keep_for_node(self, commands: list[Command], size: int) -> None:
-        """Transaction commands unchecked. The node passes them through its gate when it takes over the session."""
+        """Queue commands unchecked. The node passes them through its gate when it takes over the session."""
         session, config = self.session, self.config
         is_patient = (
             not session.input.unchecked and resolve(commands[0]).subscribes and not config.close_when_unavailable

@@ -50,7 +50,7 @@ from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
 from tests.checker.commands import ROWS_WITHOUT_FEED, SETTING, CommandGenerator
 from tests.checker.multi_state import ANY_ERROR, MultiState
-from tests.support.store.hosts import new_evaluation
+from tests.support.store.hosts import OpenScriptHost, new_evaluation
 
 NOT_APPLIED = ("CLUSTERDOWN ", "LOADING ", "MISCONF ", "ERR max number of clients")
 ANYTHING: Final[Any] = object()
@@ -155,7 +155,7 @@ class Conversation:
         self._reader = hiredis.Reader()
         self.keyspace = KeySpace(limits)
         self._evaluation = new_evaluation(self.keyspace)
-        self._evaluation.host.scripts = Scripts(SCRIPT_MS_MAX, SCRIPT_BYTES_MAX, lambda: 0.0)
+        self._evaluation.host.scripts = Scripts(SCRIPT_MS_MAX, SCRIPT_BYTES_MAX, lambda: 0.0, host=OpenScriptHost())
         self._multi = MultiState()
         self._key_generation = 0
         self._generator = CommandGenerator(random, b"%b0." % prefix)

@@ -272,6 +272,11 @@ class Readers:
             session.end_input()
             self._sessions.answer_encoded(reader.pending, b"")
 
+    def forget_all(self) -> None:
+        """Leave the replies to the restart, which fails all commands."""
+        for reader in list(self._readers.values()):
+            self._end(reader)
+
     def sweep(self) -> None:
         """Check the timeouts, and retry the calls for which this node was not ready."""
         sessions, now_ms = self._sessions, self._turn.now_ms

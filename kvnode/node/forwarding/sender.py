@@ -31,6 +31,7 @@ from kvnode.node.sessions.requests import Command, RequestBatch
 from kvnode.node.sessions.session import PendingReply, Session
 from kvnode.node.sessions.sessions import Sessions, may_write
 from kvnode.node.tracking.stamps import attach_stamps
+from kvnode.store.command_table import resolve
 from kvnode.store.commands.scripts import LOAD
 from kvnode.store.commands.transactions import has_script
 
@@ -234,6 +235,8 @@ class ForwardSender:
         session.last_write_seq = max(session.last_write_seq, last_write_seq)
         pending.complete([b"" if session.drops_reply() else data])
         pending.is_joined = done > 1
+        if session.batches and resolve(pending.commands[0]).waits_for_replicas:
+            self._sessions.deadlines.renew(session)
         if (rest := pending.commands[done:]) and not session.is_gone:
             session.batches.insert(0, RequestBatch(rest, pending.deadline_ms, 0))
         if session.tracker is not None:

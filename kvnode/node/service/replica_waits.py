@@ -44,6 +44,7 @@ class ReplicaWaits:
                 continue
             count = sum(progress.voting and progress.match_seq >= seq for progress in leader.progress.values())
             if count >= count_wanted or self._node.turn.now_ms >= end_ms:
+                self._sessions.deadlines.renew(pending.session)
                 self._sessions.answer(pending, count)
             else:
                 self.pending.append((pending, count_wanted, seq, end_ms))

@@ -257,4 +257,5 @@ class Services:
         """Close the connections of waiters, subscribers and trackers, because this node will apply no more records."""
         self.tracking.close_all("this node is restarting")
         self.waiters.close_all()
+        self.readers.forget_all()
         self.subscriptions.close_all("this node is restarting")

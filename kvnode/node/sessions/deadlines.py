@@ -1,27 +1,28 @@
-"""When a request times out. Only this module moves a deadline.
+"""When a request times out. Only this module postpones a deadline.
 
-A command gets `request_timeout_ms` from the moment that it passes the gate (`for_input`). A retry keeps the deadline,
-and a forwarded request takes the remaining time along. The timeout is for a cluster that cannot serve, so the time
-counts only while no progress is visible:
+A command gets `request_timeout_ms` once it is parsed and its permissions are checked (`for_input`). A retry keeps the
+deadline, merged batches keep their earliest, and a forwarded request takes the remaining time along.
 
-    The command waits for                                     Does the time count?          Method
-    a leader, a quorum, a disk or a cluster version           Yes
-    its own slices as a long read; AUTH throttling            Yes
-    parsing, or an earlier AUTH of its connection             No, it has not begun          for_input
-    one long script, write, rollback or record                No                            extend
-    its turn on a busy node                                   No                            keep_waiting
-    memory at the leader, or room in the forwarding window    Since others last advanced    keep_waiting
-    earlier large reads, or memory for one                    Since their queue advanced    wait_in_queue
-    earlier commands of its pipeline                          Not while those succeed       on_progress
-    the end of CLIENT PAUSE                                   Only if `is_cut_off`          wait_for_pause
-    its client to read replies                                No                            renew
-    a blocking command, CHANGES BLOCK or SAVE's checkpoint    No, nor for those behind it   renew
-    a leader, as a subscription                               No, for most clients          wait_to_subscribe
-    replicas, as WAIT                                         Not before its own timeout    allow_until
-    the outcome of a blocking pop that may be logged          No                            awaits_outcome
+    The command waits for                                     Does the time count?                  Method
+    a leader, a quorum, a disk, or AUTH throttling            Yes
+    its own slices as a long read                             Yes
+    a cluster version                                         Yes, and it fails at half the time
+    parsing, or an earlier AUTH of its connection             No, it has not begun                  for_input
+    one long script, write, rollback or record                No                                    extend
+    its turn on a busy node                                   Only for an `Attempt`                 keep_waiting
+    memory at the leader, or room in the forwarding window    Since others last advanced            keep_waiting
+    earlier large reads, or memory for one                    Since their queue advanced            wait_in_queue
+    earlier commands of its pipeline                          Not while those succeed               on_progress
+    the end of CLIENT PAUSE                                   Only if `is_cut_off`                  wait_for_pause
+    its client to read replies                                No                                    renew
+    data, as or behind a blocking command or CHANGES BLOCK    No, but `is_cut_off` ends the wait    renew
+    SAVE's checkpoint                                         Not while it is being written         renew
+    replicas, as or behind WAIT                               Not before WAIT's own timeout         allow_until, renew
+    a leader, as a subscription                               Only in the cases of the method       wait_to_subscribe
+    the outcome of a blocking pop that may be logged          Only in the cases of the method       awaits_outcome
 
-Two rules change the time itself: a queue's worker gets more (`on_job`), and uploads that hold up others while there is
-no leader get no more (`expire`). A node that is shutting down stops waiting for turns, queues and pipelines.
+Two rules change the time itself. A queue's worker gets more (`on_job`). Large requests that hold up others while there
+is no leader time out at once (`expire`). A node that is shutting down stops waiting for turns, queues and pipelines.
 
 The queue that holds a command checks its deadline in each sweep. A write that was logged or forwarded then gets
 -UNKNOWN, and any other command is refused as not applied (sessions.py).
@@ -72,7 +73,7 @@ class Deadlines:
         latest_ms = self.from_now()  # A request may have arrived during that time.
         self.had_leader_ms = min(self.had_leader_ms + ms, self._turn.now_ms)
         for session in self._all_sessions():
-            for batch in session.batches + session.input.unchecked:
+            for batch in session.batches:
                 batch.deadline_ms = max(batch.deadline_ms, min(batch.deadline_ms + ms, latest_ms))
             for pending in session.pending_replies:
                 pending.deadline_ms = max(pending.deadline_ms, min(pending.deadline_ms + ms, latest_ms))
@@ -131,7 +132,8 @@ class Deadlines:
         """Whether commands that were logged or forwarded keep waiting for their outcome after their deadline.
 
         Safety: A blocking pop does, because its element would be lost if it committed after the client had left. The
-        leader leaves the decision about a forwarded one to the client's node."""
+        leader leaves the decision about a forwarded one to the client's node, and queues/waiters.py exempts a pop
+        whose receipt would bring the element back."""
         session = pending.session
         if self._raft.is_shutting_down or not pending.is_logged or not pending.is_waiting:
             return False

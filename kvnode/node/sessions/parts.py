@@ -1,7 +1,8 @@
 """The parts of a session's state. Each class names the module that has its rules.
 
 A new feature gets its own object: one in its own table by session, as in queues/receipts.py, or one here if the hot
-path or the gate must see it.
+path or the gate must see it. It counts its memory in `ClientMemory.shared`, and cleans up in `Services.on_input_end`,
+in `Services.stop` and on RESET.
 """
 
 from __future__ import annotations

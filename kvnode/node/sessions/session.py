@@ -7,16 +7,17 @@ Commands wait in `Session.batches`. Those that start together get one `PendingRe
        +-----------cancel------------+-----------> CANCELED
 
 WAITING   It has unmet conditions. The first is that its commands run, here or at the leader. `hold` adds one for the
-          commit of a record (`CommitWaiters`) and one for a read barrier (read_barriers.py). `satisfy` removes one.
-          `complete` sets the replies and drops all, as for the leader's response or a timeout (deadlines.py).
-READY     Its replies are final. It waits only for earlier replies, and with CLIENT TRACKING for invalidations.
+          commit of a record (`CommitWaiters`) and one for a read barrier (read_barriers.py). `satisfy` removes one,
+          and a deposed leader replaces them (`wait_only_for`). `complete` sets the replies and drops all, as for the
+          leader's response or a timeout (deadlines.py). If the client leaves, the reply may stay in this state.
+READY     It waits only for earlier replies, and with CLIENT TRACKING for invalidations.
 SENT      It has left the session (`Sessions.release`).
-CANCELED  Its commands have had no effect and are back in `Session.batches`. They get a new pending reply.
+CANCELED  Its commands have had no effect and are back in `Session.batches`. A blocking command is never canceled.
 
-A queue may still hold a reply that has stopped waiting, or whose client has left, and must skip it (`is_wanted`).
+A timeout, a leader change or a restart can end a reply's wait, so whatever keeps one checks before it completes it.
 
-On the leader, a session may have several replies in flight, because they are logged in order. Otherwise a pending reply
-is a *blocker*: the session runs nothing else until it is sent or canceled.
+Only the leader's ordinary reads and writes overlap, because they are logged in order. Any other pending reply is a
+*blocker*: the session runs nothing else until it is sent or canceled.
 """
 
 from __future__ import annotations

@@ -190,3 +190,12 @@ def test_pipeline_resumes_immediately_after_a_long_read(at: str) -> None:
     client = cluster.client(at).send("KEYS nothing*", "PING", "GET key:1")
     cluster.settle()
     assert client.take() == [[], b"PONG", b"v"]
+
+
+def test_reads_that_time_out_leave_their_barrier():
+    cluster = led_by("A", request_timeout_ms=400)
+    cluster.hold("B>A")
+    client = cluster.client("B").send("GET k")
+    cluster.run(600)
+    assert client.take()[0].startswith("-CLUSTERDOWN")
+    assert [barrier.pending_replies for barrier in cluster["B"].read_barriers._unconfirmed] == [[]]

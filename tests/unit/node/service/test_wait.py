@@ -103,3 +103,14 @@ def test_wait_of_a_disconnected_client_does_not_affect_others() -> None:
     cluster.start_disk("B", "C")
     cluster.settle()
     assert client.take() == [2]
+
+
+@pytest.mark.parametrize("node", ["A", "B"])
+def test_commands_behind_a_long_wait_do_not_time_out(node):
+    cluster = led_by("A", request_timeout_ms=400)
+    cluster.run(200)
+    client = cluster.client(node).send("WAIT 3 1000", "SET k v")
+    cluster.run(100)
+    client.send("GET k")
+    cluster.run(1500)
+    assert client.take() == [2, b"OK", b"v"]
