@@ -250,9 +250,9 @@ class Checkpoints:
         incidents.found["checkpoint"] += len(repaired) + len(lost)
         incidents.repaired["checkpoint"] += len(repaired)
         for reason in repaired:
-            self._turn.log_event("error", log_events.CHECKPOINT_REBUILT, {"reason": reason})
+            self._turn.log_event("error", log_events.CHECKPOINT_REBUILT, reason=reason)
         for reason in lost:
-            self._turn.log_event("error", log_events.OLD_CHECKPOINT_CORRUPT, {"reason": reason})
+            self._turn.log_event("error", log_events.OLD_CHECKPOINT_CORRUPT, reason=reason)
         if made == self.newest:
             return
         self.newest = made
@@ -260,7 +260,7 @@ class Checkpoints:
         self._last_duration_s = self._job_duration_s()
         self.folded_wall_ms = self._turn.wall_ms
         fields: dict[str, object] = {"seq": made.end.seq, "bytes": made.size, "digest": made.digest.hex()}
-        self._turn.log_event("info", log_events.CHECKPOINT_MADE, fields)
+        self._turn.log_event("info", log_events.CHECKPOINT_MADE, **fields)
         for peer in self._raft.peers:
             self._peers.send(peer, CheckpointMade(made.end.seq, made.end.checksum, made.digest))
         self._compare(self._made)
@@ -282,7 +282,7 @@ class Checkpoints:
                 fields["disk_bytes_needed"] = self._disk.bytes_needed
         was_replaced, self.is_package_replaced = self.is_package_replaced, cause == job.PACKAGE_REPLACED
         if not (was_replaced and self.is_package_replaced):
-            self._turn.log_event("warning", log_events.CHECKPOINT_FAILED, fields)
+            self._turn.log_event("warning", log_events.CHECKPOINT_FAILED, **fields)
         if seq == self.seq:
             self._failed_seq = max(self._failed_seq, seq)
             self._check_due_ms = self._free_space_due_ms = now_ms + 2 * FOLD_AGAIN_MS
@@ -315,7 +315,7 @@ class Checkpoints:
         for peer in filter(others.__contains__, peers):
             fields = {"seq": end.seq, "here": digest.hex(), "member": peer, "there": others[peer].hex()}
             self._turn.incidents.divergences["checkpoint"] += 1
-            self._turn.log_event("error", log_events.CHECKPOINTS_DIFFER, fields)
+            self._turn.log_event("error", log_events.CHECKPOINTS_DIFFER, **fields)
         votes = Counter(digest for peer, digest in others.items() if self._raft.counts(peer))
         if max(votes.values(), default=0) >= self._raft.quorum:
             self._records.checkpoint_receiver.begin(end.seq, "that of this node differs from a majority's")
@@ -353,7 +353,7 @@ class Checkpoints:
             return
         self._asked_early, self._ask_again_ms = request, self._turn.now_ms + FOLD_AGAIN_MS
         if reason := self.want():
-            self._turn.log_event("warning", log_events.CANNOT_COMPACT, {"reason": reason})
+            self._turn.log_event("warning", log_events.CANNOT_COMPACT, reason=reason)
 
     # The retained log
 
@@ -390,4 +390,4 @@ class Checkpoints:
             self.has_read_history = True
         if reason:
             fields: dict[str, object] = {"before_seq": self._raft.index.base_seq + 1, "reason": reason}
-            self._turn.log_event("warning", log_events.RETAINED_LOG_UNREADABLE, fields)
+            self._turn.log_event("warning", log_events.RETAINED_LOG_UNREADABLE, **fields)

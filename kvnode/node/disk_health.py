@@ -74,7 +74,7 @@ class DiskHealth:
         if self.raft.has_disk_space:
             self.raft.set_disk_space(has_disk_space=False)
             self._full_since_ms = self.turn.now_ms
-            self.turn.log_event("error", log_events.DISK_FULL, {"reason": text})
+            self.turn.log_event("error", log_events.DISK_FULL, reason=text)
 
     def on_room(self) -> None:
         if not self.raft.has_disk_space:
@@ -154,7 +154,7 @@ class DiskHealth:
             self._room_since_ms = inf
             raft.set_disk_space(has_disk_space=True)
             self.turn.log_event(
-                "info", log_events.DISK_HAS_SPACE, {"full_s": round((now_ms - self._full_since_ms) / 1000, 1)}
+                "info", log_events.DISK_HAS_SPACE, full_s=round((now_ms - self._full_since_ms) / 1000, 1)
             )
         if raft.commit_seq == raft.index.last_seq or raft.commit_seq != self._committed_seq:
             self._committed_seq, self._committed_ms = raft.commit_seq, now_ms
@@ -189,7 +189,7 @@ class DiskHealth:
     def _lead_with_a_stalled_disk(self, *, has_failed: bool) -> None:
         because = "the disk is slow: no append has completed within the election timeout"
         if has_failed:
-            self.turn.log_event("warning", log_events.STEPPING_DOWN, {"because": because, "ms": round(self.stalled_ms)})
+            self.turn.log_event("warning", log_events.STEPPING_DOWN, because=because, ms=round(self.stalled_ms))
             self.raft.step_down()
         else:
             self._note_transfer(self.raft.transfer(for_speed=True), because=because, ms=round(self.stalled_ms))
@@ -197,7 +197,7 @@ class DiskHealth:
     def _note_transfer(self, successor: str | None, **fields: object) -> bool:
         if successor is None:
             return False
-        self.turn.log_event("warning", log_events.TRANSFERRING_LEADERSHIP, {"to": successor, **fields})
+        self.turn.log_event("warning", log_events.TRANSFERRING_LEADERSHIP, to=successor, **fields)
         self._successor = successor
         self._needs_rollback = True
         return True
@@ -210,10 +210,10 @@ class DiskHealth:
     def _refuse(self, refusal: str | None) -> None:
         had, self._refusal = self._refusal, refusal
         if refusal and not had:
-            self.turn.log_event("error", log_events.WRITES_REFUSED, {"answer": refusal})
+            self.turn.log_event("error", log_events.WRITES_REFUSED, answer=refusal)
             self._needs_rollback = True
         elif had and not refusal:
-            self.turn.log_event("info", log_events.WRITES_RESUMED, {})
+            self.turn.log_event("info", log_events.WRITES_RESUMED)
 
 
 def _disks_are_full(full: list[str], *, has_others: bool) -> str:

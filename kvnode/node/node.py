@@ -183,7 +183,8 @@ class Node:
     def _route_messages(self) -> dict[type, Callable[..., object]]:
         """All other peer messages go to Raft."""
         return {
-            **self.cluster.message_handlers(),
+            **self.cluster.admission.message_handlers(),
+            **self.cluster.time.message_handlers(),
             **self.repair.message_handlers(),
             **self.reporter.message_handlers(),
             **self.services.message_handlers(),
@@ -318,7 +319,7 @@ class Node:
         for peer, reason in output.drop_links:
             self.peers.drop(peer, reason)
         for after_seq in output.suspect_after:
-            turn.log_event("error", log_events.CORRUPTION_REPORTED, {"after_seq": after_seq})
+            turn.log_event("error", log_events.CORRUPTION_REPORTED, after_seq=after_seq)
             self.repair.scrubber.suspect(after_seq)
         for peer in output.behind:
             self.checkpoints.tell_behind(peer)

@@ -46,14 +46,13 @@ class Restart:
 
     def resync(self, after_seq: int, reason: str) -> None:
         """Stop, give up voting and truncate the diverged log after `after_seq` (see repair/divergence.py)."""
-        fields: dict[str, object] = {"after_seq": after_seq, "reason": reason}
-        self._turn.log_event("error", log_events.RESYNCING, fields)
+        self._turn.log_event("error", log_events.RESYNCING, after_seq=after_seq, reason=reason)
         self._turn.incidents.divergences["log"] += 1
         self._leave(RESYNCS)
         self._turn.outputs.disk.append(TruncateDivergedLog(after_seq, reason))
 
     def on_diverged_log_truncated(self, after_seq: int) -> None:
-        self._turn.log_event("warning", log_events.RECORDS_DISCARDED, {"after_seq": after_seq})
+        self._turn.log_event("warning", log_events.RECORDS_DISCARDED, after_seq=after_seq)
         self._turn.outputs.restart = True
 
     def on_behind(self, peer: str, behind: Behind) -> None:

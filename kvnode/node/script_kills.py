@@ -77,8 +77,7 @@ class ScriptKills:
             self._last_run += 1
             self._own, self._killer = ScriptRunning(self._last_run, is_function), ""
         if self._killer:
-            fields: dict[str, object] = {"script": name.decode(), "by": self._killer}
-            self._node.turn.log_event("warning", log_events.SCRIPT_KILLED, fields)
+            self._node.turn.log_event("warning", log_events.SCRIPT_KILLED, script=name.decode(), by=self._killer)
             raise ScriptStopped(f"ERR Script killed by user with {_command_for(self._own)}, and rolled back")
         self._announce(self._own)
 

@@ -55,4 +55,4 @@ class Storage:
     def on_truncated(self, after_seq: int) -> None:
         self._raft.truncation_done()
         self._disk.finished()
-        self._turn.log_event("warning", log_events.RECORDS_DISCARDED, {"after_seq": after_seq})
+        self._turn.log_event("warning", log_events.RECORDS_DISCARDED, after_seq=after_seq)

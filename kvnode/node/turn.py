@@ -102,6 +102,6 @@ class Turn:
             self.budget = 0
         return self.budget > 0
 
-    def log_event(self, level: str, event: str, fields: dict[str, object]) -> None:
+    def log_event(self, level: str, event: str, /, **fields: object) -> None:
         """Queue a line for the server log."""
         self.outputs.log_events.append((level, event, fields))

@@ -24,7 +24,7 @@ from kvnode.node.commands.table import answer
 from kvnode.node.monitoring import info
 from kvnode.node.monitoring.counters import Baseline
 from kvnode.node.sessions.gate import TOO_MUCH_INPUT, UNAUTHENTICATED_BYTES_MAX, Gate
-from kvnode.node.sessions.requests import ABORTED, Command, RequestBatch, Transaction
+from kvnode.node.sessions.requests import ABORTED, RequestBatch, Transaction
 from kvnode.node.sessions.sentinel_access import denial_of
 from kvnode.node.sessions.session import ClientSession, Session
 from kvnode.node.sessions.unavailable import must_wait
@@ -34,6 +34,7 @@ from kvnode.store.command_table import resolve
 from kvnode.store.commands.scripts import is_eval
 from kvnode.store.execution.arguments import keyword
 from kvnode.store.execution.slicing import finish
+from kvnode.store.execution.spec import Command
 from kvnode.store.script_sources import sha_of
 
 READING: Final = "this node is reading its log"

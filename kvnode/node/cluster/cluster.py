@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from kvnode import log_events
 from kvnode.log.recovery import Recovered
 from kvnode.node.cluster.cluster_time import ClusterTime
@@ -30,7 +28,7 @@ class Cluster:
         self._has_joined = recovered.identity.has_joined
         self._reported = node.raft.memberships[0]
         if node.raft.peers and not config.peers and not config.join:
-            turn.log_event("warning", log_events.JOIN_MISSING, {"join": peers.links.cluster_id})
+            turn.log_event("warning", log_events.JOIN_MISSING, join=peers.links.cluster_id)
 
     def on_members_changed(self) -> None:
         """Follow Raft's memberships. This is also called in the first turn. Raises Removed.
@@ -46,7 +44,4 @@ class Cluster:
             removed = [member for member in committed.removed if member not in self._reported.removed]
             self._reported = committed
             fields = {"seq": committed.seq, "voters": ",".join(committed.voters), "learner": committed.learner}
-            self._turn.log_event("info", log_events.MEMBERS_CHANGED, fields | {"removed": ",".join(removed)})
-
-    def message_handlers(self) -> dict[type, Callable[..., object]]:
-        return {**self.admission.message_handlers(), **self.time.message_handlers()}
+            self._turn.log_event("info", log_events.MEMBERS_CHANGED, **fields, removed=",".join(removed))

@@ -248,7 +248,7 @@ class ClusterTime:
         if abs(step_ms) > TOLERANCE_MS:
             del self._rounds[: self._rounds.index(by)]  # A late reply to an older round must not undo this.
         if abs(step_ms) >= LOGGED_CORRECTION_MS and (self._is_set or step_ms < 0):
-            self._turn.log_event("warning", log_events.TIME_CORRECTED, {"by_ms": round(step_ms)})
+            self._turn.log_event("warning", log_events.TIME_CORRECTED, by_ms=round(step_ms))
 
     def _set(self, offset_ms: float) -> None:
         self._offset_ms = offset_ms

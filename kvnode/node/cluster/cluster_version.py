@@ -48,7 +48,7 @@ class ClusterVersion:
 
     def _warn_if_not_held(self) -> None:
         if self._reported > self._config.cluster_version_max:
-            self._turn.log_event("warning", log_events.VERSION_MAX_IGNORED, {"version": self._reported})
+            self._turn.log_event("warning", log_events.VERSION_MAX_IGNORED, version=self._reported)
 
     def _advertised(self) -> dict[str, int]:
         """Return the version that each member allows now. A disconnected or silent member allows none."""
@@ -99,7 +99,7 @@ class ClusterVersion:
         """Report a new version and, on the leader, propose the next one when it is due. Call this periodically."""
         version, leader, now_ms = self._keyspace.version, self._raft.leading, self._turn.now_ms
         if version > self._reported:
-            self._turn.log_event("info", log_events.VERSION_RAISED, {"previous": self._reported, "version": version})
+            self._turn.log_event("info", log_events.VERSION_RAISED, previous=self._reported, version=version)
             self._reported = version
             self._warn_if_not_held()  # The entry may have been logged before this node restarted.
         can_propose = leader is not None and leader.has_committed and not leader.is_transferring

@@ -136,7 +136,7 @@ class MemberChanges:
         if reason := leader.request_transfer(None):
             raise CommandError(f"TRYAGAIN the leader {self._raft.id} cannot transfer its leadership: {reason}")
         fields: dict[str, object] = {"to": leader.successor, "because": "it is being removed"}
-        self._turn.log_event("info", log_events.TRANSFERRING_LEADERSHIP, fields)
+        self._turn.log_event("info", log_events.TRANSFERRING_LEADERSHIP, **fields)
 
     # Logging
 

@@ -88,7 +88,7 @@ class VoterAdmission:
         self._gone = gone if is_restored else set()
         self._gone_from_ms = turn.now_ms + raft.options.election_timeout_max_ms  # One that is running can still reply.
         if gone and not is_restored:
-            turn.log_event("warning", log_events.GONE_MEMBERS_IGNORED, {})
+            turn.log_event("warning", log_events.GONE_MEMBERS_IGNORED)
         self._empty: dict[str, bool] = {}
         self._terms: dict[str, int] = {}
         self._target: MembersTarget | None = None
@@ -193,7 +193,7 @@ class VoterAdmission:
             self.raft.refuse_votes_through(max(term, self.raft.term))
             self.should_persist = True
             how = "the cluster is new" if is_new_cluster else "caught up with the leader"
-            self._turn.log_event("info", log_events.BECAME_VOTER, {"reason": how, "term": self.raft.term})
+            self._turn.log_event("info", log_events.BECAME_VOTER, reason=how, term=self.raft.term)
 
     def on_saved(self) -> None:
         self.is_done = self._peers.links.has_vote = True

@@ -17,14 +17,13 @@ from kvnode.access.permissions import Selector
 from kvnode.access.rules import AclError, describe
 from kvnode.access.users import User
 from kvnode.node.commands.host import Host
-from kvnode.node.sessions.requests import Command
 from kvnode.node.sessions.session import Session
 from kvnode.reply import OK, CommandError, Members, Reply
 from kvnode.store.command_table import all_commands, find, find_full, resolve
 from kvnode.store.commands.sorted_sets.scores import score_reply
 from kvnode.store.execution.arguments import keyword, parse_int64, printable
 from kvnode.store.execution.slicing import LongCommand
-from kvnode.store.execution.spec import command
+from kvnode.store.execution.spec import Command, command
 
 ENTRIES_SHOWN: Final = 10
 PASSWORD_BITS: Final = 256

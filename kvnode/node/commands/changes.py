@@ -5,10 +5,9 @@ from __future__ import annotations
 from kvnode.node.commands.connection import LATER
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.feed.request import Request
-from kvnode.node.sessions.requests import Command
 from kvnode.node.sessions.session import Session
 from kvnode.reply import Reply
-from kvnode.store.execution.spec import command
+from kvnode.store.execution.spec import Command, command
 
 
 @command(

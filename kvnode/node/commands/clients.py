@@ -7,12 +7,11 @@ from typing import Final
 from kvnode import versions
 from kvnode.node.commands.host import CommandContext, Host, NodeHost
 from kvnode.node.sessions.description import describe
-from kvnode.node.sessions.requests import Command
 from kvnode.node.sessions.session import Session
 from kvnode.reply import OK, CommandError, Reply, Verbatim
 from kvnode.store.execution.arguments import keyword, parse_int64, printable, syntax_error
 from kvnode.store.execution.slicing import LongCommand
-from kvnode.store.execution.spec import command
+from kvnode.store.execution.spec import Command, command
 
 SESSIONS_PER_SLICE: Final = 500
 """Connections to process in one slice, which takes 1 to 2 ms."""

@@ -11,12 +11,11 @@ from kvnode.access.categories import CATEGORIES, categories_of
 from kvnode.access.key_flags import flagged_keys
 from kvnode.node.commands.command_flags import flags_of, key_positions_of
 from kvnode.node.commands.host import Host
-from kvnode.node.sessions.requests import Command
 from kvnode.node.sessions.session import Session
 from kvnode.reply import CommandError, Members, Reply, Status
 from kvnode.store.command_table import all_commands, find_full, resolve
 from kvnode.store.execution.arguments import keyword, syntax_error
-from kvnode.store.execution.spec import CommandSpec, command, declare
+from kvnode.store.execution.spec import Command, CommandSpec, command, declare
 from kvnode.store.execution.syntax import Arg
 from kvnode.store.glob import matcher
 from kvnode.store.limits import DEFAULT_LIMITS

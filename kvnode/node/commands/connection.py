@@ -8,12 +8,11 @@ from kvnode.access.users import DEFAULT
 from kvnode.net.replies import RESP2
 from kvnode.node.commands.host import Host
 from kvnode.node.monitoring import info
-from kvnode.node.sessions.requests import Command
 from kvnode.node.sessions.session import Session
 from kvnode.reply import OK, CommandError, Reply, Status
 from kvnode.store.execution.arguments import keyword, printable, syntax_error
 from kvnode.store.execution.databases import parse_database
-from kvnode.store.execution.spec import command
+from kvnode.store.execution.spec import Command, command
 
 PONG: Final = Status("PONG")
 NOTHING: Final = Status("reply suppressed by CLIENT REPLY")

@@ -7,13 +7,12 @@ from typing import Any, Final
 
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.monitoring import info
-from kvnode.node.sessions.requests import Command
 from kvnode.node.sessions.session import Session
 from kvnode.reply import OK, CommandError, Reply, Verbatim
 from kvnode.store.digest import digest
 from kvnode.store.execution.arguments import parse_int64
 from kvnode.store.execution.slicing import LongCommand
-from kvnode.store.execution.spec import command
+from kvnode.store.execution.spec import Command, command
 from kvnode.store.view import View
 
 ENTRIES_SHOWN: Final = 10

@@ -10,10 +10,9 @@ from kvnode.net.replies import RESP3
 from kvnode.node.commands.host import Host, NodeHost
 from kvnode.node.commands.sentinel import announced_address
 from kvnode.node.pubsub.subscriptions import push
-from kvnode.node.sessions.requests import Command
 from kvnode.node.sessions.session import Session
 from kvnode.reply import Reply
-from kvnode.store.execution.spec import command
+from kvnode.store.execution.spec import Command, command
 
 
 @command(

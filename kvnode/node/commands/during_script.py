@@ -13,12 +13,12 @@ from kvnode.net.refused import Refused
 from kvnode.net.requests import Requests
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.commands.table import answer
-from kvnode.node.sessions.requests import Command
 from kvnode.node.sessions.session import Session
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.command_table import resolve
 from kvnode.store.execution.arguments import keyword, printable
 from kvnode.store.execution.slicing import finish
+from kvnode.store.execution.spec import Command
 
 KILLS: Final = ("SCRIPT|KILL", "FUNCTION|KILL")
 SETUP: Final = ("AUTH", "HELLO", "PING", "SELECT", "CLIENT|MEMBERS", "CLIENT|SETINFO", "CLIENT|SETNAME")

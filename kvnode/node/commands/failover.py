@@ -11,11 +11,10 @@ from kvnode.node.commands.connection import LATER
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.commands.leader_transfer import ErrorCodes
 from kvnode.node.commands.sentinel import announced_address, check_service_name
-from kvnode.node.sessions.requests import Command
 from kvnode.node.sessions.session import Session
 from kvnode.reply import CommandError, Reply
 from kvnode.store.execution.arguments import keyword, parse_int64, printable, syntax_error
-from kvnode.store.execution.spec import command
+from kvnode.store.execution.spec import Command, command
 
 
 @command(

@@ -96,9 +96,7 @@ class LeaderTransfer:
             return f"{member!r:.80} is not a member of the cluster", False
         reason = leader.request_transfer(member or None)
         if not reason:
-            self._turn.log_event(
-                "info", log_events.TRANSFERRING_LEADERSHIP, {"to": leader.successor, "because": "requested"}
-            )
+            self._turn.log_event("info", log_events.TRANSFERRING_LEADERSHIP, to=leader.successor, because="requested")
         return reason, False
 
     def on_request(self, peer: str, request: TransferRequest) -> None:

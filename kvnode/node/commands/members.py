@@ -5,11 +5,10 @@ from __future__ import annotations
 from kvnode.config.members import MEMBER_CHARS_MAX, ConfigError, parse_member, why_invalid_id
 from kvnode.node.commands.connection import LATER
 from kvnode.node.commands.host import NodeHost
-from kvnode.node.sessions.requests import Command
 from kvnode.node.sessions.session import Session
 from kvnode.reply import CommandError, Reply
 from kvnode.store.execution.arguments import printable
-from kvnode.store.execution.spec import command
+from kvnode.store.execution.spec import Command, command
 
 
 @command(

@@ -8,11 +8,11 @@ from typing import Final
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.protocol.pubsub import CHANNEL, PATTERN, SHARD_CHANNEL
 from kvnode.node.pubsub.subscriptions import push
-from kvnode.node.sessions.requests import Command, RequestBatch
+from kvnode.node.sessions.requests import RequestBatch
 from kvnode.node.sessions.session import Session
 from kvnode.reply import CommandError, Encoded, Reply
 from kvnode.store.execution.slicing import LongCommand
-from kvnode.store.execution.spec import CommandSpec, command
+from kvnode.store.execution.spec import Command, CommandSpec, command
 from kvnode.store.glob import Pattern
 
 NAMES_AT_ONCE: Final = 1_000

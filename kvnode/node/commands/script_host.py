@@ -63,6 +63,6 @@ class NodeScriptHost(ScriptHost):
         self._lines += 1
         if self._lines <= LINES_PER_SECOND:
             text = message.decode("utf-8", "backslashreplace")
-            turn.log_event(LEVELS[level], log_events.SCRIPT_MESSAGE, {"script": script.decode(), "message": text})
+            turn.log_event(LEVELS[level], log_events.SCRIPT_MESSAGE, script=script.decode(), message=text)
         elif self._lines == LINES_PER_SECOND + 1:
-            turn.log_event("warning", log_events.SCRIPT_MESSAGES_DROPPED, {"limit_per_second": LINES_PER_SECOND})
+            turn.log_event("warning", log_events.SCRIPT_MESSAGES_DROPPED, limit_per_second=LINES_PER_SECOND)

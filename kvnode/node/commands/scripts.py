@@ -10,12 +10,11 @@ from kvnode import versions
 from kvnode.node.commands.connection import LATER
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.script_kills import NOT_BUSY
-from kvnode.node.sessions.requests import Command
 from kvnode.node.sessions.session import Session
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.commands import scripts
 from kvnode.store.evaluation import Evaluation
-from kvnode.store.execution.spec import command
+from kvnode.store.execution.spec import Command, command
 
 
 @command("SCRIPT|LOAD script", "session", "Store a script on every node and return its SHA1")

@@ -18,10 +18,9 @@ from kvnode.config.config import Config, Member
 from kvnode.config.members import Address
 from kvnode.node.commands.host import Host, NodeHost
 from kvnode.node.monitoring.info import Fields, Topology
-from kvnode.node.sessions.requests import Command
 from kvnode.node.sessions.session import Session
 from kvnode.reply import CommandError, NullArray, Reply, Status
-from kvnode.store.execution.spec import CommandSpec, command
+from kvnode.store.execution.spec import Command, CommandSpec, command
 
 REPLICA_PRIORITY: Final = 100
 """Redis's default. All members are equally eligible to become the leader."""

@@ -14,14 +14,13 @@ from kvnode.node.commands import log_settings, sentinel, thresholds
 from kvnode.node.commands.connection import LATER
 from kvnode.node.commands.host import WORDS_MAX, Host, NodeHost
 from kvnode.node.monitoring import info
-from kvnode.node.sessions.requests import Command
 from kvnode.node.sessions.session import Session
 from kvnode.reply import OK, CommandError, Reply, Status, Verbatim
 from kvnode.store import events
 from kvnode.store.commands import pause
 from kvnode.store.commands import settings as cluster_settings
 from kvnode.store.execution.arguments import keyword, printable, syntax_error
-from kvnode.store.execution.spec import command
+from kvnode.store.execution.spec import Command, command
 from kvnode.store.glob import Subject, matcher
 
 _PAUSE_COMMANDS: Final = {"CLIENT|PAUSE": pause.PAUSE, "CLIENT|UNPAUSE": pause.UNPAUSE}

@@ -22,12 +22,11 @@ from kvnode.node.commands import (
     tracking,
 )
 from kvnode.node.commands.host import WORDS_MAX, Host
-from kvnode.node.sessions.requests import Command
 from kvnode.node.sessions.session import Session
 from kvnode.reply import CommandError, Reply
 from kvnode.store.command_table import all_commands, register
 from kvnode.store.execution.slicing import LongCommand
-from kvnode.store.execution.spec import CommandSpec, declare, declared_in
+from kvnode.store.execution.spec import Command, CommandSpec, declare, declared_in
 
 
 def _container(name: str, group: str, summary: str, flags: str = "", version: int = 0) -> CommandSpec:

@@ -5,12 +5,11 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.node.commands.host import Host, NodeHost
-from kvnode.node.sessions.requests import Command
 from kvnode.node.sessions.session import Session
 from kvnode.node.tracking.tracker import Tracker
 from kvnode.reply import OK, CommandError, Members, Reply
 from kvnode.store.execution.arguments import keyword, parse_int64, printable, syntax_error
-from kvnode.store.execution.spec import command
+from kvnode.store.execution.spec import Command, command
 
 PREFIXES_MAX: Final = 1_000
 PREFIX_BYTES_MAX: Final = 1_024

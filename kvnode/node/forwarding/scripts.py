@@ -17,11 +17,11 @@ from typing import Any, Final
 from kvnode import versions
 from kvnode.node.context import NodeContext
 from kvnode.node.protocol.forwarding import ForwardScripts
-from kvnode.node.sessions.requests import Command
 from kvnode.node.sessions.session import RemoteSession, Session
 from kvnode.reply import CommandError
 from kvnode.store.commands.scripts import FLUSH, as_eval, find_source, is_eval, key_count, remember, sha_in
 from kvnode.store.commands.transactions import EXEC, commands_in, pack, remember_scripts
+from kvnode.store.execution.spec import Command
 from kvnode.store.script_sources import RecentScripts, sha_of
 
 SENT: Final = True

@@ -27,13 +27,14 @@ from kvnode.node.forwarding.scripts import ForwardedScripts
 from kvnode.node.peers.peers import Peers
 from kvnode.node.protocol.forwarding import Fence, Forward, ForwardReplies, ForwardScripts, LoggedForward, ReplyPart
 from kvnode.node.protocol.tracking import Stamps, StampsWanted
-from kvnode.node.sessions.requests import Command, RequestBatch
+from kvnode.node.sessions.requests import RequestBatch
 from kvnode.node.sessions.session import PendingReply, Session
 from kvnode.node.sessions.sessions import Sessions, may_write
 from kvnode.node.tracking.stamps import attach_stamps
 from kvnode.store.command_table import resolve
 from kvnode.store.commands.scripts import LOAD
 from kvnode.store.commands.transactions import has_script
+from kvnode.store.execution.spec import Command
 
 FORWARD_BYTES_MAX = 1024 * 1024
 """A Forward message is sent once it reaches this size. A single request may exceed it."""
@@ -322,7 +323,7 @@ class ForwardSender:
         try:
             logged = self._logged_outcomes()
         except FrameError as error:
-            self._turn.log_event("error", log_events.FORWARDS_NOT_SETTLED, {"reason": str(error)})
+            self._turn.log_event("error", log_events.FORWARDS_NOT_SETTLED, reason=str(error))
             for request_id in final:
                 self._give_up(request_id)
             return
@@ -335,8 +336,7 @@ class ForwardSender:
             else:
                 self._run_again(request_id)
         applied = sum(request_id in logged for request_id in final)
-        fields: dict[str, object] = {"applied": applied, "retried": len(final) - applied}
-        self._turn.log_event("info", log_events.FORWARDS_SETTLED, fields)
+        self._turn.log_event("info", log_events.FORWARDS_SETTLED, applied=applied, retried=len(final) - applied)
 
     def _is_final(self, request_id: int, request: Request) -> bool:
         fence = self._applied_fence

@@ -15,11 +15,11 @@ from typing import Any, Final, TypeVar
 
 from kvnode.config.settings import SLOW_US
 from kvnode.node.context import NodeContext
-from kvnode.node.sessions.requests import Command
 from kvnode.node.sessions.session import Session
 from kvnode.node.stats.redaction import shown
 from kvnode.reply import CommandError, Reply
 from kvnode.store.command_table import resolve
+from kvnode.store.execution.spec import Command
 
 T = TypeVar("T")
 

@@ -362,16 +362,16 @@ class NodeStatus:
             self._leader_ms, self._has_told_leaderless = turn.now_ms, False
         elif not self._has_told_leaderless and turn.now_ms - self._leader_ms > LEADERLESS_MS:
             self._has_told_leaderless = True
-            turn.log_event("warning", log_events.NO_LEADER, {"reason": self.why_no_leader()})
+            turn.log_event("warning", log_events.NO_LEADER, reason=self.why_no_leader())
         skew_ms = self._skew_ms()
         if abs(skew_ms) < SKEW_MS:
             self._clock_agreed_ms, self._has_logged_skew = turn.now_ms, False
         elif not self._has_logged_skew and turn.now_ms - self._clock_agreed_ms > SKEW_DURATION_MS:
             self._has_logged_skew = True
-            turn.log_event("warning", log_events.CLOCK_SKEWED, {"skew_ms": skew_ms})
+            turn.log_event("warning", log_events.CLOCK_SKEWED, skew_ms=skew_ms)
         if not self._has_told_ahead and -skew_ms > AHEAD_MS and not self._time.may_decrease:
             self._has_told_ahead = True
-            turn.log_event("warning", log_events.LOG_TIME_AHEAD, {"days": round(-skew_ms / 86_400_000)})
+            turn.log_event("warning", log_events.LOG_TIME_AHEAD, days=round(-skew_ms / 86_400_000))
         self._check_checkpoint_overdue()
         self._warn_of_limits()
         if self._raft.leading is not None:  # Only the leader reports absent members and runs scripts.
@@ -385,7 +385,7 @@ class NodeStatus:
             if now_ms - self._limit_warned_ms.get(setting, -inf) >= LIMIT_WARNING_INTERVAL_MS:
                 self._limit_warned_ms[setting] = now_ms
                 fields = {"setting": setting, "total": errors.limits[setting], "error": errors.unlogged.pop(setting)}
-                self.turn.log_event("warning", log_events.LIMIT_EXCEEDED, fields)
+                self.turn.log_event("warning", log_events.LIMIT_EXCEEDED, **fields)
 
     def _check_checkpoint_overdue(self) -> None:
         """Followers check too, because a leader that runs release 0.1.0 reports nothing."""
@@ -398,7 +398,7 @@ class NodeStatus:
             self._checkpoint_due_ms = turn.now_ms  # This node may not know the current version yet.
         elif not self._is_checkpoint_overdue and turn.now_ms - self._checkpoint_due_ms > OVERDUE_MS:
             self._is_checkpoint_overdue = True
-            turn.log_event("warning", log_events.CHECKPOINT_OVERDUE, {"reason": VERSION_0})
+            turn.log_event("warning", log_events.CHECKPOINT_OVERDUE, reason=VERSION_0)
 
     def _skew_ms(self) -> int:
         return int(self.turn.wall_ms) - self._time.now_ms

@@ -69,4 +69,4 @@ class CatchUp:
             "from_members": ",".join(sorted(self._senders)),
         }
         self._to = 0
-        self._turn.log_event("info", log_events.CAUGHT_UP, fields)
+        self._turn.log_event("info", log_events.CAUGHT_UP, **fields)

@@ -87,7 +87,7 @@ class Compatibility:
             self.conflicts.pop(peer, None)
         elif self.conflicts.get(peer) != reason:
             self.conflicts[peer] = reason
-            self._turn.log_event("error", log_events.MEMBER_INCOMPATIBLE, {"member": peer, "reason": reason})
+            self._turn.log_event("error", log_events.MEMBER_INCOMPATIBLE, member=peer, reason=reason)
         return reason
 
     def describe_stranger(self, peer: str) -> str:

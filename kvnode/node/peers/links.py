@@ -329,7 +329,7 @@ class Links:
         line = self._lines.get(name)
         if line is None:
             self._lines[name] = _Line(level, event, fields, now_ms)
-            self._turn.log_event(level, event, fields)
+            self._turn.log_event(level, event, **fields)
         else:
             line.fields = fields
             line.times += 1
@@ -352,7 +352,7 @@ class Links:
             if now_ms - line.told_ms < REPEAT_MS:
                 continue
             if line.times:
-                self._turn.log_event(line.level, line.event, {**line.fields, "times": line.times})
+                self._turn.log_event(line.level, line.event, **line.fields, times=line.times)
                 line.told_ms, line.times = now_ms, 0
             else:
                 del self._lines[name]

@@ -82,7 +82,7 @@ class Peers:
         for message in held:
             self.send(link.peer, message)
         if link.is_dialed and link.channel != RECORDS and self.is_up(link.peer):
-            self._turn.log_event("info", log_events.MEMBER_REACHED, {"member": link.peer, "address": link.address})
+            self._turn.log_event("info", log_events.MEMBER_REACHED, member=link.peer, address=link.address)
             self._queues[link.peer] = deque()
             self.raft.link_up(link.peer, self._turn.now_ms)
 
@@ -91,7 +91,7 @@ class Peers:
         self._queued_heartbeats.pop(link.id, None)
         if link.channel != RECORDS and link.is_dialed and link.peer in self.raft.links:
             if link.peer in self.contacts.peers:
-                self._turn.log_event("warning", log_events.MEMBER_LOST, {"member": link.peer, "address": link.address})
+                self._turn.log_event("warning", log_events.MEMBER_LOST, member=link.peer, address=link.address)
             self._queues.pop(link.peer, None)
             self.raft.link_down(link.peer, self._turn.now_ms)
         self._on_gone(link)
@@ -216,7 +216,7 @@ class Peers:
         if queue is None or link is None or waiting is None:
             return None  # The read was started before a disconnect or in an earlier term.
         if len(data) != waiting.size:
-            self._turn.log_event("error", log_events.RECORDS_UNREADABLE, {"member": peer, "bytes": len(data)})
+            self._turn.log_event("error", log_events.RECORDS_UNREADABLE, member=peer, bytes=len(data))
             queue.clear()
             self.raft.lost_append(peer)
             return waiting.append.prev_seq

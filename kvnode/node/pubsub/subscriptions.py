@@ -308,7 +308,7 @@ class Subscriptions:
             self._close(list(affected), "keyspace notifications did not fit in one record or on the full disk")
 
     def _close(self, sessions: list[Session], reason: str) -> None:
-        self._turn.log_event("warning", log_events.SUBSCRIBERS_DISCONNECTED, {"count": len(sessions), "reason": reason})
+        self._turn.log_event("warning", log_events.SUBSCRIBERS_DISCONNECTED, count=len(sessions), reason=reason)
         for session in sessions:
             self.unsubscribe_all(session)
             self._sessions.close_when_answered(session)

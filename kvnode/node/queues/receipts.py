@@ -18,12 +18,11 @@ from typing import Final
 from kvnode import log_events, versions
 from kvnode.node.context import NodeContext
 from kvnode.node.queues.delays import DELAYED_MS, Delays
-from kvnode.node.sessions.requests import Command
 from kvnode.node.sessions.session import Attempt, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import CommandError
 from kvnode.store.commands.receipts import RECEIPTS, RETURN
-from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, Command
 from kvnode.store.types.hashes import HASH
 
 HOLD_MS: Final = 1_000
@@ -243,7 +242,7 @@ class Receipts:
         lines = attempt.reply.split(b"\r\n")
         if count := sum([int(line[1:]) for line in lines if line.startswith(b":")]):
             self._sessions.redelivered += count
-            self._turn.log_event("warning", log_events.POPS_RETURNED, {"count": count, "db": attempt.database})
+            self._turn.log_event("warning", log_events.POPS_RETURNED, count=count, db=attempt.database)
         errors = [line for line in lines if line.startswith((b"-ERR ", b"-WRONGTYPE "))]
         if errors:
             self._warn(f"{errors[0].partition(b' ')[2].decode()}; its receipt stays in database {attempt.database}")
@@ -251,4 +250,4 @@ class Receipts:
     def _warn(self, reason: str) -> None:
         if reason not in self._warned:
             self._warned.add(reason)
-            self._turn.log_event("warning", log_events.POPS_NOT_RETURNED, {"reason": reason})
+            self._turn.log_event("warning", log_events.POPS_NOT_RETURNED, reason=reason)

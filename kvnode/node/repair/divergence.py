@@ -279,7 +279,7 @@ class DivergenceDetector:
             "checksums": checksums,
             "verdict": verdict,
         }
-        self._turn.log_event("error", log_events.LOGS_DIVERGE, fields)
+        self._turn.log_event("error", log_events.LOGS_DIVERGE, **fields)
 
     # Timers and leader changes
 

@@ -177,7 +177,7 @@ class RepairMode:
         if not self._gaps:
             fields: dict[str, object] = {"entries": self._entries, "bytes": self._bytes}
             fields["from_members"] = ",".join(sorted(self._given_by))
-            self.current_turn.log_event("info", log_events.LOG_REPAIRED, fields)
+            self.current_turn.log_event("info", log_events.LOG_REPAIRED, **fields)
             self.current_turn.outputs.restart = True
             return
         gap = self._gaps[0]
@@ -253,12 +253,10 @@ class RepairMode:
             self.current_turn.log_event(
                 "warning",
                 log_events.REPAIR_LACKS_RECORDS,
-                {
-                    "from_seq": gap.first_seq,
-                    "to_seq": gap.last_seq,
-                    "answers": ", ".join(f"{peer}: {why}" for peer, why in sorted(answers.items())) or "none",
-                    "waiting_for": ",".join(silent) or "nobody",
-                },
+                from_seq=gap.first_seq,
+                to_seq=gap.last_seq,
+                answers=", ".join(f"{peer}: {why}" for peer, why in sorted(answers.items())) or "none",
+                waiting_for=",".join(silent) or "nobody",
             )
         if self._has_joined or any(peer not in answers for peer in self.contacts.peers):
             self._lost_since_ms = None
@@ -270,7 +268,7 @@ class RepairMode:
     def _give_up(self, reason: str) -> None:
         self._fetcher.stop()
         self._is_writing = True
-        self.current_turn.log_event("warning", log_events.CORRUPT_TAIL_TRUNCATED, {"reason": reason})
+        self.current_turn.log_event("warning", log_events.CORRUPT_TAIL_TRUNCATED, reason=reason)
         self.current_turn.outputs.disk.append(TruncateAtGap(reason))
 
     # Disk events
@@ -282,7 +280,7 @@ class RepairMode:
             self.current_turn.incidents.repaired["log"] += 1
             if self._is_full:
                 self._is_full = False
-                self.current_turn.log_event("info", log_events.REPAIR_DISK_HAS_SPACE, {})
+                self.current_turn.log_event("info", log_events.REPAIR_DISK_HAS_SPACE)
             self._repair_next_gap()
         else:
             self._ask()
@@ -293,7 +291,7 @@ class RepairMode:
         is_same = bool(gaps) and gaps[0] == self._gaps[0]
         self._gaps = gaps
         if not self._is_full:
-            self.current_turn.log_event("info", log_events.REPAIR_RESTARTED, {"reason": reason})
+            self.current_turn.log_event("info", log_events.REPAIR_RESTARTED, reason=reason)
         if is_same and self._is_full:
             self._begin_due_ms = self.current_turn.now_ms + FULL_PAUSE_MS
         elif is_same:
@@ -309,10 +307,10 @@ class RepairMode:
         """
         if not self._is_full:
             self._is_full = True
-            self.current_turn.log_event("error", log_events.REPAIR_DISK_FULL, {"reason": text})
+            self.current_turn.log_event("error", log_events.REPAIR_DISK_FULL, reason=text)
 
     def on_truncated_at_gap(self, cut: str) -> None:
-        self.current_turn.log_event("warning", log_events.RECORDS_DISCARDED, {"what": cut})
+        self.current_turn.log_event("warning", log_events.RECORDS_DISCARDED, what=cut)
         self.current_turn.outputs.restart = True
 
     def on_fetched(self, link_id: int, token: int, after_seq: int, records: bytes, why: str) -> None:

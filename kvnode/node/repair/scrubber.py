@@ -127,7 +127,7 @@ class Scrubber:
             self.passes += 1
             found = self.found - self._found_before
             # This event reports a completed scrub pass.
-            self._turn.log_event("info", log_events.SCRUB_FINISHED, {"to_seq": self.at_seq, "damaged_places": found})
+            self._turn.log_event("info", log_events.SCRUB_FINISHED, to_seq=self.at_seq, damaged_places=found)
         self.at_seq = 0
         self._due_ms = self._turn.now_ms + self._pause_ms
 
@@ -163,12 +163,12 @@ class Scrubber:
         self._turn.incidents.found["log"] += 1
         self._bad.append(bad)
         fields: dict[str, object] = {"from_seq": after_seq + 1, "to_seq": last_seq, "reason": reason}
-        self._turn.log_event("error", log_events.RECORDS_CORRUPT, fields)
+        self._turn.log_event("error", log_events.RECORDS_CORRUPT, **fields)
         if self.raft.leading is not None and not self.raft.leading.is_transferring:
             successor = self.raft.transfer()
             if successor is not None:
                 self._turn.log_event(
-                    "info", log_events.TRANSFERRING_LEADERSHIP, {"to": successor, "because": "the log is corrupt"}
+                    "info", log_events.TRANSFERRING_LEADERSHIP, to=successor, because="the log is corrupt"
                 )
 
     def _check_fitness(self) -> None:
@@ -178,7 +178,7 @@ class Scrubber:
         raft.has_unrepairable_record = bad is not None
         if raft.has_unrepairable_record and raft.leading is not None and not raft.leading.is_transferring:
             because = "the log has corrupt records that no peer can supply, so this leader cannot replicate it"
-            self._turn.log_event("warning", log_events.STEPPING_DOWN, {"because": because})
+            self._turn.log_event("warning", log_events.STEPPING_DOWN, because=because)
             raft.step_down()
 
     def _expected_checksum(self, after_seq: int, last_seq: int) -> int | None:
@@ -269,7 +269,7 @@ class Scrubber:
         self._turn.incidents.repaired["log"] += 1
         self._bad.popleft()
         self.suspect(after_seq)
-        self._turn.log_event("info", log_events.RECORDS_REPAIRED, {"from_seq": after_seq + 1, "to_seq": to_seq})
+        self._turn.log_event("info", log_events.RECORDS_REPAIRED, from_seq=after_seq + 1, to_seq=to_seq)
 
     def on_not_repaired(self, after_seq: int, to_seq: int, reason: str) -> None:
         """Retry a failed repair later, and also check the records just before the range."""
@@ -283,4 +283,4 @@ class Scrubber:
     def _note_repeatedly(self, event: str, fields: dict[str, object]) -> None:
         if self._turn.now_ms - self._noted_ms >= REPEAT_NOTE_MS:
             self._noted_ms = self._turn.now_ms
-            self._turn.log_event("error", event, fields)
+            self._turn.log_event("error", event, **fields)

@@ -45,7 +45,7 @@ class CheckpointReceiver:
         if not self.is_active:
             self.is_active = True
             self.fetcher.prefer(leader)
-            self._turn.log_event("warning", f"{log_events.FETCHING_CHECKPOINT}: {reason}", {"seq": least_seq})
+            self._turn.log_event("warning", f"{log_events.FETCHING_CHECKPOINT}: {reason}", seq=least_seq)
             self._turn.outputs.disk.append(FindPart())
 
     def stop(self) -> None:
@@ -102,12 +102,12 @@ class CheckpointReceiver:
 
     def log_completion(self, seq: int) -> None:
         fields: dict[str, object] = {"seq": seq, "bytes": self.size, "from_members": ",".join(sorted(self._senders))}
-        self._turn.log_event("info", log_events.CHECKPOINT_FETCHED, fields)
+        self._turn.log_event("info", log_events.CHECKPOINT_FETCHED, **fields)
 
     def on_piece_saved(self, seq: int, offset: int, bad: str) -> None:
         if bad:
             fields: dict[str, object] = {"member": self.fetcher.skip_member(), "reason": bad}
-            self._turn.log_event("error", log_events.FETCHED_CHECKPOINT_CORRUPT, fields)
+            self._turn.log_event("error", log_events.FETCHED_CHECKPOINT_CORRUPT, **fields)
             self._begin_with_the_newest(PAUSE_MS)
             return
         self.offset = offset

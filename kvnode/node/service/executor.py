@@ -13,7 +13,7 @@ from kvnode.node.context import NodeContext
 from kvnode.node.monitoring.slow_log import SlowLog
 from kvnode.node.read_barriers import ReadBarrier, ReadBarriers
 from kvnode.node.service.batches import Batches
-from kvnode.node.sessions.requests import Command, RequestBatch
+from kvnode.node.sessions.requests import RequestBatch
 from kvnode.node.sessions.session import REPLY_BYTES_MAX, UNLOGGED_BYTES_MAX, PendingReply, RemoteSession, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.stats.command_stats import Calls
@@ -23,7 +23,7 @@ from kvnode.store.commands.strings.strings import set_
 from kvnode.store.commands.transactions import size_of
 from kvnode.store.evaluation import NotYet, Savepoint, TakesLong
 from kvnode.store.execution.slicing import finish
-from kvnode.store.execution.spec import READ, SESSION, WRITE, CommandSpec, is_common_reply
+from kvnode.store.execution.spec import READ, SESSION, WRITE, Command, CommandSpec, is_common_reply
 from kvnode.store.journal import OPEN
 from kvnode.store.running import check_collection_changes
 

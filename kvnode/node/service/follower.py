@@ -23,14 +23,14 @@ from kvnode.node.forwarding.sender import FORWARD_BYTES_MAX, LEFT_MS_MAX, Forwar
 from kvnode.node.peers.peers import Peers
 from kvnode.node.service.common_steps import CommonSteps
 from kvnode.node.sessions.intake import SHORT_BYTES
-from kvnode.node.sessions.requests import Command, RequestBatch
+from kvnode.node.sessions.requests import RequestBatch
 from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import CommandError
 from kvnode.store.command_table import resolve, try_resolve, version_of
 from kvnode.store.commands import scripts
 from kvnode.store.commands.transactions import commands_in, has_script
-from kvnode.store.execution.spec import CommandSpec, Kind
+from kvnode.store.execution.spec import Command, CommandSpec, Kind
 
 NOT_APPLIED: Final = "The command was not applied"
 

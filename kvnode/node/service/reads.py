@@ -23,7 +23,7 @@ from kvnode.node.read_barriers import ReadBarrier, ReadBarriers
 from kvnode.node.service.batches import Batches
 from kvnode.node.service.read_queues import ReadQueue, ReadQueues
 from kvnode.node.sessions.memory import SMALL_BYTES
-from kvnode.node.sessions.requests import Command, RequestBatch
+from kvnode.node.sessions.requests import RequestBatch
 from kvnode.node.sessions.session import REPLY_BYTES_MAX, PendingReply, RemoteSession, Session
 from kvnode.node.sessions.sessions import NO_LEADER, Sessions
 from kvnode.node.turn import SLICE_COST
@@ -32,7 +32,7 @@ from kvnode.store.command_table import GET, resolve
 from kvnode.store.commands.transactions import size_of
 from kvnode.store.execution.databases import in_database
 from kvnode.store.execution.slicing import LongCommand
-from kvnode.store.execution.spec import CommandSpec, is_common_reply
+from kvnode.store.execution.spec import Command, CommandSpec, is_common_reply
 from kvnode.store.journal import OPEN
 from kvnode.store.table import memory_to_read
 from kvnode.store.view import DETACHED, Snapshot, View

@@ -20,14 +20,14 @@ from kvnode.node.commands.host import NodeHost
 from kvnode.node.commands.scripts import replicated
 from kvnode.node.commands.table import answer
 from kvnode.node.context import NodeContext
-from kvnode.node.sessions.requests import ABORTED, Command, RequestBatch, Transaction
+from kvnode.node.sessions.requests import ABORTED, RequestBatch, Transaction
 from kvnode.node.sessions.session import Session
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.command_table import find, resolve
 from kvnode.store.commands.scripts import FLUSH, as_eval, find_source, sha_in
 from kvnode.store.commands.transactions import ANSWERED, WATCH, pack, remember_scripts
 from kvnode.store.execution.slicing import finish
-from kvnode.store.execution.spec import SESSION, CommandSpec
+from kvnode.store.execution.spec import SESSION, Command, CommandSpec
 
 SCRIPT_EVICTED: Final = (
     "EXECABORT Transaction discarded because this connection has used too many scripts, and one that EVALSHA names may "

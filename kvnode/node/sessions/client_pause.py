@@ -10,13 +10,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvnode.node.sessions.requests import Command, RequestBatch
+from kvnode.node.sessions.requests import RequestBatch
 from kvnode.node.sessions.session import Attempt, RemoteSession, Session
 from kvnode.store.command_table import try_resolve
 from kvnode.store.commands.pause import PAUSE, SETTING, UNPAUSE, parse_setting
 from kvnode.store.commands.receipts import RECEIPTS
 from kvnode.store.commands.transactions import WATCH, commands_in
-from kvnode.store.execution.spec import SESSION, WRITE, CommandSpec
+from kvnode.store.execution.spec import SESSION, WRITE, Command, CommandSpec
 from kvnode.store.keyspace import KeySpace
 
 CHECKED_AT_ONCE: Final = 128

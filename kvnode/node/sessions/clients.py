@@ -17,10 +17,11 @@ from kvnode.node.context import NodeContext
 from kvnode.node.events import Kind
 from kvnode.node.sessions.gate import TOO_MUCH_INPUT, UNAUTHENTICATED_BYTES_MAX, changes_user, need_no_check
 from kvnode.node.sessions.intake import SHORT_BYTES, Intake
-from kvnode.node.sessions.requests import Command, RequestBatch
+from kvnode.node.sessions.requests import RequestBatch
 from kvnode.node.sessions.session import ClientSession, Session, take_first
 from kvnode.node.sessions.sessions import SHUTTING_DOWN, Sessions
 from kvnode.node.sessions.unavailable import INTRODUCTION, must_wait
+from kvnode.store.execution.spec import Command
 
 PARTIAL_SWEEP_MS: Final = 1000.0
 """How often to check for idle clients and incomplete requests that have timed out, and to update the rates."""
@@ -140,7 +141,7 @@ class Clients:
         fault = session.input.requests.fault
         if fault is not None:
             # Queue the error as the last command, so that the earlier commands are answered first.
-            turn.log_event("info", log_events.CLIENT_DROPPED, {"address": session.info.address, "reason": fault})
+            turn.log_event("info", log_events.CLIENT_DROPPED, address=session.info.address, reason=fault)
             commands = [*commands, Refused(fault)]
             session.is_ending, session.input.unparsed = True, None
         if not commands:
@@ -285,7 +286,7 @@ class Clients:
             host, name = access.throttle.last_source
             user = name.decode(errors="replace") or "(unknown)"  # An unknown name may be a password.
             fields: dict[str, object] = {"host": host, "user": user, "times": failures - self._failures_logged}
-            self._turn.log_event("warning", log_events.AUTHENTICATION_FAILED, fields)
+            self._turn.log_event("warning", log_events.AUTHENTICATION_FAILED, **fields)
             self._failures_logged, self._warning_due_ms = failures, now_ms + FAILURE_WARNING_INTERVAL_MS
 
     # Incomplete requests

@@ -16,7 +16,6 @@ from kvnode.access.users import DEFAULT, User, hash_password
 from kvnode.config.config import Config
 from kvnode.net.refused import Refused
 from kvnode.node.sessions.description import describe
-from kvnode.node.sessions.requests import Command
 from kvnode.node.sessions.sentinel_access import SENTINEL_PORT_COMMANDS, denial_of
 from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.unavailable import INTRODUCTION
@@ -24,7 +23,7 @@ from kvnode.reply import CommandError
 from kvnode.store.command_table import resolve, try_resolve, unknown_command
 from kvnode.store.commands.transactions import commands_in
 from kvnode.store.execution.arguments import keyword, printable
-from kvnode.store.execution.spec import CommandSpec
+from kvnode.store.execution.spec import Command, CommandSpec
 
 UNAUTHENTICATED_BYTES_MAX: Final = 16 * 1024
 UNAUTHENTICATED_MS_MAX: Final = 60_000

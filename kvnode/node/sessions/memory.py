@@ -132,11 +132,8 @@ class ClientMemory:
             self.evicted += 1
             self.measure_after_bytes = 0
             client = self._clients.get(client_id)
-            self._turn.log_event(
-                "warning",
-                log_events.CLIENT_EVICTED,
-                eviction_fields(client_id, client.info.address if client else "?", size),
-            )
+            fields = eviction_fields(client_id, client.info.address if client else "?", size)
+            self._turn.log_event("warning", log_events.CLIENT_EVICTED, **fields)
             self._disconnect(client_id)
 
 

@@ -14,12 +14,13 @@ from typing import Final
 
 from kvnode import log_events
 from kvnode.net.refused import Refused
-from kvnode.node.sessions.requests import Command, RequestBatch
+from kvnode.node.sessions.requests import RequestBatch
 from kvnode.node.sessions.session import Session
 from kvnode.node.stats.redaction import shown
 from kvnode.node.turn import TURN_S, Turn
 from kvnode.reply import CommandError
 from kvnode.store.execution.databases import parse_database
+from kvnode.store.execution.spec import Command
 
 WORDS_MAX: Final = 128
 WORD_BYTES_MAX: Final = 1024
@@ -148,9 +149,7 @@ class Monitors:
     def _close_all(self) -> None:
         """A monitor is closed rather than left with a gap that it cannot see."""
         reason = "commands arrive faster than this node can show them"
-        self._turn.log_event(
-            "warning", log_events.MONITORS_DISCONNECTED, {"count": len(self.watching), "reason": reason}
-        )
+        self._turn.log_event("warning", log_events.MONITORS_DISCONNECTED, count=len(self.watching), reason=reason)
         for session in list(self.watching):
             self.stop(session)
             self._close(session)

@@ -10,9 +10,7 @@ from kvnode.net.refused import Refused
 from kvnode.reply import CommandError, Encoded, Reply
 from kvnode.store.command_table import resolve
 from kvnode.store.execution.databases import parse_database
-from kvnode.store.execution.spec import SESSION, CommandSpec
-
-Command = list[bytes]
+from kvnode.store.execution.spec import SESSION, Command, CommandSpec
 
 # The memory that Python takes besides the bytes themselves, for the budget in memory.py.
 WORD_BYTES: Final = 48

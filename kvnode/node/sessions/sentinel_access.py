@@ -6,11 +6,10 @@ from typing import Final
 
 from kvnode.access.denials import CHANNEL, Denial
 from kvnode.access.permissions import Permissions
-from kvnode.node.sessions.requests import Command
 from kvnode.node.sessions.session import Session
 from kvnode.store.command_table import resolve
 from kvnode.store.commands.publish import SENTINEL_CHANNELS
-from kvnode.store.execution.spec import CommandSpec
+from kvnode.store.execution.spec import Command, CommandSpec
 
 SENTINEL_PORT_COMMANDS: Final = frozenset(
     b"""ACL AUTH CLIENT COMMAND HELLO INFO PING PSUBSCRIBE PUNSUBSCRIBE QUIT RESET ROLE SENTINEL SUBSCRIBE

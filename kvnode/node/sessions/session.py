@@ -30,11 +30,11 @@ from kvnode.invariant import invariant
 from kvnode.net.replies import RESP2, encode
 from kvnode.net.requests import Requests
 from kvnode.node.sessions.parts import ClientInfo, Input, Login, Output, Subscriber, Timeouts
-from kvnode.node.sessions.requests import WORD_BYTES, Command, RequestBatch, Transaction, memory_of
+from kvnode.node.sessions.requests import WORD_BYTES, RequestBatch, Transaction, memory_of
 from kvnode.node.sessions.unavailable import OWN_LIBRARY
 from kvnode.reply import Reply
 from kvnode.store.execution.blocking import Wait
-from kvnode.store.execution.spec import CommandSpec
+from kvnode.store.execution.spec import Command, CommandSpec
 from kvnode.store.script_sources import RecentScripts
 
 WAITING: Final = 0

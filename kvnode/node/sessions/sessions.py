@@ -21,7 +21,7 @@ from kvnode.node.sessions.gate import Gate
 from kvnode.node.sessions.memory import ClientMemory, Unsent
 from kvnode.node.sessions.monitors import Monitors
 from kvnode.node.sessions.parts import ClientInfo
-from kvnode.node.sessions.requests import Command, RequestBatch
+from kvnode.node.sessions.requests import RequestBatch
 from kvnode.node.sessions.session import (
     REPLY_BYTES_MAX,
     Attempt,
@@ -37,7 +37,7 @@ from kvnode.node.turn import WORDS_COST_SHIFT
 from kvnode.reply import CommandError, Reply
 from kvnode.store.command_table import try_resolve
 from kvnode.store.commands.transactions import remember_scripts
-from kvnode.store.execution.spec import CommandSpec, Kind
+from kvnode.store.execution.spec import Command, CommandSpec, Kind
 
 SESSION_QUEUE_BYTES_MAX = 1024 * 1024
 """The node stops reading from a client that has more than this many bytes of commands queued."""
@@ -461,7 +461,7 @@ class Sessions:
         self.drains_since_ms = self._turn.now_ms
         successor = self._node.raft.transfer()
         if successor is not None:
-            self._turn.log_event("info", log_events.TRANSFERRING_LEADERSHIP, {"to": successor})
+            self._turn.log_event("info", log_events.TRANSFERRING_LEADERSHIP, to=successor)
 
     @property
     def are_drained(self) -> bool:

@@ -6,9 +6,8 @@ from typing import Any, Final
 
 from kvnode.node.peers.peers import Peers
 from kvnode.node.protocol.tracking import Stamps
-from kvnode.node.sessions.requests import Command
 from kvnode.node.sessions.session import PendingReply, ReplyTracker, Stamp
-from kvnode.store.execution.spec import READ, CommandSpec
+from kvnode.store.execution.spec import READ, Command, CommandSpec
 
 SCRIPT_KEYS_BYTES_MAX: Final = 1024 * 1024
 """The limit on the keys that are noted for the scripts of one pending reply, each counted with KEY_BYTES."""

@@ -17,7 +17,6 @@ from kvnode.access.targets import READS
 from kvnode.net.replies import RESP3
 from kvnode.node.context import NodeContext
 from kvnode.node.read_barriers import ReadBarriers
-from kvnode.node.sessions.requests import Command
 from kvnode.node.sessions.session import PendingReply, Session, Stamp
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.tracking.changes import FORGOTTEN, UNCHANGED, Changes
@@ -28,7 +27,7 @@ from kvnode.node.tracking.tables import KeyTable, ReadSet
 from kvnode.store.command_table import resolve, try_resolve
 from kvnode.store.commands.transactions import commands_in, has_script
 from kvnode.store.execution.arguments import keyword
-from kvnode.store.execution.spec import READ, SESSION, WRITE, CommandSpec
+from kvnode.store.execution.spec import READ, SESSION, WRITE, Command, CommandSpec
 
 COMMAND_KEYS_MAX = 100_000
 """Tracking a command's keys cannot be divided. Beyond this many arguments, the whole cache is invalidated instead."""

@@ -219,7 +219,7 @@ class Tracking:
 
     def _close(self, trackers: list[Tracker], reason: str) -> None:
         """Safety: All keys are invalidated first, because a command in flight can delay the close."""
-        self._turn.log_event("warning", log_events.TRACKERS_DISCONNECTED, {"count": len(trackers), "reason": reason})
+        self._turn.log_event("warning", log_events.TRACKERS_DISCONNECTED, count=len(trackers), reason=reason)
         for tracker in trackers:
             tracker.is_closing = True
             tracker.invalidate_all(AT_ONCE)

@@ -24,6 +24,8 @@ from kvnode.store.view import View
 Evaluate = Callable[[Any, list[bytes]], Reply | LongCommand]
 Handler = TypeVar("Handler", bound=Callable[..., Reply | LongCommand])
 
+Command = list[bytes]
+
 ARGUMENTS_PER_SLICE: Final = 2_000
 """Arguments in one slice of a wide command, which takes 1 to 2 ms."""
 _KEY_FLAGS: Final = "(?:RO|RW|OW|RM)(?: access)?(?: insert| update| delete)?"
