@@ -138,10 +138,7 @@ class Config:
         64 * MIB, "maximum size of the changes of a transaction, script or write", 2 * KIB, TRANSACTION_BYTES_MAX
     )
     subscription_bytes_max: int = _setting(
-        64 * MIB,
-        "total size of a node's distinct channels and patterns",
-        KIB,
-        16 * 1024 * MIB,
+        64 * MIB, "total size of a node's distinct channels and patterns", KIB, 16 * 1024 * MIB
     )
     tracking_table_max_keys: int = _setting(
         1_000_000, "keys that a node tracks for client-side caching; 0 leaves only the limit in bytes", 0, 1_000_000_000

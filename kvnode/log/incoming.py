@@ -12,14 +12,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from kvnode.log.checkpoint import (
-    DIRECTORY,
-    RECEIVED,
-    checkpoint_path,
-    checkpoint_seqs,
-    end_of_frames,
-    read_checkpoint,
-)
+from kvnode.log.checkpoint import DIRECTORY, RECEIVED, checkpoint_path, checkpoint_seqs, end_of_frames, read_checkpoint
 from kvnode.log.files import Files, make_directories, sync_and_evict
 from kvnode.log.record import BadRecord
 

@@ -15,13 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from kvnode.log import hard_state as hard_states
-from kvnode.log.checkpoint import (
-    DIRECTORY,
-    RECEIVED,
-    checkpoint_path,
-    checkpoint_seqs,
-    read_checkpoint,
-)
+from kvnode.log.checkpoint import DIRECTORY, RECEIVED, checkpoint_path, checkpoint_seqs, read_checkpoint
 from kvnode.log.directory import read_hard_state, segment_paths
 from kvnode.log.files import Files, replace_durably
 from kvnode.log.hard_state import HardState, encode_hard_state

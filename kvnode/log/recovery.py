@@ -49,13 +49,7 @@ from kvnode.log import identity as identities
 from kvnode.log import mark as marks
 from kvnode.log.checkpoint import Checkpoint
 from kvnode.log.damage import Damage
-from kvnode.log.directory import (
-    identify,
-    locking,
-    owners,
-    remove_temporary,
-    sync_and_evict_directory,
-)
+from kvnode.log.directory import identify, locking, owners, remove_temporary, sync_and_evict_directory
 from kvnode.log.discard import Cut, discarded
 from kvnode.log.errors import DamageError, LogError
 from kvnode.log.files import REAL, Files, replace_durably

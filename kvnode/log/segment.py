@@ -26,14 +26,7 @@ from kvnode.log.errors import ForeignLogError
 from kvnode.log.files import PAGE_BYTES, Files
 from kvnode.log.identity import Identity
 from kvnode.log.mark import RecordEnd
-from kvnode.log.record import (
-    FORMAT_VERSION,
-    HEADER_BYTES,
-    PAYLOAD_BYTES_MAX,
-    BadRecord,
-    SegmentHeader,
-    decode_header,
-)
+from kvnode.log.record import FORMAT_VERSION, HEADER_BYTES, PAYLOAD_BYTES_MAX, BadRecord, SegmentHeader, decode_header
 
 HEADER_BYTES_MAX: Final = 64 * 1024
 ZEROS_CHUNK_BYTES: Final = 256 * 1024

@@ -36,11 +36,7 @@ ENTRY_WIDTH = 160
 @cluster_option
 @config_option
 def restore(
-    sources: tuple[str, ...],
-    file: Path | None,
-    until_seq: int | None,
-    until_time: str | None,
-    **options: str | None,
+    sources: tuple[str, ...], file: Path | None, until_seq: int | None, until_time: str | None, **options: str | None
 ) -> None:
     """Restore the data directory of one member of a new cluster.
 

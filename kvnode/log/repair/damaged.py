@@ -18,13 +18,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from kvnode.log.damage import Gap
-from kvnode.log.directory import (
-    identify,
-    locking,
-    read_mark,
-    remove_temporary,
-    sync_and_evict_directory,
-)
+from kvnode.log.directory import identify, locking, read_mark, remove_temporary, sync_and_evict_directory
 from kvnode.log.discard import Cut
 from kvnode.log.errors import DoesNotFit, LogError, NoSpaceError
 from kvnode.log.files import REAL, Files, read_piece

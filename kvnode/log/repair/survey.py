@@ -18,14 +18,7 @@ from kvnode.log import hard_state as hard_states
 from kvnode.log import identity as identities
 from kvnode.log import mark as marks
 from kvnode.log.damage import FAILURE, WARNING, Damage, Gap
-from kvnode.log.directory import (
-    check_file_types,
-    owners,
-    read_hard_state,
-    read_identity,
-    read_mark,
-    segment_paths,
-)
+from kvnode.log.directory import check_file_types, owners, read_hard_state, read_identity, read_mark, segment_paths
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL, Files, file_size
 from kvnode.log.hard_state import HardState

@@ -6,12 +6,7 @@ from kvnode.reply import OK, CommandError, Pairs, Reply
 from kvnode.store import events
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, INT64_MIN, parse_int64
-from kvnode.store.execution.elements import (
-    PICKS_MAX,
-    collect,
-    parse_random_count,
-    random_slices,
-)
+from kvnode.store.execution.elements import PICKS_MAX, collect, parse_random_count, random_slices
 from kvnode.store.execution.floats import add_floats, format_float, parse_float
 from kvnode.store.execution.scanning import page_of_items, scan_elements
 from kvnode.store.execution.slicing import LIVE, LongCommand, run_read

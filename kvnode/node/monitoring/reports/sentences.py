@@ -46,10 +46,7 @@ SENTENCES: Final = {
     log_events.CHECKPOINT_MADE: (CHECKPOINT, "{me} wrote a checkpoint at seq {seq}: {bytes}."),
     log_events.CHECKPOINT_FAILED: (CHECKPOINT, "{me} could not write the checkpoint at seq {seq}."),
     log_events.DIRECTORY_CORRUPT: (REPAIR, "{me} found corruption in its data directory."),
-    log_events.REPAIR_STARTED: (
-        REPAIR,
-        "{me} found corruption in its log and is offline until it has repaired it.",
-    ),
+    log_events.REPAIR_STARTED: (REPAIR, "{me} found corruption in its log and is offline until it has repaired it."),
     log_events.LOG_REPAIRED: (REPAIR, "{me} repaired its log with {entries} from {from_members}."),
     log_events.RECORDS_CORRUPT: (REPAIR, "{me} found corruption in its log at {seqs}."),
     log_events.RECORDS_REPAIRED: (REPAIR, "{me} repaired {seqs} of its log."),
@@ -57,15 +54,9 @@ SENTENCES: Final = {
     log_events.RESYNCING: (REPAIR, "{me} truncates its diverged log after seq {after_seq}."),
     log_events.LOGS_DIVERGE: (REPAIR, "{me} found that its log and that of {member} diverge at seq {seq}."),
     log_events.CHECKPOINT_REBUILT: (REPAIR, "{me} rebuilt a corrupt checkpoint."),
-    log_events.OLD_CHECKPOINT_CORRUPT: (
-        REPAIR,
-        "{me} deleted a corrupt older checkpoint.",
-    ),
+    log_events.OLD_CHECKPOINT_CORRUPT: (REPAIR, "{me} deleted a corrupt older checkpoint."),
     log_events.FETCHED_CHECKPOINT_CORRUPT: (REPAIR, "{me} received a corrupt checkpoint."),
-    log_events.CHECKPOINTS_DIFFER: (
-        REPAIR,
-        "{me} and {member} have different checkpoints at seq {seq}.",
-    ),
+    log_events.CHECKPOINTS_DIFFER: (REPAIR, "{me} and {member} have different checkpoints at seq {seq}."),
 }
 """Maps the name of an event in the server log to its kind and its sentence."""
 

@@ -19,15 +19,7 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.events import RECEIPTS
 from kvnode.store.execution.arguments import keyword, parse_int64, syntax_error
 from kvnode.store.execution.elements import is_quick_result, store_result
-from kvnode.store.execution.slicing import (
-    SNAPSHOT,
-    WORK_SLICE,
-    LongCommand,
-    Work,
-    paced,
-    run_read,
-    run_write,
-)
+from kvnode.store.execution.slicing import SNAPSHOT, WORK_SLICE, LongCommand, Work, paced, run_read, run_write
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, command
 from kvnode.store.sequence import Deque
 from kvnode.store.types.hashes import HASH

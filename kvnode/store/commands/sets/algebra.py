@@ -14,14 +14,7 @@ from kvnode.store.commands.sets.sets import dicts_of, list_members, members_of
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, each_option, parse_at_least
 from kvnode.store.execution.elements import is_quick_result, store_result
-from kvnode.store.execution.slicing import (
-    SNAPSHOT,
-    LongCommand,
-    Work,
-    paced,
-    run_read,
-    run_write,
-)
+from kvnode.store.execution.slicing import SNAPSHOT, LongCommand, Work, paced, run_read, run_write
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, command
 from kvnode.store.table import Table
 from kvnode.store.view import View
@@ -131,11 +124,7 @@ def _count(view: View, args: list[bytes]) -> LongCommand:
 
 
 @command(
-    "SUNION key [key ...]",
-    "read",
-    "List the members that are in any of the sets",
-    splits=_read,
-    complexity=FOR_ALL,
+    "SUNION key [key ...]", "read", "List the members that are in any of the sets", splits=_read, complexity=FOR_ALL
 )
 @command(
     "SINTER key [key ...]",

@@ -6,13 +6,7 @@ from typing import Final
 
 from kvnode.reply import NullArray, Pairs, Reply
 from kvnode.store import events
-from kvnode.store.commands.sorted_sets.scores import (
-    Listing,
-    is_quick_write,
-    remove_ranks,
-    score_reply,
-    sorted_set,
-)
+from kvnode.store.commands.sorted_sets.scores import Listing, is_quick_write, remove_ranks, score_reply, sorted_set
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import (
     NOT_POSITIVE,

@@ -17,11 +17,7 @@ from kvnode.store.commands.sorted_sets.scores import (
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import OPTIONS_MAX, keyword, syntax_error
 from kvnode.store.execution.elements import parse_random_count
-from kvnode.store.execution.scanning import (
-    Page,
-    is_one_page,
-    scan_elements,
-)
+from kvnode.store.execution.scanning import Page, is_one_page, scan_elements
 from kvnode.store.execution.slicing import LIVE, LongCommand, run_read
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, command
 from kvnode.store.scan_order import PLACES
