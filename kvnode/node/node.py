@@ -310,8 +310,9 @@ class Node:
         for peer, message in output.messages:
             self.peers.send(peer, message)
         for ticket, seq in output.reads_ready:
-            self.services.reads.on_confirmed(self.read_barriers.confirm(ticket, seq), seq)
+            confirmed = self.read_barriers.confirm(ticket, seq)
             self.cluster.admission.send_targets()
+            self.services.reads.on_confirmed(confirmed, seq)
         if output.disk_space_changed:
             self._check_disk()
         if output.reads_canceled and self._is_leader_change_handled():  # Only the role has changed.

@@ -9,7 +9,7 @@ from collections.abc import Callable, Generator
 from typing import Any, Final
 
 from kvnode.reply import OK, CommandAborted, CommandError, Reply, Status, over_limit
-from kvnode.store.command_table import find, resolve
+from kvnode.store.command_table import find, resolve, try_resolve
 from kvnode.store.commands.transactions import Pace
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.databases import parse_database
@@ -100,10 +100,7 @@ def _run(store: Evaluation, spec: CommandSpec, command: list[bytes], is_script: 
 
 def grows(command: list[bytes]) -> bool:
     """Whether a nested command may add data. An invalid command does not."""
-    try:
-        return resolve(command).grows
-    except CommandError:
-        return False
+    return (spec := try_resolve(command)) is not None and spec.grows
 
 
 def _expire_all_and_read(store: Evaluation, long_command: LongCommand) -> LongCommand:

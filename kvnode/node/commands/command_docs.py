@@ -13,7 +13,7 @@ from kvnode.node.commands.command_flags import flags_of, key_positions_of
 from kvnode.node.commands.host import Host
 from kvnode.node.sessions.session import Session
 from kvnode.reply import CommandError, Members, Reply, Status
-from kvnode.store.command_table import all_commands, find_full, resolve
+from kvnode.store.command_table import all_commands, find_full, try_resolve
 from kvnode.store.execution.arguments import keyword, syntax_error
 from kvnode.store.execution.spec import Command, CommandSpec, command, declare
 from kvnode.store.execution.syntax import Arg
@@ -76,10 +76,8 @@ def keys_and_flags(host: Host, session: Session, args: Command) -> Reply:
 def _flagged_keys(request: Command) -> list[tuple[list[bytes], str]]:
     if find_full(request[0]) is None:
         raise CommandError("ERR Invalid command specified")
-    try:
-        spec = resolve(request)
-    except CommandError:
-        raise CommandError("ERR Invalid number of arguments specified for command") from None
+    if (spec := try_resolve(request)) is None:
+        raise CommandError("ERR Invalid number of arguments specified for command")
     found = flagged_keys(spec, request)
     if not found and not spec.runs_script:
         raise CommandError("ERR The command has no key arguments")

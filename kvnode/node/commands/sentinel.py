@@ -90,6 +90,7 @@ def master(host: Host, session: Session, args: Command) -> Reply:
     return _describe_master(config, session, topology, topology.master)
 
 
+@command("SENTINEL|SLAVES name", "session loading @connection", "Same as SENTINEL REPLICAS")
 @command("SENTINEL|REPLICAS name", "session loading @connection", "Describe the members other than the leader")
 def replicas(host: Host, session: Session, args: Command) -> Reply:
     check_service_name(host, args[2])
@@ -110,11 +111,6 @@ def replicas(host: Host, session: Session, args: Command) -> Reply:
         }
         replies.append(_as_map(fields))
     return replies
-
-
-@command("SENTINEL|SLAVES name", "session loading @connection", "Same as SENTINEL REPLICAS")
-def slaves(host: Host, session: Session, args: Command) -> Reply:
-    return replicas(host, session, args)
 
 
 @command("SENTINEL|SENTINELS name", "session loading @connection", "Describe the members other than this node")

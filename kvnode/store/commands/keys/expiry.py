@@ -21,6 +21,7 @@ from kvnode.store.view import View
 
 UNIT_MS: Final = {b"EX": 1000, b"PX": 1, b"EXAT": 1000, b"PXAT": 1}
 """The expiry options of SET and GETEX, with the length of their unit in milliseconds."""
+UNIT_OF_COMMAND: Final = {"expire": b"EX", "pexpire": b"PX", "expireat": b"EXAT", "pexpireat": b"PXAT"}
 CONDITIONS: Final = frozenset((b"NX", b"XX", b"GT", b"LT"))
 
 
@@ -52,38 +53,23 @@ def set_expiry(store: Evaluation, key: bytes, expires_ms: int) -> None:
     "write fast (RW update)",
     "Set a TTL in seconds; return 0 if the key is missing or the condition fails, 1 otherwise",
 )
-def expire(store: Evaluation, args: list[bytes]) -> Reply:
-    return _expire(store, args, b"EX", "expire")
-
-
 @command(
     "PEXPIRE key milliseconds:int [NX|XX|GT|LT]", "write fast (RW update)", "Set a TTL in milliseconds, like EXPIRE"
 )
-def pexpire(store: Evaluation, args: list[bytes]) -> Reply:
-    return _expire(store, args, b"PX", "pexpire")
-
-
 @command(
     "EXPIREAT key unix-time-seconds:time [NX|XX|GT|LT]",
     "write fast (RW update)",
     "Make a key expire at a Unix time in seconds",
 )
-def expireat(store: Evaluation, args: list[bytes]) -> Reply:
-    return _expire(store, args, b"EXAT", "expireat")
-
-
 @command(
     "PEXPIREAT key unix-time-milliseconds:time [NX|XX|GT|LT]",
     "write fast (RW update)",
     "Make a key expire at a Unix time in milliseconds",
 )
-def pexpireat(store: Evaluation, args: list[bytes]) -> Reply:
-    return _expire(store, args, b"PXAT", "pexpireat")
-
-
-def _expire(store: Evaluation, args: list[bytes], unit: bytes, name: str) -> int:
+def expire(store: Evaluation, args: list[bytes]) -> int:
+    name = args[0].decode().lower()
     key, conditions = args[1], _parse_conditions(args[3:])
-    expires_ms = parse_expiry(store.now_ms, unit, args[2], name)
+    expires_ms = parse_expiry(store.now_ms, UNIT_OF_COMMAND[name], args[2], name)
     if store.lookup(key) is None or (conditions and not _holds(conditions, store.expires_ms(key), expires_ms)):
         return 0
     set_expiry(store, key, expires_ms)

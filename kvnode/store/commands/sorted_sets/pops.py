@@ -55,7 +55,20 @@ def _pop_ranks(store: Evaluation, key: bytes, start: int, stop: int, is_max: boo
     return [key, popped] if names_key else Pairs(popped)
 
 
-def _pop(store: Evaluation, args: list[bytes], is_max: bool) -> Reply | LongCommand:
+@command(
+    "ZPOPMIN key [count:int]",
+    "write frees fast (RW access delete)",
+    "Remove and return the members with the lowest scores",
+    complexity=POP,
+)
+@command(
+    "ZPOPMAX key [count:int]",
+    "write frees fast (RW access delete)",
+    "Remove and return the members with the highest scores",
+    complexity=POP,
+)
+def zpop(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
+    is_max = args[0].upper().endswith(b"MAX")
     if len(args) == 2:
         return _pop_one(store, args[1], is_max)
     if len(args) > 3:
@@ -64,38 +77,9 @@ def _pop(store: Evaluation, args: list[bytes], is_max: bool) -> Reply | LongComm
     return _pop_many(store, args[1], is_max, count, False)
 
 
-@command(
-    "ZPOPMIN key [count:int]",
-    "write frees fast (RW access delete)",
-    "Remove and return the members with the lowest scores",
-    complexity=POP,
-)
-def zpopmin(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
-    return _pop(store, args, False)
-
-
-@command(
-    "ZPOPMAX key [count:int]",
-    "write frees fast (RW access delete)",
-    "Remove and return the members with the highest scores",
-    complexity=POP,
-)
-def zpopmax(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
-    return _pop(store, args, True)
-
-
 def _wait_for_one(args: list[bytes]) -> Wait:
     check_key_count(len(args) - 2)
     return for_element(args, args[1:-1], SortedSet, args[-1])
-
-
-def _pop_one_of(store: Evaluation, args: list[bytes], is_max: bool) -> Reply:
-    parse_timeout(args[-1])
-    check_key_count(len(args) - 2)
-    for key in args[1:-1]:
-        if popped := _pop_one(store, key, is_max):
-            return [key, *popped]
-    return NullArray()
 
 
 @command(
@@ -105,10 +89,6 @@ def _pop_one_of(store: Evaluation, args: list[bytes], is_max: bool) -> Reply:
     blocks=_wait_for_one,
     complexity="O(log(M)) for M members in the set",
 )
-def bzpopmin(store: Evaluation, args: list[bytes]) -> Reply:
-    return _pop_one_of(store, args, False)
-
-
 @command(
     "BZPOPMAX key [key ...] timeout:float",
     "write frees fast (RW access delete)",
@@ -116,8 +96,14 @@ def bzpopmin(store: Evaluation, args: list[bytes]) -> Reply:
     blocks=_wait_for_one,
     complexity="O(log(M)) for M members in the set",
 )
-def bzpopmax(store: Evaluation, args: list[bytes]) -> Reply:
-    return _pop_one_of(store, args, True)
+def bzpop(store: Evaluation, args: list[bytes]) -> Reply:
+    is_max = args[0].upper().endswith(b"MAX")
+    parse_timeout(args[-1])
+    check_key_count(len(args) - 2)
+    for key in args[1:-1]:
+        if popped := _pop_one(store, key, is_max):
+            return [key, *popped]
+    return NullArray()
 
 
 def _wait_for_many(args: list[bytes]) -> Wait:

@@ -234,27 +234,12 @@ def _store_range(store: Evaluation, args: list[bytes]) -> LongCommand:
     return store_result(store, b"zrangestore", "ZADD", args[1], slices, is_quick_write(zset, start, stop), group=2)
 
 
-def _count(view: View, args: list[bytes], by: bytes) -> int:
+@command("ZCOUNT key min:float max:float", "read fast", "Count the members in a range of scores", complexity=SEARCH)
+@command("ZLEXCOUNT key min max", "read fast", "Count the members in a range of names", complexity=SEARCH)
+def zcount(view: View, args: list[bytes]) -> int:
+    by = BY_SCORE if args[0].upper() == b"ZCOUNT" else BY_LEX
     _, start, stop = Range(args[1], args[2], args[3], by).find(view)
     return stop - start
-
-
-@command("ZCOUNT key min:float max:float", "read fast", "Count the members in a range of scores", complexity=SEARCH)
-def zcount(view: View, args: list[bytes]) -> Reply:
-    return _count(view, args, BY_SCORE)
-
-
-@command("ZLEXCOUNT key min max", "read fast", "Count the members in a range of names", complexity=SEARCH)
-def zlexcount(view: View, args: list[bytes]) -> Reply:
-    return _count(view, args, BY_LEX)
-
-
-def _remove(store: Evaluation, args: list[bytes], by: bytes) -> Reply | LongCommand:
-    zset, start, stop = Range(args[1], args[2], args[3], by).find(store)
-    if start == stop:
-        return 0
-    writing = remove_ranks(store, args[0].lower(), args[1], start, stop)
-    return finish(writing) if is_quick_removal(store, zset, start, stop) else writing
 
 
 @command(
@@ -263,25 +248,22 @@ def _remove(store: Evaluation, args: list[bytes], by: bytes) -> Reply | LongComm
     "Remove the members in a range of positions, and return their number",
     complexity=CHANGE,
 )
-def zremrangebyrank(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
-    return _remove(store, args, BY_RANK)
-
-
 @command(
     "ZREMRANGEBYSCORE key min:float max:float",
     "write frees (RW delete)",
     "Remove the members in a range of scores, and return their number",
     complexity=CHANGE,
 )
-def zremrangebyscore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
-    return _remove(store, args, BY_SCORE)
-
-
 @command(
     "ZREMRANGEBYLEX key min max",
     "write frees (RW delete)",
     "Remove the members in a range of names, and return their number",
     complexity=CHANGE,
 )
-def zremrangebylex(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
-    return _remove(store, args, BY_LEX)
+def zremrange(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
+    by = {b"RANK": BY_RANK, b"SCORE": BY_SCORE, b"LEX": BY_LEX}[args[0].upper().removeprefix(b"ZREMRANGEBY")]
+    zset, start, stop = Range(args[1], args[2], args[3], by).find(store)
+    if start == stop:
+        return 0
+    writing = remove_ranks(store, args[0].lower(), args[1], start, stop)
+    return finish(writing) if is_quick_removal(store, zset, start, stop) else writing

@@ -139,16 +139,9 @@ def setnx(store: Evaluation, args: list[bytes]) -> Reply:
 
 
 @command("SETEX key seconds:int value", "write grows (OW update)", "Store a string with a TTL in seconds")
-def setex(store: Evaluation, args: list[bytes]) -> Reply:
-    return _setex(store, args, b"EX", "setex")
-
-
 @command("PSETEX key milliseconds:int value", "write grows (OW update)", "Store a string with a TTL in milliseconds")
-def psetex(store: Evaluation, args: list[bytes]) -> Reply:
-    return _setex(store, args, b"PX", "psetex")
-
-
-def _setex(store: Evaluation, args: list[bytes], unit: bytes, name: str) -> Reply:
+def setex(store: Evaluation, args: list[bytes]) -> Reply:
+    unit, name = (b"EX", "setex") if len(args[0]) == len(b"SETEX") else (b"PX", "psetex")
     _, key, number, value = args
     store.limits.check(key, value)
     _set_until(store, key, value, _parse_expiry(store, unit, number, name))

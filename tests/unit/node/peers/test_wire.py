@@ -286,3 +286,16 @@ def test_every_message_type_uses_the_expected_channel() -> None:
     channels |= dict.fromkeys((wire.Fetch, wire.Fetched, wire.FetchCheckpoint, wire.CheckpointPiece), "records")
     for kind in wire._TYPES:
         assert wire.channel_of(object.__new__(kind)) == channels.get(kind, "control")
+
+
+def test_messages_keep_their_codes() -> None:
+    names = """
+        Append AppendReply Heartbeat HeartbeatReply ReadIndexRequest ReadIndexReply LogPosition ConflictHint Damaged
+        HigherTerm PreVoteRequest PreVoteReply VoteRequest VoteReply TimeoutNow AdmissionQuestion AdmissionAnswer
+        AdmissionTarget Forward ForwardReplies Fetch Fetched CompareQuestion CompareAnswer Resync Behind
+        CheckpointWanted CheckpointMade FetchCheckpoint CheckpointPiece ClockReading ForwardScripts OriginAdopted
+        ClockRequest ClockReply LoggedForward Fence TransferRequest TransferReply ShuttingDown SubscriberCounts
+        StatusQuery StatusReport Busy ReplyPart IdentityAdopted MembersTarget MemberRequest MemberReply CommitsWanted
+        StampsWanted Stamps ClientsDelayed UnprotectedQueues AbsentMembers ScriptRunning KillScript ScriptEnded
+    """
+    assert [kind.__name__ for kind in wire._TYPES] == names.split(), "append a new message to both lists"
