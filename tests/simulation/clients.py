@@ -93,9 +93,8 @@ def after_timeout(connection: Connection, ms: float, check: Callable[..., None],
 
     def extended_ms() -> float:
         session = node.sessions.clients.get(connection.ids[1]) if node else None
-        return (node.sessions.deadlines.extended_ms if node else 0.0) + (
-            session.timeouts.postponed_ms if session else 0.0
-        )
+        postponed_ms = session.timeouts.postponed_ms if session else 0.0
+        return postponed_ms + (node.sessions.deadlines.extended_ms if node else 0.0)
 
     before_ms, began_ms = extended_ms(), host.world.now_ms
 

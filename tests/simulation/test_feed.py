@@ -14,6 +14,7 @@ from kvnode.node.feed.readers import Readers
 from kvnode.node.feed.request import UNCHECKED, Cursor
 from kvnode.node.feed.scope import Scope
 from kvnode.node.feed.source import Source
+from kvnode.node.read_barriers import ReadBarrier
 from kvnode.reply import CommandError
 from kvnode.versions import SUPPORTED
 from tests.simulation.faults import Fault
@@ -56,7 +57,8 @@ def _refuse_with(code: str):
 
 def _skip_confirmation(real, self):
     for reader in self._confirming:
-        reader.read_seq = 0
+        reader.barrier = ReadBarrier(0)
+        reader.barrier.is_confirmed = True
     real(self)
 
 
