@@ -24,7 +24,7 @@ else
   $stdin.each_line do |line|
     Job.perform_async(line.to_i)
     puts "sent #{line}"
-  rescue Redis::BaseError => error
+  rescue Redis::BaseError, Errno::ECONNRESET => error # redis-rb does not wrap a reset while it connects.
     puts "error #{error.inspect}"
     sleep 0.1
     retry

@@ -11,6 +11,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
+from math import inf
 from pathlib import Path
 from threading import Event
 
@@ -77,7 +78,7 @@ class Operator:
         self.cluster.remove_member(id)
         self.balanced.remove(id)
         self._wait_for_writes()
-        self._end_outage(id)
+        self.outages.append(checks.Outage(id, self._down_since_s.pop(id), inf))
         self._report(f"{id} is removed")
 
     def kill(self, id: str) -> str:
@@ -89,7 +90,7 @@ class Operator:
     def revive(self, id: str) -> None:
         self.cluster.start(id)
         self._wait_for_writes(id)
-        self._end_outage(id)
+        self.outages.append(checks.Outage(id, self._down_since_s.pop(id), time.monotonic()))
 
     def interrupt(self, action: str, id: str) -> None:
         """Request a change through a follower, and kill and restart the leader meanwhile."""
@@ -119,9 +120,6 @@ class Operator:
         items = checks.items_of(self.cluster.data(self.leader()))
         records = [item.record for item in items if isinstance(item, Found)]
         return [pair for record in records for pair in enumerate(record.entries, record.first_seq)]
-
-    def _end_outage(self, id: str) -> None:
-        self.outages.append(checks.Outage(id, self._down_since_s.pop(id), time.monotonic()))
 
     def _wait_for_writes(self, *ids: str) -> None:
         since_s, written_s = time.monotonic(), self._shared.written_s

@@ -62,8 +62,10 @@ SUITES = {
 """The first suite that matches applies."""
 
 LONGEST = (
+    "tests/cluster/node/test_exactly_once.py",
     "tests/fault_matrix/test_one_fault.py",
     "tests/fault_matrix/test_packet_loss.py",
+    "tests/programs/test_changing_members.py",
     "tests/programs/test_job_queues.py",
 )
 """These tests take minutes each. A parallel run starts with them, and continues with those that are marked `slow`."""

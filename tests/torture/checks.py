@@ -335,10 +335,22 @@ class Outage(NamedTuple):
     ended_s: float
 
 
-def check_replies(shared: Shared, outages: Iterable[Outage]) -> None:
-    """Check that no reply was invalid or missing."""
+def check_replies(shared: Shared, outages: Sequence[Outage], members: float = inf) -> None:
+    """Check that no reply was invalid or missing. With the number of `members`, a pop may wait for a lost quorum."""
     require(not shared.faults, f"{shared.faults}")
-    check_overdue(shared.overdue, outages)
+    check_overdue([call for call in shared.overdue if not awaits_quorum(call, outages, members)], outages)
+
+
+def awaits_quorum(call: Overdue, outages: Sequence[Outage], members: float) -> bool:
+    """A blocking pop that may be logged has no timeout, because its element would be lost if it committed later."""
+    kind = getattr(call.request, "kind", "")
+    if kind not in ("BLPOP", "BRPOP", "BLMOVE", "BZPOPMIN") and not (
+        kind == "XREADGROUP" and b"BLOCK" in call.request.argument
+    ):
+        return False
+    times_s = [max(call.sent_s, outage.began_s) for outage in outages if outage.began_s < call.timed_out_s]
+    down = [{outage.node for outage in outages if outage.began_s <= at_s < outage.ended_s} for at_s in times_s]
+    return any(2 * len(nodes) >= members for nodes in down)
 
 
 def check_overdue(overdue: Iterable[Overdue], outages: Iterable[Outage]) -> None:

@@ -293,7 +293,7 @@ class ClusterRun(Rounds):
 
     def _check_nodes(self) -> None:
         self.nemesis.read_server_logs()
-        checks.check_replies(self.fleet.shared, self.nemesis.outages)
+        checks.check_replies(self.fleet.shared, self.nemesis.outages, len(self.cluster.ids))
         self.entries = checks.read_logs(self.cluster, self.entries)
         checks.check_values(self.cluster, self.entries)
         collection_checks.check_values(self.cluster, self.entries)

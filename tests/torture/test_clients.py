@@ -11,6 +11,7 @@ from random import Random
 import pytest
 
 from tests.checker.history import FAIL, OK, UNKNOWN, Operation
+from tests.checker.workloads import Request
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import STABLE_TIMEOUTS, eventually
 from tests.torture import checks
@@ -160,3 +161,13 @@ def test_checks_detect_lost_and_unexplained_writes(cluster: ProxiedCluster) -> N
     key = min(checks.state_after(entries))
     with pytest.raises(Violation, match="returned values that differ"):
         checks.check_values(cluster, [*entries, (len(entries) + 1, ("SET", key, b"another"))])
+
+
+def test_only_a_blocking_pop_may_wait_for_a_lost_quorum() -> None:
+    pop, other = (Overdue("A", Request(kind, (b"k",), ()), 10.0, 16.0) for kind in ("BLPOP", "LPOP"))
+    together = [Outage("B", 9.0, 12.0), Outage("C", 11.0, 13.0)]
+    assert checks.awaits_quorum(pop, together, 3)
+    assert not checks.awaits_quorum(other, together, 3)
+    assert not checks.awaits_quorum(pop, together, 5)
+    assert not checks.awaits_quorum(pop, [Outage("B", 9.0, 12.0), Outage("C", 12.5, 13.0)], 3)
+    assert not checks.awaits_quorum(pop, [Outage("B", 1.0, 9.0), Outage("C", 1.0, 9.0)], 3)

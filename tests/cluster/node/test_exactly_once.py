@@ -114,6 +114,7 @@ def settlements(cluster):
     [([kill, freeze], 12), pytest.param([kill] * size(5, 100), 50, marks=pytest.mark.slow)],
     ids=["a kill and a freeze", "many kills"],
 )
+@pytest.mark.timeout(2400)
 def test_clients_of_surviving_nodes_get_no_error_and_an_exact_counter(make_cluster, faults, count):
     cluster = started(make_cluster(options=PATIENT if freeze in faults else PRODUCT_TIMEOUTS))
     with counting(cluster, count) as clients:

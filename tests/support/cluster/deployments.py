@@ -233,7 +233,8 @@ class Systemd(Deployment):
         self.config(id).mkdir(exist_ok=True)
         for file in folder.iterdir():
             copy = Path(shutil.copy(file, self.config(id) / ".copy"))
-            copy.write_text(file.read_text().replace("0.0.0.0:8080", self.local("0.0.0.0:8080", id)))
+            # `init` gives each member on loopback its own HTTP port.
+            copy.write_text(re.sub(r"0\.0\.0\.0:808\d", self.local("0.0.0.0:8080", id), file.read_text()))
             copy.replace(self.config(id) / file.name)
 
     def systemctl(self, id: str, command: str) -> None:

@@ -210,7 +210,7 @@ redis.call=1
 KEYS=5 return KEYS
 return string.rep()
 return cjson.encode(function() end)
-return {math.random(100),math.random(100),tostring(math.random())}
+math.randomseed(0) return {math.random(100),math.random(100),tostring(math.random())}
 return redis.error_reply()
 return redis.status_reply(5)
 return redis.error_reply('a','b')

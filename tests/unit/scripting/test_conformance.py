@@ -141,3 +141,10 @@ def test_the_known_differences_still_exist(redis, scripts: Scripts, case: str) -
 @pytest.mark.system
 def test_fuzzed_library_calls_match_redis(live_redis, seed: int) -> None:
     assert list(fuzzing.library_differences(live_redis, seed)) == []
+
+
+def test_unseeded_random_numbers_continue_across_scripts() -> None:
+    """These are the first numbers of a new Redis server."""
+    scripts = Scripts(1_000, 16 * MIB, float)
+    sha = scripts.load(b"return {math.random(100), math.random(100)}")
+    assert [scripts.run(sha, [], [], None) for _ in range(2)] == [[40, 85], [36, 45]]
