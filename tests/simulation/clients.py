@@ -123,6 +123,7 @@ class Client:
 
     id = "client"
     reads_locally_chance = 0.15
+    retry_ms = 300
 
     def __init__(
         self,
@@ -158,9 +159,9 @@ class Client:
     def connect(self) -> None:
         if self._connection is not None or self.is_done:
             return
-        host = pick_node(self.hosts, self.random)
+        host = self._pick_node()
         if host is None:
-            self.world.after(300, self.connect)
+            self.world.after(self.retry_ms, self.connect)
             return
         connection = self._connection = Connection(self.network, (self, host), (0, host.next_id()), "")
         self._connections += 1
@@ -173,6 +174,9 @@ class Client:
         modes += [[b"READONLY"]] if self._reads_locally else []
         self._send([Planned(command, is_control=True) for command in modes])
         self.step()
+
+    def _pick_node(self) -> Host | None:
+        return pick_node(self.hosts, self.random)
 
     def step(self) -> None:
         options = self.world.options
@@ -312,3 +316,19 @@ class Client:
         self.pending = []
         self._connection = None
         self.world.after(self.random.choice((1, 20, 200)), self.connect)
+
+
+class DeposedLeaderReader(Client):
+    """Waits until there are two leaders, and reads at the older one. Other clients are soon stuck on a write there."""
+
+    reads_locally_chance = 0.0
+    retry_ms = 20
+
+    def _pick_node(self) -> Host | None:
+        leaders = [host for host in self.hosts if host.node and not host.is_paused and host.node.raft.leading]
+        if len(leaders) > 1:
+            return min(leaders, key=lambda host: host.node.raft.term)
+        return None if self.world.is_faulty else super()._pick_node()
+
+    def _next(self) -> list[Planned]:
+        return [Planned([b"GET", key]) for key in self.random.sample(ANY, len(ANY))]

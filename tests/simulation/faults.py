@@ -52,6 +52,7 @@ KINDS = {
     "all_clocks": "all_clocks_every_ms",
     "upgrade": "upgrade_every_ms",
     "transfer": "transfer_every_ms",
+    "suspend": "suspend_every_ms",
 }
 
 
@@ -119,6 +120,17 @@ class Faults:
         host = self._pick(random)
         host.pause()
         self.world.after(random.choice((30, 400, 1500, 4000)), host.resume, host.life)
+
+    def _suspend(self, random: Random) -> None:
+        """Suspend the leader's machine for longer than an election. It wakes up before its peer connections do.
+
+        No other fault lets a deposed leader serve clients for long, because its own clock makes it step down."""
+        election_ms = self.world.options.election_ms
+        duration_ms = random.choice((3, 4)) * election_ms
+        for host in self.hosts:
+            if host.node and host.node.raft.leading and host.node.raft.peers and not host.is_paused:
+                host.suspend(duration_ms)
+                self._block({(peer, host.id) for peer in host.node.raft.peers}, duration_ms + election_ms)
 
     def _stop(self, random: Random) -> None:
         self._pick(random).stop()

@@ -301,6 +301,18 @@ class Host(Machine):
                 connection.was_held = True
             self._post_turn()
 
+    def suspend(self, duration_ms: float) -> None:
+        """Pause the process and the monotonic clock, as when a virtual machine is suspended."""
+        life, suspended_ms = self.life, self.now_ms
+
+        def wake() -> None:
+            if self.is_paused and self.life == life:
+                self._clock_offset_ms -= self.now_ms - suspended_ms - 1
+                self.resume(life)
+
+        self.pause()
+        self.world.after(duration_ms, wake)
+
     def wipe(self) -> None:
         """Give a stopped machine an empty disk."""
         self.world.log(f"{self.id} is wiped")

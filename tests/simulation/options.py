@@ -119,6 +119,8 @@ class Options:
     """A member that holds the cluster version back restarts without that setting."""
     transfer_every_ms: float
     """An operator asks the leader to transfer leadership to a chosen member."""
+    suspend_every_ms: float = NEVER
+    """The leader's machine is suspended, and its monotonic clock stands still meanwhile."""
     # the queue workload, which only some seeds have
     workers: int = 0
     subscribers: int = 0
@@ -251,6 +253,8 @@ def draw(
         options = _with_caches(options)
     if mixed:
         options = _with_stale_settings(_with_jobs(options))
+    if options.members > 1 and seed % 19 == 14:
+        options = _with_suspensions(options)
     if options.set_back_every_ms != NEVER:
         return replace(options, wipe_every_ms=NEVER, rot_every_ms=NEVER, forge_every_ms=NEVER)
     return options
@@ -375,6 +379,17 @@ def _with_stale_settings(options: Options) -> Options:
         calm_ms=4000.0,
         safety_ms=max(options.safety_ms, 10_000),
         **dict.fromkeys(("wipe_every_ms", "forge_every_ms", "clock_every_ms", "set_back_every_ms"), NEVER),
+    )
+
+
+def _with_suspensions(options: Options) -> Options:
+    """The other members must stay up, to elect a new leader and accept writes before the suspended one wakes up."""
+    stops = ("crash", "stop", "pause", "away", "wipe", "rot", "forge", "disk_failure", "set_back")
+    return replace(
+        options,
+        suspend_every_ms=2000,
+        safety_ms=max(options.safety_ms, 8000),
+        **{f"{kind}_every_ms": NEVER for kind in stops},
     )
 
 

@@ -19,7 +19,7 @@ from kvnode.node.peers.wire import CHANNELS
 from tests.simulation.bank_clients import BankClient
 from tests.simulation.caches import Caches
 from tests.simulation.checks import Checks
-from tests.simulation.clients import Client, Request
+from tests.simulation.clients import Client, DeposedLeaderReader, Request
 from tests.simulation.expiry_clients import ExpiryClient
 from tests.simulation.fault_model import FaultModel
 from tests.simulation.faults import Fault, Faults, FaultsWithChanges, plan
@@ -30,7 +30,7 @@ from tests.simulation.host import Host
 from tests.simulation.jobs import Jobs
 from tests.simulation.member_operator import Operator, member_at
 from tests.simulation.network import Network
-from tests.simulation.options import Options, draw
+from tests.simulation.options import NEVER, Options, draw
 from tests.simulation.queues import Queues
 from tests.simulation.split_checks import refused_members
 from tests.simulation.stale_founders import StaleFounders
@@ -75,6 +75,8 @@ class Simulation:
         kinds = (
             [Client] * options.clients + [BankClient] * options.bank_clients + [ExpiryClient] * options.expiry_clients
         )
+        if options.suspend_every_ms != NEVER:
+            kinds += [DeposedLeaderReader] * 3
         self.clients: list[Client | Fuzzer] = [
             *(kind(*context, number, self.checks, self.history) for number, kind in enumerate(kinds)),
             *(Fuzzer(*context, number, self.checks) for number in range(options.fuzzers)),
