@@ -124,10 +124,13 @@ class ClientMemory:
             if not (spares_waiting and session.input.unparsed is not None and not session.output.is_backed_up):
                 held[session.id] = held.get(session.id, 0) + session.own_memory()
         least = self.limit // 4 // max(1, len(held), len(self._clients))
-        largest = sorted([(id in unsent.stalled, size, id) for id, size in held.items() if size > least])
+        # If most of the memory is output, its receivers go first. Otherwise slow subscribers would evict the publisher.
+        is_mostly_output = sum(unsent.clients.values()) - unsent.shared_bytes > self.used // 2
+        slow = {id for id, size in unsent.clients.items() if is_mostly_output and size > least}
+        largest = sorted([(id in unsent.stalled, id in slow, size, id) for id, size in held.items() if size > least])
         shared_part = unsent.shared_bytes / max(1, sum(unsent.clients.values()))
         while largest and self.used > target:
-            _, size, client_id = largest.pop()
+            _, _, size, client_id = largest.pop()
             self.used -= size - int(shared_part * unsent.clients.pop(client_id, 0))
             self.evicted += 1
             self.measure_after_bytes = 0

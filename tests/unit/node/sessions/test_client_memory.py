@@ -133,6 +133,17 @@ def test_a_client_that_has_stopped_reading_is_disconnected_before_a_larger_one(c
     assert [client.is_closed for client in (stalled, *others)] == [True, False, False]
 
 
+@anywhere
+def test_subscribers_that_fill_the_budget_are_disconnected_before_their_larger_publisher(cluster, at):
+    subscribers = [NonReadingClient(cluster.hosts[at]).send("SUBSCRIBE news") for _ in range(50)]
+    cluster.run(100)
+    publisher, large = cluster.client(at), _encode([b"PUBLISH", b"other", bytes(MIB)])
+    publisher.send_bytes(_encode([b"PUBLISH", b"news", VALUE]) + large[:-10])
+    cluster.run(MEASURED_MS)
+    assert any(each.is_closed for each in subscribers)
+    assert not publisher.is_closed
+
+
 def test_a_job_returns_if_its_client_is_disconnected_for_memory(cluster):
     """The node measures the unsent reply before it has heard that the client is backed up."""
     cluster.client("A").ask([b"RPUSH", b"queue:q", bytes(3_500_000)])
