@@ -23,9 +23,11 @@ from tests.support.releases import COMMITS, release_environment
 
 
 def started(cluster):
+    """A node reports no members until it has applied the first entry, which holds the cluster's identity."""
     cluster.start(*cluster.ids)
     cluster.wait_for_leader()
     cluster.wait_until_all_vote()
+    eventually(lambda: all(cluster.info(id)["cluster_identity"] for id in cluster.ids), "all nodes have the identity")
     return cluster
 
 
