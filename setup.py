@@ -42,9 +42,9 @@ COMPILED = {
     "kvnode/node/peers": "catch_up_progress clocks commit_notices links peers record_validation tail wire",
     "kvnode/node/protocol": "checkpoints cluster forwarding peers repair",
     "kvnode/node/pubsub": "counts order subscriptions",
-    "kvnode/node/queues": "delays queues receipts waiters",
+    "kvnode/node/queues": "delays queues receipts replica_waits waiters",
     "kvnode/node/service": "batches common_steps executor follower leader long_writes read_queues reads receiver "
-    "replica_waits scheduler services transactions",
+    "scheduler services transactions",
     "kvnode/node/sessions": "client_pause clients deadlines gate intake memory parts requests session sessions",
     "kvnode/node/stats": "command_stats error_stats",
     "kvnode/node/tracking": "changes inbox probes stamps tables tracker tracking",

@@ -235,7 +235,8 @@ class Client:
             (0.92, [b"KEYS", b"*"], None),
             (0.95, [b"EXISTS", register], None),
             (0.96, [b"PING"], None),
-            (0.97, [b"WAIT", b"1", b"50"], None),
+            (0.969, [b"WAIT", b"1", b"50"], None),
+            (0.97, [b"WAIT", b"9", b"250"], None),  # This takes several attempts.
             (0.975, [b"FLUSHALL"] if self.world.options.flushes else [b"PING"], None),
             (1.0, [b"GET", register], None),
         )

@@ -93,7 +93,7 @@ def client_unblock(host: NodeHost, session: Session, args: Command) -> Reply:
     if reason not in (b"TIMEOUT", b"ERROR"):
         raise CommandError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
     id, with_error = parse_int64(args[2]), reason == b"ERROR"
-    return int(host.waiters.unblock(id, with_error=with_error) or host.readers.unblock(id, with_error=with_error))
+    return sum(each.unblock(id, with_error=with_error) for each in (host.waiters, host.readers, host.replica_waits))
 
 
 @command(

@@ -20,6 +20,7 @@ from kvnode.node.monitoring.counters import Baseline
 from kvnode.node.monitoring.slow_log import SlowLog
 from kvnode.node.monitoring.status import NodeStatus
 from kvnode.node.pubsub.subscriptions import Subscriptions
+from kvnode.node.queues.replica_waits import ReplicaWaits
 from kvnode.node.queues.waiters import Waiters
 from kvnode.node.script_kills import ScriptKills
 from kvnode.node.sessions.gate import Gate
@@ -158,6 +159,7 @@ class NodeHost(Host):
         self.transfer = transfer
         self.member_requests = member_requests
         self.waiters = waiters
+        self.replica_waits = ReplicaWaits(node, sessions)
         self.readers = readers
         self.subscriptions = subscriptions
         self.tracking = tracking
@@ -185,7 +187,8 @@ class NodeHost(Host):
         return sections
 
     def is_blocked(self, session: Session) -> bool:
-        return self.waiters.is_waiting(session) or self.readers.is_waiting(session)
+        waits_for_data = self.waiters.is_waiting(session) or self.readers.is_waiting(session)
+        return waits_for_data or session.id in self.replica_waits.blocked
 
     def unsent_bytes(self) -> dict[int, int]:
         return self.sessions.memory.get_unsent().clients

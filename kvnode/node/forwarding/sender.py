@@ -31,7 +31,6 @@ from kvnode.node.sessions.requests import RequestBatch
 from kvnode.node.sessions.session import PendingReply, Session
 from kvnode.node.sessions.sessions import Sessions, may_write
 from kvnode.node.tracking.stamps import attach_stamps
-from kvnode.store.command_table import resolve
 from kvnode.store.commands.scripts import LOAD
 from kvnode.store.commands.transactions import has_script
 from kvnode.store.execution.spec import Command
@@ -139,7 +138,7 @@ class ForwardSender:
             self._are_unsent_logged = self._keyspace.version >= versions.LOGGED_OUTCOMES
         pending.is_logged = True
         self._request_id += 1
-        memory = 0 if pending.deadline_ms == inf else size + PARSED_WORD_BYTES * words  # A WAIT may never end.
+        memory = size + PARSED_WORD_BYTES * words
         self._requests[self._request_id] = Request(pending, leader, self._raft.term, self._are_unsent_logged, memory)
         if session.tracker is not None:
             pending.read_seq = self._node.applier.applied_seq
@@ -236,8 +235,6 @@ class ForwardSender:
         session.last_write_seq = max(session.last_write_seq, last_write_seq)
         pending.complete([b"" if session.drops_reply() else data])
         pending.is_joined = done > 1
-        if session.batches and resolve(pending.commands[0]).waits_for_replicas:
-            self._sessions.deadlines.renew(session)
         if (rest := pending.commands[done:]) and not session.is_gone:
             session.batches.insert(0, RequestBatch(rest, pending.deadline_ms, 0))
         if session.tracker is not None:

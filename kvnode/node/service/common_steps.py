@@ -8,7 +8,6 @@ from kvnode.node.commands.host import NodeHost
 from kvnode.node.commands.pubsub import check_allowed
 from kvnode.node.service.node_commands import NodeCommands
 from kvnode.node.service.reads import Reads
-from kvnode.node.service.replica_waits import ReplicaWaits
 from kvnode.node.service.transactions import Transactions
 from kvnode.node.sessions.requests import RequestBatch
 from kvnode.node.sessions.session import REPLY_BYTES_MAX, Session
@@ -20,7 +19,7 @@ class CommonSteps:
     def __init__(self, host: NodeHost, reads: Reads) -> None:
         self.reads = reads
         self.waiters = host.waiters
-        self.replica_waits = ReplicaWaits(host.node, host.sessions)
+        self.replica_waits = host.replica_waits
         self.commands = NodeCommands(host, reads)
         self.transactions = Transactions(host.node, host)
         self._sessions = host.sessions

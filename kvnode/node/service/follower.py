@@ -11,7 +11,6 @@ node, and other reads of the whole keyspace are never forwarded.
 from __future__ import annotations
 
 from collections.abc import Callable
-from math import inf
 from typing import Final
 
 from kvnode import versions
@@ -19,12 +18,12 @@ from kvnode.net.refused import Refused
 from kvnode.node.commands.scripts import replicated
 from kvnode.node.commands.server import names_cluster_setting
 from kvnode.node.context import NodeContext
-from kvnode.node.forwarding.sender import FORWARD_BYTES_MAX, LEFT_MS_MAX, ForwardSender
+from kvnode.node.forwarding.sender import FORWARD_BYTES_MAX, ForwardSender
 from kvnode.node.peers.peers import Peers
 from kvnode.node.service.common_steps import CommonSteps
 from kvnode.node.sessions.intake import SHORT_BYTES
 from kvnode.node.sessions.requests import RequestBatch
-from kvnode.node.sessions.session import Session
+from kvnode.node.sessions.session import ClientSession, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import CommandError
 from kvnode.store.command_table import resolve, try_resolve, version_of
@@ -86,7 +85,9 @@ class FollowerService:
                 continue
             if self._sessions.refuse_expired(session, batch, spec):
                 continue
-            if not self._run(session, batch, command, spec):
+            if spec.waits_for_replicas and isinstance(session, ClientSession):
+                self._common.replica_waits.start(self._sessions.start(session, batch))
+            elif not self._run(session, batch, command, spec):
                 self._sessions.wait(session)
                 return
 
@@ -116,9 +117,7 @@ class FollowerService:
         if needed := self._missing_version(session, command):
             return self._refuse_below_version(session, batch, needed)
         if spec.waits_for_replicas:
-            pending = self._sessions.start(session, batch)
-            self._sessions.deadlines.allow_until(pending, self._end_of_wait_ms(command))
-            self._sender.send(leader, pending, may_run_scripts=False)
+            self._sender.send(leader, self._sessions.start(session, batch), may_run_scripts=False)
         elif self._sender.is_window_full and batch.memory() > SHORT_BYTES:
             self._sender.keep_waiting(session)
             return False
@@ -153,13 +152,6 @@ class FollowerService:
         error = CommandError(f"CLUSTERDOWN {reason}; the command was not applied")
         sessions.answer_next(session, batch, error)
         return True
-
-    def _end_of_wait_ms(self, command: Command) -> float:
-        """Return the time by which the leader must have replied to a WAIT, or infinity if it has no timeout."""
-        if not command[2].isdigit():
-            return 0.0  # the leader will reject the invalid timeout
-        timeout_ms = min(int(command[2][:20]), LEFT_MS_MAX)
-        return self._turn.now_ms + timeout_ms + self._node.config.request_timeout_ms if timeout_ms else inf
 
     def _run_on_read_only_leader(self, session: Session, batch: RequestBatch, spec: CommandSpec) -> bool:
         """Handle a command on a leader that cannot write to its log. Return False if the command should wait."""

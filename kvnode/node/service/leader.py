@@ -158,7 +158,7 @@ class LeaderService:
         is_long = stop is Stop.LONG or spec.is_wide(command)
         if not is_long and (spec.kind is WRITE or (spec.kind is READ and not spec.whole and not session.reads_locally)):
             return True
-        if spec.sets_mode and session.pending_replies:
+        if (spec.sets_mode or spec.waits_for_replicas) and session.pending_replies:
             return False
         if spec.controls_transaction:
             return self._common.transactions.run(session, batch)

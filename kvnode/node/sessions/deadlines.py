@@ -17,7 +17,7 @@ deadline, merged batches keep their earliest, and a forwarded request takes the 
     its client to read replies                                No                                    renew
     data, as or behind a blocking command or CHANGES BLOCK    No, but `is_cut_off` ends the wait    renew
     SAVE's checkpoint                                         Not while it is being written         renew
-    replicas, as or behind WAIT                               Not before WAIT's own timeout         allow_until, renew
+    replicas, as or behind WAIT                               Since the leader last counted them    renew
     a leader, as a subscription                               Only in the cases of the method       wait_to_subscribe
     the outcome of a blocking pop that may be logged          Only in the cases of the method       awaits_outcome
 
@@ -120,9 +120,6 @@ class Deadlines:
             return False
         self.renew(session)
         return True
-
-    def allow_until(self, pending: PendingReply, end_ms: float) -> None:
-        pending.deadline_ms = max(pending.deadline_ms, end_ms)
 
     def expire(self, session: Session) -> None:
         for batch in session.batches:

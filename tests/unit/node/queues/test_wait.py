@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from kvnode.node import events as ev
 from tests.support.small_cluster import led_by
 
 
@@ -114,3 +115,58 @@ def test_commands_behind_a_long_wait_do_not_time_out(node):
     client.send("GET k")
     cluster.run(1500)
     assert client.take() == [2, b"OK", b"v"]
+
+
+@pytest.mark.parametrize("at", "AB")
+def test_a_leader_change_does_not_restart_the_timeout(at):
+    cluster = led_by("A")
+    end_ms = cluster.now_ms + 6000
+    client = cluster.client(at).send("SET n 1", "WAIT 3 6000", "INCR n")
+    cluster.run(2000)
+    cluster.elect("C")
+    cluster.run(end_ms - cluster.now_ms - 50)
+    assert client.take() == [b"OK"]
+    cluster.run(250)
+    assert client.take() == [2, 2]
+
+
+@pytest.mark.parametrize("at", "AB")
+@pytest.mark.parametrize(
+    ("reason", "reply"), [("TIMEOUT", 2), ("ERROR", "-UNBLOCKED client unblocked via CLIENT UNBLOCK")]
+)
+def test_a_waiting_client_counts_as_blocked_and_can_be_unblocked(at, reason, reply):
+    cluster = led_by("A")
+    client, operator = cluster.client(at).send("WAIT 3 0", "PING"), cluster.client(at)
+    cluster.run(1000)
+    assert b" flags=b " in operator.ask(f"CLIENT LIST ID {client.id}")
+    assert b"blocked_clients:1" in operator.ask("INFO clients")
+    assert operator.ask(f"CLIENT UNBLOCK {client.id} {reason}") == 1
+    cluster.run(250)
+    assert client.take() == [reply, b"PONG"]
+    assert b"blocked_clients:0" in operator.ask("INFO clients")
+    assert b"cmdstat_wait:calls=1," in operator.ask("INFO commandstats")
+
+
+@pytest.mark.parametrize("at", "AB")
+@pytest.mark.parametrize("timeout_ms", [0, 20_000])
+def test_a_wait_fails_within_the_request_timeout_after_the_quorum_is_lost(at, timeout_ms):
+    cluster = led_by("A")
+    client = cluster.client(at).send(f"WAIT 3 {timeout_ms}")
+    cluster.run(5000)
+    cluster.hold(at)
+    cluster.run(6000)  # A leader first has to notice.
+    (reply,) = client.take()
+    assert reply.startswith("-CLUSTERDOWN")
+
+
+@pytest.mark.parametrize("at", "AB")
+@pytest.mark.parametrize("event", [ev.CLIENT_GONE, ev.CLIENT_EOF])
+def test_an_endless_wait_ends_when_its_client_leaves(at, event):
+    cluster = led_by("A")
+    client = cluster.client(at).send("WAIT 3 0", "SET k v")
+    cluster.run(500)
+    client.host.post(event, client.id)
+    cluster.run(500)
+    assert b"blocked_clients:0" in cluster.client(at).ask("INFO clients")
+    assert cluster["A"].services.replica_waits.pending == []
+    assert (client.take(), cluster.client(at).ask("GET k")) == ([], None)
