@@ -306,8 +306,7 @@ class _Sources:
         faults: list[str] = []
         pairs: list[tuple[str, str]] = []
         if isinstance(value, dict):
-            for name in [name for name in value if name in _NAMES]:
-                faults.append(f"{name} is in the [cluster] table; move it above that line")
+            faults = [f"{name} is in the [cluster] table; move it above that line" for name in value if name in _NAMES]
             value = {name: address for name, address in value.items() if name not in _NAMES}
         if isinstance(value, str):
             pairs = split_members(value, faults)

@@ -111,8 +111,7 @@ class TimedFiles:
         counters.fsyncs += 1
         counters.fsync_latencies.add(took_us)
         counters.fsync_last_us = took_us
-        if took_us > counters.fsync_max_us:
-            counters.fsync_max_us = took_us
+        counters.fsync_max_us = max(counters.fsync_max_us, took_us)
         if took_us > self._warn_us:
             name = f"the directory {what.name}" if isinstance(what, Path) else self._paths[what].name
             counters.slow_fsyncs.append((name.removesuffix(".tmp"), took_us // 1000))

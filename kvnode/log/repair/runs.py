@@ -92,8 +92,7 @@ class Run(Segment):
 
     def add(self, record: Record, end: int) -> None:
         self.add_head(record, end)
-        if record.commit_seq > self.commit_seq:
-            self.commit_seq = record.commit_seq
+        self.commit_seq = max(self.commit_seq, record.commit_seq)
         self.time_ms = record.time_ms
 
     def add_head(self, head: RecordHead, end: int) -> None:

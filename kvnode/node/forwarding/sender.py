@@ -45,8 +45,6 @@ LAG_MS_MAX: Final = 500.0
 TOO_LONG: Final = "ERR the request and its scripts are too long to forward to the leader. The command was not applied"
 WORD_BYTES: Final = 5
 """Maximum msgpack overhead per argument."""
-LEFT_MS_MAX: Final = 2**40
-"""The remaining time that is sent for a request without a timeout."""
 
 
 class Request:
@@ -123,10 +121,8 @@ class ForwardSender:
         if session.is_restricted and any(map(has_script, commands)):
             # Safety: Without the user's rules, the leader would allow every call of the script.
             invariant(self._keyspace.version >= versions.SCRIPT_PERMISSIONS, "the leader may ignore a script's rules")
-            user = [
-                session.login.username,
-                b"" if session.login.permissions is None else session.login.permissions.text,
-            ]
+            login = session.login
+            user = [login.username, b"" if login.permissions is None else login.permissions.text]
             size += len(user[0]) + len(user[1]) + 2 * WORD_BYTES
         if size >= FORWARD_BYTES_MAX:
             if size > self._node.config.record_bytes_max:
@@ -146,7 +142,7 @@ class ForwardSender:
                 self._stamps_wanted.append(self._request_id)
         self._window_bytes += memory
         self.is_window_full = self._window_bytes >= WINDOW_BYTES
-        left_ms = int(min(max(0.0, pending.deadline_ms - self._turn.now_ms), LEFT_MS_MAX))
+        left_ms = int(max(0.0, pending.deadline_ms - self._turn.now_ms))
         mode = [session.protocol, session.tells_seq, session.last_write_seq]
         self._unsent.append([self._request_id, *mode, left_ms, commands])
         if session.database or user:

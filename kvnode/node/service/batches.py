@@ -214,10 +214,8 @@ class Batches:
         uncommitted = index.bytes_until(index.last_seq) - index.bytes_until(self._raft.commit_seq)
         uncommitted += self._evaluation.journal.padding_after(self._raft.commit_seq)
         self.uncommitted_bytes = uncommitted
-        was_below_limit, self.below_uncommitted_limit = (
-            self.below_uncommitted_limit,
-            uncommitted < self._uncommitted_bytes_max,
-        )
+        was_below_limit = self.below_uncommitted_limit
+        self.below_uncommitted_limit = uncommitted < self._uncommitted_bytes_max
         if self.below_uncommitted_limit and not was_below_limit:
             self._sessions.retry_waiting()
 

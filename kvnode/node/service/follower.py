@@ -163,11 +163,10 @@ class FollowerService:
                 return True
             if self._node.disk.uncommitted_ms < self._node.config.heartbeat_ms:
                 return False  # The records before it may still commit.
-        pending = self._sessions.start(session, batch)
         if spec.kind is Kind.WRITE:
-            self._sessions.answer(pending, CommandError(refusal))
+            self._sessions.answer_next(session, batch, CommandError(refusal))
         else:
-            self._common.replica_waits.start(pending)
+            self._common.replica_waits.start(self._sessions.start(session, batch))
         return True
 
     def _read(self, session: Session, batch: RequestBatch) -> bool:

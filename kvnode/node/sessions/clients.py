@@ -164,10 +164,8 @@ class Clients:
             self._sessions.enqueue(session)
             if session.input.queued_bytes > self._sessions.queue_bytes_max:
                 self._sessions.pause(session)
-            if fault is not None:
-                self._sessions.listeners.on_input_end(
-                    session
-                )  # A waiter drops all commands behind it, including these.
+            if fault is not None:  # A waiter drops all commands behind it, including these.
+                self._sessions.listeners.on_input_end(session)
         if session.login.permissions is None:
             self._limit_unauthenticated(session)
 

@@ -160,12 +160,9 @@ class Gate:
 
 
 def _become(session: Session, user: User, password_hash: str) -> None:
-    session.login.username, session.login.password_hash, session.login.permissions = (
-        user.name,
-        password_hash,
-        user.permissions,
-    )
-    session.login.unauthenticated_bytes = 0
+    login = session.login
+    login.username, login.password_hash, login.permissions = user.name, password_hash, user.permissions
+    login.unauthenticated_bytes = 0
 
 
 def _check_unauthenticated(session: Session, command: Command) -> Command:

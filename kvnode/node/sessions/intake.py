@@ -128,10 +128,8 @@ class Intake:
                 self._work_left = WORK_PER_TURN
 
     def _parse_counted(self, session: Session, data: bytes) -> None:
-        words, queued = (
-            0 if session.input.requests.is_inside_bulk(len(data)) else data.count(b"$"),
-            session.input.queued_bytes,
-        )
+        words = 0 if session.input.requests.is_inside_bulk(len(data)) else data.count(b"$")
+        queued = session.input.queued_bytes
         self._parse(session, data)
         if session.input.queued_bytes > queued and session.batches:
             words = max(words, 2 * len(session.batches[-1].commands))  # They may be inline commands.

@@ -193,9 +193,7 @@ class Sessions:
         if not self.client_pause.holds_next(session, batch):
             return False
         if isinstance(session, RemoteSession):
-            if (
-                self._turn.now_ms > session.started_ms
-            ):  # Without a delay, a lagging follower would retry in a busy loop.
+            if self._turn.now_ms > session.started_ms:  # The delay keeps a lagging follower out of a busy loop.
                 self.cut_short(session)
             else:
                 self.wait(session)

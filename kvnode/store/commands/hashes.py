@@ -37,14 +37,8 @@ def _get(view: View, args: list[bytes]) -> bytes | None:
 )
 def hmget(view: View, args: list[bytes]) -> Reply:
     fields = _fields(view, args)
-    values: list[Reply] = []
-    size = 0
-    for field in args[2:]:
-        value = fields.get(field)
-        if value is not None:
-            size += len(value)
-        values.append(value)
-    view.limits.check_reply_bytes(size)
+    values: list[Reply] = [fields.get(field) for field in args[2:]]
+    view.limits.check_reply_bytes(sum(len(value) for value in values if isinstance(value, bytes)))
     return values
 
 

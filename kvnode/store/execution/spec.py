@@ -104,7 +104,7 @@ class CommandSpec:
     no_multi: bool = False  # MULTI refuses it for another reason.
     not_queued: bool = False  # It runs immediately inside MULTI.
     controls_transaction: bool = False  # It is handled by node/service/transactions.py.
-    waits_for_replicas: bool = False  # It is handled by the leader, in node/queues/replica_waits.py.
+    waits_for_replicas: bool = False  # See node/queues/replica_waits.py.
 
     @property
     def is_local(self) -> bool:
