@@ -264,7 +264,9 @@ DIFFERENCES = (
     Difference("CLUSTER", "Always fails, like Redis with cluster support disabled."),
     Difference("READONLY", "Lets this node serve the connection's reads locally, so they may be stale."),
     Difference("READWRITE", "Makes the connection's reads linearizable again."),
-    Difference("WAIT", "Counts the nodes that have fsynced the write, not only received it."),
+    Difference(
+        "WAIT", "Counts the nodes that have fsynced the write, not only received it. It fails without a quorum."
+    ),
     Difference("BGSAVE", "Starts a checkpoint (snapshot) on every node."),
     Difference(
         "SAVE",

@@ -120,8 +120,7 @@ class LeaderService:
 
     def _run_data_commands(self, session: Session, batch: RequestBatch, count_max: int = 1 << 30) -> Stop:
         """Run the next consecutive reads and writes that need no slicing. They share one pending reply."""
-        executor = self._executor
-        skips_reply = session.output.skips_reply  # After CLIENT REPLY SKIP, a command runs alone.
+        executor, skips_reply = self._executor, session.output.skips_reply  # A command without a reply runs alone.
         start, count = batch.position, 1 if skips_reply else min(self._turn.budget, count_max)
         pending = PendingReply(session, batch.commands, batch.deadline_ms)
         stop = executor.run(pending, batch, min(len(batch.commands), start + count))

@@ -149,4 +149,5 @@ def _postpone(session: Session, deadline_ms: float, pending: PendingReply | None
     for batch in session.batches:
         earliest_ms = min(earliest_ms, batch.deadline_ms)
         batch.deadline_ms = max(batch.deadline_ms, deadline_ms)
-    session.timeouts.postponed_ms += deadline_ms - earliest_ms
+    if earliest_ms < deadline_ms:  # Both may be minus infinity.
+        session.timeouts.postponed_ms += deadline_ms - earliest_ms
