@@ -15,7 +15,7 @@ local INSTRUCTIONS = 200          -- Instructions between two memory checks.
 local CLOCK_INSTRUCTIONS = 1000   -- The most instructions between two clock checks.
 local WORK_MAX = 200000           -- The most instructions times KiB in use between two clock checks.
 local WORK_PER_SECOND = 100000    -- The same for each second that a script has left, if that is more.
-local SLOW_SECONDS = 0.05         -- After this long between two clock checks, WORK_MAX applies again.
+local SLOW_SECONDS = 0.05         -- After this long between two clock checks, a tenth of WORK_MAX applies.
 local PIECE_BYTES = 2048          -- Bytes of source that are compiled between two clock checks.
 local NEVER = math.huge
 
@@ -90,9 +90,9 @@ function hook()
   local seconds_left = deadline - time
   if seconds_left < 0 then abort(TIME) end
   -- A kill is noticed only at a clock check, so the interval grows gradually, and only while instructions are fast.
-  work_max, checked_at = time - checked_at > SLOW_SECONDS and WORK_MAX or work_max * 1.25, time
-  if work_max > seconds_left * WORK_PER_SECOND then work_max = seconds_left * WORK_PER_SECOND end
-  if work_max < WORK_MAX then work_max = WORK_MAX end
+  work_max, checked_at = time - checked_at > SLOW_SECONDS and WORK_MAX / 10 or work_max * 1.25, time
+  local most = seconds_left * WORK_PER_SECOND
+  if work_max > most and work_max > WORK_MAX then work_max = most > WORK_MAX and most or WORK_MAX end
   local wanted = used * INSTRUCTIONS <= work_max and INSTRUCTIONS or floor(work_max / used) + 1
   if is_in_codec then wanted = CLOCK_INSTRUCTIONS end
   if wanted ~= interval then
@@ -141,7 +141,7 @@ function guard.start(limit, memory, arguments)
   if not is_armed then arm() end
   interval, since_clock, since_memory, work_max, is_in_codec = INSTRUCTIONS, 0, 0, WORK_MAX, false
   deadline, abort_reason, memory_limit = limit, nil, baseline + memory + arguments
-  chunk = "user_script"
+  chunk, checked_at = "user_script", NEVER
   if arguments * INSTRUCTIONS > WORK_MAX then sethook(recheck, "", 1) end
 end
 
