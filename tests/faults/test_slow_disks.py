@@ -60,6 +60,8 @@ def test_slow_follower_disk_does_not_delay_writes(cluster: FaultyCluster, is_tim
     leader, slow = leader_and_follower(cluster, 0)
     term = cluster.info(leader)["term"]
     others = [id for id in cluster.ids if id != slow]
+    # A slow fsync of the previous test may still be running.
+    assert cluster.client(leader).pipeline(transaction=False).set("first", 1).wait(2, 0).execute() == [True, 2]
     with load(cluster, "key", *others, clients=1) as writers:
         writers.wait_for(20)
         cluster.inject_faults(slow, f"fdatasync .log delay_ms={SLOW_MS}")
