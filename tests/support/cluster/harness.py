@@ -165,6 +165,7 @@ class Cluster:
         self._authority: Authority | None = None
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self._paused: set[str] = set()
+        self._own_options: dict[str, dict[str, object]] = {}  # what each node was last launched with
         self._clients: list[redis.Redis] = []
         self._probes: dict[str, redis.Redis] = {}
         directory.mkdir(parents=True, exist_ok=True)
@@ -262,6 +263,7 @@ class Cluster:
         """Start the nodes without waiting for them."""
         for id in ids:
             assert id not in self.running, f"{id} is already running"
+            self._own_options[id] = options
             self._paused.discard(id)
             with self.output(id).open("ab") as out:
                 self._processes[id] = spawn(
@@ -365,7 +367,8 @@ class Cluster:
         self._close_clients()
         for id in self.running:
             self.send_signal(id, signal.SIGCONT)
-        self.kill(*({*self.modules, *self.prefixes} & {*self.running}))
+        modified = {*self.modules, *self.prefixes, *(id for id, options in self._own_options.items() if options)}
+        self.kill(*(modified & {*self.running}))
         self.modules.clear()
         self.prefixes.clear()
         for id in self.ids:
