@@ -32,8 +32,8 @@ _MUTANTS = "tests/mutants/cases.py"
 _WAITING = [
     Stage("unprivileged", "unprivileged", prefix=NOBODY),
     Stage("system", f"not (deterministic or slow or integrations) and {_SHARED}", 2 * CORES),
-    # These tests mostly wait. Each uses about a third of a core.
-    Stage("slow", f"(slow or integrations) and not deterministic and {_SHARED}", 3 * CORES),
+    # More of these at once would starve their nodes, and their clients would write for longer.
+    Stage("slow", f"(slow or integrations) and not deterministic and {_SHARED}", 2 * CORES),
     Stage("system-mutants", "not in_process", 2 * CORES, path=_MUTANTS),
 ]
 _COMPUTING = [

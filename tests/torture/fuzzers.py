@@ -44,6 +44,8 @@ class FuzzerConnection(asyncio.Protocol):
         self._shared = shared
         self._sends: deque[tuple[int, float, int]] = deque()
         """For each write: the command count, the time, and the allowed timeouts."""
+        self._advanced_s = 0.0
+        """When a command last succeeded. The node renews a pipeline's timeout while its commands succeed."""
         self.transport: asyncio.Transport
 
     def __repr__(self) -> str:
@@ -63,11 +65,14 @@ class FuzzerConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self.is_done:
             return
+        unanswered = len(self.conversation.asked)
         try:
             self.conversation.received(data)
         except UnexpectedReply as error:
             self._shared.faults.append(f"{self.node} answers {self.conversation!r}: {error}")
             self.leave()
+        if len(self.conversation.asked) < unanswered and b"-CLUSTERDOWN " not in data and b"-UNKNOWN " not in data:
+            self._advanced_s = time.monotonic()
 
     def connection_lost(self, error: Exception | None) -> None:
         if self.is_done:
@@ -93,7 +98,7 @@ class FuzzerConnection(asyncio.Protocol):
             and not (self.conversation.is_over and len(self._sends) == 1)
         ):
             self._sends.popleft()
-        if not self._sends or now_s - self._sends[0][1] < answer_s_max * self._sends[0][2]:
+        if not self._sends or now_s - max(self._sends[0][1], self._advanced_s) < answer_s_max * self._sends[0][2]:
             return None
         what = next(map(str, self.conversation.due()), "the end of the connection")
         return Overdue(self.node, what, self._sends[0][1], now_s)
