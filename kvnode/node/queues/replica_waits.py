@@ -42,8 +42,7 @@ class ReplicaWaits:
             self._sessions.blocked += 1
             self._attempt(pending, count, end_ms, pending.deadline_ms)
         else:
-            self.pending.append((pending, count, session.last_write_seq, end_ms))
-            self.check()
+            self._check([(pending, count, session.last_write_seq, end_ms)])
 
     def _attempt(self, pending: PendingReply, count: int, end_ms: float, deadline_ms: float) -> None:
         session, now_ms = pending.session, self._node.turn.now_ms
@@ -78,15 +77,15 @@ class ReplicaWaits:
 
     def check(self) -> None:
         """Reply to each WAIT that has reached its count or timed out."""
-        leader = self._node.raft.leading
         waiting, self.pending = self.pending, []
-        if leader is None:
+        self._check(waiting)
+
+    def _check(self, waiting: list[tuple[PendingReply, int, int, float]]) -> None:
+        if (leader := self._node.raft.leading) is None:
             return  # they were requeued when this node lost leadership
         for pending, count_wanted, seq, end_ms in waiting:
-            if not pending.is_wanted:
-                continue
             count = sum(progress.voting and progress.match_seq >= seq for progress in leader.progress.values())
-            if count >= count_wanted or self._node.turn.now_ms >= end_ms:
+            if pending.is_wanted and (count >= count_wanted or self._node.turn.now_ms >= end_ms):
                 self._sessions.answer(pending, count)
-            else:
+            elif pending.is_wanted:
                 self.pending.append((pending, count_wanted, seq, end_ms))

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import cProfile
+
 import pytest
 
 from kvnode.node import events as ev
+from tests.support.node.secured import load_users, log_in, secured
 from tests.support.small_cluster import led_by
 
 
@@ -170,3 +173,39 @@ def test_an_endless_wait_ends_when_its_client_leaves(at, event):
     assert b"blocked_clients:0" in cluster.client(at).ask("INFO clients")
     assert cluster["A"].services.replica_waits.pending == []
     assert (client.take(), cluster.client(at).ask("GET k")) == ([], None)
+
+
+def test_the_work_for_waiting_clients_grows_linearly():
+    def count_calls(clients):
+        cluster = led_by("A")
+        for _ in range(clients):
+            cluster.client("A").send("WAIT 3 0")
+        cluster.settle()
+        with cProfile.Profile() as profile:
+            cluster.run(300)
+        return sum(entry.callcount for entry in profile.getstats())
+
+    assert count_calls(200) < 11 * count_calls(20)
+
+
+@pytest.mark.parametrize("at", "AB")
+def test_a_pause_of_writes_does_not_delay_a_wait(at):
+    cluster = led_by("A")
+    client = cluster.client(at)
+    client.ask("SET k 1")
+    assert cluster.client("C").wait_for("CLIENT PAUSE 60000 WRITE") == b"OK"
+    client.send("WAIT 2 0", "WAIT 3 300")
+    cluster.run(500)
+    assert client.take() == [2, 2]
+
+
+@pytest.mark.parametrize("at", "AB")
+def test_a_waiting_client_is_disconnected_when_it_loses_the_permission(at):
+    cluster = secured(b"user jobs on >jobs-pw ~jobs:* +set +wait\n")
+    client = log_in(cluster, at, "jobs").send("SET jobs:1 v", "WAIT 2 0", "WAIT 3 0")
+    cluster.run(500)
+    assert client.take() == [b"OK", 2]
+    load_users(cluster, b"user jobs on >jobs-pw ~jobs:* +set\n")
+    cluster.run(500)
+    assert client.is_closed
+    assert cluster["A"].services.replica_waits.pending == []
