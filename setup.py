@@ -34,9 +34,10 @@ COMPILED = {
     "kvnode/log": "checkpoint files mark metadata operations record recovery segment stored timed_files wal window",
     "kvnode/log/repair": "runs",
     "kvnode/net": "fields frames replies requests",
-    "kvnode/node": "applying context disk_health disk_ops events long_turns node read_barriers restart storage turn",
+    "kvnode/node": "applying committed_settings context disk_health disk_ops events long_turns node read_barriers "
+    "restart storage turn",
     "kvnode/node/checkpoint_builder": "changes fold renames runs",
-    "kvnode/node/cluster": "cluster cluster_time voter_admission",
+    "kvnode/node/cluster": "cluster cluster_time cluster_users voter_admission",
     "kvnode/node/feed": "blocked page readers request scope source",
     "kvnode/node/forwarding": "outcomes scripts sender",
     "kvnode/node/peers": "catch_up_progress clocks commit_notices links peers record_validation tail wire",
@@ -45,7 +46,7 @@ COMPILED = {
     "kvnode/node/queues": "delays queues receipts replica_waits waiters",
     "kvnode/node/service": "batches common_steps executor follower leader long_writes read_queues reads receiver "
     "scheduler services transactions",
-    "kvnode/node/sessions": "client_pause clients deadlines gate intake memory parts requests session sessions",
+    "kvnode/node/sessions": "client_pause clients deadlines gate intake logins memory parts requests session sessions",
     "kvnode/node/stats": "command_stats error_stats",
     "kvnode/node/tracking": "changes inbox probes stamps tables tracker tracking",
     "kvnode/raft": "candidate core follower index leader messages progress read_index state",

@@ -27,10 +27,10 @@ READS = frozenset(_READS.encode().split())
 """Commands without side effects, which are safe to retry on another node. Every other command is treated as a write."""
 SCRIPTS = frozenset([b"EVAL", b"EVALSHA", b"EVALSHA_RO", b"EVAL_RO", b"FCALL", b"FCALL_RO"])
 """Commands whose error replies can be chosen by user code."""
-ALWAYS_FAILING = frozenset(["ACL DELUSER", "ACL SAVE", "ACL SETUSER", "CLUSTER"])
+ALWAYS_FAILING = frozenset(["CLUSTER"])
 """kvnode lists these commands only to explain its error."""
 SUBCOMMANDS = {
-    "ACL": "CAT DELUSER DRYRUN GENPASS GETUSER HELP LIST LOAD LOG SAVE SETUSER USERS WHOAMI",
+    "ACL": "CAT DELUSER DRYRUN GENPASS GETUSER HELP IMPORT LIST LOAD LOG ORIGINS SAVE SETUSER USERS WHOAMI",
     "CLIENT": "CACHING GETNAME GETREDIR HELP ID INFO KILL LIST MEMBERS NO-EVICT NO-TOUCH PAUSE REPLY REPLYSEQ SETINFO "
     "SETNAME TRACKING TRACKINGINFO UNBLOCK UNPAUSE",
     "COMMAND": "COUNT DOCS GETKEYS GETKEYSANDFLAGS HELP INFO LIST",

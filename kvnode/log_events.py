@@ -147,6 +147,7 @@ HTTP_CONNECTION_FAILED: Final = "HTTP connection closed after an internal error"
 # Security
 AUTHENTICATION_FAILED: Final = "authentication failed"
 UNPROTECTED_PORT: Final = "unprotected port"
+USER_UNREADABLE: Final = "cannot read a cluster user, who therefore cannot log in at this node"
 USERS_RELOADED: Final = "users reloaded"
 TLS_RELOADED: Final = "TLS reloaded"
 RELOAD_FAILED: Final = "reload failed; the previous state stays in effect"

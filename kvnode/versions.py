@@ -39,6 +39,7 @@ DELAY_REPORTS: Final = 4
 QUEUE_REPORTS: Final = 4
 ABSENT_MEMBERS: Final = 4
 SCRIPT_KILL: Final = 4
+CLUSTER_USERS: Final = 4
 
 SUPPORTED: Final = 4
 """The highest cluster version that this release supports."""

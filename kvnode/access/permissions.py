@@ -29,6 +29,8 @@ WORD_BYTES_MAX: Final = 1024
 _NAME_BYTES_MAX: Final = 32  # longer than any command's name, so longer input is not searched
 _BUCKETS: Final = 64
 _ADMIN_REQUEST: Final = [b"CONFIG", b"SET", b"redeliver_keys", b""]
+CHANGES_USERS: Final = frozenset(("ACL|SETUSER", "ACL|DELUSER", "ACL|IMPORT"))
+"""Safety: These need all rights. They failed up to release 0.4.0, so `~shop:* +@all` was never meant to allow them."""
 _KEY_MARKERS: Final = {READS: b"%R~", WRITES: b"%W~", READS_AND_WRITES: b"~"}
 
 
@@ -236,6 +238,8 @@ class Permissions:
         """Return why a request is denied, or None if it is allowed. `spec` is `resolve(args)`.
 
         As in Redis, the denial comes from the selector that got furthest: the command, then keys, then channels."""
+        if spec.name in CHANGES_USERS and not self.selectors[0].is_unrestricted:
+            return Denial(COMMAND, spec.name.lower().encode())
         if self.is_unrestricted or spec.no_auth:
             return None
         allowing = self.selectors_for(spec, args)

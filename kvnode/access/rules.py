@@ -8,11 +8,14 @@ from __future__ import annotations
 import re
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Sequence
+from dataclasses import replace
+from hashlib import blake2b
 from typing import Final
 
 from kvnode.access.permissions import UNRESTRICTED, Permissions
 from kvnode.access.selector_rules import RuleError, SelectorBuilder
 from kvnode.access.users import User, hash_password
+from kvnode.store.execution.arguments import printable
 
 FILE_BYTES_MAX: Final = 1024 * 1024
 SELECTORS_MAX: Final = 10_000
@@ -69,6 +72,33 @@ def parse_users(data: bytes) -> dict[bytes, User]:
 
 def parse_user(name: bytes, rules: Sequence[bytes]) -> User:
     """Parse one user's rules. A selector may be one word or several. Raises AclError with the number of the rule."""
+    return _read_user(name, _checked_words(name, rules), "rule", 1, {})
+
+
+def change_rules(name: bytes, before: bytes, rules: Sequence[bytes]) -> bytes:
+    """Apply `rules` to a user whose `rules_of` are `before`, and return the result in that form. Raises AclError."""
+    words = _checked_words(name, rules)
+    earlier = [] if b"reset" in words[:1] else before.split()
+    return rules_of(_read_user(name, earlier + words, "rule", 1 - len(earlier), {}, quotes=True))
+
+
+def parse_cluster_user(name: bytes, rules: bytes) -> User:
+    """Parse the result of `rules_of`. Raises AclError."""
+    fingerprint = blake2b(b"%b %b" % (name, rules), digest_size=8).digest()
+    return replace(_read_user(name, rules.split(), "rule", 1, {}, quotes=True), fingerprint=fingerprint)
+
+
+def with_hashed_password(rule: bytes) -> bytes:
+    """Return an equivalent rule that has a hash in place of any password."""
+    marker = {b">": b"#", b"<": b"!"}.get(rule[:1])
+    return marker + hash_password(rule[1:]).encode() if marker and len(rule) > 1 else rule
+
+
+def without_hashes(rules: bytes) -> bytes:
+    return b" ".join([b"#(hidden)" if word.startswith(b"#") else word for word in rules.split()])
+
+
+def _checked_words(name: bytes, rules: Sequence[bytes]) -> list[bytes]:
     if name.split() != [name] or _INVISIBLE.search(name):
         raise AclError("a user name must not be empty or contain spaces or invisible characters")
     _check_name(name)
@@ -76,7 +106,7 @@ def parse_user(name: bytes, rules: Sequence[bytes]) -> User:
     for number, word in enumerate(words, 1):
         if not word.startswith((b">", b"<")) and (word.split() != [word] or _INVISIBLE.search(word)):
             raise AclError(f"rule {number}: a rule must not be empty or contain spaces or invisible characters")
-    return _read_user(name, words, "rule", 1, {})
+    return words
 
 
 def parse_permissions(text: bytes) -> Permissions:
@@ -86,8 +116,12 @@ def parse_permissions(text: bytes) -> Permissions:
 
 def describe(user: User) -> bytes:
     """Return the user's line as ACL LIST shows it."""
+    return b"user %b %b" % (user.name, rules_of(user))
+
+
+def rules_of(user: User) -> bytes:
     passwords = [f"#{each}".encode() for each in user.hashes] if user.needs_password else [b"nopass"]
-    return b" ".join([b"user", user.name, b"on" if user.is_on else b"off", *passwords, user.permissions.text])
+    return b" ".join([b"on" if user.is_on else b"off", *passwords, user.permissions.text])
 
 
 def as_utf8(data: bytes) -> bytes:
@@ -119,14 +153,19 @@ def _check_name(name: bytes) -> None:
         raise AclError("an ACL file has no quoting, unlike redis.conf; remove the quotes around the user name")
 
 
-def _read_user(name: bytes, words: list[bytes], place: str, first: int, shared: dict[bytes, Permissions]) -> User:
-    """Errors start with `place` and the word's number, counted from `first`. `shared` holds permissions by text."""
+def _read_user(
+    name: bytes, words: list[bytes], place: str, first: int, shared: dict[bytes, Permissions], *, quotes: bool = False
+) -> User:
+    """Errors start with `place` and the word's number, counted from `first`. `shared` holds permissions by text.
+
+    With `quotes`, they also show a word about commands, keys or channels. Any other word could be a password."""
     builder = _UserBuilder()
     for number, word in enumerate(words, first):
         try:
             builder.apply(word)
         except RuleError as error:
-            raise AclError(f"{place} {number}: {error}") from None
+            shown = f" ({printable(word)})" if quotes and word[:1] in b"+-~%&" else ""
+            raise AclError(f"{place} {number}{shown}: {error}") from None
     if builder.open_selector is not None:
         raise AclError(f"{place} {first + len(words) - 1}: a selector lacks its closing parenthesis")
     permissions = Permissions([selector.build() for selector in builder.selectors])

@@ -19,11 +19,16 @@ def hash_password(password: bytes) -> str:
 
 @dataclass(frozen=True, slots=True)
 class User:
+    """A *local user* comes from a node's files, and a *cluster user* from the log.
+
+    `fingerprint` is empty for a local user. Otherwise it changes with the user's passwords and rules."""
+
     name: bytes
     is_on: bool
     needs_password: bool
     hashes: tuple[str, ...]
     permissions: Permissions
+    fingerprint: bytes = b""
 
     def accepts(self, password_hash: str) -> bool:
         """Whether the user may log in with this password. The hash is "" for a connection that gave none."""
@@ -33,20 +38,16 @@ class User:
 
 @dataclass(frozen=True, slots=True)
 class Users:
-    """`by_name` always has the default user. `is_default_implicit`: no file or password defines it, so it is open."""
+    """The local users, who include `default`. `is_default_implicit`: no file or password defines it, so it is open."""
 
     by_name: dict[bytes, User]
     is_default_implicit: bool = False
 
-    def find(self, name: bytes, password_hash: str) -> User | None:
-        """Return the user that these credentials identify."""
-        user = self.by_name.get(name)
-        return user if user is not None and user.accepts(password_hash) else None
-
     @property
     def anonymous(self) -> User | None:
         """The user of a connection that has not authenticated, or None if it must do so."""
-        return self.find(DEFAULT, "")
+        user = self.by_name[DEFAULT]
+        return user if user.accepts("") else None
 
 
 OPEN: Final = Users({DEFAULT: User(DEFAULT, True, False, (), UNRESTRICTED)}, is_default_implicit=True)

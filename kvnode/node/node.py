@@ -149,7 +149,7 @@ class Node:
             ev.LINK_DIALED.to(self.peers.links.on_dialed),
             ev.LINK_ACCEPTED.to(self.peers.links.on_accepted),
             ev.LINK_CLOSED.to(self.peers.links.on_closed),
-            ev.USERS_CHANGED.to(self.services.host.on_users_changed),
+            ev.USERS_CHANGED.to(self.services.on_users_changed),
             ev.STATUS_WANTED.to(self.reporter.ask),
             ev.SHUTDOWN.to(self.services.transfer.shut_down),
             ev.SPACE_MEASURED.to(self.checkpoints.on_space),

@@ -1,8 +1,8 @@
 """Serves clients while the log is being replayed or repaired and there is no node yet.
 
 Commands that need no data use the node's own handlers, and the connection state that they set carries over to the node.
-Blocking commands and subscriptions wait for the node. All other commands get -LOADING, which guarantees that they were
-not applied.
+Blocking commands, subscriptions and the logins of cluster users wait for the node. All other commands get -LOADING,
+which guarantees that they were not applied.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from kvnode.node.sessions.session import ClientSession, Session
 from kvnode.node.sessions.unavailable import must_wait
 from kvnode.node.stats.error_stats import ErrorStats
 from kvnode.reply import OK, CommandError, Reply
-from kvnode.store.command_table import resolve
+from kvnode.store.command_table import resolve, try_resolve
 from kvnode.store.commands.scripts import is_eval
 from kvnode.store.execution.arguments import keyword
 from kvnode.store.execution.slicing import finish
@@ -171,7 +171,7 @@ class LoadingClient(Host):
 
     def _must_wait(self, command: Command) -> bool:
         session = self.session
-        return (
+        return self.gate.is_cluster_login(command) or (
             session.login.permissions is not None
             and session.transaction is None
             and not session.wants_errors
@@ -183,14 +183,14 @@ class LoadingClient(Host):
     def _keep_for_node(self, commands: list[Command], size: int) -> None:
         """Queue commands unchecked. The node passes them through its gate when it takes over the session."""
         session, config = self.session, self.config
-        is_patient = (
-            not session.input.unchecked and resolve(commands[0]).subscribes and not config.close_when_unavailable
-        )
+        spec = None if session.input.unchecked else try_resolve(commands[0])
+        is_patient = spec is not None and spec.subscribes and not config.close_when_unavailable
         session.input.unchecked.append(
             RequestBatch(commands, inf if is_patient else _now_ms() + config.request_timeout_ms, size)
         )
         session.input.queued_bytes += size
-        session.is_ending |= session.input.queued_bytes > KEPT_BYTES_MAX
+        limit = UNAUTHENTICATED_BYTES_MAX if session.login.permissions is None else KEPT_BYTES_MAX
+        session.is_ending |= session.input.queued_bytes > limit
 
     def _answer(self, command: Command, refusal: CommandError) -> Reply:
         queue = self.session.transaction

@@ -17,6 +17,7 @@ from kvnode.store.effects import Effect, Entry, existing
 from kvnode.store.libraries import Library
 from kvnode.store.limits import DEFAULT_LIMITS, Limits
 from kvnode.store.script_sources import sha_of
+from kvnode.store.setting_names import is_deletion
 from kvnode.store.types.registry import TYPES
 
 
@@ -146,7 +147,10 @@ def _members(keyspace: KeySpace, entry: Entry) -> None:
 
 def _setting(keyspace: KeySpace, entry: Entry) -> None:
     _, name, value = entry
-    keyspace.replace_settings({**keyspace.settings, name: value})
+    settings = {**keyspace.settings, name: value}
+    if is_deletion(name, value):
+        del settings[name]
+    keyspace.replace_settings(settings)
 
 
 def _script_load(keyspace: KeySpace, entry: Entry) -> None:

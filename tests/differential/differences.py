@@ -255,7 +255,11 @@ DIFFERENCES = (
     Difference("OBJECT|IDLETIME", "Always 0.", _always(":", 0)),
     Difference("OBJECT|REFCOUNT", "Always 1.", _always(":", 1)),
     Difference("AUTH", "Not allowed inside a transaction. Repeated failures are slowed down."),
-    Difference("ACL|SETUSER ACL|DELUSER ACL|SAVE", "Always fails. `kvnode user` edits each node's ACL file instead."),
+    Difference(
+        "ACL|SETUSER ACL|DELUSER ACL|SAVE",
+        "A change is durable at once and applies to the whole cluster. It needs a quorum and a user with all rights, "
+        "and cannot name `default` or a user in the node's ACL file.",
+    ),
     Difference("ACL|LIST ACL|GETUSER", "Command rules keep their order instead of being recomputed."),
     Difference("ACL|LOAD", "Reloads this node only. A node also reloads its ACL file whenever that changes."),
     Difference("ACL|LOG", "Covers this node. Names are truncated to 256 bytes."),

@@ -37,6 +37,7 @@ Other modules check the remaining invariants:
     S30  CLIENT PAUSE holds writes back, and ends on time (jobs.py).
     S31  A founder with stale settings runs no second cluster beside members that reach it (stale_founders.py).
     S32  Members that a rollback has left with different cluster identities refuse each other (split_checks.py).
+    S33  A change of a cluster user holds for every command that begins after it is acknowledged (users.py).
 """
 
 from __future__ import annotations

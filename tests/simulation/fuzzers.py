@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from kvnode.node.sessions.gate import changes_user
+from kvnode.node.sessions.logins import changes_user
 from kvnode.store.limits import Limits
 from tests.checker.conversation import Conversation, PendingRequest, UnexpectedReply
 from tests.simulation.checks import Checks

@@ -33,10 +33,12 @@ ENDLESS_SCRIPT = "redis.call('DEL',unpack(KEYS));while(true)do(redis.call)('PING
 TEMPORARY = ("CLUSTERDOWN", "LOADING", "MISCONF", "UNKNOWN", "UNBLOCKED")
 
 
-class _SynchronousClient:
+class SynchronousClient:
     """Sends one command at a time to one node. After an error or a timeout, it closes all its connections."""
 
     expected_errors: tuple[str, ...] = TEMPORARY
+    denials: tuple[str, ...] = ()  # the errors that count as replies
+    version = versions.RECEIPTS  # the cluster version that it waits for
 
     def __init__(self, id: str, checks: Checks, think_ms: float) -> None:
         self.id = id
@@ -71,7 +73,7 @@ class _SynchronousClient:
     def _find_node(self) -> bool:
         if not self._connections:
             host = pick_node(self.checks.hosts, self.random)
-            if host is None or host.node.applier.keyspace.version < versions.RECEIPTS:
+            if host is None or host.node.applier.keyspace.version < self.version:
                 return False
             self._host, self._life = host, host.life
         return True
@@ -94,7 +96,7 @@ class _SynchronousClient:
         if self._request is None or connection is not self._request[0]:
             return
         self._parser.feed(data)
-        if isinstance(reply := self._parser.gets(), hiredis.ReplyError):
+        if isinstance(reply := self._parser.gets(), hiredis.ReplyError) and not str(reply).startswith(self.denials):
             if not str(reply).startswith(self.expected_errors):
                 raise Violation(f"S29 an unexpected error: {self.id}: {reply} [{self._host!r}]")
             self._fail(f"gets {reply!s:.60}")
@@ -122,7 +124,7 @@ class _SynchronousClient:
         self._connections, self._request = {}, None
 
 
-class Producer(_SynchronousClient):
+class Producer(SynchronousClient):
     """`pushed` maps each acknowledged job to the `World.order` at which it was sent."""
 
     def __init__(self, checks: Checks) -> None:
@@ -139,7 +141,7 @@ class Producer(_SynchronousClient):
         self.rest()
 
 
-class JobWorker(_SynchronousClient):
+class JobWorker(SynchronousClient):
     """Pops a job and records it, on another connection as Celery does or on the same one as RQ does.
 
     It never retries: if that write fails, it drops the job, and only the receipt can bring it back."""
@@ -172,7 +174,7 @@ class JobWorker(_SynchronousClient):
         super()._fail(how)
 
 
-class Pauser(_SynchronousClient):
+class Pauser(SynchronousClient):
     """Pauses the clients, sometimes for longer than their socket timeout."""
 
     def __init__(self, checks: Checks) -> None:
@@ -189,7 +191,7 @@ class Pauser(_SynchronousClient):
                 self._ask("CLIENT UNPAUSE", self.rest)
 
 
-class ScriptKiller(_SynchronousClient):
+class ScriptKiller(SynchronousClient):
     """Runs an endless script that deletes all jobs, and kills it. Unless that is rolled back, the jobs are lost.
 
     A turn takes no virtual time, so a kill over the network is always late. A timely one goes to the leader's poll."""

@@ -146,7 +146,8 @@ class Options:
     invalidation_wait_ms: float = tracking.WAIT_MS_MAX
     recent_bytes_max: int = recent_changes.RECENT_BYTES_MAX
     tracking_table_max_keys: int = 0
-    # jobs, pauses and stale settings, which only mixed seeds have
+    # users, jobs, pauses and stale settings, which only mixed seeds have
+    users: int = 0
     job_workers: int = 0
     client_pause_every_ms: float = NEVER
     script_every_ms: float = NEVER
@@ -242,7 +243,7 @@ def draw(
 ) -> Options:
     """By default, every fifth seed changes the members, every fourth has readers and every seventh has caches.
 
-    A mixed seed has all three by default, and adds jobs, pauses and stale settings."""
+    A mixed seed has all three by default, and adds users, jobs, pauses and stale settings."""
     variant, seed = divmod(seed, VARIANT_STEP)
     options = replace(_with_queues(_draw(seed)), variant=variant)
     if changes or (changes is None and (mixed or seed % 5 == 3)):
@@ -252,7 +253,7 @@ def draw(
     if caches or (caches is None and (mixed or seed % 7 == 4)):
         options = _with_caches(options)
     if mixed:
-        options = _with_stale_settings(_with_jobs(options))
+        options = _with_stale_settings(_with_jobs(replace(options, users=3)))
     if options.members > 1 and seed % 19 == 14:
         options = _with_suspensions(options)
     if options.set_back_every_ms != NEVER:

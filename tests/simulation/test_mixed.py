@@ -9,7 +9,9 @@ import pytest
 from kvnode.node.cluster import split_guard
 from kvnode.node.cluster.split_guard import SplitGuard
 from kvnode.node.queues.receipts import Receipts
+from kvnode.node.sessions import gate
 from kvnode.node.sessions.client_pause import ClientPause
+from kvnode.node.sessions.gate import Gate
 from kvnode.versions import SUPPORTED
 from tests.simulation.options import NEVER, draw
 from tests.simulation.report import how_to_reproduce
@@ -18,7 +20,7 @@ from tests.simulation.world import Violation
 from tests.support.forms import size
 
 CALM = {
-    **dict.fromkeys(("clients", "bank_clients", "expiry_clients", "fuzzers", "workers", "clock_drift"), 0),
+    **dict.fromkeys(("clients", "bank_clients", "expiry_clients", "fuzzers", "workers", "users", "clock_drift"), 0),
     **dict.fromkeys(("disk_stall_chance", "frames_lost_chance", "change_fault_chance"), 0),
     **dict.fromkeys(("members", "disk_ms", "network_ms", "network_jitter_ms"), 1),
     "checkpoint_min_bytes": 1 << 30,
@@ -27,6 +29,7 @@ CALM = {
     "first_version": SUPPORTED,
 }
 PAUSES = {"client_pause_every_ms": 1000}
+USERS = {"job_workers": 0, "members": 3, "users": 3, "safety_ms": 3000}
 STALE = {"job_workers": 0, "change_every_ms": 300, "stale_every_ms": 2000, "safety_ms": 10_000}
 
 
@@ -60,6 +63,16 @@ def test_the_checks_detect_a_write_during_a_pause(monkeypatch) -> None:
         run_calm_seeds(PAUSES)
 
 
+@pytest.mark.parametrize(("owner", "name"), [(Gate, "recheck"), (Gate, "is_cluster_login"), (gate, "is_privileged")])
+def test_the_checks_detect_outdated_users(monkeypatch, owner, name) -> None:
+    def skip_recheck(self, session, now_ms):
+        session.input.must_recheck = False
+
+    monkeypatch.setattr(owner, name, skip_recheck if name == "recheck" else lambda *_: False)
+    with pytest.raises(Violation, match="S33"):
+        run_calm_seeds(USERS)
+
+
 @pytest.mark.parametrize(
     ("owner", "name", "bug", "violation"),
     [
@@ -77,6 +90,7 @@ def test_the_checks_detect_a_second_cluster(monkeypatch, owner, name, bug, viola
     ("changed", "expected"),
     [
         (PAUSES, {"client pauses", "jobs recorded", "jobs dropped by workers", "receipts returned"}),
+        (USERS, {"commands of cluster users allowed", "commands of cluster users denied"}),
         *size([], [({"script_every_ms": 500}, {"scripts killed"})]),
         *size([], [(STALE, {"second clusters founded", "stale settings with the old disk", "strays stopped"})]),
     ],

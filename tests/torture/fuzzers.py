@@ -15,7 +15,7 @@ from random import Random
 from typing import cast
 
 from kvnode.net.requests import REQUEST_BYTES_MAX
-from kvnode.node.sessions.gate import changes_user
+from kvnode.node.sessions.logins import changes_user
 from kvnode.runtime.tls.connection import HANDSHAKE_RECORD
 from kvnode.store.limits import Limits
 from tests.checker.conversation import Conversation, UnexpectedReply

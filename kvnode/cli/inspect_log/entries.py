@@ -27,11 +27,13 @@ from typing import Any
 import click
 from rich.cells import cell_len, set_cell_size
 
+from kvnode.access.rules import without_hashes
 from kvnode.admin.formatting import moment
 from kvnode.admin.logged_members import last_membership, membership_object, membership_text
 from kvnode.log.record import Record
 from kvnode.membership import VERB as MEMBERS
 from kvnode.store.keyspace import EFFECTS
+from kvnode.store.setting_names import USER
 
 SEQ_WIDTH = 8
 TERM_WIDTH = 4
@@ -159,7 +161,10 @@ def database_of(entry: Any) -> tuple[int, Any]:
 
 
 def _checked(entry: Any) -> Sequence[Any]:
-    """Give a malformed entry the verb "?" so that it can be shown. A valid checksum does not imply a valid entry."""
+    """Hide password hashes, and give a malformed entry the verb "?". A valid checksum does not imply a valid entry."""
+    match entry:
+        case ["SETTING", bytes(name), bytes(rules)] if name.startswith(USER):
+            return "SETTING", name, without_hashes(rules)
     return entry if isinstance(entry, list | tuple) and entry else ("?", entry)
 
 

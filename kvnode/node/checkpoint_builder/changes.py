@@ -26,6 +26,7 @@ from kvnode.invariant import InvariantError
 from kvnode.store.database import DATABASES
 from kvnode.store.effects import Entry
 from kvnode.store.keyspace import KEY_EFFECTS, LIBRARY_EFFECTS, MARKERS, MESSAGE_EFFECTS, SCRIPT_EFFECTS, KeySpace
+from kvnode.store.setting_names import is_deletion
 from kvnode.store.types.registry import effects_of
 
 Run = Iterable[tuple[bytes, Any]]
@@ -99,7 +100,7 @@ class Preamble:
             preamble.append(("IDENTITY", identity))
         if members:
             preamble.append(members)
-        preamble += [("SETTING", name, settings[name]) for name in sorted(settings)]
+        preamble += [("SETTING", *each) for each in sorted(settings.items()) if not is_deletion(*each)]
         preamble += [libraries[name] for name in sorted(libraries) if libraries[name][0] == "FUNCTIONLOAD"]
         preamble += [("SCRIPTLOAD", source) for source in sorted(scripts)]
         return preamble, keys

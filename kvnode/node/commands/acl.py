@@ -1,4 +1,4 @@
-"""The ACL subcommands. They describe the users of this node, which come from its files.
+"""The ACL subcommands that describe the local users and the cluster users. user_changes.py has the others.
 
 Safety: A transaction carries the replies of its session commands to the leader. Every subcommand whose reply may hold
 a password or its hash is therefore refused inside MULTI.
@@ -54,16 +54,27 @@ def acl_whoami(host: Host, session: Session, args: Command) -> Reply:
     complexity="O(N) for N users",
 )
 def acl_list(host: Host, session: Session, args: Command) -> LongCommand:
-    return _each_user(host.gate.access.users.by_name, describe)
+    return _each_user(host.gate.access.all_users(), describe)
 
 
 @command("ACL|USERS", "session loading no_multi", "Return the names of all users", complexity="O(N) for N users")
 def acl_users(host: Host, session: Session, args: Command) -> LongCommand:
-    return _each_user(host.gate.access.users.by_name, lambda user: user.name)
+    return _each_user(host.gate.access.all_users(), lambda user: user.name)
+
+
+@command(
+    "ACL|ORIGINS",
+    "session loading no_multi",
+    "Return whether each user is in this node's files (local), in the log (cluster), or both",
+    complexity="O(N) for N users",
+)
+def acl_origins(host: Host, session: Session, args: Command) -> Reply:
+    local, cluster = host.gate.access.users.by_name, host.gate.access.cluster_users or {}
+    names = sorted(local | cluster)
+    return {name: "cluster" if name not in local else "both" if name in cluster else "local" for name in names}
 
 
 def _each_user(users: dict[bytes, User], show: Callable[[User], bytes]) -> LongCommand:
-    """A reload replaces the dict instead of changing it, so all slices see the same users."""
     shown: list[Reply] = []
     for count, name in enumerate(sorted(users)):
         if count and count % USERS_AT_ONCE == 0:
@@ -74,7 +85,7 @@ def _each_user(users: dict[bytes, User], show: Callable[[User], bytes]) -> LongC
 
 @command("ACL|GETUSER username", "session loading no_multi", "Return a user's rules and password hashes")
 def acl_getuser(host: Host, session: Session, args: Command) -> Reply:
-    user = host.gate.access.users.by_name.get(args[2])
+    user = host.gate.access.get(args[2])
     if user is None:
         return None
     root, *others = user.permissions.selectors
@@ -97,6 +108,11 @@ def acl_load(host: Host, session: Session, args: Command) -> Reply:
     except AclError as error:
         reason = printable(str(error).encode("utf-8", "surrogateescape"), ERROR_BYTES_MAX)
         raise CommandError(f"ERR {reason}. The previous users stay in effect.") from None
+    return OK
+
+
+@command("ACL|SAVE", "session loading no_multi", "Return OK, because changes to cluster users are already durable")
+def acl_save(host: Host, session: Session, args: Command) -> Reply:
     return OK
 
 
@@ -135,7 +151,7 @@ def acl_cat(host: Host, session: Session, args: Command) -> Reply:
     "Check whether a user may run a command, without running it",
 )
 def acl_dryrun(host: Host, session: Session, args: Command) -> Reply:
-    user, request = host.gate.access.users.by_name.get(args[2]), args[3:]
+    user, request = host.gate.access.get(args[2]), args[3:]
     if user is None:
         raise CommandError(f"ERR User '{printable(args[2])}' not found")
     spec = find(request[0])
@@ -175,32 +191,3 @@ def _log_entry(entry: Entry, now_ms: float) -> Reply:
         "age-seconds": score_reply(max(round(now_ms - entry.last_ms), 0) / 1000),
         "client-info": entry.client.rstrip("\n"),
     }
-
-
-# Changes, which only the ACL file can make
-
-
-def _not_supported(name: str, advice: str) -> CommandError:
-    """Safety: The error repeats no argument, because one may be a password."""
-    return CommandError(
-        f"ERR ACL {name} is not supported, because each node reads its users from its ACL file. {advice}"
-    )
-
-
-@command(
-    "ACL|SETUSER username [rule [rule ...]]", "session loading no_multi", "Always fail; use `kvnode user add` instead"
-)
-def acl_setuser(host: Host, session: Session, args: Command) -> Reply:
-    raise _not_supported("SETUSER", "Run `kvnode user add` for each node, or edit the file.")
-
-
-@command(
-    "ACL|DELUSER username [username ...]", "session loading no_multi", "Always fail; use `kvnode user remove` instead"
-)
-def acl_deluser(host: Host, session: Session, args: Command) -> Reply:
-    raise _not_supported("DELUSER", "Run `kvnode user remove` for each node, or edit the file.")
-
-
-@command("ACL|SAVE", "session loading no_multi", "Always fail, because a node never writes its ACL file")
-def acl_save(host: Host, session: Session, args: Command) -> Reply:
-    raise _not_supported("SAVE", "There is nothing to save; `kvnode user` changes the file itself.")

@@ -67,7 +67,7 @@ def client_kill(host: Host, session: Session, args: Command) -> LongCommand:
     wanted |= {keyword(option): value for option, value in zip(options[::2], options[1::2], strict=True)}
     chosen = list(host.clients().values())
     for option, value in wanted.items():
-        if option == b"USER" and value not in host.gate.access.users.by_name:
+        if option == b"USER" and host.gate.access.get(value) is None:
             raise CommandError(f"ERR No such user '{printable(value)}'")
         chosen = _chosen(chosen, option, value, session, context)
     for begin in range(0, len(chosen), SESSIONS_PER_SLICE):

@@ -54,6 +54,8 @@ def _may_run(host: NodeHost, session: Session, command: Command) -> bool:
     """ioredis begins each connection with a plain INFO. Any other INFO waits, and so gets current figures."""
     if len(command) == 1 and keyword(command[0]) == b"INFO":
         return session.id not in host.clients()
+    if host.gate.is_cluster_login(command) and host.gate.access.cluster_users is None:
+        return False
     try:
         return resolve(command).name in KILLS + SETUP
     except CommandError:

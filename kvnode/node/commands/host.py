@@ -109,7 +109,7 @@ class Host(ABC):
             session.input.requests.set_limits(config.request_bytes_max, config.arguments_max)
 
     def apply_users(self, session: Session) -> None:
-        """Put reloaded users into effect for one connection."""
+        """Put changed users into effect for one connection."""
         if not self.gate.update(session):
             self.unsubscribe_all(session)
             self.close_when_answered(session)
@@ -118,7 +118,11 @@ class Host(ABC):
         """Yield the Security section of INFO."""
         access = self.gate.access
         default = access.users.by_name[DEFAULT]
-        yield "acl_users", len(access.users.by_name)
+        cluster_users = access.cluster_users or {}
+        shadowed = len(cluster_users.keys() & access.users.by_name.keys())
+        yield "acl_users", len(access.users.by_name) + len(cluster_users) - shadowed
+        yield "acl_cluster_users", len(cluster_users)
+        yield "acl_shadowed_users", shadowed
         yield "default_user", "off" if not default.is_on else "password" if default.needs_password else "open"
         sessions = [each for each in self.clients().values() if each.login.permissions is not None]
         yield (
@@ -222,10 +226,6 @@ class NodeHost(Host):
     def apply_users(self, session: Session) -> None:
         super().apply_users(session)
         self.readers.recheck(session)
-
-    def on_users_changed(self) -> None:
-        for session in list(self.sessions.clients.values()):
-            self.apply_users(session)
 
     def apply_settings(self) -> None:
         super().apply_settings()

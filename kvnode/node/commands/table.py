@@ -20,6 +20,7 @@ from kvnode.node.commands import (
     sentinel,
     server,
     tracking,
+    user_changes,
 )
 from kvnode.node.commands.host import WORDS_MAX, Host
 from kvnode.node.sessions.session import Session
@@ -40,13 +41,13 @@ def _transaction(syntax: str, summary: str, flags: str) -> CommandSpec:
 
 register(
     *declared_in("connection", connection, clients, discovery, tracking),
-    *declared_in("server", acl, server, diagnostics, command_docs, failover, members),
+    *declared_in("server", acl, user_changes, server, diagnostics, command_docs, failover, members),
     *declared_in("generic", changes),
     *declared_in("scripting", scripts),
     *declared_in("pubsub", pubsub),
     *declared_in("sentinel", sentinel),
     # The remaining commands have no handler of their own.
-    _container("ACL", "server", "Inspect and reload this node's users", "@none"),
+    _container("ACL", "server", "Inspect and change the users", "@none"),
     _container("CLIENT", "connection", "Inspect and manage this node's client connections"),
     _container("CONFIG", "server", "Read or change this node's settings", "retryable @none"),
     _container("DEBUG", "server", "Inspect this node for testing and debugging", "retryable @admin @dangerous"),

@@ -124,6 +124,8 @@ class ForwardSender:
             login = session.login
             user = [login.username, b"" if login.permissions is None else login.permissions.text]
             size += len(user[0]) + len(user[1]) + 2 * WORD_BYTES
+        if session.login.fingerprint:
+            user = [*(user or (b"", b"")), session.login.fingerprint]
         if size >= FORWARD_BYTES_MAX:
             if size > self._node.config.record_bytes_max:
                 self._sessions.answer_refused(pending, TOO_LONG)

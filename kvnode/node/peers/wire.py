@@ -179,18 +179,25 @@ _REQUEST: Final[list[Rule]] = [
     is_number,
     _COMMANDS,
 ]
-_is_request: Final = row_of(*_REQUEST)
 _is_script: Final = row_of(is_a(bytes), lambda value: type(value) in (bytes, bool))
-_is_script_request: Final = row_of(*_REQUEST, some(_is_script, 1))
-_is_database_request: Final = row_of(*_REQUEST, some(_is_script), lambda n: type(n) is int and 0 < n < DATABASES)
-_is_user_request: Final = row_of(
-    *_REQUEST, some(_is_script), lambda n: type(n) is int and 0 <= n < DATABASES, is_a(bytes), is_a(bytes)
-)
+_USER: Final[list[Rule]] = [some(_is_script), lambda n: type(n) is int and 0 <= n < DATABASES, is_a(bytes), is_a(bytes)]
+_REQUEST_ENDS: Final[list[list[Rule]]] = [
+    [],
+    [some(_is_script, 1)],
+    [some(_is_script), lambda n: type(n) is int and 0 < n < DATABASES],
+    _USER,
+    [*_USER, is_a(bytes)],
+]
+_REQUEST_BY_LENGTH: Final = {len(_REQUEST) + len(end): row_of(*_REQUEST, *end) for end in _REQUEST_ENDS}
+
+
+def _is_request(row: object) -> bool:
+    rule = _REQUEST_BY_LENGTH.get(len(row)) if isinstance(row, list) else None
+    return rule is not None and rule(row)
+
+
 _BY_NAME: Final[dict[str, Rule]] = {
-    "requests": some(
-        lambda row: _is_request(row) or _is_script_request(row) or _is_database_request(row) or _is_user_request(row),
-        most=REQUESTS_MAX,
-    ),
+    "requests": some(_is_request, most=REQUESTS_MAX),
     "counts": some(row_of(lambda value: type(value) is int and value in KINDS, is_a(bytes), number(bits=32))),
     "voters": some(lambda value: type(value) is str and not why_invalid_id(value), 1),
     "queues": some(row_of(lambda n: type(n) is int and 0 <= n < DATABASES, is_a(bytes), is_a(bool)), most=64),

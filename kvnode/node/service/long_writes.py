@@ -68,7 +68,7 @@ class LongWrites:
         if isinstance(session, Attempt) and session.is_canceled:
             self._sessions.run_again(pending)  # The scheduler drops it.
             return True
-        return self._sessions.requeue_if_paused(pending)
+        return self._sessions.requeue_if_held(pending)
 
     def _maybe_start(self, pending: PendingReply) -> None:
         session, turn, evaluation = pending.session, self._node.turn, self._node.evaluation

@@ -30,6 +30,7 @@ COSTS: Final = {
     "ACL|GETUSER": 25,
     "ACL|LOAD": 10_000,
     "ACL|LOG": 250,
+    "ACL|ORIGINS": 1_000,
 }
 """Worst-case costs, charged to the turn's budget (see turn.py). They limit the long replies per turn."""
 
@@ -70,6 +71,13 @@ class NodeCommands:
 
         Return False if the session must wait, because its address has failed to authenticate too often."""
         command = batch.commands[batch.position]
+        if spec.replaced:
+            try:
+                batch.replace_next(spec.answer(self.host, command))
+            except CommandError as error:
+                self._node.stats.of(spec.name).calls += 1
+                self._sessions.answer_next(session, batch, error)
+            return True
         internal = replicated(self.host.store, session, spec.name, command)
         internal = internal or server.replicated(self.host, spec.name, command)
         if internal is not None:

@@ -7,6 +7,7 @@ from functools import lru_cache
 
 from kvnode.access.permissions import UNRESTRICTED, Permissions
 from kvnode.access.rules import AclError, parse_permissions
+from kvnode.node.cluster.cluster_users import ClusterUsers
 from kvnode.node.context import NodeContext
 from kvnode.node.forwarding.scripts import ForwardedScripts
 from kvnode.node.peers.peers import Peers
@@ -37,6 +38,7 @@ class ForwardReceiver:
         peers: Peers,
         scripts: ForwardedScripts,
         batches: Batches,
+        users: ClusterUsers,
         can_log: Callable[[], bool],
     ) -> None:
         """`can_log` is `LeaderService.can_serve`."""
@@ -46,6 +48,7 @@ class ForwardReceiver:
         self._peers = peers
         self._scripts = scripts
         self._batches = batches
+        self._users = users
         self._can_log = can_log
         self._fences: dict[str, Fence] = {}  # each member's latest fence
         self.unlogged_fences: set[str] = set()  # the members whose latest fence is not logged yet
@@ -75,10 +78,13 @@ class ForwardReceiver:
             session.logs_outcome = logs_outcome
             session.protocol = protocol
             session.database = more[1] if len(more) > 1 else 0
-            session.login.permissions = (
-                UNRESTRICTED  # The follower has checked the commands, but not the calls of scripts.
-            )
-            if len(more) > 2:
+            session.login.permissions = UNRESTRICTED  # The follower has checked all but the calls of scripts.
+            if len(more) > 4:
+                if more[4] not in self._users.fingerprints:  # Safety: The follower's check may have used old rules.
+                    self._sessions.outcome(peer, [request_id, 0, b"", 0])
+                    continue
+                session.login.fingerprint = more[4]
+            if len(more) > 2 and more[2]:
                 session.login.username, session.login.permissions = more[2], _permissions(more[3])
             if stamped is not None and request_id in stamped:
                 session.tracker = StampSender(self._peers, peer, request_id)

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from kvnode.log.record import Record
 from kvnode.node.cluster.cluster import Cluster
+from kvnode.node.cluster.cluster_users import ClusterUsers
 from kvnode.node.cluster.member_changes import MemberChanges
 from kvnode.node.commands.discovery import announce_members
 from kvnode.node.commands.host import NodeHost
@@ -69,6 +70,7 @@ class Services:
         self.slow_log = slow_log = SlowLog(node)
         self.batches = batches = Batches(node, sessions, cluster.time, status.commit_latencies)
         self.reads = Reads(node, sessions, read_barriers, batches, slow_log, cluster.time)
+        self.users = ClusterUsers(node, sessions, read_barriers)
         self._delays = Delays(node, sessions, peers)
         self.receipts = Receipts(node, sessions, self._delays)
         self.queues = Queues(node, peers)
@@ -100,7 +102,7 @@ class Services:
         self.leader = LeaderService(node, sessions, batches, cluster.time, common)
         scripts = ForwardedScripts(node)
         self.sender = ForwardSender(node, sessions, peers, scripts)
-        self.receiver = ForwardReceiver(node, sessions, peers, scripts, batches, self.leader.can_serve)
+        self.receiver = ForwardReceiver(node, sessions, peers, scripts, batches, self.users, self.leader.can_serve)
         follower = FollowerService(node, sessions, peers, self.leader.free, self.sender, common)
         self.scheduler = Scheduler(node, sessions, self.leader, follower, peers)
         limits = node.config.script_time_max_ms, node.config.script_memory_bytes_max
@@ -156,6 +158,8 @@ class Services:
             self.scheduler.run()
         if self.readers.count:
             self.readers.run()
+        if self.users.has_work:
+            self.users.run()
         if self.subscriptions.order.queue:
             self.subscriptions.advance_order()
         if self.leader.long_writes.queue:
@@ -191,6 +195,14 @@ class Services:
             self.subscriptions.on_applied(record)
         if self.tracking.is_active:
             self.tracking.on_applied(record)
+        # Safety: This comes last, because it moves the cursors of blocked readers past the record.
+        if self._node.settings.may_change and self.users.load(self._node.settings.apply(record)):
+            self.on_users_changed()
+
+    def on_users_changed(self) -> None:
+        for session in list(self._sessions.clients.values()):
+            self.host.apply_users(session)
+        self._sessions.withdraw_revoked(self.users.fingerprints)
 
     def on_input_end(self, session: Session) -> None:
         self._delays.on_input_end(session)
@@ -224,6 +236,7 @@ class Services:
         self.host.script_kills.sweep()
         if self._gets_records():
             self._sessions.deadlines.had_leader_ms = self._node.turn.now_ms
+        self.users.sweep()
         self.waiters.sweep()
         self.readers.sweep()
         self.queues.sweep()
@@ -256,6 +269,7 @@ class Services:
     def stop(self) -> None:
         """Close the connections of waiters, subscribers and trackers, because this node will apply no more records."""
         self.tracking.close_all("this node is restarting")
+        self.users.stop()
         self.waiters.close_all()
         self.readers.forget_all()
         self.subscriptions.close_all("this node is restarting")

@@ -13,7 +13,7 @@ from typing import Final
 from kvnode.node.sessions.requests import RequestBatch
 from kvnode.node.sessions.session import Attempt, RemoteSession, Session
 from kvnode.store.command_table import try_resolve
-from kvnode.store.commands.pause import PAUSE, SETTING, UNPAUSE, parse_setting
+from kvnode.store.commands.pause import SETTING, parse_setting
 from kvnode.store.commands.receipts import RECEIPTS
 from kvnode.store.commands.transactions import WATCH, commands_in
 from kvnode.store.execution.spec import SESSION, WRITE, Command, CommandSpec
@@ -50,7 +50,7 @@ class ClientPause:
         return any(self._includes(try_resolve(each)) for each in commands_in(command))
 
     def _includes(self, spec: CommandSpec | None) -> bool:
-        if spec is None or spec.kind is SESSION or spec.internal_name in (PAUSE, UNPAUSE):
+        if spec is None or spec.kind is SESSION or spec.administers:
             return False
         may_write = spec.kind is WRITE and spec.internal_name != WATCH and not spec.name.endswith("_RO")
         return may_write or (self.includes_reads and spec.name != "DBSIZE")  # A backup begins with that read.

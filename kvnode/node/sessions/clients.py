@@ -15,8 +15,9 @@ from kvnode.net.replies import encode_error
 from kvnode.net.requests import Requests
 from kvnode.node.context import NodeContext
 from kvnode.node.events import Kind
-from kvnode.node.sessions.gate import TOO_MUCH_INPUT, UNAUTHENTICATED_BYTES_MAX, changes_user, need_no_check
+from kvnode.node.sessions.gate import TOO_MUCH_INPUT, UNAUTHENTICATED_BYTES_MAX, UNDECIDED, need_no_check
 from kvnode.node.sessions.intake import SHORT_BYTES, Intake
+from kvnode.node.sessions.logins import changes_user
 from kvnode.node.sessions.requests import RequestBatch
 from kvnode.node.sessions.session import ClientSession, Session, take_first
 from kvnode.node.sessions.sessions import SHUTTING_DOWN, Sessions
@@ -237,13 +238,20 @@ class Clients:
             closes = False
             while batch.position < len(batch.commands) and not session.input.is_held:
                 command = batch.commands[batch.position]
+                result = self._gate.check(session, command, now_ms, not batch.has_current_users)
+                if result is UNDECIDED:
+                    session.input.is_held = session.input.awaits_users = True
+                    self._gate.new_waiters.append(session)
+                    break
                 batch.position += 1
-                checked.append(result := self._gate.check(session, command, now_ms))
+                checked.append(result)
                 if result is not command:
                     self._node.stats.denied(command)
                     denials += 1
                     closes = isinstance(result, Refused) and result.closes
                 session.input.is_held = closes or denials >= DENIALS_AT_ONCE or changes_user(result[0])
+            if not checked:
+                return
             if batch.position == len(batch.commands):
                 take_first(session.input.unchecked)
                 size = batch.size
@@ -259,7 +267,7 @@ class Clients:
                 session.input.unchecked.clear()
 
     def on_held_done(self, session: Session) -> None:
-        session.input.is_held = False
+        session.input.is_held = session.input.awaits_users
         self._check_input(session)
         if session.login.permissions is None and not session.is_ending:
             self._limit_unauthenticated(session)

@@ -8,6 +8,7 @@ deadline, merged batches keep their earliest, and a forwarded request takes the 
     its own slices as a long read                             Yes
     a cluster version                                         Yes, and it fails at half the time
     parsing, or an earlier AUTH of its connection             No, it has not begun                  for_input
+    the current cluster users, before it is checked           No, that wait has its own timeout     for_input
     one long script, write, rollback or record                No                                    extend
     its turn on a busy node                                   Only for an `Attempt`                 keep_waiting
     memory at the leader, or room in the forwarding window    Since others last advanced            keep_waiting

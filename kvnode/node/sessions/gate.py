@@ -2,13 +2,14 @@
 
 Safety: Every command of a client passes the gate once, after parsing and at the client's own node. A denied command is
 replaced by a `Refused`, so no later stage (MULTI, local reads, forwarding, loading) needs a check of its own. The only
-exception is the calls of a script, which the leader checks as they happen.
+exception is the calls of a script, which the leader checks as they happen. If a user loses a right, the commands that
+have not started pass again.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Final
+from collections.abc import Iterable, Iterator
+from typing import Final, cast
 
 from kvnode.access.denials import AUTH, COMMAND, Denial
 from kvnode.access.state import Access
@@ -16,14 +17,15 @@ from kvnode.access.users import DEFAULT, User, hash_password
 from kvnode.config.config import Config
 from kvnode.net.refused import Refused
 from kvnode.node.sessions.description import describe
+from kvnode.node.sessions.logins import SHOWS_USERS, changes_user, credentials_in, is_privileged
 from kvnode.node.sessions.sentinel_access import SENTINEL_PORT_COMMANDS, denial_of
 from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.unavailable import INTRODUCTION
 from kvnode.reply import CommandError
-from kvnode.store.command_table import resolve, try_resolve, unknown_command
+from kvnode.store.command_table import find, resolve, try_resolve, unknown_command
 from kvnode.store.commands.transactions import commands_in
 from kvnode.store.execution.arguments import keyword, printable
-from kvnode.store.execution.spec import Command, CommandSpec
+from kvnode.store.execution.spec import SESSION, Command, CommandSpec
 
 UNAUTHENTICATED_BYTES_MAX: Final = 16 * 1024
 UNAUTHENTICATED_MS_MAX: Final = 60_000
@@ -37,15 +39,8 @@ TOO_MUCH_INPUT: Final = (
 )
 SUBSCRIBE_COMMANDS: Final = (b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE")
 MONITOR: Final = [b"MONITOR"]
-
-
-def changes_user(name: bytes) -> bool:
-    """Whether a command is AUTH, HELLO or RESET. The tests of single bytes keep this cheap on the hot path."""
-    if not 4 <= len(name) <= 5:
-        return False
-    last = name[len(name) - 1] | 0x20
-    is_likely = last == 0x68 or last == 0x6F or (last == 0x74 and name[0] | 0x20 == 0x72)  # *h, *o or r*t
-    return is_likely and name.upper() in (b"AUTH", b"HELLO", b"RESET")
+UNDECIDED: Final[Command] = []
+"""The result of a check that depends on cluster users who may be outdated."""
 
 
 def need_no_check(session: Session, commands: list[Command]) -> bool:
@@ -53,10 +48,17 @@ def need_no_check(session: Session, commands: list[Command]) -> bool:
     permissions = session.login.permissions
     if permissions is None or session.info.is_sentinel:
         return False
+    is_cluster_user = len(session.login.fingerprint) > 0
     for command in commands:
         if permissions.is_unrestricted:
             name = command[0]
-            if len(name) >= 4 and (name[0] == 0 or changes_user(name)):
+            if is_cluster_user:
+                if (spec := find(name)) is None or spec.kind is SESSION or spec.internal_name:
+                    return False
+            elif len(name) == 3:
+                if name[0] | 0x20 == 0x61:  # ACL
+                    return False
+            elif len(name) >= 4 and (name[0] == 0 or changes_user(name)):
                 return False
         elif not permissions.allows_quickly(command):
             return False
@@ -66,6 +68,7 @@ def need_no_check(session: Session, commands: list[Command]) -> bool:
 class Gate:
     def __init__(self, config: Config, access: Access) -> None:
         self.access = access
+        self.new_waiters: list[Session] = []  # those whose next command is UNDECIDED, until they get a read barrier
         self._config = config
 
     # Authentication
@@ -73,6 +76,7 @@ class Gate:
     def log_out(self, session: Session, now_ms: float) -> None:
         """Give a new or reset connection the default user if that is open, and otherwise no permissions at all."""
         session.login.username, session.login.password_hash, session.login.permissions = DEFAULT, "", None
+        session.login.fingerprint = b""
         session.login.authenticate_by_ms = now_ms + UNAUTHENTICATED_MS_MAX
         user = self.access.users.anonymous
         if user is not None:
@@ -92,10 +96,23 @@ class Gate:
             raise CommandError("NOPERM that user may not run MONITOR; send RESET first")
         _become(session, user, password_hash)
 
+    def is_throttled(self, session: Session, name: bytes, password: bytes, now_ms: float) -> bool:
+        return self.access.is_throttled(session.info.address, name, hash_password(password), now_ms)
+
+    def is_cluster_login(self, command: Command) -> bool:
+        """Whether a command logs in with a name that only the cluster users could have."""
+        credentials = credentials_in(command)
+        return credentials is not None and credentials[0] not in self.access.users.by_name
+
     # Commands
 
-    def check(self, session: Session, command: Command, now_ms: float) -> Command:
-        """Return the command if the session may send it, and otherwise a Refused."""
+    def check(self, session: Session, command: Command, now_ms: float, may_be_outdated: bool = False) -> Command:
+        """Return the command if the session may send it, and otherwise a Refused.
+
+        Safety: If the cluster users `may_be_outdated`, a login, a denial and a privileged command are UNDECIDED. An
+        allowed read or write need not wait, because its own barrier or the leader will notice a revocation."""
+        if may_be_outdated and self.is_cluster_login(command):
+            return UNDECIDED
         permissions = session.login.permissions
         if permissions is None:
             return _check_unauthenticated(session, command)
@@ -104,11 +121,16 @@ class Gate:
         if session.info.is_sentinel and command[0] and keyword(command[0]) not in SENTINEL_PORT_COMMANDS:
             hint = f"the client port is {self._config.me.client_port}"
             return Refused(f"ERR unknown command '{printable(command[0])}' on the Sentinel port; {hint}")
-        if permissions.is_unrestricted or permissions.allows_quickly(command) or command == INTRODUCTION:
+        if permissions.allows_quickly(command) or command == INTRODUCTION:
             return command
         if (spec := try_resolve(command)) is None:
             return command  # It fails in the same way when it runs.
         denial = denial_of(session, permissions, spec, command)
+        if may_be_outdated:
+            if session.login.fingerprint and (denial is not None or is_privileged(spec)):
+                return UNDECIDED
+            if denial is None and spec.name in SHOWS_USERS:
+                return UNDECIDED
         if denial is None:
             return command
         if spec.name != "CLIENT|MEMBERS":  # kvclient sends it unasked, so its denial must not raise an alert.
@@ -135,34 +157,57 @@ class Gate:
     def _record(self, session: Session, denial: Denial, context: str, username: bytes, now_ms: float) -> None:
         self.access.denials.add(denial, context, username, now_ms, lambda: describe(session, self._config, now_ms))
 
-    # Reloaded users
+    # Changed users
 
     def update(self, session: Session) -> bool:
         """Give the session its user's current permissions. Return False if the connection must be closed.
 
-        Safety: That is so if its credentials are no longer valid, or if it has passed the gate with something that is
-        now denied and not finished, such as a blocking command, a subscription or MONITOR."""
-        before = session.login.permissions
-        user = self.access.users.find(session.login.username, session.login.password_hash)
+        Safety: That is so if its credentials are no longer valid, or if it is in the middle of something that is now
+        denied, such as a blocking command, a subscription or MONITOR."""
+        login = session.login
+        before = login.permissions
+        user = self.access.find(login.username, login.password_hash)
         if user is None and _is_about_to_authenticate(session):
-            before = session.login.permissions = None
+            before = login.permissions = None
         if user is None:
-            return before is None
-        session.login.permissions = user.permissions
-        if before is not None and before.text == user.permissions.text:
-            return True
-        for command in _unfinished(session):
-            if (spec := try_resolve(command)) is None:
-                continue
-            if not spec.internal_name and denial_of(session, user.permissions, spec, command) is not None:
-                return False
-        return True
+            login.is_revoked |= before is not None
+        elif not login.is_revoked:
+            login.permissions = user.permissions
+            if before is None or before.text != user.permissions.text:
+                login.is_revoked = _first_denied(session, _ongoing(session)) is not None
+                session.input.must_recheck |= _first_denied(session, _unfinished(session)) is not None
+            if not login.is_revoked:
+                login.fingerprint = user.fingerprint
+        session.input.must_recheck |= login.is_revoked
+        return not login.is_revoked
+
+    def recheck(self, session: Session, now_ms: float) -> None:
+        """Refuse the queued commands that are now denied. None may be in flight, because it could be requeued later."""
+        session.input.must_recheck = False
+        for batch in session.batches:
+            for at in range(batch.position, len(batch.commands)):
+                if (denied := _first_denied(session, commands_in(batch.commands[at]))) is not None:
+                    batch.commands[at] = self.check(session, denied, now_ms)
+        transaction = session.transaction
+        if transaction is not None and (denied := _first_denied(session, transaction.commands)) is not None:
+            transaction.fault = cast("Refused", self.check(session, denied, now_ms)).text
+
+
+def _first_denied(session: Session, commands: Iterable[Command]) -> Command | None:
+    permissions = session.login.permissions
+    for command in commands:
+        spec = try_resolve(command)
+        if spec is None or spec.internal_name or command == INTRODUCTION:
+            continue
+        if permissions is None or denial_of(session, permissions, spec, command) is not None:
+            return command
+    return None
 
 
 def _become(session: Session, user: User, password_hash: str) -> None:
     login = session.login
     login.username, login.password_hash, login.permissions = user.name, password_hash, user.permissions
-    login.unauthenticated_bytes = 0
+    login.fingerprint, login.unauthenticated_bytes = user.fingerprint, 0
 
 
 def _check_unauthenticated(session: Session, command: Command) -> Command:
@@ -192,6 +237,15 @@ def _unfinished(session: Session) -> Iterator[Command]:
             yield from commands_in(command)
     if session.transaction is not None:
         yield from session.transaction.commands
+    yield from _ongoing(session)
+
+
+def _ongoing(session: Session) -> Iterator[Command]:
+    """Yield the commands that have started and cannot be requeued."""
+    for pending in session.pending_replies:
+        spec = try_resolve(pending.commands[0]) if pending.is_waiting and pending.commands else None
+        if spec is not None and (pending.is_waiter or spec.kind is SESSION):
+            yield pending.commands[0]
     yield from _subscriptions(session)
     if session.is_monitor:
         yield MONITOR

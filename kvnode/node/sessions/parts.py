@@ -27,12 +27,14 @@ class ClientInfo:
 
 
 class Login:
-    """The user (gate.py)."""
+    """The user (gate.py). An attempt shares that of its client."""
 
     def __init__(self) -> None:
         self.username = DEFAULT
         self.password_hash = ""  # empty if the client gave no password
         self.permissions: Permissions | None = None  # None until the client has authenticated
+        self.fingerprint = b""  # that of a cluster user, as of the last check
+        self.is_revoked = False  # nothing more may start, and the connection closes
         self.authenticate_by_ms = 0.0
         self.unauthenticated_bytes = 0
 
@@ -48,6 +50,8 @@ class Input:
         self.queued_bytes = 0  # the input of the commands that have not run
         self.unchecked: list[RequestBatch] = []  # the commands that have not passed the gate yet
         self.is_held = False  # input stays unchecked until all checked commands are answered
+        self.awaits_users = False  # it also stays unchecked until the cluster users are current
+        self.must_recheck = False  # a command that has passed the gate is now denied
         self.is_paused = False  # the node is not reading from the client
         self.pipelines = False  # the client has sent commands before earlier ones were answered
 

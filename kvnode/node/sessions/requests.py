@@ -66,6 +66,8 @@ class RequestBatch:
     _memory = 0
     pause_mark: object = None
     """Where and in which mode CLIENT PAUSE holds the batch. This saves examining a transaction at every sweep."""
+    has_current_users = False
+    """Whether the node has passed a read barrier since the commands arrived (cluster/cluster_users.py)."""
 
     def __init__(self, commands: list[Command], deadline_ms: float, size: int) -> None:
         self.commands = commands
@@ -73,6 +75,10 @@ class RequestBatch:
         self.position = 0
         self.size = size
         self.place = 0
+
+    @property
+    def next_command(self) -> Command:
+        return self.commands[self.position]
 
     def memory(self) -> int:
         self._memory = self._memory or memory_of(self.commands)

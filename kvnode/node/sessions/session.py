@@ -430,7 +430,7 @@ class Attempt(Session):
         self.is_canceled = self.awaits_outcome = False
         self.reply = b""
         if client is not None:
-            self.input.heard_ms = client.input.heard_ms
+            self.login, self.input.heard_ms = client.login, client.input.heard_ms
             self.database, self.protocol = client.database, client.protocol
             self.tells_seq, self.is_readonly = client.tells_seq, client.reads_locally
             self.last_write_seq, self.reported_seq = client.last_write_seq, client.reported_seq

@@ -206,12 +206,35 @@ class Sessions:
             self.wait(session)
         return True
 
-    def requeue_if_paused(self, pending: PendingReply) -> bool:
-        """Requeue reads or a long write if a pause began while they waited to be evaluated. Return whether it did."""
-        is_held = self.are_paused and self.client_pause.holds(pending.session, pending.commands[0])
+    def requeue_if_held(self, pending: PendingReply) -> bool:
+        """Requeue reads or a long write if a pause or a revocation came while they waited. Return whether it did."""
+        session = pending.session
+        is_held = session.input.must_recheck or (
+            self.are_paused and self.client_pause.holds(session, pending.commands[0])
+        )
         if is_held:
             self.run_again(pending)
         return is_held
+
+    def recheck(self, session: Session) -> bool:
+        """Apply a revocation to the queued commands, once none is in flight. Return whether the session may go on."""
+        if session.pending_replies:
+            return False
+        if session.login.is_revoked:
+            self.close_when_answered(session)
+            return False
+        self.gate.recheck(session, self._turn.now_ms)
+        return True
+
+    def withdraw_revoked(self, fingerprints: set[bytes]) -> None:
+        """Stop the attempts of revoked clients, and return the forwarded requests of changed users to their nodes."""
+        for attempt in self._attempts.values():
+            if attempt.login.is_revoked:
+                attempt.input.must_recheck = attempt.is_canceled = True
+        for remote in list(self._remote.values()):
+            if remote.login.fingerprint and remote.login.fingerprint not in fingerprints:
+                remote.input.must_recheck = True
+                self.cut_short(remote)
 
     def should_yield(self, session: Session) -> bool:
         """Whether the session must pause because the turn's budget or its own reply limit is used up."""
@@ -289,7 +312,7 @@ class Sessions:
             elif isinstance(session, Attempt):
                 if self._attempts.pop(session, None) is not None:
                     session.on_done(session)
-            elif is_here and session.input.unparsed is None:
+            elif is_here and session.input.unparsed is None and not session.input.unchecked:
                 if session.is_ending:
                     self._turn.outputs.client_closes.append(session.id)
                 elif self.is_draining and not session.input.pipelines:

@@ -10,7 +10,7 @@ from typing import Final
 
 from kvnode.access.categories import OTHER_REDIS_COMMANDS
 from kvnode.store.command_table import find, try_resolve
-from kvnode.store.commands import receipts, scripts, settings
+from kvnode.store.commands import receipts, scripts
 from kvnode.store.commands.transactions import ANSWERED, EXEC, WATCH, first_commands_in
 from kvnode.store.execution.arguments import keyword
 from kvnode.store.execution.spec import SESSION
@@ -43,7 +43,7 @@ def _without_secrets(command: list[bytes], words_max: int, word_bytes_max: int) 
     if spec.internal_name == EXEC:  # Each queued command becomes one argument.
         queued = [each for each in first_commands_in(command, words_max - 1) if each[0] != ANSWERED]
         return [b"EXEC", *[b" ".join(shown(each, words_max, word_bytes_max)) for each in queued]]
-    if spec.internal_name in settings.INTERNAL_COMMANDS:
+    if spec.internal_name and spec.name.startswith(_WITH_SECRETS):
         return [*spec.name.encode().split(b"|"), REDACTED]
     if spec.internal_name:
         first = _FIRST_OWN_ARGUMENT.get(spec.internal_name, 1) if spec.blocks is None else receipts.FIRST_OWN_ARGUMENT

@@ -29,6 +29,11 @@ WRONG_PASSWORD: Final = error_response(
     HTTPStatus.UNAUTHORIZED, "invalid username-password pair or user is disabled", _CHALLENGE
 )
 THROTTLED: Final = error_response(HTTPStatus.TOO_MANY_REQUESTS, TOO_MANY_GUESSES, ("Retry-After", "1"))
+USERS_UNKNOWN: Final = error_response(
+    HTTPStatus.SERVICE_UNAVAILABLE,
+    "this node admits only the users in its ACL file until it has caught up with a leader",
+    ("Retry-After", "1"),
+)
 NO_PERMISSION: Final = error_response(HTTPStatus.FORBIDDEN, "this user has no permission to run INFO; it needs +info")
 FOREIGN_HOST: Final = error_response(
     HTTPStatus.FORBIDDEN,
@@ -60,6 +65,8 @@ def _log_in(request: Request, access: Access, encoded: bytes) -> User | Response
     except ValueError:
         return MALFORMED
     name = name or DEFAULT
+    if access.cluster_users is None and access.get(name) is None:
+        return USERS_UNKNOWN
     try:
         user = access.authenticate(request.client, name, hash_password(password), time.monotonic() * 1000)
     except Throttled:

@@ -22,7 +22,7 @@ class EarlyClient(asyncio.Protocol):
         self.events: list[Event] = []
         self._hub = hub
         self._node = node
-        self._users = hub.access.users
+        self._users, self._cluster_users = hub.access.users, hub.access.cluster_users
         self._socket = sock
         self._info = {"peername": peer, "socket": sock}
         self._unsent = b""
@@ -48,7 +48,8 @@ class EarlyClient(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Safety: The hub has not known this connection, so a reload of the users or certificates has missed it."""
         raw, hub = cast(asyncio.Transport, transport), self._hub
-        if hub.node is not self._node or hub.access.users is not self._users:
+        has_same_users = hub.access.users is self._users and hub.access.cluster_users is self._cluster_users
+        if hub.node is not self._node or not has_same_users:
             raw.abort()
             return
         self.connection.move_to(raw)

@@ -22,7 +22,7 @@ from kvnode.store.execution.syntax import Arg, count, key_positions, parse, with
 from kvnode.store.view import View
 
 Evaluate = Callable[[Any, list[bytes]], Reply | LongCommand]
-Handler = TypeVar("Handler", bound=Callable[..., Reply | LongCommand])
+Handler = TypeVar("Handler", bound=Callable[..., Reply | LongCommand | list[bytes]])
 
 Command = list[bytes]
 
@@ -101,6 +101,7 @@ class CommandSpec:
     waits_for_election: bool = False  # It names the leader, so it waits while one is being elected.
     sets_mode: bool = False  # It changes how later commands are run or answered, so MULTI refuses it.
     subscribes: bool = False  # It waits while the node is catching up, or it would receive old messages.
+    replaced: bool = False  # The handler takes no session, and returns the internal command that runs in its place.
     no_multi: bool = False  # MULTI refuses it for another reason.
     not_queued: bool = False  # It runs immediately inside MULTI.
     controls_transaction: bool = False  # It is handled by node/service/transactions.py.
@@ -110,6 +111,11 @@ class CommandSpec:
     def is_local(self) -> bool:
         """Whether any node can handle the command without the leader or the keyspace."""
         return self.kind is Kind.SESSION and not self.waits_for_replicas
+
+    @property
+    def administers(self) -> bool:
+        """Whether it is an admin's internal command, which neither CLIENT PAUSE nor the budget of a full disk holds."""
+        return self.internal_name != b"" and "admin" in self.categories
 
     def keys_of(self, args: list[bytes]) -> list[bytes]:
         first, last, step = self.keys

@@ -74,13 +74,13 @@ def test_a_cluster_lists_the_commands_of_this_release(shared):
 
 
 def test_missing_commands_are_obstacles_unless_they_are_for_administration(make_cluster, old):
-    for command in ("SWAPDB 0 1", "SWAPDB 0 1", "MEMORY DOCTOR", "ACL SETUSER ann", "PFADD visitors ann"):
+    for command in ("SWAPDB 0 1", "SWAPDB 0 1", "MEMORY DOCTOR", "MEMORY PURGE", "PFADD visitors ann"):
         old.client().execute_command(*command.split())
     with pytest.raises(redis.ResponseError):
         old.client().execute_command("ASKING")
     found = check(old.url)
     assert (found["ok"], found["missing_commands"]) == (False, {"SWAPDB": 2})
-    assert "lacks ACL SETUSER, MEMORY DOCTOR," in found["warnings"][0]
+    assert "lacks MEMORY DOCTOR, MEMORY PURGE," in found["warnings"][0]
     held_back = started(make_cluster("A", {"cluster_version_max": 2}))
     assert check(old.url, *nodes(held_back))["missing_commands"] == {"SWAPDB": 2, "PFADD": 1}
 

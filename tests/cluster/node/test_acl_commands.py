@@ -75,7 +75,7 @@ def test_redis_py_parses_the_replies_while_loading_and_afterwards(make_cluster, 
         (entry,) = client.acl_log()
         assert (entry["reason"], entry["username"], type(entry["age-seconds"])) == ("auth", "app", float)
         assert "addr" in entry["client-info"]
-        with pytest.raises(redis.ResponseError, match="kvnode user add"):
+        with pytest.raises(redis.RedisError, match="kvnode user import" if loaded.exists() else "reading its log"):
             client.acl_setuser("app", enabled=True, passwords=["+secret"])
         file.write_text(rules + "user broken secret\n")
         with pytest.raises(redis.ResponseError, match=r"line 2.*previous users stay"):

@@ -50,7 +50,7 @@ def test_one_variable_protects_a_cluster_and_the_password_appears_nowhere(make_c
 
     client = cluster.client(id, password=password)
     shown = []
-    for request in (["CONFIG", "SET", "requirepass", password], ["ACL", "SETUSER", "x", f">{password}"]):
+    for request in (["CONFIG", "SET", "requirepass", password], ["ACL", "SETUSER", "x", f">{password}", password]):
         with pytest.raises(redis.ResponseError) as error:
             client.execute_command(*request)
         shown.append(error.value)

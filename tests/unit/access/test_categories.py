@@ -22,6 +22,8 @@ RELATIVES = {
     "delex": "getdel",
     "delifeq": "getdel",
     "member": "config",
+    "acl|import": "acl|setuser",
+    "acl|origins": "acl|users",
     "member|add": "failover",
     "member|help": "config|help",
     "member|remove": "failover",

@@ -11,6 +11,7 @@ from random import Random
 
 import pytest
 
+from kvnode.access.permissions import CHANGES_USERS
 from kvnode.access.rules import AclError, describe, parse_user, parse_users
 from kvnode.access.targets import NO_ACCESS, all_keys_access
 from kvnode.node.commands.table import COMMANDS
@@ -50,6 +51,7 @@ def random_requests(random):
     simple = [spec for spec in COMMANDS if spec.more_keys is None and spec.name not in DIFFERENT]
     requests = [random_request(random, spec) for spec in simple if not spec.name.startswith(("EVAL", "BITFIELD"))]
     requests = [args for args in requests if all_keys_access(resolve(args), args) == NO_ACCESS]
+    requests = [args for args in requests if resolve(args).name not in CHANGES_USERS]  # They need all rights here.
     return random.sample(requests, 80) + [request.encode().split() for request in WITH_KEY_SYNTAX]
 
 

@@ -155,14 +155,9 @@ def test_a_failed_load_is_one_line_whatever_the_path() -> None:
     )
 
 
-def test_changes_point_to_the_tool_and_repeat_no_argument() -> None:
+def test_a_mistyped_change_repeats_no_password() -> None:
     client = connect()
-    for request in ("SETUSER hunter2 on >hunter2", "DELUSER hunter2", "SAVE"):
-        reply = client.ask(f"ACL {request}")
-        assert "`kvnode user" in reply
-        assert "ACL file" in reply
-        assert "hunter2" not in reply
-    for request in ("SAVE >hunter2", "SETUSR app >hunter2", "SETUSER app" + " >hunter2" * 300):
+    for request in ("SAVE >hunter2", "SETUSR app >hunter2", "SETUSER >hunter2", "SETUSER new" + " >hunter2" * 9000):
         assert re.fullmatch("-ERR (?!.*hunter2).*", client.ask(f"ACL {request}"))
     assert client.ask("SLOWLOG GET") == []
 

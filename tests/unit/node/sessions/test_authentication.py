@@ -223,8 +223,10 @@ def test_revoking_a_user_ends_its_blocked_reads_and_subscriptions(id, changed):
     admin = log_in(cluster, "A", "admin")
     pipeline(admin, "RPUSH queue job", "XADD stream * a 1", "PUBLISH news x", "SPUBLISH news x")
     cluster.run(100)
+    if b"~x" in changed:  # As in Redis, only the transaction fails.
+        assert clients.pop().ask("EXEC").startswith("-NOPERM")
     assert [(client.is_closed, client.replies) for client in clients] == [(True, [])] * len(clients)
-    assert admin.ask("LLEN queue") == 1
+    assert (admin.ask("LLEN queue"), admin.ask("GET k")) == (1, None)
 
 
 @at_any_node
