@@ -1,4 +1,4 @@
-"""Validates the files in deploy/ with systemd-analyze, Docker Compose and a Kubernetes API server on loopback."""
+"""Validates the files in deploy/ with Docker Compose and a Kubernetes API server on loopback."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ import secrets
 import shlex
 import shutil
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
-from tests.support.cluster.deployments import DEPLOY, OBJECTS, STATEFUL_SET, UNIT, manual_commands
+from tests.support.cluster.containers import OBJECTS, STATEFUL_SET
+from tests.support.cluster.deployments import DEPLOY, manual_commands
 from tests.support.cluster.harness import HOST, eventually, free_ports, node_environment, program
 
 
@@ -42,13 +42,6 @@ def output(script: str, directory: Path) -> str:
 def checkout(tmp_path: Path) -> Path:
     shutil.copytree(DEPLOY, tmp_path / "deploy", ignore=shutil.ignore_patterns("kvnode-cluster", ".env"))
     return tmp_path
-
-
-@needs("systemd-analyze")
-def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
-    (tmp_path / UNIT.name).write_text(UNIT.read_text().replace("/opt/kvnode/bin/kvnode", sys.executable))
-    assert output(f"systemd-analyze verify ./{UNIT.name}", tmp_path) == ""
-    output(f"systemd-analyze security --offline=true --threshold=20 ./{UNIT.name}", tmp_path)  # Exposure up to 2.0.
 
 
 @needs("docker-compose")

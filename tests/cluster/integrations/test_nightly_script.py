@@ -1,4 +1,4 @@
-"""Runs deploy/backup/kvnode-backup against other clusters and changed members. test_deploy.py follows the manual."""
+"""Runs deploy/backup/kvnode-backup against other clusters and changed members."""
 
 import shlex
 import shutil

@@ -1,0 +1,69 @@
+"""Follows the manual's backups and recoveries on three machines. deployments.py describes how."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+
+from tests.support.cluster.deployments import Systemd, manual_commands
+from tests.support.cluster.harness import Cluster
+
+
+def test_a_secured_cluster_recovers_from_a_lost_quorum(tmp_path: Path, clusters: list[Cluster]) -> None:
+    clusters.append(machines := Systemd(tmp_path))
+    machines.follow()
+    machines.check("kvnode member add C=10.0.0.3:3000")  # C is a member, so this only writes `join` and the pin.
+    machines.check(". operator/env.sh")
+    machines.check('test -n "$KVCLIENT_CLUSTER_IDENTITY"')
+    machines.lose_machine("A")
+    machines.lose_machine("B")
+    machines.follow(manual_commands("Recover from a lost quorum", "MEMBERS.md"))
+    machines.add_machine("D", "10.0.0.4")
+    machines.follow(manual_commands("Add a member", "MEMBERS.md"))
+    machines.check("kvclient --node 10.0.0.4:3000 get greeting  # prints goodbye")
+    machines.check('test "$KVCLIENT_NODES" = 10.0.0.3:3000,10.0.0.4:3000')
+
+
+def test_the_nightly_backup_prunes_only_after_a_success_and_reports_problems(
+    tmp_path: Path, clusters: list[Cluster]
+) -> None:
+    clusters.append(machines := Systemd(tmp_path))
+    machines.follow()
+    folder = tmp_path / "backups"
+    machines.replacements |= {"/etc/kvnode-backup": str(tmp_path / "credentials"), "/var/backups/kvnode": str(folder)}
+    machines.follow(manual_commands("Back up every night", "BACKUP.md", "bash"))
+    *variables, schedule = manual_commands("Back up every night", "BACKUP.md", "crontab")
+    job, _, count = schedule.partition(" root ")[2].rpartition(" ")
+
+    def run_job(count: str) -> tuple[int, str]:
+        done = machines.run(f'env -i PYTHONPATH="${{PYTHONPATH:-}}" {shlex.join(variables)} {job} {count}')
+        return done.returncode, done.stdout + done.stderr
+
+    assert run_job(count) == (0, "")
+    (first,) = folder.iterdir()
+    assert first.stat().st_mode & 0o077 == 0
+    machines.check(f"kvnode restore /var/backups/kvnode/{first.name} --cluster-name new --id A --data restored")
+    machines.check("kvnode inspect-log restored --key greeting  # prints goodbye")
+
+    oldest = first.rename(folder / "nightly-20000101T030000Z.backup")
+    corrupt, unrelated = folder / "nightly-20000102T030000Z.backup", folder / "incident.backup"
+    corrupt.write_bytes(oldest.read_bytes()[:-1])
+    unrelated.touch()
+    (left_by_a_kill := folder / "new.backup.unfinished").mkdir()
+    for name in ("lock", "backup"):
+        (left_by_a_kill / name).touch()
+    code, output = run_job("2")
+    assert (code, f"kvnode verify {corrupt} failed" in output) == (1, True), output
+    kept = set(folder.iterdir())
+    assert (len(kept), oldest in kept, unrelated in kept) == (3, False, True)
+
+    assert [run_job(count)[0] for count in ("0", "many", "")] == [2, 2, 2]
+    machines.kill("B", "C")
+    machines.wait_for_info("A", leader="")
+    code, output = run_job("1")
+    assert (code, "may lack some acknowledged writes" in output) == (1, True), output
+    machines.kill("A")
+    assert run_job("1")[0] == 2
+    assert kept < set(folder.iterdir())
+    (leaderless,) = set(folder.iterdir()) - kept
+    assert leaderless.name.startswith("doubtful-")
