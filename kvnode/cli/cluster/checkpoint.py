@@ -16,7 +16,8 @@ from kvclient.cli.terminal import echo
 from kvclient.requests import command
 from kvnode.admin.connector import Connector
 from kvnode.admin.errors import Failure, NoAnswer
-from kvnode.cli.cluster.status import ask_members, check_usable, members_option
+from kvnode.cli.cluster.ask_members import ask_members, members_option
+from kvnode.cli.cluster.status_verdict import check_usable
 from kvnode.cli.common import INTERRUPTED, cluster_option, config_option
 from kvnode.cli.connecting import Connect, connection_options
 from kvnode.cli.progress import StatusLine

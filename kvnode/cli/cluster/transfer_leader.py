@@ -14,7 +14,8 @@ from kvclient.cli.terminal import echo
 from kvclient.requests import command
 from kvnode.admin.connector import Connector
 from kvnode.admin.errors import Denied, Failure, NoAnswer, Refusal
-from kvnode.cli.cluster.status import Status, ask_members, check_usable, find_leader, members_option
+from kvnode.cli.cluster.ask_members import Status, ask_members, members_option
+from kvnode.cli.cluster.status_verdict import check_usable, find_leader
 from kvnode.cli.common import cluster_option, config_option, interruptible
 from kvnode.cli.connecting import Connect, connection_options
 from kvnode.config.config import parse_members

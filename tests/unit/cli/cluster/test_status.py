@@ -13,7 +13,9 @@ import pytest
 from click.testing import CliRunner
 
 from kvnode.cli import main
-from kvnode.cli.cluster.status import Status, add_lag, find_leader, summary, table
+from kvnode.cli.cluster.ask_members import Status
+from kvnode.cli.cluster.status_text import summary, table
+from kvnode.cli.cluster.status_verdict import add_lag, find_leader
 from tests.support.fake_resolver import fake_resolver
 
 

@@ -12,7 +12,8 @@ from kvnode.admin.backup.build import write_initial_checkpoint
 from kvnode.admin.backup.data_dir import read_copy
 from kvnode.admin.restore.bootstrap import create_member
 from kvnode.cli.cluster.members_status import member_warnings
-from kvnode.cli.cluster.status import find_leader, summary
+from kvnode.cli.cluster.status_text import summary
+from kvnode.cli.cluster.status_verdict import find_leader
 from kvnode.log.identity import Identity
 from kvnode.log.record import SEQ_MAX
 from tests.support.node.members import restart, with_learner
