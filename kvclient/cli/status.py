@@ -9,10 +9,10 @@ from dataclasses import replace
 from kvclient.advice import Problem
 from kvclient.calls import NodeStatus
 from kvclient.cli.output import Form, Output
-from kvclient.cli.queue_status import queue_warnings
 from kvclient.cli.render import printable
 from kvclient.cli.terminal import echo
 from kvclient.client import KVClient
+from kvclient.diagnosis import common_warnings, queue_warnings, size
 from kvclient.errors import KVError, WrongCluster, code_of
 from kvclient.identity import compare_identities, describe_strangers, wrong_cluster
 from kvclient.requests import Fields
@@ -225,15 +225,13 @@ def _lost_quorum(members: Sequence[Fields], non_voters: Sequence[Fields]) -> str
 
 
 def details(members: Sequence[Fields], main: Fields) -> list[str]:
-    """Return the last lines of both status commands, with problems first. `main` is the leader, if there is one."""
-    conflicts = main.get("incompatible_members") if main.get("leader") else None
-    lines = [f"Incompatible members: {conflicts}"] if conflicts else []
-    for fields in members:
-        if needed := int(fields.get("disk_bytes_needed", 0)):
-            lines.append(f"{fields['node']} needs {size(needed)} more disk space.")
-    lines += _differing_limits(members) + queue_warnings(members)
-    lines += usage_lines(main) + _memory_usage(main)
-    return lines + _restorable(main) + _clock_skew(members) + _versions(members)
+    """Return the warnings, and then the figures. `main` is the leader, if there is one."""
+    return common_warnings(members, main) + figures(members, main)
+
+
+def figures(members: Sequence[Fields], main: Fields) -> list[str]:
+    """Return the last lines of both status commands."""
+    return usage_lines(main) + _memory_usage(main) + _restorable(main) + _clock_skew(members) + _versions(members)
 
 
 def _memory_usage(fields: Fields) -> list[str]:
@@ -241,15 +239,6 @@ def _memory_usage(fields: Fields) -> list[str]:
         return []
     used = int(fields["dataset_bytes"])
     return [f"Data: {size(used)} of {size(limit)} maxmemory ({used / limit:.0%})."]
-
-
-def _differing_limits(members: Sequence[Fields]) -> list[str]:
-    """Return a warning if a failover could change `maxmemory`."""
-    limits = {fields["node"]: int(fields.get("maxmemory_bytes", 0)) for fields in members}
-    if len(set(limits.values())) <= 1:
-        return []
-    each = ", ".join(f"{node} {size(limit) if limit else 'none'}" for node, limit in limits.items())
-    return [f"maxmemory differs between members, and only the leader's applies: {each}."]
 
 
 def _restorable(fields: Fields) -> list[str]:
@@ -289,10 +278,6 @@ def usage_lines(fields: Fields) -> list[str]:
     checkpoint, log, memory = (size(int(fields.get(f"{name}_bytes", 0))) for name in ("checkpoint", "log", "memory"))
     on_disk = f"log: {log} from seq {fields.get('oldest_seq', 1)}; checkpoint: {checkpoint}"
     return [f"Keys: {int(fields['keys']):,}; {on_disk}; memory: {memory}."]
-
-
-def size(count: int) -> str:
-    return f"{count / 2**20:,.1f} MiB" if count >= 2**20 else f"{-(-count // 1024)} KiB"
 
 
 def show(statuses: Sequence[NodeStatus], output: Output, pinned: str = "") -> None:

@@ -122,7 +122,7 @@ class Node:
         self.repair = repair = Repair(node, peers, self._resync)
         self.checkpoints = Checkpoints(node, peers, repair.record_server, recovered)
         self.status = status = NodeStatus(
-            node, sessions, clients, peers, cluster, repair, self.checkpoints, log_counters
+            node, sessions, clients, peers, cluster, repair, self.checkpoints, log_counters, process.disk_space
         )
         self.reporter = Reporter(peers, status, process.timeline, process.on_report)
         feed = Source(peers, applier, self.checkpoints, repair)

@@ -29,3 +29,5 @@ class Process:
     resend: Resend
     announce_script: Resend
     poll_for_kills: Callable[[], None]
+
+    disk_space: Callable[[], tuple[int, int]] = lambda: (0, 0)  # the free and the total bytes, or zeros if unknown

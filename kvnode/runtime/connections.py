@@ -34,6 +34,7 @@ from kvnode.node.sessions.memory import Unsent, eviction_fields
 from kvnode.node.sessions.session import Session
 from kvnode.node.stats.incidents import Incidents
 from kvnode.runtime.client_output import SMALL_BYTES, ClientOutput
+from kvnode.runtime.disk_space import DiskSpace
 from kvnode.runtime.listening import set_keepalive
 from kvnode.runtime.loading import LoadingClient
 from kvnode.runtime.tls.connection import Connection
@@ -80,6 +81,7 @@ class Hub:
         self.inherited_keepalive_s = config.tcp_keepalive  # what the listeners were given at the start
         self.access = access
         self.incidents = Incidents()
+        self.disk_space = DiskSpace(config.data)
         self.timeline = Timeline(config.id, os.urandom(8).hex(), time.monotonic() * 1000)
         self.tls_guard = TlsGuard(loop, logger)
         self.machine: Node | RepairMode | None = None

@@ -72,6 +72,7 @@ class Runtime:
             resend=self.resend,
             announce_script=self.resend,
             poll_for_kills=self._poll_for_kills,
+            disk_space=self.hub.disk_space.read,
         )
         self.timeline_logger = TimelineLogger(logger, self.hub.timeline)
         self.client_servers: list[asyncio.Server] = []

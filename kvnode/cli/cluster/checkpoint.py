@@ -11,8 +11,8 @@ from pathlib import Path
 import click
 
 from kvclient import KVError
-from kvclient.cli.status import size
 from kvclient.cli.terminal import echo
+from kvclient.diagnosis import size
 from kvclient.requests import command
 from kvnode.admin.connector import Connector
 from kvnode.admin.errors import Failure, NoAnswer

@@ -12,21 +12,18 @@ from pathlib import Path
 
 import click
 
-from kvclient.cli.status import (
-    checked_state,
-)
+from kvclient.cli.status import checked_state
 from kvclient.cli.terminal import echo, joined
-from kvnode.cli.cluster.ask_members import (
-    ask_members,
-    is_foreign,
-    members_option,
-)
-from kvnode.cli.cluster.members_status import member_warnings
-from kvnode.cli.cluster.security_status import compare_users, security_warnings
+from kvnode.cli.cluster.ask_members import ask_members, is_foreign, members_option
+from kvnode.cli.cluster.security_status import ask_users
 from kvnode.cli.cluster.status_text import summary, table
 from kvnode.cli.cluster.status_verdict import add_lag, find_leader, is_denied, why_no_writes
 from kvnode.cli.common import REFUSED, cluster_option, config_option
 from kvnode.cli.connecting import Connect, connection_options
+from kvnode.diagnosis.diagnose import diagnose
+from kvnode.diagnosis.members import member_warnings
+from kvnode.diagnosis.security import security_warnings
+from kvnode.diagnosis.users import user_warnings
 
 
 @click.command(short_help="Show the leader and the state of each member.")
@@ -52,8 +49,8 @@ def status(
     The columns last, durable, commit and applied are log indexes (seqs). Lag is the number of entries by which a member
     is behind the leader. The table shows the current members, even if the given member list is out of date.
 
-    The lines below the table warn of certificates that expire within 30 days, users that differ between members, failed
-    reloads, and ports that still accept plain or anonymous connections.
+    The lines below the table warn of problems with members, certificates, users, settings, memory and queues. With
+    --json, they are in `warnings`. They do not affect the exit code.
 
     \b
     Exit codes:
@@ -68,12 +65,15 @@ def status(
     statuses = [checked_state(member, leading) if member["alive"] else member for member in statuses]
     add_lag(statuses, leader)
     why = why_no_writes(statuses, leader)
-    security = security_warnings(statuses, time.time()) + compare_users(connector, statuses, timeout)
+    users, now_s = ask_users(connector, statuses, timeout), time.time()
+    warnings = diagnose(statuses, leader, users, now_s)
     if as_json:
-        about = {"leader": leader, "why_no_writes": why, "members": statuses, "security_warnings": security}
-        echo(json.dumps(about | {"member_warnings": member_warnings(statuses)}, indent=2))
+        security = security_warnings(statuses, now_s) + user_warnings(statuses, users)
+        about = {"leader": leader, "why_no_writes": why, "members": statuses, "warnings": warnings}
+        subsets = {"security_warnings": security, "member_warnings": member_warnings(statuses)}
+        echo(json.dumps(about | subsets, indent=2))
     else:
-        echo(joined([table(statuses, leader), "", summary(statuses, leader, member_warnings(statuses) + security)]))
+        echo(joined([table(statuses, leader), "", summary(statuses, leader, warnings)]))
     if is_denied(statuses):
         sys.exit(REFUSED)
     is_mixed = any(map(is_foreign, statuses))

@@ -5,22 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from kvclient.advice import HTTP_PORT, PEER_PORT
-from kvclient.cli.status import (
-    busy_leaders,
-    details,
-    state_label,
-    why_no_leader,
-)
+from kvclient.cli.status import busy_leaders, figures, state_label, why_no_leader
 from kvclient.cli.terminal import joined, styled
 from kvnode.admin.connector import SENTINEL_PORT
-from kvnode.cli.cluster.ask_members import (
-    COLUMNS,
-    Status,
-    is_foreign,
-    other_members,
-    view_of,
-)
+from kvnode.cli.cluster.ask_members import COLUMNS, Status, is_foreign, other_members, view_of
 from kvnode.cli.cluster.status_verdict import is_denied, is_silent, problems, why_no_writes
+from kvnode.diagnosis.diagnose import main_member
 from kvnode.reply import transferring
 
 TEXTS = (0, 1, 2, 9)
@@ -78,9 +68,7 @@ def summary(statuses: Sequence[Status], leader: str | None, warnings: Sequence[s
     silent = [member["id"] for member in statuses if "node" not in member and "denied" not in member]
     if not alive:
         lines.append(f"Start {', '.join(silent)}." if silent else "The nodes will join after loading their logs.")
-    leading = next((member for member in alive if member["id"] == leader), None)
-    largest = max(alive, key=lambda member: int(member["last_seq"]), default={})
-    return "\n".join([*lines, *warnings, *details(alive, leading or largest)])
+    return "\n".join([*lines, *warnings, *figures(alive, main_member(alive, leader))])
 
 
 def _count_up(statuses: Sequence[Status]) -> str:

@@ -6,10 +6,7 @@ from collections.abc import Collection, Sequence
 
 from kvclient.identity import describe_strangers
 from kvnode.admin.errors import Failure, Refusal
-from kvnode.cli.cluster.ask_members import (
-    Status,
-    is_foreign,
-)
+from kvnode.cli.cluster.ask_members import Status, is_foreign
 
 
 def is_denied(statuses: Sequence[Status]) -> bool:

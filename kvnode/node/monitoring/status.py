@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 from math import inf
 from typing import Final
@@ -63,6 +64,7 @@ class NodeStatus:
         repair: Repair,
         checkpoints: Checkpoints,
         log_counters: Counters,
+        disk_space: Callable[[], tuple[int, int]],
     ) -> None:
         self.config, self.checkpoints, self.log_counters = node.config, checkpoints, log_counters
         self._sessions, self._clients = sessions, clients
@@ -73,7 +75,7 @@ class NodeStatus:
         self._scrubber, self._divergence_detector = repair.scrubber, repair.divergence_detector
         self._checkpoint_receiver = repair.checkpoint_receiver
         self.turn, self._raft, self._applier = node.turn, node.raft, node.applier
-        self._disk, self._stats = node.disk, node.stats
+        self._disk, self._disk_space, self._stats = node.disk, disk_space, node.stats
         self._started_ms = self._leader_ms = self._clock_agreed_ms = self.turn.now_ms
         self._has_told_leaderless = self._has_told_ahead = self._has_logged_skew = False
         self._checkpoint_due_ms = self.turn.now_ms
@@ -143,6 +145,7 @@ class NodeStatus:
         yield "aof_last_write_status", "ok" if has_disk_space else "err"
         yield "aof_current_size", self._raft.index.bytes
         yield "disk_full", int(not has_disk_space)
+        yield from zip(("disk_free_bytes", "disk_size_bytes"), self._disk_space(), strict=True)
         yield "disk_stalled_ms", round(self._disk.stalled_ms)
         yield "log_appends", self.log_counters.appends
         yield "log_records", self.log_counters.records

@@ -6,12 +6,8 @@ unknown, such as a log position during loading, is left out rather than reported
 
 from __future__ import annotations
 
-import shutil
-import threading
-import time
 from collections.abc import Iterator, Mapping
 from itertools import accumulate, chain
-from pathlib import Path
 from typing import Any, Final
 
 from prometheus_client import CollectorRegistry
@@ -34,30 +30,9 @@ OPENMETRICS: Final = "application/openmetrics-text"
 BOUNDS: Final = (*(str(bound_us / 1e6) for bound_us in BOUNDS_US), "+Inf")
 INFO_SECTIONS: Final = ("Clients", "Persistence", "Stats", "Raft")
 RELOADED_PARTS: Final = ("config", "tls", "users")
-DISK_INTERVAL_S: Final = 2.0
 
 Values = Iterator[tuple[str, float | Mapping[str, float]]]
 """Metric names without the prefix, each with its value or with one value for each value of its label."""
-
-
-class DiskSpace:
-    """Measures a file system periodically. `latest` is (free, total) in bytes, or None if it is unknown.
-
-    Safety: The measurement has its own thread, because it can block for as long as the disk is stalled. The log writer
-    also measures the space, but not while the node is idle or loading."""
-
-    def __init__(self, directory: Path) -> None:
-        self.latest: tuple[int, int] | None = None
-        threading.Thread(target=self._run, args=(directory,), name="disk space", daemon=True).start()
-
-    def _run(self, directory: Path) -> None:
-        while True:
-            try:
-                usage = shutil.disk_usage(directory)
-                self.latest = (usage.free, usage.total) if usage.total else None
-            except OSError:  # A new node has not created its directory yet.
-                self.latest = None
-            time.sleep(DISK_INTERVAL_S)
 
 
 class Metrics(Collector):
@@ -65,7 +40,7 @@ class Metrics(Collector):
 
     def __init__(self, hub: Hub) -> None:
         self._hub = hub
-        self._disk_space = DiskSpace(hub.config.data)
+        hub.disk_space.read()  # This starts the measurements before the first scrape.
         self._registry = CollectorRegistry()
         self._registry.register(self)
         self._registry.register(ProcessMetrics())
@@ -96,9 +71,10 @@ class Metrics(Collector):
         config = self._hub.config
         yield "clients", len(self._hub.clients)
         yield "clients_max", config.clients_max
-        if space := self._disk_space.latest:
-            yield "disk_free_bytes", space[0]
-            yield "disk_size_bytes", space[1]
+        free, size = self._hub.disk_space.read()
+        if size:
+            yield "disk_free_bytes", free
+            yield "disk_size_bytes", size
         yield "corruptions_found_total", self._hub.incidents.found
         yield "corruptions_repaired_total", self._hub.incidents.repaired
         yield "divergences_total", self._hub.incidents.divergences

@@ -256,7 +256,7 @@ def test_status_reports_different_users_and_a_failed_reload(secured):
         eventually(lambda: "Users differ" in (text := status()) and "reload" in text, "the files are read", poll_s=0.2)
         assert problem_lines(status()) == [
             "B failed to reload its users and keeps the previous state; see its server log.",
-            "Users differ between A+B and C: app.",
+            "Users differ between A+B and C: app. Give all members the same ACL file and password.",
         ]
     finally:
         for file in files:
@@ -298,8 +298,10 @@ def test_status_shows_what_is_still_plain_or_anonymous(migrating):
         "tls_peers allows plain links: A (accept, N plain links), B (accept, N plain links).",
         "tls_clients allows plain clients: A (optional, 0 plain clients), B (optional, 1 plain client).",
         "The default user needs no password: A (0 anonymous clients), B (1 anonymous client), C (0 anonymous clients).",
-        "Passwords do not protect the data while the peer port is open: A.",
-        "Users differ between A and B+C: admin, app, backup, checkpoint, info and 4 more.",
+        "Passwords do not protect the data while the peer port is open: A."
+        ' Follow "Secure a running cluster" in docs/operate/SECURITY.md.',
+        "Users differ between A and B+C: admin, app, backup, checkpoint, info and 4 more."
+        " Give all members the same ACL file and password.",
     ]
 
 

@@ -16,6 +16,7 @@ from kvnode.cli import main
 from kvnode.cli.cluster.ask_members import Status
 from kvnode.cli.cluster.status_text import summary, table
 from kvnode.cli.cluster.status_verdict import add_lag, find_leader
+from kvnode.diagnosis.diagnose import diagnose
 from tests.support.fake_resolver import fake_resolver
 
 
@@ -157,7 +158,7 @@ def test_a_refused_member_with_a_higher_term_does_not_hide_the_leader():
     conflict = {"incompatible_members": "B and C were not restored from the same state"}
     statuses = [member("B", "leader") | conflict, member("C", "follower", term=9, leader="") | conflict]
     assert find_leader(statuses) == "B"
-    assert "Incompatible members: B and C were not restored" in summary(statuses, "B")
+    assert "Incompatible members: B and C were not restored" in summary(statuses, "B", diagnose(statuses, "B", {}, 0))
 
 
 def test_the_summary_shows_disk_space_restorable_time_clock_skew_and_versions():
@@ -168,7 +169,7 @@ def test_the_summary_shows_disk_space_restorable_time_clock_skew_and_versions():
         member("B", "leader") | new | history | {"clock_skew_ms": 1},
         member("C", "follower"),
     ]
-    assert summary(statuses, "B").splitlines()[1:] == [
+    assert summary(statuses, "B", diagnose(statuses, "B", {}, 0)).splitlines()[1:] == [
         "A needs 2.0 MiB more disk space.",
         "Earliest restorable time at B: 2026-12-25T09:58:00.005Z (seq 7).",
         "Clock skew: A -2,500 ms, B +1 ms.",
@@ -187,7 +188,7 @@ def test_the_summary_tells_waiting_writes_from_refused_ones(why, verb):
 def test_problems_come_before_the_routine_lines():
     usage = {"keys": 1, "log_bytes": 1, "dataset_bytes": 1, "maxmemory_bytes": 1024, "redeliver_keys": "b"}
     statuses = [member("A", "follower") | {"redeliver_keys": "a"}, member("B", "leader") | usage, silent("C")]
-    lines = summary(statuses, "B", ["Reload failed."]).splitlines()
+    lines = summary(statuses, "B", ["Reload failed.", *diagnose(statuses, "B", {}, 0)]).splitlines()
     assert [line.split()[0] for line in lines] == ["B", "C", "Reload", "maxmemory", "redeliver_keys", "Keys:", "Data:"]
 
 

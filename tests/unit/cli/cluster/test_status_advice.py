@@ -11,9 +11,9 @@ from kvclient.requests import parse_info
 from kvnode.admin.backup.build import write_initial_checkpoint
 from kvnode.admin.backup.data_dir import read_copy
 from kvnode.admin.restore.bootstrap import create_member
-from kvnode.cli.cluster.members_status import member_warnings
 from kvnode.cli.cluster.status_text import summary
 from kvnode.cli.cluster.status_verdict import find_leader
+from kvnode.diagnosis.diagnose import diagnose
 from kvnode.log.identity import Identity
 from kvnode.log.record import SEQ_MAX
 from tests.support.node.members import restart, with_learner
@@ -34,7 +34,7 @@ def statuses(cluster):
 
 def status(cluster):
     members = statuses(cluster)
-    return summary(members, find_leader(members), member_warnings(members))
+    return summary(members, find_leader(members), diagnose(members, find_leader(members), {}, 0))
 
 
 def wait(cluster, condition):

@@ -3,7 +3,7 @@
 import pytest
 
 from kvclient import redelivery
-from kvclient.cli.queue_status import queue_warnings
+from kvclient.diagnosis import queue_warnings
 from kvclient.requests import parse_info
 from kvnode.node.protocol.peers import UnprotectedQueues
 from kvnode.node.queues import queues

@@ -1,11 +1,11 @@
-"""The warnings of `kvnode status` about the set of members."""
+"""The warnings about the set of members."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from kvclient.requests import Fields
-from kvnode.admin.current_members import newest_view
+from kvnode.diagnosis import Fields
+from kvnode.diagnosis.members_view import newest_view
 
 
 def member_warnings(statuses: Sequence[Fields]) -> list[str]:

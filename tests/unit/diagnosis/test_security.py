@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.cli.cluster.security_status import DAY_S, security_warnings
+from kvnode.diagnosis.security import DAY_S, security_warnings
 
 NOW_S = 1_800_000_000
 OPEN = {"acl_users": 1, "default_user": "open", "anonymous_clients": 2, "members": "A=127.0.0.1:1,B=localhost:2"}
@@ -23,7 +23,8 @@ def test_an_open_cluster_beyond_loopback_is_reported():
     assert warnings(OPEN | {"members": "A=127.0.0.1:1/10.0.0.1:2"}, {}) == [
         "The release supports neither TLS nor users: B.",
         "No certificate, so both ports are plain: A.",
-        "The default user needs no password: A (2 anonymous clients).",
+        "The default user needs no password: A (2 anonymous clients)."
+        ' Follow "Secure a running cluster" in docs/operate/SECURITY.md.',
     ]
 
 
@@ -46,4 +47,6 @@ def test_required_client_certificates_protect_an_open_default_user():
 )
 def test_the_warning_begins_30_days_before_expiry(left_s, expected):
     member = SECURED | {"tls_ca_expires": NOW_S + left_s}
-    assert warnings(member, member) == expected
+    assert warnings(member, member) == [
+        f"{line} Replace it as docs/operate/SECURITY.md describes." for line in expected
+    ]

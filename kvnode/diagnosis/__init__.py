@@ -1,0 +1,6 @@
+"""Derives the warnings of `kvnode status` and the live page from the members' replies. It performs no I/O."""
+
+from typing import Any
+
+Fields = dict[str, Any]
+"""A member's `id`, `address`, `alive` and INFO fields."""

@@ -1,0 +1,31 @@
+"""Lists all warnings. One that is added here appears in `kvnode status` and on the live page."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from kvclient.diagnosis import common_warnings
+from kvnode.diagnosis import Fields
+from kvnode.diagnosis.members import member_warnings
+from kvnode.diagnosis.memory import memory_warnings
+from kvnode.diagnosis.security import security_warnings
+from kvnode.diagnosis.users import UsersByMember, user_warnings
+
+
+def diagnose(members: Sequence[Fields], leader: str | None, users: UsersByMember, now_s: float) -> list[str]:
+    """Each member has an `id`, an `address` and `alive`, and the fields of `INFO raft security` if it answered.
+
+    An older release lacks some fields. A warning says what is wrong and what to do, with commands in backticks."""
+    alive = [member for member in members if member["alive"]]
+    return [
+        *member_warnings(members),
+        *security_warnings(members, now_s),
+        *user_warnings(members, users),
+        *common_warnings(alive, main_member(alive, leader)),
+        *memory_warnings(main_member(alive, leader)),
+    ]
+
+
+def main_member(alive: Sequence[Fields], leader: str | None) -> Fields:
+    """Return the leader's fields, or else those of the member with the longest log."""
+    return max(alive, key=lambda member: (member["id"] == leader, int(member["last_seq"])), default={})
