@@ -12,11 +12,11 @@ from contextlib import ExitStack
 from kvclient.errors import code_of
 from kvnode.admin.connector import Connector
 from kvnode.admin.errors import Denied, Failure, NoAnswer, Refusal
+from kvnode.admin.live_cluster import INFO_TIMEOUT_S, PATIENCE_S, LiveCluster, State
 from kvnode.admin.members import checks
 from kvnode.admin.members.folders import Folders
 from kvnode.admin.members.history import ended_history
 from kvnode.admin.members.instructions import settings_to_keep, start_steps
-from kvnode.admin.members.live_cluster import INFO_TIMEOUT_S, PATIENCE_S, LiveCluster, State
 from kvnode.admin.reporter import Progress, Reporter
 from kvnode.config.members import Member
 

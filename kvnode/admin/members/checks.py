@@ -9,7 +9,7 @@ from kvclient.requests import Fields
 from kvnode import versions
 from kvnode.admin.connector import NOT_A_KVNODE, SENTINEL_PORT, Connector
 from kvnode.admin.errors import Denied, NoAnswer, Refusal
-from kvnode.admin.members.live_cluster import INFO_TIMEOUT_S, State
+from kvnode.admin.live_cluster import INFO_TIMEOUT_S, State
 from kvnode.config.members import ConfigError, Member, check_new_member, duplicates, parse_members
 
 _OTHER_SERVICES = NOT_A_KVNODE, SENTINEL_PORT.reason, PEER_PORT.reason, HTTP_PORT.reason, "speak the Redis protocol"

@@ -11,7 +11,7 @@ from kvclient.requests import command
 from kvnode.admin.connector import Connector
 from kvnode.admin.current_members import MembersView
 from kvnode.admin.errors import Denied
-from kvnode.admin.members.live_cluster import REQUEST_TIMEOUT_S, State
+from kvnode.admin.live_cluster import REQUEST_TIMEOUT_S, State
 from kvnode.admin.security.init_folders import member_text
 from kvnode.config.members import Member
 from kvnode.config.settings import ACCESS_FILES, SETTINGS

@@ -24,8 +24,8 @@ from kvnode.config.members import ConfigError, Member, parse_member, why_invalid
 from kvnode.config.parsing import clean
 
 if TYPE_CHECKING:
+    from kvnode.admin.live_cluster import LiveCluster
     from kvnode.admin.members.changes import Changes
-    from kvnode.admin.members.live_cluster import LiveCluster
 
 Command = Callable[..., Any]
 _PREPARED = "The cluster has not changed. To continue, repeat the command without --prepare."
@@ -187,7 +187,7 @@ def _parse_id(text: str) -> str:
 def _find_cluster(
     connect: Connect, cluster: str | None, file: Path | None, nodes: Sequence[str], timeout: float, leaving: str = ""
 ) -> LiveCluster:
-    from kvnode.admin.members.live_cluster import LiveCluster
+    from kvnode.admin.live_cluster import LiveCluster
 
     refuse_node_and_cluster(nodes, cluster)
     if seeds := nodes or nodes_in_environment(cluster, file):

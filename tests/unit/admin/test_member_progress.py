@@ -4,7 +4,7 @@ import random
 
 from kvclient.requests import parse_info
 from kvnode.admin.current_members import newest_view
-from kvnode.admin.members.live_cluster import State
+from kvnode.admin.live_cluster import State
 from tests.support.small_cluster import led_by
 
 

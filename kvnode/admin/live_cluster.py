@@ -167,6 +167,6 @@ def _why_no_leader(fields: Fields) -> str:
     if fields.get("leader"):
         return f"this machine cannot query the leader {fields['leader']}; check `kvnode status`"
     return (
-        f"a change of members needs a leader, and there is none: {fields.get('why_no_leader', 'no member answers')}. "
-        'If a quorum is lost for good, see "Recover from a lost quorum" in docs/operate/MEMBERS.md'
+        f"the change needs a leader, and there is none: {fields.get('why_no_leader', 'no member answers')}. "
+        'If a quorum is lost for good, see "Recover from a lost quorum" in docs/operate/BACKUP.md'
     )
