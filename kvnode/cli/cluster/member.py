@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -12,19 +11,17 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from kvclient.cli.terminal import echo
-from kvclient.nodes import NODES_VARIABLE
 from kvnode.admin.errors import Refusal
 from kvnode.cli.common import cluster_option, config_option, interruptible, warn
-from kvnode.cli.connecting import Connect, connection_options
-from kvnode.cli.node_addresses import node_option, nodes_in_environment, parse_addresses, refuse_node_and_cluster
+from kvnode.cli.connecting import connection_options
+from kvnode.cli.finding import find_cluster
+from kvnode.cli.node_addresses import node_option
 from kvnode.cli.progress import REPORTER
 from kvnode.cli.security.cert_options import days_option, path_type
-from kvnode.config.config import load_members
 from kvnode.config.members import ConfigError, Member, parse_member, why_invalid_id
 from kvnode.config.parsing import clean
 
 if TYPE_CHECKING:
-    from kvnode.admin.live_cluster import LiveCluster
     from kvnode.admin.members.changes import Changes
 
 Command = Callable[..., Any]
@@ -136,7 +133,7 @@ def remove(id: str, **options: Any) -> None:
 def list_members(as_json: bool, **options: Any) -> None:
     """Show the members, the removed ids, and the cluster id that --join takes. This needs no leader."""
     with interruptible("nothing was changed"):
-        view, answers = _find_cluster(timeout=0, **options).look()
+        view, answers = find_cluster(timeout=0, **options).look()
     rows = [
         {
             "id": each.id,
@@ -184,18 +181,6 @@ def _parse_id(text: str) -> str:
     return clean(text)
 
 
-def _find_cluster(
-    connect: Connect, cluster: str | None, file: Path | None, nodes: Sequence[str], timeout: float, leaving: str = ""
-) -> LiveCluster:
-    from kvnode.admin.live_cluster import LiveCluster
-
-    refuse_node_and_cluster(nodes, cluster)
-    if seeds := nodes or nodes_in_environment(cluster, file):
-        addresses = parse_addresses("--node" if nodes else NODES_VARIABLE, seeds)
-        return LiveCluster(connect(seeds), list(map(str, addresses)), timeout, warn, leaving)
-    return LiveCluster(connect(()), load_members({"cluster": cluster}, os.environ, file, warn), timeout, warn, leaving)
-
-
 @contextmanager
 def _changing(folders: Path | None, hosts: Sequence[str] = (), days: int = 0, **options: Any) -> Iterator[Changes]:
     with interruptible("run the command again to continue, or see `kvnode member list`"):
@@ -203,7 +188,7 @@ def _changing(folders: Path | None, hosts: Sequence[str] = (), days: int = 0, **
         from kvnode.admin.members.checks import check_version
         from kvnode.admin.members.folders import Folders, find_root
 
-        cluster = _find_cluster(**options)
+        cluster = find_cluster(**options)
         root = find_root(folders, cluster.connector.tls.ca_file if cluster.connector.tls else None)
         if hosts and root is None:
             raise Refusal("--host needs the directory that `kvnode init` wrote; pass it with --folders")
