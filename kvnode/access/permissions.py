@@ -31,6 +31,9 @@ _BUCKETS: Final = 64
 _ADMIN_REQUEST: Final = [b"CONFIG", b"SET", b"redeliver_keys", b""]
 CHANGES_USERS: Final = frozenset(("ACL|SETUSER", "ACL|DELUSER", "ACL|IMPORT"))
 """Safety: These need all rights. They failed up to release 0.4.0, so `~shop:* +@all` was never meant to allow them."""
+CHANGES_CLUSTER: Final = frozenset(("CONFIG|CLUSTERSET", "CONFIG|CLUSTERUNSET", "UPGRADE"))
+"""Safety: So do these. Up to release 0.4.0, `+config` changed fewer settings, and a restart undid its changes."""
+_CONFIG_GET: Final = [b"CONFIG", b"GET", b"*"]
 _KEY_MARKERS: Final = {READS: b"%R~", WRITES: b"%W~", READS_AND_WRITES: b"~"}
 
 
@@ -234,6 +237,9 @@ class Permissions:
         """Return the selectors that allow a command. Safety: Only their keys and channels count for it."""
         return [selector for selector in self.selectors if selector.allows_command(spec, args)]
 
+    def _may_read_settings(self) -> bool:
+        return len(self.selectors_for(resolve(_CONFIG_GET), _CONFIG_GET)) > 0
+
     def check(self, spec: CommandSpec, args: list[bytes]) -> Denial | None:
         """Return why a request is denied, or None if it is allowed. `spec` is `resolve(args)`.
 
@@ -242,6 +248,8 @@ class Permissions:
             return Denial(COMMAND, spec.name.lower().encode())
         if self.is_unrestricted or spec.no_auth:
             return None
+        if spec.name in CHANGES_CLUSTER or (spec.name == "CONFIG|ORIGINS" and not self._may_read_settings()):
+            return Denial(COMMAND, spec.name.lower().encode())
         allowing = self.selectors_for(spec, args)
         if not allowing:
             return Denial(COMMAND, spec.name.lower().encode())

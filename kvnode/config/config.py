@@ -21,7 +21,6 @@ import re
 import shlex
 import tomllib
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -39,6 +38,7 @@ from kvnode.config.members import (
     parse_members,
     split_members,
 )
+from kvnode.config.memory import auto_maxmemory
 from kvnode.config.parsing import KIB, MIB, REDIS_SETTING_HINTS, clean, decode_file, parse_number, paste_hints, units_of
 from kvnode.config.settings import (
     ACCESS_FILES,
@@ -100,11 +100,15 @@ def load(
     elif members and node_id not in sources.listed_ids:
         sources.faults.append(f"{source}: {node_id!r} is not a member of the cluster ({ids})")
     data = sources.data(node_id)
+    maxmemory, source = sources.given.get("maxmemory", ("", ""))
+    if clean(str(maxmemory)).lower() == "auto":
+        sources.given["maxmemory"] = 0 if sources.faults else auto_maxmemory(members, node_id), source
     values = {name: sources.value(name) for name in SETTINGS}
     name_as_given = sources.given.get("cluster_name", (None, ""))[0]
     config = Config(node_id, data, members, **values, cluster_name_as_given=name_as_given)  # type: ignore[arg-type]
     if not sources.faults:  # An invalid value could otherwise be reported twice.
-        sources.faults.extend(_contradictions(config))
+        sources.faults.extend(_wrong_gone_members(config))
+        sources.faults.extend(text for _, text in conflicts(config))
         sources.faults.extend(_incomplete_tls(config, sources))
         sources.faults.extend(_http_conflicts(config))
         sources.faults.extend(_sentinel_port_conflicts(config))
@@ -134,16 +138,12 @@ CHANGEABLE: Final = (
 """The settings that CONFIG SET may change. Code reads them on each use, or `apply_settings` passes them on."""
 
 
-def change(config: Config, values: Mapping[str, str]) -> None:
-    """Change settings in CHANGEABLE atomically. Raises ConfigError."""
-    sources = _Sources({}, {}, None)
-    sources.given = {name: (value, name) for name, value in values.items()}  # Errors name the setting, not its flag.
-    changed = {name: sources.value(name) for name in values}
-    if not sources.faults:
-        sources.faults.extend(_contradictions(replace(config, **changed)))
-    if sources.faults:
-        raise ConfigError(sources.faults)
-    config.update(**changed)
+def parse_value(name: str, value: object) -> Any:
+    """Parse the value of a setting that is not a path. Raises ValueError."""
+    key = SETTINGS[name]
+    if isinstance(key.default, int):
+        return parse_number(value, key.metadata["minimum"], key.metadata["maximum"], units_of(name))
+    return _TEXTS[name](clean(value) if isinstance(value, str) else value)
 
 
 def load_members(
@@ -328,9 +328,7 @@ class _Sources:
             return key.default
         value, source = self.given[name]
         try:
-            if isinstance(key.default, int):
-                return parse_number(value, key.metadata["minimum"], key.metadata["maximum"], units_of(name))
-            return _TEXTS[name](clean(value) if isinstance(value, str) else value)
+            return parse_value(name, value)
         except ValueError as error:
             self.faults.append(f"{source}: {error}")
             return key.default
@@ -450,18 +448,22 @@ def _http_conflicts(config: Config) -> Iterator[str]:
                 yield f"http ({config.http}) is the {kind} port of member {member.id}; HTTP needs a port of its own"
 
 
-def _contradictions(config: Config) -> Iterator[str]:
-    """Yield an error for each pair of settings whose values conflict."""
+def _wrong_gone_members(config: Config) -> Iterator[str]:
     if unknown := config.gone_ids - {peer.id for peer in config.peers}:
         yield f"gone_members: {min(unknown)!r} is not the id of another member"
     elif config.gone_ids and 2 * len(config.gone_ids) >= len(config.members):
         yield "gone_members: the remaining members are not a quorum; restore with a shorter member list instead"
+
+
+def conflicts(config: Config) -> Iterator[tuple[tuple[str, str], str]]:
+    """Yield each pair of settings whose values conflict, with the error."""
     for name, relation, other, reason in _BOUNDS:
         value, bound = getattr(config, name), getattr(config, other)
         if value < {"at least twice": 2 * bound, "above": bound + 1, "at least": bound}[relation]:
-            yield f"{name} ({value}) must be {relation} {other} ({bound}), {reason}"
+            yield (name, other), f"{name} ({value}) must be {relation} {other} ({bound}), {reason}"
+    name = "client_memory_bytes_max"
     for other, times in (("output_bytes_max", 2), ("request_bytes_max", 2), ("script_memory_bytes_max", 1)):
         value, bound = config.client_memory_limit, getattr(config, other)
         if value < times * bound:
             relation = "at least twice" if times == 2 else "at least"
-            yield f"client_memory_bytes_max ({value}) must be {relation} {other} ({bound}), so that one client fits"
+            yield (name, other), f"{name} ({value}) must be {relation} {other} ({bound}), so that one client fits"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import Field, dataclass, field, fields
 from pathlib import Path
 from typing import Any
@@ -38,6 +39,17 @@ def _setting(default: Any, summary: str, minimum: int | None = None, maximum: in
 
 
 @dataclass(frozen=True, slots=True)
+class Layers:
+    """What has changed a running node's settings (layers.py). Each mapping is keyed by the setting's name."""
+
+    own: Mapping[str, Any] = field(default_factory=dict)  # the node's own values that others have replaced
+    cluster: Mapping[str, str] = field(default_factory=dict)  # the committed values in the log
+    overrides: Mapping[str, Any] = field(default_factory=dict)  # from CONFIG SET
+    ignored: Mapping[str, str] = field(default_factory=dict)  # why the cluster's value or override is not in effect
+    has_read_log: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class Config:
     """The settings of one node. `load` validates them; the constructor does not.
 
@@ -47,6 +59,8 @@ class Config:
     id: str
     data: Path
     members: tuple[Member, ...]
+    layers: Layers = field(default_factory=Layers, compare=False, kw_only=True)
+    client_files_max: int = field(default=2**31, compare=False, kw_only=True)  # what the open file limit leaves
     encoding_thresholds: dict[str, int] = field(default_factory=dict, compare=False, kw_only=True)  # from CONFIG SET
     slowlog_threshold_us: int = field(default=SLOW_US, compare=False, kw_only=True)  # from CONFIG SET
     slowlog_len_max: int = field(default=128, compare=False, kw_only=True)  # from CONFIG SET
@@ -218,7 +232,7 @@ WORK_LIMITS = (
     "transaction_bytes_max",
     "transaction_time_max_ms",
 )
-"""The limits that a retry would meet again. CONFIG SET can raise them, and their errors use `reply.over_limit`."""
+"""The limits that a retry would meet again. They can be raised live, and their errors use `reply.over_limit`."""
 
 ACCESS_FILES = ("password_file", "acl_file", "tls_cert_file", "tls_key_file", "tls_ca_file")
 """The settings that name a file. A relative path in the config file is relative to that file's directory."""

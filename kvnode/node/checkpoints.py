@@ -131,7 +131,7 @@ class Checkpoints:
             return self._applier.evaluation.host.why_not_version(versions.CHECKPOINTS) or None
         if self._raft.leader is None:
             return "there is no leader"
-        if self._peers.links.versions.get(self._raft.leader, 0) < versions.CHECKPOINTS:
+        if self._peers.links.version_for(self._raft.leader) < versions.CHECKPOINTS:
             return "the leader runs an older release without checkpoints, or has cluster_version_max at 0"
         self._peers.send(self._raft.leader, CheckpointWanted(self._raft.term))
         return None

@@ -94,7 +94,8 @@ def _within_file_limit(config: Config, logger: Any) -> Config:
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     reserved = RESERVED_FILES + (HTTP_CONNECTIONS_MAX if config.http else 0)
-    if config.clients_max + config.handshakes_max + reserved <= files_max:
+    config = replace(config, client_files_max=files_max - reserved - config.handshakes_max)
+    if config.clients_max <= config.client_files_max:
         return config
     clients_max = max(1, min(config.clients_max, files_max - reserved))
     handshakes_max = min(config.handshakes_max, RESERVED_FILES // 4)

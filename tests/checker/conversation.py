@@ -209,7 +209,7 @@ class Conversation:
                 return len(command) > 1  # It names no member then. Leader changes belong to the fault schedule.
             if row.name == "CHANGES":
                 return Request(command).block_ms <= BLOCK_MS_MAX
-            if row.name in ("MONITOR", "CLIENT|PAUSE", "CLIENT|UNPAUSE", "CLIENT|TRACKING"):
+            if row.name in ("MONITOR", "CLIENT|PAUSE", "CLIENT|UNPAUSE", "CLIENT|TRACKING", "UPGRADE"):
                 return False
             if row.name in ("FUNCTION|DUMP", "FUNCTION|FLUSH", "FUNCTION|LIST", "FUNCTION|STATS"):
                 return False  # Other clients may have libraries.

@@ -43,6 +43,7 @@ REFUSED = {
     "CLUSTER": "disabled",
     "COMMAND|GETKEYS": "Invalid command",
     "COMMAND|GETKEYSANDFLAGS": "Invalid command",
+    **dict.fromkeys(("CONFIG|CLUSTERSET", "CONFIG|CLUSTERUNSET"), "not a cluster setting"),
     "CONFIG|SET": "CONFIG SET",
     "COPY": "the same",
     "DISCARD": "without MULTI",

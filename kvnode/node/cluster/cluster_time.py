@@ -126,7 +126,7 @@ class ClusterTime:
         started.readings[self._raft.id] = Reading(self._wall_offset_ms, self._wall_offset_ms)
         self._rounds = [*self._fresh_rounds(), started]
         for peer in self._peers.contacts.peers:
-            version = self._peers.links.versions.get(peer, 0)
+            version = self._peers.links.version_for(peer)
             if version >= versions.CLOCK_READINGS:
                 self._peers.send(peer, ClockReading(int(turn.wall_ms)))
             # Without the peer's own connection, its version may date from before a rollback.

@@ -5,7 +5,10 @@ is also implied by any entry that needs it, so a command does not have to wait f
 
 From version 3 on, the leader also logs a cluster identity (node/peers/compatibility.py) if there is none.
 
-Safety: the version rises only while every member is connected and advertises it. A member that is down may have been
+`cluster_version_max` holds the version, either as a cluster setting or as any one member's own. UPGRADE overrides both,
+so ending a hold needs no restart.
+
+Safety: the version rises only while every member is connected and supports it. A member that is down may have been
 stopped for a rollback, whatever it advertised before.
 """
 
@@ -41,6 +44,10 @@ class ClusterVersion:
         self._peers = peers
         self._raft = node.raft
         self._keyspace = node.keyspace
+        self._applier = node.applier
+        self._settings = node.settings
+        self._is_wanted = False  # whether UPGRADE has run since the last `maybe_log`
+        self._upgraded_term = 0  # the last term in which UPGRADE has logged an entry
         self._reported = self._keyspace.version
         self._target = 0  # the version that all members have advertised since `_target_since_ms`
         self._target_since_ms = node.turn.now_ms
@@ -50,15 +57,44 @@ class ClusterVersion:
         if self._reported > self._config.cluster_version_max:
             self._turn.log_event("warning", log_events.VERSION_MAX_IGNORED, version=self._reported)
 
-    def _advertised(self) -> dict[str, int]:
-        """Return the version that each member allows now. A disconnected or silent member allows none."""
+    def _supported(self) -> dict[str, int]:
+        """Return the highest version of each member's release, or 0 if the member is disconnected or silent."""
         links = self._peers.links
         silent_before_ms = self._turn.now_ms - self._config.election_timeout_max_ms
-        advertised = {self._config.id: self._config.cluster_version_max}
+        supported = {self._config.id: versions.SUPPORTED}
         for peer in self._raft.peers:
             is_connected = (peer, CONTROL) in links.accepted and links.heard_ms(peer) >= silent_before_ms
-            advertised[peer] = links.versions.get(peer, 0) if is_connected else 0
-        return advertised
+            supported[peer] = links.accepted[peer, CONTROL].info.supported if is_connected else 0
+        return supported
+
+    def _advertised(self) -> dict[str, int]:
+        """Return the version that each member allows now. A hold that UPGRADE has passed does not block later rises."""
+        holds = {**self._peers.links.versions, self._config.id: self._config.cluster_version_max}
+        passed_below = self._keyspace.version if self._keyspace.version >= versions.CLUSTER_CONFIG else 0
+        return {
+            member: supported if holds.get(member, 0) < passed_below else min(supported, holds.get(member, 0))
+            for member, supported in self._supported().items()
+        }
+
+    def _lacking(self) -> list[str]:
+        return [member for member, supported in self._supported().items() if supported < versions.SUPPORTED]
+
+    def _knows_hold(self) -> bool:
+        """Safety: A hold that is logged but not in effect yet must not be acknowledged and then passed."""
+        leader = self._raft.leading
+        is_current = leader is not None and self._applier.led_term != 0 and self._applier.applied_seq >= leader.noop_seq
+        return is_current and self._settings.values == self._keyspace.settings
+
+    def raise_soon(self) -> str:
+        """Have the next `maybe_log` propose this release's version. Return why it cannot, or ""."""
+        if self._keyspace.version >= versions.SUPPORTED:
+            return ""
+        if self._raft.leading is None:
+            return f"{self._config.id} is not the leader"
+        if lacking := self._lacking():
+            return f"{', '.join(lacking)} may be down or run an older release"
+        self._is_wanted = True
+        return ""
 
     def why_not_version(self, needed: int) -> str:
         """Return why entries that need a version cannot be logged yet, or "" if they can.
@@ -68,7 +104,7 @@ class ClusterVersion:
             return ""
         text, held = f"this needs cluster version {needed}", self._config.cluster_version_max
         if held < needed:
-            return f"{text}, but cluster_version_max holds it at {held} on {self._config.id}"
+            return f"{text}, but cluster_version_max holds it at {held} on {self._config.id} (see `kvnode upgrade`)"
         if names := ", ".join(member for member, version in self._advertised().items() if version < needed):
             return f"{text}, but {names} may be down or limited to an older version"
         if needed == versions.HASHES_AND_EXPIRY:
@@ -107,9 +143,13 @@ class ClusterVersion:
             propose(self._identity_entry())
         if version >= versions.SUPPORTED:
             return
+        is_wanted, self._is_wanted = self._is_wanted, False
+        if is_wanted and can_propose and not self._lacking() and self._upgraded_term != self._raft.term:
+            self._upgraded_term = self._raft.term
+            propose(_entry(versions.SUPPORTED))
         target = min(self._advertised().values()) if can_propose else 0
         if target != self._target:
             self._target, self._target_since_ms = target, now_ms
-        elif target > version and now_ms >= self._target_since_ms + RAISE_DELAY_MS:
+        elif target > version and now_ms >= self._target_since_ms + RAISE_DELAY_MS and self._knows_hold():
             self._target_since_ms = now_ms
             propose(_entry(target))

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from itertools import chain
 from typing import Final
 
+from kvnode import log_events
 from kvnode.access.users import DEFAULT
+from kvnode.config import layers
 from kvnode.config.config import Config
+from kvnode.node.cluster.cluster_version import ClusterVersion
 from kvnode.node.commands.leader_transfer import LeaderTransfer
 from kvnode.node.commands.member_requests import MemberRequests
 from kvnode.node.commands.saves import Saves
@@ -28,6 +31,7 @@ from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import NO_LEADER, Sessions
 from kvnode.node.tracking.tracking import Tracking
 from kvnode.reply import CommandError
+from kvnode.store.setting_names import CONFIG, config_in
 
 WORDS_MAX: Final = 256
 """Maximum arguments of a session command. It exceeds the number of commands or settings that a client could ask for."""
@@ -103,7 +107,7 @@ class Host(ABC):
     def close_when_answered(self, session: Session) -> None: ...
 
     def apply_settings(self) -> None:
-        """Put the settings that CONFIG SET can change into effect."""
+        """Pass changed settings on to the parts that keep a copy."""
         config = self.context().config
         for session in self.clients().values():
             session.input.requests.set_limits(config.request_bytes_max, config.arguments_max)
@@ -143,6 +147,7 @@ class NodeHost(Host):
         sessions: Sessions,
         slow_log: SlowLog,
         status: NodeStatus,
+        version: ClusterVersion,
         transfer: LeaderTransfer,
         member_requests: MemberRequests,
         waiters: Waiters,
@@ -159,6 +164,7 @@ class NodeHost(Host):
         self.store = node.evaluation
         self.slow_log = slow_log
         self.status = status
+        self.version = version
         self.saves = Saves(node, sessions, status.checkpoints)
         self.transfer = transfer
         self.member_requests = member_requests
@@ -227,9 +233,29 @@ class NodeHost(Host):
         super().apply_users(session)
         self.readers.recheck(session)
 
+    def on_settings_committed(self, names: Iterable[bytes]) -> None:
+        if logged := [name.removeprefix(CONFIG).decode(errors="replace") for name in names if name.startswith(CONFIG)]:
+            self.use_cluster_settings(logged)
+
+    def use_cluster_settings(self, logged: list[str]) -> None:
+        """Put the committed values into effect. `logged` has the names in the record that has just committed."""
+        config, turn, values = self.node.config, self.node.turn, config_in(self.node.settings.values)
+        reported = config.layers.ignored
+        layers.follow_cluster(config, values, logged)
+        self.apply_settings()
+        for name in logged:
+            turn.log_event("info", log_events.SETTING_CHANGED, setting=name, value=values.get(name, "(unset)"))
+        for name, reason in sorted(config.layers.ignored.items() - reported.items()):
+            turn.log_event("warning", log_events.SETTING_IGNORED, setting=name, reason=reason)
+
     def apply_settings(self) -> None:
         super().apply_settings()
         config, limits = self.node.config, self.store.limits
+        for session in self.clients().values():
+            session.output.closes_when_unavailable = config.close_when_unavailable != 0
+        limits.key_bytes_max = config.key_bytes_max
+        limits.value_bytes_max = config.value_bytes_max
+        limits.pattern_bytes_max = config.pattern_bytes_max
         limits.reply_bytes_max = config.output_bytes_max
         limits.transaction_bytes_max = config.transaction_bytes_max
         limits.transaction_time_max_ms = config.transaction_time_max_ms

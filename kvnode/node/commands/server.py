@@ -7,7 +7,8 @@ from itertools import chain
 from typing import Final
 
 from kvnode import versions
-from kvnode.config.config import CHANGEABLE, ConfigError, change
+from kvnode.config.config import CHANGEABLE, ConfigError
+from kvnode.config.layers import CLUSTER_SETTINGS, override
 from kvnode.config.members import parse_new_addresses
 from kvnode.config.settings import ACCESS_SETTINGS
 from kvnode.node.commands import log_settings, sentinel, thresholds
@@ -116,6 +117,7 @@ def config_set(host: Host, session: Session, args: Command) -> Reply:
             wanted[setting] = value.decode(errors="replace") if is_long else printable(value)
         elif value != settings[key.encode()]:
             hint = "; change the node's config file, which it reloads" if key in ACCESS_SETTINGS else ""
+            hint = "; use `kvnode config set`" if key in CLUSTER_SETTINGS else hint
             reason = f"can't set immutable config{hint}"
             raise CommandError(f"ERR CONFIG SET failed (possibly related to argument '{key}') - {reason}")
     try:
@@ -124,7 +126,9 @@ def config_set(host: Host, session: Session, args: Command) -> Reply:
             members = parse_new_addresses(wanted.pop("cluster"), members, config.me)
             if reason := host.why_addresses_are_fixed():
                 raise ConfigError([reason])
-        change(config, wanted)
+        if "log_level" in new_fields:
+            wanted["log_level"] = str(new_fields.pop("log_level"))
+        override(config, wanted)
     except ConfigError as error:
         raise CommandError(f"ERR CONFIG SET failed - {'; '.join(error.faults)}") from None
     config.update(members=members, **new_fields)

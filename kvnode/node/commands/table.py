@@ -9,6 +9,7 @@ from kvnode.node.commands import (
     acl,
     changes,
     clients,
+    cluster_config,
     command_docs,
     connection,
     diagnostics,
@@ -42,6 +43,7 @@ def _transaction(syntax: str, summary: str, flags: str) -> CommandSpec:
 register(
     *declared_in("connection", connection, clients, discovery, tracking),
     *declared_in("server", acl, user_changes, server, diagnostics, command_docs, failover, members),
+    *declared_in("server", cluster_config),
     *declared_in("generic", changes),
     *declared_in("scripting", scripts),
     *declared_in("pubsub", pubsub),
@@ -49,7 +51,7 @@ register(
     # The remaining commands have no handler of their own.
     _container("ACL", "server", "Inspect and change the users", "@none"),
     _container("CLIENT", "connection", "Inspect and manage this node's client connections"),
-    _container("CONFIG", "server", "Read or change this node's settings", "retryable @none"),
+    _container("CONFIG", "server", "Read or change settings", "retryable @none"),
     _container("DEBUG", "server", "Inspect this node for testing and debugging", "retryable @admin @dangerous"),
     _container("FUNCTION", "scripting", "Manage libraries of Lua functions", version=versions.FUNCTIONS),
     _container("LATENCY", "server", "Inspect slow commands and slow fsyncs on this node", "@none"),

@@ -47,6 +47,7 @@ from typing import Any, Final
 
 from kvnode import log_events, versions
 from kvnode.config.config import Config
+from kvnode.config.layers import own_value
 from kvnode.config.members import BACKUP_URI, MEMBER_URI, ConfigError, Member, is_generated_name, parse_member
 from kvnode.membership import Membership
 from kvnode.net.frames import LARGE_FRAME_BYTES, FrameError, Frames, frame, unpack
@@ -185,7 +186,7 @@ class Links:
         self._told = [self._members, name] if told <= HANDSHAKE_CONFIG_BYTES_MAX else [None, None]
         self.versions: dict[str, int] = {}
         """The highest cluster version that each member allowed in its last handshake."""
-        self._version = config.cluster_version_max
+        self._version = own_value(config, "cluster_version_max")  # The leader knows the cluster's value.
         self._differences: dict[tuple[str, str], tuple[str, float]] = {}  # (host, id) -> (logged mismatch, when)
         self._node_id = config.id
         self._frame_bytes_max = config.record_bytes_max + wire.ENVELOPE_BYTES_MAX
@@ -213,6 +214,10 @@ class Links:
     def heard_ms(self, peer: str) -> float:
         """Return when data last arrived on a connection that the peer dialed."""
         return max((link.heard_ms for (member, _), link in self.accepted.items() if member == peer), default=-inf)
+
+    def version_for(self, peer: str) -> int:
+        """Return the version whose messages a member accepts. UPGRADE can exceed what its handshake has allowed."""
+        return max(self.versions.get(peer, 0), self.compatibility.cluster_version())
 
     def differs(self, peer: str) -> bool:
         """Whether the peer has refused this node because their cluster ids differ."""

@@ -97,7 +97,7 @@ class ClusterCounts:
         """Send the changed counts, or all counts over a new link."""
         links, local, unsent = self._peers.links, self._by_member[self._id], self._unsent.setdefault(peer, {})
         link = links.dialed.get((peer, DATA))
-        if link is not None and links.versions.get(peer, 0) >= versions.MESSAGES:
+        if link is not None and links.version_for(peer) >= versions.MESSAGES:
             names = list(unsent if self._informed.get(peer) == link.id else local)
             self._informed[peer] = link.id
             for start in range(0, len(names), ROWS_PER_MESSAGE):

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
+from kvnode.config.layers import why_not_logged
 from kvnode.log.record import Record
 from kvnode.node.cluster.cluster import Cluster
 from kvnode.node.cluster.cluster_users import ClusterUsers
@@ -88,6 +90,7 @@ class Services:
             sessions,
             slow_log,
             status,
+            cluster.version,
             self.transfer,
             self.member_requests,
             self.waiters,
@@ -108,6 +111,7 @@ class Services:
         limits = node.config.script_time_max_ms, node.config.script_memory_bytes_max
         evaluation_host = EvaluationHost(
             why_not_version=cluster.version.why_not_version,
+            why_not_settings=partial(why_not_logged, node.config),
             admit_events=node.disk.admit_events,
             check_script_call=sessions.check_script_call,
             count_subscribers=self.counts.receivers,
@@ -116,7 +120,7 @@ class Services:
             scripts=Scripts(*limits, process.clock, process.stopwatch, pulse, NodeScriptHost(host)),
         )
         node.applier.end_replay(evaluation_host, self._on_appended, self._on_applied)
-        host.apply_settings()
+        host.use_cluster_settings([])
 
     def message_handlers(self) -> dict[type, Callable[..., object]]:
         return {
@@ -196,8 +200,11 @@ class Services:
         if self.tracking.is_active:
             self.tracking.on_applied(record)
         # Safety: This comes last, because it moves the cursors of blocked readers past the record.
-        if self._node.settings.may_change and self.users.load(self._node.settings.apply(record)):
-            self.on_users_changed()
+        if self._node.settings.may_change:
+            names = self._node.settings.apply(record)
+            self.host.on_settings_committed(names)
+            if self.users.load(names):
+                self.on_users_changed()
 
     def on_users_changed(self) -> None:
         for session in list(self._sessions.clients.values()):

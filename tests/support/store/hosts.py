@@ -18,6 +18,7 @@ def new_evaluation(keyspace):
     """Return an evaluation whose host allows everything, and whose time stands still."""
     host = EvaluationHost(
         why_not_version=lambda version: "",
+        why_not_settings=lambda before, after: "",
         admit_events=lambda size: True,
         check_script_call=lambda spec, command: None,
         count_subscribers=lambda channel, is_shard: 0,

@@ -75,7 +75,7 @@ class Reporter:
         if link is None:
             return False
         version = min(link.info.supported, links.versions.get(peer, 0), self._status.config.cluster_version_max)
-        return version >= versions.STATUS_REPORTS
+        return max(version, links.compatibility.cluster_version()) >= versions.STATUS_REPORTS
 
     def ask(self, peer: str, query: StatusQuery) -> None:
         if self.can_exchange(peer):

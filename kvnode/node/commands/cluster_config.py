@@ -1,0 +1,131 @@
+"""The commands behind `kvnode config` and `kvnode upgrade`.
+
+As with users (user_changes.py), the client's node replaces a change with an internal command for the leader. Each node
+puts it into effect when it has committed (`NodeHost.use_cluster_settings`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from kvnode import versions
+from kvnode.config import layers
+from kvnode.config.members import ConfigError
+from kvnode.node.commands.host import WORDS_MAX, Host, NodeHost
+from kvnode.node.monitoring import info
+from kvnode.node.sessions.session import Session
+from kvnode.reply import OK, CommandError, Reply
+from kvnode.store.evaluation import Evaluation
+from kvnode.store.execution.arguments import printable
+from kvnode.store.execution.spec import Command, command
+from kvnode.store.setting_names import config_entry, config_in
+
+SET: Final = b"\0CLUSTERSET"
+UNSET: Final = b"\0CLUSTERUNSET"
+CHANGE_BYTES_MAX: Final = 16 * 1024
+
+
+# At the client's node
+
+
+@command("CONFIG|ORIGINS", "session", "List this node's cluster settings, each with its value, source and conflict")
+def config_origins(host: NodeHost, session: Session, args: Command) -> Reply:
+    config = host.node.config
+    values, ignored = info.settings(config), config.layers.ignored
+    return [
+        [name, values[name.encode()], layers.source_of(config, name), ignored.get(name, "")]
+        for name in sorted(layers.CLUSTER_SETTINGS)
+    ]
+
+
+@command("UPGRADE", "session no_multi", "Make this leader raise the cluster version now, despite cluster_version_max")
+def upgrade(host: NodeHost, session: Session, args: Command) -> Reply:
+    if reason := host.version.raise_soon():
+        raise CommandError(f"TRYAGAIN {reason}")
+    return OK
+
+
+def _internal(name: bytes, args: Command) -> Command:
+    if len(args) > WORDS_MAX or sum(map(len, args)) > CHANGE_BYTES_MAX:
+        raise CommandError(f"ERR the change is too long (the limit is {WORDS_MAX} words and {CHANGE_BYTES_MAX} bytes)")
+    return [name, *args[2:]]
+
+
+@command(
+    "CONFIG|CLUSTERSET parameter value [parameter value ...]",
+    "session sets_mode replaced",
+    "Change settings of the whole cluster for good",
+)
+def config_clusterset(host: Host, args: Command) -> Command:
+    return _internal(SET, args)
+
+
+@command(
+    "CONFIG|CLUSTERUNSET parameter [parameter ...]",
+    "session sets_mode replaced",
+    "Return settings to each node's own value",
+)
+def config_clusterunset(host: Host, args: Command) -> Command:
+    return _internal(UNSET, args)
+
+
+# At the leader. Safety: A value can be undone on a full disk (`frees`), and during CLIENT PAUSE (`@admin`).
+
+
+@command(
+    "CONFIG|CLUSTERSET parameter value [parameter value ...]",
+    "write frees @admin @dangerous",
+    "Log cluster settings",
+    internal_name=SET,
+    version=versions.CLUSTER_CONFIG,
+)
+def _set(store: Evaluation, args: Command) -> Reply:
+    if len(args) % 2 == 0:
+        raise CommandError("ERR wrong number of arguments for 'config|clusterset' command")
+    texts: dict[str, str] = {}
+    for name, value in zip(map(_name, args[1::2]), args[2::2], strict=True):
+        if name in texts:
+            raise CommandError(f"ERR {name} is given twice")
+        try:
+            texts[name] = value.decode()
+        except UnicodeDecodeError:
+            raise CommandError(f"ERR {name}: the value is not UTF-8") from None
+    try:
+        values = layers.parse_values(texts)
+    except ConfigError as error:
+        raise CommandError(f"ERR {'; '.join(error.faults)}") from None
+    return _log(store, {name: str(value) for name, value in values.items()})
+
+
+@command(
+    "CONFIG|CLUSTERUNSET parameter [parameter ...]",
+    "write frees @admin @dangerous",
+    "Delete cluster settings",
+    internal_name=UNSET,
+    version=versions.CLUSTER_CONFIG,
+)
+def _unset(store: Evaluation, args: Command) -> Reply:
+    """After a rollback, the log may have a setting that only the later release knows."""
+    logged = {name.encode(): name for name in config_in(store.keyspace.settings)}
+    return _log(store, {logged.get(word) or _name(word): None for word in args[1:]})
+
+
+def _name(word: bytes) -> str:
+    try:
+        return layers.parse_name(printable(word))
+    except ValueError as error:
+        raise CommandError(f"ERR {error}") from None
+
+
+def _log(store: Evaluation, changes: Mapping[str, str | None]) -> Reply:
+    """An unchanged value is logged too, because its entry ends the overrides of CONFIG SET."""
+    store.require_version(versions.CLUSTER_CONFIG)
+    store.setting(b"")  # A refusal that depends on uncommitted settings must wait for their commit.
+    before = config_in(store.keyspace.settings)
+    after = {name: value for name, value in {**before, **changes}.items() if value is not None}
+    if reason := store.host.why_not_settings(before, after):
+        raise CommandError(f"ERR {reason}")
+    for name, value in changes.items():
+        store.apply(config_entry(name, value))
+    return OK
