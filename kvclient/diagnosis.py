@@ -7,6 +7,8 @@ from collections.abc import Sequence
 from kvclient.redelivery import ADVICE, DEFAULTS, named
 from kvclient.requests import Fields
 
+EQUALIZE = "Set one value with `kvnode config set`."
+
 
 def common_warnings(members: Sequence[Fields], main: Fields) -> list[str]:
     """`members` has INFO raft of each member that answered. `main` is the leader, if there is one."""
@@ -24,7 +26,7 @@ def _differing_limits(members: Sequence[Fields]) -> list[str]:
     if len(set(limits.values())) <= 1:
         return []
     each = ", ".join(f"{node} {size(limit) if limit else 'none'}" for node, limit in limits.items())
-    return [f"maxmemory differs between members, and only the leader's applies: {each}."]
+    return [f"maxmemory differs between members, and only the leader's applies: {each}. {EQUALIZE}"]
 
 
 def queue_warnings(members: Sequence[Fields]) -> list[str]:
@@ -34,7 +36,9 @@ def queue_warnings(members: Sequence[Fields]) -> list[str]:
         patterns = {fields["node"]: str(fields[setting]) for fields in members if setting in fields}
         if len(set(patterns.values())) > 1:
             each = ", ".join(f"{node} '{text}'" for node, text in patterns.items())
-            lines.append(f"{setting} differs between members, and each applies its own to its clients: {each}.")
+            lines.append(
+                f"{setting} differs between members, and each applies its own to its clients: {each}. {EQUALIZE}"
+            )
     if keys := sorted({key for fields in members for key in str(fields.get("unprotected_queues", "")).split()}):
         lines.append(f"A node's crash can lose an element that a client pops from {named(keys)}. {ADVICE}.")
     return lines

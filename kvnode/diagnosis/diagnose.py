@@ -9,6 +9,7 @@ from kvnode.diagnosis import Fields
 from kvnode.diagnosis.members import member_warnings
 from kvnode.diagnosis.memory import memory_warnings
 from kvnode.diagnosis.security import security_warnings
+from kvnode.diagnosis.settings import settings_warnings, upgrade_warnings
 from kvnode.diagnosis.users import UsersByMember, user_warnings
 
 
@@ -21,6 +22,8 @@ def diagnose(members: Sequence[Fields], leader: str | None, users: UsersByMember
         *member_warnings(members),
         *security_warnings(members, now_s),
         *user_warnings(members, users),
+        *settings_warnings(alive),
+        *upgrade_warnings(alive),
         *common_warnings(alive, main_member(alive, leader)),
         *memory_warnings(main_member(alive, leader)),
     ]

@@ -170,6 +170,8 @@ def test_the_summary_shows_disk_space_restorable_time_clock_skew_and_versions():
         member("C", "follower"),
     ]
     assert summary(statuses, "B", diagnose(statuses, "B", {}, 0)).splitlines()[1:] == [
+        "The cluster version is held at 1 for an upgrade. Run `kvnode upgrade finish` once all members are upgraded "
+        "and you need no rollback.",
         "A needs 2.0 MiB more disk space.",
         "Earliest restorable time at B: 2026-12-25T09:58:00.005Z (seq 7).",
         "Clock skew: A -2,500 ms, B +1 ms.",

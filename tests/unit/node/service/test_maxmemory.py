@@ -168,7 +168,8 @@ def test_status_shows_the_usage_and_limits_that_differ():
     usage = "Data: 25.0 MiB of 100.0 MiB maxmemory (25%)."
     assert details([leader, leader | {"node": "B"}], leader) == [usage]
     assert details([leader, {"node": "B"}], leader) == [
-        "maxmemory differs between members, and only the leader's applies: A 100.0 MiB, B none.",
+        "maxmemory differs between members, and only the leader's applies: A 100.0 MiB, B none. "
+        "Set one value with `kvnode config set`.",
         usage,
     ]
 
