@@ -2,5 +2,9 @@
 
 from typing import Any
 
+from kvclient.requests import parse_info
+
+__all__ = ["Fields", "parse_info"]
+
 Fields = dict[str, Any]
 """A member's `id`, `address`, `alive` and INFO fields."""

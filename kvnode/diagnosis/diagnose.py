@@ -17,6 +17,7 @@ def diagnose(members: Sequence[Fields], leader: str | None, users: UsersByMember
     """Each member has an `id`, an `address` and `alive`, and the fields of `INFO raft security` if it answered.
 
     An older release lacks some fields. A warning says what is wrong and what to do, with commands in backticks."""
+    members = [member | {"id": str(member["id"])} for member in members]  # INFO turns the id 1 into a number.
     alive = [member for member in members if member["alive"]]
     return [
         *member_warnings(members),
@@ -31,4 +32,4 @@ def diagnose(members: Sequence[Fields], leader: str | None, users: UsersByMember
 
 def main_member(alive: Sequence[Fields], leader: str | None) -> Fields:
     """Return the leader's fields, or else those of the member with the longest log."""
-    return max(alive, key=lambda member: (member["id"] == leader, int(member["last_seq"])), default={})
+    return max(alive, key=lambda member: (str(member["id"]) == str(leader), int(member["last_seq"])), default={})

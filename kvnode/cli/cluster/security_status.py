@@ -41,4 +41,4 @@ def ask_users(connector: Connector, statuses: Sequence[Fields], timeout: float) 
         return local_users(lines, origins)
 
     with ThreadPoolExecutor(len(members)) as pool:
-        return dict(zip((member["id"] for member in members), pool.map(ask, members), strict=True))
+        return dict(zip((str(member["id"]) for member in members), pool.map(ask, members), strict=True))

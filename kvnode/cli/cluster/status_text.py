@@ -24,6 +24,8 @@ def table(statuses: Sequence[Status], leader: str | None) -> str:
         if member["alive"]:
             role, numbers = member["role"], [member[name] for name in COLUMNS]
             numbers.append("-" if member["lag"] is None else member["lag"])
+        elif "seen_by" in member:
+            role, numbers = "leader" if member["id"] == leader else "not asked", [""] * (len(COLUMNS) + 1)
         else:
             role = "no access" if "denied" in member else "-" if "node" in member or is_foreign(member) else "no answer"
             numbers = [""] * (len(COLUMNS) + 1)
@@ -37,7 +39,7 @@ def table(statuses: Sequence[Status], leader: str | None) -> str:
         for row in rows
     ]
     for place, member in enumerate(statuses, 1):
-        is_well = member["alive"] and not member.get("state")
+        is_well = _is_up(member) and not member.get("state")
         lines[place] = styled(
             lines[place], fg=None if is_well and member["id"] != leader else "green" if is_well else "red"
         )
@@ -68,7 +70,16 @@ def summary(statuses: Sequence[Status], leader: str | None, warnings: Sequence[s
     silent = [member["id"] for member in statuses if "node" not in member and "denied" not in member]
     if not alive:
         lines.append(f"Start {', '.join(silent)}." if silent else "The nodes will join after loading their logs.")
-    return "\n".join([*lines, *warnings, *figures(alive, main_member(alive, leader))])
+    return "\n".join([*lines, *warnings, *figures(alive, main_member(alive, leader)), *_relayed(alive)])
+
+
+def _is_up(member: Status) -> bool:
+    return bool(member["alive"] or "seen_by" in member)
+
+
+def _relayed(alive: Sequence[Status]) -> list[str]:
+    routes = {str(member["id"]): str(member["via"]) for member in alive if "via" in member}
+    return [f"{', '.join(routes)} answered through {', '.join(sorted(set(routes.values())))}."] if routes else []
 
 
 def _count_up(statuses: Sequence[Status]) -> str:
@@ -80,7 +91,7 @@ def _count_up(statuses: Sequence[Status]) -> str:
         if not (view and view.voters) or member["id"] in (*view.voters, "?") or is_foreign(member)
     ] or statuses
     noun = "member" if len(voters) == len(statuses) else "voter"
-    return f"{sum(member['alive'] for member in voters)} of {len(voters)} {noun}{'s' if len(voters) != 1 else ''} up"
+    return f"{sum(map(_is_up, voters))} of {len(voters)} {noun}{'s' if len(voters) != 1 else ''} up"
 
 
 def _why_unknown(statuses: Sequence[Status]) -> str:
