@@ -11,6 +11,7 @@ from math import inf
 from typing import Final
 
 from kvnode import log_events, versions
+from kvnode.config import layers
 from kvnode.config.members import Member
 from kvnode.latencies import Latencies
 from kvnode.log.identity import EMPTY_ORIGIN
@@ -49,7 +50,7 @@ LIMIT_WARNING_INTERVAL_MS: Final = 60_000.0
 """The minimum time between two warnings about the same limit."""
 VERSION_0: Final = (
     "cluster version 0 has no checkpoints, so the log keeps growing; start all members, upgrade those that run release "
-    "0.1.0, and remove cluster_version_max where it is 0"
+    "0.1.0, and run `kvnode upgrade finish`"
 )
 
 
@@ -203,6 +204,7 @@ class NodeStatus:
         yield "kvnode_version", RELEASE
         yield "cluster_version", self._applier.keyspace.version
         yield "cluster_version_max", self.config.cluster_version_max
+        yield from layers.info_fields(self.config)
         yield "cluster_version_supported", versions.SUPPORTED
         yield "cluster_identity", self._peers.links.compatibility.identity
         yield "origin", self._peers.links.compatibility.origin
@@ -501,7 +503,10 @@ class NodeStatus:
         if disk.uncommitted_ms > raft.options.election_timeout_ms:
             return f"nothing has been committed for {disk.uncommitted_ms / 1000:.1f} s: check the nodes for slow disks"
         if self._applier.evaluation.memory_limit.is_exceeded_by((data or self._applier.keyspace).memory):
-            return f"the data exceeds maxmemory on the leader {raft.id}: delete keys or raise the limit"
+            return (
+                f"the data exceeds maxmemory on the leader {raft.id}: delete keys or raise the limit with "
+                "`kvnode config set`"
+            )
         if left_ms := self._sessions.client_pause.left_ms():
             return f"CLIENT PAUSE delays writes for another {left_ms / 1000:.1f} s: wait, or send CLIENT UNPAUSE"
         return ""
