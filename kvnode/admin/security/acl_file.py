@@ -1,4 +1,4 @@
-"""Reads an ACL file, and changes one user's line in it.
+"""Reads an ACL file, and changes the lines of single users in it.
 
 Safety: The file is replaced atomically, and only by text that a node would load. An edit holds a lock on the directory,
 because each edit replaces the file itself.
@@ -13,12 +13,13 @@ import stat
 import tempfile
 import time
 from codecs import BOM_UTF8
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import kvnode.node.commands.table  # noqa: F401 - Rules may name the session commands, which this registers.
-from kvnode.access.rules import FILE_BYTES_MAX, AclError, as_utf8, parse_users, words_of
+from kvnode.access.rules import FILE_BYTES_MAX, AclError, as_utf8, describe, parse_users, words_of
+from kvnode.access.users import User
 from kvnode.admin.errors import Failure, Refusal
 
 LOCK_TIMEOUT_S = 10.0
@@ -40,14 +41,22 @@ class AclFile:
         except AclError as error:
             raise Refusal(f"cannot use the ACL file {path}: {error}") from None
 
+    def __str__(self) -> str:
+        return str(self.path)
+
     @property
     def is_new(self) -> bool:
         """Whether the file did not exist before this edit."""
         return self._original is None
 
-    def write(self, name: bytes, line: bytes | None) -> None:
-        """Add or replace the user's line, or remove it if `line` is None. Call this inside `editing`."""
-        data = self._changed(name, line)
+    def write(self, name: bytes, new: User | None) -> None:
+        """Add or replace the user's line, or remove it if `new` is None. Call this inside `editing`."""
+        self._save(self._changed({name: None if new is None else describe(new)}))
+
+    def remove(self, names: Iterable[bytes]) -> None:
+        self._save(self._changed(dict.fromkeys(names)))
+
+    def _save(self, data: bytes) -> None:
         try:
             users = parse_users(data)
         except AclError as error:
@@ -68,17 +77,18 @@ class AclFile:
         except OSError as error:
             raise Failure(f"cannot roll back the change to the ACL file {self.path}: {error.strerror}") from None
 
-    def _changed(self, name: bytes, line: bytes | None) -> bytes:
+    def _changed(self, changes: Mapping[bytes, bytes | None]) -> bytes:
         data = self._data or b""
         mark = BOM_UTF8 if data.startswith(BOM_UTF8) else b""
         data = as_utf8(data)
         lines = data.splitlines(keepends=True)
-        if name in self.users:
-            index = next(index for index, each in enumerate(lines) if words_of(each)[1:2] == [name])
-            old = lines[index]
-            indent, ending = old[: len(old) - len(old.lstrip())], old[len(old.rstrip(b"\r\n")) :]
-            lines[index] = b"" if line is None else indent + line + ending
-        elif line is not None:
+        added = dict(changes)
+        for index, old in enumerate(lines):
+            if (words := words_of(old)) and words[1] in added:
+                line = added.pop(words[1])
+                indent, ending = old[: len(old) - len(old.lstrip())], old[len(old.rstrip(b"\r\n")) :]
+                lines[index] = b"" if line is None else indent + line + ending
+        for line in filter(None, added.values()):
             newline = found[0] if (found := re.search(rb"\r\n?|\n", data)) else b"\n"
             if lines and not lines[-1].endswith((b"\r", b"\n")):
                 lines.append(newline)

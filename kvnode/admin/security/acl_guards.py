@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from kvnode.access.users import DEFAULT, OPEN, User, hash_password
 from kvnode.admin.errors import Refusal
 from kvnode.admin.security.acl_file import AclFile
+from kvnode.admin.security.cluster_acl import ClusterAcl
 from kvnode.admin.security.secret_files import write_files
 from kvnode.config.parsing import PASSWORD_BYTES_MAX, decode_file, parse_password
 from kvnode.store.command_table import resolve
 
+Acl = AclFile | ClusterAcl
 ADMIN_REQUESTS = {
     "BGSAVE": [b"BGSAVE"],
     "CONFIG SET": [b"CONFIG", b"SET", b"name", b"value"],
@@ -27,17 +31,21 @@ class PasswordFile:
 
     Raises Refusal if the file has anything but a password of this user, or if saving would erase a valid password."""
 
-    def __init__(self, name: str, acl: AclFile, new: User) -> None:
+    def __init__(self, name: str, acl: Acl, new: User) -> None:
         if name.strip() in ("", "-"):
             raise Refusal("--save-password needs the name of a file; without the option, the password is printed")
         self._path, self._previous = Path(name), Path(f"{name}.previous")
-        if os.path.realpath(acl.path) in map(os.path.realpath, (self._path, self._previous)):
-            raise Refusal(f"{acl.path} is the ACL file; save the password under another name")
+        written = map(os.path.realpath, (self._path, self._previous))
+        if isinstance(acl, AclFile) and os.path.realpath(acl.path) in written:
+            raise Refusal(f"{acl} is the ACL file; save the password under another name")
         user = acl.users.get(new.name)
         self._old = _read(self._path)
-        if self._old and not _is_password_of(user, self._old):  # Safety: It may be the only copy of another password.
+        # An interrupted --replace has already revoked the password in the file.
+        is_resumed = _is_password_of(user, _read(_pending_path(name)) or b"")
+        # Safety: It may be the only copy of another password.
+        if self._old and not (is_resumed or _is_password_of(user, self._old)):
             raise Refusal(
-                f"{name} exists and does not hold a password of this user in {acl.path}, so nothing was changed. "
+                f"{name} exists and does not hold a password of this user in {acl}, so nothing was changed. "
                 "Choose another name, or delete the file if you no longer need it"
             )
         erased = _read(self._previous) if self._old else None
@@ -59,9 +67,43 @@ class PasswordFile:
         files = ({self._previous: self._old} if self._old else {}) | {self._path: password + b"\n"}
         write_files(files, replace=() if self._old is None else files)
 
+    @contextmanager
+    def pending(self, password: bytes) -> Iterator[None]:
+        """Save the password once the block has given it to the user.
+
+        Safety: An interrupted change can take effect later. The password therefore waits in FILE.pending, where the
+        repeated command finds it."""
+        path = _pending_path(self._path)
+        is_new = not path.exists()
+        write_files({path: password + b"\n"}, replace=[path])
+        try:
+            yield
+        except Refusal:
+            if is_new:
+                path.unlink()
+            raise
+        self.write(password)
+        path.unlink()
+
     def describe(self) -> str:
         kept = f", and the old one in {self._previous}" if self._old else ""
         return f"Saved the password in {self._path}{kept}."
+
+
+def pending_password(file: str | None, acl: Acl, name: bytes) -> bytes:
+    """Return the password that an unfinished command generated for --save-password, or b"". Raises Refusal."""
+    if file is None:
+        return b""
+    path = _pending_path(file)
+    data = _read(path) or b""
+    is_taken = any(_is_password_of(user, data) for user in acl.users.values() if user.name != name)
+    if is_taken or not re.fullmatch(rb"([0-9a-f]{64}\n)?", data):
+        raise Refusal(f"{path} is not from an unfinished change of this user; save the password under another name")
+    return data.strip()
+
+
+def _pending_path(file: str | Path) -> Path:
+    return Path(f"{file}.pending")
 
 
 def _read(path: Path) -> bytes | None:
@@ -83,7 +125,7 @@ def _is_password_of(user: User | None, data: bytes) -> bool:
         return False
 
 
-def why_last_admin(acl: AclFile, name: bytes, new: User | None) -> str:
+def why_last_admin(acl: Acl, name: bytes, new: User | None) -> str:
     """Describe the admin commands that no user may run after a change, or return "". `new` is None for a removal.
 
     A default user that the file omits is an admin that can be lost, but it does not make up for another one, because
@@ -100,9 +142,13 @@ def why_last_admin(acl: AclFile, name: bytes, new: User | None) -> str:
     if not lost:
         return ""
     return (
-        f"the user {os.fsdecode(name)} is the last admin: after this change, no user in {acl.path} may run "
+        f"the user {os.fsdecode(name)} is the last admin: after this change, no user in {acl} may run "
         f"{' or '.join(lost)}"
     )
+
+
+def is_admin(user: User) -> bool:
+    return _may_run(user, [b"INFO"], *ADMIN_REQUESTS.values())
 
 
 def _may_run(user: User | None, *requests: list[bytes]) -> bool:

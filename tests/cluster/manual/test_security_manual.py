@@ -42,7 +42,7 @@ class Operator(Cluster):
             language, text = self.blocks.pop(0)
             assert language == expected
             if language == "sh":
-                self.run(text)
+                self.run(text.replace("10.0.0.1:3000", "{}:{}".format(*self.address("A"))))
             else:
                 self.settings |= {next(iter(tomllib.loads(line))): line for line in text.splitlines(keepends=True)}
                 self._write_settings()
@@ -136,7 +136,7 @@ def secure(cluster, load):
     cluster.follow("toml")
     cluster.wait_until(tls_peers="required")
     cluster.follow("sh", "toml")
-    cluster.wait_until(acl_users=3, default_user="open")
+    cluster.wait_until(acl_users=2, acl_cluster_users=1, default_user="open")
     load.deploy(**cluster.as_user("app", "app.password"))
     cluster.become_admin()
     cluster.wait_until(plain_clients=0, anonymous_clients=0)
@@ -145,11 +145,17 @@ def secure(cluster, load):
 
 
 def rotate(cluster, load):
-    with cluster.reloading("users reloaded"):
-        cluster.follow("sh")
+    begin, finish = re.findall(r"^kvnode user rotate .*", PAGE, re.MULTILINE)
+    as_admin = {
+        "KVNODE_CLUSTER": "",
+        "KVCLIENT_NODES": "{}:{}".format(*cluster.address("B")),
+        "KVCLIENT_USER": "admin",
+        "KVCLIENT_PASSWORD_FILE": "operator/admin.password",
+        "KVCLIENT_TLS_CA_FILE": "operator/ca.crt",
+    }
+    cluster.run(begin, **as_admin)
     load.deploy(**cluster.as_user("app", "app.password"))
-    with cluster.reloading("users reloaded"):
-        cluster.follow("sh")
+    cluster.run(finish, **as_admin)
     for trusts_new_ca in (False, True, False, True):  # Renew, trust both CAs, renew with the new one, trust only that.
         with cluster.reloading("TLS reloaded"):
             cluster.follow("sh")

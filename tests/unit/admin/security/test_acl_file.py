@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.access.rules import FILE_BYTES_MAX, parse_users
+from kvnode.access.rules import FILE_BYTES_MAX, parse_user, parse_users
 from kvnode.admin.errors import Failure
 from kvnode.admin.security import acl_file
 from tests.support.cli.users import FILE, run
@@ -79,7 +79,7 @@ def test_the_new_file_is_synced_before_the_rename_and_the_directory_after_it(mon
 def test_concurrent_edits_are_all_kept() -> None:
     def add(number: int) -> None:
         with acl_file.editing(FILE, may_be_missing=True) as acl:
-            acl.write(b"u%d" % number, b"user u%d" % number)
+            acl.write(b"u%d" % number, parse_user(b"u%d" % number, []))
 
     with ThreadPoolExecutor(8) as pool:
         list(pool.map(add, range(16)))
@@ -97,5 +97,5 @@ def test_a_change_by_an_editor_is_not_overwritten() -> None:
     with acl_file.editing(FILE, may_be_missing=True) as acl:
         FILE.write_text("user edited\n")
         with pytest.raises(Failure, match="another program changed"):
-            acl.write(b"app", b"user app")
+            acl.write(b"app", parse_user(b"app", []))
     assert (FILE.read_text(), list(Path().iterdir())) == ("user edited\n", [FILE])

@@ -1,0 +1,56 @@
+"""Moves the users of an ACL file into the cluster's log."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+
+from kvnode.access.users import DEFAULT
+from kvnode.admin.connector import Connector
+from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.security.acl_file import AclFile, editing
+from kvnode.admin.security.acl_guards import is_admin
+from kvnode.admin.security.cluster_acl import ClusterAcl
+
+STAY_LOCAL = (DEFAULT, b"admin", b"metrics")
+"""The users of `kvnode init`, which must work without a quorum."""
+
+
+def default_file(connector: Connector) -> Path:
+    if connector.tls is None or connector.tls.ca_file is None:
+        raise Refusal("name the file with --acl-file, or source operator/env.sh")
+    return Path(connector.tls.ca_file).expanduser().with_name("users.acl")
+
+
+def move_users(cluster: ClusterAcl, path: Path, names: Sequence[bytes], say: Callable[[str], None]) -> None:
+    """Safety: A user leaves the file only after the log has it, so it can log in throughout. Raises Failure."""
+    with editing(path) as file:
+        names = names or [name for name in file.users if name not in (*STAY_LOCAL, cluster.login.username)]
+        if not names:
+            say(f"{file} has no users to move.")
+            return
+        is_used = cluster.uses(file)
+        _check(cluster, file, set(names), is_used=is_used)
+        cluster.copy_in([file.users[name] for name in names], file)
+        say(f"These are now cluster users: {_joined(names)}")
+        if left := file.users.keys() - set(names):
+            say(f"These were not moved: {_joined(left)}")
+        if is_used:
+            file.remove(names)
+            say(f"The moved users were removed from {file}. Copy it to every node: sh push.sh")
+
+
+def _check(cluster: ClusterAcl, file: AclFile, names: set[bytes], *, is_used: bool) -> None:
+    if DEFAULT in names:
+        raise Refusal("the default user is always local")
+    if missing := names - file.users.keys():
+        raise Failure(f"there is no user {_joined(missing)} in {file}. If you have moved it, run `sh push.sh`")
+    local = [user for name, user in cluster.users.items() if name not in names and cluster.local_at(name)]
+    # A node also refuses a file without users.
+    if is_used and (file.users.keys() <= names or not any(map(is_admin, local))):
+        raise Refusal(f"{file} must keep an admin, who can log in without a quorum; add one there and copy it first")
+
+
+def _joined(names: Iterable[bytes]) -> str:
+    return os.fsdecode(b", ".join(sorted(names)))
