@@ -136,7 +136,7 @@ def secure(cluster, load):
     cluster.follow("toml")
     cluster.wait_until(tls_peers="required")
     cluster.follow("sh", "toml")
-    cluster.wait_until(acl_users=2, acl_cluster_users=1, default_user="open")
+    cluster.wait_until(acl_users=3, acl_cluster_users=1, default_user="open")
     load.deploy(**cluster.as_user("app", "app.password"))
     cluster.become_admin()
     cluster.wait_until(plain_clients=0, anonymous_clients=0)
