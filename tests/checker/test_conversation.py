@@ -60,7 +60,7 @@ REFUSED = {
     **{row.name: "-" for row in ROWS if row.name.startswith(("GEORADIUS", "GEOSEARCH"))},
     "HELLO": "WRONGPASS",
     "LCS": "just use IDX",
-    **dict.fromkeys(("MEMBER|ADD", "MEMBER|REMOVE"), "not a member"),
+    **dict.fromkeys(("MEMBER|ADD", "MEMBER|REMOVE", "MEMBER|REPLACE"), "not a member"),
     "MOVE": "the same",
     "OBJECT|FREQ": "LFU",
     "RESTORE": "-",

@@ -123,6 +123,7 @@ class Link:
         self.was_heard = False  # whether data has arrived since the last sweep, which updates `heard_ms`
         self.is_reply_pending = False  # whether a request on this link is waiting for its reply
         self.info = PeerInfo()
+        self.declared: Member | None = None  # the sender of an accepted link, at the address in its own settings
         self.sent_origin = self.sent_identity = ""
         self.hello: list[Any] = []  # a handshake that waits until this node has reached its sender
         self.held: list[wire.Message] = []  # messages to send once the handshake is complete
@@ -437,6 +438,7 @@ class Links:
             return
         link.peer, link.channel = hello[3] or f"{TOOL}{link.id}", hello[5]
         if hello[3] != "" and hello[4] != "":
+            link.declared = _declared_member(hello)
             link.info = PeerInfo.parse(hello[10:])
             if not self._check_member(link, hello):
                 return

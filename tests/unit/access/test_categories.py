@@ -31,6 +31,7 @@ RELATIVES = {
     "member|add": "failover",
     "member|help": "config|help",
     "member|remove": "failover",
+    "member|replace": "failover",
     "range": "scan",
     "sentinel": "config",
     "sentinel|failover": "failover",
