@@ -28,9 +28,9 @@ UsersByMember = Mapping[str, LocalUsers | str]
 """The users of each member that was asked, or why they are unknown."""
 
 
-def local_users(lines: Sequence[bytes], origins: Sequence[bytes]) -> LocalUsers:
+def local_users(lines: Sequence[bytes], origins: Mapping[bytes, bytes]) -> LocalUsers:
     """Read the replies to ACL LIST and ACL ORIGINS. Without the second, all users count as local."""
-    origin_of = dict(zip(map(_text, origins[::2]), origins[1::2], strict=True))
+    origin_of = {_text(name): origin for name, origin in origins.items()}
     users = {}
     for line in lines:
         _, name, *rules = _text(line).split(" ")

@@ -32,7 +32,7 @@ def ask_users(connector: Connector, statuses: Sequence[Fields], timeout: float) 
         needs_origins = has_cluster_users and "acl_cluster_users" in member
         try:
             lines = connector.execute(member["address"], command("ACL", "LIST"), timeout)
-            origins = connector.execute(member["address"], command("ACL", "ORIGINS"), timeout) if needs_origins else []
+            origins = connector.execute(member["address"], command("ACL", "ORIGINS"), timeout) if needs_origins else {}
         except Denied as error:
             needed = "ACL LIST and ACL ORIGINS (+acl|list +acl|origins)" if needs_origins else "ACL LIST (+acl|list)"
             return f"this user may not run {needed}" if code_of(error.reason) == "NOPERM" else error.reason

@@ -25,13 +25,13 @@ def test_a_healthy_cluster_has_no_warning():
 
 
 def test_cluster_users_may_differ_while_a_member_lags_or_they_change():
-    ahead = local_users([ADMIN, b"user app on #cc", b"user deleted on"], [b"admin", b"local", b"app", b"cluster"])
-    behind = local_users([b"user admin on #bb #aa ~* +@all"], [b"admin", b"local", b"added", b"cluster"])
-    assert warnings({}, {}, A=ahead, B=behind) == warnings({}, {}, A=ahead, B=local_users([ADMIN], [])) == []
+    ahead = local_users([ADMIN, b"user app on #cc", b"user deleted on"], {b"admin": b"local", b"app": b"cluster"})
+    behind = local_users([b"user admin on #bb #aa ~* +@all"], {b"admin": b"local", b"added": b"cluster"})
+    assert warnings({}, {}, A=ahead, B=behind) == warnings({}, {}, A=ahead, B=local_users([ADMIN], {})) == []
 
 
 def test_a_shadowed_user_is_named_if_the_users_are_known():
-    users = local_users([ADMIN], [b"admin", b"both"])
+    users = local_users([ADMIN], {b"admin": b"both"})
     shadowing = {"acl_shadowed_users": 1}
     (line,) = warnings(shadowing, shadowing, A=users, B=users)
     assert "at A, B, so changes to those have no effect there: admin. Delete" in line
