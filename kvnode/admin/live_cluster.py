@@ -147,7 +147,9 @@ class LiveCluster:
         if not others:
             return f"no voter other than {member} answers"
         try:
-            self.connector.execute(state.addresses[others[0]], command("MEMBER", action, member), REQUEST_TIMEOUT_S)
+            self.connector.execute(
+                state.addresses[others[0]], command("MEMBER", *action.split(), member), REQUEST_TIMEOUT_S
+            )
         except Unknown as error:
             return f"the change is not confirmed ({error.reason}); check `kvnode status`, and run the command again"
         except KVError as error:
