@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from kvnode.access.categories import ONLY_DENIED_BY, categories_of
 from kvnode.access.denials import CHANNEL, COMMAND, KEY, Denial
 from kvnode.access.patterns import PatternSet
+from kvnode.access.relayed import is_relayed
 from kvnode.access.targets import (
     NO_ACCESS,
     READS,
@@ -16,7 +17,7 @@ from kvnode.access.targets import (
     keys_by_access,
     sole_key_access,
 )
-from kvnode.store.command_table import find, resolve
+from kvnode.store.command_table import find, resolve, try_resolve
 from kvnode.store.commands.receipts import RECEIPTS
 from kvnode.store.execution.spec import CommandSpec
 
@@ -85,6 +86,9 @@ class Selector:
         return [pattern for pattern, granted in self._keys.items() if granted & access == access]
 
     def allows_command(self, spec: CommandSpec, args: list[bytes]) -> bool:
+        # Safety: The log has all keys, messages and password hashes, so no category grants it to a restricted user.
+        if spec.name == "BACKUP" and b"+backup" not in self._commands:
+            return False
         position = self._last_rule(spec)
         if len(args) > 1 and len(args[1]) <= WORD_BYTES_MAX:  # A rule such as `+select|0` names the first argument.
             position = max(position, self._positions.get((spec.name.encode() + b"|" + args[1]).lower(), 0))
@@ -250,6 +254,8 @@ class Permissions:
             return None
         if spec.name in CHANGES_CLUSTER or (spec.name == "CONFIG|ORIGINS" and not self._may_read_settings()):
             return Denial(COMMAND, spec.name.lower().encode())
+        if spec.name == "RELAY" and is_relayed(args[2:]) and (relayed := try_resolve(args[2:])) is not None:
+            return self.check(relayed, args[2:])
         allowing = self.selectors_for(spec, args)
         if not allowing:
             return Denial(COMMAND, spec.name.lower().encode())

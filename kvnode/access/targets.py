@@ -42,7 +42,7 @@ def all_keys_access(spec: CommandSpec, args: list[bytes]) -> int:
     if spec.name in _SORTS:
         return READS if reads_other_keys(args) else NO_ACCESS
     if spec.kind is SESSION:
-        return READS if spec.name in ("DEBUG|DIGEST", "MONITOR") else NO_ACCESS
+        return READS if spec.name in ("BACKUP", "DEBUG|DIGEST", "MONITOR") else NO_ACCESS
     if spec.keys[0] or spec.more_keys is not None or spec.group in ("pubsub", "scripting") or spec.internal_name:
         return NO_ACCESS
     # Safety: A data command that declares no keys may use any key.

@@ -51,6 +51,7 @@ LINK_CLOSED: Final[Kind[int]] = Kind()
 # The process
 USERS_CHANGED: Final[Kind[()]] = Kind()
 STATUS_WANTED: Final[Kind[str, StatusQuery]] = Kind()  # the peer to ask
+RELAY_WANTED: Final[Kind[str, list[bytes], Callable[[bytes], None], tuple[bytes, str]]] = Kind()  # see `Relay.ask`
 SHUTDOWN: Final[Kind[()]] = Kind()
 
 # Disk space (runtime/disk/log_writer.py)

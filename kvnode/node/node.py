@@ -151,6 +151,7 @@ class Node:
             ev.LINK_CLOSED.to(self.peers.links.on_closed),
             ev.USERS_CHANGED.to(self.services.on_users_changed),
             ev.STATUS_WANTED.to(self.reporter.ask),
+            ev.RELAY_WANTED.to(self.services.relay.ask),
             ev.SHUTDOWN.to(self.services.transfer.shut_down),
             ev.SPACE_MEASURED.to(self.checkpoints.on_space),
             ev.DISK_FULL.to(self._on_disk_full),

@@ -4,7 +4,7 @@ import re
 
 _GAUGES = """
     acl_cluster_users acl_shadowed_users
-    acl_users anonymous_clients aof_current_size aof_enabled arch_bits blocked_clients checkpoint_bytes
+    acl_users anonymous_clients aof_current_size aof_enabled arch_bits backup_allowed blocked_clients checkpoint_bytes
     checkpoint_fetch_total_bytes checkpoint_fetched_bytes checkpoint_in_progress client_memory_bytes
     client_memory_bytes_max clock_skew_ms cluster_enabled cluster_time_ms cluster_version cluster_version_max
     cluster_version_supported connected_clients connected_slaves damaged_entries dataset_bytes disk_bytes_needed

@@ -78,7 +78,7 @@ def _back_up(
         os.nice(NICENESS)
     target = file.resolve()
     try:
-        with _staging_directory(target) as place:
+        with staging_directory(target) as place:
             made = place / "backup"
             if isinstance(source, Path):
                 _read(source, made, reporter, with_log=with_log)
@@ -106,7 +106,7 @@ def _back_up(
 
 
 @contextmanager
-def _staging_directory(path: Path) -> Iterator[Path]:
+def staging_directory(path: Path) -> Iterator[Path]:
     """Yield a locked staging directory next to `path`, and remove it afterwards.
 
     Files left there by a killed process are removed first. Raises Refusal, LockedError or OSError.
@@ -122,7 +122,7 @@ def _staging_directory(path: Path) -> Iterator[Path]:
     try:
         for name in REAL.listdir(place):
             if name != LOCK:
-                REAL.unlink(place / name)
+                (shutil.rmtree if (place / name).is_dir() else REAL.unlink)(place / name)
         yield place
     finally:
         shutil.rmtree(place, ignore_errors=True)

@@ -15,6 +15,7 @@ from kvnode.config.config import Config
 from kvnode.node.cluster.cluster_version import ClusterVersion
 from kvnode.node.commands.leader_transfer import LeaderTransfer
 from kvnode.node.commands.member_requests import MemberRequests
+from kvnode.node.commands.relay import Relay
 from kvnode.node.commands.saves import Saves
 from kvnode.node.context import NodeContext
 from kvnode.node.feed.readers import Readers
@@ -25,6 +26,7 @@ from kvnode.node.monitoring.status import NodeStatus
 from kvnode.node.pubsub.subscriptions import Subscriptions
 from kvnode.node.queues.replica_waits import ReplicaWaits
 from kvnode.node.queues.waiters import Waiters
+from kvnode.node.repair.record_server import RecordServer
 from kvnode.node.script_kills import ScriptKills
 from kvnode.node.sessions.gate import Gate
 from kvnode.node.sessions.session import Session
@@ -150,6 +152,8 @@ class NodeHost(Host):
         version: ClusterVersion,
         transfer: LeaderTransfer,
         member_requests: MemberRequests,
+        relay: Relay,
+        record_server: RecordServer,
         waiters: Waiters,
         readers: Readers,
         subscriptions: Subscriptions,
@@ -168,6 +172,8 @@ class NodeHost(Host):
         self.saves = Saves(node, sessions, status.checkpoints)
         self.transfer = transfer
         self.member_requests = member_requests
+        self.relay = relay
+        self.record_server = record_server
         self.waiters = waiters
         self.replica_waits = ReplicaWaits(node, sessions)
         self.readers = readers

@@ -18,12 +18,15 @@ from kvnode.node.monitoring import info
 from kvnode.node.sessions.session import Session
 from kvnode.reply import OK, CommandError, Reply, Status, Verbatim
 from kvnode.store import events
+from kvnode.store.command_table import resolve
 from kvnode.store.commands import pause
 from kvnode.store.commands import settings as cluster_settings
 from kvnode.store.execution.arguments import keyword, printable, syntax_error
 from kvnode.store.execution.spec import Command, command
 from kvnode.store.glob import Subject, matcher
 
+_BACKUP: Final = [b"BACKUP", b"LOG", b"0", b"0"]
+"""INFO says whether this is allowed, because a denied attempt before each backup would raise an alert."""
 _PAUSE_COMMANDS: Final = {"CLIENT|PAUSE": pause.PAUSE, "CLIENT|UNPAUSE": pause.UNPAUSE}
 
 
@@ -177,6 +180,9 @@ def info_(host: Host, session: Session, args: Command) -> Reply:
     sections["Replication"] = info.replication(host.reported_role(session))
     if isinstance(host, NodeHost):
         sections["Raft"] = chain(sections["Raft"], host.waiters.protection.info_fields(session.login.permissions))
+        rights = session.login.permissions
+        may_back_up = rights is not None and rights.check(resolve(_BACKUP), _BACKUP) is None
+        sections["Security"] = chain(sections["Security"], [("backup_allowed", int(may_back_up))])
     # Ray and monitoring tools take any server with this section for a Sentinel, which has no data.
     if "sentinel" in wanted and session.info.uses_sentinel:
         sections["Sentinel"] = sentinel.info_fields(host, session)

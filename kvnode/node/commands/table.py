@@ -20,6 +20,7 @@ from kvnode.node.commands import (
     scripts,
     sentinel,
     server,
+    tools,
     tracking,
     user_changes,
 )
@@ -46,6 +47,7 @@ register(
     *declared_in("server", cluster_config),
     *declared_in("generic", changes),
     *declared_in("scripting", scripts),
+    *declared_in("server", tools),
     *declared_in("pubsub", pubsub),
     *declared_in("sentinel", sentinel),
     # The remaining commands have no handler of their own.

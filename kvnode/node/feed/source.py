@@ -55,7 +55,7 @@ class Source:
         self._tail = peers.tail
         self._applier = applier
         self._checkpoints = checkpoints
-        self._repair = repair
+        self.record_server, self._scrubber = repair.record_server, repair.scrubber
         self._snapshots: dict[int, _Snapshot] = {}
         self._last_token = 0
 
@@ -96,7 +96,7 @@ class Source:
                 page.cursor = Cursor(0, 0)
             yield from self._read_log(page)
             if page.cursor.seq < self._applier.applied_seq:
-                self._repair.record_server.pins.use_log(cursor.seq)  # The reader may have to repeat this call.
+                self.record_server.pins.use_log(cursor.seq)  # The reader may have to repeat this call.
 
     def _token(self) -> int:
         self._last_token += 1
@@ -148,7 +148,7 @@ class Source:
         for last_seq, checksum in expected:
             payload = _payload_at(data, offset, checksum)
             if not payload:
-                self._repair.scrubber.suspect(after_seq)
+                self._scrubber.suspect(after_seq)
                 raise NotReady(f"this node cannot read its log after seq {after_seq}")
             offset += HEADER_BYTES + len(payload)
             page.examined_bytes += HEADER_BYTES + len(payload)
@@ -185,7 +185,7 @@ class Source:
             self._snapshots[seq] = snapshot
         if cursor is not START and cursor.checksum != snapshot.header_checksum:
             raise _diverged(f"the snapshot at seq {seq} is another one than the cursor names")
-        self._repair.record_server.pins.use(seq, cursor.frame, cursor.entries)
+        self.record_server.pins.use(seq, cursor.frame, cursor.entries)
         checksum, time_ms = snapshot.header[5], snapshot.header[6]
         if cursor is START:
             page.add(seq, time_ms, ("FLUSHALL",))

@@ -44,6 +44,7 @@ from kvnode.node.protocol.peers import (
     UnprotectedQueues,
 )
 from kvnode.node.protocol.pubsub import KINDS, SubscriberCounts
+from kvnode.node.protocol.relay import RelayReply, RelayRequest
 from kvnode.node.protocol.repair import CompareAnswer, CompareQuestion, Fetch, Fetched, Resync
 from kvnode.node.protocol.reports import FIELD_RULES, AbsentMembers, StatusQuery, StatusReport
 from kvnode.node.protocol.script_kill import KillScript, ScriptEnded, ScriptRunning
@@ -128,6 +129,8 @@ Message = (
     | ScriptRunning
     | KillScript
     | ScriptEnded
+    | RelayRequest
+    | RelayReply
 )
 RecordsMessage = Fetch | Fetched | FetchCheckpoint | CheckpointPiece
 _RECORDS: Final = (Fetch, FetchCheckpoint, Fetched, CheckpointPiece)
@@ -146,6 +149,8 @@ _DATA: Final[tuple[type[Any], ...]] = (
     SubscriberCounts,
     StampsWanted,
     Stamps,
+    RelayRequest,
+    RelayReply,
     UnprotectedQueues,
 )
 _CHANNELS: Final[dict[type[Any], str]] = {
@@ -201,6 +206,8 @@ _BY_NAME: Final[dict[str, Rule]] = {
     "counts": some(row_of(lambda value: type(value) is int and value in KINDS, is_a(bytes), number(bits=32))),
     "voters": some(lambda value: type(value) is str and not why_invalid_id(value), 1),
     "queues": some(row_of(lambda n: type(n) is int and 0 <= n < DATABASES, is_a(bytes), is_a(bool)), most=64),
+    "command": some(is_a(bytes), 1),
+    "password_hash": lambda value: type(value) is str and value.isascii(),
     "sources": some(is_a(bytes)),
     "outcomes": some(row_of(is_number, is_number, is_a(bytes), is_number)),
     "request_ids": some(is_number, 1, REQUESTS_MAX),

@@ -19,7 +19,9 @@ class Repair:
         """`resync(after_seq, reason)` truncates a diverged log and restarts the node."""
         self.scrubber = Scrubber(node, peers)
         self.checkpoint_receiver = CheckpointReceiver(node.turn, peers.links, node.nonces.checkpoint_fetch)
-        self.record_server = RecordServer(node.turn, peers, self.scrubber, self.checkpoint_receiver)
+        self.record_server = RecordServer(
+            node.turn, peers, self.scrubber, self.checkpoint_receiver, node.nonces.request
+        )
         self.divergence_detector = DivergenceDetector(node.turn, peers, resync, node.nonces.comparison)
 
     def message_handlers(self) -> dict[type, Callable[..., object]]:

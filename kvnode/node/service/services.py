@@ -14,7 +14,9 @@ from kvnode.node.commands.discovery import announce_members
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.commands.leader_transfer import LeaderTransfer
 from kvnode.node.commands.member_requests import MemberRequests
+from kvnode.node.commands.relay import Relay
 from kvnode.node.commands.script_host import NodeScriptHost
+from kvnode.node.commands.table import answer
 from kvnode.node.context import NodeContext
 from kvnode.node.feed.readers import Readers
 from kvnode.node.feed.source import Source
@@ -53,6 +55,8 @@ from kvnode.store.host import EvaluationHost
 
 
 class Services:
+    host: NodeHost
+
     def __init__(
         self,
         node: NodeContext,
@@ -85,6 +89,8 @@ class Services:
         self.transfer = LeaderTransfer(node, sessions, peers, status)
         changes = MemberChanges(node, peers, batches.propose_alone, self._can_propose)
         self.member_requests = MemberRequests(node, sessions, peers, status, changes)
+        self.relay = Relay(node, peers, status.health, process.access, lambda *asked: answer(self.host, *asked))
+        self._relayed = self.relay.received  # Compiled code reads its own attributes faster.
         self.host = host = NodeHost(
             node,
             sessions,
@@ -93,6 +99,8 @@ class Services:
             cluster.version,
             self.transfer,
             self.member_requests,
+            self.relay,
+            feed.record_server,
             self.waiters,
             self.readers,
             self.subscriptions,
@@ -135,6 +143,7 @@ class Services:
             Stamps: self.sender.on_stamps,
             SubscriberCounts: self.counts.on_counts,
             **self.host.script_kills.message_handlers(),
+            **self.relay.message_handlers(),
             **self.transfer.message_handlers(),
             **self.member_requests.message_handlers(),
         }
@@ -147,6 +156,8 @@ class Services:
     def run_commands(self) -> None:
         if self.receiver.unlogged_fences:
             self.receiver.log_fences()
+        if self._relayed:
+            self.relay.run()
         self.leader.expire_keys()
         if not self.subscriptions.is_current:
             self._check_current()
@@ -237,6 +248,7 @@ class Services:
         self.leader.long_writes.expire()
         self.sender.sweep()
         self.reads.expire()
+        self.relay.sweep()
         self.transfer.sweep()
         self.member_requests.sweep()
         self.host.saves.sweep()

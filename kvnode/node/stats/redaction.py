@@ -17,7 +17,7 @@ from kvnode.store.execution.spec import SESSION
 
 REDACTED: Final = b"(redacted)"
 UNKNOWN_NAME: Final = b"(unknown command)"
-_WITH_SECRETS: Final = ("ACL|", "CONFIG|", "COMMAND|GETKEYS")
+_WITH_SECRETS: Final = ("ACL|", "CONFIG|", "COMMAND|GETKEYS", "RELAY")
 _FIRST_OWN_ARGUMENT: Final = {WATCH: 3, scripts.EXISTS: 2}
 """In these internal commands, the node's arguments precede the client's."""
 

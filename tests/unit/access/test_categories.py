@@ -33,6 +33,8 @@ RELATIVES = {
     "member|remove": "failover",
     "member|replace": "failover",
     "range": "scan",
+    "backup": "sync",
+    "relay": "failover",
     "sentinel": "config",
     "sentinel|failover": "failover",
     "sentinel|help": "config|help",

@@ -65,6 +65,7 @@ def test_keys_and_their_access(line, expected):
 def test_the_commands_that_use_all_keys():
     found = {spec.name: all_keys_access(spec, [b"x"] * abs(spec.arity)) for spec in ROWS}
     assert {name: access for name, access in found.items() if access != NO_ACCESS} == {
+        "BACKUP": READS,
         **dict.fromkeys(("DBSIZE", "DEBUG|DIGEST", "KEYS", "MONITOR", "RANDOMKEY", "RANGE", "SCAN"), READS),
         **dict.fromkeys(("FLUSHALL", "FLUSHDB"), WRITES),
     }

@@ -37,6 +37,7 @@ def test_every_command_has_a_test() -> None:
     }
     elsewhere |= dict.fromkeys(("MULTI", "EXEC", "DISCARD", "WATCH", "UNWATCH"), "test_transactions.py")
     elsewhere |= dict.fromkeys(("FCALL", "FCALL_RO", "FUNCTION"), "test_functions.py")
+    elsewhere |= dict.fromkeys(("BACKUP", "RELAY"), "test_tool_commands.py")
     groups = ("list", "set", "sorted-set", "stream", "hyperloglog", "geo", "pubsub")
     compared = [row.name for row in rows_to_compare() if row.group in groups]
     elsewhere |= {name.partition("|")[0]: "test_against_redis.py" for name in (*compared, "SORT", "SORT_RO")}

@@ -80,6 +80,8 @@ GOOD: list[tuple[str, Any]] = [
     ("data", wire.UnprotectedQueues([[0, b"jobs", False]])),
     ("data", wire.Forward(1, [[7, 2, False, 0, 1000, [[b"GET", b"k"]]]])),
     ("data", wire.ForwardReplies([[7, 1, b"+OK\r\n", 1]])),
+    ("data", wire.RelayRequest(1, b"default", "", True, [b"INFO", b"cpu"])),
+    ("data", wire.RelayReply(1, b"+OK\r\n")),
     ("records", wire.Fetch(1, 0, 0, 1)),
     ("answers", wire.Fetched(1, RECORD.raw, "", False)),
     ("control", wire.CompareQuestion(1, 1, [1])),

@@ -1,0 +1,57 @@
+"""RELAY and BACKUP, with which the tools need only one client port. access/permissions.py says who may run them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from kvnode.node.commands.connection import LATER
+from kvnode.node.commands.host import NodeHost
+from kvnode.node.protocol.checkpoints import CheckpointPiece, FetchCheckpoint
+from kvnode.node.protocol.repair import Fetch, Fetched
+from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
+from kvnode.node.sessions.session import Session
+from kvnode.reply import CommandError, Encoded, Reply
+from kvnode.store.execution.arguments import keyword, parse_int64, printable, syntax_error
+from kvnode.store.execution.spec import Command, command
+
+
+def _later(host: NodeHost, session: Session) -> Callable[[Reply], None]:
+    """Return a function that answers the session's current command, unless it was requeued or its client has left."""
+    pending = session.pending_replies[-1]
+    return lambda reply: host.sessions.answer(pending, reply) if pending.is_wanted else None
+
+
+@command(
+    "RELAY id command [arg [arg ...]]",
+    "session sets_mode",
+    "Return another member's reply to INFO, CONFIG GET, CONFIG ORIGINS, ACL LIST or ACL ORIGINS",
+)
+def relay(host: NodeHost, session: Session, args: Command) -> Reply:
+    answer, login = _later(host, session), (session.login.username, session.login.password_hash)
+    host.relay.ask(printable(args[1], 80), args[2:], lambda data: answer(Encoded(data)), login, session.protocol)
+    return LATER
+
+
+@command(
+    "BACKUP <LOG|CHECKPOINT> seq:int position:int",
+    "session sets_mode",
+    "Return a piece of this node's log or checkpoint, for `kvnode backup`",
+)
+def backup(host: NodeHost, session: Session, args: Command) -> Reply:
+    """These are the peer port's Fetch and FetchCheckpoint, whose `position` is a checksum or an offset.
+
+    The reply has the fields of Fetched or CheckpointPiece after the token."""
+    if keyword(args[1]) not in (b"LOG", b"CHECKPOINT"):
+        raise syntax_error()
+    seq, position = parse_int64(args[2]), parse_int64(args[3])
+    if seq < 0 or position < 0:
+        raise CommandError("ERR the seq and the position must not be negative")
+    answer = _later(host, session)
+
+    def on_piece(piece: Fetched | CheckpointPiece) -> None:
+        place = [piece.seq, piece.size] if isinstance(piece, CheckpointPiece) else []
+        answer([piece.records, piece.why, int(piece.leads), *place])
+
+    kind = Fetch if keyword(args[1]) == b"LOG" else FetchCheckpoint
+    host.record_server.read_for_client(kind(0, seq, position, FETCH_BYTES_MAX), on_piece)
+    return LATER
