@@ -3,6 +3,7 @@
     ["MEMBERS", seq, "A=address,B=address", "D=address", "C"]
 
 The fields are the entry's own seq, the voters, the learner and the removed ids. The last two may be empty.
+During a replacement, another field names the voter that is leaving.
 """
 
 from __future__ import annotations
@@ -26,6 +27,8 @@ class Membership:
     removed: tuple[str, ...] = ()
     addresses: dict[str, str] = field(default_factory=dict)
     seq: int = 0
+    leaving: str = ""
+    """The voter that the newest member replaces. It is an ordinary voter until another entry removes it."""
 
     @property
     def ids(self) -> tuple[str, ...]:
@@ -54,14 +57,19 @@ class Membership:
         """Return the log entry that puts this membership into effect at `seq`."""
         voters = ",".join(f"{voter}={self.addresses[voter]}" for voter in self.voters)
         learner = self.learner and f"{self.learner}={self.addresses[self.learner]}"
-        return VERB, seq, voters.encode(), learner.encode(), ",".join(self.removed).encode()
+        entry = VERB, seq, voters.encode(), learner.encode(), ",".join(self.removed).encode()
+        return (*entry, self.leaving.encode()) if self.leaving else entry
 
     @classmethod
     def parse(cls, entry: Sequence[Any]) -> Membership:
         """Raises ValueError if the entry is malformed. The syntax of the addresses is not checked."""
-        voters, learners, removed = (str(text, "ascii").split(",") if text else [] for text in entry[2:])
+        voters, learners, removed = (str(text, "ascii").split(",") if text else [] for text in entry[2:5])
         addresses = dict(member.split("=") for member in voters + learners)
         if not voters or len(learners) > 1 or len({*addresses, *removed}) != len(voters + learners + removed):
             raise ValueError("it needs a voter, at most one learner, and distinct ids")
         learner = learners[0].partition("=")[0] if learners else ""
-        return cls(tuple(sorted(addresses.keys() - {learner})), learner, tuple(removed), addresses, entry[1])
+        ids = tuple(sorted(addresses.keys() - {learner}))
+        (leaving,) = [str(text, "ascii") for text in entry[5:]] or [""]
+        if len(entry) > 5 and leaving not in ids:
+            raise ValueError("only a voter can be leaving")
+        return cls(ids, learner, tuple(removed), addresses, entry[1], leaving)

@@ -36,6 +36,7 @@ def membership_object(membership: Membership) -> dict[str, Any]:
         "voters": {voter: addresses[voter] for voter in membership.voters},
         "learner": {learner: addresses[learner]} if learner else {},
         "removed": list(membership.removed),
+        **({"leaving": membership.leaving} if membership.leaving else {}),
     }
 
 
@@ -44,6 +45,7 @@ def membership_text(membership: Membership) -> str:
     parts = {
         "voters": ",".join(membership.voters),
         "learner": membership.learner,
+        "leaving": membership.leaving,
         "removed": ",".join(membership.removed),
         "addresses": ",".join(f"{member}={membership.addresses[member]}" for member in membership.ids),
     }

@@ -192,7 +192,9 @@ MARKERS: Final[dict[str, Effect]] = {
     "LEVEL": Effect(_version, "level:int", version=1),
     "VERSION": Effect(_version, "version:int"),
     "IDENTITY": Effect(_identity, "identity version:int", optional=1, version=versions.IDENTITIES),
-    "MEMBERS": Effect(_members, "members_seq:int voters learner removed", version=versions.MEMBERSHIP),
+    "MEMBERS": Effect(
+        _members, "members_seq:int voters learner removed leaving", optional=1, version=versions.MEMBERSHIP
+    ),
 }
 """These change no key and are never part of a TX."""
 SCRIPT_EFFECTS: Final[dict[str, Effect]] = {

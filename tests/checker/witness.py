@@ -207,7 +207,7 @@ def changes_of(entry: Sequence[Any], read: Read) -> Changes:
             return {key: (read(key) or b"") + operand}
         case (
             ["NOOP" | "CHECKPOINT"]
-            | ["MEMBERS", _, _, _, _]
+            | ["MEMBERS", _, _, _, _, *_]
             | ["LEVEL" | "VERSION" | "IDENTITY" | "PERSIST", _]
             | ["EXPIREAT" | "IDENTITY", _, _]
         ):

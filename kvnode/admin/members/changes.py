@@ -30,16 +30,16 @@ class Changes:
     def __init__(
         self, cluster: LiveCluster, folders: Folders | None, reporter: Reporter, say: Callable[[str], None]
     ) -> None:
-        self._cluster, self._folders, self._reporter, self._say = cluster, folders, reporter, say
+        self.cluster, self._folders, self._reporter, self._say = cluster, folders, reporter, say
         self._reason, self._reason_due_s = "", 0.0
         self._display = ExitStack()
         self._bar: tuple[str, Progress] | None = None
         self._done = 0
 
-    def prepare(self, new: Member, old: str = "", *, must_resolve: bool = True) -> None:
-        """Check the change, write the new node's folder and say how to start it. The cluster does not change."""
-        for _ in self._cluster.polls(PATIENCE_S):
-            state = self._cluster.state()
+    def prepare(self, new: Member, old: str = "", *, must_resolve: bool = True, may_dial: bool = True) -> str:
+        """Check the change, write the new node's folder and return how to start it. The cluster does not change."""
+        for _ in self.cluster.polls(PATIENCE_S):
+            state = self.cluster.state()
             if old:
                 checks.check_known(state, old)
             checks.check_new(state, new, old)
@@ -48,50 +48,64 @@ class Changes:
         else:
             raise Failure(f"{new.id} was not added: {reason}")
         if new.id in state.view.voters:
-            return
+            return ""
         if not self._folders and (reason := checks.why_join_is_needed(state)):
             raise Refusal(reason)
-        if must_resolve and new.id not in state.members:
+        if may_dial and must_resolve and new.id not in state.members:
             checks.check_resolves(new)
-        is_absent = checks.why_absent(self._cluster.connector, state, new)
+        is_absent = not may_dial or checks.why_absent(self.cluster.connector, state, new)
         gone = old if old in state.down or checks.takes_address(state, new, old) else ""
-        members = [*(each for each in state.view.members if each.id not in (gone, new.id)), new]
+        omitted = new.id, old if len(state.view.voters) > 1 else ""
+        members = [*(each for each in state.view.members if each.id not in omitted), new]
         if self._folders:
-            self._folders.prepare(state.view, new, members, gone)
-        if not is_absent:
-            self._say(f"{new.id} is running at {new.client_address}.")
-        elif self._folders:
-            self._say(self._folders.start_steps(new))
+            steps = self._folders.prepare(state.view, new, members, gone, checks.needing_join(state))
         else:
-            self._say(start_steps(self._cluster.connector, state, new, members))
+            steps = start_steps(self.cluster.connector, state, new, members)
+        return steps if is_absent else f"{new.id} is running at {new.client_address}."
 
     def add(self, new: Member, old: str = "") -> None:
         """Wait for the new node, make it a voter, and remove `old` if it is given. Call `prepare` first."""
-        if new.id not in self._cluster.state().members:
+        if self.cluster.state().members.get(new.id) != new:
             self._wait_for_node(new)
             self._make_way(new, old)
-            self.add_learner(new)
+            self._log_learner(new)
         self._wait_for_promotion(new.id, old)
-        if old in self._cluster.state().members:
+        if old in self.cluster.state().members:
             self._remove(old)
 
-    def add_learner(self, new: Member) -> None:
-        for _ in self._cluster.polls():
-            if not (reason := checks.why_join_is_needed(state := self._cluster.state())):
+    def add_learner(self, new: Member, old: str = "") -> None:
+        """Like `add`, but leave the promotion and the removal of `old` to the cluster."""
+        self._make_way(new, old)
+        state = self.cluster.state()
+        if old not in state.view.voters:
+            self._log_learner(new)
+        elif new.id in state.view.voters:
+            self._remove(old)
+        else:
+            self._log_learner(new, old)
+            self._say(f"The cluster then removes {old}. To cancel, run `kvnode member remove {new.id}`.")
+            self._say(ended_history(state.infos, old))
+
+    def _log_learner(self, new: Member, old: str = "") -> None:
+        for _ in self.cluster.polls():
+            if not (reason := checks.why_join_is_needed(state := self.cluster.state())):
                 break
             if self._folders:
                 reason = f"{state.leader['node']} needs its new kvnode.toml, which has `join`; copy it to that machine"
             self._report(reason)
         else:
             raise _timed_out(reason)
-        if new.id in state.members:
+        if old or state.members.get(new.id, new) != new:
+            self.cluster.change(f"REPLACE {old or new.id}", str(new))
+        elif new.id in state.members:
             self._say(f"{new.id} is already a member.")
+            return
         else:
-            self._cluster.change("ADD", str(new))
-            self._say(f"Added {new.id} as a learner. It becomes a voter once it has caught up.")
+            self.cluster.change("ADD", str(new))
+        self._say(f"Added {new.id} as a learner. It becomes a voter once it has caught up.")
 
     def remove(self, id: str) -> None:
-        state = self._cluster.state()
+        state = self.cluster.state()
         if id in state.view.removed:
             self._say(f"{id} is already removed.")
             self._say(ended_history(state.infos, id))
@@ -106,10 +120,11 @@ class Changes:
 
     def finish(self) -> None:
         """Bring the files up to date, and say what is left to do."""
-        state = self._cluster.state()
+        state = self.cluster.state()
         view = state.view
         if self._folders:
-            self._folders.update(view, state.down)
+            # The tools still need the address of a sole voter.
+            self._folders.update(view, state.down, checks.leaving(state) if len(view.voters) > 1 else "")
         else:
             self._say(settings_to_keep(view))
         self._say(f"Voters: {', '.join(view.voters)}. Update the address lists of clients and monitoring.")
@@ -117,23 +132,25 @@ class Changes:
             self._reporter.warn("the cluster has two voters, so it stops if either fails; add a third")
 
     def _remove(self, id: str) -> None:
-        before = self._cluster.state()
-        self._cluster.change("REMOVE", id)
+        before = self.cluster.state()
+        self.cluster.change("REMOVE", id)
         self._report_removal(before, id)
+        if checks.leaving(before) not in ("", id, *before.down):
+            self._say(f"{checks.leaving(before)} is no longer being replaced.")
 
     def _report_removal(self, before: State, id: str) -> None:
         self._say(f"Removed {id}.")
         self._say(ended_history(before.infos, id))
-        if not self._folders and not self._cluster.connector.is_anonymous:
+        if not self._folders and not self.cluster.connector.is_anonymous:
             self._say(
                 f"Any password on the machine of {id}, such as admin.password, still works. Erase the machine, or see "
-                '"Rotate passwords and certificates" in docs/operate/SECURITY.md.'
+                '"Local users" in docs/operate/SECURITY.md.'
             )
 
     def _wait_for_node(self, new: Member) -> None:
-        state = self._cluster.state()
-        for number, _ in enumerate(self._cluster.polls()):
-            if not (problem := checks.why_absent(self._cluster.connector, state, new)):
+        state = self.cluster.state()
+        for number, _ in enumerate(self.cluster.polls()):
+            if not (problem := checks.why_absent(self.cluster.connector, state, new)):
                 return
             if not number:
                 self._say(f"Waiting for {new.id}. If you have just started it, there is nothing more to do.")
@@ -143,7 +160,7 @@ class Changes:
 
     def _make_way(self, new: Member, old: str) -> None:
         """Remove `old` first if it has the new address, is the learner, or keeps an earlier learner from voting."""
-        state = self._cluster.state()
+        state = self.cluster.state()
         if old and (old == state.view.learner or checks.takes_address(state, new, old)):
             self._remove(old)
         if old and state.view.learner not in ("", old, new.id):
@@ -151,12 +168,12 @@ class Changes:
 
     def _wait_for_promotion(self, id: str, old: str) -> None:
         """Admission waits for every voter, so a dead `old` is removed as soon as the learner has caught up."""
-        state = self._cluster.state()
+        state = self.cluster.state()
         dead, first_seq = set(state.down), int(state.leader["oldest_seq"]) - 1
         give_up_s = time.monotonic() + PATIENCE_S
         with self._display:
-            for _ in self._cluster.polls():
-                commit_seq, state = int(state.leader["commit_seq"]), self._cluster.state()
+            for _ in self.cluster.polls():
+                commit_seq, state = int(state.leader["commit_seq"]), self.cluster.state()
                 if id in state.view.voters:
                     self._hide_bar()
                     self._say(f"{id} has caught up and votes.")
@@ -164,12 +181,12 @@ class Changes:
                 if id not in state.members:
                     raise Failure(f"{id} was removed before it became a voter")
                 dead &= set(state.down)
-                reason = _why_no_vote(self._cluster.connector, state, id)
+                reason = _why_no_vote(self.cluster.connector, state, id)
                 if state.acknowledged_seq(id) < commit_seq:
                     self._show_catch_up(*state.catch_up(id, first_seq))
                 elif old in state.down:
                     self._hide_bar()
-                    if not (refusal := self._cluster.try_change(state, "REMOVE", old)):
+                    if not (refusal := self.cluster.try_change(state, "REMOVE", old)):
                         self._report_removal(state, old)
                     reason = refusal or reason
                 elif dead and time.monotonic() > give_up_s:

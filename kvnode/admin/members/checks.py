@@ -19,9 +19,19 @@ def check_version(state: State) -> None:
     if (version := int(state.leader.get("cluster_version", 0))) < versions.MEMBERSHIP:
         raise Refusal(
             f"a change of members needs cluster version {versions.MEMBERSHIP}, but this cluster has {version}. Upgrade "
-            "and start all members, remove cluster_version_max, and wait a minute. If a dead machine prevents that, "
+            "and start all members, and run `kvnode upgrade finish`. If a dead machine prevents that, "
             "see `kvnode replace-member --help`"
         )
+
+
+def can_replace(state: State) -> bool:
+    """Whether the cluster knows MEMBER REPLACE."""
+    return int(state.leader["cluster_version"]) >= versions.REPLACEMENTS
+
+
+def leaving(state: State) -> str:
+    """Return the voter that the leader will remove to finish a replacement, or ""."""
+    return str(state.leader.get("leaving", ""))
 
 
 def check_known(state: State, id: str) -> None:
@@ -35,15 +45,17 @@ def check_new(state: State, new: Member, old: str) -> None:
         raise Refusal(f"the new machine needs a new id, because {old} is removed for good")
     if new.id in state.view.removed:
         raise Refusal(f"{new.id} was removed from this cluster, and an id is never reused; choose another")
-    if (known := state.members.get(new.id)) is None:
-        others = [each for each in state.view.members if each.id != old or not takes_address(state, new, old)]
+    is_movable = new.id == state.view.learner and can_replace(state) and not state.acknowledged_seq(new.id)
+    if (known := state.members.get(new.id)) is None or is_movable:
+        freed = new.id, old if takes_address(state, new, old) else ""
+        others = [each for each in state.view.members if each.id not in freed]
         try:
             check_new_member(new, others or list(state.view.members))
         except ConfigError as error:
             raise Refusal(str(error)) from None
     elif known != new:
         raise Refusal(f"{new.id} is already a member, at {known.address}; choose another id")
-    elif {old, new.id} <= {*state.view.voters} and len(state.view.voters) % 2:
+    elif {old, new.id} <= {*state.view.voters} and len(state.view.voters) % 2 and old != leaving(state):
         # An interrupted replacement leaves a cluster of one, three or five with an even number of voters.
         raise Refusal(
             f"{new.id} is already a voter, so this would leave {len(state.view.voters) - 1} voters. Give the new "
@@ -57,6 +69,12 @@ def takes_address(state: State, new: Member, old: str) -> bool:
 
 def why_blocked(state: State, new: Member, old: str) -> str:
     """Return why `new` could not become a voter now, or "". A dead member can be replaced despite other troubles."""
+    if takes_address(state, new, old) and old in state.view.voters and old not in state.down:
+        return f"{old} is still running at that address; stop it first, or give {new.id} another address"
+    if leaving(state) and not state.view.learner and new.id not in state.members:
+        return f"{leaving(state)} is still being replaced; see `kvnode status`"
+    if old and old == leaving(state) and new.id not in state.members:
+        return f"{state.view.learner} already replaces {old}; first run `kvnode member remove {state.view.learner}`"
     if new.id in state.members or old in state.down or old in state.view.removed:
         return ""
     if state.view.learner not in ("", old):
@@ -64,8 +82,6 @@ def why_blocked(state: State, new: Member, old: str) -> str:
             f"{state.view.learner} is still joining, and members change one at a time; wait until it votes, or run "
             f"`kvnode member remove {state.view.learner}`"
         )
-    if takes_address(state, new, old) and old in state.view.voters:
-        return f"{old} is still running at that address; stop it first, or give {new.id} another address"
     return needs_voters(new.id, state.down) if state.down else ""
 
 
@@ -77,8 +93,13 @@ def needs_voters(id: str, down: list[str]) -> str:
     )
 
 
+def needing_join(state: State) -> list[str]:
+    """Return the members whose folders should get `join`. Earlier releases always need it."""
+    return [id for id, fields in state.infos.items() if not fields.get("join") and fields.get("join_need") != "none"]
+
+
 def why_join_is_needed(state: State) -> str:
-    if len(state.members) > 1 or state.leader["join"] or state.view.seq:
+    if len(state.members) > 1 or state.leader["join"] or state.view.seq or state.leader.get("join_need") == "advised":
         return ""
     return (
         f"{state.leader['node']} would found a second cluster if it lost its disk. First put "

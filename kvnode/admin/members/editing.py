@@ -1,4 +1,4 @@
-"""Edits kvnode.toml, env.sh and push.sh as text, so that the operator's comments and other changes stay.
+"""Edits kvnode.toml, env.sh and a custom push.sh as text, so that the operator's comments and other changes stay.
 
 Each function raises ValueError if the file has a form that it cannot edit safely.
 """

@@ -1,10 +1,14 @@
-"""Keeps the folders that `kvnode init` wrote in step with the members."""
+"""Keeps the folders that `kvnode init` wrote in step with the members: each has a folder, and no other node has.
+
+A folder is written once. Its member list goes out of date, because a node finds the current members in its log.
+"""
 
 from __future__ import annotations
 
 import os
 import tomllib
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
@@ -15,11 +19,21 @@ from kvnode.admin.current_members import MembersView
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.members import editing
 from kvnode.admin.reporter import Reporter
-from kvnode.admin.security.init_folders import OPERATOR, copy_command, folder_name, member_text, shell_path
+from kvnode.admin.security import push_script
+from kvnode.admin.security.init_folders import (
+    OPERATOR,
+    folder_name,
+    has_own_servers,
+    member_text,
+    push_command,
+    shell_path,
+    start_commands,
+)
 from kvnode.admin.security.issuing import member_hosts, read_summaries, write_certificate
 from kvnode.admin.security.secret_files import write_files
 from kvnode.config.config import Config, load
 from kvnode.config.members import Address, ConfigError, Member, is_loopback, parse_address
+from kvnode.config.memory import machine_of
 from kvnode.config.parsing import decode_file
 from kvnode.log.identity import cluster_id
 
@@ -56,10 +70,12 @@ class Folders:
     def has(self, id: str) -> bool:
         return (self._folder(id) / _CONFIG).exists()
 
-    def prepare(self, view: MembersView, new: Member, members: Sequence[Member], gone: str) -> None:
-        """Write the new node's folder with the list `members`, and stop pushing to the dead member `gone`.
+    def prepare(
+        self, view: MembersView, new: Member, members: Sequence[Member], gone: str, needing_join: Sequence[str] = ()
+    ) -> str:
+        """Write the new node's folder with the list `members`, and return how to start it. `gone` is a dead member.
 
-        The other folders only get `join`, because the new node may never be added."""
+        Only the folders of `needing_join` change too."""
         configs, folder = self._configs(), self._folder(new.id)
         own = [config for config in _of_members(configs, view) if config.id != new.id]
         if not own:
@@ -69,6 +85,7 @@ class Folders:
             raise Refusal(f"{folder} is invalid or belongs to another cluster; move it away, or choose another id")
         member_hosts([new.host, new.peer_host, *self.hosts])  # It refuses a host before anything is written.
         staying = [config for config in own if config.id != gone] or own
+        _check_ports(staying[0], new, members)
         users = self._current_users(own)
         if earlier is None:
             write_files(self._new_files(staying, new, members, view.cluster_id))
@@ -76,65 +93,45 @@ class Folders:
         self._issue(own, new)
         if users is not None:
             write_files({folder / _USERS: users}, replace=[folder / _USERS])
-        changed = self._stop_pushing(gone, editing.SUSPENDED) if gone else []
+        changed = push_script.install(self.root)
+        changed += self._stop_pushing(gone, editing.SUSPENDED) if gone else []
         if earlier is not None:
-            changed += self._stop_pushing(new.id) if earlier.me.host != new.host else []
-            changed += self._set_members(earlier, members, view, moved=new.id)
+            changed += self._correct(earlier, new, members, staying)
         push = partial(editing.with_push, new=new, others=[config.me for config in staying])
-        changed += self._edit(self.root / "push.sh", push, f"make it copy {folder.name} to {new.host}")
-        for config in own:
+        changed += self._edit_script(push, f"make it copy {folder.name} to {new.host}")
+        joining = [config.id for config in staying if config.id in needing_join]
+        for id in joining:
             join = partial(editing.with_settings, values={"join": view.cluster_id})
-            changed += self._edit(self._folder(config.id) / _CONFIG, join, f'set join = "{view.cluster_id}"')
+            changed += self._edit(self._folder(id) / _CONFIG, join, f'set join = "{view.cluster_id}"')
         self._report(changed)
-
-    def start_steps(self, new: Member) -> str:
-        folder, script = self._folder(new.id), self.root / "push.sh"
-        if script.exists() and editing.is_pushed(os.fsdecode(_read(script)), new.id):
-            push = self._push_command()
-            return f"Copy the files and start {new.id}:\n  {push}\n  ssh root@{new.host} systemctl enable --now kvnode"
-        if is_loopback(new.host):
-            return f"Start {new.id} in its own terminal:\n  kvnode start --config {shell_path(folder / _CONFIG)}"
-        return (
-            f"Copy the folder to the machine of {new.id}:\n  {copy_command(folder, new.host)}\n"
-            f"Start {new.id} there:\n  kvnode start --config ~/{folder.name}/{_CONFIG}"
-        )
+        # Safety: push.sh must not give the new node's server the files of the dead member.
+        self._retire([each for each in own if each not in staying and each.me.host == new.host], staying)
+        command = self._push_command([new, *(each.me for each in staying)], [*joining, new.id])
+        return start_commands(self.root, [new], command)
 
     def update(self, view: MembersView, down: Sequence[str] = (), abandoned: str = "") -> None:
-        """Write the current members everywhere, and rename the folders of removed members and of `abandoned`."""
-        configs, changed = self._configs(), []
-        own = _of_members(configs, view)
+        """Update env.sh, and rename the folders of removed members and of `abandoned`, which may still be leaving."""
+        configs = self._configs()
+        former = [config for id, config in configs.items() if id in (*view.removed, abandoned)]
+        self._bring_back(view, [config for config in configs.values() if config not in former], abandoned)
+        own = [config for config in _of_members(self._configs(), view) if config.id != abandoned]
         if not own:
             self.reporter.warn(f"{self.root} has no folder of a member of this cluster, so it was not updated")
             return
-        former = [config for id, config in configs.items() if id in (*view.removed, abandoned)]
-        current = [member.client_address for member in view.members]
-        gone = [config.me for config in former] + [
-            each for one in own for each in one.members if each.id in view.removed
-        ]
-        nodes = partial(editing.with_nodes, current=current, former=[member.client_address for member in gone])
-        changed += self._edit(self.root / OPERATOR / "env.sh", nodes, f"set KVCLIENT_NODES={','.join(current)}")
+        gone = [config.me for config in former]
+        gone += [each for one in own for each in one.members if each.id in view.removed]
+        changed = self._set_nodes([member for member in view.members if member.id != abandoned], gone)
         if identity := view.cluster_identity:
             pin = partial(editing.with_identity, identity=identity)
             advice = f"if this is the right cluster, set {IDENTITY_VARIABLE}={identity}"
             changed += self._edit(self.root / OPERATOR / "env.sh", pin, advice)
         for config in own:
-            changed += self._set_members(config, view.members, view)
             resume = partial(editing.with_push_resumed, id=config.id, is_down=config.id in down)
-            changed += self._edit(self.root / "push.sh", resume, f"if {config.id} returns, uncomment its line")
+            changed += self._edit_script(resume, f"if {config.id} returns, uncomment its line")
         for config in former:
-            changed += self._stop_pushing(config.id)
-            self._retire(self._folder(config.id))
+            changed += self._stop_pushing(config.id, editing.SUSPENDED if config.id in view.voters else "# ")
         self._report(changed)
-        if changed:
-            copy = (
-                ""
-                if all(is_loopback(member.host) for member in view.members)
-                else ", and copy the folders to the nodes"
-            )
-            copy = ", and run push.sh" if (self.root / "push.sh").exists() else copy
-            self.say(f"Source {self.root / OPERATOR / 'env.sh'} again{copy}. No restart is needed.")
-        if former:
-            self.say(self._rotation_steps(own, ", ".join(config.id for config in former)))
+        self._retire(former, own)
 
     def _rotation_steps(self, own: Sequence[Config], removed: str) -> str:
         """The machine may have the password even if the folder here has not, because push.sh deletes nothing."""
@@ -142,8 +139,8 @@ class Folders:
         users, password = shell_path(master), shell_path(self.root / OPERATOR / _PASSWORD)
         folders = [self._folder(config.id) for config in own]
         copies = [f"cp {users} {shell_path(folder)}" for folder in folders]
-        if (self.root / "push.sh").exists():
-            copies.append(self._push_command())
+        if push := self._push_command([config.me for config in own]):
+            copies.append(f"{push}  # Or copy these folders in your own way.")
         elif not all(is_loopback(config.me.host) for config in own):
             copies.append("# Now copy these folders to their machines.")
         rotate = f"kvnode user rotate admin --acl-file {users}"
@@ -156,8 +153,13 @@ class Folders:
         then = "Once every client of the user admin has the new password, revoke the old one:"
         return "\n  ".join([why, *first, *copies]) + "\n" + "\n  ".join([then, f"{rotate} --finish", *copies])
 
-    def _push_command(self) -> str:
-        return "sh push.sh" if self.root == Path() else f"(cd {shell_path(self.root)} && sh push.sh)"
+    def _push_command(self, members: Sequence[Member], ids: Sequence[str] = ()) -> str:
+        """Return "" unless push.sh serves these members."""
+        if not (script := self.root / push_script.SCRIPT).exists():
+            return ""
+        if push_script.finds_folders(text := os.fsdecode(_read(script))):
+            return push_command(self.root, ids) if has_own_servers(members) else ""
+        return push_command(self.root) if all(editing.is_pushed(text, id) for id in ids) else ""
 
     def _folder(self, id: str) -> Path:
         return self.root / folder_name(id)
@@ -225,20 +227,33 @@ class Folders:
 
     # Existing files
 
-    def _set_members(self, config: Config, members: Sequence[Member], view: MembersView, moved: str = "") -> list[Path]:
-        """A node keeps the addresses that it has for the members that stay, because these may be proxies."""
-        listed = {member.id: member for member in config.members if member.id != moved}
+    def _correct(self, earlier: Config, new: Member, members: Sequence[Member], others: Sequence[Config]) -> list[Path]:
+        """Follow a repeated command. The folder keeps its addresses of other members, because these may be proxies."""
+        listed = {member.id: member for member in earlier.peers}
         wanted = [listed.get(member.id, member) for member in members]
-        settings = {"join": view.cluster_id} | ({"gone_members": ""} if config.gone_ids & {*view.removed} else {})
-        return self._edit(
-            self._folder(config.id) / _CONFIG,
+        settings = _own_settings(others, new, "") if earlier.me != new else {}
+        changed = self._stop_pushing(new.id) if earlier.me.host != new.host else []
+        if earlier.me != new:
+            changed += self._set_nodes([config.me for config in others], [earlier.me])
+        return changed + self._edit(
+            self._folder(new.id) / _CONFIG,
             lambda text: editing.with_settings(editing.with_members(text, wanted), settings),
-            f'set cluster = "{",".join(map(member_text, wanted))}" and join = "{view.cluster_id}"',
+            f'set cluster = "{",".join(map(member_text, wanted))}"',
         )
+
+    def _set_nodes(self, members: Sequence[Member], gone: Sequence[Member]) -> list[Path]:
+        current = [member.client_address for member in members]
+        nodes = partial(editing.with_nodes, current=current, former=[member.client_address for member in gone])
+        return self._edit(self.root / OPERATOR / "env.sh", nodes, f"set KVCLIENT_NODES={','.join(current)}")
 
     def _stop_pushing(self, id: str, prefix: str = "# ") -> list[Path]:
         advice = f"make sure that it no longer copies {folder_name(id)}"
-        return self._edit(self.root / "push.sh", partial(editing.without_push, id=id, prefix=prefix), advice)
+        return self._edit_script(partial(editing.without_push, id=id, prefix=prefix), advice)
+
+    def _edit_script(self, edit: Callable[[str], str], advice: str) -> list[Path]:
+        """Only a push.sh that the operator wrote has a line for each member."""
+        script = self.root / push_script.SCRIPT
+        return self._edit(script, lambda text: text if push_script.finds_folders(text) else edit(text), advice)
 
     def _edit(self, path: Path, edit: Callable[[str], str], advice: str) -> list[Path]:
         """Return the path in a list if the file has changed."""
@@ -255,10 +270,28 @@ class Folders:
         write_files({path: _encode_like(path, after)}, replace=[path])
         return [path]
 
-    def _retire(self, folder: Path) -> None:
-        """Commands for `node-*` must no longer renew its certificate or give it new passwords."""
-        names = (folder.with_name(f"removed-{folder.name}{f'.{number}' if number else ''}") for number in count())
-        target = next(name for name in names if not os.path.lexists(name))
+    def _retire(self, former: Sequence[Config], staying: Sequence[Config]) -> None:
+        """Commands for `node-*` must no longer renew their certificates or give them new passwords."""
+        for folder in [self._folder(config.id) for config in former]:
+            names = (folder.with_name(f"removed-{folder.name}{f'.{number}' if number else ''}") for number in count())
+            self._rename(folder, next(name for name in names if not os.path.lexists(name)))
+        if former:
+            self.say(self._rotation_steps(staying, ", ".join(config.id for config in former)))
+
+    def _bring_back(self, view: MembersView, others: Sequence[Config], leaving: str) -> None:
+        """Give a member its folder again once its replacement is canceled."""
+        taken = {config.me.client_address for config in others}
+        for member in view.members:
+            folder = self._folder(member.id)
+            if member.id == leaving or member.client_address in taken:
+                continue
+            for file in self.root.glob(f"removed-{folder.name}*/{_CONFIG}"):
+                with suppress(ConfigError):
+                    config = load({}, {}, file)
+                    if config.id == member.id and _of_members({config.id: config}, view) and not folder.exists():
+                        self._rename(file.parent, folder)
+
+    def _rename(self, folder: Path, target: Path) -> None:
         try:
             folder.rename(target)
         except OSError as error:
@@ -276,10 +309,18 @@ def _of_members(configs: dict[str, Config], view: MembersView) -> list[Config]:
     return [each for each in own if (each.join or cluster_id(each.member_ids, each.cluster_name)) == view.cluster_id]
 
 
+def _check_ports(model: Config, new: Member, members: Sequence[Member]) -> None:
+    options = {"id": new.id, "cluster": ",".join(map(str, members))}
+    try:
+        load(options | {"sentinel_port_offset": model.sentinel_port_offset}, {})
+    except ConfigError as error:
+        raise Refusal(f"{error}; choose another port") from None
+
+
 def _own_settings(others: Sequence[Config], new: Member, data: str) -> dict[str, str]:
     """Return the settings in which the new node differs from the first of `others`, whose file has `data`."""
     model = others[0]
-    neighbors = [each for each in others if _machine(each.me.host) == _machine(new.host)]
+    neighbors = [each for each in others if machine_of(each.me.host) == machine_of(new.host)]
     settings = {"id": new.id, "tls_cert_file": "node.crt", "tls_key_file": "node.key"}
     if Path(data).name == model.id:
         settings["data"] = str(Path(data).with_name(new.id))
@@ -296,10 +337,6 @@ def _own_settings(others: Sequence[Config], new: Member, data: str) -> dict[str,
         port = next(port for port in count(first) if port not in taken)
         settings["http"] = str(Address(host if host in _WILDCARDS or is_loopback(host) else new.host, port))
     return settings
-
-
-def _machine(host: str) -> str:
-    return "localhost" if is_loopback(host) else host
 
 
 def _certified_hosts(folder: Path) -> set[str]:

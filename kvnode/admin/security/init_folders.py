@@ -7,6 +7,7 @@ import os
 import secrets
 import shlex
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -14,16 +15,27 @@ from typing import Final
 from kvnode.access.certificates import create_ca, issue
 from kvnode.access.users import hash_password
 from kvnode.admin.errors import Refusal
+from kvnode.admin.security import push_script
 from kvnode.admin.security.issuing import CA_CERT, CA_KEY, member_hosts
 from kvnode.admin.security.secret_files import refuse_existing, write_files
 from kvnode.config.config import Config, load, load_members
-from kvnode.config.members import PEER_PORT_OFFSET, Address, Member, generate_name, is_loopback, parse_address
+from kvnode.config.members import (
+    PEER_PORT_OFFSET,
+    Address,
+    ConfigError,
+    Member,
+    generate_name,
+    is_loopback,
+    parse_address,
+)
+from kvnode.config.memory import machine_of
 from kvnode.config.parsing import clean
 from kvnode.log.identity import NAME as IDENTITY
 from kvnode.log.identity import cluster_id, decode_identity
 from kvnode.log.record import BadRecord
 
 OPERATOR: Final = "operator"
+SENTINEL_PORT_OFFSET: Final = 20_000
 _METRICS_PASSWORD: Final = "metrics.password"
 
 _CONFIG: Final = """\
@@ -33,6 +45,12 @@ cluster = {cluster}
 {optional}
 # ~ is the home directory of the user who runs the node. A relative path would depend on the working directory.
 data = {data}
+
+# Refuse writes before the memory of the machine or container runs out. `kvnode config set` overrides this.
+maxmemory = "auto"
+
+# Sentinel clients connect to the client port plus this number. 0 closes that port.
+sentinel_port_offset = {sentinel_port_offset}
 
 # Refuse to run if another machine could use a port without credentials.
 protected = true
@@ -57,7 +75,7 @@ if [ -n "${{BASH_VERSION:-}}${{ZSH_VERSION:-}}" ]; then
   kvnode_folder=$(CDPATH= cd -- "$(dirname -- "${{BASH_SOURCE:-$0}}")" >/dev/null && pwd)
 fi
 export KVCLIENT_NODES={nodes}
-# `kvnode member` pins the cluster's identity here. Clear the value after a restore.
+# `kvnode member` pins the cluster's identity here.
 export KVCLIENT_CLUSTER_IDENTITY=
 export KVCLIENT_USER=admin
 export KVCLIENT_PASSWORD_FILE="$kvnode_folder/admin.password"
@@ -68,7 +86,9 @@ unset kvnode_folder KVCLIENT_PASSWORD KVNODE_CLUSTER
 """
 
 
-def configure(cluster: str, data: str, listen: str, cluster_name: str, http: str = "") -> list[Config]:
+def configure(
+    cluster: str, data: str, listen: str, cluster_name: str, http: str = "", sentinel_port_offset: int | None = None
+) -> list[Config]:
     """Validate the options as a node would, and return each member's settings. Raises ConfigError or Refusal."""
     members = load_members({"cluster": cluster}, {})
     # A node refuses a data directory of another name, such as that of an earlier `init`.
@@ -80,8 +100,15 @@ def configure(cluster: str, data: str, listen: str, cluster_name: str, http: str
     if not f"{data}/".startswith(("/", "~/")) or not data or not data.isprintable():
         raise Refusal(f"--data: {data!r} must be a printable path that starts with / or ~/")
     addresses = _http_addresses(first_http, members)
-    configs = [load(options | {"id": member.id, "http": addresses.get(member.id)}, {}) for member in members]
-    return [replace(config, data=Path(data, config.id)) for config in configs]
+
+    def configs(offset: int) -> list[Config]:
+        own = [{"id": each.id, "http": addresses.get(each.id), "sentinel_port_offset": offset} for each in members]
+        return [replace(config := load({**options, **each}, {}), data=Path(data, config.id)) for each in own]
+
+    if sentinel_port_offset is None:
+        with suppress(ConfigError):  # The default is left out if its ports are taken or too high.
+            return configs(SENTINEL_PORT_OFFSET)
+    return configs(sentinel_port_offset or 0)
 
 
 def _http_addresses(first: str, members: Sequence[Member]) -> dict[str, str]:
@@ -89,7 +116,7 @@ def _http_addresses(first: str, members: Sequence[Member]) -> dict[str, str]:
     if not first:
         return {}
     host, port = parse_address(first)
-    machines = ["localhost" if is_loopback(member.host) else member.host for member in members]
+    machines = [machine_of(member.host) for member in members]
     if host in machines and host != "localhost" and len(set(machines)) > 1:
         raise Refusal(f"--http: {host} is the host of only one machine; use 0.0.0.0:{port} or [::]:{port}")
     return {
@@ -98,7 +125,10 @@ def _http_addresses(first: str, members: Sequence[Member]) -> dict[str, str]:
     }
 
 
-def write_folders(out: Path, configs: Sequence[Config], hosts: Sequence[str], days: int, ca_days: int) -> None:
+def write_folders(
+    out: Path, configs: Sequence[Config], hosts: Sequence[str], days: int, ca_days: int, entry: str = ""
+) -> None:
+    """`entry` is the tools' only address if the members run on a platform, which needs no push.sh."""
     ca = create_ca(configs[0].cluster_name, ca_days)
     password = secrets.token_hex(32).encode()
     users = f"user default off\nuser admin on #{hash_password(password)} ~* &* +@all\n"
@@ -114,7 +144,7 @@ def write_folders(out: Path, configs: Sequence[Config], hosts: Sequence[str], da
             CA_KEY: ca.key_pem,
             "backup.crt": backup.cert_pem,
             "backup.key": backup.key_pem,
-            "env.sh": _environment(out / OPERATOR, configs),
+            "env.sh": _environment(out / OPERATOR, entry or ",".join(each.me.client_address for each in configs)),
             **for_scraping,
         }
     }
@@ -128,7 +158,8 @@ def write_folders(out: Path, configs: Sequence[Config], hosts: Sequence[str], da
     refuse_existing(folders)
     for config in configs:
         _refuse_used_directory(config)
-    write_files({folder / name: data for folder, files in folders.items() for name, data in (files | shared).items()})
+    contents = {folder / name: data for folder, files in folders.items() for name, data in (files | shared).items()}
+    write_files(contents | ({} if entry else push_script.missing_files(out, configs[0].data)))
 
 
 def _refuse_used_directory(config: Config) -> None:
@@ -159,6 +190,7 @@ def _config_file(config: Config) -> bytes:
         cluster=_toml(",".join(map(member_text, config.members))),
         optional="".join(f"{name} = {_toml(value)}\n" for name, value in optional.items() if value),
         data=_toml(str(config.data)),
+        sentinel_port_offset=config.sentinel_port_offset,
     ).encode()
 
 
@@ -172,26 +204,19 @@ def _toml(text: str) -> str:
     return json.dumps(text, ensure_ascii=False)
 
 
-def _environment(folder: Path, configs: Sequence[Config]) -> bytes:
-    nodes = ",".join(config.me.client_address for config in configs)
+def _environment(folder: Path, nodes: str) -> bytes:
     return os.fsencode(_ENVIRONMENT.format(folder=shlex.quote(str(folder.absolute())), nodes=shlex.quote(nodes)))
 
 
 def next_steps(out: Path, configs: Sequence[Config]) -> bytes:
     """Return the text to print. It is bytes, because a path need not be valid UTF-8."""
-    copies, starts = [], []
-    for config in configs:
-        name, host = folder_name(config.id), config.me.host
-        if is_loopback(host):
-            starts.append(f"  kvnode start --config {shell_path(out / name / 'kvnode.toml')}")
-        else:
-            copies.append(f"  {copy_command(out / name, host)}")
-            starts.append(f"  kvnode start --config ~/{name}/kvnode.toml")
+    members = [config.me for config in configs]
     lines = [f"Wrote a folder for each node and one for the operator to {out}.", ""]
-    if copies:
-        lines += ["Copy each node's folder to its machine:", *copies, ""]
-    lines += [f"Start each node {'on its machine' if copies else 'in its own terminal'}:", *starts, ""]
+    if not configs[0].sentinel_port_offset:
+        lines += ["The nodes have no Sentinel port. To open one, set sentinel_port_offset in each kvnode.toml.", ""]
     lines += [
+        start_commands(out, members, push_command(out) if has_own_servers(members) else ""),
+        "",
         "Check the cluster and connect as the user admin:",
         f"  . {shell_path(out / OPERATOR / 'env.sh')}",
         "  kvnode status",
@@ -203,7 +228,35 @@ def next_steps(out: Path, configs: Sequence[Config]) -> bytes:
     return os.fsencode("\n".join(lines))
 
 
-def copy_command(folder: Path, host: str) -> str:
+def has_own_servers(members: Sequence[Member]) -> bool:
+    """push.sh and the unit set up one member per server."""
+    return len({machine_of(member.host) for member in members} - {"localhost"}) == len(members)
+
+
+def push_command(root: Path, ids: Sequence[str] = ()) -> str:
+    """A script that the operator wrote must run in its own directory."""
+    command = " ".join(["sh", push_script.SCRIPT, *ids])
+    return command if root == Path() else f"(cd {shell_path(root)} && {command})"
+
+
+def start_commands(root: Path, members: Sequence[Member], push: str) -> str:
+    """Say how to start the members: with the command `push` and systemd if it is given, and by hand."""
+    ids, lines = ", ".join(member.id for member in members), []
+    if push:
+        lines += [f"Install kvnode in /opt/kvnode for {ids}. Then copy the files and start the service:", f"  {push}"]
+        lines += [f"  ssh root@{member.host} systemctl enable --now kvnode" for member in members]
+    remote = [member for member in members if not is_loopback(member.host)]
+    if remote:
+        lines.append(f"{'Or, without systemd, copy' if push else 'Copy'} each folder to its machine:")
+        lines += [f"  {_copy_command(root / folder_name(member.id), member.host)}" for member in remote]
+    lines.append(f"Then start {ids} there:" if remote else f"Start {ids}, with a terminal for each node:")
+    for member in members:
+        file = f"{folder_name(member.id)}/kvnode.toml"
+        lines.append(f"  kvnode start --config {f'~/{file}' if member in remote else shell_path(root / file)}")
+    return "\n".join(lines)
+
+
+def _copy_command(folder: Path, host: str) -> str:
     destination = shlex.quote(f"[{host}]:" if ":" in host else f"{host}:")
     return f"scp -rp {shell_path(folder)} {destination}"
 

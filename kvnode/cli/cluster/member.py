@@ -44,11 +44,13 @@ def _change_options(command: Command) -> Command:
 
 
 def _new_node_options(command: Command) -> Command:
+    no_wait = click.option("--no-wait", is_flag=True,
+                           help="Return at once. The cluster finishes the change when the node starts.")  # fmt: skip
     prepare = click.option("--prepare", is_flag=True,
                            help="Only check, write the files and print the start command.")  # fmt: skip
     hosts = click.option("--host", "hosts", metavar="HOST", multiple=True,
                          help="Another host for the new node's certificate. May be repeated.")  # fmt: skip
-    return prepare(hosts(days_option(_change_options(command))))
+    return no_wait(prepare(hosts(days_option(_change_options(command)))))
 
 
 @click.group(short_help="Add, remove, replace and list members.")
@@ -56,7 +58,7 @@ def member() -> None:
     """Change the members of a cluster while it serves, one at a time. Every command can be interrupted and repeated.
 
     For a cluster made by `kvnode init`, source operator/env.sh first. The commands then write a new node's folder, and
-    keep the other folders, env.sh and push.sh current.
+    keep env.sh current.
 
     \b
     Exit codes:
@@ -69,46 +71,52 @@ def member() -> None:
 
 @member.command(short_help="Add a member, and wait until it votes.")
 @click.argument("new", metavar="ID=HOST:PORT")
-@click.option("--no-wait", is_flag=True,
-              help="Add the learner before it answers, and return. A wrong address then uses up the id.")  # fmt: skip
 @_new_node_options
-def add(new: str, no_wait: bool, prepare: bool, **options: Any) -> None:
+def add(new: str, **options: Any) -> None:
     """Print the new node's start command, wait until it answers, add it, and wait until it has caught up and votes.
 
     The cluster does not change until the right node answers at HOST:PORT. The node is then a learner, which is part of
     no quorum, until the leader promotes it. Append /PEERPORT unless the peer port is PORT plus 10000.
+
+    With --no-wait, the learner is added before it runs. To correct its address, repeat the command.
     """
-    parsed = _parse_new(new)
-    with _changing(**options) as changes:
-        changes.prepare(parsed, must_resolve=not no_wait)
-        if prepare:
-            echo(_PREPARED)
-            return
-        if no_wait:
-            changes.add_learner(parsed)
-        else:
-            changes.add(parsed)
-        changes.finish()
+    _add(_parse_new(new), "", **options)
 
 
 @member.command(short_help="Replace a member's machine, dead or alive.")
 @click.argument("old", metavar="OLD_ID")
 @click.argument("new", metavar="NEW_ID=HOST:PORT")
 @_new_node_options
-def replace(old: str, new: str, prepare: bool, **options: Any) -> None:
+def replace(old: str, new: str, **options: Any) -> None:
     """Add a member as `kvnode member add` does, and remove OLD_ID.
 
     A running member is removed once the new one votes, and a dead one once the new one has caught up. The new machine
-    needs a new id. It may have a dead member's address; that member is then removed as soon as the new node answers.
+    needs a new id. It may have a dead member's address; that member is then removed as soon as the new node answers,
+    or at once with --no-wait.
     """
-    old, parsed = _parse_id(old), _parse_new(new)
-    with _changing(leaving=old, **options) as changes:
-        changes.prepare(parsed, old)
+    _add(_parse_new(new), _parse_id(old), **options)
+
+
+def _add(new: Member, old: str, no_wait: bool, prepare: bool, **options: Any) -> None:
+    with changing(leaving=old, **options) as changes:
+        from kvnode.admin.members.checks import can_replace
+
+        if no_wait and old and not can_replace(changes.cluster.state()):
+            raise Refusal(
+                "--no-wait needs cluster version 4. Run `kvnode upgrade finish`, or omit --no-wait and start "
+                f"{new.id} while the command waits"
+            )
+        steps = changes.prepare(new, old, must_resolve=not no_wait)
+        if no_wait and not prepare:
+            changes.add_learner(new, old)
+            changes.finish()
+        if steps:
+            echo(steps)
         if prepare:
             echo(_PREPARED)
-            return
-        changes.add(parsed, old)
-        changes.finish()
+        elif not no_wait:
+            changes.add(new, old)
+            changes.finish()
 
 
 @member.command(short_help="Remove a member for good.")
@@ -122,7 +130,7 @@ def remove(id: str, **options: Any) -> None:
     member, and how to rotate the password that its machine may still have.
     """
     id = _parse_id(id)
-    with _changing(leaving=id, **options) as changes:
+    with changing(leaving=id, **options) as changes:
         changes.remove(id)
         changes.finish()
 
@@ -182,7 +190,9 @@ def _parse_id(text: str) -> str:
 
 
 @contextmanager
-def _changing(folders: Path | None, hosts: Sequence[str] = (), days: int = 0, **options: Any) -> Iterator[Changes]:
+def changing(
+    folders: Path | None, hosts: Sequence[str] = (), days: int = 0, say: Callable[[str], None] = echo, **options: Any
+) -> Iterator[Changes]:
     with interruptible("run the command again to continue, or see `kvnode member list`"):
         from kvnode.admin.members.changes import Changes
         from kvnode.admin.members.checks import check_version
@@ -193,4 +203,4 @@ def _changing(folders: Path | None, hosts: Sequence[str] = (), days: int = 0, **
         if hosts and root is None:
             raise Refusal("--host needs the directory that `kvnode init` wrote; pass it with --folders")
         check_version(cluster.state())
-        yield Changes(cluster, Folders(root, REPORTER, echo, hosts, days) if root else None, REPORTER, echo)
+        yield Changes(cluster, Folders(root, REPORTER, say, hosts, days) if root else None, REPORTER, say)

@@ -22,6 +22,8 @@ from kvnode.cli.security.cert_options import ca_days_option, days_option, path_t
 @click.option("--http", metavar="HOST:PORT", default="",
               help="Address at which each node serves metrics, probes and the live page, such as 0.0.0.0:8080. Members "
               "on the same host get consecutive ports. This also creates the user `metrics`.")  # fmt: skip
+@click.option("--sentinel-port-offset", metavar="N", type=int,
+              help="Open a Sentinel port at each client port plus N; 0 disables it. [default: 20000]")  # fmt: skip
 @click.option("--cluster-name", metavar="NAME", default="",
               help="Name that distinguishes this cluster from others. [default: a random one]")  # fmt: skip
 @click.option("--host", "hosts", metavar="HOST", multiple=True,
@@ -34,6 +36,7 @@ def init(
     data: str,
     listen: str,
     http: str,
+    sentinel_port_offset: int | None,
     cluster_name: str,
     hosts: tuple[str, ...],
     days: int,
@@ -41,10 +44,11 @@ def init(
 ) -> None:
     """Write the files of a new cluster that requires TLS and a password, and print the commands that start it.
 
-    Each member gets a folder node-ID with its configuration, certificate, key and users. Copy it to any place on that
-    member's machine. Its admin.password is only for running tools there, and can be deleted. The folder `operator` has
-    the key of the cluster's certificate authority (CA), the credentials for tools, and the copy of the ACL file to
-    edit. No node needs it.
+    Each member gets a folder node-ID with its configuration, certificate, key and local users. `sh push.sh` copies the
+    folders to their servers over SSH, and installs the systemd unit kvnode.service. A folder also works in any other
+    place. Its admin.password is only for running tools there, and can be deleted. The folder `operator` has the key of
+    the cluster's certificate authority (CA), the credentials for tools, and the copy of the ACL file to edit. No node
+    needs it.
 
     Nothing is overwritten. To secure a cluster that already has data, use `kvnode cert` and `kvnode user` instead.
 
@@ -58,6 +62,6 @@ def init(
     with interruptible("nothing was written"):
         from kvnode.admin.security.init_folders import configure, next_steps, write_folders
 
-        configs = configure(cluster, data, listen, cluster_name, http)
+        configs = configure(cluster, data, listen, cluster_name, http, sentinel_port_offset)
         write_folders(out, configs, hosts, days, ca_days)
     click.echo(next_steps(out, configs))

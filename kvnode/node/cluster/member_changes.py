@@ -7,10 +7,12 @@ The leader keeps no state for a request. The requesting node repeats it until th
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 
 from kvnode import log_events, versions
-from kvnode.config.members import ConfigError, Member, check_new_member, parse_member
+from kvnode.config.config import Config
+from kvnode.config.members import ConfigError, Member, check_new_member, is_generated_name, parse_member
 from kvnode.membership import Membership
 from kvnode.node.context import NodeContext
 from kvnode.node.peers.contacts import logged_members
@@ -36,14 +38,15 @@ class MemberChanges:
         self._can_propose = can_propose
 
     def advance(self, member: str, is_removal: bool) -> bool:
-        """Take the next step toward adding `ID=address` or removing `ID`. Return whether that change is committed.
+        """Take the next step toward the change of a MemberRequest. Return whether that change is committed.
 
         Raises CommandError if it is refused. The code is TRYAGAIN if the reason may pass, and otherwise ERR."""
         leader = self._raft.leading
         if leader is None or not leader.has_committed:
             return False
+        old, _, new = member.rpartition(" ")
         try:
-            is_logged = self._remove(leader, member) if is_removal else self._add(leader, parse_member(member))
+            is_logged = self._remove(leader, member) if is_removal else self._add(leader, parse_member(new), old)
         except ConfigError as error:
             raise CommandError(f"ERR {error}") from None
         return is_logged and not self._raft.is_changing_members
@@ -60,7 +63,8 @@ class MemberChanges:
 
     # Adding
 
-    def _add(self, leader: Leader, member: Member) -> bool:
+    def _add(self, leader: Leader, member: Member, old: str) -> bool:
+        """`old` is the voter to replace, or the learner's own id to change only its address, or ""."""
         current = self._current()
         known = logged_members(current) | self._peers.contacts.addresses()  # The contacts lack a change of this turn.
         if member.id in current.removed:
@@ -69,21 +73,44 @@ class MemberChanges:
             raise CommandError(
                 f"ERR {member.id} was removed from this cluster, and an id is never reused; choose another"
             )
+        wanted = current.with_learner(member.id, member.address)
+        if old:
+            wanted = self._with_leaving(current, wanted, old)
+        is_correction = bool(old) and member.id == current.learner and wanted != current
         if member.id in current.ids:
-            if member.address in (current.addresses[member.id], known[member.id].address):
+            is_there = member.address in (current.addresses[member.id], known[member.id].address)
+            if is_there and not is_correction:
                 return True
-            raise CommandError(f"ERR {member.id} is already a member, at {known[member.id].address}; choose another id")
-        self._refuse_while_joining(current)
-        check_new_member(member, [known[each] for each in current.ids])
-        if not self._config.peers and not self._config.join:
+            # Safety: a voter's old machine could return with its votes, so only a learner's address may change.
+            if not is_there and (not is_correction or self._peers.is_up(member.id)):
+                raise CommandError(
+                    f"ERR {member.id} is already a member, at {known[member.id].address}; choose another id"
+                )
+        else:
+            self._refuse_while_joining(current)
+            if current.leaving:
+                raise CommandError(f"TRYAGAIN {current.leaving} is still being replaced; wait until it is removed")
+        check_new_member(member, [known[each] for each in current.ids if each != member.id])
+        if join_need(self._config) == "required":
             # Safety: with an empty directory, this node would found a second cluster that has the same id.
             raise CommandError(
                 f"ERR {self._raft.id} would found a second cluster if it lost its disk; first put "
                 f'join = "{self._peers.links.cluster_id}" in its config file, or restart it with that as --join'
             )
         if self._is_ready(leader):
-            self._log(current.with_learner(member.id, member.address))
+            self._log(wanted)
         return False
+
+    def _with_leaving(self, current: Membership, wanted: Membership, old: str) -> Membership:
+        if reason := self._evaluation.host.why_not_version(versions.REPLACEMENTS):
+            raise CommandError(f"TRYAGAIN {reason}")
+        if old in (wanted.learner, current.leaving, *current.removed):
+            return wanted
+        if old not in current.voters:
+            raise CommandError(f"ERR {old!r:.80} is not a voter of the cluster ({', '.join(current.voters)})")
+        if wanted.learner in current.voters:
+            raise CommandError(f"ERR {wanted.learner} is already a voter, so it cannot replace {old}")
+        return replace(wanted, leaving=old)
 
     def _refuse_while_joining(self, current: Membership) -> None:
         if current.learner:
@@ -102,6 +129,15 @@ class MemberChanges:
 
     # Removing
 
+    def maybe_finish_replacement(self) -> None:
+        """Remove the leaving voter once its successor votes. Call this periodically.
+
+        A dead one would block the promotion, so the learner asks for its removal (voter_admission.py)."""
+        membership = self._raft.membership
+        if membership.leaving and not membership.learner:
+            with suppress(CommandError):  # It is needed while another voter is down.
+                self.advance(membership.leaving, is_removal=True)
+
     def _remove(self, leader: Leader, member: str) -> bool:
         current = self._current()
         if member in current.removed:
@@ -113,8 +149,11 @@ class MemberChanges:
         frees_quorum = self._raft.has_disk_space and member in leader.full_members_blocking_quorum()
         if not self._is_ready(leader, frees_quorum=frees_quorum):
             return False
+        remaining = current.without(member)  # This cancels a replacement, because its voter may now be needed.
         if member in current.voters:
             unavailable = leader.unavailable(current.voters)
+            if current.learner and current.leaving in unavailable and current.leaving != member:
+                remaining = replace(remaining, leaving=current.leaving)  # It still blocks the learner.
             if unavailable and leader.is_new:
                 return False  # Their first replies may be on the way.
             if member not in unavailable:
@@ -129,7 +168,7 @@ class MemberChanges:
         if member == self._raft.id:
             self._hand_over(leader)  # Safety: a leader always counts itself, so only its successor may remove it.
         else:
-            self._log(current.without(member))
+            self._log(remaining)
         return False
 
     def _hand_over(self, leader: Leader) -> None:
@@ -155,6 +194,17 @@ class MemberChanges:
     def _log(self, membership: Membership) -> None:
         open_entries = len(self._evaluation.effects)  # They are logged first.
         self._propose(membership.entry(self._raft.index.last_seq + open_entries + 1))
+
+
+def join_need(config: Config) -> str:
+    """Return whether a founder needs the setting `join` once the members change: required, advised or none.
+
+    With an empty directory, it relies on the members that dial it. It must be able to trust them (split_guard.py), and
+    a sole founder waits for them only briefly."""
+    is_generated = is_generated_name(config.cluster_name)
+    if config.join or (config.peers and (is_generated or (config.cluster_name and config.tls_cert_file))):
+        return "none"
+    return "advised" if config.peers or is_generated else "required"
 
 
 def why_not_promoted(leader: Leader, peers: Peers) -> str:

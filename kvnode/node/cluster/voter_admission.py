@@ -53,7 +53,13 @@ from kvnode.node.cluster.split_guard import SplitGuard
 from kvnode.node.context import NodeContext
 from kvnode.node.disk_ops import SaveJoined, SaveOrigin
 from kvnode.node.peers.peers import Peers
-from kvnode.node.protocol.cluster import AdmissionAnswer, AdmissionQuestion, AdmissionTarget, MembersTarget
+from kvnode.node.protocol.cluster import (
+    AdmissionAnswer,
+    AdmissionQuestion,
+    AdmissionTarget,
+    MemberRequest,
+    MembersTarget,
+)
 from kvnode.node.read_barriers import ReadBarrier, ReadBarriers
 
 ASK_INTERVAL_MS: Final = 200.0
@@ -120,7 +126,19 @@ class VoterAdmission:
             for peer in self._peers.contacts.peers:
                 if self._peers.is_up(peer):
                     self._peers.send(peer, AdmissionQuestion(self._nonce))
+            self._maybe_ask_for_removal()
         self._maybe_admit()
+
+    def _maybe_ask_for_removal(self) -> None:
+        """Ask the leader to remove the voter that this node replaces. The leader refuses if that voter is available.
+
+        Safety: its reply must be all that this node lacks. Otherwise the cluster could lose a voter and gain none."""
+        raft, target, leader = self.raft, self._target, self.raft.leader
+        leaving = raft.membership.leaving
+        if leader is None or target is None or raft.membership.learner != raft.id:
+            return
+        if self.missing() == [leaving] and raft.acknowledged_seq >= target.seq:
+            self._peers.send(leader, MemberRequest(raft.term, 0, leaving, True))
 
     def _join(self) -> None:
         self._restored_term, self._gone = None, set()

@@ -65,6 +65,7 @@ class MemberRequests:
         for peer, message in received:
             self._peers.send(peer, self._decide(message))
         self._changes.maybe_promote()
+        self._changes.maybe_finish_replacement()
 
     def fail_all(self) -> None:
         """Answer before a restart, which would report even a request that the leader has as not applied."""

@@ -18,7 +18,7 @@ from kvnode.log.identity import EMPTY_ORIGIN
 from kvnode.log.timed_files import Counters
 from kvnode.node.checkpoints import Checkpoints
 from kvnode.node.cluster.cluster import Cluster
-from kvnode.node.cluster.member_changes import why_not_promoted
+from kvnode.node.cluster.member_changes import join_need, why_not_promoted
 from kvnode.node.context import NodeContext
 from kvnode.node.disk_health import reason_of
 from kvnode.node.monitoring import info
@@ -26,6 +26,7 @@ from kvnode.node.monitoring.data_summary import DataSummary
 from kvnode.node.monitoring.health import Health
 from kvnode.node.monitoring.info import Fields, ReplicationInfo, Topology
 from kvnode.node.monitoring.joining import is_restored_with_join, may_be_new_cluster, why_not_joined, why_restore_waits
+from kvnode.node.monitoring.moved import moved_members
 from kvnode.node.peers.peers import Peers
 from kvnode.node.repair.repair import Repair
 from kvnode.node.sessions.clients import Clients
@@ -261,10 +262,13 @@ class NodeStatus:
         yield "members", ",".join(map(str, self.members()))
         yield "voters", ",".join(membership.voters)
         yield "learner", membership.learner
+        yield "leaving", membership.leaving
+        yield "moved_members", ",".join(map(str, moved_members(self._peers.links, raft.now_ms)))
         yield "removed_members", ",".join(membership.removed)
         yield "members_seq", membership.seq
         yield "cluster_id", self._peers.links.cluster_id
         yield "join", self.config.join
+        yield "join_need", join_need(self.config)
         leader = raft.leading
         yield "why_not_promoted", why_not_promoted(leader, self._peers) if leader and membership.learner else ""
         yield "admission_waits_for", "" if raft.may_vote else ",".join(self._admission.missing())

@@ -144,7 +144,7 @@ class _Walk:
             verb = run[verb_at : self._at]
             if verb not in _IN_DATABASE:
                 raise FrameError(f"unsupported entry {verb[1:]!r:.20} in a database")
-        if fields == 5 and verb == _MEMBERS:
+        if fields >= 5 and verb == _MEMBERS:
             self._changes_members = True
         form = _FORMS.get(verb)
         more = fields - 1 - len(form or "")  # Extra fields are valid only as complete repeated groups.

@@ -96,7 +96,7 @@ class MembersTarget:
 
 @dataclass(frozen=True, slots=True)
 class MemberRequest:
-    """Asks the leader of `term` to add the member `ID=address`, or to remove the member `ID`."""
+    """Asks the leader of `term` to add `ID=address`, to replace a member (`OLD ID=address`), or to remove `ID`."""
 
     term: int
     request_id: int

@@ -72,7 +72,9 @@ def operated(tmp_path, clusters):
 
 def test_a_single_node_from_init_grows_without_a_restart_and_is_removed(operated, tmp_path):
     cluster, out = operated("A"), tmp_path / "my cluster"
-    output = kvnode_output("init", "--cluster", cluster.spec, "--out", out, "--data", cluster.directory)
+    output = kvnode_output(
+        "init", "--sentinel-port-offset=0", "--cluster", cluster.spec, "--out", out, "--data", cluster.directory
+    )
     password, ca = out / "operator/admin.password", out / "operator/ca.crt"
     cluster.credentials = {
         "username": "admin",

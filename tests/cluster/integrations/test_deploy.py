@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
 import subprocess
@@ -9,8 +10,8 @@ import sys
 from pathlib import Path
 
 import pytest
+import redis
 
-from kvnode.config.config import load
 from tests.support.cluster import deployments as files
 from tests.support.cluster.deployments import Systemd, assert_is_secured, manual_commands, unit_values
 from tests.support.cluster.harness import Cluster, eventually
@@ -33,27 +34,106 @@ def test_systemd(tmp_path: Path, clusters: list[Cluster]) -> None:
     machines.follow()
     assert "3 of 3 members up" in machines.printed
     assert_is_secured(machines)
+    login = machines.credentials | {"username": "app"}
+    login["password"] = (machines.working_directory / "app.password").read_text().strip()
+    for id in machines.ids:
+        assert machines.info(id)["maxmemory_bytes"] > 0
+        with redis.Redis(machines.hosts[id], machines.client_ports[id] + 20_000, **login) as sentinel:
+            assert sentinel.sentinel_master("mymaster")["ip"] == machines.hosts[machines.wait_for_leader()]
     assert [f"/var/lib/{name}" for name in unit_values("StateDirectory")] == [files.DATA]
     assert [machines.stop(id) for id in machines.ids] == [0, 0, 0]
 
 
-def test_members_of_a_secured_cluster_are_added_removed_and_replaced(tmp_path: Path, clusters: list[Cluster]) -> None:
+def node_files(machines: Systemd) -> dict[Path, bytes]:
+    folders = [each for id in machines.ids for each in (machines.config(id), machines.working_directory / f"node-{id}")]
+    return {file: file.read_bytes() for folder in folders for file in folder.iterdir()}
+
+
+def replace(machines: Systemd, old: str, new: str, host: str) -> None:
+    machines.add_machine(new, host)
+    text = "\n".join(manual_commands("Replace a machine", "MEMBERS.md"))
+    machines.follow(text.replace(" E", f" {new}").replace(" C ", f" {old} ").replace("10.0.0.9", host).splitlines())
+
+
+def assert_is_healthy(machines: Systemd) -> None:
+    report = json.loads(machines.run("kvnode status --json").stdout)
+    assert ([each["id"] for each in report["members"]], report["warnings"]) == (list(machines.ids), [])
+    machines.check("kvclient --user app --password-file app.password get greeting  # prints goodbye")
+
+
+@pytest.mark.slow
+def test_all_founders_are_replaced_and_no_member_ever_needs_new_files(tmp_path: Path, clusters: list[Cluster]) -> None:
+    def lose_disk(id: str) -> None:
+        machines.stop(id)
+        shutil.rmtree(tmp_path / "data" / id)
+        machines.start(id)
+        machines.wait_until_all_vote()
+        assert_is_healthy(machines)
+
     clusters.append(machines := Systemd(tmp_path))
     machines.follow()
+    first = node_files(machines)
     machines.add_machine("D", "10.0.0.4")
+    machines.check("kvnode member add D=10.0.0.44:3000 --no-wait")
     machines.follow(manual_commands("Add a member", "MEMBERS.md"))
     machines.follow(manual_commands("Remove a member", "MEMBERS.md"))
+    machines.check("kvnode member replace C X=10.0.0.44:3000 --no-wait && kvnode member remove X")
+    assert node_files(machines) == first
+
     machines.lose_machine("C")
-    machines.add_machine("E", "10.0.0.9")
-    machines.follow(manual_commands("Replace a machine", "MEMBERS.md"))
+    replace(machines, "C", "E", "10.0.0.9")
+    first = node_files(machines) | first
+    machines.lose_machine("B")
+    replace(machines, "B", "F", "10.0.0.2")
+    lose_disk("A")  # It lists B at the address of F, and C.
+    assert {file: text for file, text in node_files(machines).items() if file in first}.items() <= first.items()
+    machines.check("kvnode transfer-leader A")
+    replace(machines, "A", "G", "10.0.0.7")
+    lose_disk("E")  # It lists only A and B.
+    machines.kill(*machines.ids)
+    machines.start_all()
+    assert_is_healthy(machines)
     assert_is_secured(machines)
+    machines.check('sh push.sh && test "$KVCLIENT_NODES" = 10.0.0.2:3000,10.0.0.9:3000,10.0.0.7:3000')
+
+
+@pytest.mark.slow
+def test_the_advice_for_members_at_new_addresses_works(tmp_path: Path, clusters: list[Cluster]) -> None:
+    def edit(id: str, member: str) -> None:
+        file = machines.config(id) / "kvnode.toml"
+        file.write_text(re.sub(rf'\b{member[0]}=[^,"]+', member, file.read_text()))
+
+    def move(id: str, host: str) -> None:
+        machines.kill(id)
+        machines.hosts[id] = machines.local(host)
+        edit(id, machines.local(f"{id}={host}:3000"))
+        machines.start(id)
+
+    def advice(pattern: str, count: int) -> list[str]:
+        def find() -> list[str]:
+            return re.findall(pattern, machines.run("kvnode status").stdout)
+
+        eventually(lambda: len(find()) == count, "status gives advice", poll_s=3)
+        return find()
+
+    clusters.append(machines := Systemd(tmp_path))
+    machines.follow()
+    move("C", "10.0.0.33")
+    (command,) = advice(r"stop it, and run `(.*?)`", 1)
+    machines.lose_machine("C")
+    machines.add_machine("D", "10.0.0.33")
+    start = "ssh root@10.0.0.33 systemctl enable --now kvnode"
+    machines.follow([command.replace("NEW_ID", "D"), "sh push.sh D", start])
+    assert_is_healthy(machines)
+
+    machines.kill("D")
+    move("B", "10.0.0.22")
+    (member,) = advice(r"put (\S+) in the cluster setting of every member", 1)
+    machines.kill("A", "B")
     for id in machines.ids:
-        config = load({}, {}, machines.config(id) / "kvnode.toml")
-        assert (list(config.member_ids), config.join) == (["A", "B", "E"], machines.info(id)["cluster_id"])
-    machines.kill("A")
-    machines.wait_for_leader()
-    machines.check("kvclient --node 10.0.0.9:3000 --user app --password-file app.password get greeting")
-    assert machines.printed.endswith("goodbye\n")
+        edit(id, member)
+    machines.start_all()
+    assert machines.client("B", **machines.credentials).get("greeting") == b"goodbye"
 
 
 @pytest.mark.skipif(not (shutil.which("strace") and shutil.which("systemd-analyze")), reason="needs strace and systemd")

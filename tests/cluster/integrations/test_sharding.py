@@ -41,7 +41,9 @@ class Shard(Cluster):
         super().__init__(parent / f"{name}-data")
         self.folder = parent / name
         with chdir(parent):
-            kvnode("init", "--cluster", self.spec, "--out", name, "--data", str(self.directory))
+            kvnode(
+                "init", "--sentinel-port-offset=0", "--cluster", self.spec, "--out", name, "--data", str(self.directory)
+            )
             for line in re.findall(r"^ *kvnode (user add .*)", MANUAL, re.MULTILINE):
                 kvnode(*shlex.split(line.replace("shard1", name)))
         for id in self.ids:

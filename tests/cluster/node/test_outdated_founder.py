@@ -16,7 +16,9 @@ class Grown(Cluster):
         return [*program("kvnode"), "start", "--config", str(self.out / f"node-{id}/kvnode.toml")]
 
     def grow(self):
-        kvnode_output("init", "--cluster", self.spec, "--out", self.out, "--data", self.directory)
+        kvnode_output(
+            "init", "--sentinel-port-offset=0", "--cluster", self.spec, "--out", self.out, "--data", self.directory
+        )
         password, ca, config = (
             self.out / name for name in ("operator/admin.password", "operator/ca.crt", "node-A/kvnode.toml")
         )

@@ -219,7 +219,7 @@ def test_https_handshakes_run_only_within_the_time_share_of_the_http_port(make_c
 @pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
 def test_the_curl_command_that_init_prints_scrapes_the_new_node(make_cluster, tmp_path):
     cluster, out = make_cluster("A").with_http(), tmp_path / "new cluster"
-    command = [*program("kvnode"), "init", "--cluster", cluster.spec, "--out", out]
+    command = [*program("kvnode"), "init", "--sentinel-port-offset=0", "--cluster", cluster.spec, "--out", out]
     printed = subprocess.check_output([*command, "--http", f":{cluster.http_ports['A']}"], env=node_environment())
     password = (out / "operator/metrics.password").read_text().strip()
     cluster.credentials = {"ssl": True, "ssl_ca_certs": out / "operator/ca.crt"}

@@ -30,8 +30,9 @@ from tests.support.cluster.harness import (
     node_environment,
     program,
 )
-from tests.support.cluster.manual import blocks
 from tests.support.cluster.preloaded_resolver import PreloadedResolver
+from tests.support.cluster.servers import install_ssh, set_server
+from tests.support.releases import release_environment
 
 DEPLOY = ROOT / "deploy"
 UNIT = DEPLOY / "systemd/kvnode.service"
@@ -65,6 +66,8 @@ class Deployment(Cluster):
         self.replacements = {DATA: str(directory / "data"), "/tmp/": f"{directory}/"}
         self.working_directory = directory
         self.printed = ""
+        self.releases: dict[str, str] = {}
+        """The earlier release on a member's machine, such as "0.4.0". The key "" is the admin host."""
         self._sourced = ""
         shutil.copytree(DEPLOY, directory / "deploy", ignore=shutil.ignore_patterns("kvnode-cluster", ".env"))
         (directory / "bin").mkdir()
@@ -111,12 +114,15 @@ class Deployment(Cluster):
 
     def environment(self, id: str) -> dict[str, str]:
         variables = {name: self.local(value, id) for name, value in self.variables(id).items()}
-        return self._environment | STABLE_VARIABLES | variables
+        return self._environment | STABLE_VARIABLES | variables | self._release(id)
+
+    def _release(self, id: str) -> dict[str, str]:
+        return release_environment(self.releases[id]) if id in self.releases else {}
 
     def run(self, line: str, id: str = "") -> subprocess.CompletedProcess[str]:
         """Run a shell command as the operator, or in the container of `id`."""
         command = ["bash", "-euc", self.local(line, id) if id else self._sourced + self.local(line)]
-        environment = self.environment(id) if id else self._environment
+        environment = self.environment(id) if id else self._environment | self._release("")
         return subprocess.run(
             command, cwd=self.working_directory, env=environment, capture_output=True, text=True, timeout=120
         )
@@ -146,10 +152,13 @@ class Deployment(Cluster):
         self.launch(*(ids or self.ids))
         eventually(lambda: all(map(self._accepts, ids or self.ids)), "the nodes accept connections", 120, poll_s=0.1)
 
-    def start_all(self) -> None:
+    def log_in(self) -> None:
         password, ca = ((self.operator / name).read_text() for name in ("admin.password", "ca.crt"))
         self.credentials = {"username": "admin", "password": password.strip(), "ssl": True, "ssl_ca_data": ca}
         self.credentials["ssl_check_hostname"] = False  # This process has no DNS for the names. The tools check them.
+
+    def start_all(self) -> None:
+        self.log_in()
         self.start()
         self.wait_until_all_vote()
         self.wait_for_leader()
@@ -163,6 +172,7 @@ class Systemd(Deployment):
         self.use_one_port_for_all()
         self.replacements |= {"10.0.0.": "127.0.40.", "/opt/kvnode/bin": str(directory / "bin")}
         self._enabled: set[str] = set()
+        install_ssh(directory)
 
     @property
     def operator(self) -> Path:
@@ -174,6 +184,9 @@ class Systemd(Deployment):
         assert executable == self.local("/opt/kvnode/bin/kvnode")
         return [*self.prefixes.get(id, []), "kvnode", *arguments]
 
+    def variables(self, id: str) -> dict[str, str]:
+        return {"KVNODE_HTTP": "0.0.0.0:8080"}  # The files reach the servers unchanged, so this maps their port.
+
     def add_machine(self, id: str, host: str) -> None:
         self.ids += (id,)
         self.hosts[id] = self.local(host)
@@ -184,35 +197,54 @@ class Systemd(Deployment):
         """From now on, a command that connects to this machine fails the test."""
         self.kill(id)
         self.forget(id)
+        shutil.rmtree(self.directory / "servers" / self.hosts[id], ignore_errors=True)
 
     def member_at(self, host: str) -> str:
         (id,) = [id for id in self.ids if self.hosts[id] == self.local(host)]
         return id
 
-    def push(self) -> None:
-        """Run the manual's push.sh, and wait until the running nodes have its users."""
-        script = self.working_directory / "push.sh"
-        if not script.exists():
-            (text,) = blocks(f"docs/operate/{self.page}", "bash")
-            script.write_text(self.local(text))
-        (user,) = unit_values("User")
-        for line in script.read_text().splitlines():
-            if found := re.fullmatch(rf"rsync -ac --chown={user}:{user} (\S+)/ root@(\S+):{CONFIG}", line):
-                self.copy_folder(self.working_directory / found[1], self.member_at(found[2]))
-            elif not line.startswith("#"):
-                assert line.startswith("for folder in ")
-                self.check(line)
-        users = re.findall(r"^user ", (self.operator / "users.acl").read_text(), re.MULTILINE)
-        for id in self.running:
-            self.wait_for_info(id, "security", acl_users=len(users))
+    def write_old_script(self) -> None:
+        """Write the push.sh from the manual of release 0.4.0."""
+        lines = ['for folder in node-*; do cp operator/users.acl "$folder"; done']
+        lines += [f"rsync -ac --chown=kvnode:kvnode node-{id}/ root@{self.hosts[id]}:{CONFIG}" for id in self.ids]
+        (self.working_directory / "push.sh").write_text("\n".join(lines) + "\n")
+
+    def push(self, command: str = "sh push.sh") -> None:
+        """Run push.sh, and wait until the running nodes have reloaded any new users."""
+        before = {id: (self._users(id), self.log_text(id).count("users reloaded")) for id in self.running}
+        for id in self.ids:
+            set_server(self.directory, self.hosts[id], self.config(id), is_active=id in self.running)
+        script = (self.working_directory / "push.sh").read_text()
+        if copies := re.findall(rf"(?m)^rsync .* (\S+)/ root@(\S+):{CONFIG}$", script):
+            self.check(script.splitlines()[0])
+            for folder, host in copies:
+                self.copy_folder(self.working_directory / folder, self.member_at(host))
+        else:
+            self.check(command)
+        for id, (users, count) in before.items():
+            if self._users(id) != users:
+                eventually(lambda id=id, count=count: self.log_text(id).count("users reloaded") > count, "a reload")
+
+    def _users(self, id: str) -> str:
+        return (self.config(id) / "users.acl").read_text()
 
     def copy_folder(self, folder: Path, id: str) -> None:
         self.config(id).mkdir(exist_ok=True)
         for file in folder.iterdir():
-            copy = Path(shutil.copy(file, self.config(id) / ".copy"))
-            # `init` gives each member on loopback its own HTTP port.
-            copy.write_text(re.sub(r"0\.0\.0\.0:808\d", self.local("0.0.0.0:8080", id), file.read_text()))
-            copy.replace(self.config(id) / file.name)
+            Path(shutil.copy(file, self.config(id) / ".copy")).replace(self.config(id) / file.name)
+
+    def wait_for_members(self) -> None:
+        """Wait until the cluster has finished a change, and a replaced node has exited."""
+
+        def is_done() -> bool:
+            info = self.info(self.ids[-1])
+            is_open = info["learner"] or info.get("leaving") or info["members_seq"] > info["commit_seq"]
+            return bool(info["may_vote"] and not is_open)
+
+        eventually(is_done, "the change of members is complete")
+        for id in set(self.ids) & set(self.info(self.ids[-1])["removed_members"].split(",")):
+            self.systemctl(id, "systemctl disable --now kvnode")
+        self.wait_for_leader()
 
     def systemctl(self, id: str, command: str) -> None:
         if command == "'systemctl kill --signal=KILL kvnode; systemctl stop kvnode'":
@@ -225,29 +257,29 @@ class Systemd(Deployment):
         elif command == "systemctl disable --now kvnode":
             assert str(self.wait_for_exit(id)) in unit_values("RestartPreventExitStatus")[0].split()
             self.forget(id)
-        elif command.startswith(("mv ", as_service := f"runuser -u {unit_values('User')[0]} -- ")):
+        elif command.startswith(
+            ("mv ", "/opt/kvnode/bin/kvnode ", as_service := f"runuser -u {unit_values('User')[0]} -- ")
+        ):
             self.check(command.removeprefix(as_service), id)
         else:
             assert command == "systemctl enable --now kvnode"
             self._enabled.add(id)
             if self.running:
                 self.start(id)
+                self.wait_for_members()
             elif self._enabled == set(self.ids):
                 self.start_all()
 
     def perform(self, line: str) -> None:
-        if line == "sh push.sh":
-            self.push()
+        if line.startswith("sh push.sh"):
+            self.push(line)
         elif found := re.fullmatch(r"ssh root@(\S+) (.*)", line):
             self.systemctl(self.member_at(found[1]), found[2])
         elif not line.startswith(("ufw allow ", "sleep ")):
-            (user,) = unit_values("User")
             assert line in (
                 "python3 -m venv /opt/kvnode",
                 "/opt/kvnode/bin/pip install .",
                 'export PATH="$PATH:/opt/kvnode/bin"',
-                f"useradd --system --user-group {user}",
-                f"cp {UNIT.relative_to(ROOT)} /etc/systemd/system",
             )
 
 

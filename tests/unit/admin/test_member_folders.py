@@ -47,7 +47,7 @@ def pushed(folders):
 
 def test_a_replacement_keeps_the_edits_of_the_operator_and_can_be_repeated(folders, tmp_path):
     edits = {
-        "node-A/kvnode.toml": "maxmemory = 12345678 # mine\n",
+        "node-A/kvnode.toml": "retain_bytes = 12345678 # mine\n",
         "operator/env.sh": "export MINE=1\n",
         "operator/users.acl": "user app off\n",
     }
@@ -60,9 +60,9 @@ def test_a_replacement_keeps_the_edits_of_the_operator_and_can_be_repeated(folde
         step()
         assert contents(folders) == written
     assert all((tmp_path / name).read_text().endswith(line) for name, line in edits.items())
-    for id in "AD":
+    for id, members, join in ("A", (A, B), ""), ("D", (A, B, D), AFTER.cluster_id):
         own = config(folders, id)
-        assert (own.members, own.join, own.maxmemory, own.data.name) == ((A, D), AFTER.cluster_id, 12345678, id)
+        assert (own.members, own.join, own.retain_bytes, own.data.name) == (members, join, 12345678, id)
     assert "user app off" in (tmp_path / "node-D/users.acl").read_text()
     assert "NODES=a.test:3000,d.test:3000\n" in (tmp_path / "operator/env.sh").read_text()
     assert pushed(folders) == [["node-A/", "me@a.test:/etc/kv"], ["node-D/", "me@d.test:/etc/kv"]]
@@ -147,10 +147,10 @@ def test_a_config_file_keeps_its_comments_and_line_endings(folders, tmp_path, ne
     file = tmp_path / "node-A/kvnode.toml"
     file.write_text(file.read_text() + "  log_level='info'  # Büro\n", newline=newline)
     before = file.read_bytes().splitlines(keepends=True)
-    folders.prepare(BEFORE, D, [A, D], "B")
+    folders.prepare(BEFORE, D, [A, D], "B", needing_join=["A"])
     folders.update(AFTER)
     after = file.read_bytes().splitlines(keepends=True)
-    assert [line.split()[0] for line in before if line not in after] == [b"cluster"]
+    assert (after[0].split()[0], after[1:]) == (b"join", before)
     for each in file, tmp_path / "node-D/kvnode.toml":
         assert each.read_bytes() == each.read_text().replace("\n", newline).encode()
 
@@ -178,3 +178,22 @@ def test_the_printed_rotation_keeps_newer_users_and_spreads_no_deleted_password(
 
 def test_a_proxy_in_the_environment_stays():
     assert editing.with_nodes(text := "export KVCLIENT_NODES=lb:1\n", ["a:1"], ["b:1"]) == text
+
+
+@pytest.mark.parametrize(("host", "is_replaced"), [("", True), ("b.test", True), ("alias", False)])
+def test_old_folders_get_the_script_unless_theirs_is_custom(folders, tmp_path, host, is_replaced):
+    (tmp_path / "kvnode.service").unlink()
+    (script := tmp_path / "push.sh").unlink()
+    if host:
+        users = 'for folder in node-*; do cp operator/users.acl "$folder"; done'
+        script.write_text(f"{users}\n\n# mine\nrsync -ac --chown=kvnode:kvnode node-B/ root@{host}:/etc/kvnode\n")
+    steps = folders.prepare(BEFORE, D, [A, B, D], "", needing_join=["A"])
+    assert ("sh push.sh A D" in steps, (tmp_path / "kvnode.service").exists()) == (is_replaced, is_replaced)
+    assert ("rsync" in script.read_text()) != is_replaced
+
+
+def test_a_port_that_leaves_no_room_for_the_sentinel_port_is_refused(folders):
+    written, new = contents(folders), parse_member("D=d.test:50000")
+    with pytest.raises(Refusal, match="above 65535"):
+        folders.prepare(BEFORE, new, [A, B, new], "")
+    assert contents(folders) == written

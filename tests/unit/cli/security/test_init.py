@@ -58,7 +58,7 @@ def test_the_data_is_in_the_home_directory_of_whoever_runs_the_node(tmp_path, mo
 
 def test_only_the_operator_gets_the_key_of_the_ca(tmp_path):
     init(tmp_path, cluster="operator=a:1,data=b:1,a..=c:1")
-    found = {folder.name: {path.name for path in folder.iterdir()} for folder in tmp_path.iterdir()}
+    found = {folder.name: {path.name for path in folder.iterdir()} for folder in tmp_path.glob("*/")}
     nodes = dict.fromkeys(("node-operator", "node-data", "node-a.."), NODE_FILES)
     assert found == nodes | {"operator": OPERATOR_FILES}
     assert load({}, {}, tmp_path / "node-data/kvnode.toml").member_ids == ("a..", "data", "operator")
@@ -128,7 +128,8 @@ def test_permissions_are_private_from_creation_with_any_umask(tmp_path, monkeypa
 def test_git_ignores_the_folders_and_nothing_else(tmp_path):
     (tmp_path / "notes").touch()
     init(tmp_path)
-    assert subprocess.check_output("git init -q && git status --porcelain", shell=True, cwd=tmp_path) == b"?? notes\n"
+    untracked = subprocess.check_output("git init -q && git status --porcelain", shell=True, cwd=tmp_path)
+    assert untracked == b"?? kvnode.service\n?? notes\n?? push.sh\n"
 
 
 @pytest.mark.parametrize("name", ["operator", "node-C"])
@@ -175,6 +176,7 @@ def test_a_full_disk_or_a_signal_leaves_nothing(tmp_path, monkeypatch, number, c
         ("--data", "data", "starts with / or ~/"),
         ("--data", "", "starts with / or ~/"),
         ("--data", "/a\nb", "printable"),
+        ("--sentinel-port-offset", "10000", "is the peer port"),
         ("--days", "0", "--days"),
         ("--out", "", "the path is empty"),
     ],
@@ -198,6 +200,12 @@ def test_the_environment_file_names_the_operator_folder(tmp_path, shell):
     assert "KVNODE_CLUSTER=x" not in lines, "the tools would prefer it to KVCLIENT_NODES"
 
 
+@pytest.mark.parametrize(("port", "offset"), [(3000, 20_000), (50_000, 0)])
+def test_the_sentinel_port_is_open_if_it_fits(tmp_path, port, offset):
+    assert ("no Sentinel port" in init(tmp_path, cluster=f"A=a:{port}")) == (not offset)
+    assert load({}, {}, tmp_path / "node-A/kvnode.toml").sentinel_port_offset == offset
+
+
 def test_the_copy_commands_are_quoted(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     commands = [shlex.split(line) for line in init(AWKWARD).splitlines() if line.startswith("  ")]
@@ -218,7 +226,7 @@ class InitializedCluster(Cluster):
         super().__init__(directory)
         self.out = directory / "my cluster"
         self.operator = self.out / "operator"
-        printed = re.findall(r"^  (.*)", init(self.out, cluster=self.spec), re.MULTILINE)
+        printed = re.findall(r"^  (.*)", init(self.out, "--sentinel-port-offset", 0, cluster=self.spec), re.MULTILINE)
         self.starts = dict(zip(self.ids, printed[:3], strict=True))
         self.source, self.status, self.connect = printed[3:]
         password = (self.operator / "admin.password").read_text().strip()

@@ -1,0 +1,76 @@
+"""Provides push.sh, which copies the node folders to their servers, and the systemd unit that it installs."""
+
+from __future__ import annotations
+
+import os
+import re
+import tomllib
+from contextlib import suppress
+from importlib.resources import files
+from pathlib import Path
+from typing import Final
+
+from kvnode.admin.security.secret_files import write_files
+from kvnode.config.config import load
+from kvnode.config.members import ConfigError
+from kvnode.config.parsing import decode_file
+
+SCRIPT: Final = "push.sh"
+UNIT: Final = "kvnode.service"
+
+_COPY_USERS: Final = 'for folder in node-*; do cp operator/users.acl "$folder"; done'
+_COPY_FOLDER: Final = r"rsync -ac --chown=kvnode:kvnode (node-\S+)/ root@(\S+):/etc/kvnode"
+"""The lines of the script in the manual of release 0.4.0."""
+
+
+def missing_files(root: Path, data: Path) -> dict[Path, bytes]:
+    """Return the script and the unit, unless they exist. `data` is any member's data directory."""
+    unit = _template(UNIT)
+    if data.is_absolute() and not data.is_relative_to("/var/lib/kvnode"):
+        parent = data.parent if data.parent.name else data
+        unit = unit.replace(b"\nUMask=", b'\nReadWritePaths="%s"\nUMask=' % os.fsencode(parent))
+    wanted = {root / SCRIPT: _template(SCRIPT), root / UNIT: unit}
+    return {path: text for path, text in wanted.items() if not os.path.lexists(path)}
+
+
+def install(root: Path) -> list[Path]:
+    """Give the folders of an earlier release the script, unless the operator has a custom one. Return the new files."""
+    script = root / SCRIPT
+    if (root / "operator/values.yaml").exists():  # Kubernetes gets its files from a Secret.
+        return []
+    if script.exists() and not _is_from_old_manual(script):
+        return []
+    new = missing_files(root, _data_directory(root)) | {script: _template(SCRIPT)}
+    write_files(new, replace=[script])
+    return list(new)
+
+
+def finds_folders(text: str) -> bool:
+    """Whether a push.sh is this one, possibly edited, which needs no line for each member."""
+    return "\nhost_of() {" in text
+
+
+def _template(name: str) -> bytes:
+    return (files("kvnode.admin.security") / "templates" / name).read_bytes()
+
+
+def _is_from_old_manual(script: Path) -> bool:
+    """The hosts must be the members' own, and not aliases for SSH."""
+    try:
+        lines = [line.strip() for line in decode_file(script.read_bytes()).splitlines()]
+        copies = [re.fullmatch(_COPY_FOLDER, line) for line in lines if line[:1] not in "#" and line != _COPY_USERS]
+        return all(each and _is_own_host(script.parent / each[1], each[2].strip("[]")) for each in copies)
+    except (OSError, ValueError, ConfigError):
+        return False
+
+
+def _is_own_host(folder: Path, host: str) -> bool:
+    return not folder.exists() or load({}, {}, folder / "kvnode.toml").me.host == host
+
+
+def _data_directory(root: Path) -> Path:
+    """`load` would expand ~ for the user on this machine."""
+    for file in sorted(root.glob("node-*/kvnode.toml")):
+        with suppress(OSError, ValueError):
+            return Path(str(tomllib.loads(decode_file(file.read_bytes())).get("data", "")))
+    return Path()

@@ -1,0 +1,102 @@
+"""The push.sh of `kvnode init`, against the stand-ins in servers.py."""
+
+import os
+import shutil
+import subprocess
+
+import pytest
+
+from tests.support.cli.running import output_of
+from tests.support.cluster.servers import install_ssh, set_server
+
+HOSTS = {"A": "a.test", "AA": "fd00::2", "C.1": "c.test"}
+
+
+@pytest.fixture
+def root(tmp_path):
+    out, members = tmp_path / "my cluster", "A=a.test:3000,AA=[fd00::2]:3000,C.1=c.test:3000/peer.test:4000"
+    output_of("init", "--cluster", members, "--out", out, "--data", tmp_path / "srv/my data")
+    install_ssh(tmp_path)
+    for id, host in HOSTS.items():
+        set_server(tmp_path, host, tmp_path / id)
+    return out
+
+
+def push(root, *ids, code=0, shell="sh"):
+    environment = {"PATH": f"{root.parent}/bin:{os.environ['PATH']}"}
+    done = subprocess.run([shell, root / "push.sh", *ids], env=environment, capture_output=True, text=True)
+    assert (done.returncode, bool(done.stderr)) == (code, bool(code)), done.stderr
+    return done.stdout + done.stderr
+
+
+def files(folder):
+    return {path.name: (path.is_file() and path.read_bytes(), path.stat().st_mode) for path in folder.rglob("*")}
+
+
+@pytest.mark.parametrize("shell", ["sh", "bash"])
+def test_each_server_is_set_up_once_and_gets_only_its_folder(root, tmp_path, shell):
+    (root / "node-A/more").mkdir()
+    (root / "node-A/more/my notes").write_text("mine")
+    push(root, shell=shell)
+    for id, host in HOSTS.items():
+        assert files(tmp_path / id) == files(root / f"node-{id}")
+        unit = tmp_path / "servers" / host / "kvnode.service"
+        assert f'ReadWritePaths="{tmp_path}/srv/my data"' in unit.read_text()
+    assert (tmp_path / "srv/my data").is_dir()
+    assert (tmp_path / "srv").stat().st_mode & 0o001
+    unit.write_text("edited")
+    push(root, shell=shell)
+    assert unit.read_text() == "edited"
+
+
+def test_only_changed_files_are_replaced_and_never_in_place(root, tmp_path):
+    push(root)
+    inodes = {path: path.stat().st_ino for id in HOSTS for path in (tmp_path / id).iterdir()}
+    (root / "operator/users.acl").write_text("user new off\n")
+    push(root, "A")
+    assert [path for path, inode in inodes.items() if path.stat().st_ino != inode] == [tmp_path / "A/users.acl"]
+    assert (tmp_path / "A/users.acl").read_text() == "user new off\n"
+
+
+def test_a_dead_host_does_not_stop_the_rest(root, tmp_path):
+    shutil.rmtree(tmp_path / "servers/a.test")
+    output = push(root, code=1)
+    assert ("sh push.sh A\n" in output, output.count("Copied")) == (True, 2)
+
+
+def test_a_broken_connection_changes_nothing(root, tmp_path):
+    push(root)
+    before, ssh = files(tmp_path / "A"), tmp_path / "bin/ssh"
+    (root / "node-A/node.crt").write_text("x" * 100_000)
+    ssh.write_text(ssh.read_text().replace("\nPATH=", "\nhead -c 50000 | PATH="))
+    push(root, "A", code=1)
+    assert files(tmp_path / "A") == before
+
+
+def test_mistakes_are_refused(root, tmp_path):
+    push(root)
+    before = files(tmp_path / "AA")
+    assert "no such folder" in push(root, "X", code=1)
+    set_server(tmp_path, "a.test", tmp_path / "AA", is_active=True)
+    assert "Another member runs" in push(root, "A", code=1)
+    (root / "node-AA/users.acl").write_text("user edited off\n")
+    assert "is newer" in push(root, "AA", code=1)
+    (root / "node-C.1/kvnode.toml").write_text('cluster = "C.1=a.test:3001"')
+    assert "another folder is for a.test" in push(root, "C.1", code=1)
+    assert files(tmp_path / "AA") == before
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "# A=old.test:1\ncluster='AA=b:1, A = a.test:3000' # mine",
+        '\ufeffcluster = "A=a.test:3000"',
+        'cluster = """\nB=b:1,\nA=a.test:3000\n"""',
+        '[cluster]\r\n"A" = "a.test:3000"\r\n',
+        'cluster = {A = "a.test:3000", B = "b:1"}',
+        'cluster.A = "a.test:3000"',
+    ],
+)
+def test_the_host_is_found_in_each_form_of_the_member_list(root, text):
+    (root / "node-A/kvnode.toml").write_text(text)
+    assert push(root, "node-A/") == "Copied node-A to a.test.\n"
