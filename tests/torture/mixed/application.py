@@ -1,4 +1,4 @@
-"""The application of a mixed run: a job queue, client-side caches and readers of the change feed.
+"""The application of a mixed run: a job queue, client-side caches, readers of the change feed and admins.
 
 Each client has a thread. After a timeout or a temporary error, it closes its connections and picks a random member.
 The keys are in a database of their own, which the checks of the string workloads ignore.
@@ -20,6 +20,7 @@ import hiredis
 
 from kvnode.node.queues.receipts import HOLD_MS
 from tests.torture.checks import require
+from tests.torture.mixed.admins import Admins
 from tests.torture.mixed.cluster import ChangingCluster
 from tests.torture.mixed.connection import Connection
 
@@ -68,6 +69,7 @@ class Application:
         self._kept: set[bytes] = set()
         self._numbers = count()
         self._is_done = Event()
+        self._admins = Admins(self.counts)
 
     @property
     def owed(self) -> set[bytes]:
@@ -79,6 +81,9 @@ class Application:
         roles: list[Role] = [self._produce, self._count, self._follow, self._copy]
         roles += [partial(self._work, pop) for pop in POPS * 2]
         roles += [partial(self._cache, mode) for mode in TRACKING_MODES]
+        roles += [
+            partial(self._administer, task) for task in (self._admins.grant_and_revoke, self._admins.change_setting)
+        ]
         threads = [Thread(target=self._run, args=(role, Random(f"{seed} {at}"))) for at, role in enumerate(roles)]
         self._is_done.clear()
         for thread in threads:
@@ -106,6 +111,10 @@ class Application:
         connection = stack.enter_context(closing(Connection(self._cluster, node, self.socket_timeout_s)))
         connection.ask("SELECT", DATABASE)
         return connection
+
+    def _administer(self, task: Callable[..., None], connect: Connect, random: Random) -> None:
+        with ExitStack() as stack:
+            task(connect(), self._connect(stack, random.choice(self._cluster.ids)), random)
 
     # Jobs
 

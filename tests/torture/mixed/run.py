@@ -36,7 +36,7 @@ PLAN_S = 6.0
 OVERTIME_S = 1.0
 """How much longer than the socket timeout a pause or a freeze lasts."""
 CLIENT_PAUSE_MS = 100.0
-PROGRESS = ("jobs recorded", "invalidations", "changes", "copies")
+PROGRESS = ("jobs recorded", "invalidations", "changes", "copies", "revocations", "settings")
 
 
 class MixedRounds(Rounds):
