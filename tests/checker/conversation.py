@@ -396,7 +396,7 @@ def _may_write(command: list[bytes]) -> bool:
         row: CommandSpec = resolve(command)
     except CommandError:
         return False
-    return row.kind is Kind.WRITE
+    return row.kind is Kind.WRITE or row.replaced
 
 
 def _matches(reply: Any, expected: Any) -> bool:

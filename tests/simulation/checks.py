@@ -38,6 +38,7 @@ Other modules check the remaining invariants:
     S31  A founder with stale settings runs no second cluster beside members that reach it (stale_founders.py).
     S32  Members that a rollback has left with different cluster identities refuse each other (split_checks.py).
     S33  A change of a cluster user holds for every command that begins after it is acknowledged (users.py).
+    S34  Every node uses the last acknowledged value of a cluster setting (settings.py).
 """
 
 from __future__ import annotations

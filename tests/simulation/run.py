@@ -5,7 +5,7 @@ python -m tests.simulation --runs 1000      run many seeds, starting at --seed
 python -m tests.simulation --changes        change the members, whatever the seed
 python -m tests.simulation --feed           add readers of CHANGES, whatever the seed
 python -m tests.simulation --caches         add client-side caches, whatever the seed
-python -m tests.simulation --mixed          all three, and jobs, users, CLIENT PAUSE and stale settings
+python -m tests.simulation --mixed          all three, and jobs, users, CLIENT PAUSE, and changed and stale settings
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from tests.simulation.member_operator import Operator, member_at
 from tests.simulation.network import Network
 from tests.simulation.options import NEVER, Options, draw
 from tests.simulation.queues import Queues
+from tests.simulation.settings import SettingsAdmin
 from tests.simulation.split_checks import refused_members
 from tests.simulation.stale_founders import StaleFounders
 from tests.simulation.time_checks import SETTLE_MS, check_settled_time, check_timestamps
@@ -87,6 +88,7 @@ class Simulation:
         self.caches = Caches(self.checks) if options.caches else None
         self.jobs = Jobs(self.checks) if options.job_workers else None
         self.users = Users(self.checks) if options.users else None
+        self.settings = SettingsAdmin(self.checks) if options.changes_settings else None
         self.stale_founders = StaleFounders(self.operator, model) if self.operator and options.cluster_name else None
 
     def _make_host(self) -> Host:
@@ -117,7 +119,8 @@ class Simulation:
             world.run_until(self.options.begin_ms)
         for client in self.clients:
             world.after(random.random() * 1500, client.connect)
-        for part in (self.queues, self.feed, self.caches, self.jobs, self.users, self.operator, self.stale_founders):
+        workloads = self.queues, self.feed, self.caches, self.jobs, self.users, self.settings
+        for part in (*workloads, self.operator, self.stale_founders):
             if part:
                 part.start()
         world.run_until(self.options.begin_ms + self.options.safety_ms)

@@ -8,6 +8,7 @@ import pytest
 
 from kvnode.node.cluster import split_guard
 from kvnode.node.cluster.split_guard import SplitGuard
+from kvnode.node.commands.host import NodeHost
 from kvnode.node.queues.receipts import Receipts
 from kvnode.node.sessions import gate
 from kvnode.node.sessions.client_pause import ClientPause
@@ -27,9 +28,11 @@ CALM = {
     "set_back_every_ms": NEVER,
     "script_every_ms": NEVER,
     "first_version": SUPPORTED,
+    "changes_settings": False,
 }
 PAUSES = {"client_pause_every_ms": 1000}
 USERS = {"job_workers": 0, "members": 3, "users": 3, "safety_ms": 3000}
+SETTINGS = USERS | {"users": 0, "changes_settings": True}
 STALE = {"job_workers": 0, "change_every_ms": 300, "stale_every_ms": 2000, "safety_ms": 10_000}
 
 
@@ -73,6 +76,12 @@ def test_the_checks_detect_outdated_users(monkeypatch, owner, name) -> None:
         run_calm_seeds(USERS)
 
 
+def test_the_checks_detect_an_outdated_setting(monkeypatch) -> None:
+    monkeypatch.setattr(NodeHost, "on_settings_committed", lambda *_: None)
+    with pytest.raises(Violation, match="S34"):
+        run_calm_seeds(SETTINGS)
+
+
 @pytest.mark.parametrize(
     ("owner", "name", "bug", "violation"),
     [
@@ -91,6 +100,7 @@ def test_the_checks_detect_a_second_cluster(monkeypatch, owner, name, bug, viola
     [
         (PAUSES, {"client pauses", "jobs recorded", "jobs dropped by workers", "receipts returned"}),
         (USERS, {"commands of cluster users allowed", "commands of cluster users denied"}),
+        *size([], [(SETTINGS, {"cluster settings changed", "cluster settings checked"})]),
         *size([], [({"script_every_ms": 500}, {"scripts killed"})]),
         *size([], [(STALE, {"second clusters founded", "stale settings with the old disk", "strays stopped"})]),
     ],
