@@ -25,7 +25,17 @@ from kvnode.runtime.installation import build_name
 from kvnode.versions import RELEASE
 
 PACKAGES = {
-    "cluster": ("start", "cluster", "status", "transfer-leader", "member", "replace-member", "checkpoint"),
+    "cluster": (
+        "start",
+        "cluster",
+        "status",
+        "transfer-leader",
+        "member",
+        "replace-member",
+        "checkpoint",
+        "config",
+        "upgrade",
+    ),
     "data": ("verify", "repair", "backup", "restore"),
     "inspect_log": ("inspect-log",),
     "security": ("init", "cert", "user"),

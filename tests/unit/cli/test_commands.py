@@ -15,6 +15,7 @@ from kvnode import __version__
 from kvnode.cli import main
 from kvnode.cli.common import describe_default
 from kvnode.config.config import CHANGEABLE, SETTINGS, WITHOUT_EFFECT
+from kvnode.config.layers import CLUSTER_SETTINGS
 
 DOCS = Path(__file__).parents[3] / "docs"
 DOCUMENT = "".join(path.read_text("utf-8") for path in sorted(DOCS.glob("*/*.md")))
@@ -58,6 +59,7 @@ def test_every_setting_is_an_option_and_is_documented_with_its_default(name: str
     summary = SETTINGS[name].metadata["summary"]
     assert summary[0].upper() + summary[1:] in row
     assert ("†" in row) == (name in CHANGEABLE)
+    assert ("§" in row) == (name in CLUSTER_SETTINGS and name not in CHANGEABLE)
     assert row.split("|")[2].strip(" `") == describe_default(name, SETTINGS[name].default)
 
 

@@ -1,5 +1,7 @@
 """Tests that the cluster version increases only while all members allow it, and never decreases."""
 
+from dataclasses import replace
+
 import pytest
 
 from kvnode.net.frames import frame
@@ -134,3 +136,71 @@ def test_collections_and_messages_wait_for_version_2(command):
         assert reply.startswith("-CLUSTERDOWN this needs cluster version 2, but cluster_version_max holds it at 1")
     assert client.ask("DBSIZE") == 0
     assert versions(cluster) == {1}
+
+
+@pytest.mark.parametrize("held", range(SUPPORTED))
+def test_upgrade_raises_the_version_at_once_and_the_members_holds_do_no_harm(held):
+    cluster = led_by("A", cluster_version_max=held)
+    cluster.client("B").ask("SUBSCRIBE news")
+    assert cluster.client("B").ask("UPGRADE") == "-TRYAGAIN B is not the leader"
+    assert cluster.client("A").ask("UPGRADE") == b"OK"
+    cluster.run(300)
+    assert versions(cluster) == {SUPPORTED}
+    assert cluster.client("A").ask("PUBLISH news hello") == 1
+    restart(cluster, "ABC", held)
+    assert cluster.client("C").wait_for("CONFIG CLUSTERSET timeout 100") == b"OK"
+    assert cluster.client("C").ask("BGSAVE") == b"Background saving started"
+    assert cluster["A"].reporter.can_exchange("B")
+
+
+@pytest.mark.parametrize("fault", ["down", "old"])
+def test_upgrade_needs_every_member_and_is_not_remembered(fault):
+    cluster = led_by("A", cluster_version_max=3)
+    assert cluster.client("A").ask("UPGRADE") == b"OK"
+    if fault == "down":
+        cluster.crash("C")
+    else:
+        link = cluster["A"].peers.links.accepted["C", wire.CONTROL]
+        link.info = replace(link.info, supported=3)
+    cluster.run(100)
+    assert cluster.client("A").ask("UPGRADE") == "-TRYAGAIN C may be down or run an older release"
+    restart(cluster, "C", 3)
+    cluster.run(2 * DELAY_MS)
+    assert versions(cluster) == {3}
+
+
+def install_next_release(cluster, monkeypatch, version_max=SUPPORTED + 1):
+    monkeypatch.setattr("kvnode.versions.SUPPORTED", SUPPORTED + 1)
+    restart(cluster, "ABC", version_max)
+
+
+@pytest.mark.parametrize("end", ["UPGRADE", "CONFIG CLUSTERUNSET cluster_version_max"])
+def test_a_logged_hold_survives_restarts_and_a_failover(monkeypatch, end):
+    cluster = led_by("A")
+    assert cluster.client("B").ask(f"CONFIG CLUSTERSET cluster_version_max {SUPPORTED}") == b"OK"
+    install_next_release(cluster, monkeypatch)
+    cluster.elect("C")
+    cluster.run(2 * DELAY_MS)
+    assert versions(cluster) == {SUPPORTED}
+    assert cluster.client("C").ask(end) == b"OK"
+    cluster.run(DELAY_MS + 300)
+    assert versions(cluster) == {SUPPORTED + 1}
+
+
+def test_the_version_does_not_rise_behind_an_uncommitted_hold(monkeypatch):
+    cluster = led_by("A")
+    install_next_release(cluster, monkeypatch)
+    cluster.run(DELAY_MS - 200)
+    cluster.stop_disk("B", "C")
+    client = cluster.client("A").send(f"CONFIG CLUSTERSET cluster_version_max {SUPPORTED}")
+    cluster.run(400)
+    cluster.start_disk("B", "C")
+    cluster.run(300)
+    assert (client.take(), versions(cluster)) == ([b"OK"], {SUPPORTED})
+
+
+def test_a_hold_that_is_left_from_the_last_upgrade_does_not_block_the_next(monkeypatch):
+    cluster = led_by("A")
+    install_next_release(cluster, monkeypatch, version_max=SUPPORTED - 1)
+    cluster.run(DELAY_MS + 300)
+    assert versions(cluster) == {SUPPORTED + 1}

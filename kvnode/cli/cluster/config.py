@@ -1,0 +1,138 @@
+"""`kvnode config`: change and list the settings of a running cluster."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import asdict
+from math import inf
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from kvclient.cli.terminal import echo
+from kvnode.admin.errors import Failure, Refusal
+from kvnode.cli.common import cluster_option, config_option, interruptible, warn
+from kvnode.cli.connecting import connection_options
+from kvnode.cli.finding import find_cluster
+from kvnode.cli.node_addresses import node_option
+from kvnode.config.parsing import GIB, KIB, MIB, SIZES, clean, units_of
+
+if TYPE_CHECKING:
+    from kvnode.admin.cluster_config import Listing, Setting
+
+
+def cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    nodes = node_option("Use the cluster of this node. Without --cluster or --config, the default is KVCLIENT_NODES.")
+    return cluster_option(config_option(nodes(connection_options(command))))
+
+
+@click.group(short_help="Change and list the settings of the whole cluster.")
+def config() -> None:
+    """Change limits, timeouts and client-facing switches for all members, without a restart.
+
+    The cluster stores them in its log, so they survive restarts, failovers and restores. They override each node's
+    flags, variables and file. A change needs a user with all rights, and can be interrupted and repeated.
+
+    \b
+    Exit codes:
+      0    success
+      1    the cluster is not available, or the change is not confirmed; repeat it later
+      2    invalid usage, name or value, or access was denied
+      130  interrupted by Ctrl-C (143: by SIGTERM)
+    """
+
+
+@config.command("set", short_help="Change settings for good.")
+@click.argument("words", metavar="NAME VALUE [NAME VALUE]...", nargs=-1, required=True)
+@cluster_options
+def set_settings(words: Sequence[str], **options: Any) -> None:
+    """Change all the given settings or none, as in `kvnode config set maxmemory 4GiB`.
+
+    This also ends what CONFIG SET has done to them on single nodes."""
+    if len(words) % 2 or any("=" in name for name in words[::2]):
+        raise Refusal("give each name and its value as two words, as in `kvnode config set maxmemory 4GiB`")
+    names = list(map(_name, words[::2]))
+    _change("CLUSTERSET", [word for pair in zip(names, words[1::2], strict=True) for word in pair], names, options)
+
+
+@config.command(short_help="Return settings to each node's own value.")
+@click.argument("names", metavar="NAME...", nargs=-1, required=True)
+@cluster_options
+def unset(names: Sequence[str], **options: Any) -> None:
+    """Delete the cluster's values and those of CONFIG SET. Each node then uses its flag, variable, file or default."""
+    names = list(map(_name, names))
+    _change("CLUSTERUNSET", names, names, options)
+
+
+@config.command("list", short_help="Show each value, its source, and members that differ.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+@cluster_options
+def list_settings(as_json: bool, **options: Any) -> None:
+    """Show the values in effect. A setting has several rows if the members differ. This needs no leader.
+
+    \b
+    The sources, in order of precedence:
+      override  CONFIG SET on that node, until it restarts
+      cluster   kvnode config set
+      local     the node's flag, variable or file
+      default
+    """
+    with interruptible("nothing was changed"):
+        from kvnode.admin.cluster_config import read
+
+        listing = read(find_cluster(timeout=0, **options))
+    if not listing.has_leader:
+        warn("there is no leader, so this list may be out of date")
+    if as_json:
+        echo(json.dumps(asdict(listing), indent=2))
+    else:
+        _show(listing, sorted(listing.settings))
+    if not listing.settings:
+        raise Failure("no member has listed its settings")
+
+
+def _name(text: str) -> str:
+    """The leader checks the name, because its release may know other settings than this one."""
+    return clean(text).lower().replace("-", "_")
+
+
+def _change(action: str, words: Sequence[str], names: Sequence[str], options: Mapping[str, Any]) -> None:
+    with interruptible("the change may have been made; run the command again, or see `kvnode config list`"):
+        from kvnode.admin.cluster_config import change, read
+
+        cluster = find_cluster(timeout=inf, **options)
+        change(cluster, action, words)
+        echo("The change is committed. Members that are down or behind get it when they catch up.")
+        try:
+            _show(read(cluster), names)
+        except Failure as error:
+            warn(f"cannot list the new values: {error}")
+
+
+def _show(listing: Listing, names: Sequence[str]) -> None:
+    table = [["name", "source", "members", "value"]]
+    warnings = [f"{id} is not listed: {reason}" for id, reason in listing.missing.items()]
+    for name in names:
+        groups: dict[Setting, list[str]] = {}
+        for id, setting in listing.settings.get(name, {}).items():
+            groups.setdefault(setting, []).append(id)
+        for setting, ids in groups.items():
+            members = ",".join(ids) if len(groups) > 1 or listing.missing else "all"
+            table.append([name, setting.source, members, _text(name, setting.value)])
+            if setting.conflict:
+                warnings.append(f"the changed {name} is ignored on {', '.join(ids)}: {setting.conflict}")
+    widths = [max(map(len, column)) for column in zip(*table, strict=True)]
+    for cells in table if len(table) > 1 else ():
+        echo("  ".join(map(str.ljust, cells, widths)).rstrip())
+    for text in warnings:
+        warn(text)
+
+
+def _text(name: str, value: int | str) -> str:
+    """Return the exact value, in a form that `set` accepts."""
+    if value and isinstance(value, int) and units_of(name) is SIZES:
+        for unit, size in ("GiB", GIB), ("MiB", MIB), ("KiB", KIB):
+            if value % size == 0:
+                return f"{value // size}{unit}"
+    return str(value) or '""'
