@@ -16,7 +16,8 @@ DEFAULTS = {
 SIGNALS = "*:marker *lock-signal:* asgi*"
 CELERY_PRIORITIES_MIN = 4
 ADVICE = (
-    "On every member, add job queues to redeliver_extra_keys, and other keys, such as locks, to redeliver_exempt_keys"
+    "With `kvnode config set`, add job queues to redeliver_extra_keys, and other keys, such as locks, to "
+    "redeliver_exempt_keys"
 )
 NAMED_MAX = 10
 _TOKEN = re.compile(rb"\\x[0-9a-fA-F]{2}|\\.|\[(?:\\.|[^]])+]|.", re.DOTALL)

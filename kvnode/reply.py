@@ -141,12 +141,15 @@ def transferring(leader: str) -> str:
     return f"{leader} is transferring leadership"
 
 
+RAISE_IT: Final = "; raise it with `kvnode config set`"
+"""Ends an error that has named a limit on a single key, value or pattern."""
+
+
 def over_limit(text: str, setting: str) -> str:
     """Return the text of an error for work that exceeds a setting in `settings.WORK_LIMITS`.
 
-    The client's node recognizes the advice, and counts and logs the error (node/stats/error_stats.py). The advice
-    names all nodes, because the leader's value applies to a write, and any node can become the leader."""
-    return f"{text}; raise {setting} with CONFIG SET on every node"
+    The client's node recognizes the advice, and counts and logs the error (node/stats/error_stats.py)."""
+    return f"{text}; raise {setting} with `kvnode config set`"
 
 
 # This needs Union instead of |, because the alias has forward references and other aliases use it at run time.

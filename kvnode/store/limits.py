@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from kvnode.reply import CommandError, over_limit
+from kvnode.reply import RAISE_IT, CommandError, over_limit
 
 KIB: Final = 1024
 MIB: Final = 1024 * KIB
@@ -13,7 +13,7 @@ MIB: Final = 1024 * KIB
 
 @dataclass(slots=True)
 class Limits:
-    """Each keyspace has its own copy, which its views share and CONFIG SET changes in place."""
+    """Each keyspace has its own copy, which its views share and the node changes in place."""
 
     key_bytes_max: int = 64 * KIB
     value_bytes_max: int = 16 * MIB
@@ -46,4 +46,4 @@ DEFAULT_LIMITS: Final = Limits()
 
 def _check(what: str, size: int, size_max: int, setting: str) -> None:
     if size > size_max:
-        raise CommandError(f"ERR {what} is too long ({size} bytes, the limit is {size_max}: {setting})")
+        raise CommandError(f"ERR {what} is too long ({size} bytes, the limit is {size_max}: {setting}){RAISE_IT}")

@@ -16,7 +16,7 @@ from kvnode.node.commands.connection import LATER
 from kvnode.node.commands.host import WORDS_MAX, Host, NodeHost
 from kvnode.node.monitoring import info
 from kvnode.node.sessions.session import Session
-from kvnode.reply import OK, CommandError, Reply, Status, Verbatim
+from kvnode.reply import OK, RAISE_IT, CommandError, Reply, Status, Verbatim
 from kvnode.store import events
 from kvnode.store.command_table import resolve
 from kvnode.store.commands import pause
@@ -70,7 +70,7 @@ def _matching(host: Host, args: Command) -> dict[bytes, bytes]:
     size, limit = sum(map(len, args[2:])), context.config.pattern_bytes_max
     if size > limit:
         text = f"ERR the patterns are too long ({size} bytes in total, the limit is {limit}: pattern_bytes_max)"
-        raise CommandError(text)
+        raise CommandError(text + RAISE_IT)
     settings = info.settings(context.config) | thresholds.values(context.config) | log_settings.values(context.config)
     with suppress(CommandError):
         settings[events.SETTING] = host.cluster_settings().get(events.SETTING, b"")

@@ -35,8 +35,10 @@ MAY_HOLD_ERRORS: Final = bytes([byte in b"-*%~" for byte in range(256)])
 """Indexed by the first byte of a reply: 1 for an error, an array, a map or a set."""
 
 _UNSAFE: Final = re.compile(rb"[^A-Za-z0-9_-]")
-_ADVICE: Final = re.compile(rb"; raise (%b) with CONFIG SET on every node" % "|".join(WORK_LIMITS).encode())
-"""Finds what `reply.over_limit` adds to an error."""
+_ADVICE: Final = re.compile(
+    rb"; raise (%b) with (?:`kvnode config set`|CONFIG SET on every node)" % "|".join(WORK_LIMITS).encode()
+)
+"""Finds what `reply.over_limit` adds to an error, also on a leader that runs release 0.4.0."""
 _ERROR: Final = 0x2D  # -
 _BULK: Final = 0x24  # $
 _VERBATIM: Final = 0x3D  # =

@@ -108,7 +108,7 @@ def test_unprotected_queues_are_named_even_if_they_are_empty(make_cluster, old):
         idle.disconnect()
         assert found["unprotected_queues"] == [r"a\x20\x22\xff", "myapp:queue:default"]
         assert (found["ok"], found["possible_queues"]) == (True, ["backlog"])
-        assert "myapp:queue:default. On every member, add job queues to redeliver_extra_keys" in found["warnings"][0]
+        assert "myapp:queue:default. With `kvnode config set`, add job queues" in found["warnings"][0]
         assert check(old.url, *nodes(prepared))["warnings"] == []
         old.client().execute_command("ACL", "SETUSER", "default", "-monitor")
         assert "MONITOR is denied" in check(old.url)["warnings"][-1]

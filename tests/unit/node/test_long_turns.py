@@ -13,7 +13,7 @@ from tests.support.small_cluster import Client, Cluster, led_by
 
 ENDLESS = [b"EVAL", b"while true do end", b"0"]
 SLOW_WRITE = [b"EVAL", b"for i = 1, 200000 do end return redis.call('INCR', 'n')", b"0"]
-ABORTED = "-ERR script aborted: it ran for more than 800 ms; raise script_time_max_ms with CONFIG SET on every node"
+ABORTED = "-ERR script aborted: it ran for more than 800 ms; raise script_time_max_ms with `kvnode config set`"
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvnode.reply import Reply
+from kvnode.reply import RAISE_IT, Reply
 from kvnode.store.journal import OPEN
 from tests.support.store.modeling import NUMBERS, Node, is_int64, request, request_on
 
@@ -120,9 +120,9 @@ class Model:
     @staticmethod
     def too_long(key: bytes, value: bytes) -> str | None:
         if len(value) > 24:
-            return f"-ERR value is too long ({len(value)} bytes, the limit is 24: value_bytes_max)"
+            return f"-ERR value is too long ({len(value)} bytes, the limit is 24: value_bytes_max){RAISE_IT}"
         if len(key) > 8:
-            return f"-ERR key is too long ({len(key)} bytes, the limit is 8: key_bytes_max)"
+            return f"-ERR key is too long ({len(key)} bytes, the limit is 8: key_bytes_max){RAISE_IT}"
         return None
 
 

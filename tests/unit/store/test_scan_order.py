@@ -9,6 +9,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from kvnode.reply import RAISE_IT
 from kvnode.store import scan_order
 from kvnode.store.execution import scanning
 from kvnode.store.keyspace import KeySpace
@@ -84,7 +85,10 @@ def test_filters() -> None:
         ((b"0", b"COUNT", b"0"), "ERR syntax error"),
         ((b"0", b"COUNT", b"x"), "ERR value is not an integer or out of range"),
         ((b"0", b"WHAT", b"x"), "ERR syntax error"),
-        ((b"0", b"MATCH", b"x" * 2_000), "ERR pattern is too long (2000 bytes, the limit is 1024: pattern_bytes_max)"),
+        (
+            (b"0", b"MATCH", b"x" * 2_000),
+            f"ERR pattern is too long (2000 bytes, the limit is 1024: pattern_bytes_max){RAISE_IT}",
+        ),
     ],
 )
 def test_scan_refuses_invalid_arguments(args: tuple[bytes, ...], text: str) -> None:

@@ -9,6 +9,7 @@ import pytest
 from kvnode.node import events as ev
 from kvnode.node.commands import clients
 from kvnode.node.commands.table import WORDS_MAX
+from kvnode.reply import RAISE_IT
 from kvnode.store.keyspace import KeySpace
 from tests.support.node.clients import info_fields
 from tests.support.small_cluster import Client, Cluster, led_by
@@ -260,7 +261,7 @@ def test_session_commands_limit_their_argument_count(request_: bytes) -> None:
 def test_config_get_limits_the_total_pattern_length() -> None:
     client = led_by("A", pattern_bytes_max=19).client("A")
     assert client.ask("CONFIG GET save* appendonly port") == [b"save", b"", b"appendonly", b"yes", b"port", b"3000"]
-    refusal = "-ERR the patterns are too long (20 bytes in total, the limit is 19: pattern_bytes_max)"
+    refusal = f"-ERR the patterns are too long (20 bytes in total, the limit is 19: pattern_bytes_max){RAISE_IT}"
     assert client.ask("CONFIG GET save* appendonly port*") == refusal
 
 

@@ -107,7 +107,7 @@ def test_the_limit_counts_distinct_names_and_can_be_raised(verb, names):
         client.send(" ".join([verb, *names, *names]))
         cluster.settle()
         assert client.take()[-1][-1] == len(names)
-    assert second.ask(f"{verb} x").endswith("raise subscription_bytes_max with CONFIG SET on every node")
+    assert second.ask(f"{verb} x").endswith("raise subscription_bytes_max with `kvnode config set`")
     assert cluster["B"].context.stats.errors.limits["subscription_bytes_max"] == 1
     for client in first, second:
         client.ask(f"{verb.replace('SUB', 'UNSUB')} {names[0]}")

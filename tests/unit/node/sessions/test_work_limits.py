@@ -57,7 +57,7 @@ def test_a_limit_is_named_and_can_be_raised_for_an_open_connection(setting: str,
 
     error = last_reply(client, requests)
     cluster.run(100)
-    assert error.endswith(f"; raise {setting} with CONFIG SET on every node")
+    assert error.endswith(f"; raise {setting} with `kvnode config set`")
     assert client.ask("EXISTS n l") == 0
     assert warnings(cluster, node) == [{"setting": setting, "total": 1, "error": error[1:]}]
 

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvnode.reply import RAISE_IT
 from kvnode.store.commands.strings.bits import BITOP_BYTES_MAX
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.keyspace import KeySpace
@@ -113,6 +114,7 @@ def test_limits() -> None:
     evaluation = new_evaluation(KeySpace(Limits(value_bytes_max=BITOP_BYTES_MAX)))
     last = 8 * BITOP_BYTES_MAX
     too_long = f"-ERR value is too long ({BITOP_BYTES_MAX + 1} bytes, the limit is {BITOP_BYTES_MAX}: value_bytes_max)"
+    too_long += RAISE_IT
     assert ask(evaluation, b"SETBIT", b"k", last, 0) == too_long
     assert ask(evaluation, b"BITFIELD", b"k", b"SET", b"u1", last, 0) == too_long
     evaluation.set(b"k", bytes(BITOP_BYTES_MAX // 2))

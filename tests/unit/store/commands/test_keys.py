@@ -12,6 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvnode.node.commands import command_docs
+from kvnode.reply import RAISE_IT
 from kvnode.store.commands.keys.dumps import ELEMENTS_MAX
 from kvnode.store.commands.keys.scans import randomkey
 from kvnode.store.effects import ENTRY_BYTES
@@ -341,9 +342,9 @@ def test_key_commands_enforce_key_and_value_size_limits() -> None:
     large = with_hash(10).ask("DUMP", "h")
     leader = with_hash(10, limits=Limits(key_bytes_max=5, value_bytes_max=89))
     leader.ask("SET", "s", "1")
-    text = "-ERR value is too long (90 bytes, the limit is 89: value_bytes_max)"
+    text = f"-ERR value is too long (90 bytes, the limit is 89: value_bytes_max){RAISE_IT}"
     assert leader.ask("RENAME", "h", "x") == leader.ask("DUMP", "h") == leader.ask("RESTORE", "x", "0", large) == text
-    text = "-ERR key is too long (6 bytes, the limit is 5: key_bytes_max)"
+    text = f"-ERR key is too long (6 bytes, the limit is 5: key_bytes_max){RAISE_IT}"
     dump = leader.ask("DUMP", "s")
     for words in (("RENAME", "s", "longer"), ("COPY", "s", "longer"), ("RESTORE", "longer", "0", dump)):
         assert leader.ask(*words) == text

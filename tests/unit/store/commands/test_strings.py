@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvnode.reply import CommandError, Reply, Status
+from kvnode.reply import RAISE_IT, CommandError, Reply, Status
 from kvnode.store.command_table import resolve
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.keyspace import KeySpace
@@ -37,13 +37,16 @@ def run(evaluation: Evaluation, request: str) -> Reply:
         ("SET k v WHAT", "ERR syntax error"),
         ("SET k v IFEQ", "ERR syntax error"),
         ("SET k v IFEQ x NX", "ERR syntax error"),
-        ("SETEX 1234 1 v", "ERR key is too long (4 bytes, the limit is 3: key_bytes_max)"),
-        ("SETRANGE k 7 v", "ERR value is too long (8 bytes, the limit is 7: value_bytes_max)"),
-        ("SETRANGE 1234 0 v", "ERR key is too long (4 bytes, the limit is 3: key_bytes_max)"),
-        ("SETBIT old 56 0", "ERR value is too long (8 bytes, the limit is 7: value_bytes_max)"),
-        ("BITFIELD k SET u8 0 1 SET u8 49 1", "ERR value is too long (8 bytes, the limit is 7: value_bytes_max)"),
-        ("BITOP NOT 1234 old", "ERR key is too long (4 bytes, the limit is 3: key_bytes_max)"),
-        ("INCRBYFLOAT k 1.234567", "ERR value is too long (8 bytes, the limit is 7: value_bytes_max)"),
+        ("SETEX 1234 1 v", f"ERR key is too long (4 bytes, the limit is 3: key_bytes_max){RAISE_IT}"),
+        ("SETRANGE k 7 v", f"ERR value is too long (8 bytes, the limit is 7: value_bytes_max){RAISE_IT}"),
+        ("SETRANGE 1234 0 v", f"ERR key is too long (4 bytes, the limit is 3: key_bytes_max){RAISE_IT}"),
+        ("SETBIT old 56 0", f"ERR value is too long (8 bytes, the limit is 7: value_bytes_max){RAISE_IT}"),
+        (
+            "BITFIELD k SET u8 0 1 SET u8 49 1",
+            f"ERR value is too long (8 bytes, the limit is 7: value_bytes_max){RAISE_IT}",
+        ),
+        ("BITOP NOT 1234 old", f"ERR key is too long (4 bytes, the limit is 3: key_bytes_max){RAISE_IT}"),
+        ("INCRBYFLOAT k 1.234567", f"ERR value is too long (8 bytes, the limit is 7: value_bytes_max){RAISE_IT}"),
         ("DELEX old IFEQ", "ERR wrong number of arguments for 'delex' command"),
         ("DELEX old IFDEQ 1", "ERR Invalid condition. Use IFEQ or IFNE"),
         ("UPD k v", "ERR no such key"),
@@ -53,12 +56,12 @@ def run(evaluation: Evaluation, request: str) -> Reply:
         ("DECRBY k -9223372036854775808", "ERR decrement would overflow"),
         ("FLUSHALL NOW", "ERR syntax error"),
         ("FLUSHDB ASYNC SYNC", "ERR syntax error"),
-        ("SET k 12345678", "ERR value is too long (8 bytes, the limit is 7: value_bytes_max)"),
-        ("SET 1234 v", "ERR key is too long (4 bytes, the limit is 3: key_bytes_max)"),
-        ("MSET a 1 1234 2", "ERR key is too long (4 bytes, the limit is 3: key_bytes_max)"),
-        ("INCR 1234", "ERR key is too long (4 bytes, the limit is 3: key_bytes_max)"),
-        ("APPEND k 12345678", "ERR value is too long (8 bytes, the limit is 7: value_bytes_max)"),
-        ("APPEND old 678", "ERR value is too long (8 bytes, the limit is 7: value_bytes_max)"),
+        ("SET k 12345678", f"ERR value is too long (8 bytes, the limit is 7: value_bytes_max){RAISE_IT}"),
+        ("SET 1234 v", f"ERR key is too long (4 bytes, the limit is 3: key_bytes_max){RAISE_IT}"),
+        ("MSET a 1 1234 2", f"ERR key is too long (4 bytes, the limit is 3: key_bytes_max){RAISE_IT}"),
+        ("INCR 1234", f"ERR key is too long (4 bytes, the limit is 3: key_bytes_max){RAISE_IT}"),
+        ("APPEND k 12345678", f"ERR value is too long (8 bytes, the limit is 7: value_bytes_max){RAISE_IT}"),
+        ("APPEND old 678", f"ERR value is too long (8 bytes, the limit is 7: value_bytes_max){RAISE_IT}"),
         ("INCR old", "ERR value is not an integer or out of range"),
     ],
 )
