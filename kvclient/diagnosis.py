@@ -7,6 +7,8 @@ from collections.abc import Sequence
 from kvclient.redelivery import ADVICE, DEFAULTS, named
 from kvclient.requests import Fields
 
+LIMIT_TOLERANCE = 0.05
+"""With maxmemory = "auto", equal machines get slightly different limits."""
 EQUALIZE = "Set one value with `kvnode config set`."
 
 
@@ -23,7 +25,7 @@ def common_warnings(members: Sequence[Fields], main: Fields) -> list[str]:
 def _differing_limits(members: Sequence[Fields]) -> list[str]:
     """Return a warning if a failover could change `maxmemory`."""
     limits = {fields["node"]: int(fields.get("maxmemory_bytes", 0)) for fields in members}
-    if len(set(limits.values())) <= 1:
+    if not limits or min(limits.values()) >= (1 - LIMIT_TOLERANCE) * max(limits.values()):
         return []
     each = ", ".join(f"{node} {size(limit) if limit else 'none'}" for node, limit in limits.items())
     return [f"maxmemory differs between members, and only the leader's applies: {each}. {EQUALIZE}"]

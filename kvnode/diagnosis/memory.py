@@ -14,6 +14,6 @@ def memory_warnings(leader: Fields) -> list[str]:
     if not limit or used <= WARNING_SHARE * limit:
         return []
     return [
-        f"The data takes {100 * used // limit}% of maxmemory, above which writes are refused. Delete keys, or raise "
+        f"The data takes {100 * used // limit}% of maxmemory, and writes stop at 100%. Delete keys, or raise "
         "the limit with `kvnode config set maxmemory SIZE` if every member has the memory."
     ]

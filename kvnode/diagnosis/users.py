@@ -58,7 +58,7 @@ def _shadowed(members: Sequence[Fields], known: Mapping[str, LocalUsers]) -> lis
             groups.setdefault(names or "`ACL ORIGINS` names them", []).append(member["id"])
     return [
         f"Local users shadow cluster users at {', '.join(ids)}, so changes to those have no effect there: {names}. "
-        "Delete each name from the ACL file there, or remove the cluster user with `kvnode user remove NAME`."
+        "Delete each name from the ACL file, and copy it to those nodes (`sh push.sh`)."
         for names, ids in groups.items()
     ]
 
@@ -82,7 +82,7 @@ def _differences(users: Mapping[str, Mapping[str, list[str]]]) -> list[str]:
 
 def _listed(names: Sequence[str]) -> str:
     more = f" and {len(names) - NAMES_SHOWN_MAX:,} more" if len(names) > NAMES_SHOWN_MAX else ""
-    return ", ".join(names[:NAMES_SHOWN_MAX]) + more
+    return ", ".join(names[:NAMES_SHOWN_MAX]).replace("`", r"\x60") + more  # A name must not look like a command.
 
 
 def _text(data: bytes) -> str:

@@ -42,8 +42,8 @@ def why_restore_waits(peers: Peers, admission: VoterAdmission) -> str:
         return ""
     if differing:
         return (
-            f"{text}, and the cluster id is different on {', '.join(differing)}: run `kvnode restore` there, or move "
-            f"the data directory there away, and start with the cluster and cluster_name of {raft.id}, without join"
+            f"{text}, and the cluster id is different on {', '.join(differing)}: move the data directory there away, "
+            f"and start with the cluster and cluster_name of {raft.id}, without join"
         )
     return (
         f"{text} until it gets a reply from {', '.join(missing)}: start all members. Before the first election, at "

@@ -53,6 +53,8 @@ def test_data_near_maxmemory_is_reported(used, limit, count):
         ({"settings_digest": "a"}, {"settings_digest": "b"}, "Settings differ"),
         ({"settings_digest": "a"}, {"settings_digest": "b", "state": "catching up"}, ""),
         ({"settings_digest": "a"}, {}, ""),
+        ({"maxmemory_bytes": 100}, {"maxmemory_bytes": 96}, ""),
+        ({"maxmemory_bytes": 100}, {"maxmemory_bytes": 94}, "maxmemory differs"),
         (NEW, OLD, "kvnode upgrade begin"),
         (NEW | {"cluster_version_max": 3}, OLD, "kvnode upgrade finish"),
         (NEW | {"cluster_settings": "cluster_version_max,maxmemory"}, NEW, "kvnode upgrade finish"),
