@@ -10,10 +10,11 @@ from kvclient import KVError, Unknown
 from kvclient.errors import code_of
 from kvclient.identity import compare_identities, describe_strangers
 from kvclient.requests import Fields, command
-from kvnode.admin.connector import Connector
-from kvnode.admin.current_members import MembersView, newest_view, survey
+from kvnode.admin.connector import Connector, OutOfReach
+from kvnode.admin.current_members import survey
 from kvnode.admin.errors import Failure, OtherCluster, Refusal
 from kvnode.config.members import Member
+from kvnode.diagnosis.members_view import MembersView, newest_view
 
 INFO_TIMEOUT_S = 2.0
 REQUEST_TIMEOUT_S = 10.0
@@ -142,14 +143,19 @@ class LiveCluster:
     def try_change(self, state: State, action: str, member: str) -> str:
         """Return "" once the change is committed, or else a reason that may pass. Raises Refusal."""
         ids = [str(state.leader["node"]), *state.view.voters]
-        # A node that is removed stops before it can reply.
-        others = sorted((id for id in ids if id != member and id in state.addresses), key=state.down.__contains__)
+        # A node that is removed stops before it can reply. A sole voter must start its own replacement.
+        leaving = self._leaving if self._leaving and len(state.view.voters) > 1 else member
+        others = sorted((id for id in ids if id != leaving and id in state.addresses), key=state.down.__contains__)
+        advice = f"this machine reaches no voter other than {leaving}; pass --node for a member that stays"
         if not others:
-            return f"no voter other than {member} answers"
+            return advice
         try:
-            self.connector.execute(
-                state.addresses[others[0]], command("MEMBER", *action.split(), member), REQUEST_TIMEOUT_S
-            )
+            request = command("MEMBER", *action.split(), member)
+            self.connector.execute(state.addresses[others[0]], request, REQUEST_TIMEOUT_S, any_member=True, but=leaving)
+        except OutOfReach as error:
+            if self.connector.routes.reached() == {leaving}:
+                raise Refusal(advice) from None
+            return error.text
         except Unknown as error:
             return f"the change is not confirmed ({error.reason}); check `kvnode status`, and run the command again"
         except KVError as error:
@@ -167,7 +173,10 @@ def _why_no_view(fields: Fields) -> str:
 
 def _why_no_leader(fields: Fields) -> str:
     if fields.get("leader"):
-        return f"this machine cannot query the leader {fields['leader']}; check `kvnode status`"
+        return (
+            f"this machine cannot query the leader {fields['leader']}; check `kvnode status`, and pass the leader's "
+            f"address with --node, or run `kvnode transfer-leader {fields['node']}`"
+        )
     return (
         f"the change needs a leader, and there is none: {fields.get('why_no_leader', 'no member answers')}. "
         'If a quorum is lost for good, see "Recover from a lost quorum" in docs/operate/BACKUP.md'

@@ -20,18 +20,20 @@ from kvnode.admin.records_client import HandshakeRefused, RecordsClient, Records
 from kvnode.admin.reporter import Reporter
 from kvnode.config.config import parse_address, parse_members
 from kvnode.config.members import Address
+from kvnode.diagnosis.members_view import newest_view
 from kvnode.log.identity import cluster_id
 from kvnode.log.mark import RecordEnd
 
 REQUEST_TIMEOUT_S = 5.0
 CERTIFICATE = "a backup or member certificate"
+CLIENT_PORT_ADVICE = "From release 0.5.0 on, an admin or a user with +backup needs only the client port"
 TRIES = 3
 """The number of attempts if a running node restarts or changes its term during a read."""
 
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """The peer addresses to fetch from, and the arguments for `fetch_backup`."""
+    """The arguments for `Members` and `fetch_backup`. Without a `connector`, the data comes from the peer ports."""
 
     addresses: tuple[Address, ...]
     cluster_id: str
@@ -40,6 +42,7 @@ class Node:
     has_all: bool
     restorable_seq: int
     tls: ssl.SSLContext | None
+    connector: Connector | None
 
 
 def choose_node(connector: Connector, address: Address, given: Sequence[Address], reporter: Reporter) -> Node:
@@ -83,8 +86,10 @@ def choose_node(connector: Connector, address: Address, given: Sequence[Address]
         raise Refusal(f"{name} has an empty log and no leader")  # The caller tries the next address.
     if warning:
         reporter.note(warning)
+    if fields.get("backup_allowed"):
+        return _plan_fetch(address, fields, cluster, None, connector, is_committed=not warning)
     tls = _peer_tls(connector, address, fields, reporter)
-    return _plan_fetch(address, fields, cluster, tls, is_committed=not warning)
+    return _plan_fetch(address, fields, cluster, tls, None, is_committed=not warning)
 
 
 def _peer_tls(
@@ -92,29 +97,43 @@ def _peer_tls(
 ) -> ssl.SSLContext | None:
     """Return the TLS context for the peer ports. Raises Refusal if the node needs a certificate that was not given."""
     if not connector.has_certificate and fields.get("tls_peers") == "required":
-        raise Refusal(f"the peer port of {address} requires TLS. {connector.certificate_advice(CERTIFICATE)}")
+        advice = connector.certificate_advice(CERTIFICATE)
+        raise Refusal(f"the peer port of {address} requires TLS. {advice}. {CLIENT_PORT_ADVICE}")
     return connector.peer_context(reporter)
 
 
 def _plan_fetch(
-    address: Address, fields: dict[str, str | int], cluster: str, tls: ssl.SSLContext | None, *, is_committed: bool
+    address: Address,
+    fields: dict[str, str | int],
+    cluster: str,
+    tls: ssl.SSLContext | None,
+    connector: Connector | None,
+    *,
+    is_committed: bool,
 ) -> Node:
     """Use a node's INFO to decide where the backup ends and which members may supply it."""
     voters = [each for each in parse_members(str(fields["members"])) if _is_voter(fields, each.id)]
-    others = [Address(each.peer_host, each.peer_port) for each in voters if each.id != fields["node"]]
+    voters = [each for each in voters if each.id != fields["node"]]
+    if connector is not None:
+        own = parse_address(connector.routes.address_of(str(fields["node"]), str(address)))
+        others = [Address(each.host, each.client_port) for each in voters]
+    else:
+        own = Address(address.host, int(fields["peer_port"]))
+        others = [Address(each.peer_host, each.peer_port) for each in voters]
     if not is_committed:
         # Safety: the end of this node's log may be uncommitted, so no other member can stand in for it.
         target, others = RecordEnd(int(fields["durable_seq"])), []
     else:
         target = RecordEnd(int(fields["applied_seq"]), int(fields["term"]), int(str(fields["log_checksum"]), 16))
     return Node(
-        (Address(address.host, int(fields["peer_port"])), *others),
+        (own, *others),
         cluster,
         target,
         is_committed,
         fields["oldest_seq"] == 1,
         int(fields.get("earliest_restorable_seq", 0)),
         tls,
+        connector,
     )
 
 
@@ -138,7 +157,8 @@ def _other_nodes(
         members = parse_members(str(fields["members"]))
         return [parse_address(each.client_address) for each in members if each.id != fields["node"]]
 
-    queue, tried = [*listed(asked), *given], {address}
+    queue = [*listed(asked), *(each for each in given if each != address)]
+    tried = {parse_address(connector.routes.address_of(str(asked["node"]), str(address)))}
     while queue:
         if (other := queue.pop(0)) in tried:
             continue
@@ -185,12 +205,21 @@ def _info_after_read(connector: Connector, name: str) -> tuple[dict[str, str | i
     and after the read, the last applied record has that term, and no write acknowledged earlier comes after it.
     """
     fields = connector.info(name, "server raft", REQUEST_TIMEOUT_S)
+    _learn_routes(connector, name, fields)
+    # Safety: At a load balancer's address, another node could answer the read.
+    name = connector.routes.address_of(str(fields["node"]), name)
     for _ in range(TRIES):
         warning = _read_once(connector, name)
         before, fields = fields, connector.info(name, "server persistence raft security", REQUEST_TIMEOUT_S)
+        _learn_routes(connector, name, fields)
         if warning or all(before.get(field) == fields.get(field) for field in ("node", "process_id", "term")):
             return fields, warning
     raise NoAnswer("the leader or the node at this address keeps changing; try again")
+
+
+def _learn_routes(connector: Connector, name: str, fields: dict[str, str | int]) -> None:
+    if view := newest_view([fields]):
+        connector.routes.learn(view, {name: fields})
 
 
 def _read_once(connector: Connector, name: str) -> str:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvnode.admin.backup.build import Summary, summarize, write_backup
-from kvnode.admin.backup.choose_node import CERTIFICATE, REQUEST_TIMEOUT_S, Node, choose_node
+from kvnode.admin.backup.choose_node import CERTIFICATE, CLIENT_PORT_ADVICE, REQUEST_TIMEOUT_S, Node, choose_node
 from kvnode.admin.backup.data_dir import read_copy
 from kvnode.admin.backup.download import Members, fetch_backup
 from kvnode.admin.backup.file import BackupWriter, read_backup
@@ -92,7 +92,10 @@ def _back_up(
         raise Refusal(str(error)) from None
     except TlsRefused as error:
         raise Refusal(f"{error}. {connector.certificate_advice(CERTIFICATE)}") from None
-    except (BadRecord, RecordsError) as error:
+    except RecordsError as error:
+        advice = "" if node and node.connector else f". {CLIENT_PORT_ADVICE}"
+        raise Failure(f"backup failed: {error}{advice}") from None
+    except BadRecord as error:
         raise Failure(f"backup failed: {error}") from None
     except OSError as error:
         raise Failure(f"backup failed: {error.filename or target}: {error.strerror or error}") from None
@@ -164,7 +167,7 @@ def _fetch(node: Node, made: Path, fetched: Path, reporter: Reporter, *, with_lo
 
     try:
         with (
-            closing(Members(node.addresses, node.cluster_id, node.tls)) as members,
+            closing(Members(node.addresses, node.cluster_id, node.tls, node.connector)) as members,
             reporter.progress("fetching") as progress,
         ):
             about = {"from_oldest": with_log, "has_all": node.has_all, "is_committed": node.is_committed}

@@ -16,8 +16,10 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, TypeVar
 
+from kvnode.admin.backup.client_port import ClientPortRecords
 from kvnode.admin.backup.file import BackupWriter
 from kvnode.admin.backup.source import Source
+from kvnode.admin.connector import Connector
 from kvnode.admin.records_client import RecordsClient, RecordsError, Refused, TlsRefused
 from kvnode.config.members import Address
 from kvnode.log.mark import BEGINNING, RecordEnd
@@ -27,6 +29,7 @@ from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
 from kvnode.node.repair.transfer import PIECE_PAUSE_MS
 
 T = TypeVar("T")
+Client = RecordsClient | ClientPortRecords
 
 PATIENCE_S: Final = 10.0
 """How long to keep retrying when no member can answer a request."""
@@ -42,15 +45,24 @@ class _GoneError(Exception):
 
 
 class Members:
-    """A client for the members of one cluster. It uses one member until a request fails, then moves on to the next."""
+    """A client for the members of one cluster. It uses one member until a request fails, then moves on to the next.
 
-    def __init__(self, addresses: Sequence[Address], cluster_id: str, tls: ssl.SSLContext | None = None) -> None:
+    `addresses` are peer addresses, or listed client addresses if there is a `connector`."""
+
+    def __init__(
+        self,
+        addresses: Sequence[Address],
+        cluster_id: str,
+        tls: ssl.SSLContext | None = None,
+        connector: Connector | None = None,
+    ) -> None:
+        self._connector = connector
         self.cluster_id = cluster_id
         self._tls = tls
         self._addresses = deque(addresses)
-        self._client: RecordsClient | None = None
+        self._client: Client | None = None
 
-    def ask(self, question: Callable[[RecordsClient], T]) -> T:
+    def ask(self, question: Callable[[Client], T]) -> T:
         """Call `question` with a client and return its result. If it raises RecordsError, try the next member."""
         patience_ends = time.monotonic() + PATIENCE_S
         while True:
@@ -58,7 +70,7 @@ class Members:
             for _ in range(len(self._addresses)):
                 try:
                     if self._client is None:
-                        self._client = RecordsClient(self._addresses[0], self.cluster_id, "", tls=self._tls)
+                        self._client = self._connect(self._addresses[0])
                     return question(self._client)
                 except RecordsError as error:
                     problems.append(error)
@@ -68,6 +80,11 @@ class Members:
                 is_tls = any(isinstance(problem, TlsRefused) for problem in problems)
                 raise (TlsRefused if is_tls else RecordsError)("; ".join(map(str, problems)))
             time.sleep(PAUSE_S)
+
+    def _connect(self, address: Address) -> Client:
+        if self._connector is not None:
+            return ClientPortRecords(self._connector, address)
+        return RecordsClient(address, self.cluster_id, "", tls=self._tls)
 
     def skip_member(self) -> Address:
         """Switch to the next member, and return the address of the previous one."""
@@ -157,7 +174,7 @@ def _fetch_log(
     """Write the records from `end` to `target`. A checkpoint past `target` needs no check, as it is committed."""
     unconfirmed: list[Record] = []
 
-    def fetch_confirmed(client: RecordsClient) -> list[Record]:
+    def fetch_confirmed(client: Client) -> list[Record]:
         """Return at least one record that follows `end` and belongs in the backup."""
         try:
             while True:
@@ -191,7 +208,7 @@ def _end_of(record: Record) -> RecordEnd:
     return RecordEnd(record.last_seq, record.term, record.checksum)
 
 
-def _records_after(client: RecordsClient, end: RecordEnd) -> list[Record]:
+def _records_after(client: Client, end: RecordEnd) -> list[Record]:
     """Fetch one or more records that follow `end`. Raises RecordsError or _GoneError."""
     answer = client.fetch(end.seq, end.checksum, FETCH_BYTES_MAX)
     if answer.why == BEHIND:

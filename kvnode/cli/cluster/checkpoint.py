@@ -73,7 +73,7 @@ def checkpoint(connect: Connect, cluster: str | None, file: Path | None, nodes: 
 
 def _request_checkpoint(connector: Connector, address: str) -> None:
     try:
-        connector.execute(address, command("BGSAVE"), REQUEST_TIMEOUT_S)
+        connector.execute(address, command("BGSAVE"), REQUEST_TIMEOUT_S, any_member=True)
     except KVError as error:
         raise Failure(error.text) from None
 

@@ -88,7 +88,7 @@ def _is_transferring(member: Status) -> bool:
 
 def _request(connector: Connector, contact: Status, options: Sequence[str], timeout: float) -> None:
     try:
-        connector.execute(contact["address"], command("FAILOVER", *options), timeout)
+        connector.execute(contact["address"], command("FAILOVER", *options), timeout, any_member=True)
     except KVError as error:
         is_old = error.text.startswith("ERR unknown command")
         reason = _old_release(contact) if is_old else error.text.removeprefix("ERR ")

@@ -55,8 +55,9 @@ def backup(
     SOURCE is a data directory, or an address with a port instead of --node. A backup of a directory contains only that
     node's log. The node may be running.
 
-    The data comes from the peer port. If that requires TLS, pass a backup or member certificate with --tls-cert-file
-    and --tls-key-file, or a node's --config, in addition to a user for the client port.
+    An admin, or a user with the rules +info +dbsize +backup %R~*, needs only one client port. For other users, and
+    from releases before 0.5.0, the data comes from the peer port. If that requires TLS, pass a backup or member
+    certificate with --tls-cert-file and --tls-key-file, or a node's --config.
 
     The backup is verified and then renamed to FILE. An older backup of that name is kept as FILE.previous. The printed
     digest is that of DEBUG DIGEST. Check the file with `kvnode verify` and restore it with `kvnode restore`.

@@ -309,7 +309,7 @@ def test_backup_and_repair_work_while_a_cluster_is_being_secured(migrating):
     source, peer = address(migrating, "A"), "{}:{}".format(*migrating.peer_address("A"))
     assert kvnode("backup", source, "file")[0] == 0
     assert kvnode("backup", source, "file", *migrating.config("A"))[0] == 0
-    code, text = kvnode("backup", source, "file", *migrating.ca)
+    code, text = kvnode("backup", source, "file", *migrating.ca, *user("backup"))
     assert (code, "without TLS" in text) == (0, True), text
     code, text = kvnode("backup", address(migrating, "C"), "file", *migrating.config("A"))
     assert (code, "--no-tls" in text) == (2, True), text

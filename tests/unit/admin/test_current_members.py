@@ -9,6 +9,7 @@ import pytest
 from kvclient.requests import Fields, parse_info
 from kvnode.admin.current_members import current_members
 from kvnode.admin.errors import NoAnswer
+from kvnode.admin.routes import Routes
 from kvnode.config.members import parse_member
 from tests.support.small_cluster import Cluster, led_by
 
@@ -21,6 +22,7 @@ class Snapshot:
     cluster_identity = ""
 
     def __init__(self, cluster: Cluster) -> None:
+        self.routes = Routes()
         self.infos = {
             str(cluster.member(id).client_port): parse_info(cluster.client(id).ask("INFO raft"))
             for id, host in cluster.hosts.items()
@@ -63,9 +65,9 @@ def test_an_uncommitted_change_and_a_node_that_was_not_added_are_ignored() -> No
     assert find(cluster, "host:3004", "host:3000").members == tuple(map(cluster.member, "ABCD"))
 
 
-def test_given_addresses_override_reported_ones() -> None:
+def test_given_addresses_never_replace_listed_ones() -> None:
     view = find(led_by("A"), "tunnel:3000", parse_member("B=proxy:3001"))
-    assert [member.client_address for member in view.members] == ["tunnel:3000", "proxy:3001", "host:3002"]
+    assert [member.client_address for member in view.members] == ["host:3000", "host:3001", "host:3002"]
 
 
 def test_there_is_no_view_if_no_node_answers() -> None:
