@@ -58,8 +58,10 @@ class ClusterAcl:
         elif silent := [each.id for each in view.members if each.id not in self._origins]:
             self._warn(f"{', '.join(silent)} did not answer, so the local users there were not checked")
 
-    def _ask(self, address: str, *words: bytes) -> Any:
-        return self._cluster.connector.execute(address, command("ACL", *words), REQUEST_TIMEOUT_S)
+    def _ask(self, address: str, *words: bytes, any_member: bool = False) -> Any:
+        return self._cluster.connector.execute(
+            address, command("ACL", *words), REQUEST_TIMEOUT_S, any_member=any_member
+        )
 
     def _users_at(self, address: str) -> dict[bytes, User]:
         try:
@@ -140,10 +142,10 @@ class ClusterAcl:
 
     def _try(self, action: bytes, name: bytes, rules: tuple[bytes, ...]) -> str:
         """Return "" once the change is committed, or else a reason that may pass. Raises Refusal."""
-        local = self.local_at(name)
-        id = max(self._addresses, key=lambda id: (id in local) == (action == b"IMPORT"))
+        local, reached = self.local_at(name), self._cluster.connector.routes.reached()
+        id = max(self._addresses, key=lambda id: ((id in local) == (action == b"IMPORT"), id in reached))
         try:
-            self._ask(self._addresses[id], action, name, *rules)
+            self._ask(self._addresses[id], action, name, *rules, any_member=len(local) in (0, len(self._addresses)))
         except KVError as error:
             if code_of(error.text) == "ERR":
                 raise Refusal(error.text.removeprefix("ERR ")) from None
