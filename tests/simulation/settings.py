@@ -14,7 +14,6 @@ from tests.simulation.world import Violation
 
 LIMITS = {
     "checkpoint_min_bytes": (4096, 100_000),
-    "request_timeout_ms": (3000, 4000),
     "retain_bytes": (0, 100_000),
     "tracking_table_max_keys": (0, 5),
 }
