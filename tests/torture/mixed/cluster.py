@@ -57,6 +57,7 @@ class ChangingCluster(FaultyCluster):
         self.stop(FOUNDER)
         shutil.copytree(self.data(FOUNDER), self.founding_disk)
         self.start(FOUNDER, join=self._cluster_id)
+        self.wait_for_leader()
         while len(self.ids) < size:
             self.start(id := self.add_machine())
             self.change_members("ADD", self.member_spec(id))
