@@ -13,7 +13,7 @@ from tests.torture.mixed.connection import Connection
 
 REVOCATIONS = (("SETUSER", "-@all"), ("SETUSER", "resetkeys"), ("SETUSER", "resetpass"), ("DELUSER",))
 REQUESTS = (("SADD", "users:set", "x"), ("SCARD", "users:set"))
-SETTING = "slowlog-max-len"
+SETTING = "tcp_keepalive"
 
 
 class Admins:
