@@ -30,7 +30,8 @@ def wrong_cluster(found: object, expected: object, at: str = "") -> Refusal:
     reason = f"belongs to another cluster: its identity is {found or 'not set'}, but "
     if at:
         return Refusal(f"{reason}that of {at} is {expected or 'not set'}", WrongCluster, _CHECK)
-    advice = f"{_CHECK}. If you have restored the cluster, clear {IDENTITY_VARIABLE}, also in env.sh"
+    advice = f"{_CHECK}. If you have restored the cluster, clear {IDENTITY_VARIABLE} or source env.sh again"
+    advice += ", and check that every server was restored"
     return Refusal(f"{reason}{expected} is pinned", WrongCluster, advice)
 
 

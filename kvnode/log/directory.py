@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import os
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -28,6 +29,8 @@ UNFINISHED = "restore.unfinished"
 LOCK = "lock"
 ADDRESSES = "addresses"
 OUTDATED = "outdated"
+CLUSTER_NAME = "cluster_name"
+"""The file beside the data directories of a local cluster that has the name which `kvnode restore` chose."""
 _KINDS = {
     identities.NAME: "file",
     hard_states.NAME: "file",
@@ -42,6 +45,11 @@ _KINDS = {
 _NOT_SETTLED = (LOCK, DISCARDED, CHECKPOINTS)
 
 T = TypeVar("T")
+
+
+def replacement_of(directory: Path) -> Path:
+    """Return where `kvnode restore` builds the data directory that replaces this one."""
+    return Path(f"{os.path.realpath(directory)}.restoring")
 
 
 def is_kvnode_file(name: str) -> bool:

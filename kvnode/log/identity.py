@@ -27,6 +27,7 @@ from kvnode.log.record import BadRecord
 KIND = "kvnode identity"
 NAME = "identity"
 EMPTY_ORIGIN = "an empty cluster"
+_SKIPPED = "If you are restoring the cluster, run `kvnode restore` for this member first"
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +103,8 @@ def refuse_foreign(place: object, found: Identity, wanted: Identity) -> None:
         raise ForeignLogError(
             f"{place} belongs to a cluster with members {', '.join(found.members)}, but the configured members are "
             f"{', '.join(wanted.members)}. Nothing was changed. Start the node with the original members, and change "
-            f"them with `kvnode member`. If you have done that already, add --join {found.cluster_id}."
+            f"them with `kvnode member`. If you have done that already, add --join {found.cluster_id}. "
+            f"{_SKIPPED}."
         )
     if found.cluster_id != wanted.cluster_id and wanted.has_joined:
         raise ForeignLogError(
@@ -115,7 +117,8 @@ def refuse_foreign(place: object, found: Identity, wanted: Identity) -> None:
             advice += ", or move the directory away if that name was a mistake (the node has never been a voter)"
         advice += (
             ". Each `kvnode init` names a new cluster: after a second one, use the files of the first, or give the new "
-            "cluster its own data directories. If the cluster's members have changed, set --join to its id"
+            "cluster its own data directories. If the cluster's members have changed, set --join to its id. "
+            f"{_SKIPPED}"
         )
         raise ForeignLogError(
             f"{place} belongs to another cluster (id {found.cluster_id}, expected {wanted.cluster_id}): the "

@@ -5,12 +5,14 @@ The resulting state is written as a backup, written as the first checkpoint of a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import chain
 from pathlib import Path
 
+from kvnode import versions
 from kvnode.admin.backup.file import BackupWriter, read_backup
-from kvnode.admin.backup.source import Source, first_identity, split_preamble
+from kvnode.admin.backup.source import Source, first_identity, settings_in, split_preamble
 from kvnode.admin.logged_members import last_membership
 from kvnode.log.checkpoint import DIRECTORY as CHECKPOINTS
 from kvnode.log.checkpoint import write_checkpoint, write_state
@@ -19,10 +21,12 @@ from kvnode.log.files import Files, make_directories
 from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.record import SEQ_MAX, BadRecord
 from kvnode.membership import Membership
+from kvnode.node.checkpoint_builder.changes import Preamble
 from kvnode.node.checkpoint_builder.fold import Folding
 from kvnode.store.commands import pause
 from kvnode.store.digest import digest_of_log
 from kvnode.store.effects import Entry, unwrap
+from kvnode.store.setting_names import USER
 
 Report = Callable[[int], None]
 
@@ -92,6 +96,7 @@ class Summary:
     log: tuple[int, int] | None
     cluster_identity: str
     membership: Membership | None
+    settings: Mapping[bytes, bytes] = field(repr=False)
 
 
 def summarize(files: Files, path: Path, place: Path, report: Report = _ignore_progress) -> Summary:
@@ -109,7 +114,7 @@ def summarize(files: Files, path: Path, place: Path, report: Report = _ignore_pr
     preamble, entries = split_preamble(State(files, source, place, report=report).entries())
     keys, digest = digest_of_log(entries)
     log = (source.begin.seq + 1, source.end.seq) if source.has_log else None
-    cluster = first_identity(preamble), last_membership(preamble)
+    cluster = first_identity(preamble), last_membership(preamble), settings_in(preamble)
     return Summary(path, source.cluster_id, source.end, source.end_ms, keys, size, digest, log, *cluster)
 
 
@@ -136,9 +141,15 @@ def write_backup(
 
 
 def write_initial_checkpoint(
-    files: Files, directory: Path, cluster_id: str, source: Source, until_seq: int, report: Report = _ignore_progress
+    files: Files,
+    directory: Path,
+    cluster_id: str,
+    source: Source,
+    until_seq: int,
+    report: Report = _ignore_progress,
+    users: Mapping[bytes, bytes] | None = None,
 ) -> Summary:
-    """Write the first checkpoint of a restored data directory, and verify it.
+    """Write the first checkpoint of a restored data directory, and verify it. `users` replace those at `until_seq`.
 
     Raises the same errors as State, and BadRecord if the checkpoint does not read back correctly.
     """
@@ -150,7 +161,7 @@ def write_initial_checkpoint(
     entries = (entry for entry in state.entries() if entry[0] not in ("IDENTITY", "MEMBERS"))
     # A backup that was made during CLIENT PAUSE must not pause the new cluster.
     entries = (entry for entry in entries if entry[0] != "SETTING" or entry[1] != pause.SETTING)
-    made = write_checkpoint(files, directory, cluster_id, state.end, state.time_ms, entries)
+    made = write_checkpoint(files, directory, cluster_id, state.end, state.time_ms, _with_users(entries, users))
     for name in files.listdir(place):
         if name.endswith(".tmp"):
             files.unlink(place / name)
@@ -158,3 +169,13 @@ def write_initial_checkpoint(
     if summary.end != made.end:
         raise BadRecord(f"{made.path} was corrupt when read back after writing; check the disk")
     return summary
+
+
+def _with_users(entries: Iterator[Entry], users: Mapping[bytes, bytes] | None) -> Iterator[Entry]:
+    if users is None:
+        return entries
+    changes = Preamble()
+    for name, rules in users.items():
+        changes.add(("VERSION", versions.CLUSTER_USERS))  # The restore point may precede the upgrade.
+        changes.add(("SETTING", name, rules))
+    return chain(*changes.fold(entry for entry in entries if entry[0] != "SETTING" or not entry[1].startswith(USER)))

@@ -13,6 +13,7 @@ from kvnode.log.mark import RecordEnd
 from kvnode.log.record import Record
 from kvnode.membership import Membership
 from kvnode.store.effects import Entry
+from kvnode.store.setting_names import USER
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +47,18 @@ def identity_of(source: Source) -> str:
 def membership_after(state: StoredState | None, records: Iterable[Record]) -> Membership | None:
     """Return the last logged membership, whether or not it is committed. Raises BadRecord or OSError."""
     return last_membership(_without_stored_keys(state, records))
+
+
+def users_of(source: Source) -> dict[bytes, bytes]:
+    """Return the SETTING values of the cluster users at the end of a source. Raises BadRecord or OSError."""
+    entries = _without_stored_keys(source.state, source.records())
+    effects = (effect for entry in entries for effect in (entry[1] if entry[0] == "TX" else (entry,)))
+    return {name: rules for name, rules in settings_in(effects).items() if name.startswith(USER)}
+
+
+def settings_in(entries: Iterable[Entry]) -> dict[bytes, bytes]:
+    last = {entry[1]: entry[2] for entry in entries if entry[0] == "SETTING"}
+    return {name: value for name, value in last.items() if value}
 
 
 def _without_stored_keys(state: StoredState | None, records: Iterable[Record]) -> Iterator[Entry]:

@@ -1,7 +1,13 @@
-"""Restoring a member of a new cluster from backups or from copied data directories.
+"""Restoring a new cluster from backups, copied data directories or the survivors of a lost quorum.
 
-restore.py           the steps of `kvnode restore`, and the writes that its result may lack
+restore.py           reads the sources, and restores one member under a name that the operator has chosen
 source_conflicts.py  refuses sources that do not belong together, and chooses among the others
 restore_point.py     finds the entry at which a point-in-time recovery stops
 bootstrap.py         creates the data directory
+
+A whole cluster is restored through one file (restore_file.py), so that all members get the same state:
+
+admin_host.py        writes that file (prepare.py, survivors.py) and updates the folders of `kvnode init`
+server.py            applies it to one member's data (swap.py) and settings (settings_files.py)
+local.py             does both for `kvnode cluster`
 """

@@ -13,9 +13,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
+from hashlib import blake2b
 from pathlib import Path
-from typing import Final, Protocol, TypeVar
+from typing import Final
 
+import msgpack
+
+from kvnode.admin.backup.build import Summary
 from kvnode.log import hard_state as hard_states
 from kvnode.log import identity as identities
 from kvnode.log import mark as marks
@@ -26,27 +30,22 @@ from kvnode.log.errors import LogError
 from kvnode.log.files import Files, make_directories, replace_durably
 from kvnode.log.hard_state import HardState, encode_hard_state
 from kvnode.log.identity import Identity, encode_identity, restored_origin
-from kvnode.log.mark import RecordEnd, encode_mark
+from kvnode.log.mark import encode_mark
 from kvnode.log.record import encode_header
 from kvnode.log.segment import header_after, segment_name
+from kvnode.store.setting_names import USER
 
 _PLACES: Final = (CHECKPOINTS, DISCARDED)
 
 
-class Written(Protocol):
-    """The log position and digest of a checkpoint that has been written."""
-
-    @property
-    def end(self) -> RecordEnd: ...
-
-    @property
-    def digest(self) -> str: ...
+def origin_of(state: Summary) -> str:
+    """Safety: Two sources can have the same data up to a seq but different newest users, so the users count too."""
+    users = [each for each in state.settings.items() if each[0].startswith(USER)]
+    digest = blake2b(msgpack.packb([state.digest, users])).hexdigest() if users else state.digest
+    return restored_origin(state.end, digest)
 
 
-T = TypeVar("T", bound=Written)
-
-
-def create_member(files: Files, directory: Path, identity: Identity, write: Callable[[], T]) -> T:
+def create_member(files: Files, directory: Path, identity: Identity, write: Callable[[], Summary]) -> Summary:
     """Create the data directory. `write` must write the checkpoint into it, and its result is returned.
 
     Files left by an interrupted restore are replaced. Raises LogError if the directory holds anything else. OSError and
@@ -65,7 +64,7 @@ def create_member(files: Files, directory: Path, identity: Identity, write: Call
         replace_durably(files, directory / hard_states.NAME, encode_hard_state(HardState(state.end.term)))
         header = header_after(state.end, identity)
         replace_durably(files, directory / segment_name(header.first_seq), encode_header(header))
-        identity = replace(identity, may_vote=False, origin=restored_origin(state.end, state.digest))
+        identity = replace(identity, may_vote=False, origin=origin_of(state))
         replace_durably(files, directory / UNFINISHED, encode_identity(identity))
         files.rename(directory / UNFINISHED, directory / identities.NAME)
         files.fsync_dir(directory)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -10,7 +10,7 @@ from pathlib import Path
 from kvnode.admin.backup.build import Summary, write_initial_checkpoint
 from kvnode.admin.backup.data_dir import Copy, NoStateError, read_copy
 from kvnode.admin.backup.file import read_backup
-from kvnode.admin.backup.source import Source, membership_after
+from kvnode.admin.backup.source import Source, identity_of, membership_after, users_of
 from kvnode.admin.directory_info import require_data_directory
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.formatting import moment
@@ -18,7 +18,7 @@ from kvnode.admin.logged_members import why_no_voter
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore.bootstrap import create_member, require_empty_directory
 from kvnode.admin.restore.restore_point import record_after, seq_at
-from kvnode.admin.restore.source_conflicts import choose_source, source_of
+from kvnode.admin.restore.source_conflicts import choose_source, latest, source_of
 from kvnode.config.config import Config
 from kvnode.log.backup_format import is_backup, refuse_imports
 from kvnode.log.checkpoint import DIRECTORY as CHECKPOINTS
@@ -36,10 +36,8 @@ ARCHIVES = {0: (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh", b"PK\x03\
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What a restore will write, and where."""
+    """What a restore will write."""
 
-    directory: Path
-    identity: Identity
     source: Source
     until_seq: int
     """The last entry to restore, or SEQ_MAX for all of them."""
@@ -49,6 +47,8 @@ class Plan:
     """The data directories among all usable sources."""
     membership: Membership
     """The old cluster's members, by which the copies are judged."""
+    users: Mapping[bytes, bytes] | None
+    """The newest cluster users, or None if all entries are restored."""
 
 
 def refuse_import_files(paths: Sequence[Path]) -> None:
@@ -62,10 +62,8 @@ def refuse_import_files(paths: Sequence[Path]) -> None:
             raise Refusal(str(error)) from None
 
 
-def plan_restore(
-    paths: Sequence[Path], config: Config, until_seq: int | None, time_ms: int | None, reporter: Reporter
-) -> Plan:
-    """Choose the source and the restore point. Raises Refusal, or Failure if a source changes while it is read."""
+def new_member(config: Config) -> Identity:
+    """Return the member that these settings describe. Raises Refusal unless it can be restored."""
     if not config.cluster_name:
         raise Refusal("--cluster-name is missing: the new cluster needs a different name from the old one")
     if config.join:
@@ -73,23 +71,48 @@ def plan_restore(
             f"the setting `join` names an existing cluster ({config.join}), but a restore creates a new one. Remove "
             "`join` from the config file, or unset KVNODE_JOIN, and list only the new cluster's members in `cluster`"
         )
-    new_id = cluster_id(config.member_ids, config.cluster_name)
-    try:
+    with _reading(config.data):
         require_empty_directory(REAL, config.data)
+    return Identity(cluster_id(config.member_ids, config.cluster_name), config.id, config.member_ids, may_vote=False)
+
+
+def plan_restore(
+    paths: Sequence[Path], new_id: str, until_seq: int | None, time_ms: int | None, reporter: Reporter
+) -> Plan:
+    """Choose the source and the restore point. Raises Refusal, or Failure if a source changes while it is read."""
+    with _reading(paths[0]):
         read = _read_all(paths, until_seq or SEQ_MAX, time_ms, reporter)
         best = choose_source([each for each, _ in read], new_id)
         seq = next(seq for each, seq in read if source_of(each) is best)
         left_out = record_after(best, seq)
         copies = tuple(each for each, _ in read if isinstance(each, Copy))
-        membership = _old_membership(best, copies)
+        users = None if seq == SEQ_MAX else _newest_users(paths, best, reporter)
+        return Plan(best, seq, left_out, copies, _old_membership(best, copies), users)
+
+
+def _newest_users(paths: Sequence[Path], best: Source, reporter: Reporter) -> dict[bytes, bytes]:
+    """Safety: Going back in time must not revive a password or a right that has been revoked.
+
+    The sources are read again, because the newest state may follow a gap, or be in one that lacks the restore point."""
+    sources, identity = [best], identity_of(best)
+    for path in paths:
+        with suppress(NoStateError):
+            source = source_of(_read(path, SEQ_MAX, None, reporter)[0])
+            if source.cluster_id == best.cluster_id and identity in ("", identity_of(source)):
+                sources.append(source)
+    return users_of(latest(sources))
+
+
+@contextmanager
+def _reading(path: Path) -> Iterator[None]:
+    try:
+        yield
     except BadRecord as bad:
         raise Failure(f"nothing was restored: {bad}") from None
     except LogError as error:
         raise Refusal(str(error)) from None
     except OSError as error:
-        raise Refusal(f"cannot read {error.filename or paths[0]}: {error.strerror or error}") from None
-    identity = Identity(new_id, config.id, config.member_ids, may_vote=False)
-    return Plan(config.data, identity, best, seq, left_out, copies, membership)
+        raise Refusal(f"cannot read {error.filename or path}: {error.strerror or error}") from None
 
 
 def _old_membership(best: Source, copies: Sequence[Copy]) -> Membership:
@@ -106,16 +129,22 @@ def _old_membership(best: Source, copies: Sequence[Copy]) -> Membership:
     return Membership(max((copy.membership.voters for copy in copies if not copy.membership.seq), default=()))
 
 
-def restore_member(plan: Plan, report: Callable[[int], None]) -> Summary:
+def restore_member(plan: Plan, directory: Path, identity: Identity, report: Callable[[int], None]) -> Summary:
     """Create the data directory. `report` gets the size of each piece processed. Raises Refusal or Failure."""
-    directory, new_id = plan.directory, plan.identity.cluster_id
+    new_id = identity.cluster_id
 
     def write() -> Summary:
-        return write_initial_checkpoint(REAL, directory, new_id, plan.source, plan.until_seq, report)
+        return write_initial_checkpoint(REAL, directory, new_id, plan.source, plan.until_seq, report, plan.users)
 
+    with writing(directory), _remove_on_failure(directory):
+        return create_member(REAL, directory, identity, write)
+
+
+@contextmanager
+def writing(directory: Path) -> Iterator[None]:
+    """Turn the errors of a block that writes to `directory` into Refusal or Failure."""
     try:
-        with _remove_on_failure(directory):
-            return create_member(REAL, directory, plan.identity, write)
+        yield
     except LogError as error:
         raise Refusal(str(error)) from None
     except BadRecord as bad:

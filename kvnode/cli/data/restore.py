@@ -1,10 +1,12 @@
-"""`kvnode restore`: create a member of a new cluster from a backup or from copied data directories."""
+"""`kvnode restore`: restore a cluster from a backup, or recover from a lost quorum."""
 
 from __future__ import annotations
 
 import os
 import shlex
-from collections.abc import Iterator, Sequence
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -12,68 +14,200 @@ import click
 
 from kvclient.cli.terminal import echo
 from kvclient.identity import IDENTITY_VARIABLE
+from kvclient.tls import CA_VARIABLE
 from kvnode.admin.errors import Refusal
-from kvnode.admin.formatting import count, moment
 from kvnode.cli.common import cluster_option, config_option, interruptible, path_of, warn, warn_if_not_owner
+from kvnode.cli.connecting import Connect, connection_options
+from kvnode.cli.node_addresses import node_option, nodes_in_environment, parse_addresses
 from kvnode.cli.progress import REPORTER, Bar
-from kvnode.config.config import Config, config_file, load
+from kvnode.config.config import Config, config_file, load, load_members
+from kvnode.config.parsing import clean
 
 if TYPE_CHECKING:
-    from kvnode.admin.backup.build import Summary
-    from kvnode.admin.backup.data_dir import Copy
-    from kvnode.admin.restore.restore import Plan
+    from kvnode.admin.restore.admin_host import AdminHost
+    from kvnode.admin.restore.local import LocalCluster
+    from kvnode.admin.restore.prepare import Request
 
-ENTRY_WIDTH = 160
+Options = Mapping[str, str | None]
 
 
-@click.command(short_help="Restore a node from a backup or copied data directories.")
-@click.argument("sources", nargs=-1, required=True, metavar="FILE|COPY…")
-@click.option("--id", "id", metavar="ID", help="Id of the member to restore. Required.")
-@click.option("--data", metavar="DIR", help="Data directory to create; must be new or empty. [default: data/ID]")
-@click.option("--cluster-name", metavar="NAME", help="Name for the new cluster, never used before. Required.")
+@click.command(short_help="Restore a cluster from a backup, or recover from a lost quorum.")
+@click.argument("sources", nargs=-1, metavar="[FILE|COPY]…")
 @click.option("--until-seq", type=click.IntRange(1), metavar="SEQ", help="Restore up to and including this entry.")
 @click.option("--until-time", metavar="TIME", help="Restore up to this time (default zone: UTC).")
+@click.option("--survivors", metavar="IDS", help="After a lost quorum, restore these members from their newest log.")
+@click.option("--members", metavar="IDS", help="Restore only these members, such as A,B, and drop the others.")
+@click.option("--other-cluster", is_flag=True, help="Accept a source that comes from another cluster.")
+@click.option("--again", is_flag=True, help="Begin a new restore, although the last one had the same source.")
+@click.option("--undo", is_flag=True, help="With cluster.restore: cancel a restore whose cluster has not run yet.")
+@click.option("--folders", type=click.Path(path_type=Path), metavar="DIR",
+              help="Directory that `kvnode init` wrote. [default: this one, or that of env.sh]")  # fmt: skip
+@click.option(
+    "--data", metavar="DIR", help="As for `kvnode cluster`, or one member's directory. [default: data, data/ID]"
+)
+@click.option("--id", "id", metavar="ID", help="Restore only this member.")
+@click.option("--cluster-name", metavar="NAME", help="With --id: a name for the new cluster, never used before.")
 @cluster_option
 @config_option
+@node_option("Reach the running members through this node.")
+@connection_options
 def restore(
-    sources: tuple[str, ...], file: Path | None, until_seq: int | None, until_time: str | None, **options: str | None
+    connect: Connect,
+    sources: tuple[str, ...],
+    until_seq: int | None,
+    until_time: str | None,
+    survivors: str | None,
+    members: str | None,
+    other_cluster: bool,
+    again: bool,
+    undo: bool,
+    folders: Path | None,
+    file: Path | None,
+    nodes: tuple[str, ...],
+    **options: str | None,
 ) -> None:
-    """Restore the data directory of one member of a new cluster.
+    """Restore a cluster from a backup, or recover from a lost quorum. The old data is kept.
+
+    \b
+      kvnode restore monday.backup
+      kvnode restore --survivors C
+
+    With the folders of `kvnode init`, this writes operator/cluster.restore, updates the folders, and prints the
+    commands that apply that file on each server, where FILE may be - for standard input. Without them, or with --data,
+    it restores the stopped local cluster of `kvnode cluster`. Every step can be repeated.
 
     The source is a FILE written by `kvnode backup`, or a COPY of a data directory. The copy may have been taken while
     its node was running, or be the only surviving directory. If you give several sources, the most up-to-date one is
     used. To load a dump.rdb of Redis or Valkey, use `kvclient import` instead.
+
+    For point-in-time recovery, use --until-seq or --until-time with a data directory or a backup taken with --with-log.
+    The command prints the first entry left out, so check that it is the one you expect. TIME is ISO 8601 (2026-12-25
+    10:06+01:00), @SECONDS of Unix time, or a timestamp from `date`, systemd or a Redis log.
+
+    In any other cluster, restore a quorum of the members into empty directories, from the same sources and under a name
+    that they have never used. List the members in --cluster, and start the others empty and without --join.
 
     \b
       kvnode restore monday.backup --cluster-name new --id A --data data/A
       kvnode restore monday.backup --cluster-name new --id B --data data/B
       kvnode start --cluster-name new --id A --data data/A   # also B and C
 
-    Restore a quorum of the members from the same sources, and start the others with empty directories. The new cluster
-    name keeps members of the old cluster from joining. A restored member votes once all the others have answered it. If
-    one is gone for good, name it with `kvnode start --gone-members ID`.
-
-    For point-in-time recovery, use --until-seq or --until-time with a data directory or a backup taken with --with-log.
-    The command prints the first entry left out, so check that it is the one you expect. TIME is ISO 8601 (2026-12-25
-    10:06+01:00), @SECONDS of Unix time, or a timestamp from `date`, systemd or a Redis log.
+    A restored member votes once all the others have answered it. If one is gone for good, name it with `kvnode start
+    --gone-members ID`.
 
     \b
     Exit codes:
-      0    the data directory was created
+      0    the step is done
       1    the restore failed; partial output is removed
-      2    invalid usage, an unusable source, or DIR is not empty
+      2    invalid usage, an unusable source, or the step would not be safe
       130  interrupted by Ctrl-C (143: by SIGTERM)
     """
-    from kvnode.admin.restore.restore import plan_restore, possible_losses, refuse_import_files, restore_member
-    from kvnode.cli.timestamps import parse_moment
-    from kvnode.log.record import SEQ_MAX
+    from kvnode.admin.restore.prepare import Request
+    from kvnode.admin.restore.restore import refuse_import_files, writing
+    from kvnode.admin.restore.restore_file import NAME, is_restore_file, read_header
 
+    if survivors is not None and members is not None:
+        raise Refusal("--survivors and --members are mutually exclusive")
+    ids = _parse_ids("--survivors", survivors) or _parse_ids("--members", members)
+    if not sources and not survivors:
+        raise click.UsageError(
+            f"Missing argument: give {NAME if undo else 'a backup, a data directory or --survivors'}."
+        )
     paths = [path_of(text) for text in sources]
     refuse_import_files(paths)
+    request = Request(paths, until_seq, _parse_time(until_time), ids, bool(survivors), again, other_cluster)
+    is_prepared = "-" in sources or any(map(is_restore_file, paths))
+    if is_prepared and (len(paths) > 1 or until_seq or until_time or ids or again):
+        raise Refusal(f"{NAME} already fixes the data and the members; to change them, restore from the backup again")
+    if undo and not is_prepared:
+        raise Refusal(f"--undo needs the file {NAME} that the restore wrote")
+    given = {name: options.get(name) or os.environ.get(f"KVNODE_{name.upper()}") for name in (*options, "join")}
+    is_one_member = bool(given["id"] or options["cluster_name"] or config_file(os.environ, file) or "-" in sources)
+    if is_one_member and (ids or folders):
+        raise Refusal("--survivors, --members and --folders exclude --id, --cluster-name, --config and their variables")
+    if is_one_member and not is_prepared:
+        with interruptible("nothing was restored"):
+            _restore_named_member(request, sources, options, file)
+        return
+    with interruptible("repeat the command to finish"), writing(Path()):
+        if is_one_member:
+            lines = _restore_server(None if "-" in sources else paths[0], options, file, given, undo=undo)
+        elif is_prepared:
+            cluster = _find_cluster(connect, folders, nodes, options)
+            with paths[0].open("rb") as stream:
+                lines = (cluster.undo if undo else cluster.apply)(read_header(stream), paths[0])
+        else:
+            lines = _restore_cluster(_find_cluster(connect, folders, nodes, options), request)
+    echo("\n".join(lines))
+
+
+def _parse_ids(option: str, text: str | None) -> list[str]:
+    ids = clean(text or "").replace(",", " ").split()
+    if text is not None and not ids:
+        raise Refusal(f"{option}: expected member ids, such as A,B")
+    return ids
+
+
+def _parse_time(text: str | None) -> int | None:
+    from kvnode.cli.timestamps import parse_moment
+
     try:
-        time_ms = None if until_time is None else parse_moment(until_time)
+        return None if text is None else parse_moment(text)
     except ValueError as error:
         raise Refusal(f"--until-time: {error}") from None
+
+
+def _find_cluster(
+    connect: Connect, folders: Path | None, nodes: Sequence[str], options: Options
+) -> AdminHost | LocalCluster:
+    from kvnode.admin.members.folders import find_root
+    from kvnode.admin.restore.admin_host import AdminHost
+    from kvnode.admin.restore.local import LocalCluster
+
+    sourced = find_root(None, os.environ.get(CA_VARIABLE) or None)
+    root = find_root(folders, "operator/ca.crt") or sourced
+    if root is None or (options["data"] and not folders):
+        if not options["data"] and Path("kvnode-cluster").is_dir() and not Path("data").is_dir():
+            raise Refusal("source kvnode-cluster/operator/env.sh first, or pass --data to restore a local cluster")
+        members = load_members({"cluster": options["cluster"]}, os.environ, None, warn)
+        return LocalCluster(path_of(options["data"] or "data"), members, REPORTER)
+    if options["cluster"] or options["data"]:
+        raise Refusal(
+            f"the folders in {root} give the addresses and data directories; choose among them with --members"
+        )
+    if sourced and not folders and sourced.resolve() != root.resolve():
+        raise Refusal(f"the sourced env.sh belongs to {sourced}, not to this directory; source operator/env.sh")
+    texts = nodes or nodes_in_environment(None, None)
+    addresses = [str(each) for each in parse_addresses("--node", texts)] if texts else []
+    return AdminHost(root, connect(texts), addresses, REPORTER)
+
+
+def _restore_cluster(cluster: AdminHost | LocalCluster, request: Request) -> list[str]:
+    from kvnode.cli.data.restore_report import print_report
+
+    made = cluster.prepare(request)
+    heading = f"{cluster.file}: the new cluster {made.new.name}, with {', '.join(made.new.member_ids)}"
+    print_report(heading, made.plan, made.state, request.time_ms, is_quorum_lost=request.is_quorum_lost)
+    if made.is_repeated:
+        warn("this repeats the last restore, so members that have it keep their data. To start over, pass --again")
+    return ["", *cluster.apply(made.new, cluster.file)]
+
+
+def _restore_server(path: Path | None, options: Options, file: Path | None, given: Options, *, undo: bool) -> list[str]:
+    from kvnode.admin.restore.server import apply_to_server
+
+    config = load(options, os.environ, file, warn)
+    if path is None and sys.stdin.isatty():
+        raise Refusal("standard input is a terminal; end the command with `< operator/cluster.restore`")
+    with path.open("rb") if path else nullcontext(sys.stdin.buffer) as stream:
+        return apply_to_server(stream, config, config_file(os.environ, file), given, undo=undo)
+
+
+def _restore_named_member(request: Request, sources: Sequence[str], options: Options, file: Path | None) -> None:
+    from kvnode.admin.restore.restore import new_member, plan_restore, restore_member
+    from kvnode.cli.data.restore_report import print_report
+    from kvnode.log.record import SEQ_MAX
+
     # A file that names the member is that member's own. With --id, the members may share one.
     is_own = config_file(os.environ, file) is not None and options["id"] is None
     given = {
@@ -83,55 +217,18 @@ def restore(
         "--data": "DIR" if is_own and options["data"] else None,
     }
     again = [*sources, *(str(word) for item in given.items() if item[1] is not None for word in item)]
-    with interruptible("nothing was restored"):
-        config = load(options, os.environ, file, warn)
-        plan = plan_restore(paths, config, until_seq, time_ms, REPORTER)
-        for copy in plan.copies:
-            echo(_describe_copy(copy))
-        with Bar("restoring", plan.source.size) as bar:
-            summary = restore_member(plan, bar.add)
-        _print_summary(config, plan, summary)
-        if plan.until_seq != SEQ_MAX:
-            _print_restore_point(plan, time_ms)
-            # The other members get the seq, because a time may be read differently on another machine.
-            again += ["--until-seq", str(plan.until_seq)]
-        if plan.copies:
-            echo(f"\nAll entries up to seq {summary.end.seq} were restored. The following may be missing:")
-            echo("\n".join(f"- {loss}" for loss in possible_losses(plan)))
-        echo("\n".join(_next_steps(config, summary.cluster_id, again, has_config_file=is_own)))
-        warn_if_not_owner(config.data)
-
-
-def _describe_copy(copy: Copy) -> str:
-    source = copy.source
-    why = f", followed by a gap: {copy.why}" if copy.why else ""
-    return f"{source.path}: node {copy.node_id}, up to seq {source.end.seq} ({moment(source.end_ms)}){why}"
-
-
-def _print_summary(config: Config, plan: Plan, summary: Summary) -> None:
-    echo(f"{config.data}: member {config.id} of the new cluster {config.cluster_name!r}")
-    echo(f"{count(summary.keys, 'key')} from {plan.source.path} at seq {summary.end.seq}, {moment(summary.time_ms)}")
-    echo(f"digest {summary.digest}")
-
-
-def _print_restore_point(plan: Plan, time_ms: int | None) -> None:
-    """Print what the operator needs to check that the restore stopped at the intended point."""
-    from kvnode.cli.inspect_log import entries
-
-    source, record = plan.source, plan.left_out
-    echo()
-    if time_ms is not None:
-        echo(f"--until-time was read as {moment(time_ms)} (UTC).")
-    if record is not None:
-        entry = entries.line(record, plan.until_seq + 1 - record.first_seq, ENTRY_WIDTH)
-        echo(f"First entry left out:\n{entries.HEADING}\n{entry}")
-        return
-    hint = "" if time_ms is None else " A time without a zone is UTC; add the offset if you meant local time."
-    echo(
-        f"kvnode: warning: nothing was left out: the usable log of {source.path} ends at seq {source.end.seq}, "
-        f"written at {moment(source.end_ms)}.{hint}",
-        err=True,
-    )
+    config = load(options, os.environ, file, warn)
+    identity = new_member(config)
+    plan = plan_restore(request.sources, identity.cluster_id, request.until_seq, request.time_ms, REPORTER)
+    with Bar("restoring", plan.source.size) as bar:
+        summary = restore_member(plan, config.data, identity, bar.add)
+    heading = f"{config.data}: member {config.id} of the new cluster {config.cluster_name!r}"
+    print_report(heading, plan, summary, request.time_ms)
+    if plan.until_seq != SEQ_MAX:
+        # The other members get the seq, because a time may be read differently on another machine.
+        again += ["--until-seq", str(plan.until_seq)]
+    echo("\n".join(_next_steps(config, summary.cluster_id, again, has_config_file=is_own)))
+    warn_if_not_owner(config.data)
 
 
 def _next_steps(config: Config, cluster_id: str, again: Sequence[str], *, has_config_file: bool) -> Iterator[str]:

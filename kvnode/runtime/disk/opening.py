@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 
 from kvnode import log_events
 from kvnode.config.config import Config
-from kvnode.log.directory import OUTDATED, owner_of
+from kvnode.log.directory import CLUSTER_NAME, OUTDATED, owner_of, replacement_of
 from kvnode.log.errors import DamageError, DiskError, LogError
 from kvnode.log.files import REAL, replace_durably
 from kvnode.log.identity import NAME as IDENTITY
@@ -60,6 +60,7 @@ async def open_machine(
     The state machine is a RepairMode if the log has corruption that peers can repair, and a Node otherwise.
     """
     _refuse_outdated(config)
+    _refuse_unfinished_restore(config)
     config = _with_stored_cluster_name(config, logger)
     owner = owner_of(REAL, config.data, config.id, config.member_ids, config.cluster_name, config.join)
     PROGRESS.has_joined = owner.has_joined
@@ -99,12 +100,21 @@ def _refuse_outdated(config: Config) -> None:
         raise StartError(str(SecondCluster(config, f"An earlier run found that {config.data} is outdated")))
 
 
+def _refuse_unfinished_restore(config: Config) -> None:
+    """Safety: Without its old or its new data, the node could found an empty cluster."""
+    if os.path.lexists(new := replacement_of(config.data)) and not os.path.lexists(config.data / IDENTITY):
+        raise StartError(f"`kvnode restore` has not finished. Run it again, or delete {new} to start without data.")
+
+
 def _with_stored_cluster_name(config: Config, logger: Any) -> Config:
     """Return `config` with the cluster name that the data directory was created with.
 
     The cluster id is derived from the name, and earlier releases kept surrounding quotes and whitespace as part of it.
     If the stored id matches the name exactly as it was given, that form is used.
     """
+    if not config.cluster_name:
+        with suppress(OSError, ValueError):
+            config.update(cluster_name=(config.data.parent / CLUSTER_NAME).read_text("utf-8").strip())
     given = config.cluster_name_as_given
     if given is None or given == config.cluster_name:
         return config

@@ -7,17 +7,31 @@ from pathlib import Path
 
 from tests.support.cluster.deployments import Systemd, manual_commands
 from tests.support.cluster.harness import Cluster
+from tests.support.cluster.restoring import follow_backup_page
+
+
+def test_a_secured_cluster_undoes_a_flushall_and_returns_to_a_backup(tmp_path: Path, clusters: list[Cluster]) -> None:
+    clusters.append(machines := Systemd(tmp_path))
+    machines.follow()
+    follow_backup_page(machines, "Take a backup", "Recover from an accidental FLUSHALL", "Restore the servers")
+    machines.check("kvclient --user app --password-file app.password get order:1  # prints paid")
+    follow_backup_page(machines, "Restore a backup", "Restore the servers")
+    machines.check(f'test "$KVCLIENT_CLUSTER_IDENTITY" = {machines.info("A")["cluster_identity"]}')
+    assert machines.client("A", **machines.credentials).mget("greeting", "order:1") == [b"goodbye", None]
+    assert len(list(tmp_path.glob("data/*.before-*"))) == 6
+    assert "has already run" in machines.run("kvnode restore operator/cluster.restore --undo").stderr
 
 
 def test_a_secured_cluster_recovers_from_a_lost_quorum(tmp_path: Path, clusters: list[Cluster]) -> None:
     clusters.append(machines := Systemd(tmp_path))
     machines.follow()
-    machines.check("kvnode member add C=10.0.0.3:3000")  # C is a member, so this only writes `join` and the pin.
-    machines.check(". operator/env.sh")
+    machines.check("kvnode member add C=10.0.0.3:3000")  # C is a member, so this only writes the pin.
     machines.check('test -n "$KVCLIENT_CLUSTER_IDENTITY"')
+    assert "the quorum is not lost" in machines.run("kvnode restore --survivors C").stderr
     machines.lose_machine("A")
     machines.lose_machine("B")
-    machines.follow(manual_commands("Recover from a lost quorum", "MEMBERS.md"))
+    machines.wait_for_info("C", leader="")
+    follow_backup_page(machines, "Recover from a lost quorum")
     machines.add_machine("D", "10.0.0.4")
     machines.follow(manual_commands("Add a member", "MEMBERS.md"))
     machines.check("kvclient --node 10.0.0.4:3000 get greeting  # prints goodbye")
@@ -31,7 +45,7 @@ def test_the_nightly_backup_prunes_only_after_a_success_and_reports_problems(
     machines.follow()
     folder = tmp_path / "backups"
     machines.replacements |= {"/etc/kvnode-backup": str(tmp_path / "credentials"), "/var/backups/kvnode": str(folder)}
-    machines.follow(manual_commands("Back up every night", "BACKUP.md", "bash"))
+    machines.follow(manual_commands("Back up every night", "BACKUP.md"))
     *variables, schedule = manual_commands("Back up every night", "BACKUP.md", "crontab")
     job, _, count = schedule.partition(" root ")[2].rpartition(" ")
 

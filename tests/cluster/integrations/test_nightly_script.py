@@ -48,14 +48,15 @@ def night(tmp_path):
     return run
 
 
-def test_the_nightly_backup_refuses_another_clusters_directory(secured, night, tmp_path):
+def test_the_nightly_backup_keeps_another_clusters_backups_and_says_so(secured, night, tmp_path):
     assert night(secured()) == (0, "")
-    (file,) = (tmp_path / "my backups").iterdir()
-    content = file.read_bytes()
     for other in (secured(), secured(cluster_name="other")):
+        before = {each.read_bytes() for each in tmp_path.glob("my backups/**/*.backup")}
         code, output = night(other)
-        assert (code, f"{file} is a backup of another cluster" in output) == (2, True), output
-        assert [each.read_bytes() for each in file.parent.iterdir()] == [content]
+        assert (code, "are of another cluster" in output) == (0, True), output
+        assert night(other) == (0, "")
+        assert {each.read_bytes() for each in tmp_path.glob("my backups/before-*/*")} == before
+        assert len(list(tmp_path.glob("my backups/nightly-*"))) == 1
 
 
 def test_the_nightly_backup_outlives_an_upgrade_and_all_of_its_addresses(secured, night):

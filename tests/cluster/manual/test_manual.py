@@ -3,12 +3,9 @@
 import os
 import re
 import shlex
-import shutil
 import signal
 import subprocess
 from contextlib import suppress
-
-import pytest
 
 from kvnode.cli.timestamps import parse_moment
 from tests.support.cluster.fixtures import started
@@ -111,17 +108,11 @@ def test_the_python_examples_work(make_cluster):
     assert cluster.client("A").mget("session:4711", "greeting") == [b"Ada", b"hello"]
 
 
-@pytest.mark.skipif(shutil.which("awk") is None, reason="awk is not installed")
-def test_the_backup_examples_work(tmp_path):
-    script = "".join(blocks("docs/operate/BACKUP.md", "sh"))
-    output = run_script(tmp_path, script)
-    lines = output.splitlines()
-    for value in re.findall(r"# prints (.*)", script):
-        assert value in lines
-    digests = re.findall(r"^digest (\w+)", output, re.MULTILINE)
-    assert digests[0] in lines, "DEBUG DIGEST after the first restore"
-    assert digests[-1] == digests[-3], "the copies have the recovered data"
-    assert len(re.findall(r"First entry left out:\n.*\n.* FLUSHALL\n", output)) == 2
+def test_a_local_cluster_is_restored(tmp_path):
+    (script,) = [block for block in blocks("docs/operate/BACKUP.md", "sh") if block.startswith("kvnode cluster")]
+    output = run_script(tmp_path, f"{script}kvclient raw DEBUG DIGEST")
+    saved, restored = re.findall(r"^digest (\w+)", output, re.MULTILINE)
+    assert {"hello", saved, restored} <= set(output.splitlines())
 
 
 def test_the_time_examples_are_the_same_time():

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 
+from tests.support.cluster.deployments import Systemd, manual_commands
 from tests.support.cluster.harness import HANG_S, Cluster, node_environment, program
 
 NAME = "second life"
@@ -25,3 +27,23 @@ def kvnode_output(*words: object) -> str:
 def restore(cluster: Cluster, id: str, *sources: object) -> str:
     about = ("--cluster", cluster.spec, "--cluster-name", NAME, "--id", id, "--data", cluster.data(id))
     return kvnode_output("restore", *sources, *about)
+
+
+def follow_backup_page(machines: Systemd, *headings: str) -> None:
+    """Run sections of BACKUP.md. Their loops go over the current machines, and `sleep` waits for the election."""
+
+    def unroll(loop: re.Match[str]) -> str:
+        return "".join(loop[1].replace("$host", machines.hosts[id]) for id in machines.ids)
+
+    text = "\n".join(line.strip() for heading in headings for line in manual_commands(heading, "BACKUP.md"))
+    variables = ""
+    for line in re.sub(r"(?s)for host in .*?; do\n(.*?)done\n", unroll, text).splitlines():
+        if re.match(r"\w+=", line):
+            variables += f"{line}\n"
+        elif "$" in line:
+            machines.check(variables + line)
+        elif line.startswith("sleep "):
+            machines.wait_until_all_vote()
+            machines.wait_for_leader()
+        else:
+            machines.follow([line])

@@ -1,0 +1,177 @@
+"""The step on the admin host: prepares a restore for the folders of `kvnode init`, and updates them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from functools import partial
+from pathlib import Path
+
+from kvclient.identity import IDENTITY_VARIABLE
+from kvclient.nodes import clean
+from kvclient.requests import Fields
+from kvnode.admin.backup.create import staging_directory
+from kvnode.admin.connector import Connector
+from kvnode.admin.current_members import newest_view, survey
+from kvnode.admin.errors import Denied, Refusal
+from kvnode.admin.members import editing
+from kvnode.admin.reporter import Reporter
+from kvnode.admin.restore.prepare import Lineage, Prepared, Request, prepare
+from kvnode.admin.restore.restore import plan_restore
+from kvnode.admin.restore.restore_file import NAME, NewCluster
+from kvnode.admin.restore.settings_files import edit_files, revert_file, with_new_cluster
+from kvnode.admin.restore.survivors import fetch_logs
+from kvnode.admin.restore.swap import rename_durably, too_late_to_undo
+from kvnode.admin.security.init_folders import OPERATOR, folder_name, shell_path
+from kvnode.config.config import Config, load
+from kvnode.config.members import Member, is_loopback, parse_members
+from kvnode.log.identity import cluster_id
+
+TIMEOUT_S = 3.0
+_CONFIG = "kvnode.toml"
+_PIN = re.compile(rf"(?m)^((?:export )?{IDENTITY_VARIABLE}=)(\S*)")
+
+
+class AdminHost:
+    """Its methods raise Failure, ConfigError, LogError, BadRecord or OSError."""
+
+    def __init__(self, root: Path, connector: Connector, addresses: Sequence[str], reporter: Reporter) -> None:
+        self.file = root / OPERATOR / NAME
+        self._root, self._environment = root, root / OPERATOR / "env.sh"
+        self._connector = connector.pinned_to("")  # The shell may have the pin from before or after a restore.
+        self._has_pods = (root / OPERATOR / "values.yaml").exists()
+        self._addresses, self._reporter = addresses, reporter
+        found = {file: load({}, {}, file) for file in sorted(root.glob(f"{folder_name('*')}/{_CONFIG}"))}
+        self._configs = {each.id: each for file, each in found.items() if file == self._config_file(each.id)}
+        if not self._configs:
+            raise Refusal(f"{root} has no node folders; pass the directory that `kvnode init` wrote with --folders")
+        self._lineage = self._read_lineage()
+
+    def _config_file(self, id: str) -> Path:
+        return self._root / folder_name(id) / _CONFIG
+
+    def _read_lineage(self) -> Lineage:
+        earlier = [_id_of(load({}, {}, file)) for file in self._root.glob(f"*/{_CONFIG}.before-*")]
+        current = set(map(_id_of, self._configs.values()))
+        pin = _PIN.search(self._environment.read_text("utf-8", "replace"))
+        identity = clean(pin[2]).lower() if pin else ""
+        return Lineage(dict.fromkeys(current, identity) | dict.fromkeys(earlier, ""), current)
+
+    def _ask_nodes(self, *, must_know: bool) -> dict[str, Fields]:
+        """Return INFO raft of the cluster's running nodes by address. Releases up to 0.3.0 report no cluster id."""
+        given = self._addresses or [config.me.client_address for config in self._configs.values()]
+        try:
+            answers = survey(self._connector, given, TIMEOUT_S)[1]
+        except Denied:
+            if must_know:
+                raise
+            return {}
+        for address, fields in answers.items():
+            if must_know and fields.get("denied"):
+                raise Denied(address, str(fields["problem"]))
+        known = None, *self._lineage.identities
+        return {at: fields for at, fields in answers.items() if "node" in fields and fields.get("cluster_id") in known}
+
+    def prepare(self, request: Request) -> Prepared:
+        answers = self._ask_nodes(must_know=request.is_quorum_lost)
+        members = self._choose_members(request.members, answers)
+        with staging_directory(self.file) as work:
+            paths = list(request.sources)
+            if request.is_quorum_lost:
+                paths += fetch_logs(self._connector, answers, request, work, self._reporter)
+            plan = plan_restore(paths, "", request.until_seq, request.time_ms, self._reporter)
+            return prepare(request, plan, members, self._lineage, self.file, work, self._reporter)
+
+    def _choose_members(self, ids: Sequence[str], answers: Mapping[str, Fields]) -> tuple[Member, ...]:
+        """Only a folder's own address is current. A running node knows whether a folder's member was ever added."""
+        view = newest_view([fields for fields in answers.values() if fields.get("cluster_id") in self._lineage.current])
+        ids = ids or (view.voters if view else ()) or list(self._configs)
+        if unknown := [id for id in ids if id not in self._configs]:
+            raise Refusal(
+                f"there is no folder {self._config_file(unknown[0]).parent}; name the members of the restored cluster "
+                f"among {', '.join(self._configs)}, with --members or --survivors"
+            )
+        return parse_members(",".join(str(self._configs[id].me) for id in ids))
+
+    def apply(self, new: NewCluster, file: Path) -> list[str]:
+        """Update the folders, and return the lines to print. Those that already have the new name stay as they are."""
+        self._check(new)
+        old = [config for config in self._configs.values() if config.cluster_name != new.name]
+        lost = [config.me for config in old if config.id not in new.member_ids]
+        edits = {self._config_file(each.id): partial(with_new_cluster, new=new) for each in old if each.me not in lost}
+        if old:  # env.sh comes first, so that it is current once all folders are.
+            edits = {self._environment: partial(self._with_cluster, new=new, lost=lost)} | edits
+        if (script := self._root / "push.sh").exists():
+            edits[script] = partial(self._without_pushes, lost=lost)
+        edit_files(edits, new)
+        for member in lost:
+            rename_durably(self._config_file(member.id).parent, new.kept(self._root / _removed(member.id)))
+        lines = [
+            f"The folders now describe the restored cluster. No server has changed. Its identity is {new.identity}."
+        ]
+        if lost:
+            lines.append(
+                f"Erase or disable the machines of {', '.join(member.id for member in lost)}. They cannot join the "
+                "restored cluster, but a quorum of them would serve the old data to clients without a pin."
+            )
+        cancel = f"To cancel instead: kvnode restore {shell_path(file)} --undo"
+        return [*lines, "", *self._server_steps(new, file), f"  . {shell_path(self._environment)}", "", cancel]
+
+    def _with_cluster(self, text: str, new: NewCluster, lost: Sequence[Member]) -> str:
+        text = editing.with_identity(_PIN.sub(r"\1", text), new.identity)
+        current, former = ([member.client_address for member in each] for each in (new.members, lost))
+        try:
+            return editing.with_nodes(text, current, former)
+        except ValueError as error:
+            self._reporter.warn(f"check that {self._environment} leads to {','.join(current)}: {error}")
+            return text
+
+    def _without_pushes(self, text: str, lost: Sequence[Member]) -> str:
+        for member in lost:
+            try:
+                text = editing.without_push(text, member.id, "# ")
+            except ValueError:
+                self._reporter.warn(f"make sure that push.sh no longer copies {folder_name(member.id)}")
+        return text
+
+    def _server_steps(self, new: NewCluster, file: Path) -> list[str]:
+        if self._has_pods:
+            return ["Restore the pods:", "  kvnode kubernetes restore"]
+        lines = ["Stop, restore and start each member:"]
+        for member in new.members:
+            if is_loopback(member.host):
+                lines.append(f"  kvnode restore {shell_path(file)} --config {shell_path(self._config_file(member.id))}")
+            else:
+                restore = f"/opt/kvnode/bin/kvnode restore - --config /etc/kvnode/{_CONFIG} < {shell_path(file)}"
+                steps = "systemctl stop kvnode", restore, "systemctl start kvnode"
+                lines += [f"  ssh root@{member.host} {step}" for step in steps]
+        return lines
+
+    def undo(self, new: NewCluster, file: Path) -> list[str]:
+        self._check(new)
+        for fields in self._ask_nodes(must_know=True).values():
+            if fields.get("cluster_id") == new.id and int(fields.get("durable_seq", 0)) > new.seq:
+                raise too_late_to_undo(new)
+        for folder in self._root.glob(new.kept(Path(_removed("*"))).name):
+            rename_durably(folder, self._root / folder.stem.removeprefix("removed-"))
+        for path in (*map(self._config_file, self._configs), self._root / "push.sh", self._environment):
+            revert_file(path, new)
+        return [
+            f"The folders describe the old cluster again. Source {shell_path(self._environment)} again.",
+            "If the pods have changed, run: kvnode kubernetes restore --undo"
+            if self._has_pods
+            else "On each server that was restored or has received its folder, repeat its three commands with --undo.",
+            f"To resume the restore instead: kvnode restore {shell_path(file)}",
+        ]
+
+    def _check(self, new: NewCluster) -> None:
+        if not self._lineage.accepts(new):
+            raise Refusal("the folders belong to another cluster or to a later restore. Nothing was changed")
+
+
+def _id_of(config: Config) -> str:
+    return config.join or cluster_id(config.member_ids, config.cluster_name)
+
+
+def _removed(id: str) -> str:
+    return f"removed-{folder_name(id)}"

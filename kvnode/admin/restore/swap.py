@@ -1,0 +1,177 @@
+"""Replaces a stopped member's data directory from a restore file, keeps the old one, and can put it back.
+
+The new directory is complete before anything else changes. Then the settings change, and two renames follow. A node
+refuses to start after the first or second of these three steps, and repeating the command completes them.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from itertools import count
+from pathlib import Path
+from typing import IO
+
+from kvnode.admin.backup.data_dir import NoStateError, read_copy
+from kvnode.admin.directory_info import require_data_directory
+from kvnode.admin.errors import Refusal
+from kvnode.admin.restore.bootstrap import create_member
+from kvnode.admin.restore.restore_file import NewCluster, unpack
+from kvnode.log.directory import LOCK, is_ignored_file, lock, owners, read_identity, replacement_of
+from kvnode.log.errors import LockedError
+from kvnode.log.files import REAL, make_directories
+from kvnode.log.identity import Identity
+from kvnode.log.record import BadRecord
+
+
+def swap_in(new: NewCluster, stream: IO[bytes], id: str, directory: Path, switch_settings: Callable[[], None]) -> str:
+    """Return a line for the operator. Raises Failure, LogError, BadRecord or OSError."""
+    with _stopped(directory) as place:
+        found = _cluster_of(place, id, new)
+        # Safety: A repeated command must not take back the writes that the new cluster has accepted since.
+        if found == new.id and not _was_started_empty(place, new):
+            switch_settings()
+            return f"{directory} is already restored, so its data is unchanged."
+        if found and found == new.continues:
+            _refuse_later_entries(place, new)
+        with _replacement(place) as made:
+            identity = Identity(new.id, id, new.member_ids, may_vote=False, cluster_identity=new.identity)
+            create_member(REAL, made, identity, lambda: unpack(stream, new, made))
+            give_to_owner_of(place, made, *made.rglob("*"))
+            switch_settings()
+        kept = _vacate(place, new)
+        rename_durably(made, place)
+    return f"Restored {directory} to seq {new.seq}." + (f" The old data is kept in {kept}." if kept else "")
+
+
+def swap_back(new: NewCluster, id: str, directory: Path, revert_settings: Callable[[], None]) -> str:
+    """Undo `swap_in`. To the old cluster, the member has only been down."""
+    with _stopped(directory) as place:
+        unused = replacement_of(place)
+        refuse_undo_after_use(new, id, place)
+        if _cluster_of(place, id, new) == new.id:
+            shutil.rmtree(unused, ignore_errors=True)
+            rename_durably(place, unused)
+        revert_settings()
+        if new.kept(place).exists() and _is_empty(place):
+            (place / LOCK).unlink(missing_ok=True)
+            rename_durably(new.kept(place), place)
+        shutil.rmtree(unused, ignore_errors=True)
+        return f"{directory} is empty." if _is_empty(place) else f"{directory} has its old data."
+
+
+def refuse_undo_after_use(new: NewCluster, id: str, directory: Path) -> None:
+    """Safety: Only a directory that has nothing but the contents of the restore file may be deleted."""
+    found = _cluster_of(directory, id, new)
+    if found == new.id and (_was_started_empty(directory, new) or read_copy(REAL, directory).known_seq > new.seq):
+        raise too_late_to_undo(new)
+
+
+def too_late_to_undo(new: NewCluster) -> Refusal:
+    return Refusal(
+        "the restored cluster has already run, and may have accepted writes. Nothing was changed. To return to the old "
+        f"data, restore from the kept data directories, {new.kept(Path('*'))}"
+    )
+
+
+@contextmanager
+def _stopped(directory: Path) -> Iterator[Path]:
+    """Lock the directory, and yield its path without symbolic links."""
+    place = directory.resolve()
+    if place.is_mount():
+        raise Refusal(f"{directory} is a mount point, so it cannot be renamed; set `data` to a directory inside it")
+    make_directories(REAL, place)
+    if any(name != LOCK and not is_ignored_file(name) for name in REAL.listdir(place)):
+        require_data_directory(place)
+    try:
+        lock_fd = lock(REAL, place)
+    except LockedError:
+        raise Refusal(f"{directory} is in use. Nothing was changed. Stop the node, and repeat this command") from None
+    finally:
+        with suppress(FileNotFoundError):
+            give_to_owner_of(place, place / LOCK)
+    try:
+        yield place
+    finally:
+        REAL.unlock(lock_fd)
+
+
+def _is_empty(directory: Path) -> bool:
+    return not directory.exists() or REAL.listdir(directory) in ([], [LOCK])
+
+
+def _cluster_of(directory: Path, id: str, new: NewCluster) -> str:
+    """Return the cluster id in the directory of member `id`, or "" if no file shows it. Raises Refusal."""
+    if _is_empty(directory):
+        return ""
+    try:
+        identity = read_identity(REAL, directory)
+        cluster, member = identity.cluster_id, identity.node_id
+    except BadRecord:
+        cluster, member = next(iter(owners(REAL, directory)), ("", id))
+    if member != id:
+        raise Refusal(f"{directory} belongs to member {member}, not to {id}. Nothing was changed")
+    # Safety: The file of an earlier restore would take back all writes since.
+    if cluster not in ("", new.id, *new.replaces):
+        raise Refusal(f"{directory} belongs to another cluster or to a later restore. Nothing was changed")
+    return cluster
+
+
+def _was_started_empty(directory: Path, new: NewCluster) -> bool:
+    """Whether a node has run here with the new settings, but has never had the restored data."""
+    with suppress(BadRecord):
+        return read_identity(REAL, directory).origin != new.origin
+    return False
+
+
+def _refuse_later_entries(directory: Path, new: NewCluster) -> None:
+    """Safety: The quorum may have returned and acknowledged writes since the survivors were read."""
+    with suppress(NoStateError):
+        end = read_copy(REAL, directory).source.end
+        if (end.term, end.seq) > (new.term, new.seq):
+            raise Refusal(
+                f"{directory} has newer entries (up to seq {end.seq}) than this restore (seq {new.seq}). Nothing was "
+                "changed. If the quorum has returned, start the node and cancel the restore with --undo on the admin "
+                "host. Otherwise repeat the command there, and give it a copy of this directory"
+            )
+
+
+@contextmanager
+def _replacement(directory: Path) -> Iterator[Path]:
+    """Yield an empty directory. After a failure, it stays only to keep a node without data from starting."""
+    made = replacement_of(directory)
+    make_directories(REAL, made)
+    for left in made.iterdir():
+        shutil.rmtree(left) if left.is_dir() else left.unlink()
+    try:
+        yield made
+    except BaseException:
+        if not _is_empty(directory):
+            shutil.rmtree(made, ignore_errors=True)
+        raise
+
+
+def _vacate(directory: Path, new: NewCluster) -> Path | None:
+    """Return where the old data is now, if there was any."""
+    first = new.kept(directory)
+    if _is_empty(directory):
+        (directory / LOCK).unlink()
+        return first if first.exists() else None
+    names = (Path(f"{first}.{number}") if number else first for number in count())
+    rename_durably(directory, kept := next(name for name in names if not os.path.lexists(name)))
+    return kept
+
+
+def rename_durably(path: Path, name: Path) -> None:
+    REAL.rename(path, name)
+    REAL.fsync_dir(name.parent)
+
+
+def give_to_owner_of(model: Path, *paths: Path) -> None:
+    """The node's user could not read the files that root creates."""
+    if os.geteuid() == 0:
+        owner = model.stat()
+        for path in paths:
+            os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)

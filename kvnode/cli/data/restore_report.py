@@ -1,0 +1,61 @@
+"""Prints what `kvnode restore` has restored, so that the operator can check it."""
+
+from __future__ import annotations
+
+from kvclient.cli.terminal import echo
+from kvnode.admin.backup.build import Summary
+from kvnode.admin.backup.data_dir import Copy
+from kvnode.admin.formatting import count, moment
+from kvnode.admin.restore.restore import Plan, possible_losses
+from kvnode.cli.inspect_log import entries
+from kvnode.log.record import SEQ_MAX
+from kvnode.store.setting_names import USER, config_in
+
+ENTRY_WIDTH = 160
+
+
+def print_report(
+    heading: str, plan: Plan, summary: Summary, time_ms: int | None, *, is_quorum_lost: bool = False
+) -> None:
+    for copy in plan.copies:
+        echo(_describe_copy(copy))
+    echo(heading)
+    path = plan.source.path
+    source = path if path.exists() else path.name  # A survivor's log was in a temporary file.
+    echo(f"{count(summary.keys, 'key')} from {source} at seq {summary.end.seq}, {moment(summary.time_ms)}")
+    echo(f"digest {summary.digest}")
+    if users := [name.removeprefix(USER) for name in summary.settings if name.startswith(USER)]:
+        echo(f"Cluster users, the newest in the source: {b', '.join(users).decode(errors='replace')}")
+    if settings := [f"{name} = {value}" for name, value in config_in(dict(summary.settings)).items()]:
+        echo("\n  ".join(["Cluster settings, which `kvnode config unset` removes:", *settings]))
+    if plan.until_seq != SEQ_MAX:
+        _print_restore_point(plan, time_ms)
+    if is_quorum_lost:
+        echo("\nWrites that only the lost members had are missing.")
+    elif plan.copies:
+        echo(f"\nAll entries up to seq {summary.end.seq} were restored. The following may be missing:")
+        echo("\n".join(f"- {loss}" for loss in possible_losses(plan)))
+
+
+def _describe_copy(copy: Copy) -> str:
+    source = copy.source
+    why = f", followed by a gap: {copy.why}" if copy.why else ""
+    return f"{source.path}: node {copy.node_id}, up to seq {source.end.seq} ({moment(source.end_ms)}){why}"
+
+
+def _print_restore_point(plan: Plan, time_ms: int | None) -> None:
+    """Print what the operator needs to check that the restore stopped at the intended point."""
+    source, record = plan.source, plan.left_out
+    echo()
+    if time_ms is not None:
+        echo(f"--until-time was read as {moment(time_ms)} (UTC).")
+    if record is not None:
+        entry = entries.line(record, plan.until_seq + 1 - record.first_seq, ENTRY_WIDTH)
+        echo(f"First entry left out:\n{entries.HEADING}\n{entry}")
+        return
+    hint = "" if time_ms is None else " A time without a zone is UTC; add the offset if you meant local time."
+    echo(
+        f"kvnode: warning: nothing was left out: the usable log of {source.path} ends at seq {source.end.seq}, "
+        f"written at {moment(source.end_ms)}.{hint}",
+        err=True,
+    )
