@@ -12,7 +12,7 @@ from kvclient.nodes import clean
 from kvclient.requests import Fields
 from kvnode.admin.backup.create import staging_directory
 from kvnode.admin.connector import Connector
-from kvnode.admin.current_members import newest_view, survey
+from kvnode.admin.current_members import survey
 from kvnode.admin.errors import Denied, Refusal
 from kvnode.admin.members import editing
 from kvnode.admin.reporter import Reporter
@@ -22,9 +22,11 @@ from kvnode.admin.restore.restore_file import NAME, NewCluster
 from kvnode.admin.restore.settings_files import edit_files, revert_file, with_new_cluster
 from kvnode.admin.restore.survivors import fetch_logs
 from kvnode.admin.restore.swap import rename_durably, too_late_to_undo
+from kvnode.admin.security import push_script
 from kvnode.admin.security.init_folders import OPERATOR, folder_name, shell_path
 from kvnode.config.config import Config, load
 from kvnode.config.members import Member, is_loopback, parse_members
+from kvnode.diagnosis.members_view import newest_view
 from kvnode.log.identity import cluster_id
 
 TIMEOUT_S = 3.0
@@ -101,6 +103,7 @@ class AdminHost:
         edits = {self._config_file(each.id): partial(with_new_cluster, new=new) for each in old if each.me not in lost}
         if old:  # env.sh comes first, so that it is current once all folders are.
             edits = {self._environment: partial(self._with_cluster, new=new, lost=lost)} | edits
+        push_script.install(self._root)  # A new server needs it.
         if (script := self._root / "push.sh").exists():
             edits[script] = partial(self._without_pushes, lost=lost)
         edit_files(edits, new)

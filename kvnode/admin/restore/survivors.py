@@ -8,12 +8,12 @@ from pathlib import Path
 from kvclient.requests import Fields
 from kvnode.admin.backup.create import back_up_cluster
 from kvnode.admin.connector import Connector
-from kvnode.admin.current_members import newest_view
 from kvnode.admin.directory_info import require_data_directory
 from kvnode.admin.errors import Refusal
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore.prepare import Request
 from kvnode.config.members import parse_address
+from kvnode.diagnosis.members_view import newest_view
 from kvnode.log.files import REAL
 from kvnode.log.repair.survey import MetadataFiles
 
@@ -51,8 +51,9 @@ def choose_logs(answers: Mapping[str, Fields], survivors: set[str], copied: set[
             "`kvnode member replace`"
         )
     with_data = {id: address for id, address in nodes.items() if id in voters and answers[address]["durable_seq"]}
+    unready = {str(fields["node"]) for fields in answers.values()} - nodes.keys()
     # Safety: Any survivor may be the only one that has the last acknowledged writes.
-    if unnamed := ", ".join(sorted(with_data.keys() - survivors)):
+    if unnamed := ", ".join(sorted((with_data.keys() | unready) - survivors)):
         raise Refusal(f"{unnamed} survived too, and may have later writes; add it to --survivors")
     if silent := ", ".join(sorted(survivors - nodes.keys() - copied)):
         raise Refusal(

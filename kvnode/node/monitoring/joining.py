@@ -37,6 +37,11 @@ def why_restore_waits(peers: Peers, admission: VoterAdmission) -> str:
         if not empty or _knows_identity(peers):
             return ""
         return f"{text} while an empty member has run with join: follow the advice of {empty}"
+    if missing and links.compatibility.identity:  # Only cluster.restore gives a node an identity this early.
+        return (
+            f"{text} until it gets a reply from {', '.join(missing)}: run `kvnode restore` with cluster.restore there, "
+            "and start it. If a member is gone for good before the first election, prepare the restore again without it"
+        )
     differing = [peer for peer in missing if links.differs(peer)]
     if not missing or len(raft.membership.voters) - len(differing) < raft.quorum:  # This node may be the wrong one.
         return ""

@@ -80,7 +80,7 @@ def test_a_changed_cluster_is_restored_after_an_undo_and_outlives_a_disk(tmp_pat
 
     servers.shell("kvnode restore saved.backup")
     servers.restore("A")
-    eventually(lambda: "every server was restored" in servers.shell("kvnode status", 1), "status names the slip")
+    eventually(lambda: "with cluster.restore there" in servers.shell("kvnode status", 1), "status names the slip")
     servers.shell("kvnode restore operator/cluster.restore --undo")
     servers.restore("A", "--undo")
     assert servers.serving("A").get("k") == b"unsaved"

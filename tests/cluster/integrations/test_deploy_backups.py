@@ -74,6 +74,11 @@ def test_the_nightly_backup_prunes_only_after_a_success_and_reports_problems(
     assert [run_job(count)[0] for count in ("0", "many", "")] == [2, 2, 2]
     machines.kill("B", "C")
     machines.wait_for_info("A", leader="")
+    assert run_job("1")[0] == 2  # Only a local user can log in now.
+    password = (machines.operator / "backup.password").read_text().strip()
+    with (machines.config("A") / "users.acl").open("a") as file:
+        file.write(f"user backup on >{password} +info +dbsize +backup %R~*\n")
+    machines.client("A", **machines.credentials).acl_load()
     code, output = run_job("1")
     assert (code, "may lack some acknowledged writes" in output) == (1, True), output
     machines.kill("A")

@@ -215,6 +215,7 @@ def answers(**nodes):
         (answers(A={"leader": "B"}), "A", "not lost: B is the leader"),
         (answers(A={}, B={}, C={}), "ABC", "not lost: A, B, C are running"),
         (answers(A={}, B={}), "A", "B survived too"),
+        (answers(A={}) | {"b": {"node": "B", "state": "loading"}}, "A", "B survived too"),
         (answers(A={}), "AB", "cannot read the log of B"),
         (answers(A={}, B={"via": "A", "durable_seq": 6}), "AB", "B has a longer log"),
     ],
