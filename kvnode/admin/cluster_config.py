@@ -53,7 +53,7 @@ def change(cluster: LiveCluster, action: str, words: Sequence[str]) -> None:
             )
         address = state.addresses[str(state.leader["node"])]
         try:
-            cluster.connector.execute(address, request, REQUEST_TIMEOUT_S)
+            cluster.connector.execute(address, request, REQUEST_TIMEOUT_S, any_member=True)
         except KVError as error:
             if code_of(error.text) == "ERR":
                 raise Refusal(error.text.removeprefix("ERR ")) from None

@@ -12,13 +12,14 @@ from kvclient.errors import code_of
 from kvclient.requests import command
 from kvnode import versions
 from kvnode.admin.cluster_config import change, version_of, wait_until_applied
-from kvnode.admin.current_members import MembersView
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.live_cluster import PATIENCE_S, REQUEST_TIMEOUT_S, LiveCluster, State
-from kvnode.admin.security.init_folders import OPERATOR, folder_name, shell_path
+from kvnode.admin.security import push_script
+from kvnode.admin.security.init_folders import OPERATOR, folder_name, has_own_servers, push_command
 from kvnode.admin.security.secret_files import write_files
 from kvnode.config.config import ConfigError, load
 from kvnode.config.parsing import decode_file
+from kvnode.diagnosis.members_view import MembersView
 from kvnode.log.identity import cluster_id
 
 HOLD = "cluster_version_max"
@@ -50,20 +51,23 @@ def _begin_in_files(state: State, root: Path | None) -> str:
             f"`kvnode init` wrote with --folders, or start each upgraded member with KVNODE_{HOLD.upper()}={version}"
         )
     wrote = f"Wrote {HOLD} = {version} into {', '.join(map(str, files))}."
+    push = _prepare_push(root, state.view)
     if len(upgraded) == len(state.members):
         raise Failure(
             f"all members are upgraded, so the version rises within a minute unless you stop one now. {wrote} Before "
-            f"you start that member again, {_push_step(root)}"
+            f"you start that member again, {push}"
         )
-    return f"{wrote}\nNothing is held until the members have these files, so first {_push_step(root)}\n{_NEXT}"
+    return f"{wrote}\nNothing is held until the members have these files, so first {push}\n{_NEXT}"
 
 
-def _push_step(root: Path) -> str:
+def _prepare_push(root: Path, view: MembersView) -> str:
+    """Return how to copy the files. The folders of an earlier release may lack the script."""
     if (root / OPERATOR / "values.yaml").exists():
         return "run:\n  kvnode kubernetes push"
-    if not (root / "push.sh").exists():
-        return "copy each to its machine."
-    return "run:\n  sh push.sh" if root == Path() else f"run:\n  (cd {shell_path(root)} && sh push.sh)"
+    if not has_own_servers(view.members):
+        return "copy them, unless the nodes run from these folders."
+    push_script.install(root)
+    return f"run:\n  {push_command(root)}"
 
 
 def _write_hold(root: Path, view: MembersView, version: int | None) -> list[Path]:

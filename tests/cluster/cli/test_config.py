@@ -2,6 +2,7 @@
 
 import json
 import re
+from contextlib import closing
 
 import pytest
 import redis
@@ -10,10 +11,12 @@ from click.testing import CliRunner
 from kvnode.cli import main
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.manual import blocks
+from tests.support.cluster.tunnels import FarCluster, tunnel
 
 
-def run(cluster, line, code=0):
-    done = CliRunner().invoke(main, [*line.split(), "--cluster", cluster.spec], catch_exceptions=False)
+def run(cluster, line, code=0, node=None):
+    target = ["--node", node] if node else ["--cluster", cluster.spec]
+    done = CliRunner().invoke(main, [*line.split(), *target], catch_exceptions=False)
     assert done.exit_code == code, done.output
     return " ".join(done.output.split())
 
@@ -65,6 +68,13 @@ def test_slips_change_nothing_and_the_smallest_limits_can_be_undone(make_cluster
         cluster.client("A").delete(*"k" * 16)
     run(cluster, f"config unset {' '.join(smallest)}")
     assert run(cluster, "config list") == before
+
+
+def test_a_tunnel_to_a_follower_is_enough(tmp_path):
+    with closing(FarCluster(tmp_path)) as cluster, tunnel(cluster.address(started(cluster).followers()[0])) as node:
+        assert "maxmemory cluster all 4GiB" in run(cluster, "config set maxmemory 4GiB", node=node)
+        assert "held at 4" in run(cluster, "upgrade begin", node=node)
+        assert "already 4" in run(cluster, "upgrade finish", node=node)
 
 
 def test_an_upgrade_without_folders_and_then_with_a_logged_hold(make_cluster, monkeypatch):

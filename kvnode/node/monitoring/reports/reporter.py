@@ -74,8 +74,8 @@ class Reporter:
         link = links.dialed.get((peer, CONTROL))
         if link is None:
             return False
-        version = min(link.info.supported, links.versions.get(peer, 0), self._status.config.cluster_version_max)
-        return max(version, links.compatibility.cluster_version()) >= versions.STATUS_REPORTS
+        allowed = max(self._status.config.cluster_version_max, links.compatibility.cluster_version())
+        return min(link.info.supported, links.version_for(peer), allowed) >= versions.STATUS_REPORTS
 
     def ask(self, peer: str, query: StatusQuery) -> None:
         if self.can_exchange(peer):
