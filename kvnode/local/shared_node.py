@@ -65,6 +65,10 @@ class SharedNode:
             if is_paused or set(flags) & set(b"bPOx"):
                 _ask(node, "CLIENT", "KILL", "ID", id, "SKIPME", "YES")
         _ask(node, "CLIENT", "UNPAUSE")
+        if names := parse_info(_ask(node, "INFO", "raft"))["cluster_settings"]:
+            _ask(node, "CONFIG", "CLUSTERUNSET", *str(names).split(","))
+        for name in set(_ask(node, "ACL", "USERS")) - {b"default"}:
+            _ask(node, "ACL", "DELUSER", name)
         for name, value in sorted(self._settings - _settings(node)):
             _ask(node, "CONFIG", "SET", name, value)
         for line in DATA_RESETS:

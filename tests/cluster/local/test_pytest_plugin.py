@@ -61,6 +61,9 @@ def test_state(kvnode_url, last):
     assert client.script_exists("e0e1f9fabfc9d4800c877a703b823ac0578ff8db") == [False]
     assert client.script_load("return 1") == "e0e1f9fabfc9d4800c877a703b823ac0578ff8db"
     client.function_load("#!lua name=mine\\nredis.register_function('one', function() return 1 end)")
+    assert client.acl_users() == ["default"]
+    client.acl_setuser("mine")
+    client.execute_command("CONFIG", "CLUSTERSET", "key_bytes_max", 100)
     client.config_set("notify-keyspace-events", "KEA")
     client.config_set("slowlog-log-slower-than", 0, "loglevel", "debug", "redeliver_keys", "x*", "timeout", 500)
     for line in ("AUTH nobody wrong", "SUBSCRIBE news", "BRPOP jobs 0"):
