@@ -5,10 +5,10 @@ from collections.abc import Iterator
 import pytest
 
 from tests.programs.secured import _secured_clusters, secured
-from tests.support.cluster.fixtures import ReusedCluster, cluster, pytest_runtest_makereport
+from tests.support.cluster.fixtures import ReusedCluster, cluster, clusters, pytest_runtest_makereport
 from tests.support.cluster.harness import PRODUCT_TIMEOUTS, Cluster
 
-__all__ = ["_secured_clusters", "cluster", "pytest_runtest_makereport", "secured"]
+__all__ = ["_secured_clusters", "cluster", "clusters", "pytest_runtest_makereport", "secured"]
 
 
 @pytest.fixture(scope="session")
