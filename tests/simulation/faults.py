@@ -361,7 +361,7 @@ class FaultsWithChanges(Faults):
         members = self._model.members.committed
         hosts = [self.network.hosts[id] for id in members.ids]
         is_known = all(host.node and host.node.raft.durable_seq >= members.seq and may_vote(host) for host in hosts)
-        if is_known and members.seq and not members.learners and not self._copies:
+        if is_known and members.seq and not (members.learners or members.leaving) and not self._copies:
             self._model.final_members = members
             super()._set_back(random)
 

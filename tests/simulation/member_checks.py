@@ -25,6 +25,7 @@ class Members:
     """`ID=address` for each member."""
     seq: int = 0
     term: int = 0
+    leaving: str = ""
 
     def __str__(self) -> str:
         voters, learners, removed = (",".join(sorted(ids)) for ids in (self.voters, self.learners, self.removed))
@@ -64,9 +65,9 @@ class MemberChecks:
         for seq, entry in enumerate(record.entries, record.first_seq):
             if entry[0] != "MEMBERS" or (seq, record.term) in self._logged:
                 continue
-            lists = [bytes(text).decode().split(",") if text else [] for text in entry[2:]]
+            lists = [bytes(text).decode().split(",") if text else [] for text in entry[2:5]]
             ids = [frozenset(each.partition("=")[0] for each in items) for items in lists]
-            members = Members(*ids, frozenset(lists[0] + lists[1]), seq, record.term)
+            members = Members(*ids, frozenset(lists[0] + lists[1]), seq, record.term, b"".join(entry[5:]).decode())
             self.world.log(f"{host.id} logs {members}")
             if fault := self._why_illegal(host, members):
                 raise Violation(f"S24 {fault}: {members} after {self.committed} [{host!r}]")
@@ -77,10 +78,11 @@ class MemberChecks:
     def _why_illegal(self, host: Host, new: Members) -> str | None:
         raft = host.node.raft
         old = self.in_log(raft.index, new.seq - 1)
+        changed = (old.voters ^ new.voters) | (old.learners ^ new.learners)
         rules = {
             "the previous change is not committed": old.seq <= raft.commit_seq,
             "the leader has committed nothing in its term": raft.index.term_at(raft.commit_seq) >= new.term,
-            "not exactly one member changes": len((old.voters ^ new.voters) | (old.learners ^ new.learners)) == 1,
+            "not exactly one member changes": len(changed) == 1 or (not changed and new.leaving != old.leaving),
             "a voter was never a learner": new.voters <= old.ids,
             "there are two learners": len(new.learners) <= 1,
             "the leader removes itself": host.id in new.voters,

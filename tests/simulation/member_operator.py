@@ -1,4 +1,4 @@
-"""A careless operator, who sends MEMBER ADD and MEMBER REMOVE to any node without waiting for earlier changes.
+"""A careless operator, who sends MEMBER ADD, REPLACE and REMOVE to any node without waiting for earlier changes.
 
 S25: OK means that the change is committed, and a change that was only refused is never committed. A node exits only
 after its committed removal. Once the faults stop, dead members can be removed, a running learner is promoted, and a
@@ -23,7 +23,13 @@ from tests.simulation.world import Violation, World
 IDS = "ABCDEFGHIJKLMNOPQRSTUVWXYZ"
 SETTLE_MS = 40_000.0
 Change = tuple[str, str]
-"""The arguments of MEMBER."""
+"""The arguments of MEMBER. The first may be `REPLACE ID`."""
+
+
+def parts(change: Change) -> list[Change]:
+    """Return the addition and the removal that a change consists of."""
+    old = change[0].partition(" ")[2]
+    return [("ADD", change[1]), ("REMOVE", old)] if old else [change]
 
 
 def member_at(number: int) -> Member:
@@ -102,7 +108,8 @@ class Operator:
             if random.random() < 0.2:
                 self._switch_on(host)
         if self._newcomers:
-            self._send(("ADD", str(random.choice(self._newcomers).member)))
+            verb = f"REPLACE {random.choice(sorted(members.voters))}" if random.random() < 0.3 else "ADD"
+            self._send((verb, str(random.choice(self._newcomers).member)))
 
     def _remove(self) -> bool:
         leaders = [host.id for host in self.hosts if host.node and host.node.raft.leading]
@@ -170,16 +177,17 @@ class Operator:
         host = pick_node(self.hosts, self.random)
         if host is None:
             return False
-        if change[0] == "REMOVE":
-            if self.world.is_faulty and (change[1] == self.spared or not self._model.may_remove(change[1])):
+        verb, id = parts(change)[-1]
+        if verb == "REMOVE":
+            if self.world.is_faulty and (id == self.spared or not self._model.may_remove(id)):
                 return False
-            self._model.removals.append(change[1])
+            self._model.removals.append(id)
         self.world.log(f"{host.id} is sent MEMBER {' '.join(change)}")
         connection = Connection(self.network, (self, host), (0, host.next_id()), "")
         self._pending[connection] = change
-        self._unrefused[change] += 1
+        self._unrefused.update(parts(change))
         host.on_client(connection)
-        self.network.write(connection, 0, hiredis.pack_command(("MEMBER", *change)))
+        self.network.write(connection, 0, hiredis.pack_command(("MEMBER", *change[0].split(), change[1])))
         after_timeout(connection, ANSWER_MS_MAX, self._check_answered, connection)
         return True
 
@@ -196,9 +204,10 @@ class Operator:
         self.world.log(f"MEMBER {' '.join(change)}: {reply}")
         self.world.count(f"MEMBER replies {code}")
         if code == "OK":
-            self._on_ok(change)
+            self._on_ok(parts(change)[0])
         elif code != "UNKNOWN":
-            self._on_refusal(change, reply)
+            for part in parts(change):
+                self._on_refusal(part, reply)
 
     def _on_ok(self, change: Change) -> None:
         verb, argument = change
@@ -271,6 +280,8 @@ class Operator:
             return "an absent member cannot be removed"
         if members.learners:
             return "the learner is not promoted"
+        if members.leaving:
+            return "the replaced voter is not removed"
         if self._pending or self._members.open:
             return "a change stays open"
         for host in self.hosts:
