@@ -51,6 +51,7 @@ class Changes:
             return ""
         if not self._folders and (reason := checks.why_join_is_needed(state)):
             raise Refusal(reason)
+        may_dial = may_dial and not self._is_far(state)
         if may_dial and must_resolve and new.id not in state.members:
             checks.check_resolves(new)
         is_absent = not may_dial or checks.why_absent(self.cluster.connector, state, new)
@@ -147,8 +148,13 @@ class Changes:
                 '"Local users" in docs/operate/SECURITY.md.'
             )
 
+    def _is_far(self, state: State) -> bool:
+        """Through a tunnel, a node can be asked only once it is the learner. A wrong address must be correctable."""
+        return self.cluster.connector.routes.is_indirect and checks.can_replace(state)
+
     def _wait_for_node(self, new: Member) -> None:
-        state = self.cluster.state()
+        if self._is_far(state := self.cluster.state()):
+            return
         for number, _ in enumerate(self.cluster.polls()):
             if not (problem := checks.why_absent(self.cluster.connector, state, new)):
                 return

@@ -15,7 +15,6 @@ from itertools import count
 from pathlib import Path
 
 from kvclient.identity import IDENTITY_VARIABLE
-from kvnode.admin.current_members import MembersView
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.members import editing
 from kvnode.admin.reporter import Reporter
@@ -35,6 +34,7 @@ from kvnode.config.config import Config, load
 from kvnode.config.members import Address, ConfigError, Member, is_loopback, parse_address
 from kvnode.config.memory import machine_of
 from kvnode.config.parsing import decode_file
+from kvnode.diagnosis.members_view import MembersView
 from kvnode.log.identity import cluster_id
 
 _CONFIG = "kvnode.toml"
@@ -99,13 +99,14 @@ class Folders:
             changed += self._correct(earlier, new, members, staying)
         push = partial(editing.with_push, new=new, others=[config.me for config in staying])
         changed += self._edit_script(push, f"make it copy {folder.name} to {new.host}")
-        joining = [config.id for config in staying if config.id in needing_join]
+        joining = [config.id for config in staying if config.id in {*needing_join} & {each.id for each in members}]
         for id in joining:
             join = partial(editing.with_settings, values={"join": view.cluster_id})
             changed += self._edit(self._folder(id) / _CONFIG, join, f'set join = "{view.cluster_id}"')
+        if dead := [config for config in own if config not in staying]:
+            changed += self._set_nodes([config.me for config in staying], [config.me for config in dead])
         self._report(changed)
-        # Safety: push.sh must not give the new node's server the files of the dead member.
-        self._retire([each for each in own if each not in staying and each.me.host == new.host], staying)
+        self._retire(dead, staying)  # Safety: push.sh must not copy its files, because `new` may have its server.
         command = self._push_command([new, *(each.me for each in staying)], [*joining, new.id])
         return start_commands(self.root, [new], command)
 

@@ -9,12 +9,12 @@ from pathlib import PurePosixPath
 from kvclient import KVError
 from kvclient.requests import command
 from kvnode.admin.connector import Connector
-from kvnode.admin.current_members import MembersView
 from kvnode.admin.errors import Denied
 from kvnode.admin.live_cluster import REQUEST_TIMEOUT_S, State
 from kvnode.admin.security.init_folders import member_text
 from kvnode.config.members import Member
 from kvnode.config.settings import ACCESS_FILES, SETTINGS
+from kvnode.diagnosis.members_view import MembersView
 
 _NOT_INHERITED = "join", "gone_members", "http", "listen", "log_format"
 

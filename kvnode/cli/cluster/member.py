@@ -78,7 +78,7 @@ def add(new: str, **options: Any) -> None:
     The cluster does not change until the right node answers at HOST:PORT. The node is then a learner, which is part of
     no quorum, until the leader promotes it. Append /PEERPORT unless the peer port is PORT plus 10000.
 
-    With --no-wait, the learner is added before it runs. To correct its address, repeat the command.
+    With --no-wait or through a tunnel, the learner is added before it runs. To correct its address, repeat the command.
     """
     _add(_parse_new(new), "", **options)
 

@@ -15,6 +15,7 @@ from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import HANG_S, STABLE_VARIABLES, Cluster, eventually, node_environment, program
 from tests.support.cluster.preloaded_resolver import PreloadedResolver
 from tests.support.cluster.restoring import kvnode, kvnode_output
+from tests.support.cluster.tunnels import FarCluster, tunnel
 
 
 class Operated(Cluster):
@@ -236,6 +237,25 @@ def test_two_dead_machines_of_five_are_replaced(operated):
     assert cluster.roles() == dict.fromkeys("ABCFG", "voter")
     cluster.kill("A", "B")
     assert cluster.client("G").get("key") == b"value"
+
+
+def test_the_cluster_finishes_two_replacements_by_itself_while_clients_are_paused(operated):
+    cluster = started(operated("ABCDE"))
+    cluster.client("A").client_pause(600_000)
+    cluster.kill("D", "E")
+    for old, new in "DF", "EG":
+        cluster.member("replace", old, cluster.reserve(new), "--no-wait")
+        cluster.start_as_printed(new, cluster.member("replace", old, cluster.reserve(new), "--no-wait"))
+    cluster.wait_for_info("A", voters="A,B,C,F,G")
+
+
+def test_a_member_is_replaced_through_a_tunnel(tmp_path, clusters):
+    clusters.append(cluster := FarCluster(tmp_path))
+    new = started(cluster).reserve("D")
+    cluster.start("D", cluster=f"{cluster.spec},{new}", join=cluster.info("A")["cluster_id"])
+    with tunnel(cluster.address("A")) as address:
+        done = kvnode("member", "replace", "C", new, "--node", address, "--timeout", 60)
+    assert (done.returncode, "Voters: A, B, D." in done.stdout) == (0, True), done.stdout + done.stderr
 
 
 def test_a_local_cluster_outlives_a_removed_child_and_restarts_with_the_current_members(operated):

@@ -237,7 +237,8 @@ class Systemd(Deployment):
         """Wait until the cluster has finished a change, and a replaced node has exited."""
 
         def is_done() -> bool:
-            info = self.info(self.ids[-1])
+            if (info := self.maybe_info(self.ids[-1])) is None or "may_vote" not in info:
+                return False
             is_open = info["learner"] or info.get("leaving") or info["members_seq"] > info["commit_seq"]
             return bool(info["may_vote"] and not is_open)
 

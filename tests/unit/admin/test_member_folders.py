@@ -7,7 +7,6 @@ from dataclasses import replace
 
 import pytest
 
-from kvnode.admin.current_members import MembersView
 from kvnode.admin.errors import Refusal
 from kvnode.admin.members import editing
 from kvnode.admin.members.folders import Folders
@@ -16,6 +15,7 @@ from kvnode.admin.security.issuing import read_summaries
 from kvnode.cli.progress import REPORTER
 from kvnode.config.config import load
 from kvnode.config.members import parse_member, parse_members
+from kvnode.diagnosis.members_view import MembersView
 from kvnode.log.identity import cluster_id
 
 A, B, D = parse_members("A=a.test:3000,B=b.test:3000,D=d.test:3000")
@@ -73,11 +73,12 @@ def test_a_replacement_keeps_the_edits_of_the_operator_and_can_be_repeated(folde
 def test_a_member_is_pushed_to_again_if_it_returns_before_it_is_replaced(folders, capsys):
     before = pushed(folders)
     folders.prepare(BEFORE, D, [A, D], "B")
+    assert not folders.has("B")
     folders.update(BEFORE, ["B"], abandoned="D")
     assert pushed(folders) == before[:1]
     assert "if B returns, uncomment its line" in capsys.readouterr().err
     folders.update(BEFORE)
-    assert pushed(folders) == before
+    assert (pushed(folders), folders.has("B")) == (before, True)
 
 
 def test_a_line_that_the_operator_has_disabled_stays_a_comment(folders, tmp_path):
@@ -187,7 +188,7 @@ def test_old_folders_get_the_script_unless_theirs_is_custom(folders, tmp_path, h
     if host:
         users = 'for folder in node-*; do cp operator/users.acl "$folder"; done'
         script.write_text(f"{users}\n\n# mine\nrsync -ac --chown=kvnode:kvnode node-B/ root@{host}:/etc/kvnode\n")
-    steps = folders.prepare(BEFORE, D, [A, B, D], "", needing_join=["A"])
+    steps = folders.prepare(BEFORE, D, [A, D], "", needing_join=["A", "B"])
     assert ("sh push.sh A D" in steps, (tmp_path / "kvnode.service").exists()) == (is_replaced, is_replaced)
     assert ("rsync" in script.read_text()) != is_replaced
 
