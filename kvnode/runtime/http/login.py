@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import base64
 import time
+from dataclasses import replace
 from http import HTTPStatus
 from ipaddress import ip_address
 from typing import Final
@@ -71,8 +72,8 @@ def _log_in(request: Request, access: Access, encoded: bytes) -> User | Response
         user = access.authenticate(request.client, name, hash_password(password), time.monotonic() * 1000)
     except Throttled:
         return THROTTLED
-    if user is not None:
-        return user
+    if user is not None:  # Safety: Other members are asked only with the password that the viewer knows.
+        return replace(user, hashes=(hash_password(password),)) if user.needs_password else user
     _record(request, access, Denial(AUTH, b"AUTH"), access.name_to_log(name, password))
     return WRONG_PASSWORD
 

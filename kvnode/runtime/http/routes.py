@@ -17,6 +17,7 @@ from kvnode.runtime.http.login import admit
 from kvnode.runtime.http.messages import Deferred, Request, Response, error_response, json_response
 from kvnode.runtime.http.metrics import Metrics
 from kvnode.runtime.http.status import ClusterStatus
+from kvnode.runtime.http.survey import login_for_users
 
 REUSE_S: Final = 0.1
 """A rendered body is reused for this long."""
@@ -78,17 +79,16 @@ class Routes:
         return self._reuse(request.path, accept, lambda: Response(HTTPStatus.OK, *self._metrics.render(accept)))
 
     def _get_status(self, user: User) -> Response | Deferred:
-        answered = self._status.refresh()
+        answered = self._status.refresh(login_for_users(user))
         return self._render_status(user) if answered is None else Deferred(answered, partial(self._render_status, user))
 
     def _render_status(self, user: User) -> Response:
-        """Safety: A body is reused only for users who may see the same keys."""
+        """Safety: A body is reused only for users who may see the same keys and users."""
         try:
             node = self._hub.running_node()
-            keys = {"unprotected_queues": node.services.queues.unprotected(user.permissions) if node else []}
-            return self._reuse(
-                "/status", str(keys), lambda: json_response(HTTPStatus.OK, self._status.document() | keys)
-            )
+            shown = node.services.queues.unprotected(user.permissions) if node else [], login_for_users(user)
+            document = partial(self._status.document, *shown)
+            return self._reuse("/status", str(shown), lambda: json_response(HTTPStatus.OK, document()))
         except Exception as error:  # A deferred response is rendered outside `respond`.
             return self._failed("/status", error)
 

@@ -1,4 +1,4 @@
-"""Builds the document of /status: the state of all members and their recent events.
+"""Builds the document of /status: the state of all members, the warnings and the recent events.
 
 Peers are queried only on behalf of a request, and at most once per ROUND_MS however many requests there are.
 """
@@ -18,6 +18,7 @@ from kvnode.node.protocol.reports import StatusQuery, StatusReport
 from kvnode.raft import Raft
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.http.status_peer import PeerStatus
+from kvnode.runtime.http.survey import Login, Survey
 from kvnode.runtime.loading import PROGRESS
 from kvnode.versions import RELEASE
 
@@ -37,6 +38,7 @@ class ClusterStatus:
         self._members = hub.config.members
         self._peers: dict[str, PeerStatus] = {}
         self._former: dict[str, PeerStatus] = {}  # The events of removed members stay in the timeline.
+        self._survey = Survey(hub, _now_ms, self._on_answer)
         self._round_ms = -inf
         self._answered: asyncio.Future[None] | None = None
         self._wall_offset_ms = 0.0
@@ -52,7 +54,7 @@ class ClusterStatus:
 
     # Queries
 
-    def refresh(self) -> asyncio.Future[None] | None:
+    def refresh(self, login: Login) -> asyncio.Future[None] | None:
         """Query the peers unless that was just done.
 
         Return a future that completes when they have answered, or after WAIT_MS_MAX. Return None if none is due."""
@@ -67,6 +69,7 @@ class ClusterStatus:
                 self._send(member, peer.begin_round(now_ms))
             else:
                 peer.is_answer_pending = False
+        self._survey.refresh(self._members, login)
         if self._awaits_answers():
             loop = asyncio.get_running_loop()
             self._answered = loop.create_future()
@@ -85,16 +88,21 @@ class ClusterStatus:
     def on_report(self, member: str, report: StatusReport) -> None:
         if member in self._peers:
             self._send(member, self._peers[member].on_report(_now_ms(), report))
+        self._on_answer()
+
+    def _on_answer(self) -> None:
         if not self._awaits_answers():
             self._end_wait(self._answered)
 
     def _awaits_answers(self) -> bool:
+        if self._survey.pending:
+            return True
         return any(peer.is_answer_pending and peer.asked_ms >= self._round_ms for peer in self._peers.values())
 
     # The document
 
-    def document(self) -> dict[str, object]:
-        """Return what is known now. This never waits for a peer."""
+    def document(self, queues: list[str], login: Login) -> dict[str, object]:
+        """Return what is known now, as far as the viewer may see it. This never waits for a peer."""
         config, node, now_ms = self._hub.config, self._hub.running_node(), _now_ms()
         wall_ms = time.time() * 1000
         if abs(wall_ms - now_ms - self._wall_offset_ms) > CLOCK_STEP_MS:
@@ -107,14 +115,18 @@ class ClusterStatus:
         is_known = node is not None and not node.status.has_outdated_members()
         for id, fields in members.items():
             fields["is_learner"] = id == node.raft.membership.learner if node and is_known else None
+            fields["resources"] = self._survey.resources(id)
+        leader = None if node is None else node.raft.leader
         return {
             "node": config.id,
             "cluster_name": config.cluster_name,
             "version": RELEASE,
             "time_ms": int(now_ms + self._wall_offset_ms),
-            "leader": None if node is None else node.raft.leader,
+            "leader": leader,
             "term": None if node is None else node.raft.term,
             "why_no_writes": PROGRESS.why if node is None else node.status.why_no_writes(),
+            "warnings": self._survey.warnings(self._members, leader, queues, login),
+            "unprotected_queues": queues,
             "members": [{"id": each.id, "address": each.client_address, **members[each.id]} for each in self._members],
             "events": self._events(),
         }

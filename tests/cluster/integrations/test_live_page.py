@@ -132,10 +132,41 @@ def test_a_queue_is_named_until_it_is_protected_at_its_workers_node(page, make):
     cluster = started(make())
     page.open(cluster.url("A"))
     cluster.client("B").brpop("myapp:queue:default", 0.01)
-    eventually(lambda: page.text("#queue-names") == "myapp:queue:default", "the page names the queue")
-    assert style(page, "#queues", "display") != "none"
+    page.wait_for("#warnings", "a client pops from myapp:queue:default.")
     cluster.client("B").config_set("redeliver_extra_keys", "myapp:queue:*")
-    eventually(lambda: style(page, "#queues", "display") == "none", "the warning ends")
+    eventually(lambda: "myapp:queue:default" not in page.text("#warnings"), "the warning ends")
+
+
+def test_memory_disk_and_clients_are_shown_against_their_limits(page, make):
+    def gauge(name, part=""):
+        return f'#resources [data-key="{other}"] [data-key={name}] {part}'
+
+    cluster = started(make(maxmemory="8MiB", clients_max=50))
+    viewer, other = cluster.followers()
+    page.open(cluster.url(viewer))
+    page.wait_for(gauge("Disk"), "free of")
+    assert page.texts("#warnings") == []
+    with cluster.connect(other) as worker:
+        worker.send(b"BLPOP queue:jobs 0\r\n")
+        page.wait_for(gauge("Clients"), "1 in a blocking command")
+        page.wait_for(gauge("Clients"), f"{cluster.info(other, 'clients')['connected_clients']} of 50")
+
+    client = cluster.client(viewer)
+    for number in range(15):
+        client.set(number, bytes(2**19))
+    page.wait_for(gauge("Memory"), "Memory nearly full 7.5 MiB of 8 MiB")
+    filled, bar = (page.box(gauge("Memory", part))["width"] for part in ("i", ".bar"))
+    assert filled / bar == pytest.approx(15 / 16, abs=0.01)
+    page.wait_for("#warnings", "The data takes 93% of maxmemory")
+    client.flushall()
+    eventually(lambda: page.texts("#warnings") == [], "the warning ends")
+
+    cluster.client(other).config_set("maxmemory", 0)
+    page.wait_for(gauge("Memory"), "with no limit")
+    page.wait_for("#warnings", "maxmemory differs between members")
+    cluster.kill(other)
+    page.wait_for(f'#resources [data-key="{other}"]', "Unreachable")
+    assert page.texts(gauge("Memory")) == page.console() == []
 
 
 def test_a_killed_member_falls_behind_and_then_fetches_exactly_what_it_missed(page, make):
@@ -325,11 +356,13 @@ def test_text_from_the_node_is_never_markup(page, proxy):
     def edit(status):
         add_members(status, **{MARKUP: dict.fromkeys(("address", "role", "state"), MARKUP)})
         status["events"].append(status["events"][0] | dict.fromkeys(("id", "kind", "member", "text"), MARKUP))
-        status.update(version=MARKUP, why_no_writes=MARKUP)
+        status.update(version=MARKUP, why_no_writes=MARKUP, warnings=[f"{MARKUP} `{MARKUP}` `"])
 
     proxy.edit = edit
     for selector in ("#explanation", "#source", ".id", ".role", ".state", ".details", ".kind", "#events .text"):
         page.wait_for(selector, MARKUP)
+    assert page.texts("#warnings li") == [f"{MARKUP} {MARKUP} `"]
+    assert page.texts("#resources h3") == ["A", MARKUP]
     assert page.run("return document.querySelectorAll('img, b').length") == 0
     assert page.console() == []
 

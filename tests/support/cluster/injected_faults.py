@@ -28,7 +28,7 @@ def endless_turn() -> None:
 def failing_status() -> None:
     from kvnode.runtime.http.status import ClusterStatus
 
-    ClusterStatus.document = lambda self: {"ratio": 1 / 0}  # type: ignore[method-assign]
+    ClusterStatus.document = lambda *_: {"ratio": 1 / 0}  # type: ignore[method-assign]
 
 
 def short_http_deadlines() -> None:

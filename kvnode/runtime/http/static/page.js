@@ -1,8 +1,9 @@
 // The live page: polls /status and shows the result, or why there is none.
 
 import { drawCharts } from "./charts.js";
-import { TIME, byId, setText } from "./dom.js";
+import { TIME, byId, setText, syncChildren } from "./dom.js";
 import { drawMembers, drawTicks } from "./members.js";
+import { drawResources } from "./resources.js";
 import { hint, summarize } from "./summary.js";
 import { drawTimeline } from "./timeline.js";
 
@@ -10,7 +11,6 @@ const POLL_MS = 500;
 const SLOW_POLL_MS = 2000;
 const TIMEOUT_MS = 4000;
 const SIGN_IN_TIMEOUT_MS = 120_000;
-const QUEUES_MAX = 10;
 const IDLE_RATE = 2; // Someone who types commands stays below this many entries per second.
 
 // The URL is relative for the sake of reverse proxies. fetch() refuses credentials in it, but the browser has them.
@@ -30,10 +30,13 @@ function showHint(parts) {
   byId("hint").querySelectorAll("span, code").forEach((element, index) => setText(element, parts[index] ?? ""));
 }
 
-function showQueues(keys) {
-  const more = keys.length > QUEUES_MAX ? ` and ${keys.length - QUEUES_MAX} more` : "";
-  byId("queues").hidden = keys.length === 0;
-  setText(byId("queue-names"), keys.slice(0, QUEUES_MAX).join(", ") + more);
+/** Backticks in a warning enclose a command. */
+function showWarnings(warnings) {
+  byId("warnings").hidden = warnings.length === 0;
+  setText(byId("warnings-title"), warnings.length === 1 ? "1 warning" : `${warnings.length} warnings`);
+  const fill = (parent, tag, texts, update) =>
+    syncChildren(parent, [...texts.keys()], String, () => document.createElement(tag), (child, at) => update(child, texts[at]));
+  fill(byId("warnings").querySelector("ul"), "li", warnings, (item, text) => fill(item, "span", text.split(/`([^`]+)`/), setText));
 }
 
 function show(status) {
@@ -42,9 +45,10 @@ function show(status) {
   setText(byId("cluster-name"), status.cluster_name ?? "");
   setText(byId("source"), `Live from ${status.node}, version ${status.version}`);
   showSummary(...summarize(status));
-  showQueues(status.unprotected_queues ?? []);
+  showWarnings(status.warnings ?? []);
   const rate = drawCharts(status, now);
   drawMembers(status, rate, now);
+  drawResources(status);
   showHint(hint(status, rate < IDLE_RATE));
   drawTimeline(status.events);
   document.body.classList.remove("stale");

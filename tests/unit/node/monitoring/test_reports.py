@@ -10,16 +10,19 @@ from typing import Any
 import pytest
 
 from kvnode import log_events
+from kvnode.access.state import Access
 from kvnode.net.frames import FrameError
 from kvnode.node import events as ev
 from kvnode.node.monitoring.reports import sentences
 from kvnode.node.monitoring.reports.timeline import EVENTS_PER_KIND, Timeline
 from kvnode.node.peers import wire
 from kvnode.node.peers.compatibility import PeerInfo
+from kvnode.node.protocol.relay import RelayRequest
 from kvnode.node.protocol.reports import EVENTS_MAX, TEXT_CHARS_MAX, StatusQuery, StatusReport
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.http import status
 from kvnode.runtime.http.status_peer import QUERIES_PER_ROUND_MAX, PeerStatus
+from kvnode.runtime.http.survey import NO_LOGIN
 from tests.support.small_cluster import Cluster, led_by
 
 
@@ -39,6 +42,7 @@ class Viewer:
         hub = SimpleNamespace(
             config=node.config, node=node, timeline=node.reporter.timeline, post=cluster.hosts[id].post
         )
+        hub.access = Access()
         hub.running_node = lambda: Hub.running_node(hub)
         self.hub: Any = hub
         self.status = status.ClusterStatus(self.hub)
@@ -46,7 +50,7 @@ class Viewer:
 
     def refresh(self) -> asyncio.Future[None] | None:
         async def refresh() -> asyncio.Future[None] | None:
-            return self.status.refresh()
+            return self.status.refresh(NO_LOGIN)
 
         with asyncio.Runner(loop_factory=LoopWithoutTimers) as runner:
             return runner.run(refresh())
@@ -57,7 +61,7 @@ class Viewer:
         answered = self.refresh()
         self.cluster.settle()
         self.status._end_wait(answered)  # A timer does this in a real node.
-        document: dict[str, Any] = self.status.document()
+        document: dict[str, Any] = self.status.document([], NO_LOGIN)
         return document | {member["id"]: member for member in document["members"]}
 
 
@@ -82,6 +86,27 @@ def test_status_queries_are_sent_only_on_demand_and_are_shared(cluster: Cluster)
     assert len(cluster.messages("B>C", StatusQuery)) == 1
 
 
+def test_info_is_asked_only_on_demand_and_once_a_second(cluster: Cluster) -> None:
+    viewer = Viewer(cluster, "B")
+    cluster.hold_link(cluster.links["B", "C", wire.DATA])
+    cluster.run(2000)
+    assert not cluster.messages("B>C", RelayRequest)
+    documents = [viewer.get() for _ in range(10)]
+    cluster.run(2000)
+    assert len(cluster.messages("B>C", RelayRequest)) == 2
+    assert {(each["A"]["resources"]["disk_full"], each["C"]["resources"]["disk_full"]) for each in documents} == {
+        (0, None)
+    }
+
+
+def test_below_version_4_a_node_shows_only_its_own_resources_and_warnings(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = led_by("A", cluster_version_max=3)
+    monkeypatch.setattr(status, "_now_ms", lambda: cluster.now_ms)
+    document = Viewer(cluster, "B").get()
+    assert [document[id]["resources"]["disk_full"] for id in "ABC"] == [None, 0, None]
+    assert "kvnode upgrade finish" in document["warnings"][-1]
+
+
 def test_the_wait_ends_when_all_peers_have_answered(cluster: Cluster) -> None:
     cluster.hold("C>B")
     answered = Viewer(cluster, "B").refresh()
@@ -104,6 +129,7 @@ def test_neither_message_is_sent_to_an_older_member(cluster: Cluster, older: str
     links = cluster["B"].peers.links
     if older == "handshake":
         links.versions["C"] = 1
+        links.compatibility.cluster_version = lambda: 1  # At a later version, an older member is refused.
     else:
         links.dialed["C", wire.CONTROL].info = PeerInfo(supported=1)
     cluster.hold("B>C")
