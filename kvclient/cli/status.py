@@ -218,9 +218,9 @@ def _lost_quorum(members: Sequence[Fields], non_voters: Sequence[Fields]) -> str
     )
     where = f" Newer data is on {newer}." if newer else ""
     return (
-        f"Quorum is lost permanently: too few voters remain without {names}.{where} Stop all members and create a new "
-        "cluster with `kvnode restore` from all their data directories, not from a backup, which lacks later writes. "
-        "Restore at least a quorum of the members."
+        f"Quorum is lost permanently: too few voters remain without {names}.{where} Recover with "
+        "`kvnode restore --survivors IDS`, naming every member that still has its disk, or from all their data "
+        "directories, not from a backup, which lacks later writes."
     )
 
 
