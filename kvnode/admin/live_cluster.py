@@ -10,6 +10,7 @@ from kvclient import KVError, Unknown
 from kvclient.errors import code_of
 from kvclient.identity import compare_identities, describe_strangers
 from kvclient.requests import Fields, command
+from kvnode import versions
 from kvnode.admin.connector import Connector, OutOfReach
 from kvnode.admin.current_members import survey
 from kvnode.admin.errors import Failure, OtherCluster, Refusal
@@ -118,11 +119,20 @@ class LiveCluster:
             newest = max(infos.values(), key=lambda each: (each["term"], each["role"] == "leader"), default={})
             if newest.get("role") != "leader":
                 reason = _why_no_leader(newest)
+                if self._is_leader_out_of_reach(newest):
+                    break
             elif (view := newest_view([newest])) and view.is_committed:
                 return State(view, newest, infos, {str(fields["node"]): at for at, fields in answers.items()})
             else:
                 reason = str(newest.get("why_no_writes") or "the previous change of members is not committed yet")
         raise Failure(reason)
+
+    def _is_leader_out_of_reach(self, follower: Fields) -> bool:
+        """Whether waiting is useless, because the leader is well but the tunnel's node cannot relay to it."""
+        routes, leader = self.connector.routes, follower.get("leader")
+        is_well = "alive=1" in str(follower.get(f"member_{leader}"))
+        can_relay = int(follower.get("cluster_version", 0)) >= versions.RELAYS
+        return is_well and not can_relay and routes.is_indirect and leader not in routes.reached()
 
     def polls(self, seconds: float = float("inf")) -> Iterator[None]:
         """Yield at once, and then periodically for `seconds` or until the timeout."""

@@ -10,6 +10,7 @@ import pytest
 
 from kvclient import NotApplied
 from kvclient.requests import command
+from kvnode.admin import live_cluster
 from kvnode.admin.backup import client_port, create, download
 from kvnode.admin.connector import Connector
 from kvnode.admin.current_members import current_members
@@ -238,3 +239,17 @@ def test_status_tells_the_truth_about_release_0_4_0(far, monkeypatch):
         assert f"{leader} is the leader; 2 of 3 members up" in output_of("status", "--timeout", 10)
         assert f"from {leader} to {near}" in output_of("transfer-leader", near)
         output_of("member", "remove", other)
+
+
+def test_an_upgrade_through_a_follower_names_the_command_that_helps(far, monkeypatch):
+    far.options["cluster_version_max"] = 3
+    near = ready(far).followers()[0]
+    monkeypatch.setattr(live_cluster, "PATIENCE_S", 1000)
+    with tunnel(far.address(near)) as address:
+        monkeypatch.setenv("KVCLIENT_NODES", address)
+        assert f"`kvnode transfer-leader {near}`" in output_of("upgrade", "finish", code=1)
+        output_of("transfer-leader", near)
+        assert "from 3 to 4" in output_of("upgrade", "finish")
+        output_of("transfer-leader")
+        assert "held at 4" in output_of("upgrade", "begin")
+        assert "not held" in output_of("upgrade", "finish")
