@@ -43,7 +43,9 @@ REFUSED = {
     "CLUSTER": "disabled",
     "COMMAND|GETKEYS": "Invalid command",
     "COMMAND|GETKEYSANDFLAGS": "Invalid command",
-    **dict.fromkeys(("CONFIG|CLUSTERSET", "CONFIG|CLUSTERUNSET"), "not a cluster setting"),
+    **dict.fromkeys(("CONFIG|CLUSTERSET", "CONFIG|CLUSTERUNSET"), "-"),  # An unknown or a local setting.
+    "BACKUP": "-",
+    "RELAY": "can be relayed",
     "CONFIG|SET": "CONFIG SET",
     "COPY": "the same",
     "DISCARD": "without MULTI",

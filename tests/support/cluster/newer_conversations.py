@@ -105,6 +105,7 @@ UNSUPPORTED = [
     step(lambda got: got in ("default", b"default"), "acl_whoami"),
     raw(Error("This instance has cluster support disabled"), "CLUSTER", "INFO"),
     raw(lambda got: "are not supported" in str(got), "FAILOVER", "ABORT"),
+    raw(b"OK", "UPGRADE"),
 ]
 NEWER = {
     "hashes": HASHES,
