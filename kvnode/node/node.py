@@ -125,6 +125,7 @@ class Node:
             node, sessions, clients, peers, cluster, repair, self.checkpoints, log_counters, process.disk_space
         )
         self.reporter = Reporter(peers, status, process.timeline, process.on_report)
+        self._status_queries = self.reporter.queries  # Compiled code reads its own attributes faster.
         feed = Source(peers, applier, self.checkpoints, repair)
         self.services = Services(node, sessions, reads, peers, cluster, status, feed, process, self.long_turns.pulse)
         self.restart = Restart(node, sessions, repair.checkpoint_receiver, self.services.scheduler, self._stop_serving)
@@ -224,7 +225,7 @@ class Node:
         if not self.restart.is_over:
             self._do_what_is_due()
             self._settle()
-            if self.reporter.queries:
+            if self._status_queries:
                 self.reporter.answer()
             self.long_turns.end_turn(self.services.batches.deadline_ms())
         outputs, turn.outputs = turn.outputs, Outputs()

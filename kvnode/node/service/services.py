@@ -90,7 +90,8 @@ class Services:
         changes = MemberChanges(node, peers, batches.propose_alone, self._can_propose)
         self.member_requests = MemberRequests(node, sessions, peers, status, changes)
         self.relay = Relay(node, peers, status.health, process.access, lambda *asked: answer(self.host, *asked))
-        self._relayed = self.relay.received  # Compiled code reads its own attributes faster.
+        # Compiled code reads its own attributes faster.
+        self._relayed, self._monitored = self.relay.received, sessions.monitors.backlog
         self.host = host = NodeHost(
             node,
             sessions,
@@ -179,7 +180,7 @@ class Services:
             self.subscriptions.advance_order()
         if self.leader.long_writes.queue:
             self.leader.long_writes.run()
-        if self._sessions.monitors.backlog:
+        if self._monitored:
             self._sessions.bytes_sent += self._sessions.monitors.deliver()
         if self.counts.has_changes:
             self.counts.flush()  # Counts precede this turn's forwards, so a PUBLISH counts earlier subscriptions.
