@@ -31,7 +31,7 @@ USERS: Final = (b"ACL LIST", b"ACL ORIGINS")
 INTERVALS_MS: Final = {INFO: 1000.0, **dict.fromkeys(USERS, 5000.0)}
 LATE_MS: Final = 2000.0
 """A reply is no longer used once the next one is this much overdue."""
-USERS_MAX: Final = 1000
+USERS_MAX: Final = 200
 """With more users, only `kvnode status` compares them, because that would take too long on the event loop."""
 RESOURCES: Final = (
     *("dataset_bytes", "maxmemory_bytes", "memory_bytes"),
