@@ -91,7 +91,8 @@ class AdminHost:
         if unknown := [id for id in ids if id not in self._configs]:
             raise Refusal(
                 f"there is no folder {self._config_file(unknown[0]).parent}; name the members of the restored cluster "
-                f"among {', '.join(self._configs)}, with --members or --survivors"
+                f"among {', '.join(self._configs)}, with --members or --survivors. If an unfinished restore has "
+                "dropped it, first cancel that with --undo"
             )
         return parse_members(",".join(str(self._configs[id].me) for id in ids))
 
@@ -109,9 +110,7 @@ class AdminHost:
         edit_files(edits, new)
         for member in lost:
             rename_durably(self._config_file(member.id).parent, new.kept(self._root / _removed(member.id)))
-        lines = [
-            f"The folders now describe the restored cluster. No server has changed. Its identity is {new.identity}."
-        ]
+        lines = [f"The folders now describe the restored cluster, with the identity {new.identity}."]
         if lost:
             lines.append(
                 f"Erase or disable the machines of {', '.join(member.id for member in lost)}. They cannot join the "
@@ -159,13 +158,18 @@ class AdminHost:
             rename_durably(folder, self._root / folder.stem.removeprefix("removed-"))
         for path in (*map(self._config_file, self._configs), self._root / "push.sh", self._environment):
             revert_file(path, new)
-        return [
-            f"The folders describe the old cluster again. Source {shell_path(self._environment)} again.",
+        lines = [
+            f"The folders are as before this restore. Source {shell_path(self._environment)} again.",
             "If the pods have changed, run: kvnode kubernetes restore --undo"
             if self._has_pods
             else "On each server that was restored or has received its folder, repeat its three commands with --undo.",
             f"To resume the restore instead: kvnode restore {shell_path(file)}",
         ]
+        if (earlier := new.kept(self.file)).exists():
+            lines.append(
+                f"If the restore before it is unfinished too, also run: kvnode restore {shell_path(earlier)} --undo"
+            )
+        return lines
 
     def _check(self, new: NewCluster) -> None:
         if not self._lineage.accepts(new):

@@ -19,7 +19,7 @@ from kvnode.admin.errors import Refusal
 from kvnode.admin.restore.bootstrap import origin_of
 from kvnode.config.members import Member, is_generated_name, parse_members
 from kvnode.log.checkpoint import checkpoint_path
-from kvnode.log.files import REAL, make_directories, read_piece, replacing
+from kvnode.log.files import REAL, make_directories, read_piece, replace_durably, replacing
 from kvnode.log.identity import cluster_id
 from kvnode.log.metadata import METADATA_BYTES_MAX, decode_metadata, encode_metadata
 from kvnode.log.record import BadRecord
@@ -61,6 +61,9 @@ class NewCluster:
 
 
 def write_restore_file(path: Path, new: NewCluster, checkpoint: Path) -> None:
+    """Of an earlier file only the header is kept, which is enough to undo that restore too."""
+    if path.exists():
+        replace_durably(REAL, new.kept(path), read_piece(REAL, path, 0, HEADER_BYTES))
     with replacing(REAL, path) as fd, os.fdopen(fd, "wb", closefd=False) as file, checkpoint.open("rb") as state:
         file.write(encode_metadata(KIND, list(astuple(new))).ljust(HEADER_BYTES, b"\0"))
         shutil.copyfileobj(state, file)

@@ -136,6 +136,14 @@ def test_undo_brings_back_every_file_and_the_restore_can_resume(cluster):
     assert load({}, {}, Path("node-A/kvnode.toml")).member_ids == ("A", "B")
 
 
+def test_two_prepared_restores_are_undone_in_turn(cluster):
+    before = files("node-A", "node-C")
+    done("restore", "backup", "--members", "A,B")
+    done("restore", "var/A")
+    done(*done("restore", FILE, "--undo").partition("also run: kvnode ")[2].split())
+    assert files("node-A", "node-C") == before
+
+
 def test_bad_input_and_a_running_node_change_nothing(cluster):
     make(Path("other"))
     assert "pass --other-cluster" in refused("restore", "other")
