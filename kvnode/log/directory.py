@@ -30,7 +30,7 @@ LOCK = "lock"
 ADDRESSES = "addresses"
 OUTDATED = "outdated"
 CLUSTER_NAME = "cluster_name"
-"""The file beside the data directories of a local cluster that has the name which `kvnode restore` chose."""
+"""The file beside the data directories of a local cluster that has the name and id which `kvnode restore` chose."""
 _KINDS = {
     identities.NAME: "file",
     hard_states.NAME: "file",

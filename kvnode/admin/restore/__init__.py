@@ -7,7 +7,7 @@ bootstrap.py         creates the data directory
 
 A whole cluster is restored through one file (restore_file.py), so that all members get the same state:
 
-admin_host.py        writes that file (prepare.py, survivors.py) and updates the folders of `kvnode init`
+admin_host.py        writes that file (prepare.py, survivors.py, user_changes.py) and updates the node folders
 server.py            applies it to one member's data (swap.py) and settings (settings_files.py)
 local.py             does both for `kvnode cluster`
 """

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -13,7 +14,8 @@ from kvclient.requests import Fields
 from kvnode.admin.backup.create import staging_directory
 from kvnode.admin.connector import Connector
 from kvnode.admin.current_members import survey
-from kvnode.admin.errors import Denied, Refusal
+from kvnode.admin.errors import Denied, Failure, Refusal
+from kvnode.admin.live_cluster import LiveCluster
 from kvnode.admin.members import editing
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore.prepare import Lineage, Prepared, Request, prepare
@@ -22,7 +24,9 @@ from kvnode.admin.restore.restore_file import NAME, NewCluster
 from kvnode.admin.restore.settings_files import edit_files, revert_file, with_new_cluster
 from kvnode.admin.restore.survivors import fetch_logs
 from kvnode.admin.restore.swap import rename_durably, too_late_to_undo
+from kvnode.admin.restore.user_changes import lost_user_changes
 from kvnode.admin.security import push_script
+from kvnode.admin.security.cluster_acl import ClusterAcl
 from kvnode.admin.security.init_folders import OPERATOR, folder_name, shell_path
 from kvnode.config.config import Config, load
 from kvnode.config.members import Member, is_loopback, parse_members
@@ -82,7 +86,17 @@ class AdminHost:
             if request.is_quorum_lost:
                 paths += fetch_logs(self._connector, answers, request, work, self._reporter)
             plan = plan_restore(paths, "", request.until_seq, request.time_ms, self._reporter)
-            return prepare(request, plan, members, self._lineage, self.file, work, self._reporter)
+            made = prepare(request, plan, members, self._lineage, self.file, work, self._reporter)
+        if addresses := [
+            at for at, fields in answers.items() if fields.get("durable_seq") and not request.is_quorum_lost
+        ]:
+            with suppress(Failure):  # A restore must not depend on the old cluster.
+                cluster = LiveCluster(self._connector, addresses, TIMEOUT_S, self._reporter.warn)
+                for text in lost_user_changes(
+                    ClusterAcl(cluster, lambda _: None, needs_leader=False), made.state.settings
+                ):
+                    self._reporter.warn(text)
+        return made
 
     def _choose_members(self, ids: Sequence[str], answers: Mapping[str, Fields]) -> tuple[Member, ...]:
         """Only a folder's own address is current. A running node knows whether a folder's member was ever added."""

@@ -76,7 +76,7 @@ class LocalCluster:
     def _store_name(self, new: NewCluster) -> None:
         (path := self._data / CLUSTER_NAME).touch(0o600)
         give_to_owner_of(self._data, path)
-        edit_files({path: lambda _: f"{new.name}\n"}, new)
+        edit_files({path: lambda _: f"{new.name} {new.id}\n"}, new)
 
     def undo(self, new: NewCluster, file: Path) -> list[str]:
         for id in new.member_ids:

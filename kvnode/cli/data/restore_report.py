@@ -24,8 +24,8 @@ def print_report(
     source = path if path.exists() else path.name  # A survivor's log was in a temporary file.
     echo(f"{count(summary.keys, 'key')} from {source} at seq {summary.end.seq}, {moment(summary.time_ms)}")
     echo(f"digest {summary.digest}")
-    if users := [name.removeprefix(USER) for name in summary.settings if name.startswith(USER)]:
-        echo(f"Cluster users, the newest in the source: {b', '.join(users).decode(errors='replace')}")
+    users = [name.removeprefix(USER) for name in summary.settings if name.startswith(USER)]
+    echo(f"Cluster users, the newest in the source: {b', '.join(users).decode(errors='replace') or 'none'}")
     if settings := [f"{name} = {value}" for name, value in config_in(dict(summary.settings)).items()]:
         echo("\n  ".join(["Cluster settings, which `kvnode config unset` removes:", *settings]))
     if plan.until_seq != SEQ_MAX:

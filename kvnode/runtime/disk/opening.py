@@ -61,6 +61,7 @@ async def open_machine(
     """
     _refuse_outdated(config)
     _refuse_unfinished_restore(config)
+    _adopt_restored_name(config)
     config = _with_stored_cluster_name(config, logger)
     owner = owner_of(REAL, config.data, config.id, config.member_ids, config.cluster_name, config.join)
     PROGRESS.has_joined = owner.has_joined
@@ -106,15 +107,21 @@ def _refuse_unfinished_restore(config: Config) -> None:
         raise StartError(f"`kvnode restore` has not finished. Run it again, or delete {new} to start without data.")
 
 
+def _adopt_restored_name(config: Config) -> None:
+    """Give a member of a restored local cluster its name. An unrelated node may share the parent directory."""
+    if not config.cluster_name and config.data.name == config.id:
+        with suppress(OSError, ValueError):
+            name, id = (config.data.parent / CLUSTER_NAME).read_text("utf-8").split()
+            if owner_of(REAL, config.data, config.id, config.member_ids, name, config.join).cluster_id == id:
+                config.update(cluster_name=name)
+
+
 def _with_stored_cluster_name(config: Config, logger: Any) -> Config:
     """Return `config` with the cluster name that the data directory was created with.
 
     The cluster id is derived from the name, and earlier releases kept surrounding quotes and whitespace as part of it.
     If the stored id matches the name exactly as it was given, that form is used.
     """
-    if not config.cluster_name:
-        with suppress(OSError, ValueError):
-            config.update(cluster_name=(config.data.parent / CLUSTER_NAME).read_text("utf-8").strip())
     given = config.cluster_name_as_given
     if given is None or given == config.cluster_name:
         return config

@@ -72,13 +72,19 @@ def test_a_changed_cluster_is_restored_after_an_undo_and_outlives_a_disk(tmp_pat
     servers.start()
     client = servers.serving("A")
     client.set("k", "saved")
+    for name in ("same", "rotated", "revoked"):
+        client.execute_command("ACL SETUSER", name, "on", ">first", "~app:*", "+@read", "(+set ~x)")
     servers.shell("kvnode backup saved.backup")
+    for change in ("SETUSER added on", "SETUSER rotated >second", "DELUSER revoked"):
+        client.execute_command("ACL", *change.split())
     client.set("k", "unsaved")
     servers.shell("kvnode member remove D")
     servers.wait_for_exit("D")
     servers.forget("D")
 
-    servers.shell("kvnode restore saved.backup")
+    output = servers.shell("kvnode restore saved.backup")
+    for warning in ("lacks these users: added.", "passwords or rules for: rotated.", "removed users: revoked."):
+        assert warning in output
     servers.restore("A")
     eventually(lambda: "with cluster.restore there" in servers.shell("kvnode status", 1), "status names the slip")
     servers.shell("kvnode restore operator/cluster.restore --undo")

@@ -53,7 +53,7 @@ def test_the_nightly_backup_keeps_another_clusters_backups_and_says_so(secured, 
     for other in (secured(), secured(cluster_name="other")):
         before = {each.read_bytes() for each in tmp_path.glob("my backups/**/*.backup")}
         code, output = night(other)
-        assert (code, "are of another cluster" in output) == (0, True), output
+        assert (code, "are of another cluster" in output) == (2, True), output
         assert night(other) == (0, "")
         assert {each.read_bytes() for each in tmp_path.glob("my backups/before-*/*")} == before
         assert len(list(tmp_path.glob("my backups/nightly-*"))) == 1

@@ -21,7 +21,7 @@ from kvnode.log.errors import LogError
 from kvnode.log.files import REAL, RealFiles
 from kvnode.log.recovery import open_log
 from kvnode.log.wal import LogOptions
-from kvnode.runtime.disk.opening import StartError, _refuse_unfinished_restore
+from kvnode.runtime.disk.opening import StartError, _adopt_restored_name, _refuse_unfinished_restore
 from tests.support.cli.running import done, output_of, refused
 from tests.support.cli.small_logs import append, make, tree
 
@@ -92,6 +92,7 @@ def test_all_members_get_the_same_state_name_and_pinned_identity(cluster):
     found = [identify(REAL, Path("var", id), owner(id)) for id in "ABC"]
     ((_, identity, may_vote),) = {(each.origin, each.cluster_identity, each.may_vote) for each in found}
     assert not may_vote
+    assert Path(FILE).stat().st_mode & 0o077 == 0
     assert f"IDENTITY={identity}\n" in Path("operator/env.sh").read_text()
     assert [last_seq(each) for each in sorted(Path("var").glob("A*"))] == [1, 2]
 
@@ -262,5 +263,9 @@ def test_a_local_cluster_is_restored_from_one_of_its_own_directories():
     done("restore", "data/C", "--until-seq", "3")
     assert [last_seq(f"data/{id}") for id in "ABC"] == [3, 3, 3]
     assert len({read_identity(REAL, Path("data", id)).cluster_id for id in "ABC"}) == 1
+    member, unrelated = load({"id": "A"}, {}), load({"id": "dev", "cluster": "dev=127.0.0.1:1"}, {})
+    for config in (member, unrelated):
+        _adopt_restored_name(config)
+    assert (member.cluster_name[:7], unrelated.cluster_name) == ("kvnode-", "")
     done("restore", "data/cluster.restore", "--undo")
     assert (last_seq("data/C"), Path("data/cluster_name").read_text()) == (5, "")
