@@ -33,6 +33,7 @@ services:
     ports:
       - 127.0.0.1:3000:3000
       - 127.0.0.1:8080:8080
+      - 127.0.0.1:23000:23000
     volumes:
       - {type: bind, source: ./kvnode-cluster/node-A, target: /etc/kvnode, read_only: true, bind: {create_host_path: false}}
       - {type: volume, source: data-a, target: /var/lib/kvnode}
@@ -41,6 +42,7 @@ services:
     ports:
       - 127.0.0.1:3001:3001
       - 127.0.0.1:8081:8080
+      - 127.0.0.1:23001:23001
     volumes:
       - {type: bind, source: ./kvnode-cluster/node-B, target: /etc/kvnode, read_only: true, bind: {create_host_path: false}}
       - {type: volume, source: data-b, target: /var/lib/kvnode}
@@ -49,6 +51,7 @@ services:
     ports:
       - 127.0.0.1:3002:3002
       - 127.0.0.1:8082:8080
+      - 127.0.0.1:23002:23002
     volumes:
       - {type: bind, source: ./kvnode-cluster/node-C, target: /etc/kvnode, read_only: true, bind: {create_host_path: false}}
       - {type: volume, source: data-c, target: /var/lib/kvnode}

@@ -30,7 +30,7 @@ ENV PATH=/opt/kvnode/bin:$PATH \
 USER 10001:10001
 WORKDIR /var/lib/kvnode
 VOLUME /var/lib/kvnode
-EXPOSE 3000 8080 13000
+EXPOSE 3000 8080 13000 23000
 # This is not /readyz, because an orchestrator that replaces unhealthy containers must not stop a node that catches up.
 HEALTHCHECK --interval=10s --timeout=10s --retries=6 CMD ["python", "/opt/kvnode/probe.py", "/healthz"]
 ENTRYPOINT ["kvnode"]

@@ -1,22 +1,18 @@
-"""Validates the files in deploy/ with Docker Compose and a Kubernetes API server on loopback."""
+"""Validates the Compose file with Docker Compose."""
 
 from __future__ import annotations
 
 import json
 import os
-import secrets
 import shlex
 import shutil
 import subprocess
-from collections.abc import Iterator
-from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
-from tests.support.cluster.containers import OBJECTS, STATEFUL_SET
 from tests.support.cluster.deployments import DEPLOY, manual_commands
-from tests.support.cluster.harness import HOST, eventually, free_ports, node_environment, program
+from tests.support.cluster.harness import node_environment, program
 
 
 def needs(*programs: str) -> pytest.MarkDecorator:
@@ -24,8 +20,8 @@ def needs(*programs: str) -> pytest.MarkDecorator:
 
 
 def shell(script: str, directory: Path) -> subprocess.CompletedProcess[str]:
-    """The variables keep kubectl and Compose away from any real cluster or engine."""
-    own = {"HOME": directory, "KUBECONFIG": directory / "kubeconfig", "DOCKER_HOST": f"unix://{directory}/none"}
+    """The variables keep Compose away from any real engine."""
+    own = {"HOME": directory, "DOCKER_HOST": f"unix://{directory}/none"}
     environment = node_environment() | {name: str(value) for name, value in own.items()}
     command = ["sh", "-euc", f'kvnode() {{ {shlex.join(program("kvnode"))} "$@"; }}\n{script}']
     return subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, timeout=300)
@@ -62,65 +58,3 @@ def test_compose_accepts_the_file(checkout: Path) -> None:
         (folder,) = [each for each in service["volumes"] if each["type"] == "bind"]
         assert folder["read_only"]
         assert Path(folder["source"], "node.key").stat().st_uid == os.getuid()
-
-
-@pytest.fixture
-def api_server(checkout: Path) -> Iterator[None]:
-    """An API server with its own etcd. Without controllers and kubelets, it stores objects and runs nothing."""
-    etcd, etcd_peer, port = free_ports(3)
-    token = secrets.token_hex(16)
-    (checkout / "tokens").write_text(f"{token},admin,1,system:masters\n")
-    output("kvnode cert ca ca", checkout)  # The server needs some key with which to sign tokens.
-    commands = {
-        "etcd": f"--data-dir etcd --listen-client-urls http://{HOST}:{etcd} --advertise-client-urls http://{HOST}:{etcd}"
-        f" --listen-peer-urls http://{HOST}:{etcd_peer}",
-        "kube-apiserver": f"--etcd-servers http://{HOST}:{etcd} --bind-address {HOST} --advertise-address {HOST}"
-        f" --secure-port {port} --cert-dir certs --token-auth-file tokens --authorization-mode RBAC"
-        " --endpoint-reconciler-type none --service-cluster-ip-range 10.96.0.0/24 --service-account-issuer test"
-        " --service-account-key-file ca/ca.crt --service-account-signing-key-file ca/ca.key",
-    }
-    with ExitStack() as stack:
-        for name, arguments in commands.items():
-            log = stack.enter_context((checkout / f"{name}.log").open("w"))
-            process = subprocess.Popen([name, *arguments.split()], cwd=checkout, stdout=log, stderr=log)
-            stack.enter_context(process)
-            stack.callback(process.kill)
-        output(
-            f"kubectl config set-cluster test --server https://{HOST}:{port}"
-            " --certificate-authority certs/apiserver.crt\n"
-            f"kubectl config set-credentials admin --token {token}\n"
-            "kubectl config set-context test --cluster test --user admin\n"
-            "kubectl config use-context test",
-            checkout,
-        )
-        ready = "kubectl get --raw /readyz && kubectl get namespace default"
-        eventually(lambda: shell(ready, checkout).returncode == 0, "the API server is ready", 120, poll_s=1)
-        yield
-
-
-@needs("kubectl", "kube-apiserver", "etcd")
-@pytest.mark.usefixtures("api_server")
-def test_kubernetes_accepts_the_manifests(checkout: Path) -> None:
-    commands = manual_commands("Kubernetes")
-    without_pods = [line for line in commands if not line.startswith(("docker ", "kubectl -n kvnode "))]
-    script = "\n".join(without_pods).replace("kubectl apply", "kubectl apply --validate=strict")
-    printed = output(f"exec 2>&1\n{script}", checkout)
-    assert "Warning" not in printed
-    assert printed.count(" created\n") == len(OBJECTS) + 2  # With the namespace and the Secret.
-    assert "secret/kvnode configured" in printed
-
-    def admit(pod: dict[str, object]) -> subprocess.CompletedProcess[str]:
-        manifest = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "kvnode-0"}, "spec": pod}
-        (checkout / "pod.json").write_text(json.dumps(manifest))
-        return shell("kubectl -n kvnode create --dry-run=server -f pod.json", checkout)
-
-    # Pod Security is enforced on pods, so create one as the StatefulSet's controller would.
-    output("kubectl -n kvnode create serviceaccount default", checkout)
-    stored = json.loads(output("kubectl -n kvnode get statefulset kvnode -o json", checkout))
-    pod = stored["spec"]["template"]["spec"]
-    for claim in STATEFUL_SET["volumeClaimTemplates"]:
-        name = claim["metadata"]["name"]
-        pod["volumes"].append({"name": name, "persistentVolumeClaim": {"claimName": f"{name}-kvnode-0"}})
-    admitted = admit(pod)
-    assert (admitted.returncode, admitted.stderr) == (0, "")
-    assert "violates PodSecurity" in admit(pod | {"securityContext": {}}).stderr

@@ -4,9 +4,11 @@ metadata:
   name: kvnode
 spec:
   maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow # An update can replace a broken pod.
   selector:
     matchLabels:
       app.kubernetes.io/name: kvnode
+{{- if .Values.networkPolicy }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -29,7 +31,7 @@ spec:
         - namespaceSelector:
             matchLabels:
               kvnode-client: "true"
-      ports: [{port: 3000}, {port: 8080}]
+      ports: [{port: 3000}, {port: 8080}, {port: 23000}]
   egress:
     - to:
         - podSelector:
@@ -38,3 +40,4 @@ spec:
       ports: [{port: 3000}, {port: 13000}]
     # DNS.
     - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
+{{- end }}

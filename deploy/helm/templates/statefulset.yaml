@@ -1,3 +1,4 @@
+# No name depends on the release, so a release of any name finds the namespace's volumes.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -6,11 +7,11 @@ metadata:
     app.kubernetes.io/name: kvnode
 spec:
   serviceName: members
-  replicas: 3 # The members of a cluster are fixed, so do not scale this.
+  # Safety: `replicas` and the Secret belong to `kvnode kubernetes`, so that no rollback can change the members.
   podManagementPolicy: Parallel # A new cluster elects a leader only after all members have started.
-  # A new pod has a new IP address, so let DNS caches expire before an update stops the next one. Some Kubernetes
-  # releases ignore this with the Parallel policy.
-  minReadySeconds: 30
+  updateStrategy:
+    type: OnDelete # update.py replaces the pods.
+  minReadySeconds: {{ .Values.minReadySeconds }}
   selector:
     matchLabels:
       app.kubernetes.io/name: kvnode
@@ -18,17 +19,20 @@ spec:
     metadata:
       labels:
         app.kubernetes.io/name: kvnode
+      annotations: {{ toJson .Values.podAnnotations }}
     spec:
+      {{- include "kvnode.pod" . | nindent 6 }}
       automountServiceAccountToken: false
-      enableServiceLinks: false # They would add variables such as KVNODE_PORT.
       terminationGracePeriodSeconds: 30
       affinity:
         podAntiAffinity:
+          {{- if .Values.onePodPerWorker }}
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels:
                   app.kubernetes.io/name: kvnode
+          {{- end }}
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
               podAffinityTerm:
@@ -36,64 +40,39 @@ spec:
                 labelSelector:
                   matchLabels:
                     app.kubernetes.io/name: kvnode
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        fsGroupChangePolicy: OnRootMismatch # The default would make the log group-writable at every start.
-        seccompProfile:
-          type: RuntimeDefault
+      initContainers:
+        # `kvnode kubernetes restore` keeps the node from starting, and works on the volume through this container.
+        - name: hold
+          command: [sh, -c, "trap 'exit 1' TERM; while [ -e /etc/kvnode/hold ]; do sleep 1; done"]
+          {{- include "kvnode.member" . | nindent 10 }}
       containers:
         - name: kvnode
-          image: kvnode
-          env:
-            - name: KVNODE_ID
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.name
-            - {name: KVNODE_CONFIG, value: /etc/kvnode/$(KVNODE_ID).toml}
-            - {name: KVNODE_TLS_CERT_FILE, value: /etc/kvnode/$(KVNODE_ID).crt}
-            - {name: KVNODE_TLS_KEY_FILE, value: /etc/kvnode/$(KVNODE_ID).key}
-            - {name: KVNODE_MAXMEMORY, value: 1GiB}
-            - {name: KVNODE_REPORT_AS_MASTER, value: "true"} # The Service also sends clients to followers.
-          resources:
-            # Memory is twice maxmemory, plus 1 GiB. There is no CPU limit, because throttling delays heartbeats.
-            requests: {cpu: "1", memory: 3Gi}
-            limits: {memory: 3Gi}
+          {{- include "kvnode.member" . | nindent 10 }}
           ports:
             - {name: client, containerPort: 3000}
             - {name: peer, containerPort: 13000}
+            - {name: sentinel, containerPort: 23000}
             - {name: http, containerPort: 8080}
           # /healthz also answers while the node loads its log, so a long start needs no longer limit.
           startupProbe:
-            httpGet: {scheme: HTTPS, port: http, path: /healthz}
+            {{- include "kvnode.probe" (list .Values "/healthz") | nindent 12 }}
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 60
           livenessProbe:
-            httpGet: {scheme: HTTPS, port: http, path: /healthz}
+            {{- include "kvnode.probe" (list .Values "/healthz") | nindent 12 }}
             periodSeconds: 10
             timeoutSeconds: 10
             failureThreshold: 6
           # An election ends before three probes have failed, so it removes no pod from the Service.
           readinessProbe:
-            httpGet: {scheme: HTTPS, port: http, path: /readyz}
+            {{- include "kvnode.probe" (list .Values "/readyz") | nindent 12 }}
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 3
           lifecycle:
             preStop:
               sleep: {seconds: 5} # Keep accepting clients until the Service has stopped sending new ones.
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
-          volumeMounts:
-            - {name: config, mountPath: /etc/kvnode, readOnly: true} # A subPath would not follow a changed Secret.
-            - {name: data, mountPath: /var/lib/kvnode}
-            - {name: tmp, mountPath: /tmp}
       volumes:
         - name: config
           secret:
@@ -106,6 +85,9 @@ spec:
         name: data
       spec:
         accessModes: [ReadWriteOnce]
+        {{- with .Values.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}
         resources:
           requests:
-            storage: 11Gi # Ten times maxmemory, plus 1 GiB.
+            storage: {{ .Values.storage }}

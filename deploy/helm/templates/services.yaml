@@ -12,6 +12,7 @@ spec:
     app.kubernetes.io/name: kvnode
   ports:
     - {name: client, port: 3000, targetPort: client}
+    - {name: sentinel, port: 23000, targetPort: sentinel}
     - {name: peer, port: 13000, targetPort: peer}
     - {name: http, port: 8080, targetPort: http}
 ---
@@ -27,3 +28,4 @@ spec:
     app.kubernetes.io/name: kvnode
   ports:
     - {name: client, port: 3000, targetPort: client}
+    - {name: sentinel, port: 23000, targetPort: sentinel}

@@ -1,0 +1,119 @@
+"""Replaces the StatefulSet's outdated pods, and exits once all pods are current and available.
+
+A StatefulSet's own rolling update cannot do this. With the policy Parallel, it stops a pod while another is down. With
+OrderedReady, it starts no second pod until the first is ready, which needs a quorum.
+
+This uses the Eviction API, so the PodDisruptionBudget also refuses to stop a pod at the same moment as a drain.
+"""
+
+import json
+import os
+import ssl
+import sys
+import time
+from contextlib import closing
+from http.client import HTTPException, HTTPSConnection
+from pathlib import Path
+from typing import Any
+
+from kvnode.config.config import ConfigError, load
+
+ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
+STATEFUL_SET = "/apis/apps/v1/namespaces/{}/statefulsets/kvnode"
+PODS = "/api/v1/namespaces/{}/pods"
+POLL_S = 1
+TIMEOUT_S = 30
+
+
+def request(method: str, path: str, body: object = None) -> Any:
+    """The token is read each time, because the kubelet renews it."""
+    token, namespace = ((ACCOUNT / name).read_text() for name in ("token", "namespace"))
+    address = os.environ["KUBERNETES_SERVICE_HOST"], int(os.environ["KUBERNETES_SERVICE_PORT"])
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(ACCOUNT / "ca.crt")
+    headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+    with closing(HTTPSConnection(*address, timeout=TIMEOUT_S, context=context)) as connection:
+        connection.request(method, path.format(namespace), json.dumps(body) if body else None, headers)
+        response = connection.getresponse()
+        if response.status >= 300:
+            raise HTTPException(response.read().decode(errors="replace").strip())
+        return json.load(response)
+
+
+def check_settings() -> None:
+    """The placeholders stand for a member's own files, which this pod does not have."""
+    placeholders = dict.fromkeys(("id", "tls_cert_file", "tls_key_file", "tls_ca_file"), "A")
+    faults: list[str] = []
+    try:
+        load(placeholders, {**os.environ, "KVNODE_CONFIG": ""}, warn=faults.append)
+    except ConfigError as error:
+        faults += error.faults
+    if faults:
+        print(f"No pod was restarted, because the settings are invalid: {'; '.join(faults)}")
+        sys.exit(2)
+
+
+def start_missing_pods() -> None:
+    """A new StatefulSet has one replica, and one that was scaled down by hand would hide that members are down."""
+    scale, replicas = request("GET", f"{STATEFUL_SET}/scale"), int(os.environ["REPLICAS"])
+    if scale["spec"].get("replicas", 0) < replicas:
+        del scale["metadata"]["resourceVersion"]  # A change of the status is no conflict.
+        request("PUT", f"{STATEFUL_SET}/scale", scale | {"spec": {"replicas": replicas}})
+
+
+def is_ready(pod: Any) -> bool:
+    conditions = {each["type"]: each["status"] for each in pod["status"].get("conditions", [])}
+    return conditions.get("Ready") == "True" and "deletionTimestamp" not in pod["metadata"]
+
+
+def evict(pod: Any) -> None:
+    name, uid = pod["metadata"]["name"], pod["metadata"]["uid"]
+    eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}}
+    request("POST", f"{PODS}/{name}/eviction", eviction | {"deleteOptions": {"preconditions": {"uid": uid}}})
+
+
+def advance() -> str:
+    """Evict the pods that may stop now. Return a line for the log, or "" once the update is finished."""
+    stateful_set = request("GET", STATEFUL_SET)
+    status = stateful_set["status"]
+    if status.get("observedGeneration") != stateful_set["metadata"]["generation"]:
+        return "Waiting for the StatefulSet's controller."
+    listed = request("GET", f"{PODS}?labelSelector=app.kubernetes.io/name=kvnode")["items"]
+    pods = {pod["metadata"]["name"]: pod for pod in listed}
+    names = [f"kvnode-{number}" for number in range(stateful_set["spec"]["replicas"])]
+    down = [name for name in names if name not in pods or not is_ready(pods[name])]
+    outdated = [
+        name
+        for name in names
+        if name in pods and pods[name]["metadata"]["labels"]["controller-revision-hash"] != status["updateRevision"]
+    ]
+    # Safety: The update may be what keeps a current pod down, so it must not spread, even to other pods that are down.
+    if waiting := [name for name in down if name not in outdated]:
+        return f"Waiting for {', '.join(waiting)} to be ready."
+    if not down and status.get("availableReplicas", 0) < len(names):
+        return "Waiting for minReadySeconds."
+    chosen = down or outdated[-1:]  # The update may be what repairs the pods that are down.
+    for name in chosen:
+        evict(pods[name])
+    return f"Replacing {', '.join(chosen)}." if chosen else ""
+
+
+def main() -> None:
+    check_settings()
+    start_missing_pods()
+    previous = ""
+    while True:
+        try:
+            line = advance()
+        except (HTTPException, OSError) as error:
+            line = f"Waiting for the API server: {error}"
+        if not line:
+            break
+        if line != previous:
+            print(previous := line)
+        time.sleep(POLL_S)
+    print("All pods are up to date.")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,23 @@
+# `kvnode kubernetes init` writes these four to operator/values.yaml. They have no defaults, so that Helm refuses an
+# upgrade without that file.
+namespace: "" # The members' hostnames and certificates contain it.
+image: ""
+memory: "" # Each pod's request and limit.
+storage: "" # The size of each volume. Kubernetes refuses a later change of this value and of storageClass.
+
+storageClass: "" # Empty for the default class.
+cpu: "1" # Each pod's request. There is no limit, because throttling delays heartbeats.
+
+# The nodes' settings. A change restarts the pods one at a time.
+settings:
+  report_as_master: true # The Service also sends clients to followers.
+
+# A new pod has a new IP address, so an update lets DNS caches expire before it stops the next one.
+minReadySeconds: 30
+onePodPerWorker: true # Turn this off only for a trial, because one worker's failure could then stop the cluster.
+networkPolicy: true # Admit only clients from namespaces with the label kvnode-client=true.
+
+imagePullSecrets: []
+nodeSelector: {}
+tolerations: []
+podAnnotations: {}

@@ -1,0 +1,134 @@
+"""The folders of a cluster of pods. They are those of `kvnode init`, with the chart's values in operator/values.yaml.
+
+A member's hostname says which pod runs it. Its id is the pod's name, with a suffix if the pod had a member before.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, replace
+from itertools import chain, count
+from pathlib import Path
+from typing import Final
+
+from kvnode.access.rules import as_utf8
+from kvnode.admin.errors import Refusal
+from kvnode.admin.security.acl_file import AclFile
+from kvnode.admin.security.init_folders import OPERATOR, configure, folder_name, write_folders
+from kvnode.admin.security.issuing import CA_CERT
+from kvnode.admin.security.secret_files import write_files
+from kvnode.config.config import Config, load
+from kvnode.config.members import Member, parse_member
+from kvnode.runtime.tls.contexts import TlsError, load_tls
+
+VALUES: Final = Path(OPERATOR, "values.yaml")
+_CONFIG: Final = "kvnode.toml"
+_USERS: Final = "users.acl"
+_NAMESPACE: Final = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
+_VALUES: Final = """\
+# Pass this file to every `helm upgrade`. `helm show values` lists the other values.
+namespace: {namespace}
+image: {image}
+memory: 3Gi # For 1 GiB of data: twice the data, plus 1 GiB.
+storage: 11Gi # Ten times the data, plus 1 GiB. It cannot change after the installation.
+"""
+
+
+def pod_name(number: int) -> str:
+    return f"kvnode-{number}"
+
+
+def place_of(member: Member) -> tuple[str, int]:
+    """Return the namespace and the number of the member's pod. Raises Refusal."""
+    if not (found := re.fullmatch(rf"kvnode-([0-9]+)\.members\.({_NAMESPACE})\.svc(\..+)?", member.host)):
+        raise Refusal(f"{member.id} is at {member.host}, which is not a pod of the chart; check --folders")
+    return found[2], int(found[1])
+
+
+def _member(id: str, namespace: str, number: int) -> Member:
+    return parse_member(f"{id}={pod_name(number)}.members.{namespace}.svc:3000")
+
+
+def create(out: Path, namespace: str, image: str, replicas: int, hosts: Sequence[str], days: int, ca_days: int) -> None:
+    if not re.fullmatch(_NAMESPACE, namespace):
+        raise Refusal(f"--namespace: {namespace!r} is not a name of up to 63 lowercase letters, digits and dashes")
+    if not re.fullmatch(r"[!-~]+", image):
+        raise Refusal(f"--image: {image!r} is not the name of an image")
+    cluster = ",".join(str(_member(pod_name(number), namespace, number)) for number in range(replicas))
+    configs = configure(cluster, "/var/lib/kvnode", listen="", cluster_name="", http="0.0.0.0:8080")
+    domains = namespace, f"{namespace}.svc", f"{namespace}.svc.cluster.local"
+    # A later member inherits the hosts that all certificates share, so the pods' other names are wildcards.
+    shared = ["kvnode", *(f"{name}.{domain}" for name in ("kvnode", "*.members") for domain in domains)]
+    write_folders(out, configs, [*shared, *hosts], days, ca_days, entry="localhost:3000")
+    write_files({out / VALUES: _VALUES.format(namespace=json.dumps(namespace), image=json.dumps(image)).encode()})
+
+
+@dataclass(frozen=True, slots=True)
+class PodFolders:
+    """`configs` has the settings of each pod that has a folder, by the pod's number."""
+
+    root: Path
+    namespace: str
+    cluster_name: str
+    configs: dict[int, Config]
+
+    @classmethod
+    def read(cls, root: Path) -> PodFolders:
+        """Raises ConfigError or Refusal."""
+        configs: dict[int, Config] = {}
+        for folder in sorted(root.glob(f"{folder_name('*')}/")):
+            config = load({}, {}, folder / _CONFIG)
+            _, number = place_of(config.me)
+            if number in configs or folder.name != folder_name(config.id):
+                raise Refusal(f"{folder} is a second or misnamed folder for the pod {pod_name(number)}")
+            configs[number] = config
+        clusters = {(place_of(config.me)[0], config.cluster_name) for config in configs.values()}
+        if len(clusters) != 1:
+            raise Refusal(f"{root} does not have the folders of one cluster; source its env.sh, or pass --folders")
+        return cls(root, *clusters.pop(), configs)
+
+    @property
+    def replicas(self) -> int:
+        return max(self.configs) + 1
+
+    def knows(self, id: str) -> bool:
+        """Whether the id has a folder, or had one before it was removed."""
+        pattern = rf"(removed-)?{re.escape(folder_name(id))}(\..*)?"
+        return any(re.fullmatch(pattern, path.name) for path in self.root.iterdir())
+
+    def earlier_names(self) -> set[str]:
+        """Return the cluster's names from before its restores."""
+        return {load({}, {}, file).cluster_name for file in self.root.glob(f"*/{_CONFIG}.before-*")}
+
+    def member_for(self, number: int, removed: Collection[str]) -> Member:
+        """Return the pod's member. A new one has an unused id, so it gets its own certificate and data directory."""
+        if number in self.configs:
+            return self.configs[number].me
+        ids = chain([pod_name(number)], (f"{pod_name(number)}-v{version}" for version in count(2)))
+        return _member(next(id for id in ids if id not in removed and not self.knows(id)), self.namespace, number)
+
+    def secret_data(self) -> dict[str, bytes]:
+        """Return the files for the pods. Raises Refusal if a node could not use them.
+
+        Safety: The CA's key and the passwords stay out of Kubernetes."""
+        paths = {name: self.root / OPERATOR / name for name in (CA_CERT, _USERS)}
+        for number, config in self.configs.items():
+            for name in (_CONFIG, "node.crt", "node.key"):
+                paths[pod_name(number) + Path(name).suffix] = self.root / folder_name(config.id) / name
+        try:
+            data = {key: path.read_bytes() for key, path in paths.items()}
+            for config in self.configs.values():
+                load_tls(replace(config, tls_ca_file=str(paths[CA_CERT])))
+        except OSError as error:
+            raise Refusal(f"cannot read {error.filename}: {error.strerror}") from None
+        except TlsError as error:
+            raise Refusal(str(error)) from None
+        if not AclFile(paths[_USERS]).users:
+            raise Refusal(f"{paths[_USERS]} has no users")
+        if re.search(rb"""\s["']?[<>]\S""", as_utf8(data[_USERS])):
+            raise Refusal(f"{paths[_USERS]} has a password in plain text; write # and its SHA-256 hash instead")
+        if b"PRIVATE KEY" in data[CA_CERT]:
+            raise Refusal(f"{paths[CA_CERT]} contains a private key; keep only certificates in it")
+        return data | {"replicas": str(self.replicas).encode()}

@@ -1,0 +1,42 @@
+"""Changes the members and the number of pods together."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+from kvnode.admin.errors import Refusal
+from kvnode.admin.kubernetes.pod_folders import PodFolders, pod_name
+from kvnode.admin.kubernetes.pods import Pods
+from kvnode.admin.members.changes import Changes
+from kvnode.admin.members.history import ended_history
+
+
+def scale_to(replicas: int, root: Path, changes: Changes, say: Callable[[str], None]) -> None:
+    """Give each of the first `replicas` pods a voter, and remove all other members."""
+    Pods(root, say).require_chart()
+    folders, state = PodFolders.read(root), changes.cluster.state()
+    numbers = {config.id: number for number, config in folders.configs.items()}
+    if missing := state.members.keys() - numbers.keys():
+        raise Refusal(f"{root} is outdated, because it has no folder for the member {min(missing)}")
+
+    # Safety: A pod stops only after its member was removed, so the quorum never depends on a missing pod.
+    surplus = [id for id, number in numbers.items() if number >= replicas]
+    # The leader removes no running voter while another is down or a learner is joining.
+    for id in sorted(surplus, key=lambda id: (id in state.view.voters, id not in state.down, -numbers[id])):
+        history = ended_history(changes.cluster.state().infos, id)
+        changes.remove(id)
+        say(f"Removed {id}. Its data stays on the claim data-{pod_name(numbers[id])} until you delete that.\n{history}")
+    changes.finish()
+    Pods(root, say).push()
+
+    for number in range(replicas):
+        view = changes.cluster.state().view
+        new = PodFolders.read(root).member_for(number, view.removed)
+        if new.id not in view.voters:
+            changes.prepare(new, must_resolve=False, may_dial=False)
+            Pods(root, say).push()
+            changes.add_learner(new)
+            changes.add(new)
+            say(f"{new.id} has caught up and votes.")
+    say(f"Voters: {', '.join(changes.cluster.state().view.voters)}.")
