@@ -35,6 +35,7 @@ PACKAGES = {
         "checkpoint",
         "config",
         "upgrade",
+        "kubernetes",
     ),
     "data": ("verify", "repair", "backup", "restore"),
     "inspect_log": ("inspect-log",),

@@ -117,7 +117,7 @@ class Survey:
 
     def warnings(self, members: Sequence[Member], leader: str | None, queues: list[str], login: Login) -> list[str]:
         """`queues` are the unprotected queues that the viewer may read."""
-        rows = []
+        rows: list[Fields] = []
         for member in members:
             info = self._info(member.id)
             about = {"id": member.id, "address": member.client_address, "alive": bool(info)}
