@@ -38,7 +38,8 @@ def upgrade_warnings(alive: Sequence[Fields]) -> list[str]:
 
 def _holds(member: Fields, version: int) -> bool:
     is_logged = "cluster_version_max" in member.get("cluster_settings", "").split(",")
-    return is_logged or version == member.get("cluster_version_max", -1) < member.get("cluster_version_supported", 0)
+    can_rise = version < member.get("cluster_version_supported", 0)
+    return version == member.get("cluster_version_max", -1) and (is_logged or can_rise)
 
 
 def _by_value(members: Sequence[Fields], field: str) -> list[tuple[str, str]]:

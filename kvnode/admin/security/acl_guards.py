@@ -10,7 +10,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from kvnode.access.users import DEFAULT, OPEN, User, hash_password
-from kvnode.admin.errors import Refusal
+from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.security.acl_file import AclFile
 from kvnode.admin.security.cluster_acl import ClusterAcl
 from kvnode.admin.security.secret_files import write_files
@@ -82,6 +82,8 @@ class PasswordFile:
             if is_new:
                 path.unlink()
             raise
+        except Failure as error:
+            raise Failure(f"{error}. Until then, the new password is only in {path}") from None
         self.write(password)
         path.unlink()
 
@@ -100,6 +102,16 @@ def pending_password(file: str | None, acl: Acl, name: bytes) -> bytes:
     if is_taken or not re.fullmatch(rb"([0-9a-f]{64}\n)?", data):
         raise Refusal(f"{path} is not from an unfinished change of this user; save the password under another name")
     return data.strip()
+
+
+def refuse_unsaved_password(user: User) -> None:
+    """Keep `rotate --finish` from leaving only the password of an unfinished command, which no client has yet."""
+    for path in (*Path().glob("*.pending"), *Path().glob("operator/*.pending")):
+        if path.is_file() and _is_password_of(user, _read(path) or b""):
+            raise Refusal(
+                f"the last change of this password did not finish, so the new one is only in {path}. Repeat that "
+                "command, and move the clients first"
+            )
 
 
 def _pending_path(file: str | Path) -> Path:

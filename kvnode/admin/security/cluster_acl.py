@@ -16,6 +16,7 @@ from kvnode.access.rules import AclError, parse_user
 from kvnode.access.users import DEFAULT, User
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.live_cluster import PATIENCE_S, REQUEST_TIMEOUT_S, LiveCluster
+from kvnode.admin.reporter import Reporter
 from kvnode.admin.security.acl_file import AclFile
 
 
@@ -94,7 +95,7 @@ class ClusterAcl:
         """Whether a cluster user of this name is in effect at any member."""
         return any(origins.get(name) == b"cluster" for origins in self._origins.values())
 
-    def copy_in(self, users: list[User], file: AclFile) -> None:
+    def copy_in(self, users: list[User], file: AclFile, reporter: Reporter) -> None:
         """Make cluster users of a file's users."""
         for id, address in self._addresses.items():
             try:
@@ -107,11 +108,13 @@ class ClusterAcl:
                     f"{id} has other rules or passwords for {os.fsdecode(b', '.join(changed))} than {file}, so nothing "
                     "was changed. If the file is right, copy it to the nodes first; otherwise remove that user from it"
                 )
-        for user in users:
-            if self.local_at(user.name):
-                self._send(b"IMPORT", user.name)
-            else:
-                self.write(user.name, user)
+        with reporter.progress("importing", len(users)) as progress:
+            for user in users:
+                if self.local_at(user.name):
+                    self._send(b"IMPORT", user.name)
+                else:
+                    self.write(user.name, user)
+                progress.add(1)
 
     # Changes
 

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from kvnode.access.users import DEFAULT
 from kvnode.admin.connector import Connector
 from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.reporter import Reporter
 from kvnode.admin.security.acl_file import AclFile, editing
 from kvnode.admin.security.acl_guards import is_admin
 from kvnode.admin.security.cluster_acl import ClusterAcl
@@ -23,29 +24,47 @@ def default_file(connector: Connector) -> Path:
     return Path(connector.tls.ca_file).expanduser().with_name("users.acl")
 
 
-def move_users(cluster: ClusterAcl, path: Path, names: Sequence[bytes], say: Callable[[str], None]) -> None:
-    """Safety: A user leaves the file only after the log has it, so it can log in throughout. Raises Failure."""
+def move_users(cluster: ClusterAcl, path: Path, given: Sequence[bytes], reporter: Reporter) -> list[str]:
+    """Return the lines to print. Raises Failure.
+
+    Safety: A user leaves the file only after the log has it, so it can log in throughout."""
+    folder = path.resolve().parent
+    copies = sorted(folder.parent.glob(f"node-*/{path.name}")) if folder.name == "operator" else []
     with editing(path) as file:
-        names = names or [name for name in file.users if name not in (*STAY_LOCAL, cluster.login.username)]
+        names = given or [name for name in file.users if name not in (*STAY_LOCAL, cluster.login.username)]
         if not names:
-            say(f"{file} has no users to move.")
-            return
-        is_used = cluster.uses(file)
+            return [f"{file} has no users to move."]
+        is_used = bool(copies) or cluster.uses(file)
         _check(cluster, file, set(names), is_used=is_used)
-        cluster.copy_in([file.users[name] for name in names], file)
-        say(f"These are now cluster users: {_joined(names)}")
+        # Safety: An outdated copy of the nodes' file must not bring back a removed user.
+        unknown = [name for name in names if name not in cluster.users and not cluster.local_at(name)]
+        if is_used and unknown and not given:
+            raise Refusal(
+                f"no member has the users {_joined(unknown)}, so {file} may be outdated. Nothing was changed. Remove "
+                "them from it, or name all users that you want to import"
+            )
+        cluster.copy_in([file.users[name] for name in names], file, reporter)
+        lines = [f"These are now cluster users: {_joined(names)}"]
         if left := file.users.keys() - set(names):
-            say(f"These were not moved: {_joined(left)}")
-        if is_used:
-            file.remove(names)
-            say(f"The moved users were removed from {file}. Copy it to every node: sh push.sh")
+            lines.append(f"These were not moved: {_joined(left)}")
+        if not is_used:
+            return lines
+        for copy in copies:
+            if copy.resolve().parent != folder:  # It may be a link to the operator's file.
+                with editing(copy) as acl:
+                    acl.remove(names)
+        file.remove(names)
+    how = " (`sh push.sh`)" if (folder.parent / "push.sh").exists() else ""
+    return [*lines, f"The moved users were removed from {file}. Copy it to every node{how}."]
 
 
 def _check(cluster: ClusterAcl, file: AclFile, names: set[bytes], *, is_used: bool) -> None:
     if DEFAULT in names:
         raise Refusal("the default user is always local")
     if missing := names - file.users.keys():
-        raise Failure(f"there is no user {_joined(missing)} in {file}. If you have moved it, run `sh push.sh`")
+        raise Failure(
+            f"there is no user {_joined(missing)} in {file}. If you have moved it, copy the file to the nodes"
+        )
     local = [user for name, user in cluster.users.items() if name not in names and cluster.local_at(name)]
     # A node also refuses a file without users.
     if is_used and (file.users.keys() <= names or not any(map(is_admin, local))):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict
 from math import inf
@@ -53,6 +54,10 @@ def set_settings(words: Sequence[str], **options: Any) -> None:
     if len(words) % 2 or any("=" in name for name in words[::2]):
         raise Refusal("give each name and its value as two words, as in `kvnode config set maxmemory 4GiB`")
     names = list(map(_name, words[::2]))
+    if re.fullmatch(r"[1-9][0-9]{0,5}", size := dict(zip(names, words[1::2], strict=True)).get("maxmemory", "")):
+        raise Refusal(
+            f"maxmemory {size} would mean bytes and stop the writes; add a unit: {size}GiB, {size}MiB or {size}B"
+        )
     _change("CLUSTERSET", [word for pair in zip(names, words[1::2], strict=True) for word in pair], names, options)
 
 
@@ -106,6 +111,8 @@ def _change(action: str, words: Sequence[str], names: Sequence[str], options: Ma
         echo("The change is committed. Members that are down or behind get it when they catch up.")
         try:
             _show(read(cluster), names)
+            if "maxmemory" in names and (why := cluster.state().leader.get("why_no_writes")):
+                warn(f"the cluster accepts no writes now: {why}")
         except Failure as error:
             warn(f"cannot list the new values: {error}")
 

@@ -55,6 +55,8 @@ def summary(statuses: Sequence[Status], leader: str | None, warnings: Sequence[s
         return "\n".join([f"The state of the cluster is unknown, because {reason}.", *problems(statuses), *warnings])
     if is_silent(statuses):
         advice = "Start the nodes with `kvnode start`, or pass their addresses with --cluster or --node."
+        if not all("refused" in member["problem"].lower() for member in statuses):
+            advice += " Without a quorum, a node answers only local users, such as admin."
         return "\n".join(["No member answered, so the state of the cluster is unknown.", *problems(statuses), advice])
     who = f"{leader} is the leader" if leader else "The leader is busy" if busy_leaders(alive) else "There is no leader"
     count = _count_up(statuses)

@@ -17,6 +17,7 @@ from kvnode.cli.common import config_option, interruptible, warn
 from kvnode.cli.connecting import connection_options
 from kvnode.cli.finding import find_cluster
 from kvnode.cli.node_addresses import node_option
+from kvnode.cli.progress import REPORTER
 from kvnode.cli.security.user_input import (
     build_user,
     generate_password,
@@ -193,7 +194,7 @@ def rotate(
     Once every client has the new password, run the command again with --finish. Nodes then close the
     connections that logged in with an old password.
     """
-    from kvnode.admin.security.acl_guards import pending_password
+    from kvnode.admin.security.acl_guards import pending_password, refuse_unsaved_password
     from kvnode.cli.security.user_target import Target, check_change, existing, save
 
     if finish and new_password_file is not None:
@@ -207,6 +208,8 @@ def rotate(
         generated = b"" if given or finish else pending or generate_password()
         if not old.needs_password or not old.hashes:
             raise Failure(f"the user {name} has no password to rotate; set one with `kvnode user add --replace`")
+        if finish:
+            refuse_unsaved_password(old)
         new = replace(old, hashes=old.hashes[-1:]) if finish else with_password(old, given or generated)
         save(acl, new, generated, save_password)
     if finish:
@@ -281,4 +284,5 @@ def import_users(names: tuple[str, ...], acl_file: str | None, **options: Any) -
     with interruptible("run the command again to continue"):
         cluster = find_cluster(cluster=None, timeout=float("inf"), **options)
         path = Path(acl_file).expanduser() if acl_file else default_file(cluster.connector)
-        move_users(ClusterAcl(cluster, warn), path, list(map(parse_name, names)), say)
+        for line in move_users(ClusterAcl(cluster, warn), path, list(map(parse_name, names)), REPORTER):
+            say(line)

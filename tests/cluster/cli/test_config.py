@@ -27,6 +27,9 @@ def test_a_limit_is_changed_for_good(make_cluster):
         words, _, printed = line.removeprefix("kvnode ").partition("# prints ")
         assert printed in run(cluster, words)
     assert "value_bytes_max cluster all 20MiB" in run(cluster, "config set Value-Bytes-Max 20mb clients_max 10001")
+    cluster.client("A").set("k", "v")
+    assert "accepts no writes now" in run(cluster, "config set maxmemory 1B")
+    assert "no writes" not in run(cluster, "config unset maxmemory")
     cluster.kill(*cluster.ids)
     cluster.start("A", "B")
     assert cluster.client(cluster.wait_for_leader()).setrange("k", 17 << 20, "x")
@@ -52,12 +55,13 @@ def test_slips_change_nothing_and_the_smallest_limits_can_be_undone(make_cluster
         ("set maxmemory=4GiB", "two words"),
         ("set maxmemory 4 GiB", "two words"),
         ("set timeout 5 maxmemory 1.5GiB", "maxmemory: '1.5GiB' is not a size"),
+        ("set maxmemory 4", "add a unit"),
         ("set timeout -1", "-1"),
         ("set redeliver_keys \udcff", "UTF-8"),
         ("unset maxclients", "use clients_max"),
     ):
         assert error in run(cluster, f"config {words}", 2)
-    smallest = dict.fromkeys(("key_bytes_max", "value_bytes_max", "pattern_bytes_max", "maxmemory"), 1)
+    smallest = dict.fromkeys(("key_bytes_max", "value_bytes_max", "pattern_bytes_max", "maxmemory"), "1B")
     smallest |= dict.fromkeys(("request_bytes_max", "output_bytes_max"), 1024)
     smallest |= dict.fromkeys(("script_memory_bytes_max", "client_memory_bytes_max"), "4MiB")
     smallest |= {"arguments_max": 16}

@@ -145,6 +145,8 @@ def test_an_interrupted_change_loses_no_password_and_can_be_repeated(cluster, mo
             around_the_next_change(monkeypatch, interrupt)
             run(*arguments, name, "--save-password", name, code=143)
             pending = Path(f"{name}.pending").read_text()
+            if interrupt is after_sending:
+                assert "only in late.pending" in run("rotate", name, "--finish", code=2).stderr
             run(*arguments, name, "--save-password", name)
             assert (Path(name).read_text(), listed()[name]["passwords"]) == (pending, count)
             assert cluster.accepting(name, pending) == "ABC"
@@ -174,9 +176,12 @@ def test_import_keeps_connections_and_an_outdated_file_revives_nothing(cluster):
     client = cluster.client("B", username="old", password="old-secret")
     connection = client.client_id()
     assert "must keep an admin" in run("import", "admin", "old", "--acl-file", str(FILE), code=2).stderr
+    (copy := "../node-A" / FILE).parent.mkdir()
+    copy.write_text(FILE.read_text())
     for _ in range(2):
         run("import", "--acl-file", str(FILE))
-    assert FILE.read_text() == LOCAL_USERS
+    assert FILE.read_text() == copy.read_text() == LOCAL_USERS
+    copy.unlink()
     cluster.push(LOCAL_USERS)
     assert (client.set("old:1", 1), client.client_id()) == (True, connection)
 
@@ -188,6 +193,7 @@ def test_import_keeps_connections_and_an_outdated_file_revives_nothing(cluster):
     cluster.push(LOCAL_USERS + OLD_USER, leader := cluster.wait_for_leader())
     assert f"a local user of {leader}, so it can still log in there" in run("remove", "old", code=2).stderr
     cluster.push(LOCAL_USERS)
+    assert "may be outdated" in run("import", "--acl-file", str(FILE), code=2).stderr
     assert "old" not in listed()
 
     FILE.write_text(of_redis := "user default off\nuser admin on >other +@all\nuser web on >web-secret ~* +@all\n")

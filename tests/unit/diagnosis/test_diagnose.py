@@ -57,7 +57,11 @@ def test_data_near_maxmemory_is_reported(used, limit, count):
         ({"maxmemory_bytes": 100}, {"maxmemory_bytes": 94}, "maxmemory differs"),
         (NEW, OLD, "kvnode upgrade begin"),
         (NEW | {"cluster_version_max": 3}, OLD, "kvnode upgrade finish"),
-        (NEW | {"cluster_settings": "cluster_version_max,maxmemory"}, NEW, "kvnode upgrade finish"),
+        (
+            NEW | {"cluster_version": 4, "cluster_settings": "cluster_version_max,maxmemory"},
+            NEW,
+            "kvnode upgrade finish",
+        ),
         (NEW | {"cluster_version_max": 2}, NEW, ""),
         (OLD, OLD, ""),
     ],
