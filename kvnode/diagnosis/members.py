@@ -45,7 +45,7 @@ def member_warnings(statuses: Sequence[Fields]) -> list[str]:
             "lose their disks may fail to rejoin, or found a second cluster. If `kvnode member` has put it in the "
             f"node folders, run `sh push.sh {without_join.replace(',', '')}`."
         )
-    return lines + _moved_warnings(alive, has_leader=bool(leader))
+    return lines + _moved_warnings(alive, has_leader=any(member.get("leader") for member in alive))
 
 
 def _moved_warnings(alive: Sequence[Fields], *, has_leader: bool) -> list[str]:

@@ -150,7 +150,8 @@ class Changes:
 
     def _is_far(self, state: State) -> bool:
         """Through a tunnel, a node can be asked only once it is the learner. A wrong address must be correctable."""
-        return self.cluster.connector.routes.is_indirect and checks.can_replace(state)
+        is_relayed = any("via" in fields for fields in state.infos.values())
+        return (self.cluster.connector.routes.is_indirect or is_relayed) and checks.can_replace(state)
 
     def _wait_for_node(self, new: Member) -> None:
         if self._is_far(state := self.cluster.state()):

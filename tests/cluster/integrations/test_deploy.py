@@ -94,7 +94,7 @@ def test_all_founders_are_replaced_and_no_member_ever_needs_new_files(tmp_path: 
     machines.start_all()
     assert_is_healthy(machines)
     assert_is_secured(machines)
-    machines.check('sh push.sh && test "$KVCLIENT_NODES" = 10.0.0.2:3000,10.0.0.9:3000,10.0.0.7:3000')
+    machines.check('sh push.sh && test "$KVCLIENT_NODES" = 10.0.0.9:3000,10.0.0.2:3000,10.0.0.7:3000')
 
 
 @pytest.mark.slow
