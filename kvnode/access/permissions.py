@@ -34,7 +34,11 @@ CHANGES_USERS: Final = frozenset(("ACL|SETUSER", "ACL|DELUSER", "ACL|IMPORT"))
 """Safety: These need all rights. They failed up to release 0.4.0, so `~shop:* +@all` was never meant to allow them."""
 CHANGES_CLUSTER: Final = frozenset(("CONFIG|CLUSTERSET", "CONFIG|CLUSTERUNSET", "UPGRADE"))
 """Safety: So do these. Up to release 0.4.0, `+config` changed fewer settings, and a restart undid its changes."""
-_CONFIG_GET: Final = [b"CONFIG", b"GET", b"*"]
+_ALSO_NEEDS: Final = {
+    "CONFIG|ORIGINS": [[b"CONFIG", b"GET", b"*"]],
+    "MEMBER|REPLACE": [[b"MEMBER", b"ADD", b"new"], [b"MEMBER", b"REMOVE", b"old"]],
+}
+"""Safety: A newer command must not do what a user's rules deny under an older name."""
 _KEY_MARKERS: Final = {READS: b"%R~", WRITES: b"%W~", READS_AND_WRITES: b"~"}
 
 
@@ -241,8 +245,10 @@ class Permissions:
         """Return the selectors that allow a command. Safety: Only their keys and channels count for it."""
         return [selector for selector in self.selectors if selector.allows_command(spec, args)]
 
-    def _may_read_settings(self) -> bool:
-        return len(self.selectors_for(resolve(_CONFIG_GET), _CONFIG_GET)) > 0
+    def _lacks_older_right(self, spec: CommandSpec) -> bool:
+        return spec.name in _ALSO_NEEDS and not all(
+            self.selectors_for(resolve(each), each) for each in _ALSO_NEEDS[spec.name]
+        )
 
     def check(self, spec: CommandSpec, args: list[bytes]) -> Denial | None:
         """Return why a request is denied, or None if it is allowed. `spec` is `resolve(args)`.
@@ -252,7 +258,7 @@ class Permissions:
             return Denial(COMMAND, spec.name.lower().encode())
         if self.is_unrestricted or spec.no_auth:
             return None
-        if spec.name in CHANGES_CLUSTER or (spec.name == "CONFIG|ORIGINS" and not self._may_read_settings()):
+        if spec.name in CHANGES_CLUSTER or self._lacks_older_right(spec):
             return Denial(COMMAND, spec.name.lower().encode())
         if spec.name == "RELAY" and is_relayed(args[2:]) and (relayed := try_resolve(args[2:])) is not None:
             return self.check(relayed, args[2:])

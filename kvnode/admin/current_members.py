@@ -10,8 +10,7 @@ from kvclient.requests import Fields
 from kvnode.admin.connector import Connector
 from kvnode.admin.errors import Denied, NoAnswer, OtherCluster
 from kvnode.config.members import Member
-from kvnode.diagnosis.members_view import MembersView as MembersView
-from kvnode.diagnosis.members_view import newest_view
+from kvnode.diagnosis.members_view import MembersView, newest_view
 
 
 def current_members(connector: Connector, given: Sequence[Member | str], timeout: float) -> MembersView | None:

@@ -206,7 +206,9 @@ class _Sources:
         self.file = file = config_file(environment, file)
         self.given: dict[str, tuple[object, str]] = {}  # setting -> (value, source)
         if file is not None:
-            for name, value in self._read(file).items():
+            table = self._read(file)
+            defaults = table.pop("default") if isinstance(table.get("default"), dict) else {}
+            for name, value in (defaults | table).items():
                 self._add(name, value, f"{name} in {file}")
         for variable, text in sorted(environment.items()):
             name = variable.removeprefix(ENVIRONMENT_PREFIX).lower()

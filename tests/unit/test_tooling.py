@@ -19,7 +19,7 @@ def test_mypy_lower_bounds_equal_the_locked_version() -> None:
     """A type error aborts the mypyc build, and only the locked version of mypy is known to report none."""
     (locked,) = re.findall(r"^mypy==(\S+)", (ROOT / "requirements.lock").read_text(), re.MULTILINE)
     config = tomllib.loads((ROOT / "pyproject.toml").read_text())
-    assert f"mypy>={locked}" in config["build-system"]["requires"]
+    assert f"mypy~={locked}" in config["build-system"]["requires"]
     assert f"mypy>={locked}" in config["project"]["optional-dependencies"]["dev"]
 
 

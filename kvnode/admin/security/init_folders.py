@@ -47,10 +47,10 @@ cluster = {cluster}
 data = {data}
 
 # Refuse writes before the memory of the machine or container runs out. `kvnode config set` overrides this.
-maxmemory = "auto"
+default.maxmemory = "auto"
 
 # Sentinel clients connect to the client port plus this number. 0 closes that port.
-sentinel_port_offset = {sentinel_port_offset}
+default.sentinel_port_offset = {sentinel_port_offset}
 
 # Refuse to run if another machine could use a port without credentials.
 protected = true

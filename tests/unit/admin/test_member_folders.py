@@ -47,7 +47,7 @@ def pushed(folders):
 
 def test_a_replacement_keeps_the_edits_of_the_operator_and_can_be_repeated(folders, tmp_path):
     edits = {
-        "node-A/kvnode.toml": "retain_bytes = 12345678 # mine\n",
+        "node-A/kvnode.toml": "maxmemory = 12345678 # mine\n",
         "operator/env.sh": "export MINE=1\n",
         "operator/users.acl": "user app off\n",
     }
@@ -62,7 +62,7 @@ def test_a_replacement_keeps_the_edits_of_the_operator_and_can_be_repeated(folde
     assert all((tmp_path / name).read_text().endswith(line) for name, line in edits.items())
     for id, members, join in ("A", (A, B), ""), ("D", (A, B, D), AFTER.cluster_id):
         own = config(folders, id)
-        assert (own.members, own.join, own.retain_bytes, own.data.name) == (members, join, 12345678, id)
+        assert (own.members, own.join, own.maxmemory, own.data.name) == (members, join, 12345678, id)
     assert "user app off" in (tmp_path / "node-D/users.acl").read_text()
     assert "NODES=a.test:3000,d.test:3000\n" in (tmp_path / "operator/env.sh").read_text()
     assert pushed(folders) == [["node-A/", "me@a.test:/etc/kv"], ["node-D/", "me@d.test:/etc/kv"]]

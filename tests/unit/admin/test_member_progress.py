@@ -3,8 +3,8 @@
 import random
 
 from kvclient.requests import parse_info
-from kvnode.admin.current_members import newest_view
 from kvnode.admin.live_cluster import State
+from kvnode.diagnosis.members_view import newest_view
 from tests.support.small_cluster import led_by
 
 

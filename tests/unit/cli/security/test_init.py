@@ -206,6 +206,14 @@ def test_the_sentinel_port_is_open_if_it_fits(tmp_path, port, offset):
     assert load({}, {}, tmp_path / "node-A/kvnode.toml").sentinel_port_offset == offset
 
 
+def test_a_script_can_append_the_settings_that_release_0_4_0_left_open(tmp_path):
+    init(tmp_path, cluster="A=a:3000")
+    with (path := tmp_path / "node-A/kvnode.toml").open("a") as file:
+        file.write("maxmemory = 5\nsentinel_port_offset = 7\n")
+    config = load({}, {}, path)
+    assert (config.maxmemory, config.sentinel_port_offset) == (5, 7)
+
+
 def test_the_copy_commands_are_quoted(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     commands = [shlex.split(line) for line in init(AWKWARD).splitlines() if line.startswith("  ")]

@@ -9,6 +9,7 @@ from kvnode.membership import Membership
 from kvnode.node.protocol.cluster import MemberRequest
 from tests.support.node.clients import info
 from tests.support.node.members import restart, voters, with_learner
+from tests.support.node.secured import log_in, secured
 from tests.support.small_cluster import Cluster, led_by
 
 
@@ -108,6 +109,12 @@ def test_bad_replacements_change_nothing():
     ]:
         assert text in ask(cluster, old, new)
     assert cluster.log("A") == before
+
+
+@pytest.mark.parametrize(("rule", "code"), [("member|add", "-NOPERM"), ("member|remove", "-NOPERM"), ("get", "-ERR")])
+def test_a_replacement_needs_the_rights_to_add_and_to_remove(rule, code):
+    client = log_in(secured(f"user web on >web-pw +@all -{rule}\n".encode()), "A", "web")
+    assert client.wait_for("MEMBER REPLACE X D=d:1").startswith(code)
 
 
 def test_nothing_is_sent_or_logged_below_the_cluster_version():

@@ -41,6 +41,7 @@ LISTS = {
     wire.SubscriberCounts: st.lists(st.tuples(st.integers(0, 2), VALUES[bytes], CHECKSUMS).map(list), max_size=3),
     wire.MembersTarget: st.lists(st.sampled_from("ABC"), min_size=1, max_size=3),
     wire.UnprotectedQueues: st.lists(st.tuples(st.integers(0, 15), VALUES[bytes], VALUES[bool]).map(list), max_size=3),
+    wire.RelayRequest: st.lists(VALUES[bytes], min_size=1, max_size=3),
     wire.AbsentMembers: st.lists(st.sampled_from("ABC"), max_size=3),
     wire.StampsWanted: st.lists(NUMBERS, min_size=1, max_size=3),
     wire.Stamps: st.lists(st.tuples(NUMBERS, NUMBERS, VALUES[bool], VALUES[bool], st.lists(VALUES[bytes])).map(list)),
@@ -62,6 +63,7 @@ def message_of(kind: type[Any]) -> st.SearchStrategy[Any]:
     values = {field.name: VALUES.get(hints[field.name], LISTS.get(kind)) for field in fields(kind)}
     values |= {name: TERMS for name in values if "term" in name or name.endswith("_ms")}
     values |= {name: CHECKSUMS for name in values if name.endswith("checksum")}
+    values |= {name: VALUES[bytes].map(bytes.hex) for name in values if name == "password_hash"}
     if kind in (wire.StatusQuery, wire.StatusReport):
         values |= {name: STATUS_VALUES[hints[name]] for name in values if hints[name] in STATUS_VALUES}
     if kind is not wire.Fetched:
@@ -283,6 +285,7 @@ def test_every_message_type_uses_the_expected_channel() -> None:
     forwarding = wire.Forward, wire.LoggedForward, wire.ForwardReplies, wire.ForwardScripts, wire.Fence
     channels = dict.fromkeys((m.Append, *forwarding, wire.ReplyPart, wire.SubscriberCounts), "data")
     channels |= dict.fromkeys((wire.StampsWanted, wire.Stamps, wire.UnprotectedQueues), "data")
+    channels |= dict.fromkeys((wire.RelayRequest, wire.RelayReply), "data")
     channels |= dict.fromkeys((wire.Fetch, wire.Fetched, wire.FetchCheckpoint, wire.CheckpointPiece), "records")
     for kind in wire._TYPES:
         assert wire.channel_of(object.__new__(kind)) == channels.get(kind, "control")
@@ -297,5 +300,6 @@ def test_messages_keep_their_codes() -> None:
         ClockRequest ClockReply LoggedForward Fence TransferRequest TransferReply ShuttingDown SubscriberCounts
         StatusQuery StatusReport Busy ReplyPart IdentityAdopted MembersTarget MemberRequest MemberReply CommitsWanted
         StampsWanted Stamps ClientsDelayed UnprotectedQueues AbsentMembers ScriptRunning KillScript ScriptEnded
+        RelayRequest RelayReply
     """
     assert [kind.__name__ for kind in wire._TYPES] == names.split(), "append a new message to both lists"

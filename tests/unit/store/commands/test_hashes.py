@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvnode.reply import CommandError, Pairs, Reply
+from kvnode.reply import RAISE_IT, CommandError, Pairs, Reply
 from kvnode.store.command_table import resolve
 from kvnode.store.digest import digest
 from kvnode.store.journal import OPEN
@@ -93,7 +93,7 @@ class Model:
             *(size for each in zip(args[::2], args[1::2], strict=True) for size in sizes(*each)),
         ]:
             if size > limit:
-                return f"-ERR {what} is too long ({size} bytes, the limit is {limit}: {what}_bytes_max)"
+                return f"-ERR {what} is too long ({size} bytes, the limit is {limit}: {what}_bytes_max){RAISE_IT}"
         count = len(pairs.keys() - self.of(key).keys())
         self.of(key).update(pairs)
         return count
