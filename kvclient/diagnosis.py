@@ -34,12 +34,14 @@ def _differing_limits(members: Sequence[Fields]) -> list[str]:
 def queue_warnings(members: Sequence[Fields]) -> list[str]:
     """Name the unprotected keys, and the settings by which a job's protection depends on its worker's node."""
     lines = []
+    is_upgrading = len({fields.get("kvnode_version") for fields in members}) > 1
+    advice = "Releases can have different defaults." if is_upgrading else EQUALIZE
     for setting in DEFAULTS:
         patterns = {fields["node"]: str(fields[setting]) for fields in members if setting in fields}
         if len(set(patterns.values())) > 1:
             each = ", ".join(f"{node} '{text}'" for node, text in patterns.items())
             lines.append(
-                f"{setting} differs between members, and each applies its own to its clients: {each}. {EQUALIZE}"
+                f"{setting} differs between members, and each applies its own to its clients: {each}. {advice}"
             )
     if keys := sorted({key for fields in members for key in str(fields.get("unprotected_queues", "")).split()}):
         lines.append(f"A node's crash can lose an element that a client pops from {named(keys)}. {ADVICE}.")

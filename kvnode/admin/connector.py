@@ -317,7 +317,10 @@ def _with_text_ids(fields: Fields) -> Fields:
 
 def explain(error: KVError) -> Problem:
     """Return why a request failed, without the node's address, and with the advice that applies to a tool."""
-    return Problem(error.reason, error.advice).reworded(TOOL_ADVICE)
+    problem = Problem(error.reason, error.advice).reworded(TOOL_ADVICE)
+    if error.reason.endswith("during the TLS handshake"):
+        return Problem(error.reason, f"the node may be frozen, or down behind a proxy. Only {problem.advice}")
+    return problem
 
 
 def _explain_login(error: AuthenticationError, credentials: Credentials) -> str:

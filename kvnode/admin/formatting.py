@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from datetime import UTC, datetime, timedelta
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -25,3 +26,8 @@ def moment(time_ms: int) -> str:
     except OverflowError:
         return str(time_ms)
     return f"{time:%Y-%m-%dT%H:%M:%S}.{time.microsecond // 1000:03}Z"
+
+
+def user_names(names: Collection[bytes], most: int = 50) -> str:
+    more = f" and {len(names) - most:,} more" if len(names) > most else ""
+    return b", ".join(sorted(names)[:most]).decode(errors="backslashreplace") + more

@@ -111,7 +111,8 @@ class LiveCluster:
             try:
                 _, answers = self.look()
             except Failure as error:
-                if not self._has_answered or isinstance(error, Refusal):
+                # A load balancer takes seconds to notice a frozen node.
+                if isinstance(error, Refusal) or not (self._has_answered or "timed out" in str(error)):
                     raise
                 reason = str(error)
                 continue

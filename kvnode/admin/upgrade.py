@@ -90,7 +90,7 @@ def finish(cluster: LiveCluster, root: Path | None, warn: Callable[[str], None])
     """Safety: The hold ends only after the version has risen, so a failed attempt leaves the way back open."""
     before = version_of(cluster.state())
     state = _raise_version(cluster)
-    if HOLD in str(state.leader.get("cluster_settings", "")).split(","):
+    if was_held := HOLD in str(state.leader.get("cluster_settings", "")).split(","):
         change(cluster, "CLUSTERUNSET", [HOLD])
     wait_until_applied(cluster)
     if root is not None:
@@ -99,7 +99,7 @@ def finish(cluster: LiveCluster, root: Path | None, warn: Callable[[str], None])
         except Failure as error:
             warn(f"{error}. Its {HOLD} has no effect any more.")
     if (version := version_of(state)) == before:
-        return f"The cluster version is already {version}, and is not held."
+        return f"The cluster version is already {version}, and is not held{' any more' if was_held else ''}."
     return f"The cluster version has risen from {before} to {version}."
 
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator, Mapping
 
 from kvnode.access.rules import rules_of
+from kvnode.admin.formatting import user_names
 from kvnode.admin.security.cluster_acl import ClusterAcl
 from kvnode.store.setting_names import USER
 
@@ -22,4 +22,4 @@ def lost_user_changes(running: ClusterAcl, settings: Mapping[bytes, bytes]) -> I
         (then.keys() - running.users.keys(), "brings back these removed users", "kvnode user remove NAME"),
     ):
         if names:
-            yield f"the restore {what}: {os.fsdecode(b', '.join(sorted(names)))}. Once it serves, run `{remedy}`"
+            yield f"the restore {what}: {user_names(names)}. Once it serves, run `{remedy}`"

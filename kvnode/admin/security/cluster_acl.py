@@ -15,9 +15,13 @@ from kvnode import versions
 from kvnode.access.rules import AclError, parse_user
 from kvnode.access.users import DEFAULT, User
 from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.formatting import user_names
 from kvnode.admin.live_cluster import PATIENCE_S, REQUEST_TIMEOUT_S, LiveCluster
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.security.acl_file import AclFile
+
+STAY_LOCAL = (DEFAULT, b"admin", b"metrics")
+"""The users of `kvnode init`, which must work without a quorum."""
 
 
 class ClusterAcl:
@@ -80,11 +84,12 @@ class ClusterAcl:
         """Safety: A member that has the name in its file would keep the old rights and passwords."""
         if ids := self.local_at(name):
             who = shlex.quote(os.fsdecode(name))
-            move = "" if name == DEFAULT else f", or make it a cluster user with `kvnode user import {who}`"
-            raise Refusal(
-                f"{who} is a local user of {', '.join(ids)}, so {outcome}. Edit the nodes' ACL file with --acl-file "
-                f"and copy it to them (`sh push.sh`){move}"
-            )
+            advice = "Edit the nodes' ACL file with --acl-file and copy it to them (`sh push.sh`)"
+            if any(origins.get(name) == b"both" for origins in self._origins.values()):
+                advice = "Copy an ACL file without this user there (`sh push.sh`)"
+            elif name not in STAY_LOCAL:
+                advice += f", or make it a cluster user with `kvnode user import {who}`"
+            raise Refusal(f"{who} is a local user of {', '.join(ids)}, so {outcome}. {advice}")
 
     def uses(self, file: AclFile) -> bool:
         """Whether the file is a version of the nodes' ACL file, and not that of another server."""
@@ -105,7 +110,7 @@ class ClusterAcl:
             # Safety: An outdated file must not bring back a password or a right.
             if changed := [user.name for user in users if _changes(found.get(user.name, user), user)]:
                 raise Refusal(
-                    f"{id} has other rules or passwords for {os.fsdecode(b', '.join(changed))} than {file}, so nothing "
+                    f"{id} has other rules or passwords for {user_names(changed)} than {file}, so nothing "
                     "was changed. If the file is right, copy it to the nodes first; otherwise remove that user from it"
                 )
         with reporter.progress("importing", len(users)) as progress:

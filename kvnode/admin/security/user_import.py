@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 from kvnode.access.users import DEFAULT
 from kvnode.admin.connector import Connector
 from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.formatting import user_names
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.security.acl_file import AclFile, editing
 from kvnode.admin.security.acl_guards import is_admin
-from kvnode.admin.security.cluster_acl import ClusterAcl
-
-STAY_LOCAL = (DEFAULT, b"admin", b"metrics")
-"""The users of `kvnode init`, which must work without a quorum."""
+from kvnode.admin.security.cluster_acl import STAY_LOCAL, ClusterAcl
+from kvnode.admin.security.secret_files import write_files
 
 
 def default_file(connector: Connector) -> Path:
@@ -40,15 +38,20 @@ def move_users(cluster: ClusterAcl, path: Path, given: Sequence[bytes], reporter
         unknown = [name for name in names if name not in cluster.users and not cluster.local_at(name)]
         if is_used and unknown and not given:
             raise Refusal(
-                f"no member has the users {_joined(unknown)}, so {file} may be outdated. Nothing was changed. Remove "
+                f"no member has the users {user_names(unknown)}, so {file} may be outdated. Nothing was changed. Remove "
                 "them from it, or name all users that you want to import"
             )
         cluster.copy_in([file.users[name] for name in names], file, reporter)
-        lines = [f"These are now cluster users: {_joined(names)}"]
+        lines = [f"These are now cluster users: {user_names(names)}"]
+        if unknown:
+            lines.append(f"These were created, because no member had them: {user_names(unknown)}")
         if left := file.users.keys() - set(names):
-            lines.append(f"These were not moved: {_joined(left)}")
+            lines.append(f"These were not moved: {user_names(left)}")
         if not is_used:
             return lines
+        if not (kept := Path(f"{path}.before-import")).exists():
+            write_files({kept: path.read_bytes()})
+        lines.append(f"Earlier backups lack these users, so take a new one. {kept} keeps the old file.")
         for copy in copies:
             if copy.resolve().parent != folder:  # It may be a link to the operator's file.
                 with editing(copy) as acl:
@@ -63,13 +66,9 @@ def _check(cluster: ClusterAcl, file: AclFile, names: set[bytes], *, is_used: bo
         raise Refusal("the default user is always local")
     if missing := names - file.users.keys():
         raise Failure(
-            f"there is no user {_joined(missing)} in {file}. If you have moved it, copy the file to the nodes"
+            f"there is no user {user_names(missing)} in {file}. If you have moved it, copy the file to the nodes"
         )
     local = [user for name, user in cluster.users.items() if name not in names and cluster.local_at(name)]
     # A node also refuses a file without users.
     if is_used and (file.users.keys() <= names or not any(map(is_admin, local))):
         raise Refusal(f"{file} must keep an admin, who can log in without a quorum; add one there and copy it first")
-
-
-def _joined(names: Iterable[bytes]) -> str:
-    return os.fsdecode(b", ".join(sorted(names)))

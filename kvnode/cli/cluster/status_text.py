@@ -56,7 +56,9 @@ def summary(statuses: Sequence[Status], leader: str | None, warnings: Sequence[s
     if is_silent(statuses):
         advice = "Start the nodes with `kvnode start`, or pass their addresses with --cluster or --node."
         if not all("refused" in member["problem"].lower() for member in statuses):
-            advice += " Without a quorum, a node answers only local users, such as admin."
+            advice += (
+                " Without a quorum, a node answers only local users, such as admin, and a load balancer may drop it."
+            )
         return "\n".join(["No member answered, so the state of the cluster is unknown.", *problems(statuses), advice])
     who = f"{leader} is the leader" if leader else "The leader is busy" if busy_leaders(alive) else "There is no leader"
     count = _count_up(statuses)
@@ -72,6 +74,8 @@ def summary(statuses: Sequence[Status], leader: str | None, warnings: Sequence[s
     silent = [member["id"] for member in statuses if "node" not in member and "denied" not in member]
     if not alive:
         lines.append(f"Start {', '.join(silent)}." if silent else "The nodes will join after loading their logs.")
+    elif leader is None and 2 * len(silent) >= len(statuses) and any(member["last_seq"] for member in alive):
+        lines.append('If those members are gone for good, see "Recover from a lost quorum" in docs/operate/BACKUP.md.')
     return "\n".join([*lines, *warnings, *figures(alive, main_member(alive, leader)), *_relayed(alive)])
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from kvclient.cli.terminal import echo
 from kvnode.admin.backup.build import Summary
 from kvnode.admin.backup.data_dir import Copy
-from kvnode.admin.formatting import count, moment
+from kvnode.admin.formatting import count, moment, user_names
 from kvnode.admin.restore.restore import Plan, possible_losses
 from kvnode.cli.inspect_log import entries
 from kvnode.log.record import SEQ_MAX
@@ -25,7 +25,7 @@ def print_report(
     echo(f"{count(summary.keys, 'key')} from {source} at seq {summary.end.seq}, {moment(summary.time_ms)}")
     echo(f"digest {summary.digest}")
     users = [name.removeprefix(USER) for name in summary.settings if name.startswith(USER)]
-    echo(f"Cluster users, the newest in the source: {b', '.join(users).decode(errors='replace') or 'none'}")
+    echo(f"Cluster users, the newest in the source: {user_names(users) or 'none'}")
     if settings := [f"{name} = {value}" for name, value in config_in(dict(summary.settings)).items()]:
         echo("\n  ".join(["Cluster settings, which `kvnode config unset` removes:", *settings]))
     if plan.until_seq != SEQ_MAX:

@@ -69,7 +69,8 @@ class Target:
 def existing(acl: Acl, name: str) -> User:
     found = acl.users.get(os.fsencode(name))
     if found is None:
-        raise Failure(f"there is no user {name} in {acl}")
+        hint = "; for a cluster user, pass --node" if isinstance(acl, AclFile) else ""
+        raise Failure(f"there is no user {name} in {acl}{hint}")
     return found
 
 

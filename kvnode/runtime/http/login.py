@@ -42,13 +42,15 @@ FOREIGN_HOST: Final = error_response(
 )
 
 
-def admit(request: Request, access: Access, config: Config) -> User | Response:
+def admit(request: Request, access: Access, config: Config, *, is_cut_off: bool) -> User | Response:
     """Return the user of an allowed request, or the response that refuses it."""
     scheme, _, encoded = request.headers.get(b"authorization", b"").partition(b" ")
     if scheme.lower() == b"basic":
         user = _log_in(request, access, encoded.strip())
         if isinstance(user, Response):
             return user
+        if is_cut_off and user.fingerprint:  # Safety: A node without a leader hears of no revocation.
+            return USERS_UNKNOWN
         if (denial := _check_info(user)) is not None:
             _record(request, access, denial, user.name)
             return NO_PERMISSION

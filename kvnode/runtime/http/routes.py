@@ -52,7 +52,9 @@ class Routes:
                 return self._probes[path](request)
             if path not in self._pages and path != "/status":
                 return NOT_FOUND
-            user = admit(request, self._hub.access, self._hub.config)
+            node = self._hub.running_node()
+            is_cut_off = node is not None and node.sessions.deadlines.is_cut_off
+            user = admit(request, self._hub.access, self._hub.config, is_cut_off=is_cut_off)
             if isinstance(user, Response):
                 return user
             return self._get_status(user) if path == "/status" else self._pages[path](request)

@@ -181,6 +181,7 @@ def test_import_keeps_connections_and_an_outdated_file_revives_nothing(cluster):
     for _ in range(2):
         run("import", "--acl-file", str(FILE))
     assert FILE.read_text() == copy.read_text() == LOCAL_USERS
+    assert Path("users.acl.before-import").read_text() == LOCAL_USERS + OLD_USER
     copy.unlink()
     cluster.push(LOCAL_USERS)
     assert (client.set("old:1", 1), client.client_id()) == (True, connection)
@@ -224,3 +225,6 @@ def test_after_a_restart_without_a_quorum_only_local_users_get_in(cluster):
     cluster.start("B")
     cluster.wait_for_leader()
     assert (cluster.accepting("app", "first"), cluster.accepting("app", "second")) == ("", "AB")
+    assert http_status("app:second") == 200
+    cluster.kill("B")
+    eventually(lambda: http_status("app:second") == 503, "an isolated node admits no cluster user", poll_s=0.2)
