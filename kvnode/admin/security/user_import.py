@@ -38,8 +38,8 @@ def move_users(cluster: ClusterAcl, path: Path, given: Sequence[bytes], reporter
         unknown = [name for name in names if name not in cluster.users and not cluster.local_at(name)]
         if is_used and unknown and not given:
             raise Refusal(
-                f"no member has the users {user_names(unknown)}, so {file} may be outdated. Nothing was changed. Remove "
-                "them from it, or name all users that you want to import"
+                f"no member has the users {user_names(unknown)}, so {file} may be outdated. Nothing was changed. "
+                "Remove them from it, or name all users that you want to import"
             )
         cluster.copy_in([file.users[name] for name in names], file, reporter)
         lines = [f"These are now cluster users: {user_names(names)}"]
