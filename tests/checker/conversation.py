@@ -35,10 +35,12 @@ from typing import Any, Final
 
 import hiredis
 
+from kvnode.access.users import DEFAULT
 from kvnode.net.refused import Refused
 from kvnode.net.replies import RESP2, RESP3, encode
 from kvnode.net.requests import Requests
 from kvnode.node.feed.request import Request
+from kvnode.node.sessions.logins import credentials_in
 from kvnode.node.sessions.requests import ABORTED, QUEUED
 from kvnode.reply import OK, CommandError
 from kvnode.scripting.scripts import Scripts
@@ -287,6 +289,8 @@ class Conversation:
         unanswered = [*takewhile(lambda asked: asked.is_silent, self.asked), *self.due()[:1]]
         if self._has_just_blocked or any(asked.blocks for asked in unanswered):
             return
+        if any((credentials_in(asked.command) or (DEFAULT,))[0] != DEFAULT for asked in unanswered):
+            return  # Without a quorum, a node cannot tell whether the name is that of a cluster user.
         if due := self.due():
             raise UnexpectedReply(f"closed, and no reply to {'; '.join(map(str, due))}")
         if not self.is_over:

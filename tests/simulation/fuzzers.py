@@ -119,9 +119,10 @@ class Fuzzer:
         after_timeout(connection, self._answer_ms(), self._check_answered, connection, self._conversation.count)
 
     def _answer_ms(self) -> float:
-        """The commands behind a blocking one, or behind AUTH, HELLO or RESET, get a new deadline when it ends."""
+        """The commands behind a blocking one, or behind AUTH, HELLO, RESET or ACL, get a new deadline when it ends."""
         waits_ms = ANSWER_MS_MAX * sum(
-            asked.blocks or changes_user(asked.command[0]) for asked in self._conversation.asked
+            asked.blocks or changes_user(asked.command[0]) or asked.command[0].upper() == b"ACL"
+            for asked in self._conversation.asked
         )
         return answer_ms(asked.command for asked in self._conversation.asked) + waits_ms
 

@@ -155,7 +155,7 @@ class ClusterUsers:
             if batch.position + 1 < len(batch.commands):
                 session.input.unchecked.insert(1, batch.split(batch.position + 1))
             self._resume(session, 1)
-        elif waited_ms < config.request_timeout_ms:
+        elif waited_ms < config.request_timeout_ms or session.batches:  # Closing would drop those earlier commands.
             return False
         elif self._is_throttled(session):
             batch.replace_next(Refused(f"ERR {TOO_MANY_GUESSES}"))

@@ -3,6 +3,7 @@
 import pytest
 
 from kvnode.node import events as ev
+from kvnode.node.read_barriers import NO_BARRIER
 from tests.support.every_command import USERS
 from tests.support.node.secured import load_users, log_in, secured
 
@@ -154,6 +155,16 @@ def test_a_restarted_node_without_a_quorum_admits_only_local_users():
     (names,) = admin.take()
     assert b"admin" in names
     assert cluster.hosts["B"].access.get(b"web") is None  # The HTTP port looks there.
+
+
+def test_a_login_that_times_out_drops_no_earlier_command():
+    cluster = with_user(request_timeout_ms=500)
+    client = log_in(cluster, "B", "admin").send("BLPOP none 1", "PING")
+    cluster.run(50)
+    cluster.hosts["B"].node.read_barriers.request = lambda: NO_BARRIER
+    client.send("AUTH web web-pw")
+    cluster.run(2000)
+    assert (client.take()[1:], client.is_closed) == ([b"PONG"], True)
 
 
 def test_a_login_waits_through_an_election():
