@@ -218,7 +218,7 @@ def _info_after_read(connector: Connector, name: str) -> tuple[dict[str, str | i
 
 
 def _learn_routes(connector: Connector, name: str, fields: dict[str, str | int]) -> None:
-    if view := newest_view([fields]):
+    if "role" in fields and (view := newest_view([fields])):
         connector.routes.learn(view, {name: fields})
 
 
