@@ -64,8 +64,9 @@ class MemberRequests:
         received, self._received = self._received, []
         for peer, message in received:
             self._peers.send(peer, self._decide(message))
-        self._changes.maybe_promote()
-        self._changes.maybe_finish_replacement()
+        if self._raft.leading is not None:
+            self._changes.maybe_promote()
+            self._changes.maybe_finish_replacement()
 
     def fail_all(self) -> None:
         """Answer before a restart, which would report even a request that the leader has as not applied."""

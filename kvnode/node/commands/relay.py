@@ -68,7 +68,7 @@ class Relay:
         self._node, self._turn, self._raft = node, node.turn, node.raft
         self._peers, self._health, self._access, self._answer = peers, health, access, answer
         self._last_id = node.nonces.request
-        self._sent: dict[int, _Sent] = {}
+        self.sent: dict[int, _Sent] = {}
 
     def message_handlers(self) -> dict[type, Callable[..., object]]:
         return {RelayRequest: self._on_request, RelayReply: self._on_reply}
@@ -88,7 +88,7 @@ class Relay:
             on_reply(encode_error(error))
             return
         self._last_id += 1
-        self._sent[self._last_id] = _Sent(member, on_reply, self._turn.now_ms + TIMEOUT_MS)
+        self.sent[self._last_id] = _Sent(member, on_reply, self._turn.now_ms + TIMEOUT_MS)
         self._send(member, RelayRequest(self._last_id, *login, protocol == RESP3, command))
 
     def _why_not(self, member: str, command: Command) -> str:
@@ -104,7 +104,7 @@ class Relay:
                 return f"ERR asking another member needs cluster version {versions.RELAYS}"
             if not (self._peers.can_forward_to(member) and self._health.is_reachable(member)):
                 return f"TRYAGAIN {me} cannot reach {member}"
-        return _BUSY if len(self._sent) >= REQUESTS_MAX else ""
+        return _BUSY if len(self.sent) >= REQUESTS_MAX else ""
 
     def _send(self, member: str, message: RelayRequest | RelayReply) -> None:
         if member == self._raft.id:
@@ -113,12 +113,12 @@ class Relay:
             self._peers.send(member, message)
 
     def _on_reply(self, peer: str, reply: RelayReply) -> None:
-        sent = self._sent.get(reply.request_id)
+        sent = self.sent.get(reply.request_id)
         if sent is not None and sent.member == peer:
-            self._sent.pop(reply.request_id).on_reply(reply.data)
+            self.sent.pop(reply.request_id).on_reply(reply.data)
 
     def sweep(self) -> None:
-        for request_id, sent in list(self._sent.items()):
+        for request_id, sent in list(self.sent.items()):
             if sent.deadline_ms <= self._turn.now_ms:
                 error = f"TRYAGAIN {sent.member} did not answer {self._raft.id} in time"
                 self._on_reply(sent.member, RelayReply(request_id, encode_error(error)))

@@ -249,7 +249,8 @@ class Services:
         self.leader.long_writes.expire()
         self.sender.sweep()
         self.reads.expire()
-        self.relay.sweep()
+        if self.relay.sent:
+            self.relay.sweep()
         self.transfer.sweep()
         self.member_requests.sweep()
         self.host.saves.sweep()
