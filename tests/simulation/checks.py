@@ -254,7 +254,8 @@ class Checks:
     def _may_wait_for_version(self, node: Node) -> bool:
         """Whether some clients send commands that need a higher cluster version. Those wait until they time out."""
         options = self.world.options
-        return node.applier.keyspace.version < versions.COLLECTIONS and options.workers + options.fuzzers > 0
+        needed = versions.SUPPORTED if options.fuzzers else versions.COLLECTIONS if options.workers else 0
+        return node.applier.keyspace.version < needed
 
     def _check_commit(self, host: Host, index: LogIndex, seq: int, members_before: Members) -> None:
         if self.world.rolled_back_at is not None:
