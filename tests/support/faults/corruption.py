@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from kvnode.log.identity import decode_identity
-from kvnode.log.record import Record, decode_at, decode_header, encode
+from kvnode.log.record import BadRecord, Record, decode_at, decode_header, encode
 from kvnode.log.recovery import open_log
 
 
@@ -34,13 +34,18 @@ def segments(directory: Path) -> list[Path]:
 
 
 def record_locations(directory: Path) -> Iterator[RecordLocation]:
-    """Yield every record of an intact, idle log. Raise BadRecord at an invalid or partly written record."""
+    """Yield every record of an intact log. Raise BadRecord at an invalid or partly written record."""
     for path in segments(directory):
         data = path.read_bytes()
         _, offset = decode_header(data)
         data = data.rstrip(b"\0")  # Skip the preallocated space.
         while offset < len(data):
-            record = decode_at(data, offset)
+            try:
+                record = decode_at(data, offset)
+            except BadRecord:
+                if path.read_bytes().rstrip(b"\0") == data:
+                    raise
+                return  # A running node was appending this record during the first read.
             yield RecordLocation(path, offset, record)
             offset += len(record.raw)
 
