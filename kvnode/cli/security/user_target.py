@@ -105,7 +105,7 @@ def save(acl: Acl, new: User, generated: bytes, save_password: str | None) -> No
     if isinstance(acl, AclFile):
         _save_in_file(acl, new, generated, target)
     elif target is None:
-        if generated:  # Safety: A change that has been sent cannot be taken back, so the password comes first.
+        if generated:  # Safety: A change that has been sent cannot be rolled back, so the password comes first.
             echo(generated.decode())
         acl.write(new.name, new)
     else:
