@@ -48,7 +48,7 @@ BY_VERSION = {{
 def generated_files():
     """Return the text of each file by its path."""
     return {
-        "docs/use/COMMANDS.md": f"{page.render()}\n<!-- {NOTICE} -->\n",
+        **{path: f"{text}\n\n<!-- {NOTICE} -->\n" for path, text in page.render().items()},
         "kvclient/declared_commands.py": _client_module(),
     }
 

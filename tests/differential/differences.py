@@ -1,4 +1,4 @@
-"""The intended differences from Redis 7.0. The differential tests and docs/use/COMMANDS.md both use this table.
+"""The intended differences from Redis 7.0. The differential tests and docs/reference/DIFFERENCES.md use this table.
 
 Any other difference is a bug.
 """
@@ -108,7 +108,7 @@ class Difference:
 DIFFERENCES = (
     Difference(
         ALL,
-        "Keys, values, patterns and replies have lower [size limits](../reference/CONFIGURATION.md#settings), so that "
+        "Keys, values, patterns and replies have lower [size limits](CONFIGURATION.md#settings), so that "
         "one client cannot block the others.",
         _is_limit_error,
     ),
@@ -128,17 +128,17 @@ DIFFERENCES = (
     Difference("SMEMBERS SUNION SINTER SDIFF", "Members are sorted.", is_same=True),
     Difference(
         "HRANDFIELD SRANDMEMBER ZRANDMEMBER",
-        "A negative count is [limited](../reference/LIMITS.md#data).",
+        "A negative count is [limited](LIMITS.md#data).",
         is_same=True,
     ),
     Difference(
         "COPY MOVE DUMP RESTORE",
-        "A large value blocks the node, and collections have a [size limit](../reference/LIMITS.md#data).",
+        "A large value blocks the node, and collections have a [size limit](LIMITS.md#data).",
         is_same=True,
     ),
     Difference(
         "MULTI",
-        "A transaction has [size limits](../reference/LIMITS.md#transactions). "
+        "A transaction has [size limits](LIMITS.md#transactions). "
         "It cannot contain `WAIT`, `SAVE`, `BGSAVE`, `FAILOVER`, `MEMBER`, `CHANGES`, "
         "`DEBUG DIGEST`, `AUTH`, `HELLO`, `READONLY`, `READWRITE`, `CLIENT REPLY`, `CLIENT REPLYSEQ`, `MONITOR`, "
         "or an `ACL` subcommand other than `WHOAMI`, `CAT`, `DRYRUN` and `HELP`.",
@@ -147,19 +147,18 @@ DIFFERENCES = (
     Difference("EXEC", "Outside a transaction, `EXEC` with extra arguments does not unwatch keys.", is_same=True),
     Difference(
         "WATCH",
-        "`EXEC` also aborts after a leader change, "
-        "or if [too many keys](../reference/LIMITS.md#transactions) are watched.",
+        "`EXEC` also aborts after a leader change, or if [too many keys](LIMITS.md#transactions) are watched.",
         is_same=True,
     ),
     Difference(
         "EVAL EVALSHA EVAL_RO EVALSHA_RO FCALL FCALL_RO",
         "Runs on the leader, even after `READONLY`. A script that exceeds its time or memory limit is aborted and "
-        "rolled back. The Lua environment also differs; see [Scripts](../reference/LIMITS.md#scripts).",
+        "rolled back. The Lua environment also differs; see [Scripts](LIMITS.md#scripts).",
         is_same=True,
     ),
     Difference(
         "FUNCTION|LOAD FUNCTION|DELETE FUNCTION|FLUSH",
-        "Changing a library needs [access to all keys](FUNCTIONS.md#permissions).",
+        "Changing a library needs [access to all keys](../use/FUNCTIONS.md#permissions).",
         is_same=True,
     ),
     Difference("FUNCTION|LIST", "Libraries are sorted by name. An empty description is null.", is_same=True),
@@ -170,7 +169,7 @@ DIFFERENCES = (
     ),
     Difference(
         "SCRIPT|LOAD",
-        "A replicated, durable write. Loaded scripts are [limited](../reference/LIMITS.md#scripts).",
+        "A replicated, durable write. Loaded scripts are [limited](LIMITS.md#scripts).",
         is_same=True,
     ),
     Difference(
@@ -232,8 +231,8 @@ DIFFERENCES = (
     ),
     Difference(
         "BLPOP BRPOP BLMOVE BRPOPLPUSH BLMPOP BZPOPMIN BZPOPMAX BZMPOP",
-        "Clients are served in order [per node](QUEUES.md#blocking-commands), and jobs can be "
-        "[redelivered](QUEUES.md#redelivery).",
+        "Clients are served in order [per node](../use/QUEUES.md#blocking-commands), and jobs can be "
+        "[redelivered](../use/QUEUES.md#redelivery).",
         is_same=True,
     ),
     Difference(
@@ -241,8 +240,8 @@ DIFFERENCES = (
     ),
     Difference(
         "PUBLISH SPUBLISH",
-        "A [logged write](QUEUES.md#publish-and-subscribe). The reply counts the subscribers of all nodes. "
-        "`PUBLISH` refuses the channels of [Sentinel's events](FAILOVER.md#events).",
+        "A [logged write](../use/QUEUES.md#publish-and-subscribe). The reply counts the subscribers of all nodes. "
+        "`PUBLISH` refuses the channels of [Sentinel's events](../use/FAILOVER.md#events).",
         is_same=True,
     ),
     Difference("PUBSUB", "Covers the subscribers of all nodes. Not allowed in a script.", is_same=True),
@@ -285,19 +284,19 @@ DIFFERENCES = (
     Difference("LASTSAVE", "Returns the time of this node's latest checkpoint."),
     Difference(
         "CLIENT|TRACKING",
-        "[Closes the connection](CLIENT_CACHING.md) instead of dropping an invalidation. `REDIRECT` stays within a "
-        "node. Not allowed inside a transaction.",
+        "[Closes the connection](../use/CLIENT_CACHING.md) instead of dropping an invalidation. `REDIRECT` stays "
+        "within a node. Not allowed inside a transaction.",
     ),
     Difference("CLIENT|TRACKINGINFO", "Not allowed inside a transaction."),
     Difference("CLIENT|CACHING", "Inside a transaction, `YES` covers all of its commands, and `NO` is ignored."),
-    Difference("CLIENT|NO-EVICT", "Has no effect."),
+    Difference("CLIENT|NO-EVICT CLIENT|NO-TOUCH", "Has no effect."),
     Difference(
         "CONFIG|SET",
-        "Changes [some settings](../reference/CONFIGURATION.md) on this node until it restarts, "
-        "or [`notify-keyspace-events`](NOTIFICATIONS.md) for the whole cluster.",
+        "Changes [some settings](CONFIGURATION.md) on this node until it restarts, "
+        "or [`notify-keyspace-events`](../use/NOTIFICATIONS.md) for the whole cluster.",
     ),
     Difference("DEBUG|DIGEST", "Covers this node's data, which may lag. Digests cannot be compared with Redis's."),
-    Difference("INFO", "The [fields](../reference/METRICS.md#info) differ."),
+    Difference("INFO", "The [fields](METRICS.md#info) differ."),
     Difference(
         "MONITOR",
         "Shows the commands of [this node's clients](../operate/MONITORING.md#monitor) as they arrive, "
@@ -315,9 +314,9 @@ REDIS_COMMANDS = Path(__file__).with_name("redis-7.0.txt")
 """Redis's public commands from COMMAND DOCS, one per line: group, name and option keywords."""
 
 
-def redis_commands() -> dict[str, tuple[str, list[str]]]:
+def redis_commands(path: Path = REDIS_COMMANDS) -> dict[str, tuple[str, list[str]]]:
     """Return the group and the option keywords of each Redis command."""
-    lines = [line.split() for line in REDIS_COMMANDS.read_text().splitlines()]
+    lines = [line.split() for line in path.read_text().splitlines()]
     return {name: (group, options) for group, name, *options in lines}
 
 

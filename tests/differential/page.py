@@ -1,8 +1,9 @@
-"""Renders docs/use/COMMANDS.md from the command table, for tests/generate.py."""
+"""Renders docs/use/COMMANDS.md and docs/reference/DIFFERENCES.md from the command table, for tests/generate.py."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from pathlib import Path
 
 from kvnode.node.commands.table import COMMANDS
 from kvnode.store.execution.spec import CommandSpec
@@ -10,13 +11,20 @@ from kvnode.store.execution.syntax import Arg
 from tests.differential.differences import ALL, DIFFERENCES, Difference, redis_commands
 
 HEAD = """# Commands
-Commands have the syntax and behavior of Redis 7.0, apart from the [differences](#differences-from-redis) below. [Differential tests](../internals/TESTING.md) check this for the data commands. `help COMMAND` in `kvclient shell` shows a command's arguments."""  # noqa: E501
+Commands have the syntax and behavior of Redis 7.0, apart from [these differences](../reference/DIFFERENCES.md). `help COMMAND` in `kvclient shell` shows a command's arguments. kvnode also [adds commands](../reference/DIFFERENCES.md#additional-commands), such as `UPD` and `RANGE`."""  # noqa: E501
+DIFFERENCES_HEAD = """# Differences from Redis
+The [supported commands](../use/COMMANDS.md) differ from Redis 7.0 in these ways. [Differential tests](../internals/TESTING.md) check this for the data commands.
+"""  # noqa: E501
+ADDITIONS = Path(__file__).with_name("redis-7.4-additions.txt")
+"""What COMMAND DOCS of Redis 7.4.7 adds to redis-7.0.txt: new commands, new options and the internal commands."""
+ALSO_MISSING = "`DEBUG` has only `DIGEST`, and `XREAD` lacks the ID `+`."
+"""COMMAND DOCS does not show these."""
 GENERAL_DIFFERENCES = (
     "`CLIENT`, `COMMAND`, `CONFIG`, `HELLO`, `INFO`, `LATENCY`, `MEMORY`, `ROLE` and `SLOWLOG` apply to the node that "
     "you are connected to, and the details of their replies differ.",
     "The leader's [`maxmemory`](../operate/SIZING.md#limiting-memory) applies to the whole cluster, and nothing is "
     "evicted. Like `MEMORY USAGE`, it counts only data.",
-    "Every node answers [`SENTINEL`](FAILOVER.md#sentinel-clients), which Redis has only in Sentinel mode.",
+    "Every node answers [`SENTINEL`](../use/FAILOVER.md#sentinel-clients), which Redis has only in Sentinel mode.",
 )
 HIDDEN_IN_REDIS = {"DEBUG|DIGEST"}
 """Commands that Redis 7.0 has but does not list in COMMAND DOCS."""
@@ -37,27 +45,32 @@ SECTIONS = {
 RedisCommands = dict[str, tuple[str, list[str]]]
 
 
-def render() -> str:
-    """Return the page as Markdown."""
-    known = redis_commands()
+def render() -> dict[str, str]:
+    """Return the Markdown of each page by its path."""
+    known = redis_commands() | redis_commands(ADDITIONS)
     ours = {row.name for row in _rows(COMMANDS)}
     rows = [row for row in _rows(COMMANDS) if not row.name.endswith("|HELP")]
     shared = [row for row in rows if row.name in known or row.name in HIDDEN_IN_REDIS or row.group == "sentinel"]
-    missing = {name: group for name, (group, _) in known.items() if name not in ours and _is_shown(name, ours)}
-    lines = [
+    missing = {name: group for name, (group, _) in sorted(known.items()) if name not in ours and _is_shown(name, ours)}
+    commands = [
         HEAD,
         "\n## Supported",
         *_by_group({row.name: row.group for row in shared if row.name not in ALWAYS_FAILING}),
         "\n## Not in kvnode",
+        "This list is complete for Redis 7.4, without modules and Sentinel mode.\n",
         *_by_group(missing | {row.name: row.group for row in shared if row.name in ALWAYS_FAILING}),
-        "\n## Not in Redis 7.0",
-        *(f"- `{_spoken(row.name)} {row.usage}`: {row.summary}." for row in rows if row not in shared),
-        "\n## Differences from Redis",
+        f"- **Options:** {_listed(option for row in shared for option in _missing_options(row, known))}",
+        f"\n{ALSO_MISSING}",
+    ]
+    differences = [
+        DIFFERENCES_HEAD,
         *(f"- {text}" for text in GENERAL_DIFFERENCES),
         *(f"- {difference.why}" for difference in DIFFERENCES if difference.commands == ALL),
         *_differences(shared, known),
+        "\n## Additional commands\nRedis 7.4 does not have these.\n",
+        *(f"- `{_spoken(row.name)} {row.usage}".rstrip() + f"`: {row.summary}." for row in rows if row not in shared),
     ]
-    return "\n".join([*lines, ""])
+    return {"docs/use/COMMANDS.md": "\n".join(commands), "docs/reference/DIFFERENCES.md": "\n".join(differences)}
 
 
 def _by_group(group_of: dict[str, str]) -> Iterator[str]:
@@ -71,7 +84,7 @@ def _differences(rows: list[CommandSpec], known: RedisCommands) -> Iterator[str]
     seen = set()
     for group in GROUPS:
         if group in SECTIONS:
-            yield f"\n### {SECTIONS[group]}\n| Commands | Difference |\n| --- | --- |"
+            yield f"\n## {SECTIONS[group]}\n| Commands | Difference |\n| --- | --- |"
         for note in (note for row in rows if row.group == group for note in _notes(row, known)):
             if note not in seen:
                 seen.add(note)
@@ -93,13 +106,16 @@ def _is_shown(name: str, ours: set[str]) -> bool:
     return is_here == bool(is_subcommand)
 
 
+def _missing_options(row: CommandSpec, known: RedisCommands) -> list[str]:
+    theirs = known[row.name][1] if row.name in known else []
+    return [f"{row.name} … {word}" for word in theirs if word not in _tokens(row.arguments, with_values=True)]
+
+
 def _notes(row: CommandSpec, known: RedisCommands) -> Iterator[Difference]:
-    """Yield a command's declared differences, then the options that only one of the servers has."""
+    """Yield a command's declared differences, then the options that only kvnode has."""
     yield from (difference for difference in DIFFERENCES if difference.is_about(row.name) and difference.why)
     if row.name in known:
         theirs = known[row.name][1]
-        if missing := [word for word in theirs if word not in _tokens(row.arguments, with_values=True)]:
-            yield Difference(row.name, f"Does not support {_listed(missing)}.")
         if more := _tokens([arg for arg in row.arguments if arg.optional], with_values=False).difference(theirs):
             yield Difference(row.name, f"Adds {_listed(sorted(more))}.")
 
