@@ -10,7 +10,7 @@ x-node: &node
   environment:
     KVNODE_MAXMEMORY: 256MiB
     KVNODE_REPORT_AS_MASTER: "true" # Some clients with one address refuse a follower.
-  mem_limit: 1536m # Twice maxmemory, plus 1 GiB.
+  mem_limit: 1536m # Raise it with maxmemory; see docs/operate/SIZING.md.
   ulimits:
     nofile: 65536
   read_only: true

@@ -1,4 +1,4 @@
-"""Converts values between the forms in pieces.py and the JSON that docs/use/MIGRATION.md describes."""
+"""Converts values between the forms in pieces.py and the JSON that docs/reference/IMPORT_EXPORT.md describes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""S26: each reply to CHANGES is what docs/use/CHANGES.md derives from the committed log.
+"""S26: each reply to CHANGES is what docs/reference/CHANGE_FEED.md derives from the committed log.
 
 This module shares no code with kvnode/node/feed, and reads only the documented first number of a cursor. After a disk
 rollback there is no single committed log, so a reply is compared with the log that its node has applied. A cursor from

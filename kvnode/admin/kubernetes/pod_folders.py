@@ -31,8 +31,8 @@ _VALUES: Final = """\
 # Pass this file to every `helm upgrade`. `helm show values` lists the other values.
 namespace: {namespace}
 image: {image}
-memory: 3Gi # For 1 GiB of data: twice the data, plus 1 GiB.
-storage: 11Gi # Ten times the data, plus 1 GiB. It cannot change after the installation.
+memory: 3Gi # For 1 GiB of data; see docs/operate/SIZING.md.
+storage: 11Gi # For the same data. It cannot change after the installation.
 """
 
 

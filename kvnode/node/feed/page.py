@@ -1,4 +1,4 @@
-"""Turns the effects in the log into the changes of one reply. docs/use/CHANGES.md specifies them."""
+"""Turns the effects in the log into the changes of one reply, as docs/reference/CHANGE_FEED.md specifies."""
 
 from __future__ import annotations
 

@@ -110,7 +110,7 @@ def test_tracking_outlasts_an_idle_timeout_and_a_long_script(shared, old):
 
 
 def test_the_script_in_the_manual(shared, old):
-    [code] = re.findall(r"```python\n(.*?)```", (ROOT / "docs/use/MIGRATION.md").read_text(), re.DOTALL)
+    [code] = re.findall(r"```python\n(.*?)```", (ROOT / "docs/reference/IMPORT_EXPORT.md").read_text(), re.DOTALL)
     code = code.replace("redis://old-host:6379", old.url).replace('"kvclient"', "*kvclient")
     names = {"kvclient": [*program("kvclient"), *nodes(shared)], "stop_writers": lambda: None}
     exec(code, names | {"start_writers": (places := []).append})

@@ -210,7 +210,9 @@ def test_the_counts_of_a_closing_line_can_be_text(path: Path) -> None:
 @pytest.mark.system
 @pytest.mark.skipif(shutil.which("jq") is None, reason="jq is not installed")
 def test_the_filter_in_the_manual_keeps_binary_keys_and_detects_truncation(path: Path) -> None:
-    (program,) = re.findall(r"jq -c '(.*)'", (Path(__file__).parents[4] / "docs/use/MIGRATION.md").read_text())
+    (program,) = re.findall(
+        r"jq -c '(.*)'", (Path(__file__).parents[4] / "docs/reference/IMPORT_EXPORT.md").read_text()
+    )
     export(path, [Batch(0, [(key, STRING, NO_EXPIRY, b"v") for key in (b"user:1", b"user:\xff", b"job", b"\xff")])])
     lines = subprocess.check_output(["jq", "-c", program, path], text=True).splitlines()
     read = read_lines(path, *lines)
