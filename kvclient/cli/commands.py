@@ -17,6 +17,7 @@ from typing import Any
 import click
 
 from kvclient import collection_requests, requests
+from kvclient.cli.help_command import help_command
 from kvclient.cli.listening import listen
 from kvclient.cli.options import COMMON_OPTIONS, Group, Options, pass_options, word
 from kvclient.cli.output import Form, status_of
@@ -113,6 +114,8 @@ def raw(options: Options, command: bytes, args: tuple[bytes, ...]) -> None:
     else:
         send_and_print(options, requests.command(command, *args))
 
+
+main.add_command(help_command)
 
 main.begin_topic("Keys and strings")
 

@@ -35,3 +35,15 @@ def test_the_shells_overview_fits_a_screen_and_leads_to_every_command(table):
 @pytest.mark.parametrize("topic", ["@sorted-set", "@sorted_set", "Sorted Set"])
 def test_a_group_can_be_spelled_in_several_ways(table, topic):
     assert "ZADD" in "".join(describe_group(table, topic))
+
+
+@pytest.mark.parametrize("names", [[], ["GET"], ["set", "k", "v"], *([name] for name in main.commands)], ids=" ".join)
+def test_the_help_command_prints_what_the_option_prints(names):
+    result = CliRunner().invoke(main, ["help", *names])
+    assert (result.exit_code, result.stdout) == (0, CliRunner().invoke(main, [*names, "--help"]).stdout)
+
+
+def test_help_for_an_unknown_command_is_a_usage_error():
+    result = CliRunner().invoke(main, ["help", "gte"])
+    assert result.exit_code == 2
+    assert "No such command 'gte'; did you mean get?" in result.stderr
