@@ -25,7 +25,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from kvnode.config import parsing
+from kvnode.config import parsing, redis_conf, single_node
 from kvnode.config.members import (
     DEFAULT_CLUSTER,
     PEER_PORT_OFFSET,
@@ -96,7 +96,8 @@ def load(
         pass  # The id may be in the file that could not be read.
     elif not node_id:
         which = f"one of {ids}" if members else "this node's member id"
-        sources.faults.append(f"id is missing: set --id, KVNODE_ID or id in the config file to {which}")
+        hint = "" if "cluster" in sources.given else f". For a single node, run `{single_node.EXAMPLE}`"
+        sources.faults.append(f"id is missing: set --id, KVNODE_ID or id in the config file to {which}{hint}")
     elif members and node_id not in sources.listed_ids:
         sources.faults.append(f"{source}: {node_id!r} is not a member of the cluster ({ids})")
     data = sources.data(node_id)
@@ -106,6 +107,7 @@ def load(
     values = {name: sources.value(name) for name in SETTINGS}
     name_as_given = sources.given.get("cluster_name", (None, ""))[0]
     config = Config(node_id, data, members, **values, cluster_name_as_given=name_as_given)  # type: ignore[arg-type]
+    config.update(is_single=options.get("port") is not None)
     if not sources.faults:  # An invalid value could otherwise be reported twice.
         sources.faults.extend(_wrong_gone_members(config))
         sources.faults.extend(text for _, text in conflicts(config))
@@ -216,8 +218,10 @@ class _Sources:
             if variable.startswith(ENVIRONMENT_PREFIX) and variable not in _OTHER_VARIABLES and is_set:
                 self._add(name, text, variable)
         for name, value in options.items():
-            if value is not None:
+            if value is not None and name != "port":
                 self._add(name, value, "--" + name.replace("_", "-"))
+        if options.get("port") is not None:
+            self.given = single_node.with_port(self.given, str(options["port"]))
 
     def _read(self, file: Path) -> dict[str, Any]:
         """Parse the file. On failure, record one error and clear `is_complete` to suppress follow-on errors."""
@@ -227,6 +231,9 @@ class _Sources:
         except OSError as error:
             fault = f"cannot read the config file {file}: {error.strerror}"
         except tomllib.TOMLDecodeError as error:
+            if directives := redis_conf.read_directives(text):
+                settings = redis_conf.translate(directives, _faults_of)
+                raise ConfigError([f"{file} is a Redis configuration, but kvnode reads TOML:\n\n{settings}"]) from None
             fault = f"the config file {file} is not valid TOML: {error}{paste_hints(text)}"
         except ValueError as error:
             fault = f"cannot read the config file {file}: {error}"
@@ -334,6 +341,18 @@ class _Sources:
         except ValueError as error:
             self.faults.append(f"{source}: {error}")
             return key.default
+
+
+def _faults_of(settings: dict[str, object]) -> list[str]:
+    try:
+        load({"id": "A", **settings}, {})
+    except ConfigError as error:
+        return error.faults
+    return []
+
+
+def has_member_list(options: Mapping[str, object], environment: Mapping[str, str], file: Path | None) -> bool:
+    return "cluster" in _Sources(options, environment, file).given
 
 
 def _has_log(directory: Path) -> bool:

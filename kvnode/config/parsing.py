@@ -31,7 +31,7 @@ REDIS_SETTING_HINTS: Final = {
     "bind": "use listen",
     "dir": "use data",
     "maxclients": "use clients_max",
-    "port": "ports are part of the cluster setting",
+    "port": "ports are part of the cluster setting, or of --port for a single node",
 }
 """Advice for settings that are carried over from redis.conf."""
 _PASTE_ARTIFACTS: Final[dict[str, Iterable[str]]] = {

@@ -52,8 +52,10 @@ class AddressUnavailableError(StartError):
     exit_code = 5
 
 
-def serve(config: Config, origin: Origin) -> int:
+def serve(config: Config, origin: Origin, on_serving: Callable[[], None]) -> int:
     """Run the node until it stops, and return the exit code. Raises StartError.
+
+    `on_serving` is called whenever the node has loaded its data.
 
     The caller must then exit without interpreter cleanup, because a background thread may be blocked in a DNS lookup
     for up to a minute. The event loop is left open for the same reason.
@@ -64,12 +66,14 @@ def serve(config: Config, origin: Origin) -> int:
     sentinel_port = me.client_port + config.sentinel_port_offset
     if config.sentinel_port_offset:  # Safety: As one of `clients`, it gets the same protection and limits.
         clients += _listen(config.listen or me.host, sentinel_port, " for Sentinel clients")
-    peers = _listen(config.listen or me.peer_host, me.peer_port)
+    # Safety: `listen` opens a single node to clients, but no password would protect its peer port.
+    is_private = config.is_single and is_loopback(me.peer_host)
+    peers = _listen(me.peer_host if is_private else config.listen or me.peer_host, me.peer_port)
     http = _listen(*parse_address(config.http), " for HTTP") if config.http else []
     access_files.check_exposure(Exposure(*(not _are_on_loopback(each) for each in (clients, peers, http))))
     for listener in clients:
         set_keepalive(listener, config.tcp_keepalive)
-    return uvloop.new_event_loop().run_until_complete(_serve(config, access_files, clients, peers, http))
+    return uvloop.new_event_loop().run_until_complete(_serve(config, access_files, clients, peers, http, on_serving))
 
 
 def _listen(host: str, port: int, purpose: str = "") -> list[socket.socket]:
@@ -109,6 +113,7 @@ async def _serve(
     clients: list[socket.socket],
     peers: list[socket.socket],
     http: list[socket.socket],
+    on_serving: Callable[[], None],
 ) -> int:
     loop = asyncio.get_running_loop()
     logger = make_logger(config.id, config.log_level, config.log_format)
@@ -163,7 +168,7 @@ async def _serve(
     if config.huge_pages:
         HugePages().start()
     try:
-        await _run_incarnations(config, runtime, wakeup, logger)
+        await _run_incarnations(config, runtime, wakeup, logger, on_serving)
         for server in (*runtime.client_servers, *peer_servers, *http_servers):
             server.close()
         tasks.cancel()
@@ -178,7 +183,9 @@ async def _serve(
     return EXIT_STOPPED
 
 
-async def _run_incarnations(config: Config, runtime: Runtime, wakeup: Wakeup, logger: Any) -> None:
+async def _run_incarnations(
+    config: Config, runtime: Runtime, wakeup: Wakeup, logger: Any, on_serving: Callable[[], None]
+) -> None:
     """Run one incarnation after another, until the process is asked to stop or fails."""
     incarnations_without_node = 0
     while True:
@@ -196,6 +203,7 @@ async def _run_incarnations(config: Config, runtime: Runtime, wakeup: Wakeup, lo
         if runtime.hub.node:
             me = config.me
             logger.info(log_events.SERVING, clients=me.client_address, members=me.peer_address, process_id=os.getpid())
+            on_serving()
         await asyncio.wait([runtime.over, runtime.stopped], return_when=asyncio.FIRST_COMPLETED)
         if runtime.stopped.done():
             runtime.stopped.result()

@@ -23,8 +23,10 @@ class LocalMembers:
     join: str = ""
 
 
-def find_local_members(data: Path, given: Sequence[Member]) -> LocalMembers:
-    """A member that was added is started if its directory is in `data` and is not in use."""
+def find_local_members(data: Path, given: Sequence[Member], *, is_default: bool = False) -> LocalMembers:
+    """A member that was added is started if its directory is in `data` and is not in use.
+
+    The `given` addresses override the logged ones, unless they are only the defaults."""
     joined = {id: identity for id, identity in read_identities(data).items() if identity.has_joined}
     listed = {member.id: member for member in given}
     own = next((joined[id] for id in listed if id in joined), None)
@@ -43,7 +45,8 @@ def find_local_members(data: Path, given: Sequence[Member]) -> LocalMembers:
     if newest is None:
         return LocalMembers(given, given)
     addresses = newest["voters"] | newest["learner"]
-    members = [listed.get(id) or parse_member(f"{id}={address}") for id, address in sorted(addresses.items())]
+    overrides = {} if is_default else listed
+    members = [overrides.get(id) or parse_member(f"{id}={address}") for id, address in sorted(addresses.items())]
     stopped = [id for id in ids if find_holder(data / id / LOCK) is None]
     return LocalMembers(members, [each for each in members if each.id in (*listed, *stopped)], own.cluster_id)
 

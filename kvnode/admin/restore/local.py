@@ -16,6 +16,7 @@ from kvnode.admin.restore.restore import plan_restore
 from kvnode.admin.restore.restore_file import NAME, NewCluster, read_header
 from kvnode.admin.restore.settings_files import edit_files, revert_file
 from kvnode.admin.restore.swap import give_to_owner_of, refuse_undo_after_use, swap_back, swap_in
+from kvnode.config import single_node
 from kvnode.config.members import Member
 from kvnode.log.directory import CLUSTER_NAME, LOCK, owners, read_identity
 from kvnode.log.files import REAL, make_directories
@@ -71,7 +72,10 @@ class LocalCluster:
                 give_to_owner_of(self._data, place)
             with file.open("rb") as stream:
                 lines.append(swap_in(read_header(stream), stream, id, place, partial(self._store_name, new)))
-        return [*lines, "Start the cluster with `kvnode cluster`. It needs no cluster name."]
+        start = "the cluster with `kvnode cluster`"
+        if new.member_ids == (single_node.ID,):
+            start = f"the node with `kvnode start --port {new.members[0].client_port}`, without --join or --cluster"
+        return [*lines, f"Start {start}. It needs no cluster name."]
 
     def _store_name(self, new: NewCluster) -> None:
         (path := self._data / CLUSTER_NAME).touch(0o600)

@@ -19,11 +19,12 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from itertools import cycle
 from pathlib import Path
-from typing import TextIO
+from typing import TYPE_CHECKING, TextIO
 
 import click
 
@@ -35,17 +36,28 @@ from kvclient.requests import command
 from kvnode.admin.connector import Connector
 from kvnode.admin.errors import Denied, NoAnswer, Refusal
 from kvnode.cli.cluster.cluster_access import ClusterAccess, access_options, choose_access
+from kvnode.cli.cluster.free_ports import choose_http_addresses, on_free_ports
 from kvnode.cli.common import INTERRUPTED, cluster_option, config_option, exit_on_signal, warn
-from kvnode.config.config import LOG_LEVELS, Member, load, load_members, parse_http, without_ignored
-from kvnode.config.members import Address, parse_address
+from kvnode.config.config import (
+    LOG_LEVELS,
+    PASSWORD_VARIABLE,
+    Member,
+    has_member_list,
+    load,
+    load_members,
+    parse_http,
+    without_ignored,
+)
+from kvnode.config.members import Address
 from kvnode.local.nodes import STOP_SECONDS_MAX, NodeProcess, not_ready, stop_all
-from kvnode.runtime.listening import listen
+
+if TYPE_CHECKING:
+    from kvnode.admin.members.local import LocalMembers
 
 POLL_SECONDS = 0.05
 REPORT_INTERVAL_SECONDS = 5.0
 PROBE_SECONDS = 10.0
 """A local node responds or refuses at once. The long timeout allows for slow DNS resolution."""
-HTTP_PORTS_TRIED_MAX = 100
 COLORS = ("cyan", "magenta", "yellow", "green", "blue")
 
 
@@ -61,6 +73,7 @@ class Node(NodeProcess):
         environment: Mapping[str, str] = os.environ,
     ) -> None:
         super().__init__(member, arguments, subprocess.PIPE, without_ignored(environment))
+        self.arguments = arguments
         self._prefix = prefix
         self._file = file
         self._last_line = ""
@@ -113,7 +126,7 @@ def cluster(
 
     A node that exits is not restarted. With --shell, the server logs go to DIR/ID.out, and the exit code is that of the
     shell (for piped input, that of the last command). After `kvnode member`, the next run starts the current members
-    that have a directory in DIR.
+    that have a directory in DIR. With --shell and no member list, the nodes move to other ports if theirs are taken.
 
     KVNODE_PASSWORD, --password-file or --ask-password sets the default user's password, and the shell logs in with it.
     With an ACL file and --user, the last two give that user's password instead. For TLS, use `kvnode init`.
@@ -125,24 +138,22 @@ def cluster(
       2    invalid configuration, or a node did not start
       130  interrupted by Ctrl-C before the cluster was ready
     """
-    from kvnode.admin.members.local import find_local_members
-
-    local = find_local_members(data, load_members({"cluster": cluster}, os.environ, file, warn))
+    local = _find_members(data, cluster, file, may_move=shell)
     members, listed = local.here, ",".join(map(str, local.members))
     elsewhere = [member.id for member in local.members if member not in members]
     if not members:
         raise Refusal(f"the given members were removed, and the cluster is now {listed}")
     if local.join:
-        cluster = listed
         others = f"; start {', '.join(elsewhere)} separately" if elsewhere else ""
         say(f"the members have changed to {', '.join(member.id for member in local.members)}{others}")
     access = choose_access(security, acl_file, file)
-    options: dict[str, object] = {"cluster": cluster, "cluster_name": cluster_name, "log_level": log_level}
+    options: dict[str, object] = {"cluster": listed, "cluster_name": cluster_name, "log_level": log_level}
     first_http = _first_http_address(http, options | {"id": members[0].id}, file)
     _check(members, data, options | {"http": "off"}, file)
     http_addresses = choose_http_addresses(first_http, members, say) if first_http else {}
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, exit_on_signal)
+    is_default = list(local.members) == list(load_members({}, {}, None))
     arguments = ["--cluster", listed, *access.node_arguments]
     if local.join:
         arguments += ["--join", local.join]
@@ -171,6 +182,8 @@ def cluster(
             say("the nodes are running; to see the leader here, pass --user and --password-file")
         if http_addresses:
             say(_describe_pages(http_addresses))
+        if shell:
+            _print_commands(nodes, access, "" if is_default else listed)
         code = _run_shell(nodes, data, access) if shell else _watch(nodes)
     except KeyboardInterrupt:
         code = INTERRUPTED
@@ -182,6 +195,21 @@ def cluster(
         for node in nodes:
             node.finish_output()
     sys.exit(code)
+
+
+def _find_members(data: Path, cluster: str | None, file: Path | None, *, may_move: bool) -> LocalMembers:
+    """Only a cluster with a shell moves to other ports, because a script that starts one expects the default ports."""
+    from kvnode.admin.directory_info import find_holder
+    from kvnode.admin.members.local import find_local_members
+    from kvnode.log.directory import LOCK
+
+    given = load_members({"cluster": cluster}, os.environ, file, warn)
+    may_move = may_move and not has_member_list({"cluster": cluster}, os.environ, file)
+    local = find_local_members(data, given, is_default=may_move)
+    if not may_move or local.here != local.members or any(find_holder(data / each.id / LOCK) for each in local.here):
+        return local  # A member that runs apart would not find the others at new ports.
+    members = on_free_ports(local.members, say)
+    return replace(local, members=members, here=members)
 
 
 def say(text: str) -> None:
@@ -288,13 +316,26 @@ def _watch(nodes: Sequence[Node]) -> int:
     return 1
 
 
+def _print_commands(nodes: Sequence[Node], access: ClusterAccess, members: str) -> None:
+    """`members` is the member list, or "" if it is the default."""
+    address = ["--node", nodes[0].member.client_address] if members else []
+    say(f"from another terminal: {shlex.join([_program('kvclient'), *address, *access.client_arguments, 'shell'])}")
+    if members:
+        say(f"for the other commands, first run: export KVNODE_CLUSTER={shlex.quote(members)}")
+    example = nodes[len(nodes) // 2]
+    options = dict(zip(example.arguments[::2], example.arguments[1::2], strict=True))
+    words = [word for pair in options.items() if members or pair[0] != "--cluster" for word in pair]
+    password = f"{PASSWORD_VARIABLE}=... " if PASSWORD_VARIABLE in access.node_environment else ""
+    say(f"if you kill {example.id}, restart it with: {password}{shlex.join([_program('kvnode'), 'start', *words])}")
+
+
+def _program(name: str) -> str:
+    return name if shutil.which(name) else os.path.relpath(Path(sys.executable).with_name(name))
+
+
 def _run_shell(nodes: Sequence[Node], data: Path, access: ClusterAccess) -> int:
     say(f"server logs are in {data}{os.sep}{{{','.join(node.id for node in nodes)}}}.out")
     addresses = [word for node in nodes for word in ("--node", node.member.client_address)]
-    client = "kvclient" if shutil.which("kvclient") else os.path.relpath(Path(sys.executable).with_name("kvclient"))
-    is_default = [node.member for node in nodes] == list(load_members({}, {}, None))
-    words = [client, *(() if is_default else addresses[:2]), *access.client_arguments, "shell"]
-    say(f"from another terminal: {shlex.join(words)}")
     arguments = [sys.executable, "-P", "-m", "kvclient", "shell", *addresses]
     # The shell uses Ctrl-C to cancel a line. Ignore it here with a handler, because the shell would inherit SIG_IGN.
     signal.signal(signal.SIGINT, lambda number, frame: None)
@@ -306,45 +347,6 @@ def _run_shell(nodes: Sequence[Node], data: Path, access: ClusterAccess) -> int:
             shell.terminate()
             shell.wait()
     return return_code if return_code >= 0 else 128 - return_code
-
-
-# HTTP ports. A port that is taken does not keep a local cluster from running.
-
-
-def choose_http_addresses(first: str, members: Sequence[Member], say: Callable[[str], None]) -> dict[str, Address]:
-    """Map the member ids to consecutive free ports from `first` on. The result is empty if there are too few."""
-    host, start = parse_address(first)
-    reserved = {port for member in members for port in (member.client_port, member.peer_port)}
-    free: list[Address] = []
-    taken: list[int] = []
-    try:
-        for port in range(start, min(start + len(members) + HTTP_PORTS_TRIED_MAX, 65536)):
-            if port in reserved or _is_taken(host, port):
-                taken.append(port)
-            else:
-                free.append(Address(host, port))
-            if len(free) == len(members):
-                if taken:
-                    which = f"port {taken[0]} is" if len(taken) == 1 else f"ports {', '.join(map(str, taken))} are"
-                    say(f"{which} taken, so HTTP uses the next free ports")
-                return {member.id: address for member, address in zip(members, free, strict=True)}
-        reason = "too few of the ports from there on are free"
-    except OSError as error:
-        reason = error.strerror or str(error)
-    say(f"running without HTTP: cannot listen on {first}: {reason}")
-    return {}
-
-
-def _is_taken(host: str, port: int) -> bool:
-    """Raises OSError if no port of this host can be used."""
-    try:
-        for listener in listen(host, port):
-            listener.close()
-    except OSError as error:
-        if error.errno != errno.EADDRINUSE:
-            raise
-        return True
-    return False
 
 
 def _describe_pages(addresses: dict[str, Address]) -> str:

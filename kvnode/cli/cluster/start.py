@@ -8,24 +8,39 @@ import os
 import signal
 import sys
 import warnings
+from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import NoReturn
 
 import click
 
 from kvclient.cli.terminal import echo
+from kvnode.admin.errors import Refusal
 from kvnode.cli.common import cluster_option, config_option, setting_options, warn
+from kvnode.config import single_node
 from kvnode.config.config import Config, config_file, load
 
 
 @click.command(short_help="Run one node.")
-@click.option("--id", "id", metavar="ID", help="This node's member id, one of those in --cluster. Required.")
-@click.option("--data", metavar="DIR", help="Data directory, created if it does not exist. [default: data/ID]")
+@click.option("--port", metavar="PORT[/PEERPORT]", help="Run a single node on this loopback port, and print its URL.")
+@click.option(
+    "--id", "id", metavar="ID", help="This node's member id, one of those in --cluster. Required without --port."
+)
+@click.option(
+    "--data",
+    metavar="DIR",
+    help="Data directory, created if it does not exist. [default: data/ID; with --port, kvnode-data/single]",
+)
 @cluster_option
 @config_option
 @setting_options
 def start(file: Path | None, **options: str | None) -> None:
     """Run one node in the foreground until SIGTERM or Ctrl-C.
+
+    \b
+      kvnode start --port 6379              a single node, in place of Redis
+      kvnode start --id B --data data/B     a member of a cluster
 
     An option such as --heartbeat-ms can also be set as KVNODE_HEARTBEAT_MS, or as heartbeat_ms in the --config file.
     Options override the environment, which overrides the file. Sizes accept KiB, MiB and GiB. Times accept ms, s, min
@@ -46,6 +61,8 @@ def start(file: Path | None, **options: str | None) -> None:
         if signal.getsignal(number) == signal.SIG_DFL:
             signal.signal(number, lambda number, frame: os._exit(0))
     config = load(options, os.environ, file, warn)
+    if config.is_single:
+        _refuse_other_cluster(config.data)
     sys.stderr = sys.__stderr__ or sys.stderr  # The server log must see write errors to count lost lines.
     _serve(config, options, file)
 
@@ -65,8 +82,9 @@ def _serve(config: Config, options: dict[str, str | None], file: Path | None) ->
 
     gc.freeze()  # The modules stay loaded, so no collection needs to visit them.
     gc.enable()
+    origin = Origin(os.environ, config_file(os.environ, file), lambda: load(options, os.environ, file))
     try:
-        code = serve(config, Origin(os.environ, config_file(os.environ, file), lambda: load(options, os.environ, file)))
+        code = serve(config, origin, cache(lambda: _announce(config)))
     except StartError as error:
         code = error.exit_code
         echo(f"kvnode: {_explain(error, config)}", err=True)
@@ -80,6 +98,35 @@ def _serve(config: Config, options: dict[str, str | None], file: Path | None) ->
     os._exit(code)  # See `serve`.
 
 
+def _refuse_other_cluster(data: Path) -> None:
+    """Opening the directory checks its owner too, but not the cluster of a member that was added."""
+    from kvnode.log.directory import read_identity
+    from kvnode.log.errors import LogError
+    from kvnode.log.files import REAL
+    from kvnode.log.identity import NAME
+    from kvnode.log.record import BadRecord
+
+    with suppress(BadRecord, LogError, OSError):  # Opening the directory reports these.
+        found = read_identity(REAL, data) if (data / NAME).is_file() else None
+        if found and (found.node_id != single_node.ID or found.members not in ((), (single_node.ID,))):
+            raise Refusal(
+                f"{data} belongs to node {found.node_id}, which was not started with --port. Nothing was changed. "
+                f"Choose another --data, or start that node with --id {found.node_id} and its own settings."
+            )
+
+
+def _announce(config: Config) -> None:
+    """Print the URL of a single node. It is all of the standard output, so a script can wait for it."""
+    if not config.is_single:
+        return
+    url = f"{'rediss' if config.tls_cert_file else 'redis'}://{config.me.client_address}"
+    with suppress(OSError):  # The node serves in any case.
+        echo(f"kvnode: the data is in {config.data.absolute()}", err=True)
+        echo(f"kvnode: for kvclient and the tools: export KVCLIENT_NODES={url}", err=True)
+    with suppress(OSError):
+        os.write(1, f"{url}\n".encode())
+
+
 def _explain(error: Exception, config: Config) -> str:
     """A node binds its ports before it locks its directory, so starting it twice fails as a port conflict."""
     from kvnode.admin.directory_info import find_holder  # These imports would slow down every start.
@@ -88,4 +135,8 @@ def _explain(error: Exception, config: Config) -> str:
     is_conflict = isinstance(error.__cause__, OSError) and error.__cause__.errno == errno.EADDRINUSE
     if is_conflict and (holder := find_holder(config.data / LOCK)) is not None:
         return f"a node is already running on {config.data} (process id {holder}); {error}"
+    if is_conflict and config.is_single and f":{config.me.peer_port}:" in str(error):
+        return f"{error}. That is the node's peer port; choose another with --port {config.me.client_port}/PEERPORT."
+    if is_conflict and config.is_single and f":{config.me.client_port}:" in str(error):
+        return f"{error}. Stop the program that has the port, such as Redis, or choose another --port."
     return str(error)

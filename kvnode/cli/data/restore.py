@@ -20,6 +20,7 @@ from kvnode.cli.common import cluster_option, config_option, interruptible, path
 from kvnode.cli.connecting import Connect, connection_options
 from kvnode.cli.node_addresses import node_option, nodes_in_environment, parse_addresses
 from kvnode.cli.progress import REPORTER, Bar
+from kvnode.config import single_node
 from kvnode.config.config import Config, config_file, load, load_members
 from kvnode.config.parsing import clean
 
@@ -45,6 +46,7 @@ Options = Mapping[str, str | None]
 @click.option(
     "--data", metavar="DIR", help="As for `kvnode cluster`, or one member's directory. [default: data, data/ID]"
 )
+@click.option("--port", metavar="PORT", help="Restore the stopped single node of `kvnode start --port PORT`.")
 @click.option("--id", "id", metavar="ID", help="Restore only this member.")
 @click.option("--cluster-name", metavar="NAME", help="With --id: a name for the new cluster, never used before.")
 @cluster_option
@@ -123,6 +125,12 @@ def restore(
         raise Refusal(f"--undo needs the file {NAME} that the restore wrote")
     given = {name: options.get(name) or os.environ.get(f"KVNODE_{name.upper()}") for name in (*options, "join")}
     is_one_member = bool(given["id"] or options["cluster_name"] or config_file(os.environ, file) or "-" in sources)
+    if options["port"] is not None:
+        if ids or folders:
+            raise Refusal("--port restores a single node, so it excludes --survivors, --members and --folders")
+        single = load(options, os.environ, file, warn)
+        is_one_member = single.data.name != single_node.ID or bool(single.cluster_name) or "-" in sources
+        options["data"] = str(single.data)
     if is_one_member and (ids or folders):
         raise Refusal("--survivors, --members and --folders exclude --id, --cluster-name, --config and their variables")
     if is_one_member and not is_prepared:
@@ -164,11 +172,16 @@ def _find_cluster(
     from kvnode.admin.restore.admin_host import AdminHost
     from kvnode.admin.restore.local import LocalCluster
 
+    if options["port"] is not None:
+        config = load(options, {})
+        return LocalCluster(config.data.parent, [config.me], REPORTER)
     sourced = find_root(None, os.environ.get(CA_VARIABLE) or None)
     root = find_root(folders, "operator/ca.crt") or sourced
     if root is None or (options["data"] and not folders):
         if not options["data"] and Path("kvnode-cluster").is_dir() and not Path("data").is_dir():
             raise Refusal("source kvnode-cluster/operator/env.sh first, or pass --data to restore a local cluster")
+        if (path_of(options["data"] or str(single_node.PARENT)) / single_node.ID).is_dir() and not options["cluster"]:
+            raise Refusal("pass --port to restore the single node, or --data data to restore a local cluster")
         members = load_members({"cluster": options["cluster"]}, os.environ, None, warn)
         return LocalCluster(path_of(options["data"] or "data"), members, REPORTER)
     if options["cluster"] or options["data"]:

@@ -1,0 +1,148 @@
+"""Recognizes a redis.conf, and translates it into the text of a kvnode.toml.
+
+Safety: The text has no password, and a node that starts with it is no more open than Redis was.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import textwrap
+from collections.abc import Callable, Iterator
+from pathlib import PurePosixPath
+from typing import Final
+
+from kvnode.config.members import is_loopback
+from kvnode.config.single_node import client_address
+
+Check = Callable[[dict[str, object]], list[str]]
+"""Returns what is wrong with a set of kvnode's settings."""
+
+_RENAMED: Final = {
+    "loglevel": "log_level",
+    "maxclients": "clients_max",
+    "maxmemory": "maxmemory",
+    "maxmemory-clients": "client_memory_bytes_max",
+    "maxmemory-policy": "maxmemory_policy",
+    "client-query-buffer-limit": "request_bytes_max",
+    "proto-max-bulk-len": "value_bytes_max",
+    "tcp-keepalive": "tcp_keepalive",
+    "timeout": "timeout",
+    "tracking-table-max-keys": "tracking_table_max_keys",
+}
+_WILDCARDS: Final = {"*": "0.0.0.0", "::*": "::"}
+_LOG_LEVELS: Final = {"verbose": "info", "notice": "info", "nothing": "error"}
+_AT_RUNTIME: Final = {"notify-keyspace-events": "", "slowlog-log-slower-than": "10000", "slowlog-max-len": "128"}
+"""The settings that only CONFIG SET changes, with their defaults."""
+_REASONS: Final = {
+    "include": "The included files were not read; pass each to --config",
+    "rename-command": "All commands stay available; restrict them with `kvnode user`",
+    "loadmodule": "kvnode has no modules",
+    "unixsocket.*": "Clients connect over TCP",
+    "databases": "There are always 16 databases",
+    "lua-time-limit|busy-reply-threshold": "A script is rolled back after script_time_max_ms",
+    "save|.*append.*|.*aof.*|rdb.*|stop-writes-on-bgsave-error": "Every write is fsynced before its reply",
+    "(repl|slave|master|primary|min-|cluster-|sentinel).*": "Replication and failover are built in; see `kvnode init`",
+    "daemonize|supervised|pidfile|logfile|syslog-.*": "A node runs in the foreground and logs to standard error",
+}
+_TYPICAL: Final = re.compile(
+    "|".join(["port|bind|dir|requirepass|aclfile|user|protected-mode|tls-port", *_RENAMED, *_AT_RUNTIME, *_REASONS])
+)
+_DIRECTIVE: Final = re.compile(r"([a-z][a-z0-9_.-]*)\s+(.*)", re.IGNORECASE)
+_TOML: Final = re.compile(r"\[|[\w.-]+\s*=")
+
+
+def read_directives(text: str) -> dict[str, list[str]]:
+    """Return the last arguments of each directive, or nothing if `text` is not a redis.conf."""
+    lines = [line.strip() for line in text.split("\n")]
+    directives = {found[1].lower(): _split(found[2]) for found in map(_DIRECTIVE.fullmatch, lines) if found}
+    is_toml = any(_TOML.match(line) and not line.startswith("requirepass") for line in lines)
+    return directives if any(map(_TYPICAL.fullmatch, directives)) and not is_toml else {}
+
+
+def _split(arguments: str) -> list[str]:
+    try:
+        return shlex.split(arguments)
+    except ValueError:
+        return arguments.split()
+
+
+def translate(directives: dict[str, list[str]], check: Check) -> str:
+    left = {name: words[0] for name, words in directives.items()}  # Each step removes those that it has handled.
+    plain_port, tls_port = left.pop("port", "6379"), left.pop("tls-port", "0")
+    port = next((each for each in (tls_port, plain_port) if each.isdecimal() and each != "0"), "6379")
+    lines = [f"# Save this as kvnode.toml, and run: kvnode start --port {port} --config kvnode.toml"]
+    hosts = [_WILDCARDS.get(host, host) for host in (word.lstrip("-") for word in directives.get("bind", []))]
+    listen = next((host for host in hosts if not is_loopback(host)), "")
+    lines += _access(left, hosts, listen)
+    if tls_port != "0":
+        lines += _tls(left, allows_plain=plain_port != "0")
+    lines += _limits(left, check)
+    url = f"{'redis' if tls_port == '0' else 'rediss'}://{client_address(listen, int(port))}"
+    if commands := list(_commands(left, shlex.quote(url))):
+        lines += ["", "# Once the node runs:", *(f"#   {command}" for command in commands)]
+    if left:
+        lines += ["", "# These have no equivalent.", *_without_equivalent(list(left))]
+    return "\n".join(lines)
+
+
+def _access(left: dict[str, str], hosts: list[str], listen: str) -> Iterator[str]:
+    left.pop("bind", "")
+    if listen:
+        remark = f"  # a node has one address; Redis had {', '.join(hosts)}" if len(hosts) > 1 else ""
+        yield f"listen = {_quoted(listen)}{remark}"
+    elif not hosts:
+        yield '# listen = "0.0.0.0"  # uncomment this for clients on other machines'
+    if left.pop("protected-mode", "yes").lower() != "no":
+        yield "protected = true"
+    if left.pop("requirepass", ""):
+        yield 'password_file = "kvnode.password"  # save the value of requirepass in this file'
+    if sources := [name for name in ("aclfile", "user") if left.pop(name, "")]:
+        what = "Redis's aclfile" if "aclfile" in sources else "the `user` lines"
+        yield f'acl_file = "users.acl"  # copy {what} to this file'
+
+
+def _tls(left: dict[str, str], *, allows_plain: bool) -> Iterator[str]:
+    yield "# The certificate must name the member `single`; see `kvnode cert --help`."
+    for theirs, ours in (("cert", "cert"), ("key", "key"), ("ca-cert", "ca")):
+        yield f"tls_{ours}_file = {_quoted(left.pop(f'tls-{theirs}-file', ''))}"
+    if left.pop("tls-auth-clients", "yes").lower() == "yes":
+        yield 'tls_client_certificates = "required"' + "  # this also refuses plain clients" * allows_plain
+    elif allows_plain:
+        yield 'tls_clients = "optional"  # plain clients use the same port'
+
+
+def _limits(left: dict[str, str], check: Check) -> Iterator[str]:
+    accepted: dict[str, object] = {}
+    for theirs, ours in _RENAMED.items():
+        if (value := left.pop(theirs, None)) is None:
+            continue
+        value = _LOG_LEVELS.get(value.lower(), value) if theirs == "loglevel" else value
+        if faults := check(accepted | {ours: value}):
+            yield f"# {theirs} is left out. {faults[0]}."
+        else:
+            accepted[ours] = value
+            yield f"{ours} = {int(value) if value.isdecimal() else _quoted(value)}"
+
+
+def _commands(left: dict[str, str], url: str) -> Iterator[str]:
+    if left.keys() & {"dir", "dbfilename"}:
+        dump = shlex.quote(str(PurePosixPath(left.pop("dir", ""), left.pop("dbfilename", "dump.rdb"))))
+        yield f"kvclient --node {url} import {dump}  # after SAVE in Redis; the setting `data` replaces `dir`"
+    for name, default in _AT_RUNTIME.items():
+        if (value := left.pop(name, default)) != default:
+            remark = "  # after every start" if name.startswith("slowlog") else ""
+            yield f"kvclient --node {url} raw -- CONFIG SET {name} {shlex.quote(value)}{remark}"
+
+
+def _without_equivalent(names: list[str]) -> Iterator[str]:
+    for pattern, reason in (*_REASONS.items(), (".*", "Other settings")):
+        if matching := [name for name in names if re.fullmatch(pattern, name)]:
+            names = [name for name in names if name not in matching]
+            yield f"# {reason}:"
+            yield from (f"#   {line}" for line in textwrap.wrap(", ".join(matching), 96, break_on_hyphens=False))
+
+
+def _quoted(text: str) -> str:
+    return json.dumps(text, ensure_ascii=False)
