@@ -20,7 +20,7 @@ from kvclient.calls import LINKS_MAX, Calls, NodeStatus, document_method
 from kvclient.errors import NotApplied
 from kvclient.feed import AsyncChangeFeed, ChangeFeed
 from kvclient.pipeline import Pipeline
-from kvclient.request_base import Argument, Arguments, Request
+from kvclient.request_base import Argument, Arguments, Request, note_signature
 from kvclient.subscription import AsyncSubscription, Subscription
 from kvclient.wire import Link, finish, in_background
 
@@ -139,7 +139,11 @@ class _Commands(Calls):
 
 def _method(request: Callable[P, Request[T]]) -> Callable[Concatenate[KVClient, P], T]:
     def method(client: KVClient, /, *args: P.args, **options: P.kwargs) -> T:
-        return client.execute(request(*args, **options))
+        try:
+            return client.execute(request(*args, **options))
+        except TypeError as error:
+            note_signature(error, request)
+            raise
 
     return document_method(method, request)
 
@@ -166,8 +170,8 @@ class KVClient(_Commands):
     `cluster_identity` pins the cluster: only nodes with that `cluster_identity` in INFO raft get commands. It defaults
     to KVCLIENT_CLUSTER_IDENTITY, and "" pins nothing.
 
-    Keys and values can be bytes, str (encoded as UTF-8) or int, and other types raise TypeError. They are returned as
-    bytes. A failed command raises CommandError, NotApplied or Unknown (see `kvclient.errors`).
+    Keys and values can be bytes, str (encoded as UTF-8), int or float, and other types raise TypeError. They are
+    returned as bytes. A failed command raises CommandError, NotApplied or Unknown (see `kvclient.errors`).
     """
 
     async def _wait_for_one(self, openings: list[Future[str]], timeout_s: float) -> None:
@@ -178,6 +182,8 @@ class KVClient(_Commands):
 
     def execute(self, request: Request[T], *, only: str | None = None) -> T:
         """Execute a request from `kvclient.requests`. If `only` is given, send it to that address only."""
+        if not request.args:
+            return request.decode(())
         return finish(self._execute(request, only))
 
     def close(self) -> None:
@@ -202,9 +208,9 @@ class KVClient(_Commands):
             if cursor == b"0":
                 return
 
-    def pipeline(self) -> Pipeline:
+    def pipeline(self, transaction: bool = True) -> Pipeline:
         """Return a Pipeline, which queues commands and executes them as one transaction."""
-        return Pipeline(self.execute)
+        return Pipeline(self.execute, transaction)
 
     def subscribe(
         self, channels: Arguments = (), *, patterns: Arguments = (), shard_channels: Arguments = ()
@@ -248,7 +254,11 @@ class KVClient(_Commands):
 
 def _async_method(request: Callable[P, Request[T]]) -> Callable[Concatenate[AsyncKVClient, P], Coroutine[Any, Any, T]]:
     async def method(client: AsyncKVClient, /, *args: P.args, **options: P.kwargs) -> T:
-        return await client.execute(request(*args, **options))
+        try:
+            return await client.execute(request(*args, **options))
+        except TypeError as error:
+            note_signature(error, request)
+            raise
 
     return document_method(method, request)
 
@@ -281,6 +291,8 @@ class AsyncKVClient(_Commands):
 
     async def execute(self, request: Request[T], *, only: str | None = None) -> T:
         """Execute a request from `kvclient.requests`. If `only` is given, send it to that address only."""
+        if not request.args:
+            return request.decode(())
         deadline = monotonic() + self.timeouts.call_s
         if request.blocks_s:  # If blocked calls held the slots, the write that they wait for could not be sent.
             return await self._execute(request, only, deadline)
@@ -321,9 +333,9 @@ class AsyncKVClient(_Commands):
             if cursor == b"0":
                 return
 
-    def pipeline(self) -> Pipeline:
+    def pipeline(self, transaction: bool = True) -> Pipeline:
         """Return a Pipeline, which queues commands and executes them as one transaction."""
-        return Pipeline(self.execute)
+        return Pipeline(self.execute, transaction)
 
     async def subscribe(
         self, channels: Arguments = (), *, patterns: Arguments = (), shard_channels: Arguments = ()

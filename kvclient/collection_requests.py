@@ -9,6 +9,7 @@ from kvclient.request_base import (
     Argument,
     Arguments,
     Request,
+    as_flags,
     as_options,
     as_tuple,
     build,
@@ -16,16 +17,13 @@ from kvclient.request_base import (
     nothing,
     pairs,
     same,
+    spread,
 )
 
 Score = float | str | bytes
 """A score, or the bound of a range of scores such as 1.5, "(1.5" (exclusive) or "-inf"."""
 Entry = tuple[bytes, dict[bytes, bytes]]
 """The id and the fields of a stream entry."""
-
-
-def _number(number: Score) -> Argument:
-    return repr(float(number)) if isinstance(number, float) else number
 
 
 def _popped(reply: Any) -> Any:
@@ -55,17 +53,17 @@ def rpop(key: Argument) -> Request[bytes | None]:
     return build(same, "RPOP", key)
 
 
-def blpop(keys: Arguments, timeout: float = 0) -> Request[tuple[bytes, bytes] | None]:
+def blpop(keys: Arguments, timeout: float | None = 0) -> Request[tuple[bytes, bytes] | None]:
     """Remove the first element of the first nonempty list among `keys`, waiting for one if all are empty.
 
-    Return (key, element), or None after `timeout` seconds. A timeout of 0 waits indefinitely.
+    Return (key, element), or None after `timeout` seconds. A timeout of 0 or None waits indefinitely.
     """
-    return build(_popped, "BLPOP", *as_tuple(keys), _number(timeout))
+    return build(_popped, "BLPOP", *as_tuple(keys), 0 if timeout is None else timeout)
 
 
-def brpop(keys: Arguments, timeout: float = 0) -> Request[tuple[bytes, bytes] | None]:
+def brpop(keys: Arguments, timeout: float | None = 0) -> Request[tuple[bytes, bytes] | None]:
     """Like `blpop`, but remove the last element."""
-    return build(_popped, "BRPOP", *as_tuple(keys), _number(timeout))
+    return build(_popped, "BRPOP", *as_tuple(keys), 0 if timeout is None else timeout)
 
 
 def lmove(source: Argument, destination: Argument, src: str = "LEFT", dest: str = "RIGHT") -> Request[bytes | None]:
@@ -77,7 +75,7 @@ def blmove(
     source: Argument, destination: Argument, timeout: float = 0, src: str = "LEFT", dest: str = "RIGHT"
 ) -> Request[bytes | None]:
     """Like `lmove`, but wait up to `timeout` seconds for an element. A timeout of 0 waits indefinitely."""
-    return build(same, "BLMOVE", source, destination, src, dest, _number(timeout))
+    return build(same, "BLMOVE", source, destination, src, dest, timeout)
 
 
 def llen(key: Argument) -> Request[int]:
@@ -141,19 +139,19 @@ def smembers(key: Argument) -> Request[set[bytes]]:
     return build(set, "SMEMBERS", key)
 
 
-def sinter(*keys: Argument) -> Request[set[bytes]]:
+def sinter(*keys: Arguments) -> Request[set[bytes]]:
     """Return the members that are in all of the sets."""
-    return build(set, "SINTER", *keys)
+    return build(set, "SINTER", *spread(keys))
 
 
-def sunion(*keys: Argument) -> Request[set[bytes]]:
+def sunion(*keys: Arguments) -> Request[set[bytes]]:
     """Return the members that are in any of the sets."""
-    return build(set, "SUNION", *keys)
+    return build(set, "SUNION", *spread(keys))
 
 
-def sdiff(*keys: Argument) -> Request[set[bytes]]:
+def sdiff(*keys: Arguments) -> Request[set[bytes]]:
     """Return the members of the first set that are in none of the others."""
-    return build(set, "SDIFF", *keys)
+    return build(set, "SDIFF", *spread(keys))
 
 
 # --- sorted sets ---
@@ -181,13 +179,13 @@ def zadd(
 
     `nx` only adds members, and `xx` only updates them. `gt` and `lt` update a score only if it rises or falls.
     """
-    scored = (argument for member, score in mapping.items() for argument in (_number(score), member))
-    return build(int, "ZADD", key, *as_options(nx=nx, xx=xx, gt=gt, lt=lt, ch=ch), *scored)
+    scored = (argument for member, score in mapping.items() for argument in (score, member))
+    return build(int, "ZADD", key, *as_flags(nx=nx, xx=xx, gt=gt, lt=lt, ch=ch), *scored)
 
 
 def zincrby(key: Argument, amount: float, member: Argument) -> Request[float]:
     """Add `amount` to a member's score and return the result. A missing member counts as 0."""
-    return build(float, "ZINCRBY", key, _number(amount), member)
+    return build(float, "ZINCRBY", key, amount, member)
 
 
 def zrem(key: Argument, *members: Argument) -> Request[int]:
@@ -197,7 +195,7 @@ def zrem(key: Argument, *members: Argument) -> Request[int]:
 
 def zremrangebyscore(key: Argument, min: Score, max: Score) -> Request[int]:
     """Remove the members with scores from `min` to `max`, as in `zrangebyscore`. Return how many were removed."""
-    return build(int, "ZREMRANGEBYSCORE", key, _number(min), _number(max))
+    return build(int, "ZREMRANGEBYSCORE", key, min, max)
 
 
 def zcard(key: Argument) -> Request[int]:
@@ -207,7 +205,7 @@ def zcard(key: Argument) -> Request[int]:
 
 def zcount(key: Argument, min: Score, max: Score) -> Request[int]:
     """Return the number of members with scores from `min` to `max`, as in `zrangebyscore`."""
-    return build(int, "ZCOUNT", key, _number(min), _number(max))
+    return build(int, "ZCOUNT", key, min, max)
 
 
 def zscore(key: Argument, member: Argument) -> Request[float | None]:
@@ -227,7 +225,7 @@ def zrange(
 
     With `desc`, rank 0 is the highest score. With `withscores`, return (member, score) pairs.
     """
-    return build(_members(withscores), "ZRANGE", key, start, end, *as_options(rev=desc, withscores=withscores))
+    return build(_members(withscores), "ZRANGE", key, start, end, *as_flags(rev=desc, withscores=withscores))
 
 
 def zrangebyscore(
@@ -238,8 +236,8 @@ def zrangebyscore(
     Skip `start` members and return at most `num`, unless it is negative. With `withscores`, return (member, score)
     pairs.
     """
-    options: list[Argument] = ["LIMIT", start, num, *as_options(withscores=withscores)]
-    return build(_members(withscores), "ZRANGEBYSCORE", key, _number(min), _number(max), *options)
+    options: list[Argument] = ["LIMIT", start, num, *as_flags(withscores=withscores)]
+    return build(_members(withscores), "ZRANGEBYSCORE", key, min, max, *options)
 
 
 def zpopmin(key: Argument, count: int = 1) -> Request[list[tuple[bytes, float]]]:
@@ -252,17 +250,17 @@ def zpopmax(key: Argument, count: int = 1) -> Request[list[tuple[bytes, float]]]
     return build(_scored, "ZPOPMAX", key, count)
 
 
-def bzpopmin(keys: Arguments, timeout: float = 0) -> Request[tuple[bytes, bytes, float] | None]:
+def bzpopmin(keys: Arguments, timeout: float | None = 0) -> Request[tuple[bytes, bytes, float] | None]:
     """Remove the lowest-scored member of the first nonempty sorted set among `keys`, waiting if all are empty.
 
-    Return (key, member, score), or None after `timeout` seconds. A timeout of 0 waits indefinitely.
+    Return (key, member, score), or None after `timeout` seconds. A timeout of 0 or None waits indefinitely.
     """
-    return build(_popped, "BZPOPMIN", *as_tuple(keys), _number(timeout))
+    return build(_popped, "BZPOPMIN", *as_tuple(keys), 0 if timeout is None else timeout)
 
 
-def bzpopmax(keys: Arguments, timeout: float = 0) -> Request[tuple[bytes, bytes, float] | None]:
+def bzpopmax(keys: Arguments, timeout: float | None = 0) -> Request[tuple[bytes, bytes, float] | None]:
     """Like `bzpopmin`, but remove the highest-scored member."""
-    return build(_popped, "BZPOPMAX", *as_tuple(keys), _number(timeout))
+    return build(_popped, "BZPOPMAX", *as_tuple(keys), 0 if timeout is None else timeout)
 
 
 # --- streams ---
@@ -325,7 +323,7 @@ def xread(
 
 def xgroup_create(key: Argument, group: Argument, id: Argument = "$", *, mkstream: bool = False) -> Request[None]:
     """Create a consumer group that reads the entries after `id`. With `mkstream`, create the stream if needed."""
-    return build(nothing, "XGROUP", "CREATE", key, group, id, *as_options(mkstream=mkstream))
+    return build(nothing, "XGROUP", "CREATE", key, group, id, *as_flags(mkstream=mkstream))
 
 
 def xreadgroup(
@@ -342,7 +340,7 @@ def xreadgroup(
     The id ">" reads entries that the group has not delivered yet. Any other id reads this consumer's pending entries,
     for example after Unknown. A pending entry that was deleted has no fields.
     """
-    options: list[Argument] = ["GROUP", group, consumer, *as_options(count=count, block=block, noack=noack)]
+    options: list[Argument] = ["GROUP", group, consumer, *as_options(count=count, block=block, noack=bool(noack))]
     return build(_entries_by_key, "XREADGROUP", *options, "STREAMS", *streams, *streams.values())
 
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from inspect import isfunction
-from typing import Any
+from typing import Any, Self
 
 from kvclient import collection_requests, requests
 from kvclient.errors import CommandError, from_result
 from kvclient.replies import ErrorReply
-from kvclient.request_base import ENDS_TRANSACTION, Request
+from kvclient.request_base import ENDS_TRANSACTION, Request, note_signature
 
 _METHODS = {
     name: make
@@ -25,10 +25,12 @@ class Pipeline:
     """Queues commands and sends them as one MULTI/EXEC transaction, which is committed as a single log entry.
 
     A pipeline has the same command methods as the client. Each returns the pipeline, so calls can be chained. Blocking
-    commands do not wait in a transaction.
+    commands do not wait in a transaction. The end of a `with` block discards the commands that were not executed.
     """
 
-    def __init__(self, execute: Callable[[Request[list[Any]]], Any]) -> None:
+    def __init__(self, execute: Callable[[Request[list[Any]]], Any], transaction: bool = True) -> None:
+        if not transaction:
+            raise ValueError("a kvclient pipeline is always a transaction; omit transaction=False")
         self._execute = execute
         self._requests: list[Request[Any]] = []
 
@@ -37,8 +39,12 @@ class Pipeline:
             raise AttributeError(f"a pipeline has no method {name!r}")
 
         def add(*args: Any, **options: Any) -> Pipeline:
-            request = _METHODS[name](*args, **options)
-            command = request.args[0].upper()
+            try:
+                request = _METHODS[name](*args, **options)
+            except TypeError as error:
+                note_signature(error, _METHODS[name])
+                raise
+            command = request.args[0].upper() if request.args else b""
             if command in ENDS_TRANSACTION:
                 # Safety: later commands would run outside the transaction, and a retry could apply them twice.
                 raise CommandError(f"ERR {command.decode()} is not allowed in a pipeline")
@@ -53,6 +59,18 @@ class Pipeline:
     def __len__(self) -> int:
         return len(self._requests)
 
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._requests = []
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.__exit__()
+
     def execute(self) -> Any:
         """Send the commands and return their results in a list. With AsyncKVClient, await the result.
 
@@ -63,10 +81,15 @@ class Pipeline:
 
 
 def transaction(collected: Sequence[Request[Any]]) -> Request[list[Any]]:
+    queued = tuple(request.args for request in collected if request.args)
+
     def decode(replies: Any) -> list[Any]:
+        if len(queued) < len(collected):
+            received = iter(replies)
+            replies = [next(received) if request.args else () for request in collected]
         return [
             from_result(reply) if isinstance(reply, ErrorReply) else request.decode(reply)
             for request, reply in zip(collected, replies, strict=True)
         ]
 
-    return Request((b"EXEC",), decode, tuple(request.args for request in collected))
+    return Request((b"EXEC",), decode, queued)

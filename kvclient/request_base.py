@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from inspect import signature
 from math import inf
 from typing import Any, Generic, TypeVar
 
@@ -14,7 +15,7 @@ from kvclient.declared_commands import READS, SCRIPTS, TIMEOUT_AT
 from kvclient.errors import CommandError
 
 T = TypeVar("T")
-Argument = bytes | bytearray | memoryview | str | int
+Argument = bytes | str | bytearray | memoryview | int | float
 Arguments = Argument | Iterable[Argument]
 
 PINS_CONNECTION = frozenset((b"MULTI", b"WATCH"))
@@ -33,7 +34,7 @@ class Request(Generic[T]):
     """One command, ready to be sent.
 
     `decode` converts the reply to the caller's result. If the request is the EXEC of a transaction, `queued` holds the
-    commands of the transaction.
+    commands of the transaction. A request without `args` is not sent, and decodes an empty reply.
     """
 
     args: tuple[bytes, ...]
@@ -106,16 +107,30 @@ def reject_subscription(name: bytes) -> None:
 
 
 def encode(argument: Argument) -> bytes:
-    """Convert an argument to bytes. Raises TypeError for a type without one obvious encoding, such as float or bool."""
+    """Convert an argument to bytes. Raises TypeError for a type without one obvious encoding, such as None or bool."""
     if isinstance(argument, bytes):
         return argument
     if isinstance(argument, str):
         return argument.encode()
     if isinstance(argument, int) and not isinstance(argument, bool):
         return b"%d" % argument
+    if isinstance(argument, float):
+        return repr(float(argument)).encode()  # A subclass, such as NumPy's, may have another repr.
     if isinstance(argument, bytearray | memoryview):
         return bytes(argument)
-    raise TypeError(f"expected bytes, str or int, not {argument.__class__.__name__}")
+    advice = (
+        "serialize it, or unpack several arguments with *" if isinstance(argument, Iterable) else "convert it first"
+    )
+    raise TypeError(f"expected bytes, str, int or float, not {argument.__class__.__name__}; {advice}")
+
+
+def note_signature(error: TypeError, make: Callable[..., Any]) -> None:
+    """If a call did not match the parameters of `make`, list them, because some differ from redis-py's."""
+    if str(error).startswith(f"{make.__name__}() "):
+        given = signature(make)
+        parameters = [each.replace(annotation=each.empty) for each in given.parameters.values()]
+        plain = given.replace(parameters=parameters, return_annotation=given.empty)
+        error.add_note(f"kvclient has {make.__name__}{plain}. Use `command` for other options.")
 
 
 def build(decode: Callable[[Any], T], *arguments: Argument) -> Request[T]:
@@ -139,6 +154,11 @@ def as_options(**options: int | None) -> list[Argument]:
     return found
 
 
+def as_flags(**flags: object) -> list[Argument]:
+    """Return the names of the options without a value that are turned on, by True or any other true value."""
+    return [name.upper() for name, is_on in flags.items() if is_on]
+
+
 def pairs(reply: Any) -> list[tuple[bytes, bytes]]:
     items = iter(reply)
     return list(zip(items, items, strict=True))
@@ -150,4 +170,9 @@ def flatten(mapping: Mapping[Any, Argument]) -> Iterable[Argument]:
 
 def as_tuple(given: Arguments) -> tuple[Argument, ...]:
     """Accept either one argument or several."""
-    return (given,) if isinstance(given, bytes | bytearray | memoryview | str | int) else tuple(given)
+    return (given,) if isinstance(given, Argument) else tuple(given)
+
+
+def spread(given: tuple[Any, ...]) -> tuple[Argument, ...]:
+    """Accept an iterable in place of the first of several arguments, as redis-py does."""
+    return given if not given or isinstance(given[0], Argument) else (*given[0], *given[1:])

@@ -1,19 +1,33 @@
 """The client's commands: the arguments that each one sends, and how its reply is decoded.
 
 Each function that returns a Request becomes a method of both clients (client.py) and of Pipeline, so its docstring is
-the API reference for that method. Keys and values are passed as bytes, str (UTF-8) or int, and returned as bytes.
+the API reference for that method. Keys and values are bytes, str (UTF-8), int or float, and are returned as bytes.
 
 The commands for lists, sets, sorted sets and streams are in collection_requests.py.
 """
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Mapping
 from typing import Any
 
 from kvclient.declared_commands import READS as READS
 from kvclient.errors import CommandError
-from kvclient.request_base import PINS_CONNECTION, as_options, build, flatten, nothing, pairs, reject_subscription, same
+from kvclient.expiry import TTL, ExpiryTime, expiry
+from kvclient.request_base import (
+    PINS_CONNECTION,
+    Arguments,
+    as_flags,
+    as_options,
+    build,
+    flatten,
+    nothing,
+    pairs,
+    reject_subscription,
+    same,
+    spread,
+)
 from kvclient.request_base import Argument as Argument
 from kvclient.request_base import Request as Request
 from kvclient.request_base import encode as encode
@@ -55,10 +69,10 @@ def set(
     *,
     nx: bool = False,
     xx: bool = False,
-    ex: int | None = None,
-    px: int | None = None,
-    exat: int | None = None,
-    pxat: int | None = None,
+    ex: TTL | None = None,
+    px: TTL | None = None,
+    exat: ExpiryTime | None = None,
+    pxat: ExpiryTime | None = None,
     keepttl: bool = False,
 ) -> Request[bool]:
     """Set the value of a key. Return True, or False if `nx` or `xx` prevented the write.
@@ -67,14 +81,22 @@ def set(
 
     `ex` and `px` set a TTL in seconds or milliseconds. `exat` and `pxat` set the expiry time as a Unix time in seconds
     or milliseconds. `keepttl` keeps the existing TTL. Without one of these options, any existing TTL is removed.
+    A TTL can also be a timedelta, and an expiry time a datetime.
     """
-    options = as_options(nx=nx, xx=xx, ex=ex, px=px, exat=exat, pxat=pxat, keepttl=keepttl)
+    options = as_flags(nx=nx, xx=xx, keepttl=keepttl) if nx or xx or keepttl else []
+    has_expiry = False
+    for name, time in (("EX", ex), ("PX", px), ("EXAT", exat), ("PXAT", pxat)):
+        if time is not None and time is not False:
+            if has_expiry:  # EX may have become PX, and a node accepts PX twice.
+                raise CommandError("ERR syntax error: ex, px, exat and pxat are mutually exclusive")
+            options += expiry(name, time)
+            has_expiry = True
     return build(lambda reply: reply is not None, "SET", key, value, *options)
 
 
 def set_get(key: Argument, value: Argument, *, nx: bool = False, xx: bool = False) -> Request[bytes | None]:
     """Set a key like `set`, and return its previous value, or None if it did not exist."""
-    return build(same, "SET", key, value, *as_options(nx=nx, xx=xx, get=True))
+    return build(same, "SET", key, value, *as_flags(nx=nx, xx=xx, get=True))
 
 
 def upd(key: Argument, value: Argument) -> Request[None]:
@@ -102,43 +124,53 @@ def type(key: Argument) -> Request[str]:
     return build(bytes.decode, "TYPE", key)
 
 
+def _integer(amount: int, alternative: str) -> int:
+    if isinstance(amount, float):
+        raise TypeError(f"expected an int, not float; use `command` to send {alternative}")
+    return amount
+
+
 def incr(key: Argument, by: int = 1) -> Request[int]:
     """Add `by` to an integer value and return the result. A missing key counts as 0."""
-    return build(int, "INCRBY", key, by)
+    return build(int, "INCRBY", key, _integer(by, "INCRBYFLOAT"))
 
 
 def decr(key: Argument, by: int = 1) -> Request[int]:
     """Subtract `by` from an integer value and return the result. A missing key counts as 0."""
-    return build(int, "DECRBY", key, by)
+    return build(int, "DECRBY", key, _integer(by, "INCRBYFLOAT"))
 
 
 # --- expiry ---
 
 
 def expire(
-    key: Argument, time: int, *, nx: bool = False, xx: bool = False, gt: bool = False, lt: bool = False
+    key: Argument, time: TTL, *, nx: bool = False, xx: bool = False, gt: bool = False, lt: bool = False
 ) -> Request[bool]:
-    """Set a key's TTL to `time` seconds. Return False if the key does not exist or a condition is not met.
+    """Set a key's TTL, in seconds or as a timedelta. Return False if the key is missing or a condition is not met.
 
     With `nx`, the TTL is set only if the key has none, and with `xx` only if it has one. With `gt` or `lt`, it is set
     only if the new expiry time is later or earlier than the current one. A TTL of 0 or less deletes the key.
     """
-    return build(bool, "EXPIRE", key, time, *as_options(nx=nx, xx=xx, gt=gt, lt=lt))
+    name, number = expiry("EXPIRE", time)
+    return build(bool, name, key, number, *as_flags(nx=nx, xx=xx, gt=gt, lt=lt))
 
 
-def pexpire(key: Argument, time: int) -> Request[bool]:
-    """Set a key's TTL to `time` milliseconds. Return False if the key does not exist."""
-    return build(bool, "PEXPIRE", key, time)
+def pexpire(key: Argument, time: TTL) -> Request[bool]:
+    """Set a key's TTL, in milliseconds or as a timedelta. Return False if the key does not exist."""
+    name, number = expiry("PEXPIRE", time)
+    return build(bool, name, key, number)
 
 
-def expireat(key: Argument, when: int) -> Request[bool]:
-    """Make a key expire at `when`, a Unix time in seconds. Return False if the key does not exist."""
-    return build(bool, "EXPIREAT", key, when)
+def expireat(key: Argument, when: ExpiryTime) -> Request[bool]:
+    """Make a key expire at a datetime, or a Unix time in seconds. Return False if the key does not exist."""
+    name, number = expiry("EXPIREAT", when)
+    return build(bool, name, key, number)
 
 
-def pexpireat(key: Argument, when: int) -> Request[bool]:
-    """Make a key expire at `when`, a Unix time in milliseconds. Return False if the key does not exist."""
-    return build(bool, "PEXPIREAT", key, when)
+def pexpireat(key: Argument, when: ExpiryTime) -> Request[bool]:
+    """Make a key expire at a datetime, or a Unix time in milliseconds. Return False if the key does not exist."""
+    name, number = expiry("PEXPIREAT", when)
+    return build(bool, name, key, number)
 
 
 def persist(key: Argument) -> Request[bool]:
@@ -167,6 +199,11 @@ def hset(
     mapping: Mapping[Any, Argument] | None = None,
 ) -> Request[int]:
     """Set `field` to `value` in a hash, and set every field in `mapping`. Return the number of new fields."""
+    if (field is None) != (value is None):
+        problem = f"hset: the {'field' if field is None else 'value'} is None or missing"
+        if not mapping:
+            raise CommandError(f"ERR {problem}; pass a field and a value, or mapping=")
+        warnings.warn(f"{problem}, so only `mapping` is set", stacklevel=3)
     given = [*([] if field is None or value is None else [(field, value)]), *(mapping or {}).items()]
     return build(int, "HSET", key, *(argument for pair in given for argument in pair))
 
@@ -176,9 +213,9 @@ def hget(key: Argument, field: Argument) -> Request[bytes | None]:
     return build(same, "HGET", key, field)
 
 
-def hmget(key: Argument, *fields: Argument) -> Request[list[bytes | None]]:
-    """Return the values of the given hash fields, with None for each missing field."""
-    return build(list, "HMGET", key, *fields)
+def hmget(key: Argument, *fields: Arguments) -> Request[list[bytes | None]]:
+    """Return the values of the given hash fields, or of a list of fields, with None for each missing field."""
+    return build(list, "HMGET", key, *spread(fields))
 
 
 def hgetall(key: Argument) -> Request[dict[bytes, bytes]]:
@@ -198,7 +235,7 @@ def hlen(key: Argument) -> Request[int]:
 
 def hincrby(key: Argument, field: Argument, amount: int = 1) -> Request[int]:
     """Add `amount` to the integer in a hash field and return the result. A missing field counts as 0."""
-    return build(int, "HINCRBY", key, field, amount)
+    return build(int, "HINCRBY", key, field, _integer(amount, "HINCRBYFLOAT"))
 
 
 # --- several keys ---
@@ -214,9 +251,12 @@ def exists(*keys: Argument) -> Request[int]:
     return build(int, "EXISTS", *keys)
 
 
-def mget(*keys: Argument) -> Request[list[bytes | None]]:
-    """Return the values of the keys, with None for each key that is missing or is not a string."""
-    return build(list, "MGET", *keys)
+def mget(*keys: Arguments) -> Request[list[bytes | None]]:
+    """Return the values of the keys, or of a list of keys, with None for each that is missing or is not a string."""
+    names = spread(keys)
+    if keys and not names:
+        return Request((), list)  # As in redis-py, mget([]) returns [].
+    return build(list, "MGET", *names)
 
 
 def mset(values: Mapping[Any, Argument]) -> Request[None]:
@@ -250,6 +290,8 @@ def scan(
     cursor: Argument = 0, match: Argument | None = None, count: int | None = None
 ) -> Request[tuple[bytes, list[bytes]]]:
     """Run one step of a scan. Return the next cursor, which is b"0" after the last step, and a batch of keys."""
+    if isinstance(match, int) and match == 0:
+        warnings.warn("scan(0) matches the key '0': `scan` takes no cursor, like redis-py's `scan_iter`", stacklevel=3)
     options: list[Argument] = [] if match is None else ["MATCH", match]
     options += as_options(count=count)
     return build(lambda reply: (bytes(reply[0]), list(reply[1])), "SCAN", cursor, *options)

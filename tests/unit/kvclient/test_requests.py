@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -22,9 +23,9 @@ def test_requests_are_classified_as_reads_or_writes() -> None:
     assert not requests.command("CONFIG", "SET", "a", "b").reads
 
 
-@pytest.mark.parametrize("value", [None, True, 1.5, ["a"]])
+@pytest.mark.parametrize("value", [None, True, ["a"]])
 def test_unsupported_argument_types_are_rejected(value: Any) -> None:
-    with pytest.raises(TypeError, match="expected bytes, str or int"):
+    with pytest.raises(TypeError, match="expected bytes, str, int or float"):
         encode(value)
 
 
@@ -50,6 +51,22 @@ def test_arguments() -> None:
     ],
 )
 def test_options(request_: requests.Request[Any], words: bytes) -> None:
+    assert b" ".join(request_.args) == words
+
+
+@pytest.mark.parametrize(
+    ("request_", "words"),
+    [
+        (requests.expire("k", timedelta(milliseconds=500), gt=True), b"PEXPIRE k 500 GT"),
+        (requests.expire("k", timedelta(microseconds=1)), b"PEXPIRE k 1"),
+        (requests.expire("k", timedelta(days=1)), b"EXPIRE k 86400"),
+        (requests.expire("k", 1.001), b"PEXPIRE k 1001"),
+        (requests.pexpire("k", 0.2), b"PEXPIRE k 1"),
+        (requests.pexpire("k", 2000.0), b"PEXPIRE k 2000"),
+        (requests.set("k", "v", ex=timedelta(seconds=0.25)), b"SET k v PX 250"),
+    ],
+)
+def test_a_ttl_keeps_its_fraction(request_: requests.Request[Any], words: bytes) -> None:
     assert b" ".join(request_.args) == words
 
 
