@@ -28,7 +28,7 @@ PATIENCE_MAX = 16
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One committed effect, such as the verb "SET" with the value in `args`. docs/reference/CHANGE_FEED.md lists the verbs.
+    """One committed effect, such as the verb "SET" with the value in `args`. See docs/reference/CHANGE_FEED.md.
 
     The changes of one command, transaction or script share a `seq`. `key` is None for FLUSHDB, FLUSHALL and READY.
     """
