@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from kvnode.cli.timestamps import parse_moment
 from tests.support.cluster.fixtures import started
-from tests.support.cluster.harness import ROOT, Cluster, program
+from tests.support.cluster.harness import ROOT, Cluster, free_ports, program
 from tests.support.cluster.manual import blocks
 
 SHELL_PROMPT = "127.0.0.1:3000> "
@@ -82,11 +82,13 @@ def test_the_readme_example_shows_a_killed_node_catching_up(tmp_path):
 
 
 def test_the_development_node_serves_alone_and_keeps_its_data(tmp_path):
-    (transcript,) = blocks("docs/start/INSTALL.md", "console")
-    start, ready, write = re.findall(r"^\$ (.*)", transcript, re.MULTILINE)
-    read = 'test "$(kvclient get greeting)" = hello'
-    stop = "kill $!; wait $!"
-    run_script(tmp_path, "\n".join([start, ready, write, stop, "test -d data/dev", start, ready, read, stop]))
+    port, peer_port = free_ports(2)
+    transcript = "".join(blocks("docs/start/INSTALL.md", "console")).replace("6379", str(port))
+    command, url, write, _ = (line.removeprefix("$ ") for line in transcript.splitlines())
+    start = f"{command}/{peer_port} > url &\nuntil grep -sx {url} url; do sleep 0.2; done"
+    read = f'test "$(kvclient --node {url} get greeting)" = hello'
+    stop = "kill $!; wait $!; rm url"
+    run_script(tmp_path, "\n".join([start, write, stop, "test -d kvnode-data", start, read, stop]))
 
 
 def test_the_tour_repairs_a_corrupt_log(tmp_path):
