@@ -1,5 +1,7 @@
 # Start with `make run` or `make test`. Both create the virtual environment, and need only python3 and make.
-PYTHON ?= python3
+# This file must work with GNU make 3.81 and the BSD tools, as on macOS, whose own python3 is too old for kvnode.
+PYTHON ?= $(shell for each in python3 python3.14 python3.13 python3.12 python3.11; do \
+  $$each -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo $$each && exit; done; echo python3)
 VENV := .venv
 BIN := $(VENV)/bin
 RUNTIME := $(VENV)/.runtime
@@ -10,31 +12,33 @@ WHEEL := $(VENV)/wheel
 SOURCE = $(shell find kvnode kvclient -name '*.py' -o -name '*.lua' -o -path '*/static/*')
 PIP := $(BIN)/python -m pip --quiet --disable-pip-version-check
 PROGRAMS := $(VENV)/programs
-NODE_LIBRARIES := $(if $(shell command -v npm),$(PROGRAMS)/.node)
+NODE_LIBRARIES := $(if $(shell command -v npm 2>/dev/null),$(PROGRAMS)/.node)
 LIBRARIES := $(PROGRAMS)/.python $(PROGRAMS)-queues/.python $(PROGRAMS)-arq/.python $(PROGRAMS)-celery56/.python \
   $(NODE_LIBRARIES)
 PYTEST := $(BIN)/pytest -rfEs
 PARALLEL := -n auto --maxprocesses 8 --dist worksteal
 # A test with real processes mostly waits, so two of them share a core.
-CLUSTERS = -n $$((2 * $$(nproc))) --maxprocesses 16 --maxschedchunk 1
+CLUSTERS = -n $$((2 * $$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN))) --maxprocesses 16 --maxschedchunk 1
 LINK_UNLESS_BUILT = $(MAKE) --no-print-directory --question $(BUILT) 2>/dev/null || $(MAKE) --silent $(LINKED)
+LOCKED = $(PYTHON) -c 'import fcntl, os, sys; lock = os.open("Makefile", os.O_RDONLY); fcntl.flock(lock, fcntl.LOCK_EX); \
+  os.set_inheritable(lock, True); os.execvp("sh", ["sh", "-c", sys.argv[1]])'
 IN_ORDER = $(MAKE) --no-print-directory --jobs=1
 
 # The tests start thousands of processes. Without cached bytecode, each would have to compile the source again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run example-celery build wheel lint types sim torture costs bench lock clean programs libraries
+.PHONY: help run example-celery build wheel lint types types-macos sim torture costs bench lock clean programs libraries
 .PHONY: test test-unit test-smoke test-crash test-compiled test-system test-integrations test-timing coverage docs
 .PHONY: test-tools test-fault-matrix test-programs test-mutants check-mutants test-root test-sample test-costs test-all
 .DEFAULT_GOAL := help
 
 help:            ## list the targets
-	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 19
+	@awk -F ':.*##' '/^[a-z-]+:.*##/ { printf "%-19s%s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 # An interrupted run may have left half of pip. The other packages stay, because the environment may be the user's own.
 $(BIN)/pip:
 	@echo "Creating a virtual environment in $(VENV)." 1>&2
-	@$(PYTHON) -c 'import sys; sys.version_info >= (3, 11) or sys.exit("kvnode needs Python 3.11 or newer. Try: make PYTHON=python3.11")'
+	@$(PYTHON) -c 'import sys; sys.version_info >= (3, 11) or sys.exit("kvnode needs Python 3.11 or newer. Install it (macOS: brew install python), or name it: make PYTHON=/path/to/python")'
 	@rm -rf $(VENV)/lib/python*/site-packages/pip $(VENV)/lib/python*/site-packages/pip-*.dist-info
 	@$(PYTHON) -m venv $(VENV)
 
@@ -99,13 +103,13 @@ $(PROGRAMS)/.node: tests/programs/package.json | $(PROGRAMS)/.python
 
 # The lock keeps a second `make run` from installing at the same time.
 run:             ## start three local nodes, their live page and a client shell; exiting the shell stops them
-	@flock Makefile sh -c '$(LINK_UNLESS_BUILT)'
+	@$(LOCKED) '$(LINK_UNLESS_BUILT)'
 	@echo "Starting three nodes." 1>&2
 	@$(BIN)/kvnode cluster --shell --http "$${KVNODE_HTTP:-:8080}"
 
 example-celery: $(VENV)/example-celery/.python  ## run Celery on three local nodes and kill the leader
 	@$(LINK_UNLESS_BUILT)
-	@PYTHONPATH="$$(realpath $(<D)/lib/python*/site-packages)" $(BIN)/python examples/celery/demo.py
+	@PYTHONPATH="$$(cd ./$(<D)/lib/python*/site-packages && pwd)" $(BIN)/python examples/celery/demo.py
 
 build: $(BUILT)  ## compile the hot path with mypyc; `make run` and tests with real nodes then use that build
 
@@ -131,7 +135,10 @@ lint: $(READY)   ## ruff, and the import rules in .importlinter
 	$(BIN)/lint-imports --no-cache --no-logo
 
 types: $(READY)  ## mypy --strict
-	$(BIN)/mypy
+	$(BIN)/mypy --platform linux
+
+types-macos: $(READY)  ## mypy with the standard library of macOS
+	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin -p kvnode -p kvclient
 
 test-unit: $(READY)  ## the deterministic tests: modules, Raft scenarios, power failures and the simulator
 	PYTHONHASHSEED=0 $(PYTEST) $(PARALLEL) $(DETERMINISTIC)

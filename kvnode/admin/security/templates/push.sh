@@ -54,6 +54,12 @@ host_of() {
     sed -nE 's/^(\[([^]]+)\]|([^:]+)):[0-9].*/\2\3/p' | head -n 1
 }
 
+# The tar of macOS would add each file's extended attributes, which arrive as warnings and ._ files.
+pack() {
+  [ "$(uname)" != Darwin ] || set -- --no-xattrs "$@"
+  COPYFILE_DISABLE=1 tar -chf - "$@"
+}
+
 fail() {
   echo "node-$id was not copied: $1" >&2
   code=1
@@ -74,7 +80,7 @@ for id; do
   elif [ "$users" -nt operator/users.acl ] && ! cmp -s operator/users.acl "$users"; then
     fail "$users is newer than operator/users.acl; copy the right one over the other"
   elif cp -p operator/users.acl "$users" && cat kvnode.service "node-$id"/node.* >/dev/null &&
-    tar -chf - kvnode.service "node-$id" | remote "$host" "sh -euc '$receive' sh $id"; then
+    pack kvnode.service "node-$id" | remote "$host" "sh -euc '$receive' sh $id"; then
     echo "Copied node-$id to $host."
   else
     fail "see the error above, and then run: sh push.sh $id"
