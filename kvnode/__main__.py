@@ -9,10 +9,10 @@ import sys
 
 
 def main() -> None:
-    if sys.platform == "linux":
+    if sys.platform in ("linux", "darwin"):
         _run()
         return
-    # Elsewhere, a tool such as `status` works as long as it needs no module or system call that only Linux has.
+    # Elsewhere, a tool such as `status` works as long as it needs no module or system call that this system lacks.
     cause = ""
     if sys.argv[1:2] not in (["start"], ["cluster"]):
         try:
@@ -21,7 +21,7 @@ def main() -> None:
         except (ImportError, AttributeError) as error:
             cause = f" ({error})"
     sys.stderr.write(
-        f"kvnode: Linux is required, but this system is {sys.platform}. Run kvnode in a Linux container or "
+        f"kvnode: Linux or macOS is required, but this system is {sys.platform}. Run kvnode in a Linux container or "
         f"virtual machine{cause}.\n"
     )
     sys.exit(2)

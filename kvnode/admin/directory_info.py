@@ -1,18 +1,18 @@
 """Inspect a data directory apart from its log: the lock holder, unexpected files and discarded records.
 
-This module writes nothing and takes no lock. It finds the lock holder in /proc/locks.
+This module writes nothing and takes no lock.
 """
 
 from __future__ import annotations
 
 import os
-import re
 import stat
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from kvnode import portability
 from kvnode.admin.formatting import named
 from kvnode.log.directory import LOCK, contains_data, is_ignored_file, is_kvnode_file, is_unexpected_file, owners
 from kvnode.log.discard import DISCARDED
@@ -22,7 +22,6 @@ from kvnode.log.identity import NAME as IDENTITY
 from kvnode.log.reserve import NAME as RESERVE
 from kvnode.log.viewing.listing import list_log
 
-LOCKS = Path("/proc/locks")
 TEMPORARY = ".tmp"
 SNIFFED_BYTES = 4096
 
@@ -47,7 +46,7 @@ def inspect_directory(directory: Path) -> DirectoryInfo:
     """Inspect the directory. Raises OSError."""
     names = REAL.listdir(directory)
     holder = find_holder(directory / LOCK)
-    sizes = [status.st_size for _, status in _statuses((directory / DISCARDED).glob("*"))]
+    sizes = [status.st_size for _, status in _statuses((directory / DISCARDED).glob("[!.]*"))]
     return DirectoryInfo(
         holder=holder,
         remarks=tuple(_remarks(directory, names, is_open=holder is not None)),
@@ -78,17 +77,9 @@ def _remarks(directory: Path, names: list[str], *, is_open: bool) -> Iterator[st
 def find_holder(lock: Path) -> int | None:
     """Return the id of the process that holds the lock, or None if there is none or the system does not report it."""
     try:
-        status = lock.stat()
-        owner = lock.read_text("ascii", "replace").strip()
-        locks = LOCKS.read_text("ascii", "replace")  # 1: FLOCK  ADVISORY  WRITE 4711 fe:00:2146330 0 EOF
+        return portability.lock_holder(lock)
     except OSError:
         return None
-    device = f"{os.major(status.st_dev):02x}:{os.minor(status.st_dev):02x}"
-    for process, place in re.findall(rf"^\d+: FLOCK +\w+ +\w+ +(\d+) (\S+):{status.st_ino} ", locks, re.MULTILINE):
-        # Some file systems (overlay, btrfs) report different devices in stat and in /proc/locks.
-        if place == device or process == owner:
-            return int(process)
-    return None
 
 
 def require_data_directory(path: Path) -> None:

@@ -10,7 +10,6 @@ import errno
 import os
 import shutil
 import signal
-import sys
 import tempfile
 import threading
 import time
@@ -21,6 +20,7 @@ from pathlib import Path
 from typing import Self, TypeVar
 
 from kvclient.credentials import Credentials, read_password_file
+from kvnode import portability
 from kvnode.admin.connector import Connector
 from kvnode.admin.errors import Denied, NoAnswer
 from kvnode.config.config import ENVIRONMENT_PREFIX
@@ -65,8 +65,8 @@ def local_cluster(
 
     Raises ValueError for an invalid argument, and LocalClusterError if the cluster cannot start.
     """
-    if not sys.platform.startswith("linux"):
-        raise LocalClusterError(f"kvnode needs Linux, but this system is {sys.platform}")
+    if reason := portability.why_unsupported():
+        raise LocalClusterError(reason)
     if not isinstance(timeout, int | float) or not timeout > 0:
         raise ValueError(f"timeout must be a positive number of seconds, not {timeout!r}")
     if data == "":

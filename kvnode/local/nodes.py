@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from kvnode import portability
 from kvnode.admin.connector import Connector
 from kvnode.admin.errors import NoAnswer
 from kvnode.config.members import Member
@@ -86,7 +87,7 @@ def stop_all(nodes: Sequence[NodeProcess], number: int = signal.SIGTERM) -> list
 
     Return the ids of those that had to be killed after STOP_SECONDS_MAX.
     """
-    children = [pid for node in nodes if node.is_running() for pid in processes.children(node.process.pid)]
+    children = [pid for node in nodes if node.is_running() for pid in portability.children(node.process.pid)]
     try:
         for node in nodes:
             node.process.send_signal(number)

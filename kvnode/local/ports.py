@@ -4,7 +4,7 @@ The ports are below the kernel's ephemeral range. Inside that range, a client co
 a node that dials a stopped peer could connect to itself.
 
 The port of a stopped node also looks free to other clusters, such as those of parallel test runs. A reservation is
-therefore an abstract Unix socket that is named after the port. It needs no file, and ends with its process.
+therefore a socket on the UDP port with the same number. It needs no file, and ends with its process.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ def reserve_port(reservations: ExitStack, offset: int = 0) -> int:
 
 
 def _reserve(reservations: ExitStack, port: int) -> bool:
-    with socket.socket(socket.AF_UNIX) as reservation, socket.socket() as probe:
+    with socket.socket(type=socket.SOCK_DGRAM) as reservation, socket.socket() as probe:
         try:
-            reservation.bind(f"\0kvnode-port-{port}")
+            reservation.bind((HOST, port))
             probe.bind((HOST, port))
         except OSError as error:
             if error.errno != errno.EADDRINUSE:

@@ -27,6 +27,7 @@ class Relay:
         """Start the relay, which runs until `resources` is closed. Raises OSError."""
         from kvnode.local.ports import HOST, reserve_port  # The child runs this file without the package.
         from kvnode.local.processes import spawn
+        from kvnode.portability import highest_file_limits
 
         self.ports = {(a, b): reserve_port(resources) for a in peer_ports for b in peer_ports if a != b}
         self._control, theirs = socket.socketpair()
@@ -36,14 +37,16 @@ class Relay:
                 listeners.enter_context(socket.create_server((HOST, port))).fileno(): (pair, peer_ports[pair[1]])
                 for pair, port in self.ports.items()
             }
-            command = [sys.executable, "-P", "-S", __file__, json.dumps(routes)]
+            command = [sys.executable, "-P", "-S", __file__, json.dumps(routes), json.dumps(highest_file_limits())]
             process = spawn(command, stdin=theirs, stdout=subprocess.DEVNULL, pass_fds=routes, start_new_session=True)
             resources.callback(process.wait)
             resources.callback(process.kill)
 
     def isolate(self, ids: Iterable[str]) -> None:
         """Isolate exactly these nodes, and wait until that is in effect. Raises OSError if the relay has exited."""
-        self._control.sendall(" ".join(ids).encode() + b"\n", socket.MSG_NOSIGNAL)
+        from kvnode.portability import MSG_NOSIGNAL
+
+        self._control.sendall(" ".join(ids).encode() + b"\n", MSG_NOSIGNAL)
         if not self._control.recv(1):
             raise ConnectionResetError
 
@@ -91,8 +94,7 @@ def _inherited_socket(fd: int) -> socket.socket:
 def _serve() -> None:
     import resource
 
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))  # The largest cluster needs over 1,024 files.
+    resource.setrlimit(resource.RLIMIT_NOFILE, json.loads(sys.argv[2]))  # The largest cluster needs over 1,024 files.
     routes = [_Route(int(fd), *route) for fd, route in json.loads(sys.argv[1]).items()]
     control = _inherited_socket(0)
     for line in control.makefile():

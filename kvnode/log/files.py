@@ -14,6 +14,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, Protocol
 
+from kvnode import portability
 from kvnode.log.errors import NoSpaceError
 
 _COMMON: Final = os.O_CLOEXEC | os.O_NOFOLLOW
@@ -109,15 +110,15 @@ class RealFiles:
         os.ftruncate(fd, size)
 
     def fsync(self, fd: int) -> None:
-        os.fsync(fd)
+        portability.fsync(fd)
 
     def fdatasync(self, fd: int) -> None:
-        os.fdatasync(fd)
+        portability.fdatasync(fd)
 
     def fsync_dir(self, path: Path) -> None:
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            os.fsync(fd)
+            portability.fsync(fd)
         finally:
             os.close(fd)
 
@@ -128,8 +129,7 @@ class RealFiles:
         group that a range covers only in part. Readahead can also be several megabytes, and it delays the fsyncs of
         every node on the same disk.
         """
-        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
-        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_RANDOM)
+        portability.drop_cache(fd)
 
     def rename(self, source: Path, target: Path) -> None:
         source.rename(target)

@@ -43,6 +43,7 @@ from typing import Any, Final
 import google_crc32c
 import msgpack
 
+from kvnode import portability
 from kvnode.invariant import InvariantError
 from kvnode.membership import VERB, Membership
 from kvnode.packing import Packing, pack_in_slices, unpack_in_slices
@@ -69,7 +70,7 @@ _unpack: Final = msgpack.unpackb
 _packing: Final = Packing()
 
 
-READ_ERRORS: Final = {errno.EIO, errno.EBADMSG, errno.EILSEQ, errno.ENODATA, errno.EREMOTEIO, errno.EUCLEAN}
+READ_ERRORS: Final = {errno.EIO, errno.EBADMSG, errno.EILSEQ, errno.ENODATA} | portability.LINUX_READ_ERRORS
 """The errors with which a disk or file system reports unreadable data. Other errors do not indicate corruption."""
 
 

@@ -28,6 +28,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
+from kvnode import portability
 from kvnode.log.checkpoint import Checkpoint, checkpoint_path, checkpoint_seqs
 from kvnode.log.files import REAL, file_size
 from kvnode.log.mark import RecordEnd
@@ -212,7 +213,7 @@ def make_throttle(directory: Path, due_bytes: int) -> Callable[[], None]:
 def _node_cpu_s() -> float:
     """Return the CPU time of the parent process. If it is unavailable, the node appears to use a whole core."""
     try:
-        return time.clock_gettime(~os.getppid() << 3 | 2)  # This is clock_getcpuclockid(3), which Python lacks.
+        return portability.cpu_time_s(os.getppid())
     except OSError:
         return time.perf_counter()
 

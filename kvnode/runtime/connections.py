@@ -18,7 +18,7 @@ from contextlib import suppress
 from itertools import count, islice
 from typing import Any, Final
 
-from kvnode import log_events
+from kvnode import log_events, portability
 from kvnode.access.state import Access
 from kvnode.config.config import Config, Member
 from kvnode.config.members import MEMBER_URI
@@ -325,7 +325,7 @@ class ClientConnection(Connection):
         fcntl.ioctl(sock.fileno(), termios.FIONREAD, unread)
         if unread[0]:
             return False
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
+        portability.cork(sock)
         return True
 
     def eof_received(self) -> bool:
@@ -394,7 +394,7 @@ class LinkConnection(Connection):
         with suppress(OSError):  # The connection may already be closed.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             if self.member is not None:
-                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, LINK_KEEPALIVE_S)
+                sock.setsockopt(socket.IPPROTO_TCP, portability.TCP_KEEPIDLE, LINK_KEEPALIVE_S)
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, LINK_KEEPALIVE_S)
         self.update_timeout()
         tls = self.hub.tls_guard.tls
@@ -442,7 +442,7 @@ class LinkConnection(Connection):
             self._timeout_ms = timeout_ms
             sock: socket.socket = self.transport.get_extra_info("socket")
             with suppress(OSError):  # The connection may already be closed.
-                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, timeout_ms)
+                portability.set_unacknowledged_timeout(sock, timeout_ms)
 
     def _write_first(self, data: bytes) -> None:
         self.hub.pending_handshakes.pop(self.id, None)

@@ -6,6 +6,8 @@ import errno
 import socket
 from typing import Final
 
+from kvnode import portability
+
 BACKLOG: Final = 1024
 
 
@@ -17,6 +19,7 @@ def listen(host: str, port: int) -> list[socket.socket]:
     for family, address in dict.fromkeys((family, address) for family, _, _, _, address in found):
         is_dual = address[0] == "::" and socket.has_dualstack_ipv6()
         try:
+            portability.refuse_overlapping_listener(str(address[0]), port)
             listeners.append(socket.create_server(address, family=family, backlog=BACKLOG, dualstack_ipv6=is_dual))
         except OSError as error:
             if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
@@ -35,7 +38,7 @@ def set_keepalive(sock: socket.socket, idle_s: int) -> None:
     As in Redis, three probes are sent at intervals of a third of `idle_s`. Without them, dead connections would
     eventually use up `clients_max`."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, int(idle_s > 0))
-    if idle_s and hasattr(socket, "TCP_KEEPIDLE"):
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, idle_s)
+    if idle_s:
+        sock.setsockopt(socket.IPPROTO_TCP, portability.TCP_KEEPIDLE, idle_s)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, max(1, idle_s // 3))
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)

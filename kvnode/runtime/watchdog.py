@@ -16,14 +16,11 @@ import ctypes
 import faulthandler
 import os
 import signal
-import struct
 import sys
-import threading
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any, Final
 
-from kvnode import log_events
+from kvnode import log_events, portability
 from kvnode.runtime.exit_codes import EXIT_FAILED
 from kvnode.runtime.server_log import close_log
 
@@ -32,9 +29,6 @@ TURN_S_MAX: Final = 10
 REPORT_S_MAX: Final = 5
 """If printing the report blocks this long, for example on a lock or a full pipe, SIGALRM kills the process."""
 FRAMES_MAX: Final = 100
-
-_CLOCK_THREAD_CPUTIME_ID: Final = 3
-_SIGEV_THREAD_ID: Final = 4
 
 
 class Watchdog:
@@ -47,32 +41,21 @@ class Watchdog:
     def __init__(self, logger: Any, takes_turns: Callable[[], bool]) -> None:
         self._logger = logger
         self._takes_turns = takes_turns
-        self._timer = ctypes.c_void_p()
-        self._is_set = False
+        self._libc = ctypes.CDLL(None)
+        self._set_timer: Callable[[int], object] | None = None
         self._handler = ctypes.CFUNCTYPE(None, ctypes.c_int)(self._end)  # The reference keeps the callback alive.
 
     def start(self) -> None:
-        if sys.platform != "linux":
-            return
-        self._libc = ctypes.CDLL(None)
-        self._timers = self._libc
-        with suppress(OSError):
-            self._timers = ctypes.CDLL("librt.so.1")  # Before 2.34, glibc had the timer functions here.
-        number = signal.SIGRTMIN  # SIGPROF is left to profilers.
-        event = struct.pack("Piii64x", 0, number, _SIGEV_THREAD_ID, threading.get_native_id())  # struct sigevent
-        if self._timers.timer_create(_CLOCK_THREAD_CPUTIME_ID, event, ctypes.byref(self._timer)) == 0:
+        self._set_timer = portability.thread_cpu_timer(self._handler)
+        if self._set_timer is not None:
             if hasattr(self._libc, "backtrace"):
                 self._libc.backtrace((ctypes.c_void_p * 1)(), 1)  # Call it now: the first call loads a library.
-            self._libc.signal(number, self._handler)
-            self._is_set = True
             self.wind_up()
 
     def wind_up(self) -> None:
         """Reset the timer. Called every second, before an incarnation's first turn and while a script runs."""
-        if self._is_set:
-            first_s = TURN_S_MAX if self._takes_turns() else 0  # 0 disarms the timer.
-            # struct itimerspec: fire after `first_s`, then every second in case the handler fails.
-            self._timers.timer_settime(self._timer, 0, struct.pack("llll", 1, 0, first_s, 0), None)
+        if self._set_timer is not None:
+            self._set_timer(TURN_S_MAX if self._takes_turns() else 0)
 
     def _end(self, _: int) -> None:
         signal.alarm(REPORT_S_MAX)

@@ -5,11 +5,13 @@ puts a tag in the node's environment, which every descendant inherits and keeps 
 """
 
 import os
-import select
 import signal
+import time
 from contextlib import suppress
-from io import FileIO
-from pathlib import Path
+
+import psutil
+
+from kvnode.local.processes import has_exited
 
 TAG = "TEST_PROCESS_TAG"
 EXIT_TIMEOUT_S = 60
@@ -17,12 +19,11 @@ EXIT_TIMEOUT_S = 60
 
 def tagged(tag, variable=TAG):
     """Return the IDs of the live processes whose environment has this tag."""
-    entry = f"\0{variable}={tag}\0".encode()
     found = []
-    for directory in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):  # The process has exited, or belongs to another user.
-            if entry in b"\0" + (directory / "environ").read_bytes():
-                found.append(int(directory.name))
+    for pid in psutil.pids():
+        with suppress(psutil.Error, OSError):  # The process has exited, or belongs to another user.
+            if psutil.Process(pid).environ().get(variable) == str(tag):
+                found.append(pid)
     return found
 
 
@@ -36,8 +37,9 @@ def kill_all(tag, variable=TAG):
     """Kill the tagged processes, and wait until they have closed their files."""
     while pids := tagged(tag, variable):
         for pid in pids:
-            with suppress(ProcessLookupError), FileIO(os.pidfd_open(pid)) as process:
-                signal.pidfd_send_signal(process.fileno(), signal.SIGKILL)
-                exited = select.poll()
-                exited.register(process, select.POLLIN)
-                assert exited.poll(EXIT_TIMEOUT_S * 1000), f"process {pid} has survived SIGKILL"
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        deadline = time.monotonic() + EXIT_TIMEOUT_S
+        while not all(map(has_exited, pids)):
+            assert time.monotonic() < deadline, f"one of the processes {pids} has survived SIGKILL"
+            time.sleep(0.002)

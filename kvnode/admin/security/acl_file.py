@@ -18,6 +18,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import kvnode.node.commands.table  # noqa: F401 - Rules may name the session commands, which this registers.
+from kvnode import portability
 from kvnode.access.rules import FILE_BYTES_MAX, AclError, as_utf8, describe, parse_users, words_of
 from kvnode.access.users import User
 from kvnode.admin.errors import Failure, Refusal
@@ -104,14 +105,14 @@ class AclFile:
                     _copy_permissions(target, descriptor)
                 file.write(data)
                 file.flush()
-                os.fsync(descriptor)
+                portability.fsync(descriptor)
             if _read(target) != self._data:  # Editors do not take the lock.
                 raise Failure(f"another program changed {self.path} meanwhile, so this edit was not saved; try again")
             Path(name).replace(target)
         finally:
             Path(name).unlink(missing_ok=True)
         with _directory_of(target) as directory:
-            os.fsync(directory)
+            portability.fsync(directory)
 
 
 @contextmanager
@@ -163,7 +164,4 @@ def _copy_permissions(source: Path, descriptor: int) -> None:
         except PermissionError:
             raise Failure(f"cannot keep the owner and group of {source}; run this as its owner or as root") from None
     os.fchmod(descriptor, stat.S_IMODE(old.st_mode))
-    with suppress(OSError):  # POSIX ACLs and SELinux labels are extended attributes, which not all file systems have.
-        for name in os.listxattr(source):
-            with suppress(OSError):
-                os.setxattr(descriptor, name, os.getxattr(source, name))
+    portability.copy_extended_attributes(source, descriptor)

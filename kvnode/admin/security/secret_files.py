@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+from kvnode import portability
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.log.files import RealFiles
 
@@ -93,4 +94,4 @@ def _create(path: Path, data: bytes, created: list[Path], like: os.stat_result |
         os.fchmod(descriptor, 0o600 if like is None else stat.S_IMODE(like.st_mode))
         file.write(data)
         file.flush()
-        os.fsync(descriptor)
+        portability.fsync(descriptor)

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
+from kvnode import portability
 from kvnode.config.config import SETTINGS, Config, Member
 from kvnode.reply import Reply
 from kvnode.store.database import DATABASES
@@ -67,9 +68,9 @@ def clients(config: Config, connected: int, waiting: int, blocked: int) -> Field
 
 
 def memory(config: Config) -> Fields:
-    usage = resource.getrusage(resource.RUSAGE_SELF)
-    used = resident_bytes() or usage.ru_maxrss * 1024
-    peak = max(used, usage.ru_maxrss * 1024)  # The kernel updates its peak lazily.
+    peak = portability.peak_resident_bytes()
+    used = resident_bytes() or peak
+    peak = max(used, peak)  # The kernel updates its peak lazily.
     yield from size_fields("used_memory", used)
     yield from size_fields("used_memory_rss", used)
     yield from size_fields("used_memory_peak", peak)
@@ -93,8 +94,7 @@ def _human(size: int) -> str:
 def resident_bytes() -> int:
     """Return the resident set size of this process, or 0 if it is unavailable."""
     try:
-        with open("/proc/self/statm", "rb") as statm:  # noqa: PTH123 - a Path would only be longer
-            return int(statm.read().split()[1]) * resource.getpagesize()
+        return portability.memory_bytes()[1]
     except OSError:
         return 0
 
@@ -102,8 +102,8 @@ def resident_bytes() -> int:
 def cpu() -> Fields:
     """The children are the checkpoint processes that have exited. The main thread is the event loop."""
     parts = {"": resource.RUSAGE_SELF, "_children": resource.RUSAGE_CHILDREN}
-    if hasattr(resource, "RUSAGE_THREAD"):
-        parts["_main_thread"] = resource.RUSAGE_THREAD
+    if portability.RUSAGE_THREAD is not None:
+        parts["_main_thread"] = portability.RUSAGE_THREAD
     for suffix, who in parts.items():
         usage = resource.getrusage(who)
         yield f"used_cpu_sys{suffix}", f"{usage.ru_stime:.6f}"

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import gc
 import os
-import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -15,7 +14,7 @@ from functools import partial
 from random import Random
 from typing import Any, Final, TypeVar
 
-from kvnode import log_events
+from kvnode import log_events, portability
 from kvnode.config.config import Config
 from kvnode.log.directory import CLUSTER_NAME, OUTDATED, owner_of, replacement_of
 from kvnode.log.errors import DamageError, DiskError, LogError
@@ -187,18 +186,11 @@ async def run_at_low_priority(work: Callable[[], T]) -> T:
 
     Each call uses a new thread, because an unprivileged thread cannot raise its priority again.
     """
-    pool = ThreadPoolExecutor(1, "log reader", _lower_priority)
+    pool = ThreadPoolExecutor(1, "log reader", portability.lower_thread_priority, (NICENESS,))
     try:
         return await asyncio.get_running_loop().run_in_executor(pool, work)
     finally:
         pool.shutdown(wait=False)
-
-
-def _lower_priority() -> None:
-    """Lower the calling thread's priority. This is done only on Linux; elsewhere it would affect the whole process."""
-    if sys.platform == "linux":
-        with suppress(OSError):  # This is optional, and a seccomp filter may forbid it.
-            os.nice(NICENESS)
 
 
 def _report_opened(recovered: Recovered, incidents: Incidents, logger: Any) -> None:

@@ -28,7 +28,8 @@ class EarlyClient(asyncio.Protocol):
         self._unsent = b""
         self._is_closing = False
         sock.setblocking(False)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        with suppress(OSError):  # The connection may already be closed.
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.connection = connection = ClientConnection(hub)
         connection.attach(cast(asyncio.Transport, self))
         connection.is_known = True

@@ -16,6 +16,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from kvnode import portability
 from kvnode.net.frames import FrameError, Frames
 from kvnode.node import events as ev
 from kvnode.node.commands.during_script import answer_all, can_answer
@@ -30,7 +31,6 @@ from kvnode.runtime.script_kill.early_client import EarlyClient
 READ_BYTES: Final = 4096
 POLL_S_MAX: Final = 0.02
 """After this time, the script continues even if more input is waiting."""
-BROKEN: Final = select.POLLERR | select.POLLHUP
 
 _hand_overs: Final[set[asyncio.Task[None]]] = set()  # The event loop refers to its tasks only weakly.
 
@@ -68,7 +68,7 @@ class Poller:
             if not self._ready:
                 return
             fd, flags = self._ready.pop()
-            if flags & BROKEN or not self._handlers[fd](fd):
+            if flags & portability.POLL_BROKEN or not self._handlers[fd](fd):
                 self._sockets.unregister(fd)
                 del self._handlers[fd]
                 if (early := self._early.pop(fd, None)) is not None:
@@ -163,7 +163,8 @@ class Poller:
         if early.events:
             # A library that times out closes its connection and repeats the command on a new one. If it has got that
             # far only because it was answered here, the abandoned copy is dropped.
-            self._add(fd, lambda _: False, select.POLLRDHUP if early.session.done or early.connection.secure else 0)
+            was_answered = early.session.done or early.connection.secure
+            self._add(fd, lambda _: False, portability.POLL_INPUT_ENDED if was_answered else 0)
         else:
             self._sockets.modify(fd, select.POLLOUT if early.get_write_buffer_size() else select.POLLIN)
         return not early.is_closing() and not early.session.is_ending

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import base64
 import codecs
-import os
 import re
 import ssl
-import tempfile
 from pathlib import Path
-from typing import IO, Final
+from typing import Final
+
+from kvnode import portability
 
 FILE_BYTES_MAX: Final = 1024 * 1024
 _BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]{1,40})-----(.*?)(-----END \1-----|(?=-----)|\Z)", re.DOTALL)
@@ -17,13 +17,6 @@ _BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]{1,40})-----(.*?)(-----END \1-
 
 class TlsError(ValueError):
     """The TLS files cannot be used. The message names the file and the cause."""
-
-
-def _unnamed_file() -> IO[str]:
-    """Return a file in memory. A Python that was built for an old glibc, as conda's is, has no memfd_create."""
-    if hasattr(os, "memfd_create"):
-        return os.fdopen(os.memfd_create("tls"), "w")
-    return tempfile.TemporaryFile("w", dir="/dev/shm" if os.access("/dev/shm", os.W_OK) else None)
 
 
 class KeyPair:
@@ -36,13 +29,14 @@ class KeyPair:
         self._key = _read_key(key_file)
 
     def load_into(self, context: ssl.SSLContext) -> None:
-        """Raises TlsError. The ssl module loads keys only from files, so they go through an unnamed one."""
+        """Raises TlsError. The ssl module loads keys only from files, so they go through a private one."""
         text = "".join(_encode("CERTIFICATE", each) for each in self._chain) + self._key
         try:
-            with _unnamed_file() as file:
+            file, path = portability.private_file()
+            with file:
                 file.write(text)
                 file.flush()
-                context.load_cert_chain(f"/proc/self/fd/{file.fileno()}", password="")
+                context.load_cert_chain(path, password="")
         except ssl.SSLError as error:
             raise TlsError(self._explain(error.reason or "")) from None
         except OSError as error:

@@ -17,9 +17,9 @@ from redis.sentinel import Sentinel
 
 import kvnode
 from kvclient import KVClient, Timeouts
-from kvnode import LocalClusterError, local_cluster, versions
+from kvnode import LocalClusterError, local_cluster, portability, versions
 from kvnode.local import cluster as implementation
-from kvnode.local import ports, processes
+from kvnode.local import ports
 from tests.support.cluster.applications import run_application
 from tests.support.cluster.harness import HANG_S, STABLE_TIMEOUTS, eventually, free_ports
 
@@ -42,9 +42,9 @@ def master_url(cluster):
 @pytest.fixture(autouse=True)
 def _nothing_remains(request, tmp_path, monkeypatch):
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
-    before = set(processes.children(os.getpid()))
+    before = set(portability.children(os.getpid()))
     yield
-    assert "three" in request.fixturenames or set(processes.children(os.getpid())) <= before
+    assert "three" in request.fixturenames or set(portability.children(os.getpid())) <= before
     assert list(tmp_path.glob("kvnode-*")) == []
 
 

@@ -11,7 +11,8 @@ from tests.support.cluster.harness import HANG_S, Cluster, eventually
 
 CHECKPOINTING = """
 import signal, kvnode, redis
-from kvnode.local.processes import children, has_exited
+from kvnode.local.processes import has_exited
+from kvnode.portability import children
 cluster = kvnode.local_cluster(1, request_timeout_ms="1min")
 client = redis.from_url(cluster.url, socket_timeout=60)
 client.mset({number: number for number in range(50_000)})

@@ -14,7 +14,6 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from kvnode.admin import directory_info
 from kvnode.admin.verify import examine
 from kvnode.cli import main
 from kvnode.log.damage import FAILURE
@@ -597,7 +596,7 @@ def test_concurrent_writes_are_never_reported_as_corruption(
     is_visible: bool, data: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if not is_visible:
-        monkeypatch.setattr(directory_info, "LOCKS", data / "none")
+        monkeypatch.setattr("kvnode.portability.LOCKS", data / "none")
     with closing(open_one(data)) as log, ThreadPoolExecutor(1) as pool:
         writer = pool.submit(churn, log)
         while not writer.done():

@@ -68,7 +68,7 @@ def test_an_ignored_sigint_stays_ignored():
 def test_a_command_that_needs_linux_says_so_on_another_system(tmp_path, missing, command):
     result = run_after(f"sys.platform = 'freebsd14'; {missing}", command, str(tmp_path))
     assert (result.returncode, result.stderr.count("\n")) == (2, 1)
-    assert result.stderr.startswith("kvnode: Linux is required, but this system is freebsd14.")
+    assert result.stderr.startswith("kvnode: Linux or macOS is required, but this system is freebsd14.")
 
 
 def test_a_portable_tool_runs_on_another_system(tmp_path):

@@ -70,7 +70,7 @@ def test_the_new_file_is_synced_before_the_rename_and_the_directory_after_it(mon
         synced.append((stat.S_ISDIR(os.fstat(descriptor).st_mode), FILE.exists()))
         fsync(descriptor)
 
-    monkeypatch.setattr(os, "fsync", record)
+    monkeypatch.setattr("kvnode.portability.fsync", record)
     run("add", "app")
     assert synced == [(False, False), (True, True)]
 

@@ -147,7 +147,7 @@ def test_a_failed_write_replaces_nothing(monkeypatch):
             raise OSError(28, "No space left on device")
         fsync(descriptor)
 
-    monkeypatch.setattr(os, "fsync", failing_fsync)
+    monkeypatch.setattr("kvnode.portability.fsync", failing_fsync)
     assert "cannot write A/node.crt: No space left" in cert(MEMBER, "--replace", code=1)
     assert contents() == before
 

@@ -150,7 +150,7 @@ def test_a_full_disk_or_a_signal_leaves_nothing(tmp_path, monkeypatch, number, c
             signal.raise_signal(number)
         fsync(descriptor)
 
-    monkeypatch.setattr(os, "fsync", failing_fsync)
+    monkeypatch.setattr("kvnode.portability.fsync", failing_fsync)
     previous = signal.signal(signal.SIGINT, signal.default_int_handler)  # A background job ignores SIGINT.
     try:
         init(tmp_path / "new/out", code=code)
