@@ -20,7 +20,7 @@ from typing import Any, Final, cast
 import google_crc32c
 import uvloop
 
-from kvnode import log_events
+from kvnode import log_events, portability
 from kvnode.config.config import Config, parse_address
 from kvnode.config.members import Address, is_loopback
 from kvnode.log.errors import DiskError
@@ -91,19 +91,20 @@ def _are_on_loopback(listeners: list[socket.socket]) -> bool:
 
 
 def _within_file_limit(config: Config, logger: Any) -> Config:
-    """Raise the open file limit to its hard limit, and return `config` with connection limits that fit within it.
+    """Raise the open file limit as far as possible, and return `config` with connection limits that fit within it.
 
     Otherwise connections could use up the file descriptors that the log needs.
     """
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    files_max, hard = portability.highest_file_limits()
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, hard))
     reserved = RESERVED_FILES + (HTTP_CONNECTIONS_MAX if config.http else 0)
     config = replace(config, client_files_max=files_max - reserved - config.handshakes_max)
     if config.clients_max <= config.client_files_max:
         return config
     clients_max = max(1, min(config.clients_max, files_max - reserved))
     handshakes_max = min(config.handshakes_max, RESERVED_FILES // 4)
-    logger.warning(log_events.FILE_LIMIT_LOW, clients_max=clients_max, handshakes_max=handshakes_max)
+    if clients_max < config.clients_max:
+        logger.warning(log_events.FILE_LIMIT_LOW, clients_max=clients_max, handshakes_max=handshakes_max)
     return replace(config, clients_max=clients_max, handshakes_max=handshakes_max)
 
 
