@@ -16,6 +16,7 @@ from typing import Any
 
 import click
 
+from kvclient.cli.help_command import help_command
 from kvclient.cli.streams import standard_streams
 from kvclient.cli.terminal import echo
 from kvnode.admin.errors import Failure, Refusal
@@ -34,6 +35,7 @@ PACKAGES = {
         "replace-member",
         "checkpoint",
         "config",
+        "client-config",
         "upgrade",
         "kubernetes",
     ),
@@ -48,6 +50,8 @@ class Commands(UserDict[str, Any]):
     """Stores the subpackage of each command, and imports the command when it is looked up."""
 
     def __getitem__(self, name: str) -> Any:
+        if name == "help":
+            return help_command
         identifier = name.replace("-", "_")
         return getattr(import_module(f"kvnode.cli.{self.data[name]}.{identifier}"), identifier)
 
@@ -71,7 +75,7 @@ class Group(click.Group):
 
 @click.group(
     cls=Group,
-    commands=Commands({name: package for package, names in PACKAGES.items() for name in names}),
+    commands=Commands({name: package for package, names in PACKAGES.items() for name in names} | {"help": ""}),
     context_settings={"help_option_names": ["-h", "--help"]},
 )
 @click.version_option(RELEASE, prog_name="kvnode", message=f"%(prog)s %(version)s ({build_name()})")

@@ -6,7 +6,8 @@ import { nodesOf, repeat, report } from './failover.mjs'
 
 const concurrency = 10
 const [role, nodes] = [process.argv[2], nodesOf(process.argv[3])]
-const connection = nodes.length === 1 ? nodes[0] : { name: 'mymaster', sentinels: nodes }
+const generated = process.env.CLIENT_CONFIG && (await import(process.env.CLIENT_CONFIG))
+const connection = generated?.connection ?? (nodes.length === 1 ? nodes[0] : { name: 'mymaster', sentinels: nodes })
 
 async function produce() {
   const queue = new Queue('jobs', { connection }).on('error', report)

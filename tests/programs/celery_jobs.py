@@ -8,7 +8,10 @@ import os
 from celery import Celery
 from job_driver import NODES, ROLE, produce, report
 
-if len(NODES) == 1:
+if "CLIENT_CONFIG" in os.environ:
+    app = Celery("jobs")
+    app.config_from_object("celeryconfig")
+elif len(NODES) == 1:
     URL = "redis://{}:{}/1".format(*NODES[0])
     app = Celery("jobs", broker=URL, backend=URL)
     if timeout_s := os.environ.get("VISIBILITY_TIMEOUT"):
@@ -35,5 +38,9 @@ if ROLE == "produce":
     for number in produce(lambda number: double.apply_async([number], task_id=f"job-{number}")):
         if app.AsyncResult(f"job-{number}").result == 2 * number:
             report(f"result {number}")
+elif ROLE == "wait":
+    number = int(input())
+    assert app.AsyncResult(f"job-{number}").get(on_interval=lambda: report(f"waiting {number}")) == 2 * number
+    report(f"result {number}")
 else:
     app.worker_main(["--quiet", "worker", "--concurrency", "2", "--hostname", f"{os.getpid()}@test"])

@@ -12,8 +12,6 @@ from itertools import count
 from urllib.parse import urlencode
 
 from celery import Celery, chord
-from redis.backoff import NoBackoff
-from redis.retry import Retry
 
 NODES, LOGIN = json.loads(sys.argv[1]), json.loads(os.environ["LOGIN"])
 USER, PASSWORD = LOGIN["username"], LOGIN["password"]
@@ -25,15 +23,10 @@ if len(NODES) == 1:
     URL = "rediss://{}:{}@{}:{}/1?{}".format(USER, PASSWORD, *NODES[0], urlencode(TLS))
     app = Celery("jobs", broker=URL, backend=URL)
 else:
-    URL = ";".join(f"sentinel://{USER}:{PASSWORD}@{host}:{port}/1" for host, port in NODES)
-    # With its default retries, redis-py spends seconds on a dead Sentinel for each new connection.
-    sentinel_kwargs = {"socket_timeout": 2, "retry": Retry(NoBackoff(), 0), **LOGIN}
-    OPTIONS |= {"master_name": "mymaster", "sentinel_kwargs": sentinel_kwargs}
-    OPTIONS |= {"socket_timeout": 5, "socket_connect_timeout": 5}
-    app = Celery("jobs", broker=URL, backend=URL)
-    app.conf.update(redis_socket_timeout=5)
-    app.conf.update(broker_use_ssl=TLS, redis_backend_use_ssl=TLS, result_backend_always_retry=True)
-app.conf.update(broker_transport_options=OPTIONS, result_backend_transport_options=OPTIONS)
+    app = Celery("jobs")
+    app.config_from_object("celeryconfig")
+app.conf.broker_transport_options |= OPTIONS
+app.conf.result_backend_transport_options |= OPTIONS
 
 
 @app.task(name="total")

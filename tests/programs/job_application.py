@@ -34,7 +34,7 @@ PROGRAMS = {
 ALL_PROGRAMS = {**PROGRAMS, "streaq": "streaq_jobs.py"}
 """Only PROGRAMS also run through Sentinel."""
 WORKERS = 2
-WITH_RESULTS = ("celery_jobs.py", "celery_manual.py", "bullmq-jobs.mjs", "streaq_jobs.py")
+WITH_RESULTS = ("celery_jobs.py", "bullmq-jobs.mjs", "streaq_jobs.py")
 RECOVERY_S = 150
 """How long a library may take to run a job again whose worker lost its connection. Celery checks every 100 s."""
 SETTLE_S = 12
@@ -59,17 +59,18 @@ class Application:
         program: str,
         nodes: list[tuple[str, int]],
         directory: Path,
-        login: dict | None = None,
+        variables: dict[str, str] | None = None,
         workers: int = WORKERS,
         libraries: str = "",
     ) -> None:
-        """The program finds `login`, which has redis-py's option names, as JSON in the variable LOGIN."""
-        self._environment = ENVIRONMENT | ({"LOGIN": json.dumps(login)} if login else {})
+        """With the `variables` from generated.py, the program uses that configuration instead of `nodes`."""
+        self._environment = ENVIRONMENT | (variables or {})
         self._command = [interpreter(program, libraries), HERE / program]
         self._nodes = json.dumps(nodes)
         self._directory = directory
         self._producer = self._start("produce", subprocess.PIPE)
         self._workers = [self._start("work") for _ in range(workers)]
+        self._waiters: list[subprocess.Popen] = []
         self.worker_exits = self._submitted = 0
 
     def _start(self, role: str, stdin: int = subprocess.DEVNULL) -> subprocess.Popen:
@@ -88,6 +89,13 @@ class Application:
         self._producer.stdin.write("".join(f"{number}\n" for number in numbers).encode())
         self._producer.stdin.flush()
         return numbers
+
+    def await_result(self, number: int) -> None:
+        """Start a Celery process that blocks until it can print `result N`, in the role `wait`."""
+        self._waiters.append(waiter := self._start("wait", subprocess.PIPE))
+        with waiter.stdin:
+            waiter.stdin.write(b"%d" % number)
+        eventually(lambda: self.lines("wait", "waiting"), "the process has subscribed to the result", poll_s=0.1)
 
     def run_some(self, count: int) -> None:
         """Submit jobs, and wait until a tenth of them have run."""
@@ -132,7 +140,7 @@ class Application:
         )
 
     def close(self) -> None:
-        for process in (self._producer, *self._workers):
+        for process in (self._producer, *self._workers, *self._waiters):
             kill_group(process)
         self._producer.stdin.close()
 

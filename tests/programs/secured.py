@@ -44,6 +44,9 @@ class SecuredCluster(Cluster):
         self.passwords = {name: _add_user(acl_file, name, rules) for name, rules in USERS.items()}
         self.credentials = self.login("admin")
 
+    def member_spec(self, id: str) -> str:
+        return super().member_spec(id).replace("=::1:", "=[::1]:")
+
     def client(self, id: str, **options: Any) -> redis.Redis:
         return super().client(id, **self.credentials | options)
 

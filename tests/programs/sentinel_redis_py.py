@@ -8,29 +8,15 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from redis.backoff import NoBackoff
-from redis.exceptions import ClusterDownError, ConnectionError, ResponseError, TimeoutError
+import redis.asyncio
+from redis import ResponseError, Sentinel
+from redis_config import ERRORS, client, sentinel
 
-NODES = [tuple(node) for node in json.loads(sys.argv[1])]
 IS_ASYNC = "asyncio" in sys.argv
 
-if IS_ASYNC:
-    from redis.asyncio.retry import Retry
-    from redis.asyncio.sentinel import Sentinel
-else:
-    from redis.retry import Retry
-    from redis.sentinel import Sentinel
-
-ERRORS = (ConnectionError, TimeoutError, ClusterDownError)
-sentinel = Sentinel(
-    NODES,
-    sentinel_kwargs={"socket_timeout": 2, "retry": Retry(NoBackoff(), 0)},
-    socket_timeout=5,
-    retry=Retry(NoBackoff(), 0, ERRORS),
-)
 if "defaults" in sys.argv:
-    sentinel = Sentinel(NODES)
-master = sentinel.master_for("mymaster")
+    sentinel = (redis.asyncio.Sentinel if IS_ASYNC else Sentinel)(json.loads(sys.argv[1]))
+    client = sentinel.master_for("mymaster")
 replica = sentinel.slave_for("mymaster")
 
 
@@ -46,7 +32,7 @@ async def repeat(command: Callable[[str], Any]) -> int:
 
 async def count() -> None:
     while True:
-        print("count", await repeat(master.incr), await repeat(replica.get), flush=True)
+        print("count", await repeat(client.incr), await repeat(replica.get), flush=True)
 
 
 asyncio.run(count())

@@ -3,11 +3,15 @@
 require "json"
 require "sidekiq"
 
-# The sidekiq command loads this file again, without the arguments.
-nodes = JSON.parse(ENV["NODES"] ||= ARGV[1]).map { |host, port| { host: host, port: port } }
-redis = nodes.size == 1 ? nodes[0] : { url: "redis://mymaster", sentinels: nodes, role: :master }
-Sidekiq.configure_client { |config| config.redis = redis }
-Sidekiq.configure_server { |config| config.redis = redis }
+if ENV["CLIENT_CONFIG"]
+  load ENV["CLIENT_CONFIG"]
+else
+  # The sidekiq command loads this file again, without the arguments.
+  nodes = JSON.parse(ENV["NODES"] ||= ARGV[1]).map { |host, port| { host: host, port: port } }
+  redis = nodes.size == 1 ? nodes[0] : { url: "redis://mymaster", sentinels: nodes, role: :master }
+  Sidekiq.configure_client { |config| config.redis = redis }
+  Sidekiq.configure_server { |config| config.redis = redis }
+end
 $stdout.sync = true
 
 class Job

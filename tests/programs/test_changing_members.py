@@ -18,6 +18,7 @@ from threading import Event
 import pytest
 
 from kvnode.log.viewing.reader import Found
+from tests.programs.generated import generate, replace_nodes
 from tests.programs.job_application import Application
 from tests.programs.launching import SERVER
 from tests.programs.secured import SecuredCluster
@@ -230,7 +231,9 @@ def test_nothing_is_lost_while_every_machine_is_replaced(founded: SecuredCluster
     clients = [BalancedClient(shared, addresses, spec, number, HANG_S) for number in range(CLIENTS)]
 
     # Celery never learns of other Sentinels, so its list includes the future machines.
-    celery = Application("celery_manual.py", [*addresses.values()], tmp_path, cluster.login("app"), workers=1)
+    variables = generate("celery", cluster, tmp_path) | {"VISIBILITY_TIMEOUT": "5"}
+    replace_nodes(variables, [*addresses.values()])
+    celery = Application("celery_jobs.py", [], tmp_path, variables, workers=1)
     with closing(celery):
         with steady_jobs(celery), Clients(shared, addresses, [], answer_s_max=HANG_S, seed=1, others=clients):
             grow_to_five(operator)

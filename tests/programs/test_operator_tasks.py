@@ -12,6 +12,7 @@ import redis
 
 from kvnode.store.commands.receipts import RECEIPTS
 from kvnode.versions import SUPPORTED
+from tests.programs.generated import save
 from tests.programs.job_application import RECOVERY_S, Application
 from tests.programs.launching import SERVER
 from tests.support.cluster.deployments import Systemd, assert_is_secured, manual_commands
@@ -67,14 +68,17 @@ class Machines(Systemd):
 def celery(machines, name, *, is_undisturbed=False):
     """Deploy a producer and a worker with the current password and members. No job may be lost during the block."""
     (directory := machines.directory / name).mkdir()
-    login = {"password": machines.password("app.password"), "ssl_ca_certs": str(machines.operator / "ca.crt")}
-    nodes, is_done = list(map(machines.address, machines.ids)), Event()
+    done = machines.run("kvnode client-config celery --db 1")
+    assert (done.returncode, done.stderr) == (0, "")
+    variables = save("celery", done.stdout, directory)
+    variables |= {"REDIS_PASSWORD": machines.password("app.password"), "VISIBILITY_TIMEOUT": "5"}
+    is_done = Event()
 
     def submit():
         while not is_done.wait(JOB_PAUSE_S):
             application.submit(1)
 
-    with closing(Application("celery_manual.py", nodes, directory, login, workers=1)) as application:
+    with closing(Application("celery_jobs.py", [], directory, variables, workers=1)) as application:
         application.run_some(5)
         with ThreadPoolExecutor(1) as pool:
             submitting = pool.submit(submit)
@@ -105,7 +109,6 @@ def create_with_the_old_release(machines):
 
 
 def upgrade(machines):
-    del machines.releases[""]
     machines.starts = 0
     machines.follow(manual_commands("Rolling upgrade", "UPGRADES.md"))
     assert {machines.info(id)["cluster_version_max"] for id in machines.ids} == {3}
@@ -137,6 +140,7 @@ def test_a_cluster_of_the_last_release_goes_through_every_task(tmp_path, cluster
     add, show, revoke, add_password, drop_password, *import_users = manual_commands("Users", "SECURITY.md")
     *set_limit, _ = manual_commands("Change a setting", "../reference/CONFIGURATION.md")
     create_with_the_old_release(machines)
+    del machines.releases[""]  # The admin host is upgraded first.
 
     with celery(machines, "upgrade"):
         upgrade(machines)

@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from tests.programs.counter_program import RECOVERY_S, Program
+from tests.programs.generated import generate, replace_nodes
 from tests.programs.launching import ENVIRONMENT, HERE, SERVER, interpreter, kill_group
 from tests.programs.secured import SecuredCluster
 from tests.support.cluster.harness import eventually
@@ -32,9 +33,15 @@ each_program = pytest.mark.parametrize("program", RESTRICTED_USERS)
 
 
 @contextmanager
-def running(program: str, nodes: list[tuple[str, int]], login: dict, output: Path) -> Iterator[Program]:
+def running(
+    program: str, cluster: SecuredCluster, nodes: list[tuple[str, int]], login: dict, output: Path
+) -> Iterator[Program]:
     command = [interpreter(program), HERE / program, json.dumps(nodes)]
     environment = ENVIRONMENT | {"LOGIN": json.dumps(login)}
+    if program == "celery_secured.py" and len(nodes) > 1:
+        environment |= generate("celery", cluster, output.parent, login["username"])
+        environment["REDIS_PASSWORD"] = login["password"]
+        replace_nodes(environment, nodes)
     with output.open("wb") as out:
         process = subprocess.Popen(command, stdout=out, stderr=out, env=environment, process_group=0)
     try:
@@ -47,7 +54,7 @@ def running(program: str, nodes: list[tuple[str, int]], login: dict, output: Pat
 @each_program
 def test_the_default_rules_suffice_at_a_follower(program: str, secured: SecuredCluster, tmp_path: Path) -> None:
     nodes = [secured.address(secured.followers()[0])]
-    with running(program, nodes, secured.login("app"), tmp_path / "output") as client:
+    with running(program, secured, nodes, secured.login("app"), tmp_path / "output") as client:
         client.wait_for_progress()
         assert secured.denials() == []
 
@@ -58,7 +65,7 @@ def test_a_user_with_key_patterns_survives_a_leader_kill_through_sentinel(
 ) -> None:
     leader = secured.wait_for_leader()
     nodes = [secured.address(id) for id in (leader, *secured.followers())]
-    with running(program, nodes, secured.login(RESTRICTED_USERS[program]), tmp_path / "output") as client:
+    with running(program, secured, nodes, secured.login(RESTRICTED_USERS[program]), tmp_path / "output") as client:
         client.wait_for_progress()
         assert secured.denials() == []
         secured.kill(leader)
@@ -70,7 +77,7 @@ def test_a_user_with_key_patterns_survives_a_leader_kill_through_sentinel(
 def test_ioredis_receives_the_event_that_replaces_a_frozen_leader(secured: SecuredCluster, tmp_path: Path) -> None:
     leader = secured.wait_for_leader()
     nodes = [secured.address(id) for id in (*secured.followers(), leader)]
-    with running("secured-ioredis.mjs", nodes, secured.login("shop"), tmp_path / "output") as client:
+    with running("secured-ioredis.mjs", secured, nodes, secured.login("shop"), tmp_path / "output") as client:
         client.wait_for_progress()
         secured.send_signal(leader, signal.SIGSTOP)
         client.wait_for_progress()
@@ -95,6 +102,6 @@ def test_a_wrong_password_or_hostname_is_reported(
     host = secured.other_host if mistake == "hostname" else secured.host
     login = secured.login("app") | ({"password": "wrong"} if mistake == "password" else {})
     output = tmp_path / "output"
-    with running(program, [(host, secured.client_ports[id]) for id in ids], login, output) as client:
+    with running(program, secured, [(host, secured.client_ports[id]) for id in ids], login, output) as client:
         eventually(lambda: text in output.read_text(), f"the program prints {text!r}", RECOVERY_S)
         assert client.counts() == []

@@ -13,6 +13,7 @@ import re
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -20,7 +21,9 @@ from pathlib import Path
 import pytest
 
 from tests.programs.counter_program import Program
+from tests.programs.generated import fail_node, generate, lead_with, replace_nodes
 from tests.programs.launching import ENVIRONMENT, HERE, SERVER, interpreter
+from tests.programs.secured import SecuredCluster
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import HOST, PRODUCT_TIMEOUTS, ROOT, Cluster
 from tests.support.cluster.sentinel_ports import add_sentinel_ports
@@ -31,6 +34,7 @@ pytestmark = pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode 
 LONG = ["sentinel_redis_py.py asyncio", "sentinel_django_redis.py", "sentinel-ioredis.mjs", "sentinel-node-redis.mjs"]
 PREDIS = "sentinel_predis.php"
 ALL = ["sentinel_redis_py.py", *LONG, PREDIS]
+GENERATED = {"sentinel_redis_py.py": "redis-py", "sentinel_django_redis.py": "django"}
 DEFAULTS = [f"{program} defaults" for program in ALL if "django" not in program and program != PREDIS]
 
 
@@ -46,8 +50,16 @@ def running(
     if asks_follower:
         nodes.reverse()
     command = [python or interpreter(name), str(HERE / name), json.dumps(nodes), *arguments]
+    environment = dict(ENVIRONMENT)
+    if name in GENERATED:
+        environment |= generate(GENERATED[name], cluster, directory)
+        if nodes != [*map(cluster.address, cluster.ids)]:
+            replace_nodes(environment, nodes)
+        if "asyncio" in arguments:
+            file = Path(environment["CLIENT_CONFIG"])
+            file.write_text(re.sub(r"from redis\.(retry|sentinel)", r"from redis.asyncio.\1", file.read_text()))
     output = directory / "output"
-    with output.open("wb") as out, subprocess.Popen(command, stdout=out, stderr=out, env=ENVIRONMENT) as process:
+    with output.open("wb") as out, subprocess.Popen(command, stdout=out, stderr=out, env=environment) as process:
         try:
             client = Program(process, output)
             client.wait_for_progress()
@@ -99,6 +111,26 @@ def test_client_leaves_a_frozen_leader_when_its_sentinel_announces_another(
         client.wait_for_progress()
         assert client.repeated_writes() <= 1
         assert client.error_codes() == set()
+
+
+@pytest.mark.parametrize("seconds_max", [float("inf"), pytest.param(20, marks=pytest.mark.timing)])
+@pytest.mark.parametrize("fault", ["killed", "frozen"])
+@pytest.mark.parametrize("program", GENERATED)
+def test_generated_configuration_loses_and_repeats_no_write(
+    program: str, fault: str, seconds_max: float, tmp_path: Path
+) -> None:
+    """In this order, the nodes are those that `kvnode client-config` prints."""
+    with closing(SecuredCluster(tmp_path / "cluster", "localhost", "required")) as cluster:
+        lead_with(started(cluster), "A")
+        with running(program, cluster, tmp_path, order="ABC") as client:
+            fail_node(cluster, "A", fault)
+            began_s = time.monotonic()
+            client.wait_for_progress()
+            print(f"{program}: continued after {(seconds := time.monotonic() - began_s):.1f} s")
+            assert seconds < seconds_max
+            # Only the program repeats a write, after it has seen an error.
+            assert client.repeated_writes() <= min(1, (tmp_path / "output").read_text().count("failed"))
+            assert client.error_codes() == set()
 
 
 def start_with_links(cluster: Cluster, links: Links) -> None:
@@ -170,9 +202,9 @@ def test_client_survives_a_kill_when_every_node_reports_master(program: str, tmp
 
 
 def test_documented_settings_are_those_of_the_programs() -> None:
-    section = (ROOT / "docs/use/FAILOVER.md").read_text().partition("## Sentinel clients")[2].partition("\n## ")[0]
-    examples = re.findall(r"```(?:python|js|php)\n(.*?)```", section, re.DOTALL)
-    sources = [(HERE / program.split()[0]).read_text() for program in (*LONG, PREDIS)]
+    section = (ROOT / "docs/reference/SENTINEL.md").read_text().partition("## Other libraries")[2].partition("\n## ")[0]
+    examples = re.findall(r"```(?:js|php)\n(.*?)```", section, re.DOTALL)
+    sources = [(HERE / program).read_text() for program in ALL if ".py" not in program]
     assert len(examples) == len(sources)
     for example, source in zip(examples, sources, strict=True):
-        assert [line for line in example.splitlines() if line not in source and not line.startswith("from ")] == []
+        assert [line for line in example.splitlines() if line not in source] == []

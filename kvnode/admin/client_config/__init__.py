@@ -1,0 +1,1 @@
+"""Writes the configuration with which a client library uses a running cluster."""

@@ -1,0 +1,50 @@
+"""`kvnode client-config`: print a client library's configuration for a running cluster."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Any
+
+import click
+
+from kvclient.cli.terminal import echo
+from kvnode.cli.cluster.config import cluster_options
+from kvnode.cli.common import interruptible, warn
+from kvnode.cli.finding import find_cluster
+
+LIBRARIES = ("celery", "redis-py", "rq", "django", "bullmq", "sidekiq")
+
+
+@click.command("client-config", short_help="Print a client library's configuration for this cluster.")
+@click.argument("library", type=click.Choice(LIBRARIES, case_sensitive=False))
+@click.option(
+    "--app-user",
+    metavar="NAME",
+    help="User of the application. [default: app, or your own if that is no admin or is the only user]",
+)
+@click.option("--db", metavar="N", type=click.IntRange(0, 15), default=0, help="Database to use. [default: 0]")
+@cluster_options
+def client_config(library: str, app_user: str | None, db: int, **options: Any) -> None:
+    """Print a source file that connects the library to this cluster, and follows the leader when a node fails.
+
+    Its first line says how to use it. Print it again after you change the members or request_timeout_ms.
+
+    \b
+    The file holds no secret. If the cluster needs them, it reads these variables:
+      REDIS_PASSWORD                   the password of the application's user
+      REDIS_CA_FILE                    the CA file, if its path differs from yours
+      REDIS_CERT_FILE, REDIS_KEY_FILE  the application's certificate and key
+
+    \b
+    Exit codes:
+      0    success
+      1    no member is available
+      2    invalid usage, or access was denied
+      130  interrupted by Ctrl-C (143: by SIGTERM)
+    """
+    with interruptible("nothing was changed"):
+        from kvnode.admin.client_config.profile import read_profile
+        from kvnode.admin.client_config.rendering import render
+
+        profile = read_profile(find_cluster(timeout=inf, **options), app_user, warn)
+        echo(render(library, profile, db).rstrip())

@@ -1,0 +1,87 @@
+"""Tests what `kvnode client-config` learns from a cluster. tests/programs runs its output with each library."""
+
+from __future__ import annotations
+
+import os
+from contextlib import closing
+from unittest.mock import patch
+
+import pytest
+from click.testing import CliRunner
+
+from kvnode.cli import main
+from kvnode.cli.cluster.client_config import LIBRARIES
+from kvnode.cli.common import warn
+from tests.programs.secured import SecuredCluster
+from tests.support.cluster.fixtures import started
+from tests.support.cluster.harness import Cluster, free_ports
+
+
+def run(cluster, *arguments, library="redis-py", **variables):
+    warn.cache_clear()
+    variables["KVCLIENT_NODES"] = "redis://{}:{}".format(*cluster.address("A"))
+    return CliRunner().invoke(main, ["client-config", library, *map(str, arguments)], env=variables)
+
+
+def load(result, **variables):
+    assert result.exit_code == 0, result.output
+    with patch.dict(os.environ, variables):
+        exec(result.stdout, names := {})
+    return names
+
+
+def test_it_has_the_cluster_s_settings_and_members_even_without_a_quorum(tmp_path):
+    options = {"sentinel_service_name": "Shop", "request_timeout_ms": 7500}
+    with closing(Cluster(tmp_path, options=options)) as cluster:
+        names = load(result := run(started(cluster), "--db", 3))
+        assert (names["NODES"], names["TIMEOUT_S"], result.stderr) == ([*map(cluster.address, "ABC")], 9, "")
+        names["client"].set("key", "value")
+        assert cluster.client("B", db=3).get("key") == b"value"
+        for id in "BC":
+            cluster.kill(id)
+            assert run(cluster, "--db", 3).output == result.stdout
+
+
+def test_a_single_node_with_a_wildcard_address_and_only_a_password(tmp_path):
+    (password := tmp_path / "password").write_text("a long enough secret")
+    with closing(Cluster(tmp_path, "A", {"password_file": password, "listen": "127.0.0.1"})) as cluster:
+        cluster.credentials = {"password": password.read_text()}
+        cluster.start(cluster=cluster.member_spec("A").replace(cluster.host, "0.0.0.0"))
+        cluster.wait_for_leader()
+        assert ((denied := run(cluster)).exit_code, denied.stdout) == (2, "")
+        names = load(run(cluster, "--password-file", password), REDIS_PASSWORD=password.read_text())
+        assert (names["NODES"], names["client"].acl_whoami()) == ([cluster.address("A")], "default")
+
+
+def test_the_application_gets_none_of_the_admin_s_credentials(tmp_path):
+    with closing(SecuredCluster(tmp_path, "127.0.0.1", "required", "A")) as cluster:
+        cluster.options["sentinel_service_name"] = "Shop"
+        cert, key = str(cluster.client_files.cert), str(cluster.client_files.key)
+        tls = ["--tls-ca-file", started(cluster).ca_file, "--tls-cert-file", cert, "--tls-key-file", key]
+
+        def run_as(user, *more, **options):
+            return run(cluster, *tls, "--user", user, *more, KVCLIENT_PASSWORD=cluster.passwords[user], **options)
+
+        for library in LIBRARIES:
+            result = run_as("admin", library=library)
+            assert (result.exit_code, result.stderr) == (0, "")
+            assert not any(each in result.stdout for each in ('"admin"', cluster.passwords["admin"], key))
+        for user, expected in ("admin", "app"), ("shop", "shop"):
+            secrets = {"REDIS_PASSWORD": cluster.passwords[expected], "REDIS_CERT_FILE": cert, "REDIS_KEY_FILE": key}
+            assert load(run_as(user), **secrets)["client"].acl_whoami() == expected
+        assert "default timeouts are assumed" in run_as("shop").stderr
+        assert "run `kvnode user add new`" in run_as("admin", "--app-user", "new").stderr
+        assert ((denied := run_as("health")).exit_code, denied.stdout) == (2, "")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "code", "text"), [("rq", 1, "no member is available"), ("huey", 2, "huey"), ("rq --db 16", 2, "16")]
+)
+def test_a_failure_prints_no_configuration(arguments, code, text):
+    result = CliRunner().invoke(main, f"client-config {arguments} --node 127.0.0.1:{free_ports(1)[0]}")
+    assert (result.exit_code, result.stdout) == (code, "")
+    assert text in result.stderr
+
+
+def test_the_help_command_shows_its_help():
+    assert CliRunner().invoke(main, "help client-config").output == CliRunner().invoke(main, "client-config -h").output
