@@ -231,7 +231,7 @@ DIFFERENCES = (
     ),
     Difference(
         "BLPOP BRPOP BLMOVE BRPOPLPUSH BLMPOP BZPOPMIN BZPOPMAX BZMPOP",
-        "Clients are served in order [per node](../use/QUEUES.md#blocking-commands), and jobs can be "
+        "Clients are served in order [per node](DELIVERY.md#blocking-commands), and jobs can be "
         "[redelivered](../use/QUEUES.md#redelivery).",
         is_same=True,
     ),
@@ -240,8 +240,8 @@ DIFFERENCES = (
     ),
     Difference(
         "PUBLISH SPUBLISH",
-        "A [logged write](../use/QUEUES.md#publish-and-subscribe). The reply counts the subscribers of all nodes. "
-        "`PUBLISH` refuses the channels of [Sentinel's events](../use/FAILOVER.md#events).",
+        "A [logged write](DELIVERY.md#publish-and-subscribe). The reply counts the subscribers of all nodes. "
+        "`PUBLISH` refuses the channels of [Sentinel's events](SENTINEL.md#events).",
         is_same=True,
     ),
     Difference("PUBSUB", "Covers the subscribers of all nodes. Not allowed in a script.", is_same=True),
