@@ -51,7 +51,7 @@ FAILURES = (OSError, UnicodeError, ProtocolError)
 WHY_CLOSED = "a node closes waiting connections if it shuts down or has no leader"
 TIMEOUT_S_MAX = 2_000_000
 """A longer timeout counts as none, because poll(2) takes a 32-bit number of milliseconds."""
-_KEEPALIVE = {"TCP_KEEPIDLE": 15, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
+_KEEPALIVE = {"TCP_KEEPIDLE": 15, "TCP_KEEPALIVE": 15, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}  # macOS has the second.
 """With these options, a command that blocks without a timeout notices within 30 s that its node is unreachable."""
 
 

@@ -85,8 +85,8 @@ def exit_if_output_closed() -> None:
     if isinstance(buffer, _Buffer):
         if buffer.end_code is None:
             poll = select.poll()
-            poll.register(1, 0)
-            if any(event & select.POLLERR for _, event in poll.poll(0)):
+            poll.register(1, select.POLLOUT)  # macOS reports nothing unless it is asked for an event.
+            if any(event & (select.POLLERR | select.POLLHUP) for _, event in poll.poll(0)):
                 buffer.end_code = 0
         if buffer.end_code is not None:
             raise SystemExit(buffer.end_code)

@@ -10,6 +10,7 @@ import re
 import secrets
 import select
 import stat
+import sys
 import tempfile
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -45,7 +46,7 @@ _dumps = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), check_circu
 def is_stdout(path: str | Path) -> bool:
     """Whether `path` is "-" or another name of standard output, such as /dev/stdout."""
     try:
-        return str(path) == "-" or os.path.samestat(Path(path).stat(), os.fstat(_STDOUT))
+        return str(path) in ("-", "/dev/stdout") or os.path.samestat(Path(path).stat(), os.fstat(_STDOUT))
     except OSError:
         return False
 
@@ -157,7 +158,7 @@ class JsonLinesTarget:
         self._flush()
         with self._explaining_errors():
             if stat.S_ISREG(os.fstat(self._descriptor).st_mode):
-                os.fsync(self._descriptor)
+                _sync(self._descriptor)
             if not self._is_stream:
                 if not self._keys and self._existing_head():  # Safety: the user may have swapped the direction.
                     raise MigrationError(f"no keys were exported, so {self._name} was not replaced. {_MEANT_IMPORT}")
@@ -216,11 +217,23 @@ def _open_unnamed(directory: Path) -> int | None:
     return None
 
 
+def _sync(descriptor: int) -> None:
+    os.fsync(descriptor)
+    if sys.platform == "darwin":  # There, fsync(2) leaves the data in the drive's cache.
+        import fcntl
+
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+        except OSError as error:
+            if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):  # The file system lacks this call.
+                raise
+
+
 def _sync_directory(path: Path) -> None:
     try:
         descriptor = os.open(path, os.O_RDONLY)
         try:
-            os.fsync(descriptor)
+            _sync(descriptor)
         finally:
             os.close(descriptor)
     except OSError as error:

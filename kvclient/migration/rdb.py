@@ -154,6 +154,8 @@ class _Sandbox:
         self._group = group
         self._stack = stack
         if len(os.fsencode(self.socket)) > _SOCKET_PATH_MAX:
+            if not Path("/proc/self/fd").is_dir():
+                raise MigrationError(f"the path {self.socket} is too long for a socket. Set TMPDIR to a shorter one.")
             descriptor = os.open(directory, os.O_RDONLY)
             stack.callback(os.close, descriptor)
             self.socket = f"/proc/{os.getpid()}/fd/{descriptor}/{_SOCKET}"
