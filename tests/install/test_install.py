@@ -1,8 +1,9 @@
-"""Tests the wheel from `make build` by installing it with pip into an empty environment outside the checkout."""
+"""Installs kvnode outside the checkout: the wheel from `make build` with pip, and the repository with uvx."""
 
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
 import venv
@@ -51,3 +52,21 @@ def test_installed_wheel_runs_a_node_and_the_pytest_plugin_in_an_empty_environme
     )
     tested = run("pytest", "-W", "error", "test_a.py")
     assert tested.returncode == 0, tested.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("redis-cli"), reason="redis-cli is not installed")
+def test_one_uvx_command_gives_a_server_for_redis_cli(tmp_path: Path) -> None:
+    """This installs the last commit, not the working tree."""
+    subprocess.run([sys.executable, "-m", "pip", "install", "--quiet", "--target", tmp_path / "uv", "uv"], check=True)
+    variables = {"KVNODE_PURE": "1", "UV_CACHE_DIR": str(tmp_path / "cache"), "UV_PYTHON": sys.executable}
+    ports = "{}/{}".format(*free_ports(2))
+    command = [tmp_path / "uv/bin/uvx", "--from", f"git+{ROOT.as_uri()}", "kvnode", "start", "--port", ports]
+    for expected in ("1\n", "2\n"):
+        with subprocess.Popen(command, cwd=tmp_path, env=ENVIRONMENT | variables, stdout=subprocess.PIPE) as node:
+            try:
+                url = node.stdout.readline().strip()
+                assert subprocess.check_output(["redis-cli", "-u", url, "INCR", "starts"], text=True) == expected
+            finally:
+                node.terminate()
+        assert node.returncode == 0

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import socket
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -13,7 +12,6 @@ from kvnode.runtime.listening import listen
 
 HTTP_PORTS_TRIED_MAX = 100
 SHIFTS = range(100, 2000, 100)
-CONNECT_SECONDS = 1.0
 
 
 def on_free_ports(members: Sequence[Member], say: Callable[[str], None]) -> Sequence[Member]:
@@ -69,8 +67,7 @@ def _is_taken(host: str, port: int) -> bool:
         if error.errno != errno.EADDRINUSE:
             raise
         return True
-    # The bind also succeeds if another program has ::1, or on macOS all addresses. `localhost` would then reach either.
-    for loopback in ("127.0.0.1", "::1") if host == "127.0.0.1" else ():
-        with suppress(OSError), socket.create_connection((loopback, port), CONNECT_SECONDS):
-            return True
+    if host == "127.0.0.1":  # If another program has only ::1, `localhost` could reach either of the two.
+        with suppress(OSError):
+            return _is_taken("::1", port)
     return False
