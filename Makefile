@@ -16,9 +16,11 @@ NODE_LIBRARIES := $(if $(shell command -v npm 2>/dev/null),$(PROGRAMS)/.node)
 LIBRARIES := $(PROGRAMS)/.python $(PROGRAMS)-queues/.python $(PROGRAMS)-arq/.python $(PROGRAMS)-celery56/.python \
   $(NODE_LIBRARIES)
 PYTEST := $(BIN)/pytest -rfEs
-PARALLEL := -n auto --maxprocesses 8 --dist worksteal
+# With psutil installed, `-n auto` would count physical cores, including those that this process may not use.
+CPUS = $$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
+PARALLEL = -n $(CPUS) --maxprocesses 8 --dist worksteal
 # A test with real processes mostly waits, so two of them share a core.
-CLUSTERS = -n $$((2 * $$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN))) --maxprocesses 16 --maxschedchunk 1
+CLUSTERS = -n $$((2 * $(CPUS))) --maxprocesses 16 --maxschedchunk 1
 LINK_UNLESS_BUILT = $(MAKE) --no-print-directory --question $(BUILT) 2>/dev/null || $(MAKE) --silent $(LINKED)
 LOCKED = $(PYTHON) -c 'import fcntl, os, sys; lock = os.open("Makefile", os.O_RDONLY); fcntl.flock(lock, fcntl.LOCK_EX); \
   os.set_inheritable(lock, True); os.execvp("sh", ["sh", "-c", sys.argv[1]])'

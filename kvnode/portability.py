@@ -124,14 +124,14 @@ def private_file() -> tuple[IO[str], str]:
     return file, f"/proc/self/fd/{file.fileno()}"
 
 
-def highest_file_limits() -> tuple[int, int]:
-    """Return the highest soft and hard limits on open files that this process can set.
+def open_files_max() -> int:
+    """Return the highest limit on open files that this process can set.
 
     The hard limit of macOS is usually infinite, but its setrlimit(2) and poll(2) can refuse more than OPEN_MAX."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if sys.platform == "darwin" and not 0 <= hard <= _MACOS_OPEN_MAX:
-        return _MACOS_OPEN_MAX, hard
-    return hard, hard
+        return _MACOS_OPEN_MAX
+    return hard
 
 
 # Sockets
@@ -177,9 +177,6 @@ def refuse_overlapping_listener(address: str, port: int) -> None:
 
 # This process
 
-RUSAGE_THREAD: int | None = None
-if sys.platform == "linux":
-    RUSAGE_THREAD = resource.RUSAGE_THREAD
 _CLOCK_THREAD_CPUTIME_ID = 3
 _SIGEV_THREAD_ID = 4
 
@@ -197,6 +194,13 @@ def memory_bytes() -> tuple[int, int]:
 
 def peak_resident_bytes() -> int:
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
+
+
+def thread_cpu_s() -> tuple[float, float]:
+    """Return this thread's user and system time. On macOS, all of it counts as user time."""
+    if sys.platform == "darwin":
+        return time.thread_time(), 0.0
+    return resource.getrusage(resource.RUSAGE_THREAD)[:2]
 
 
 def start_time_s() -> float:

@@ -27,7 +27,7 @@ class Relay:
         """Start the relay, which runs until `resources` is closed. Raises OSError."""
         from kvnode.local.ports import HOST, reserve_port  # The child runs this file without the package.
         from kvnode.local.processes import spawn
-        from kvnode.portability import highest_file_limits
+        from kvnode.portability import open_files_max
 
         self.ports = {(a, b): reserve_port(resources) for a in peer_ports for b in peer_ports if a != b}
         self._control, theirs = socket.socketpair()
@@ -37,7 +37,7 @@ class Relay:
                 listeners.enter_context(socket.create_server((HOST, port))).fileno(): (pair, peer_ports[pair[1]])
                 for pair, port in self.ports.items()
             }
-            command = [sys.executable, "-P", "-S", __file__, json.dumps(routes), json.dumps(highest_file_limits())]
+            command = [sys.executable, "-P", "-S", __file__, json.dumps(routes), str(open_files_max())]
             process = spawn(command, stdin=theirs, stdout=subprocess.DEVNULL, pass_fds=routes, start_new_session=True)
             resources.callback(process.wait)
             resources.callback(process.kill)
@@ -94,7 +94,8 @@ def _inherited_socket(fd: int) -> socket.socket:
 def _serve() -> None:
     import resource
 
-    resource.setrlimit(resource.RLIMIT_NOFILE, json.loads(sys.argv[2]))  # The largest cluster needs over 1,024 files.
+    files_max = int(sys.argv[2])
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))  # The largest cluster needs over 1,024 files.
     routes = [_Route(int(fd), *route) for fd, route in json.loads(sys.argv[1]).items()]
     control = _inherited_socket(0)
     for line in control.makefile():

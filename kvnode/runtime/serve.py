@@ -95,8 +95,8 @@ def _within_file_limit(config: Config, logger: Any) -> Config:
 
     Otherwise connections could use up the file descriptors that the log needs.
     """
-    files_max, hard = portability.highest_file_limits()
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, hard))
+    files_max = portability.open_files_max()
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     reserved = RESERVED_FILES + (HTTP_CONNECTIONS_MAX if config.http else 0)
     config = replace(config, client_files_max=files_max - reserved - config.handshakes_max)
     if config.clients_max <= config.client_files_max:

@@ -101,13 +101,15 @@ def resident_bytes() -> int:
 
 def cpu() -> Fields:
     """The children are the checkpoint processes that have exited. The main thread is the event loop."""
-    parts = {"": resource.RUSAGE_SELF, "_children": resource.RUSAGE_CHILDREN}
-    if portability.RUSAGE_THREAD is not None:
-        parts["_main_thread"] = portability.RUSAGE_THREAD
-    for suffix, who in parts.items():
-        usage = resource.getrusage(who)
-        yield f"used_cpu_sys{suffix}", f"{usage.ru_stime:.6f}"
-        yield f"used_cpu_user{suffix}", f"{usage.ru_utime:.6f}"
+    own, children = resource.getrusage(resource.RUSAGE_SELF), resource.getrusage(resource.RUSAGE_CHILDREN)
+    parts = {
+        "": (own.ru_utime, own.ru_stime),
+        "_children": (children.ru_utime, children.ru_stime),
+        "_main_thread": portability.thread_cpu_s(),
+    }
+    for suffix, (user_s, system_s) in parts.items():
+        yield f"used_cpu_sys{suffix}", f"{system_s:.6f}"
+        yield f"used_cpu_user{suffix}", f"{user_s:.6f}"
 
 
 def members(config: Config) -> str:

@@ -21,7 +21,7 @@ class Clock:
     def thread_time(self):
         return self.cpu_s
 
-    def clock_gettime(self, clock):
+    def cpu_time_s(self, pid):
         if self.node_share is None:
             raise OSError
         return self.node_share * self.now_s
@@ -46,6 +46,7 @@ class Clock:
 def test_sleep_per_cpu_time(tmp_path, monkeypatch, entries_per_s, node_share, log_bytes, lacks_space, rests):
     clock = Clock(node_share)
     monkeypatch.setattr(checkpoint_process, "time", clock)
+    monkeypatch.setattr("kvnode.portability.cpu_time_s", clock.cpu_time_s)
     monkeypatch.setattr(Throttle, "_bytes_since", lambda _: log_bytes)
     monkeypatch.setattr(Throttle, "_lacks_space", lambda _: lacks_space)
     throttle = Throttle(tmp_path, 0, 1000)

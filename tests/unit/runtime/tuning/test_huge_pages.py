@@ -199,6 +199,7 @@ def test_thread_exits_if_huge_pages_are_disabled_or_unsupported(
     assert not moving.is_alive()
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 def test_a_mapped_file_may_have_any_name(tmp_path: Path) -> None:
     """For example, a library may be in a directory whose name is not UTF-8."""
     name = os.fsencode(tmp_path) + b"/caf\xe9\r\x1c \xe2\x80\xa8"
