@@ -40,6 +40,25 @@ jobs:
         if: ${{ !cancelled() }}
         run: make build test-smoke
 
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v6
+        with: {persist-credentials: false}
+      - uses: actions/setup-python@v6
+        with: {python-version: "3.13"}
+      - run: make --keep-going types-macos test-smoke test-unit
+      - name: Run local clusters and the admin tools
+        if: ${{ !cancelled() }}
+        run: .venv/bin/pytest tests/cluster/test_macos.py
+      - name: Start the cluster of `make run`
+        if: ${{ !cancelled() }}
+        run: echo PING | make run | grep PONG
+      - name: Run the smoke tests on the compiled build
+        if: ${{ !cancelled() }}
+        run: make build test-smoke
+
   manual:
     runs-on: ubuntu-24.04
     timeout-minutes: 10

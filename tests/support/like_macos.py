@@ -17,7 +17,6 @@ import socket
 import struct
 import sys
 import time
-from types import ModuleType
 
 LINUX_NAMES = {
     errno: r"EREMOTEIO|EUCLEAN",
@@ -50,13 +49,16 @@ def make_python(directory):
 
 
 def install():
-    if isinstance(sys, _Sys):  # A virtual environment reads its .pth files twice.
+    if "platform" not in vars(sys):  # A virtual environment reads its .pth files twice.
         return
-    sys.__class__ = _Sys
+    del sys.platform
+    sys.__getattr__ = _platform_for_caller
     socket.TCP_KEEPALIVE, fcntl.F_FULLFSYNC = socket.TCP_KEEPIDLE, F_FULLFSYNC
     for module, pattern in LINUX_NAMES.items():
         for name in list(filter(re.compile(pattern).fullmatch, vars(module))):
             delattr(module, name)
+            if name in getattr(module, "__all__", ()):
+                module.__all__.remove(name)
     fcntl.fcntl, resource.getrusage = _control_file, _usage_in_bytes
     resource.getrlimit, resource.setrlimit = _get_limit, _set_limit
     _set_limit(resource.RLIMIT_NOFILE, (256, sys.maxsize))
@@ -67,10 +69,10 @@ def _package(frame):
     return getattr(frame.f_globals.get("__spec__"), "name", "").partition(".")[0]
 
 
-class _Sys(ModuleType):
-    @property
-    def platform(self):
-        return "darwin" if _package(sys._getframe(1)) in ("kvnode", "kvclient", "tests") else "linux"
+def _platform_for_caller(name):
+    if name != "platform":
+        raise AttributeError(name)
+    return "darwin" if _package(sys._getframe(1)) in ("kvnode", "kvclient", "tests") else "linux"
 
 
 def _refuse_linux_features(event, arguments):
