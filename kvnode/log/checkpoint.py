@@ -134,7 +134,7 @@ class _Writer:
         self._fd = fd
         self._start = start
         self._packing = Packing()
-        self._block: list[Sequence[Any]] = []
+        self._block_entries: list[Sequence[Any]] = []
         self._block_bytes = 0
 
     def pack(self, value: Any) -> bytes:
@@ -142,7 +142,7 @@ class _Writer:
 
     def add(self, entry: Sequence[Any]) -> None:
         """Add an entry to the current block. Its size is estimated, because the block is only packed when it ends."""
-        self._block.append(entry)
+        self._block_entries.append(entry)
         fields = tuple(entry)  # Compiled code indexes a tuple directly.
         verb: str = fields[0]
         if verb == "IN":
@@ -157,11 +157,11 @@ class _Writer:
             self.end_block()
 
     def end_block(self) -> None:
-        if self._block:
-            self.write(self.pack(self._block))
+        if self._block_entries:
+            self.write(self.pack(self._block_entries))
             self.blocks += 1
-            self.entries += len(self._block)
-            self._block, self._block_bytes = [], 0
+            self.entries += len(self._block_entries)
+            self._block_entries, self._block_bytes = [], 0
 
     def write(self, payload: bytes) -> None:
         data = frame(payload)[0]

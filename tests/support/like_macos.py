@@ -54,6 +54,7 @@ def install():
     del sys.platform
     sys.__getattr__ = _platform_for_caller
     socket.TCP_KEEPALIVE, fcntl.F_FULLFSYNC = socket.TCP_KEEPIDLE, F_FULLFSYNC
+    select.POLLHUP |= select.POLLRDHUP
     for module, pattern in LINUX_NAMES.items():
         for name in list(filter(re.compile(pattern).fullmatch, vars(module))):
             delattr(module, name)
