@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from kvclient.nodes import NODES_VARIABLE
-from kvnode.cli.common import warn
-from kvnode.cli.connecting import Connect
-from kvnode.cli.node_addresses import nodes_in_environment, parse_addresses, refuse_node_and_cluster
+from kvnode.cli.common import cluster_option, config_option, warn
+from kvnode.cli.connecting import Connect, connection_options
+from kvnode.cli.node_addresses import node_option, nodes_in_environment, parse_addresses, refuse_node_and_cluster
 from kvnode.config.config import load_members
 
 if TYPE_CHECKING:
     from kvnode.admin.live_cluster import LiveCluster
+
+
+def cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the options that `find_cluster` takes."""
+    nodes = node_option("Use the cluster of this node. Without --cluster or --config, the default is KVCLIENT_NODES.")
+    return cluster_option(config_option(nodes(connection_options(command))))
 
 
 def find_cluster(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from math import inf
 from typing import TYPE_CHECKING, Any
@@ -13,19 +13,12 @@ import click
 
 from kvclient.cli.terminal import echo
 from kvnode.admin.errors import Failure, Refusal
-from kvnode.cli.common import cluster_option, config_option, interruptible, warn
-from kvnode.cli.connecting import connection_options
-from kvnode.cli.finding import find_cluster
-from kvnode.cli.node_addresses import node_option
+from kvnode.cli.common import interruptible, warn
+from kvnode.cli.finding import cluster_options, find_cluster
 from kvnode.config.parsing import GIB, KIB, MIB, SIZES, clean, units_of
 
 if TYPE_CHECKING:
     from kvnode.admin.cluster_config import Listing, Setting
-
-
-def cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    nodes = node_option("Use the cluster of this node. Without --cluster or --config, the default is KVCLIENT_NODES.")
-    return cluster_option(config_option(nodes(connection_options(command))))
 
 
 @click.group(short_help="Change and list the settings of the whole cluster.")

@@ -12,10 +12,8 @@ import click
 
 from kvclient.cli.terminal import echo
 from kvnode.admin.errors import Refusal
-from kvnode.cli.common import cluster_option, config_option, interruptible, warn
-from kvnode.cli.connecting import connection_options
-from kvnode.cli.finding import find_cluster
-from kvnode.cli.node_addresses import node_option
+from kvnode.cli.common import interruptible, warn
+from kvnode.cli.finding import cluster_options, find_cluster
 from kvnode.cli.progress import REPORTER
 from kvnode.cli.security.cert_options import days_option, path_type
 from kvnode.config.members import ConfigError, Member, parse_member, why_invalid_id
@@ -28,19 +26,12 @@ Command = Callable[..., Any]
 _PREPARED = "The cluster has not changed. To continue, repeat the command without --prepare."
 
 
-def _cluster_options(command: Command) -> Command:
-    nodes = node_option(
-        "Discover the members through this node. Without --cluster or --config, the default is KVCLIENT_NODES."
-    )
-    return cluster_option(config_option(nodes(connection_options(command))))
-
-
 def _change_options(command: Command) -> Command:
     folders = click.option("--folders", metavar="DIR", type=path_type,
                            help="Directory that `kvnode init` wrote. [default: the one with the CA file]")  # fmt: skip
     timeout = click.option("--timeout", type=click.FloatRange(0.01), default=3600.0, show_default=True,
                            metavar="SECONDS", help="Time to wait for the whole change.")  # fmt: skip
-    return folders(timeout(_cluster_options(command)))
+    return folders(timeout(cluster_options(command)))
 
 
 def _new_node_options(command: Command) -> Command:
@@ -137,7 +128,7 @@ def remove(id: str, **options: Any) -> None:
 
 @member.command("list", short_help="Show the members and the cluster id.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object instead of the table.")
-@_cluster_options
+@cluster_options
 def list_members(as_json: bool, **options: Any) -> None:
     """Show the members, the removed ids, and the cluster id that --join takes. This needs no leader."""
     with interruptible("nothing was changed"):

@@ -9,9 +9,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from kvclient.cli.terminal import echo
-from kvnode.cli.cluster.config import cluster_options
 from kvnode.cli.common import interruptible, warn
-from kvnode.cli.finding import find_cluster
+from kvnode.cli.finding import cluster_options, find_cluster
 from kvnode.cli.security.cert_options import path_type
 
 if TYPE_CHECKING:

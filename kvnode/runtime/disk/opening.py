@@ -208,7 +208,7 @@ def _report_opened(recovered: Recovered, incidents: Incidents, logger: Any) -> N
     if identity.set_aside:  # The node runs as a non-voter until it has caught up.
         logger.warning(log_events.DEMOTED, why=identity.set_aside)
         logger.info(log_events.RESTORE_ADVISED)
-    elif not identity.may_vote:
+    elif not identity.may_vote and not identity.is_alone:
         logger.info(log_events.NOT_YET_VOTER)
 
 
