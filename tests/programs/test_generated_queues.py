@@ -30,13 +30,17 @@ IDLE_S = 20
 LIBRARIES = ["celery", "celery56", "rq", "bullmq", "sidekiq"]
 AWKWARD = "a\"'\\#{b}$c%41@:/;+?é😀"
 CHECKS = {
-    "redis-py": ("redis_", "from redis_config import *; assert not blocking_client.blpop('none', TIMEOUT_S + 1)"),
+    "redis-py": (
+        "redis_lock.py",
+        "from redis_config import *; assert not blocking_client.blpop('none', TIMEOUT_S + 1)",
+    ),
     "django": (
-        "django_",
+        "django_cache.py",
         "import caches, django.conf; django.conf.settings.configure(CACHES=caches.CACHES);"
         "from django.core.cache import cache; cache.set('key', 1); assert cache.get('key') == 1",
     ),
 }
+"""For each library, a program whose interpreter has it, and the code to run."""
 
 
 def new_cluster(directory: Path, uses_tls: bool) -> Cluster:
@@ -132,3 +136,11 @@ def test_idle_workers_block_for_longer_than_the_timeouts(tmp_path: Path) -> None
         for library, (program, code) in CHECKS.items():
             environment = ENVIRONMENT | generate(library, cluster, tmp_path, user)
             subprocess.run([interpreter(program), "-c", code], env=environment, check=True, timeout=RECOVERY_S)
+
+
+def test_celery_does_not_log_the_password_when_no_node_answers(tmp_path: Path) -> None:
+    with closing(SecuredCluster(tmp_path / "cluster", "127.0.0.1", "optional", "A")) as cluster:
+        with closing(deploy("celery56", started(cluster), tmp_path)):
+            cluster.kill("A")
+            eventually(lambda: "No master found" in (tmp_path / "work.log").read_text(), "the worker fails", poll_s=0.1)
+        assert cluster.passwords["app"] not in (tmp_path / "work.log").read_text()

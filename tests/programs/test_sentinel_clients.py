@@ -115,7 +115,7 @@ def test_client_leaves_a_frozen_leader_when_its_sentinel_announces_another(
 
 @pytest.mark.parametrize("seconds_max", [float("inf"), pytest.param(20, marks=pytest.mark.timing)])
 @pytest.mark.parametrize("fault", ["killed", "frozen"])
-@pytest.mark.parametrize("program", GENERATED)
+@pytest.mark.parametrize("program", [*GENERATED, "sentinel_redis_py.py asyncio"])
 def test_generated_configuration_loses_and_repeats_no_write(
     program: str, fault: str, seconds_max: float, tmp_path: Path
 ) -> None:

@@ -166,6 +166,7 @@ def test_secrets_stay_private_and_files_and_backups_reach_the_pods(pods: Kuberne
     assert_is_secured(pods)
     for number, service in enumerate(("kvnode.kvnode.svc", "kvnode.kvnode.svc.cluster.local"), 1):
         assert pods.count_through_sentinels([f"{service}:23000"], "kvnode-0") == number
+    pods.check_client_config("kvnode-0")
     stored = {key: b64decode(value) for each in pods.objects("secrets").values() for key, value in each["data"].items()}
     stored["release"] = gzip.decompress(b64decode(stored["release"]))
     for name, line in (("ca.key", 2), ("backup.key", 2), ("admin.password", 0), ("metrics.password", 0)):

@@ -26,6 +26,8 @@ def test_compose(tmp_path: Path, clusters: list[Cluster]) -> None:
         assert compose.client(id, **compose.credentials).get("greeting") == b"hello"
         assert compose.get(id, "/metrics") == 401
 
+    compose.check_client_config("A")
+
     # Another container finds each leader, and so does the host once it has the names.
     sentinels = re.findall(r"`(node-\w:23\d+)`", (ROOT / "docs/operate/DEPLOYMENT.md").read_text())
     assert compose.count_through_sentinels(sentinels, "A") == 1

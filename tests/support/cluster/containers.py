@@ -72,6 +72,13 @@ class Containers(Deployment):
         assert done.returncode == 0, done.stderr
         return int(done.stdout)
 
+    def check_client_config(self, id: str) -> None:
+        """Print a configuration as the operator, and use it on the network of `id`."""
+        self.check("kvnode client-config redis-py --app-user admin > redis_config.py")
+        password = "REDIS_PASSWORD=$(cat kvnode-cluster/operator/admin.password)"
+        code = "from redis_config import *; assert client.ping() and all(each.ping() for each in sentinel.sentinels)"
+        self.check(f"{password} python -c '{code}'", id)
+
     def command(self, id: str, **options: object) -> list[str]:
         return IMAGE_COMMAND
 
