@@ -13,6 +13,7 @@ else
   Sidekiq.configure_server { |config| config.redis = redis }
 end
 $stdout.sync = true
+DRIVER_ERROR = defined?(RedisClient) ? RedisClient::Error : Redis::BaseError # Sidekiq 7 uses redis-client.
 
 class Job
   include Sidekiq::Worker
@@ -21,14 +22,14 @@ class Job
 end
 
 if Sidekiq.server?
-  Sidekiq.logger = Sidekiq::Logger.new($stderr, level: :warn)
+  Sidekiq.configure_server { |config| config.logger = Sidekiq::Logger.new($stderr, level: :warn) }
 elsif ARGV[0] == "work"
   exec "sidekiq", "--require", __FILE__, "--concurrency", "5"
 else
   $stdin.each_line do |line|
     Job.perform_async(line.to_i)
     puts "sent #{line}"
-  rescue Redis::BaseError, Errno::ECONNRESET => error # redis-rb does not wrap a reset while it connects.
+  rescue DRIVER_ERROR, Errno::ECONNRESET => error # redis-rb does not wrap a reset while it connects.
     puts "error #{error.inspect}"
     sleep 0.1
     retry

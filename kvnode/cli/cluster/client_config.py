@@ -12,6 +12,8 @@ from kvnode.cli.common import interruptible, warn
 from kvnode.cli.finding import cluster_options, find_cluster
 
 LIBRARIES = ("celery", "redis-py", "rq", "django", "bullmq", "sidekiq")
+CACHE_DB = 15
+"""Django's cache.clear() deletes a whole database, which must not be the one with the jobs."""
 
 
 @click.command("client-config", short_help="Print a client library's configuration for this cluster.")
@@ -21,9 +23,11 @@ LIBRARIES = ("celery", "redis-py", "rq", "django", "bullmq", "sidekiq")
     metavar="NAME",
     help="User of the application. [default: app, or your own if that is no admin or is the only user]",
 )
-@click.option("--db", metavar="N", type=click.IntRange(0, 15), default=0, help="Database to use. [default: 0]")
+@click.option(
+    "--db", metavar="N", type=click.IntRange(0, 15), help=f"Database to use. [default: 0; for django, {CACHE_DB}]"
+)
 @cluster_options
-def client_config(library: str, app_user: str | None, db: int, **options: Any) -> None:
+def client_config(library: str, app_user: str | None, db: int | None, **options: Any) -> None:
     """Print a source file that connects the library to this cluster, and follows the leader when a node fails.
 
     Its first line says how to use it. Print it again after you change the members or request_timeout_ms.
@@ -41,6 +45,8 @@ def client_config(library: str, app_user: str | None, db: int, **options: Any) -
       2    invalid usage, or access was denied
       130  interrupted by Ctrl-C (143: by SIGTERM)
     """
+    if db is None:
+        db = CACHE_DB if library == "django" else 0
     with interruptible("nothing was changed"):
         from kvnode.admin.client_config.profile import read_profile
         from kvnode.admin.client_config.rendering import render

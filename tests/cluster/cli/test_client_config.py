@@ -37,6 +37,7 @@ def test_it_has_the_cluster_s_settings_and_members_even_without_a_quorum(tmp_pat
         assert (names["NODES"], names["TIMEOUT_S"], result.stderr) == ([*map(cluster.address, "ABC")], 9, "")
         names["client"].set("key", "value")
         assert cluster.client("B", db=3).get("key") == b"value"
+        assert [load(run(cluster, library=each))["MASTER_OPTIONS"]["db"] for each in ("redis-py", "django")] == [0, 15]
         for id in "BC":
             cluster.kill(id)
             assert run(cluster, "--db", 3).output == result.stdout
