@@ -85,4 +85,5 @@ def test_a_failure_prints_no_configuration(arguments, code, text):
 
 
 def test_the_help_command_shows_its_help():
-    assert CliRunner().invoke(main, "help client-config").output == CliRunner().invoke(main, "client-config -h").output
+    expected = CliRunner().invoke(main, "client-config --help").output
+    assert CliRunner().invoke(main, "help client-config").output == expected
