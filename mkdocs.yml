@@ -3,6 +3,7 @@ site_name: kvnode
 site_dir: build/manual
 use_directory_urls: false  # The pages also work without a web server.
 hooks: [docs/mkdocs_hook.py]
+exclude_docs: "!.*"  # Pages link to files such as .importlinter, which MkDocs leaves out by default.
 theme:
   name: mkdocs
   highlightjs: false  # It would be loaded from another site.
