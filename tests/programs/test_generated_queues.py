@@ -12,6 +12,7 @@ import time
 from contextlib import ExitStack, closing
 from itertools import product
 from pathlib import Path
+from textwrap import dedent
 
 import pytest
 
@@ -107,6 +108,24 @@ def test_jobs_run_again_in_time(library: str, fault: str, leader: str, state: st
         lead_with(started(cluster), leader)
         with closing(deploy(library, cluster, tmp_path)) as application:
             assert fail(cluster, "A", fault, application, library, state == "busy") < GOAL_S
+
+
+def test_the_watchdog_spares_a_connection_that_has_left_the_frozen_leader(tmp_path: Path) -> None:
+    with closing(new_cluster(tmp_path, uses_tls=False)) as cluster:
+        lead_with(started(cluster), "A")
+        code = f"""
+            import signal
+            from rq_config import *
+            connection.ping()
+            os.kill({cluster.pid("A")}, signal.SIGSTOP)
+            with contextlib.suppress(*ERRORS):
+                connection.ping()
+            first = connection.client_id()
+            time.sleep(2 * (TIMEOUT_S + 2))
+            assert connection.client_id() == first
+        """
+        command = [interpreter(PROGRAMS["rq"]), "-c", dedent(code)]
+        subprocess.run(command, env=ENVIRONMENT | generate("rq", cluster, tmp_path), check=True, timeout=RECOVERY_S)
 
 
 def test_idle_workers_block_for_longer_than_the_timeouts(tmp_path: Path) -> None:

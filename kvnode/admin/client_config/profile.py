@@ -93,6 +93,8 @@ def _choose_user(connector: Connector, address: str, user: str | None, warn: Cal
         user = os.fsdecode(connector.credentials.username or "default") if users in (None, ["default"]) else APP_USER
     if users is not None and user not in users:
         warn(f"there is no user {user!r} yet; run `kvnode user add {quote(user)}`, or pass another --app-user")
+    elif users is not None and _ask(connector, address, "ACL", "DRYRUN", user, "SET", "key", "") not in (None, "OK"):
+        warn(f"the user {user!r} may not write every key; if it is limited to a prefix, set that in the library")
     return user
 
 

@@ -70,6 +70,10 @@ def test_the_application_gets_none_of_the_admin_s_credentials(tmp_path):
         for user, expected in ("admin", "app"), ("shop", "shop"):
             secrets = {"REDIS_PASSWORD": cluster.passwords[expected], "REDIS_CERT_FILE": cert, "REDIS_KEY_FILE": key}
             assert load(run_as(user), **secrets)["client"].acl_whoami() == expected
+        for name, value in ("REDIS_PASSWORD", ""), ("REDIS_CA_FILE", str(tmp_path / "missing")):
+            with pytest.raises(RuntimeError, match=name):  # Celery would swallow a KeyError.
+                load(run_as("admin"), **secrets | {name: value})
+        assert "may not write every key" in run_as("admin", "--app-user", "shop").stderr
         assert "default timeouts are assumed" in run_as("shop").stderr
         assert "run `kvnode user add new`" in run_as("admin", "--app-user", "new").stderr
         assert ((denied := run_as("health")).exit_code, denied.stdout) == (2, "")
