@@ -22,7 +22,7 @@ from kvclient.cli.words import did_you_mean
 from kvclient.client import KVClient
 from kvclient.errors import KVError, WrongCluster
 from kvclient.identity import compare_identities, describe_strangers
-from kvclient.nodes import CLUSTER_VARIABLE, DB_VARIABLE, NODES_VARIABLE, clean
+from kvclient.nodes import CLUSTER_VARIABLE, DB_VARIABLE, DEFAULT_NODES, NODES_VARIABLE, address_variables, clean
 from kvclient.redaction import HIDDEN, is_secret, without_urls
 from kvclient.wire import TIMEOUT_S_MAX, Timeouts
 
@@ -145,6 +145,10 @@ def _hiding_secrets(context: click.Context) -> Iterator[None]:
         message = error.format_message()
         if "@" in message:
             raise click.UsageError(without_urls(message), context) from None
+        if isinstance(error, click.NoSuchOption) and error.option_name == "-p":
+            raise click.UsageError("No such option: -p. Use --node :PORT.", context) from None
+        if message.startswith("Got unexpected extra"):
+            raise click.UsageError(f"{message}. `kvclient raw` takes a command in Redis's syntax.", context) from None
         raise
 
 
@@ -222,6 +226,10 @@ class Group(click.Group):
             return super().invoke(ctx)
         except (KVError, OSError) as error:
             reason = error.text if isinstance(error, KVError) else error.strerror or error
+            if f"{DEFAULT_NODES[0]}: " in str(reason) and not (
+                ctx.ensure_object(Options).nodes or address_variables(os.environ)
+            ):
+                reason = f"{reason}. If the nodes are elsewhere, pass --node or set {NODES_VARIABLE}."
             echo(styled(f"(error) {reason}", fg="red"), err=True)
             raise SystemExit(1) from None
 

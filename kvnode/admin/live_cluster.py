@@ -84,7 +84,7 @@ class LiveCluster:
         self._report_strangers(view, foreign)
         if view is None or not view.voters:
             problems = (f"{address}: {_why_no_view(fields)}" for address, fields in answers.items())
-            raise Failure(f"no member is available: {'; '.join(problems)}")
+            raise Failure(f"no member is available: {'; '.join(problems)}. For advice, run `kvnode status`")
         found = {each.client_address: answers[each.client_address] for each in view.members}
         ids = {member.client_address: member.id for member in view.members}
         found = {at: fields for at, fields in found.items() if fields.get("node") == ids[at] and at not in foreign}

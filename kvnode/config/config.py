@@ -232,8 +232,7 @@ class _Sources:
             fault = f"cannot read the config file {file}: {error.strerror}"
         except tomllib.TOMLDecodeError as error:
             if directives := redis_conf.read_directives(text):
-                settings = redis_conf.translate(directives, _faults_of)
-                raise ConfigError([f"{file} is a Redis configuration, but kvnode reads TOML:\n\n{settings}"]) from None
+                raise redis_conf.RedisConfError(file, redis_conf.translate(directives, _faults_of)) from None
             fault = f"the config file {file} is not valid TOML: {error}{paste_hints(text)}"
         except ValueError as error:
             fault = f"cannot read the config file {file}: {error}"

@@ -10,11 +10,11 @@ import re
 import shlex
 import textwrap
 from collections.abc import Callable, Iterator
-from pathlib import PurePosixPath
+from pathlib import Path
 from typing import Final
 
-from kvnode.config.members import is_loopback
-from kvnode.config.single_node import client_address
+from kvnode.config.members import ConfigError, is_loopback
+from kvnode.config.single_node import ID, client_address
 
 Check = Callable[[dict[str, object]], list[str]]
 """Returns what is wrong with a set of kvnode's settings."""
@@ -53,6 +53,12 @@ _DIRECTIVE: Final = re.compile(r"([a-z][a-z0-9_.-]*)\s+(.*)", re.IGNORECASE)
 _TOML: Final = re.compile(r"\[|[\w.-]+\s*=")
 
 
+class RedisConfError(ConfigError):
+    def __init__(self, file: Path, translation: str) -> None:
+        super().__init__([f"{file} is a Redis configuration; `kvnode start --config {file}` translates it"])
+        self.file, self.translation = file, translation
+
+
 def read_directives(text: str) -> dict[str, list[str]]:
     """Return the last arguments of each directive, or nothing if `text` is not a redis.conf."""
     lines = [line.strip() for line in text.split("\n")]
@@ -75,13 +81,18 @@ def translate(directives: dict[str, list[str]], check: Check) -> str:
     lines = [f"# Save this as kvnode.toml, and run: kvnode start --port {port} --config kvnode.toml"]
     hosts = [_WILDCARDS.get(host, host) for host in (word.lstrip("-") for word in directives.get("bind", []))]
     listen = next((host for host in hosts if not is_loopback(host)), "")
+    address = client_address(listen, int(port))
     lines += _access(left, hosts, listen)
     if tls_port != "0":
-        lines += _tls(left, allows_plain=plain_port != "0")
+        lines += _tls(left, address.host, allows_plain=plain_port != "0")
     lines += _limits(left, check)
-    url = f"{'redis' if tls_port == '0' else 'rediss'}://{client_address(listen, int(port))}"
-    if commands := list(_commands(left, shlex.quote(url))):
-        lines += ["", "# Once the node runs:", *(f"#   {command}" for command in commands)]
+    client = f"kvclient --node {shlex.quote(str(address))}" + " --tls-ca-file tls/ca.crt" * (tls_port != "0")
+    if commands := list(_commands(left, client)):
+        lines += [
+            "",
+            "# Once the node runs (with its credentials, if it has any):",
+            *(f"#   {command}" for command in commands),
+        ]
     if left:
         lines += ["", "# These have no equivalent.", *_without_equivalent(list(left))]
     return "\n".join(lines)
@@ -103,11 +114,15 @@ def _access(left: dict[str, str], hosts: list[str], listen: str) -> Iterator[str
         yield f'acl_file = "users.acl"  # copy {what} to this file'
 
 
-def _tls(left: dict[str, str], *, allows_plain: bool) -> Iterator[str]:
-    yield "# The certificate must name the member `single`; see `kvnode cert --help`."
-    for theirs, ours in (("cert", "cert"), ("key", "key"), ("ca-cert", "ca")):
-        yield f"tls_{ours}_file = {_quoted(left.pop(f'tls-{theirs}-file', ''))}"
+def _tls(left: dict[str, str], host: str, *, allows_plain: bool) -> Iterator[str]:
+    yield "# A certificate must name its member, so Redis's does not fit. Give the clients the new tls/ca.crt, after:"
+    yield "#   kvnode cert ca ca"
+    yield f"#   kvnode cert issue --ca ca --member {ID} --host {shlex.quote(host)} --out tls"
+    for theirs, ours, file in (("cert", "cert", "node.crt"), ("key", "key", "node.key"), ("ca-cert", "ca", "ca.crt")):
+        left.pop(f"tls-{theirs}-file", "")
+        yield f'tls_{ours}_file = "tls/{file}"'
     if left.pop("tls-auth-clients", "yes").lower() == "yes":
+        yield "# Each client needs a certificate too; see `kvnode cert issue --help`."
         yield 'tls_client_certificates = "required"' + "  # this also refuses plain clients" * allows_plain
     elif allows_plain:
         yield 'tls_clients = "optional"  # plain clients use the same port'
@@ -126,14 +141,14 @@ def _limits(left: dict[str, str], check: Check) -> Iterator[str]:
             yield f"{ours} = {int(value) if value.isdecimal() else _quoted(value)}"
 
 
-def _commands(left: dict[str, str], url: str) -> Iterator[str]:
+def _commands(left: dict[str, str], client: str) -> Iterator[str]:
     if left.keys() & {"dir", "dbfilename"}:
-        dump = shlex.quote(str(PurePosixPath(left.pop("dir", ""), left.pop("dbfilename", "dump.rdb"))))
-        yield f"kvclient --node {url} import {dump}  # after SAVE in Redis; the setting `data` replaces `dir`"
+        dump = shlex.quote(str(Path(left.pop("dir", ""), left.pop("dbfilename", "dump.rdb"))))
+        yield f"{client} import {dump}  # after SAVE in Redis; the setting `data` replaces `dir`"
     for name, default in _AT_RUNTIME.items():
         if (value := left.pop(name, default)) != default:
             remark = "  # after every start" if name.startswith("slowlog") else ""
-            yield f"kvclient --node {url} raw -- CONFIG SET {name} {shlex.quote(value)}{remark}"
+            yield f"{client} raw -- CONFIG SET {name} {shlex.quote(value)}{remark}"
 
 
 def _without_equivalent(names: list[str]) -> Iterator[str]:

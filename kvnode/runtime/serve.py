@@ -55,7 +55,7 @@ class AddressUnavailableError(StartError):
 def serve(config: Config, origin: Origin, on_serving: Callable[[], None]) -> int:
     """Run the node until it stops, and return the exit code. Raises StartError.
 
-    `on_serving` is called whenever the node has loaded its data.
+    `on_serving` is called once a single node has loaded its data and knows a leader.
 
     The caller must then exit without interpreter cleanup, because a background thread may be blocked in a DNS lookup
     for up to a minute. The event loop is left open for the same reason.
@@ -164,12 +164,13 @@ async def _serve(
         http_server = HttpServer(runtime.hub, runtime.cluster_status, logger, HTTP_CONNECTIONS_MAX)
         http_servers = await serve_at(http, lambda _: http_server.make_protocol())
         logger.info(log_events.LISTENING_FOR_HTTP, address=config.http)
-    tasks = asyncio.gather(access_files.watch(), address_book.dial_all(runtime.hub, wakeup))
+    announcing = [_call_when_led(runtime.hub, on_serving)] if config.is_single else []
+    tasks = asyncio.gather(access_files.watch(), address_book.dial_all(runtime.hub, wakeup), *announcing)
     tasks.add_done_callback(runtime.on_tasks_done)
     if config.huge_pages:
         HugePages().start()
     try:
-        await _run_incarnations(config, runtime, wakeup, logger, on_serving)
+        await _run_incarnations(config, runtime, wakeup, logger)
         for server in (*runtime.client_servers, *peer_servers, *http_servers):
             server.close()
         tasks.cancel()
@@ -184,9 +185,13 @@ async def _serve(
     return EXIT_STOPPED
 
 
-async def _run_incarnations(
-    config: Config, runtime: Runtime, wakeup: Wakeup, logger: Any, on_serving: Callable[[], None]
-) -> None:
+async def _call_when_led(hub: Hub, callback: Callable[[], None]) -> None:
+    while hub.node is None or not hub.node.raft.leader:  # noqa: ASYNC110 - The node has no event for this.
+        await asyncio.sleep(0.02)
+    callback()
+
+
+async def _run_incarnations(config: Config, runtime: Runtime, wakeup: Wakeup, logger: Any) -> None:
     """Run one incarnation after another, until the process is asked to stop or fails."""
     incarnations_without_node = 0
     while True:
@@ -204,7 +209,6 @@ async def _run_incarnations(
         if runtime.hub.node:
             me = config.me
             logger.info(log_events.SERVING, clients=me.client_address, members=me.peer_address, process_id=os.getpid())
-            on_serving()
         await asyncio.wait([runtime.over, runtime.stopped], return_when=asyncio.FIRST_COMPLETED)
         if runtime.stopped.done():
             runtime.stopped.result()

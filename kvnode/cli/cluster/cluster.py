@@ -206,7 +206,15 @@ def _find_members(data: Path, cluster: str | None, file: Path | None, *, may_mov
     given = load_members({"cluster": cluster}, os.environ, file, warn)
     may_move = may_move and not has_member_list({"cluster": cluster}, os.environ, file)
     local = find_local_members(data, given, is_default=may_move)
-    if not may_move or local.here != local.members or any(find_holder(data / each.id / LOCK) for each in local.here):
+    if not may_move:
+        return local
+    for member in local.here:
+        if holder := find_holder(data / member.id / LOCK):
+            raise Refusal(
+                f"a node is already running on {data / member.id} (process id {holder}). If the cluster runs in "
+                "another terminal, use the commands that it has printed. Otherwise stop that process"
+            )
+    if local.here != local.members:
         return local  # A member that runs apart would not find the others at new ports.
     members = on_free_ports(local.members, say)
     return replace(local, members=members, here=members)

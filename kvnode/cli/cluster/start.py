@@ -9,7 +9,6 @@ import signal
 import sys
 import warnings
 from contextlib import suppress
-from functools import cache
 from pathlib import Path
 from typing import NoReturn
 
@@ -20,6 +19,7 @@ from kvnode.admin.errors import Refusal
 from kvnode.cli.common import cluster_option, config_option, setting_options, warn
 from kvnode.config import single_node
 from kvnode.config.config import Config, config_file, load
+from kvnode.config.redis_conf import RedisConfError
 
 
 @click.command(short_help="Run one node.")
@@ -60,7 +60,13 @@ def start(file: Path | None, **options: str | None) -> None:
     for number in (signal.SIGTERM, signal.SIGHUP):  # As PID 1, the process would ignore these by default.
         if signal.getsignal(number) == signal.SIG_DFL:
             signal.signal(number, lambda number, frame: os._exit(0))
-    config = load(options, os.environ, file, warn)
+    try:
+        config = load(options, os.environ, file, warn)
+    except RedisConfError as error:
+        echo(error.translation)
+        raise Refusal(
+            f"{error.file} is a Redis configuration, so no node was started. Its translation is on standard output."
+        ) from None
     if config.is_single:
         _refuse_other_cluster(config.data)
     sys.stderr = sys.__stderr__ or sys.stderr  # The server log must see write errors to count lost lines.
@@ -84,7 +90,7 @@ def _serve(config: Config, options: dict[str, str | None], file: Path | None) ->
     gc.enable()
     origin = Origin(os.environ, config_file(os.environ, file), lambda: load(options, os.environ, file))
     try:
-        code = serve(config, origin, cache(lambda: _announce(config)))
+        code = serve(config, origin, lambda: _announce(config))
     except StartError as error:
         code = error.exit_code
         echo(f"kvnode: {_explain(error, config)}", err=True)
@@ -117,8 +123,6 @@ def _refuse_other_cluster(data: Path) -> None:
 
 def _announce(config: Config) -> None:
     """Print the URL of a single node. It is all of the standard output, so a script can wait for it."""
-    if not config.is_single:
-        return
     url = f"{'rediss' if config.tls_cert_file else 'redis'}://{config.me.client_address}"
     with suppress(OSError):  # The node serves in any case.
         echo(f"kvnode: the data is in {config.data.absolute()}", err=True)

@@ -28,6 +28,8 @@ from kvnode.raft.core import Role
 
 LISTEN_MS: Final = 3000.0
 """A member dials again 0.4 seconds after a failure, and one attempt can take 2 seconds."""
+LOOPBACK_LISTEN_MS: Final = 1000.0
+"""For a new node of `kvnode start --port`. On loopback, an attempt takes no time."""
 STEP_MS_MAX: Final = 500.0
 """The most that one check counts as listening, because a process that was frozen has heard nothing."""
 
@@ -52,6 +54,8 @@ class SplitGuard:
         self._config, self._turn, self._raft, self._links = config, turn, peers.raft, peers.links
         self._checked_ms = turn.now_ms
         self._listen_ms = LISTEN_MS if config.cluster_name or self._has_newer_settings() else 0.0
+        if config.is_single and not self._raft.may_vote:
+            self._listen_ms = self._listen_ms or LOOPBACK_LISTEN_MS
         membership = self._raft.membership
         listed = set(config.member_ids) if config.cluster_name and self._is_sole_voter() else set()
         self._unanswered = listed - {*membership.ids, *membership.removed}
@@ -145,4 +149,5 @@ class SplitGuard:
                 f"node to the cluster setting of {me} and restart it with --join {links.cluster_id}, or stop that "
                 "node if it is obsolete"
             )
-        return f"{me} has just started, and listens for {LISTEN_MS / 1000:g} seconds for members that it does not know"
+        period = "a moment" if self._config.is_single else f"{LISTEN_MS / 1000:g} seconds"
+        return f"{me} has just started, and listens for {period} for members that it does not know"

@@ -91,6 +91,15 @@ def test_a_single_node_grows_to_three_and_opens_no_other_directory(cleanup, port
         node, client = start(cleanup, f"--port {port} {words}")
         assert client.mget("color", "count") == [b"green", b"%d" % count]
 
+    kill(node)
+    Path("kvnode-data/single").rename("lost")
+    node = launch(cleanup, f"start --port {port}", stderr=subprocess.PIPE)
+    assert any("lists no running member" in line for line in node.stderr)
+    assert "CLUSTERDOWN" in run(f"kvclient --node :{port} set color red", 1)
+    assert "founds no cluster" in run(f"kvnode status --node :{port}", 1)
+    kill(node)
+    assert start(cleanup, f"--port {port} {settings}")[1].get("color") == b"green"
+
 
 def test_listen_does_not_open_the_peer_port_of_a_single_node(cleanup, port):
     _, client = start(cleanup, f"--port {port} --listen 127.0.0.2")
@@ -107,11 +116,14 @@ def test_a_taken_port_gets_advice_and_creates_nothing(port, offset, advice):
 
 
 def test_the_commands_that_a_translated_redis_conf_gives_work(cleanup, port):
-    Path("redis.conf").write_text(f"port {port}\nmaxmemory 8mb\nslowlog-log-slower-than -1\n")
-    text = run("kvnode start --config redis.conf", 2).partition("\n\n")[2]
+    Path("redis.conf").write_text(f"tls-port {port}\ntls-auth-clients no\nmaxmemory 8mb\nslowlog-log-slower-than -1\n")
+    text = launch(cleanup, "start --config redis.conf").communicate(timeout=HANG_S)[0]
     Path("kvnode.toml").write_text(text)
-    _, client = start(cleanup, re.search("kvnode start (.*)", text)[1])
+    for line in re.findall("#   (kvnode cert .*)", text):
+        run(line)
+    url = launch(cleanup, re.search("kvnode (start .*)", text)[1]).stdout.readline().strip()
     run(re.search("kvclient [^#]*", text)[0])
+    client = cleanup.enter_context(redis.from_url(url, ssl_ca_certs="tls/ca.crt"))
     assert client.config_get("maxmemory", "slowlog-log*") == {"maxmemory": "8388608", "slowlog-log-slower-than": "-1"}
 
 
@@ -129,6 +141,8 @@ def test_a_cluster_with_a_shell_leaves_taken_ports_and_prints_commands_for_the_n
     text = Path("messages").read_text()
     assert f"port {ports[0]} is taken, so the nodes use {ports[0] + 100}, " in text
     assert "PONG" in run(re.search("from another terminal: (.*)", text)[1])
+    second = launch(cleanup, "cluster --shell", command, stdin=subprocess.DEVNULL, stderr=subprocess.STDOUT)
+    assert second.communicate(timeout=HANG_S)[0].startswith("kvnode: a node is already running on data/A")
 
     os.kill(int(Path("data/B/lock").read_text()), signal.SIGKILL)
     run("kvclient set color green", KVNODE_CLUSTER=re.search("export KVNODE_CLUSTER=(.*)", text)[1])

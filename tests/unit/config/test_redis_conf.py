@@ -16,7 +16,7 @@ def translated(text):
     Path("redis.conf").write_text(text, "utf-8")
     with pytest.raises(ConfigError, match="is a Redis configuration") as raised:
         load({}, {}, Path("redis.conf"))
-    settings = str(raised.value).partition("\n\n")[2]
+    settings = raised.value.translation
     Path("kvnode.toml").write_text(settings, "utf-8")
     return settings, load({"port": "6379"}, {}, Path("kvnode.toml"))
 
@@ -42,12 +42,12 @@ def test_a_value_that_kvnode_would_refuse_is_left_out(line):
 def test_access_stays_restricted_and_no_secret_is_shown():
     text, config = translated(
         "bind * -::*\nrequirepass =secret\nmasterauth secret\nuser app on >secret\nrename-command CONFIG secret\n"
-        "port 0\ntls-port 6380\ntls-cert-file a.crt\ntls-key-file 'ä\".key'\ntls-ca-cert-file ca.crt\n"
+        "port 0\ntls-port 6380\ntls-cert-file a.crt\ntls-key-file a.key\ntls-ca-cert-file ca.crt\n"
         "tls-key-file-pass secret\nsentinel auth-pass mymaster secret"
     )
     assert "secret" not in text
     assert "--port 6380 " in text
-    assert (config.listen, config.protected, config.tls_key_file) == ("0.0.0.0", 1, 'ä".key')
+    assert (config.listen, config.protected, config.tls_key_file) == ("0.0.0.0", 1, "tls/node.key")
     assert (config.password_file, config.acl_file) == ("kvnode.password", "users.acl")
     assert config.tls_clients == config.tls_client_certificates == "required"
 

@@ -90,6 +90,17 @@ def test_wiped_founder_with_its_first_settings_rejoins():
     assert (client.take(), cluster.client("B").ask("GET early")) == ([b"OK"], b"yes")
 
 
+def test_wiped_single_node_founds_no_cluster_beside_its_members():
+    cluster, _ = grown("A", "BC", name="")
+    cluster.settings["is_single"] = True
+    start_on(cluster, "A")
+    cluster.run(500)
+    for _ in range(10):
+        cluster.reconnect("B>A")
+        cluster.run(400)
+    assert not cluster["A"].raft.may_vote
+
+
 def test_frozen_time_does_not_count_as_listening():
     cluster = Cluster("A", may_vote=False, cluster_name=NAME)
     cluster.now_ms += 10 * LISTEN_MS
