@@ -158,6 +158,21 @@ def test_an_update_waits_while_a_member_is_down_and_can_repair_it(pods: Kubernet
         assert [*pods.client(name, **pods.credentials).config_get("retain_bytes").values()] == ["300000000"]
 
 
+def delete(pods: Kubernetes, names: str) -> None:
+    """Wait by UID, because the StatefulSet recreates the objects under the same names."""
+
+    def uids() -> set[str]:
+        done = pods.run(
+            f"kubectl -n kvnode get {names} --ignore-not-found --no-headers -o custom-columns=:metadata.uid"
+        )
+        assert done.returncode == 0, done.stderr
+        return set(done.stdout.split())
+
+    old = uids()
+    pods.check(f"kubectl -n kvnode delete {names} --wait=false")
+    eventually(lambda: old.isdisjoint(uids()), f"{names} are deleted", poll_s=0.2)
+
+
 def test_secrets_stay_private_and_files_and_backups_reach_the_pods(pods: Kubernetes) -> None:
     (pods.directory / "data").mkdir()
     for name in pods.ids:
@@ -200,7 +215,7 @@ def test_secrets_stay_private_and_files_and_backups_reach_the_pods(pods: Kuberne
     pods.follow([f"{resume} --undo", f"{restore} --undo"])
     assert_serves(pods, 3, b"mistake")
 
-    pods.check("kubectl -n kvnode delete secret/kvnode pvc/data-kvnode-{0,1,2} pod/kvnode-{0,1,2}")
+    delete(pods, "secret/kvnode pvc/data-kvnode-{0,1,2} pod/kvnode-{0,1,2}")
     pods.check(resume)
     assert restore in pods.run(PUSH).stderr
     pods.follow([restore, f"{restore}  # prints already"])
@@ -208,7 +223,7 @@ def test_secrets_stay_private_and_files_and_backups_reach_the_pods(pods: Kuberne
     shutil.copytree(pods.operator.parent, pods.directory / "outdated")
 
     pods.check("kvclient set greeting survivor")
-    pods.check("kubectl -n kvnode delete pvc/data-kvnode-{1,2} pod/kvnode-{1,2}")
+    delete(pods, "pvc/data-kvnode-{1,2} pod/kvnode-{1,2}")
     pods.wait_for_ready()
     pods.follow(["kvnode restore --survivors kvnode-0", restore])
     assert_serves(pods, 1, b"survivor")
