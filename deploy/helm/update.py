@@ -23,6 +23,7 @@ STATEFUL_SET = "/apis/apps/v1/namespaces/{}/statefulsets/kvnode"
 PODS = "/api/v1/namespaces/{}/pods"
 POLL_S = 1
 TIMEOUT_S = 30
+SETTLE_S = 10
 
 
 def request(method: str, path: str, body: object = None) -> Any:
@@ -72,8 +73,10 @@ def evict(pod: Any) -> None:
     request("POST", f"{PODS}/{name}/eviction", eviction | {"deleteOptions": {"preconditions": {"uid": uid}}})
 
 
-def advance() -> str:
-    """Evict the pods that may stop now. Return a line for the log, or "" once the update is finished."""
+def advance(ready_at: dict[str, float], now_s: float) -> str:
+    """Evict the pods that may stop now. Return a line for the log, or "" once the update is finished.
+
+    `ready_at` keeps the time at which each pod was last seen ready, or else first seen."""
     stateful_set = request("GET", STATEFUL_SET)
     status = stateful_set["status"]
     if status.get("observedGeneration") != stateful_set["metadata"]["generation"]:
@@ -82,6 +85,7 @@ def advance() -> str:
     pods = {pod["metadata"]["name"]: pod for pod in listed}
     names = [f"kvnode-{number}" for number in range(stateful_set["spec"]["replicas"])]
     down = [name for name in names if name not in pods or not is_ready(pods[name])]
+    ready_at.update({name: now_s for name in names if name not in down or name not in ready_at})
     outdated = [
         name
         for name in names
@@ -90,6 +94,9 @@ def advance() -> str:
     # Safety: The update may be what keeps a current pod down, so it must not spread, even to other pods that are down.
     if waiting := [name for name in down if name not in outdated]:
         return f"Waiting for {', '.join(waiting)} to be ready."
+    # Safety: No pod is ready during an election. Replacing them all would spread a bad update to every member.
+    if len(down) > 1 and any(now_s - ready_at[name] < SETTLE_S for name in down):
+        return f"Waiting to see whether {', '.join(down)} stay down."
     if not down and status.get("availableReplicas", 0) < len(names):
         return "Waiting for minReadySeconds."
     chosen = down or outdated[-1:]  # The update may be what repairs the pods that are down.
@@ -102,9 +109,10 @@ def main() -> None:
     check_settings()
     start_missing_pods()
     previous = ""
+    ready_at: dict[str, float] = {}
     while True:
         try:
-            line = advance()
+            line = advance(ready_at, time.monotonic())
         except (HTTPException, OSError) as error:
             line = f"Waiting for the API server: {error}"
         if not line:

@@ -128,8 +128,17 @@ class Pods:
             self._kubectl.run("scale", f"statefulset/{NAME}", f"--replicas={self._folders.replicas}")
 
     def _replace_pods(self) -> None:
+        """Wait by UID, because the StatefulSet recreates the pods under the same names."""
+        pods = "pods", f"--selector=app.kubernetes.io/name={NAME}"
+
+        def uids() -> set[str]:
+            return set(self._kubectl.run("get", *pods, "--output=jsonpath={.items[*].metadata.uid}").split())
+
         self._say("Waiting for the pods to stop.")
-        self._kubectl.run("delete", "pods", f"--selector=app.kubernetes.io/name={NAME}")
+        old = uids()
+        self._kubectl.run("delete", *pods, "--wait=false")
+        while old & uids():
+            time.sleep(POLL_S)
 
     def _wait_until_held(self, pod: str) -> None:
         deadline_s = time.monotonic() + START_TIMEOUT_S
