@@ -135,8 +135,8 @@ def word(given: str) -> bytes:
 
 
 @contextmanager
-def _hiding_secrets(context: click.Context) -> Iterator[None]:
-    """Keep passwords out of the usage errors in which click quotes arguments."""
+def _rewording_errors(context: click.Context) -> Iterator[None]:
+    """Keep passwords out of the usage errors in which click quotes arguments, and add hints for redis-cli users."""
     try:
         yield
     except click.UsageError as error:
@@ -173,7 +173,7 @@ class Command(click.Command):
             _NUMBER + arg if _NEGATIVE.match(arg) and before not in with_value else arg
             for before, arg in zip(["", *args], args, strict=False)
         ]
-        with _hiding_secrets(ctx):
+        with _rewording_errors(ctx):
             return super().parse_args(ctx, marked)
 
 
@@ -213,7 +213,7 @@ class Group(click.Group):
         return command
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        with _hiding_secrets(ctx):
+        with _rewording_errors(ctx):
             return super().parse_args(ctx, args)
 
     def main(self, *args: Any, **extra: Any) -> Any:

@@ -1,6 +1,6 @@
 """Recognizes a redis.conf, and translates it into the text of a kvnode.toml.
 
-Safety: The text has no password, and a node that starts with it is no more open than Redis was.
+Safety: The text has no password, and keeps the address, logins and TLS that the file itself requires.
 """
 
 from __future__ import annotations

@@ -199,15 +199,16 @@ def cluster(
 
 def _find_members(data: Path, cluster: str | None, file: Path | None, *, may_move: bool) -> LocalMembers:
     """Only a cluster with a shell moves to other ports, because a script that starts one expects the default ports."""
-    from kvnode.admin.directory_info import find_holder
     from kvnode.admin.members.local import find_local_members
-    from kvnode.log.directory import LOCK
 
     given = load_members({"cluster": cluster}, os.environ, file, warn)
     may_move = may_move and not has_member_list({"cluster": cluster}, os.environ, file)
     local = find_local_members(data, given, is_default=may_move)
     if not may_move:
         return local
+    from kvnode.admin.directory_info import find_holder  # These imports would slow down every start.
+    from kvnode.log.directory import LOCK
+
     for member in local.here:
         if holder := find_holder(data / member.id / LOCK):
             raise Refusal(
