@@ -129,7 +129,9 @@ def restore(
         if ids or folders:
             raise Refusal("--port restores a single node, so it excludes --survivors, --members and --folders")
         single = load(options, os.environ, file, warn)
-        is_one_member = single.data.name != single_node.ID or bool(single.cluster_name) or "-" in sources
+        # Safety: A restore in place stores the new name in the parent directory, which must not be another cluster's.
+        has_own_parent = single.data.absolute().match(str(single_node.PARENT / single_node.ID))
+        is_one_member = not has_own_parent or bool(single.cluster_name) or "-" in sources
         options["data"] = str(single.data)
     if is_one_member and (ids or folders):
         raise Refusal("--survivors, --members and --folders exclude --id, --cluster-name, --config and their variables")

@@ -67,6 +67,8 @@ def test_a_single_node_keeps_its_data_through_a_kill_a_new_port_and_a_restore(cl
     assert client.getdel("color") == b"green"
     kill(node)
     assert "pass --port" in run("kvnode restore a.backup", 2)
+    assert "--cluster-name is missing" in run(f"kvnode restore a.backup --port {port} --data data/single", 2)
+    assert not Path("data").exists()
     for words in (f"--port {port}", f"--port {other} --data new --cluster-name new"):
         run(f"kvnode restore a.backup {words}")
         start(cleanup, words)
