@@ -10,7 +10,7 @@ from kvnode.node.protocol.checkpoints import CheckpointPiece, FetchCheckpoint
 from kvnode.node.protocol.repair import Fetch, Fetched
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
 from kvnode.node.sessions.session import Session
-from kvnode.reply import CommandError, Encoded, Reply
+from kvnode.reply import OK, CommandError, Encoded, Reply
 from kvnode.store.execution.arguments import keyword, parse_int64, printable, syntax_error
 from kvnode.store.execution.spec import Command, command
 
@@ -33,19 +33,25 @@ def relay(host: NodeHost, session: Session, args: Command) -> Reply:
 
 
 @command(
-    "BACKUP <LOG|CHECKPOINT> seq:int position:int",
+    "BACKUP <LOG|CHECKPOINT|ARCHIVED> seq:int position:int",
     "session sets_mode",
-    "Return a piece of this node's log or checkpoint, for `kvnode backup`",
+    "Return a piece of this node's log or checkpoint, or note the end of the archive",
 )
 def backup(host: NodeHost, session: Session, args: Command) -> Reply:
-    """These are the peer port's Fetch and FetchCheckpoint, whose `position` is a checksum or an offset.
+    """LOG and CHECKPOINT are the peer port's Fetch and FetchCheckpoint, whose `position` is a checksum or an offset.
 
-    The reply has the fields of Fetched or CheckpointPiece after the token."""
-    if keyword(args[1]) not in (b"LOG", b"CHECKPOINT"):
+    Their reply has the fields of Fetched or CheckpointPiece after the token. ARCHIVED reports that the archive ends at
+    `seq`. Its `position` is 1 if the archiver keeps running, and otherwise 0."""
+    if keyword(args[1]) not in (b"LOG", b"CHECKPOINT", b"ARCHIVED"):
         raise syntax_error()
     seq, position = parse_int64(args[2]), parse_int64(args[3])
     if seq < 0 or position < 0:
         raise CommandError("ERR the seq and the position must not be negative")
+    if keyword(args[1]) == b"ARCHIVED":
+        if position > 1:
+            raise CommandError(f"ERR the last argument of BACKUP ARCHIVED must be 0 or 1, not {position}")
+        host.record_server.pins.use_log(seq)
+        return OK
     answer = _later(host, session)
 
     def on_piece(piece: Fetched | CheckpointPiece) -> None:

@@ -74,7 +74,9 @@ class RecordServer:
         if why:
             self._give(link_id, fetch.token, b"", why)
         else:
-            read = FetchRecords(link_id, fetch.token, after_seq, min(fetch.bytes_max, FETCH_BYTES_MAX))
+            # Safety: Beyond the durable seq, the file may still have records that committed ones have replaced.
+            durable_bytes = index.bytes_until(self._raft.durable_seq) - index.bytes_until(after_seq)
+            read = FetchRecords(link_id, fetch.token, after_seq, min(fetch.bytes_max, FETCH_BYTES_MAX, durable_bytes))
             self._turn.outputs.reads.append(read)
 
     def on_fetched(self, link_id: int, token: int, after_seq: int, records: bytes, why: str) -> None:
