@@ -60,6 +60,7 @@ SEQ_MAX: Final = 2**63 - 1
 
 FRAME_START: Final = b"\x92\xce"
 _FRAME: Final = Struct(">HIBI")
+_UINT32: Final = Struct(">BI")
 _ARRAY2_UINT32: Final = 0x92CE
 _BIN32: Final = 0xC6
 _HEAD_BYTES_MAX: Final = 5 + 5 * 9 + 5
@@ -239,16 +240,21 @@ def decode_at(data: bytes, offset: int) -> Record:
 
 def decode_head(data: bytes, offset: int) -> RecordHead:
     """Verify the checksum of the record at `offset` and decode its position, but not its entries. Raises BadRecord."""
+    return decode_timed_head(data, offset)[0]
+
+
+def decode_timed_head(data: bytes, offset: int) -> tuple[RecordHead, int]:
+    """Like `decode_head`, but also return the record's `time_ms`."""
     checksum, payload = unframe(data, offset)
-    unpacker = msgpack.Unpacker()
+    unpacker = msgpack.Unpacker(read_size=_HEAD_BYTES_MAX)  # The default buffer has 1 MiB.
     unpacker.feed(payload[:_HEAD_BYTES_MAX])
     try:
         unpacker.read_array_header()
-        prev_checksum, first_seq, term, _, _ = (int(unpacker.unpack()) for _ in range(5))
+        prev_checksum, first_seq, term, time_ms, _ = (int(unpacker.unpack()) for _ in range(5))
         last_seq = first_seq + unpacker.read_array_header() - 1
     except (ValueError, TypeError, msgpack.OutOfData):
         raise BadRecord("the payload is not a valid record", offset, may_be_torn=False) from None
-    return RecordHead(first_seq, last_seq, term, checksum, prev_checksum, HEADER_BYTES + len(payload))
+    return RecordHead(first_seq, last_seq, term, checksum, prev_checksum, HEADER_BYTES + len(payload)), time_ms
 
 
 def split(data: bytes | memoryview) -> list[Record]:
@@ -270,12 +276,25 @@ def split(data: bytes | memoryview) -> list[Record]:
     return records
 
 
+def check_chain(data: bytes) -> None:
+    """Verify the checksums of consecutive records and their chain, without decoding entries. Raises BadRecord."""
+    offset = previous = 0
+    while offset < len(data):
+        checksum, payload = unframe(data, offset)
+        # Nearly every `prev_checksum` is a uint32 after a one-byte array header, which is quick to compare.
+        is_linked = not offset or payload[1:6] == _UINT32.pack(0xCE, previous)
+        if not is_linked and decode_head(data, offset).prev_checksum != previous:
+            raise BadRecord("checksum chain mismatch", offset, may_be_torn=False)
+        previous = checksum
+        offset += HEADER_BYTES + len(payload)
+
+
 def why_not_after(previous: Record, record: Record) -> str | None:
     """Return None if `record` continues `previous`. Otherwise return the reason why it does not."""
     return why_not_next(record, previous.last_seq, previous.term, previous.checksum)
 
 
-def why_not_next(record: Record, last_seq: int, last_term: int, last_checksum: int) -> str | None:
+def why_not_next(record: RecordHead, last_seq: int, last_term: int, last_checksum: int) -> str | None:
     """Return None if `record` continues a log with the given end (0, 0, 0 if empty). Otherwise return the reason."""
     if record.first_seq != last_seq + 1:
         return f"the record starts at seq {record.first_seq}, expected {last_seq + 1}"

@@ -15,7 +15,7 @@ from kvnode.log.checkpoint import checkpoint_path, read_later_frame, read_part
 from kvnode.log.errors import DiskError, DoesNotFit, NoSpaceError
 from kvnode.log.incoming import find_part, receive, save_piece
 from kvnode.log.mark import RecordEnd
-from kvnode.log.record import BadRecord, Record, split
+from kvnode.log.record import BadRecord, Record, check_chain
 from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.retention import restore_points
 from kvnode.log.wal import WriteAheadLog
@@ -169,7 +169,7 @@ class ScrubRecords:
 
 @dataclass(frozen=True, slots=True)
 class FetchRecords:
-    """Read records for a peer that is repairing its log. Records that fail verification are never sent."""
+    """Read records for a backup, an archiver or a peer's repair. Records that fail verification are never sent."""
 
     link_id: int
     token: int
@@ -179,7 +179,7 @@ class FetchRecords:
     def perform(self, log: WriteAheadLog) -> ev.Event:
         try:
             data, _ = log.read(self.after_seq, self.bytes_max)
-            split(data)
+            check_chain(data)
         except (BadRecord, DiskError):
             return ev.FETCHED(self.link_id, self.token, self.after_seq, b"", DAMAGED)
         return ev.FETCHED(self.link_id, self.token, self.after_seq, data, "" if data else ENDS)
