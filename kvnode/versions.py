@@ -43,6 +43,7 @@ REPLACEMENTS: Final = 4
 RELAYS: Final = 4
 SCRIPT_KILL: Final = 4
 CLUSTER_USERS: Final = 4
+ARCHIVE_PROGRESS: Final = 4
 
 SUPPORTED: Final = 4
 """The highest cluster version that this release supports."""

@@ -199,6 +199,19 @@ groups:
           summary: >-
             {{ $labels.instance }} cannot make checkpoints, so its log keeps growing. Its server log gives the reason.
 
+      # Only the leader counts, because a partitioned member misses the archiver's reports.
+      - alert: KvnodeArchiveLagging
+        expr: >-
+          max by (job, namespace, cluster) (
+            kvnode_archive_lag_seconds > (kvnode_archive_lag_warn_seconds > 0) and kvnode_is_leader == 1
+          )
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The archive is {{ $value | humanizeDuration }} behind. Start `kvnode archive`, or read its errors. If you no
+            longer archive this cluster, run `kvnode config unset archive_lag_warn_ms`.
+
   - name: kvnode-security
     rules:
       - alert: KvnodeCertificateExpiring

@@ -231,6 +231,31 @@ tests:
         exp_samples:
           - {labels: '{alertname="KvnodeNearMaxmemory",cluster="bad",instance="a"}', value: 1}
 
+  - name: the archive lags through a failover, but a partitioned member and a cluster without a limit are ignored
+    interval: 1m
+    input_series:
+      - {series: 'kvnode_archive_lag_seconds{job="kvnode",cluster="bad",instance="a"}', values: 70+60x5}
+      - {series: 'kvnode_archive_lag_warn_seconds{job="kvnode",cluster="bad",instance="a"}', values: 60x5}
+      - {series: 'kvnode_is_leader{job="kvnode",cluster="bad",instance="a"}', values: 1 1 0x3}
+      - {series: 'kvnode_archive_lag_seconds{job="kvnode",cluster="bad",instance="b"}', values: 70+60x5}
+      - {series: 'kvnode_archive_lag_warn_seconds{job="kvnode",cluster="bad",instance="b"}', values: 60x5}
+      - {series: 'kvnode_is_leader{job="kvnode",cluster="bad",instance="b"}', values: 0 0 1x3}
+      - {series: 'kvnode_archive_lag_seconds{job="kvnode",cluster="ok",instance="a"}', values: 55x5}
+      - {series: 'kvnode_archive_lag_warn_seconds{job="kvnode",cluster="ok",instance="a"}', values: 60x5}
+      - {series: 'kvnode_is_leader{job="kvnode",cluster="ok",instance="a"}', values: 1x5}
+      - {series: 'kvnode_archive_lag_seconds{job="kvnode",cluster="ok",instance="b"}', values: 70+60x5}
+      - {series: 'kvnode_archive_lag_warn_seconds{job="kvnode",cluster="ok",instance="b"}', values: 60x5}
+      - {series: 'kvnode_is_leader{job="kvnode",cluster="ok",instance="b"}', values: 0x5}
+      - {series: 'kvnode_archive_lag_seconds{job="kvnode",cluster="off",instance="a"}', values: 70+60x5}
+      - {series: 'kvnode_archive_lag_warn_seconds{job="kvnode",cluster="off",instance="a"}', values: 0x5}
+      - {series: 'kvnode_is_leader{job="kvnode",cluster="off",instance="a"}', values: 1x5}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 1m, exp_samples: []}
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="KvnodeArchiveLagging",cluster="bad"}', value: 1}
+
   - name: a clock is ahead or behind
     interval: 1m
     input_series:

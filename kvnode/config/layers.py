@@ -19,6 +19,7 @@ from kvnode.config.settings import SETTINGS, WITHOUT_EFFECT, Config
 
 CLUSTER_SETTINGS: Final = (
     *[name for name in CHANGEABLE if SETTINGS[name].metadata["summary"] != WITHOUT_EFFECT],
+    "archive_lag_warn_ms",
     "clients_max",
     "close_when_unavailable",
     "cluster_version_max",

@@ -130,6 +130,9 @@ class Config:
     retain_bytes: int = _setting(
         256 * MIB, "minimum restorable WAL kept before the newest checkpoint", 0, 1024 * 1024 * MIB
     )
+    archive_lag_warn_ms: int = _setting(
+        0, "lag of the archive above which status and the alert warn; 0 disables the warning", 0, 365 * 86_400_000
+    )
     scrub_bytes_per_second: int = _setting(
         4 * MIB, "read rate of the background check for corruption (scrub); 0 disables it", 0, 4096 * MIB
     )

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from kvclient.diagnosis import common_warnings
 from kvnode.diagnosis import Fields
+from kvnode.diagnosis.archive import archive_warnings
 from kvnode.diagnosis.members import member_warnings
 from kvnode.diagnosis.memory import memory_warnings
 from kvnode.diagnosis.security import security_warnings
@@ -27,6 +28,7 @@ def diagnose(members: Sequence[Fields], leader: str | None, users: UsersByMember
         *upgrade_warnings(alive),
         *common_warnings(alive, main_member(alive, leader)),
         *memory_warnings(main_member(alive, leader)),
+        *archive_warnings(main_member(alive, leader)),
     ]
 
 

@@ -20,7 +20,8 @@ from kvnode.cli.cluster.status_text import summary, table
 from kvnode.cli.cluster.status_verdict import add_lag, find_leader, is_denied, why_no_writes
 from kvnode.cli.common import REFUSED, cluster_option, config_option
 from kvnode.cli.connecting import Connect, connection_options
-from kvnode.diagnosis.diagnose import diagnose
+from kvnode.diagnosis.archive import archive_fields
+from kvnode.diagnosis.diagnose import diagnose, main_member
 from kvnode.diagnosis.members import member_warnings
 from kvnode.diagnosis.security import security_warnings
 from kvnode.diagnosis.users import user_warnings
@@ -49,8 +50,8 @@ def status(
     The columns last, durable, commit and applied are log indexes (seqs). Lag is the number of entries by which a member
     is behind the leader. The table shows the current members, even if the given member list is out of date.
 
-    The lines below the table warn of problems with members, certificates, users, settings, memory and queues. With
-    --json, they are in `warnings`. They do not affect the exit code.
+    The lines below the table warn of problems with members, certificates, users, settings, memory, queues and the
+    archive. With --json, they are in `warnings`. They do not affect the exit code.
 
     \b
     Exit codes:
@@ -69,7 +70,9 @@ def status(
     warnings = diagnose(statuses, leader, users, now_s)
     if as_json:
         security = security_warnings(statuses, now_s) + user_warnings(statuses, users)
-        about = {"leader": leader, "why_no_writes": why, "members": statuses, "warnings": warnings}
+        about: dict[str, object] = {"leader": leader, "why_no_writes": why, "members": statuses, "warnings": warnings}
+        if archive := archive_fields(main_member([member for member in statuses if member["alive"]], leader)):
+            about["archive"] = archive
         subsets = {"security_warnings": security, "member_warnings": member_warnings(statuses)}
         echo(json.dumps(about | subsets, indent=2))
     else:

@@ -10,6 +10,7 @@ from kvclient.cli.terminal import joined, styled
 from kvnode.admin.connector import SENTINEL_PORT
 from kvnode.cli.cluster.ask_members import COLUMNS, Status, is_foreign, other_members, view_of
 from kvnode.cli.cluster.status_verdict import is_denied, is_silent, problems, why_no_writes
+from kvnode.diagnosis.archive import archive_lines
 from kvnode.diagnosis.diagnose import main_member
 from kvnode.reply import transferring
 
@@ -76,7 +77,8 @@ def summary(statuses: Sequence[Status], leader: str | None, warnings: Sequence[s
         lines.append(f"Start {', '.join(silent)}." if silent else "The nodes will join after loading their logs.")
     elif leader is None and 2 * len(silent) >= len(statuses) and any(member["last_seq"] for member in alive):
         lines.append('If those members are gone for good, see "Recover from a lost quorum" in docs/operate/BACKUP.md.')
-    return "\n".join([*lines, *warnings, *figures(alive, main_member(alive, leader)), *_relayed(alive)])
+    main = main_member(alive, leader)
+    return "\n".join([*lines, *warnings, *figures(alive, main), *archive_lines(main), *_relayed(alive)])
 
 
 def _is_up(member: Status) -> bool:

@@ -23,7 +23,10 @@ from kvnode.store.setting_names import config_entry, config_in
 
 SET: Final = b"\0CLUSTERSET"
 UNSET: Final = b"\0CLUSTERUNSET"
+EXPECT_ARCHIVE: Final = b"\0EXPECTARCHIVE"
 CHANGE_BYTES_MAX: Final = 16 * 1024
+ARCHIVE_SETTING: Final = "archive_lag_warn_ms"
+ARCHIVE_LAG_WARN_MS: Final = 60_000
 
 
 # At the client's node
@@ -70,6 +73,15 @@ def config_clusterunset(host: Host, args: Command) -> Command:
     return _internal(UNSET, args)
 
 
+def expect_archive(host: NodeHost) -> None:
+    """Turn the warning about the archive's lag on, unless it is configured. One attempt runs at a time."""
+    config, now_ms = host.node.config, host.node.turn.now_ms
+    is_unset = layers.source_of(config, ARCHIVE_SETTING) == "default"
+    if is_unset and host.node.keyspace.version >= versions.CLUSTER_CONFIG and now_ms >= host.expect_archive_due_ms:
+        host.expect_archive_due_ms = deadline_ms = now_ms + config.request_timeout_ms
+        host.sessions.run_own("archive", 0, [[EXPECT_ARCHIVE]], deadline_ms, lambda attempt: None)
+
+
 # At the leader. Safety: A value can be undone on a full disk (`frees`), and during CLIENT PAUSE (`@admin`).
 
 
@@ -109,6 +121,19 @@ def _unset(store: Evaluation, args: Command) -> Reply:
     """After a rollback, the log may have a setting that only the later release knows."""
     logged = {name.encode(): name for name in config_in(store.keyspace.settings)}
     return _log(store, {logged.get(word) or _name(word): None for word in args[1:]})
+
+
+@command(
+    "CONFIG|CLUSTERSET",
+    "write frees @admin @dangerous",
+    "Log the default limit of the archive's lag",
+    internal_name=EXPECT_ARCHIVE,
+    version=versions.CLUSTER_CONFIG,
+)
+def _expect_archive(store: Evaluation, args: Command) -> Reply:
+    """The archiver's node may not have seen the operator's own value yet."""
+    is_set = ARCHIVE_SETTING in config_in(store.keyspace.settings)
+    return OK if is_set else _log(store, {ARCHIVE_SETTING: str(ARCHIVE_LAG_WARN_MS)})
 
 
 def _name(word: bytes) -> str:

@@ -180,6 +180,7 @@ class NodeHost(Host):
         self.subscriptions = subscriptions
         self.tracking = tracking
         self.script_kills = script_kills
+        self.expect_archive_due_ms = node.turn.now_ms
 
     def context(self) -> CommandContext:
         turn = self.node.turn

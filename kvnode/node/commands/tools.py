@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from kvnode.node.commands.cluster_config import expect_archive
 from kvnode.node.commands.connection import LATER
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.protocol.checkpoints import CheckpointPiece, FetchCheckpoint
@@ -50,7 +51,9 @@ def backup(host: NodeHost, session: Session, args: Command) -> Reply:
     if keyword(args[1]) == b"ARCHIVED":
         if position > 1:
             raise CommandError(f"ERR the last argument of BACKUP ARCHIVED must be 0 or 1, not {position}")
-        host.record_server.pins.use_log(seq)
+        host.status.archive.on_report(seq)
+        if position:
+            expect_archive(host)
         return OK
     answer = _later(host, session)
 

@@ -22,6 +22,7 @@ from kvnode.node.cluster.member_changes import join_need, why_not_promoted
 from kvnode.node.context import NodeContext
 from kvnode.node.disk_health import reason_of
 from kvnode.node.monitoring import info
+from kvnode.node.monitoring.archive import ArchiveTracker
 from kvnode.node.monitoring.data_summary import DataSummary
 from kvnode.node.monitoring.health import Health
 from kvnode.node.monitoring.info import Fields, ReplicationInfo, Topology
@@ -73,6 +74,7 @@ class NodeStatus:
         self._peers, self._catch_up = peers, peers.catch_up
         self._admission, self._time = cluster.admission, cluster.time
         self.health = Health(node, sessions, peers)
+        self.archive = ArchiveTracker(node, peers, repair.record_server.pins)
         self._split_guard = cluster.split_guard
         self._scrubber, self._divergence_detector = repair.scrubber, repair.divergence_detector
         self._checkpoint_receiver = repair.checkpoint_receiver
@@ -221,6 +223,7 @@ class NodeStatus:
         yield "oldest_seq", raft.index.base_seq + 1
         yield "checkpoint_bytes", self.checkpoints.newest.size if self.checkpoints.newest else 0
         yield from self.checkpoints.retention_fields()
+        yield from self.archive.fields()
         yield "keys", data.keys
         yield "memory_bytes", info.resident_bytes()
         yield "dataset_bytes", data.memory
@@ -383,6 +386,7 @@ class NodeStatus:
             turn.log_event("warning", log_events.LOG_TIME_AHEAD, days=round(-skew_ms / 86_400_000))
         self._check_checkpoint_overdue()
         self._warn_of_limits()
+        self.archive.sweep()
         if self._raft.leading is not None:  # Only the leader reports absent members and runs scripts.
             self.health.sweep()
             self._swept_data = DataSummary(self._applier.keyspace)

@@ -46,7 +46,7 @@ from kvnode.node.protocol.peers import (
 from kvnode.node.protocol.pubsub import KINDS, SubscriberCounts
 from kvnode.node.protocol.relay import RelayReply, RelayRequest
 from kvnode.node.protocol.repair import CompareAnswer, CompareQuestion, Fetch, Fetched, Resync
-from kvnode.node.protocol.reports import FIELD_RULES, AbsentMembers, StatusQuery, StatusReport
+from kvnode.node.protocol.reports import FIELD_RULES, AbsentMembers, ArchiveProgress, StatusQuery, StatusReport
 from kvnode.node.protocol.script_kill import KillScript, ScriptEnded, ScriptRunning
 from kvnode.node.protocol.tracking import Stamps, StampsWanted
 from kvnode.raft import messages as m
@@ -131,6 +131,7 @@ Message = (
     | ScriptEnded
     | RelayRequest
     | RelayReply
+    | ArchiveProgress
 )
 RecordsMessage = Fetch | Fetched | FetchCheckpoint | CheckpointPiece
 _RECORDS: Final = (Fetch, FetchCheckpoint, Fetched, CheckpointPiece)

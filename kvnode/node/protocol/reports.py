@@ -73,6 +73,17 @@ class AbsentMembers:
     unavailable: list[str]
 
 
+@dataclass(frozen=True, slots=True)
+class ArchiveProgress:
+    """The archive's end and lag, as far as the sender knows them. It needs cluster version 4.
+
+    `pinned_seq` is the lowest seq that an archiver has reported to the sender since its last message, or 0."""
+
+    seq: int
+    lag_ms: int
+    pinned_seq: int
+
+
 def _text(chars_max: int) -> Rule:
     return lambda value: type(value) is str and len(value) <= chars_max and value.isprintable()
 

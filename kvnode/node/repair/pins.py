@@ -1,4 +1,4 @@
-"""Keeps the checkpoints and the log that peers, backups and readers of the feed are fetching."""
+"""Keeps the checkpoints and the log that peers, backups, archivers and readers of the feed are fetching."""
 
 from __future__ import annotations
 

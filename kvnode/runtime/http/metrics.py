@@ -128,7 +128,7 @@ def _from_info(node: Node) -> Values:
         diverged = {each.rpartition("@")[0] for each in fields["histories_differ"].split(",")}
         yield "peer_diverged", {peer: peer in diverged for peer in node.raft.peers}
     for name, definition in DEFINITIONS.items():
-        if field := definition.field:
+        if (field := definition.field) in fields:
             yield name, fields[field] / 1000 if field.endswith("_ms") else fields[field]
 
 

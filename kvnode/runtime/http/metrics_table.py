@@ -81,6 +81,10 @@ DEFINITIONS: Final = {
     "checkpoint_seq": D("The seq of the newest checkpoint, or 0.", "checkpoint_seq"),
     "checkpoint_size_bytes": D("The size of the newest checkpoint, or 0.", "checkpoint_bytes"),
     "checkpoint_timestamp_seconds": D("The Unix time of the newest checkpoint, if there is one."),
+    # The archive, if there is one
+    "archive_seq": D("The last seq that is known to be archived, or 0.", "archive_seq"),
+    "archive_lag_seconds": D("The age of the oldest committed entry that is not archived.", "archive_lag_ms"),
+    "archive_lag_warn_seconds": D("The tolerated lag, or 0 for no limit.", "archive_lag_warn_ms"),
     # Corruption and divergence
     "corruptions_found_total": D("Times that corruption was found, at startup or later.", label="kind"),
     "corruptions_repaired_total": D("Log ranges repaired from peers, and checkpoints rebuilt.", label="kind"),

@@ -58,11 +58,12 @@ def metrics(cluster, password=PASSWORD):
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    """A secured leader with a checkpoint, which has every metric."""
+    """A secured leader with a checkpoint and an archive, which has every metric."""
     with closing(secured(tmp_path_factory.mktemp("prometheus"), "A")) as cluster:
         started(cluster)
         eventually(lambda: cluster.info("A")["cluster_version"], "the cluster version allows checkpoints")
         cluster.client("A", **cluster.credentials).bgsave()
+        cluster.client("A", **cluster.credentials).execute_command("BACKUP", "ARCHIVED", 1, 1)
         last = "kvnode_checkpoint_timestamp_seconds", "kvnode_disk_free_bytes"
         eventually(lambda: all(name in metrics(cluster) for name in last), "all metrics appear", poll_s=0.1)
         yield cluster

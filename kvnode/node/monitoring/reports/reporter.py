@@ -14,7 +14,14 @@ from kvnode.node.monitoring.reports.timeline import Timeline
 from kvnode.node.monitoring.status import NodeStatus
 from kvnode.node.peers.peers import Peers
 from kvnode.node.peers.wire import CONTROL
-from kvnode.node.protocol.reports import EVENTS_MAX, NAME_CHARS_MAX, AbsentMembers, StatusQuery, StatusReport
+from kvnode.node.protocol.reports import (
+    EVENTS_MAX,
+    NAME_CHARS_MAX,
+    AbsentMembers,
+    ArchiveProgress,
+    StatusQuery,
+    StatusReport,
+)
 from kvnode.versions import RELEASE
 
 EVENT_BYTES_MAX: Final = 2500
@@ -64,6 +71,7 @@ class Reporter:
             StatusQuery: self.queries.__setitem__,
             StatusReport: self.on_report,
             AbsentMembers: self._status.health.on_absent_members,
+            ArchiveProgress: self._status.archive.on_progress,
         }
 
     def can_exchange(self, peer: str) -> bool:

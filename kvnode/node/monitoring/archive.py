@@ -1,0 +1,98 @@
+"""Tracks how far `kvnode archive` has come, and keeps the log that it still needs.
+
+An archiver reports to one node, which tells its peers. Members also repeat what they know, so that it survives all but
+a restart of the whole cluster. It is not logged, because each such entry would have to be archived and reported in
+turn. Only the setting `archive_lag_warn_ms` records that the cluster should have an archive.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from math import inf
+from typing import Final
+
+from kvnode import versions
+from kvnode.node.context import NodeContext
+from kvnode.node.monitoring.info import Fields
+from kvnode.node.peers.peers import Peers
+from kvnode.node.protocol.reports import ArchiveProgress
+from kvnode.node.repair.pins import Pins
+
+REPEAT_MS: Final = 1000.0
+SHOWN_MS: Final = 60_000.0
+"""Without the setting, the archive is tracked for this long after a report."""
+LAG_MS_MAX: Final = 2**48
+"""Limit on the lag that is taken from a peer, so that it can grow and still fit in a message."""
+RESOLUTION: Final = 0.01
+"""Commits within this share of the lag get one timestamp. A year of lag therefore takes fewer than 2,000."""
+
+
+class ArchiveTracker:
+    def __init__(self, node: NodeContext, peers: Peers, pins: Pins) -> None:
+        self._node, self._peers, self._pins = node, peers, pins
+        self._turn, self._raft = node.turn, node.raft
+        self._seq = 0  # the highest seq that any archiver has reported
+        self._unarchived: deque[tuple[int, float]] = deque()  # ranges of entries: (last seq, time of the first commit)
+        self._unsent_pin = 0
+        self._reported_ms = self._sent_ms = -inf
+
+    def on_report(self, seq: int) -> None:
+        """A seq that is not committed here counts as the commit seq, so that a wrong one cannot hide later lag."""
+        seq = min(seq, self._raft.commit_seq)
+        self._advance(seq)
+        self._pin(seq)
+        if seq:
+            self._unsent_pin = min(seq, self._unsent_pin or seq)
+
+    def on_progress(self, peer: str, progress: ArchiveProgress) -> None:
+        self._advance(progress.seq)
+        if progress.pinned_seq:
+            self._pin(progress.pinned_seq)
+        if progress.seq == self._seq and progress.lag_ms > self._lag_ms():
+            last_seq = self._unarchived.popleft()[0] if self._unarchived else self._seq + 1
+            self._unarchived.appendleft((last_seq, self._turn.now_ms - min(progress.lag_ms, LAG_MS_MAX)))
+
+    def _advance(self, seq: int) -> None:
+        self._seq = max(self._seq, seq)
+        while self._unarchived and self._unarchived[0][0] <= self._seq:
+            self._unarchived.popleft()
+
+    def _pin(self, seq: int) -> None:
+        """An empty archive, or one that this log no longer continues, will start from a checkpoint."""
+        self._reported_ms = self._turn.now_ms
+        if seq and seq >= self._raft.index.base_seq:
+            self._pins.use_log(seq)
+
+    def _is_tracked(self) -> bool:
+        return self._node.config.archive_lag_warn_ms > 0 or self._turn.now_ms - self._reported_ms < SHOWN_MS
+
+    def _lag_ms(self) -> int:
+        return int(self._turn.now_ms - self._unarchived[0][1]) if self._unarchived else 0
+
+    def sweep(self) -> None:
+        if not self._is_tracked():
+            self._unarchived.clear()
+            return
+        self._note_commits()
+        is_due = self._unsent_pin or self._turn.now_ms - self._sent_ms >= REPEAT_MS
+        if is_due and self._node.keyspace.version >= versions.ARCHIVE_PROGRESS:
+            self._sent_ms = self._turn.now_ms
+            for peer in self._raft.peers:
+                self._peers.send(peer, ArchiveProgress(self._seq, self._lag_ms(), self._unsent_pin))
+        self._unsent_pin = 0
+
+    def _note_commits(self) -> None:
+        commit_seq, now_ms = self._raft.commit_seq, self._turn.now_ms
+        last_seq, since_ms = self._unarchived[-1] if self._unarchived else (self._seq, -inf)
+        if commit_seq <= last_seq:
+            return
+        if now_ms - since_ms < RESOLUTION * self._lag_ms():
+            self._unarchived[-1] = commit_seq, since_ms
+        else:
+            self._unarchived.append((commit_seq, now_ms))
+
+    def fields(self) -> Fields:
+        if self._is_tracked():
+            yield "archive_seq", self._seq
+            yield "archive_lag_ms", self._lag_ms()
+            yield "archive_lag_warn_ms", self._node.config.archive_lag_warn_ms
