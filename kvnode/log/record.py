@@ -246,7 +246,7 @@ def decode_head(data: bytes, offset: int) -> RecordHead:
 def decode_timed_head(data: bytes, offset: int) -> tuple[RecordHead, int]:
     """Like `decode_head`, but also return the record's `time_ms`."""
     checksum, payload = unframe(data, offset)
-    unpacker = msgpack.Unpacker(read_size=_HEAD_BYTES_MAX)  # The default buffer has 1 MiB.
+    unpacker = msgpack.Unpacker()
     unpacker.feed(payload[:_HEAD_BYTES_MAX])
     try:
         unpacker.read_array_header()
