@@ -39,7 +39,7 @@ PACKAGES = {
         "upgrade",
         "kubernetes",
     ),
-    "data": ("verify", "repair", "backup", "restore"),
+    "data": ("verify", "repair", "archive", "backup", "restore"),
     "inspect_log": ("inspect-log",),
     "security": ("init", "cert", "user"),
 }

@@ -14,6 +14,7 @@ from kvnode.cli.node_addresses import node_option, nodes_in_environment, parse_a
 from kvnode.config.config import load_members
 
 if TYPE_CHECKING:
+    from kvnode.admin.connector import Connector
     from kvnode.admin.live_cluster import LiveCluster
 
 
@@ -28,8 +29,14 @@ def find_cluster(
 ) -> LiveCluster:
     from kvnode.admin.live_cluster import LiveCluster
 
+    return LiveCluster(*find_addresses(connect, cluster, file, nodes), timeout, warn, leaving)
+
+
+def find_addresses(
+    connect: Connect, cluster: str | None, file: Path | None, nodes: Sequence[str]
+) -> tuple[Connector, list[str]]:
     refuse_node_and_cluster(nodes, cluster)
     if seeds := nodes or nodes_in_environment(cluster, file):
         addresses = parse_addresses("--node" if nodes else NODES_VARIABLE, seeds)
-        return LiveCluster(connect(seeds), list(map(str, addresses)), timeout, warn, leaving)
-    return LiveCluster(connect(()), load_members({"cluster": cluster}, os.environ, file, warn), timeout, warn, leaving)
+        return connect(seeds), list(map(str, addresses))
+    return connect(()), [each.client_address for each in load_members({"cluster": cluster}, os.environ, file, warn)]

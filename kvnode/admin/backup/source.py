@@ -18,16 +18,16 @@ from kvnode.store.setting_names import USER
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """An initial state and the contiguous records after it, read from a backup or a data directory.
+    """An initial state and the contiguous records after it, read from a backup, a data directory or an archive.
 
     `begin` and `begin_ms` are the log position and cluster time of the state. `end` and `end_ms` are those of the last
-    record. `size` is the total size in bytes.
+    record. `size` is the total size in bytes. For an archive, `path` is its location as a string.
 
     `state` is None if the initial state is empty, and `records` yields the records. Both read the files again on every
     use and may raise BadRecord or OSError, because a running node may have changed its files.
     """
 
-    path: Path
+    path: Path | str
     cluster_id: str
     begin: RecordEnd
     begin_ms: int

@@ -1,6 +1,7 @@
-"""Restoring a new cluster from backups, copied data directories or the survivors of a lost quorum.
+"""Restoring a new cluster from archives, backups, copied data directories or the survivors of a lost quorum.
 
-restore.py           reads the sources, and restores one member under a name that the operator has chosen
+restore.py           plans a restore, and restores one member under a name that the operator has chosen
+sources.py           reads the sources
 source_conflicts.py  refuses sources that do not belong together, and chooses among the others
 restore_point.py     finds the entry at which a point-in-time recovery stops
 bootstrap.py         creates the data directory

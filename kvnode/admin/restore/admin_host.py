@@ -153,6 +153,10 @@ class AdminHost:
     def _server_steps(self, new: NewCluster, file: Path) -> list[str]:
         if self._has_pods:
             return ["Restore the pods:", "  kvnode kubernetes restore"]
+        is_compose = all(member.host == f"node-{member.id.lower()}" for member in new.members)
+        if is_compose and (self._root.resolve().parent / "compose.yaml").exists():
+            runs = [f"run --rm -T {member.host} restore - < {shell_path(file)}" for member in new.members]
+            return ["Restore the containers:", *(f"  docker compose {step}" for step in ("stop", *runs, "up --wait"))]
         lines = ["Stop, restore and start each member:"]
         for member in new.members:
             if is_loopback(member.host):

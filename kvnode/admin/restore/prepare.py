@@ -15,6 +15,7 @@ from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore.bootstrap import origin_of
 from kvnode.admin.restore.restore import Plan
 from kvnode.admin.restore.restore_file import NewCluster, read_header, write_restore_file
+from kvnode.admin.restore.sources import Place
 from kvnode.config.members import Member, generate_name
 from kvnode.log.files import REAL
 from kvnode.log.identity import cluster_id
@@ -24,7 +25,7 @@ from kvnode.log.identity import cluster_id
 class Request:
     """The options of a restore of a whole cluster. `members` is empty if all current ones are meant."""
 
-    sources: Sequence[Path]
+    sources: Sequence[Place]
     until_seq: int | None
     time_ms: int | None
     members: Sequence[str]

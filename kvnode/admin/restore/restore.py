@@ -8,30 +8,26 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvnode.admin.backup.build import Summary, write_initial_checkpoint
-from kvnode.admin.backup.data_dir import Copy, NoStateError, read_copy
-from kvnode.admin.backup.file import read_backup
+from kvnode.admin.backup.data_dir import Copy, NoStateError
 from kvnode.admin.backup.source import Source, identity_of, membership_after, users_of
-from kvnode.admin.directory_info import require_data_directory
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.formatting import moment
 from kvnode.admin.logged_members import why_no_voter
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore.bootstrap import create_member, require_empty_directory
-from kvnode.admin.restore.restore_point import record_after, seq_at
+from kvnode.admin.restore.restore_point import record_after
 from kvnode.admin.restore.source_conflicts import choose_source, latest, source_of
+from kvnode.admin.restore.sources import Place, read_newest, read_sources
 from kvnode.config.config import Config
-from kvnode.log.backup_format import is_backup, refuse_imports
+from kvnode.log.backup_format import refuse_imports
 from kvnode.log.checkpoint import DIRECTORY as CHECKPOINTS
 from kvnode.log.directory import LOCK
 from kvnode.log.discard import DISCARDED
 from kvnode.log.errors import LockedError, LogError
-from kvnode.log.files import REAL, read_piece
+from kvnode.log.files import REAL
 from kvnode.log.identity import Identity, cluster_id
 from kvnode.log.record import SEQ_MAX, BadRecord, Record
 from kvnode.membership import Membership
-
-ARCHIVES = {0: (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh", b"PK\x03\x04"), 257: (b"ustar",)}
-"""The magic numbers of tar, zip and compressed files, by offset."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,11 +73,11 @@ def new_member(config: Config) -> Identity:
 
 
 def plan_restore(
-    paths: Sequence[Path], new_id: str, until_seq: int | None, time_ms: int | None, reporter: Reporter
+    paths: Sequence[Place], new_id: str, until_seq: int | None, time_ms: int | None, reporter: Reporter
 ) -> Plan:
     """Choose the source and the restore point. Raises Refusal, or Failure if a source changes while it is read."""
     with _reading(paths[0]):
-        read = _read_all(paths, until_seq or SEQ_MAX, time_ms, reporter)
+        read = read_sources(paths, until_seq or SEQ_MAX, time_ms, reporter)
         best = choose_source([each for each, _ in read], new_id)
         seq = next(seq for each, seq in read if source_of(each) is best)
         left_out = record_after(best, seq)
@@ -90,21 +86,21 @@ def plan_restore(
         return Plan(best, seq, left_out, copies, _old_membership(best, copies), users)
 
 
-def _newest_users(paths: Sequence[Path], best: Source, reporter: Reporter) -> dict[bytes, bytes]:
+def _newest_users(paths: Sequence[Place], best: Source, reporter: Reporter) -> dict[bytes, bytes]:
     """Safety: Going back in time must not revive a password or a right that has been revoked.
 
     The sources are read again, because the newest state may follow a gap, or be in one that lacks the restore point."""
     sources, identity = [best], identity_of(best)
     for path in paths:
         with suppress(NoStateError):
-            source = source_of(_read(path, SEQ_MAX, None, reporter)[0])
+            source = read_newest(path, reporter)
             if source.cluster_id == best.cluster_id and identity in ("", identity_of(source)):
                 sources.append(source)
     return users_of(latest(sources))
 
 
 @contextmanager
-def _reading(path: Path) -> Iterator[None]:
+def _reading(path: Place) -> Iterator[None]:
     try:
         yield
     except BadRecord as bad:
@@ -203,54 +199,3 @@ def _remove_on_failure(directory: Path) -> Iterator[None]:
                     (directory / LOCK).unlink()
                 directory.rmdir()
         raise
-
-
-def _read_all(
-    paths: Sequence[Path], until_seq: int, time_ms: int | None, reporter: Reporter
-) -> list[tuple[Source | Copy, int]]:
-    """Read all sources, skipping those without a restorable state. Raises NoStateError if none has one."""
-    found: list[tuple[Source | Copy, int]] = []
-    errors: list[NoStateError] = []
-    for path in paths:
-        try:
-            found.append(_read(path, until_seq, time_ms, reporter))
-        except NoStateError as error:
-            errors.append(error)
-    if not found:
-        raise errors[0]
-    for each in errors:
-        reporter.note(f"{each} This source is ignored.")
-    return found
-
-
-def _read(path: Path, until_seq: int, time_ms: int | None, reporter: Reporter) -> tuple[Source | Copy, int]:
-    """Return the source and the seq at which to stop. Raises Refusal, LogError, BadRecord, OSError."""
-    found: Source | Copy | None = None
-    if path.is_dir():
-        require_data_directory(path)
-    else:
-        found = _read_file(path)
-    seq = until_seq if time_ms is None else seq_at(path, time_ms, until_seq, reporter)
-    if found is None:
-        with reporter.progress(f"reading {path}") as progress:
-            found = read_copy(REAL, path, seq, progress.of)
-    # If a copy has a gap before the requested time, it is restored up to the gap, which is reported.
-    return found, seq if seq == until_seq else min(seq, source_of(found).end.seq)
-
-
-def _read_file(path: Path) -> Source:
-    _refuse_other_files(path)
-    try:
-        return read_backup(REAL, path)
-    except BadRecord as bad:
-        raise Refusal(f"{path} is corrupt: {bad}. Copy the file again or use another backup") from None
-
-
-def _refuse_other_files(path: Path) -> None:
-    """Raise Refusal unless `path` is a backup file, even a corrupt one. May also raise OSError."""
-    if is_backup(REAL, path):
-        return
-    head = read_piece(REAL, path, 0, 512)
-    if any(head[at:].startswith(signs) for at, signs in ARCHIVES.items()):
-        raise Refusal(f"{path} is an archive; unpack it first")
-    raise Refusal(f"{path} is not a backup, or its header is corrupt")

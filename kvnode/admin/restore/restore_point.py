@@ -8,6 +8,7 @@ from contextlib import suppress
 from itertools import takewhile
 from pathlib import Path
 
+from kvnode.admin.archive.reader import ArchiveReader
 from kvnode.admin.backup.data_dir import NoStateError
 from kvnode.admin.backup.source import Source
 from kvnode.admin.errors import Refusal
@@ -25,7 +26,21 @@ Timestamp = tuple[int, int, int]
 
 
 def seq_at(path: Path, time_ms: int, until_seq: int, reporter: Reporter) -> int:
-    """Return the last seq, up to `until_seq`, that a backup or data directory recorded at or before `time_ms`.
+    """Return the last seq, up to `until_seq`, that a backup or data directory recorded at or before `time_ms`."""
+    if not (seq := _last_before(_timestamps(path, reporter), str(path), time_ms, until_seq)):
+        raise NoStateError(f"{path} has nothing from {moment(time_ms)} or earlier: {_describe_start(path, reporter)}.")
+    return seq
+
+
+def seq_in_archive(archive: ArchiveReader, time_ms: int, until_seq: int) -> int:
+    seq = _last_before(archive.timestamps(time_ms), archive.location, time_ms, until_seq)
+    if seq < until_seq:
+        archive.require_time(time_ms, seq)
+    return seq
+
+
+def _last_before(stamps: Iterator[Timestamp], path: str, time_ms: int, until_seq: int) -> int:
+    """Return 0 if no entry is old enough.
 
     Safety: timestamps decrease when the cluster time is corrected. All retained timestamps are therefore read, also
     those before the newest checkpoint, and a time that they cross more than once is refused.
@@ -33,7 +48,7 @@ def seq_at(path: Path, time_ms: int, until_seq: int, reporter: Reporter) -> int:
     candidates: list[tuple[int, int]] = []
     crossings = 0
     was_before = None
-    for _, last_seq, stamp_ms in takewhile(lambda stamp: stamp[0] <= until_seq, _timestamps(path, reporter)):
+    for _, last_seq, stamp_ms in takewhile(lambda stamp: stamp[0] <= until_seq, stamps):
         is_before = stamp_ms <= time_ms
         if was_before is not None and is_before != was_before:
             crossings += 1
@@ -49,9 +64,7 @@ def seq_at(path: Path, time_ms: int, until_seq: int, reporter: Reporter) -> int:
             f"--until-time {wanted} is ambiguous: the cluster time was set back, and the timestamps in {path} cross "
             f"it {crossings} times. Use one of these instead:{choices}"
         )
-    if not candidates:
-        raise NoStateError(f"{path} has nothing from {wanted} or earlier: {_describe_start(path, reporter)}.")
-    return candidates[0][0]
+    return candidates[0][0] if candidates else 0
 
 
 def _describe_start(path: Path, reporter: Reporter) -> str:

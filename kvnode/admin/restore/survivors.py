@@ -23,7 +23,7 @@ def fetch_logs(
 ) -> list[Path]:
     """`answers` has INFO raft of the running nodes by address. Return backups of them in `work`. Raises Failure."""
     copied = set()
-    for path in filter(Path.is_dir, request.sources):
+    for path in (each for each in request.sources if isinstance(each, Path) and each.is_dir()):
         require_data_directory(path)
         copied.add(MetadataFiles(REAL, path).whose(None, None)[1])
     with_log = request.until_seq is not None or request.time_ms is not None

@@ -33,7 +33,7 @@ Options = Mapping[str, str | None]
 
 
 @click.command(short_help="Restore a cluster from a backup, or recover from a lost quorum.")
-@click.argument("sources", nargs=-1, metavar="[FILE|COPY]…")
+@click.argument("sources", nargs=-1, metavar="[ARCHIVE|FILE|COPY]…")
 @click.option("--until-seq", type=click.IntRange(1), metavar="SEQ", help="Restore up to and including this entry.")
 @click.option("--until-time", metavar="TIME", help="Restore up to this time (default zone: UTC).")
 @click.option("--survivors", metavar="IDS", help="After a lost quorum, restore these members from their newest log.")
@@ -71,6 +71,7 @@ def restore(
     """Restore a cluster from a backup, or recover from a lost quorum. The old data is kept.
 
     \b
+      kvnode restore s3://bucket/prod
       kvnode restore monday.backup
       kvnode restore --survivors C
 
@@ -78,13 +79,14 @@ def restore(
     commands that apply that file on each server, where FILE may be - for standard input. Without them, or with --data,
     it restores the stopped local cluster of `kvnode cluster`. Every step can be repeated.
 
-    The source is a FILE written by `kvnode backup`, or a COPY of a data directory. The copy may have been taken while
-    its node was running, or be the only surviving directory. If you give several sources, the most up-to-date one is
-    used. To load a dump.rdb of Redis or Valkey, use `kvclient import` instead.
+    The source is the location of an ARCHIVE, a FILE written by `kvnode backup`, or a COPY of a data directory. The copy
+    may have been taken while its node was running, or be the only surviving directory. If you give several sources, the
+    most up-to-date one is used. To load a dump.rdb of Redis or Valkey, use `kvclient import` instead.
 
-    For point-in-time recovery, use --until-seq or --until-time with a data directory or a backup taken with --with-log.
-    The command prints the first entry left out, so check that it is the one you expect. TIME is ISO 8601 (2026-12-25
-    10:06+01:00), @SECONDS of Unix time, or a timestamp from `date`, systemd or a Redis log.
+    For point-in-time recovery, use --until-seq or --until-time; a backup must have been taken with --with-log. The
+    command prints the first entry left out, so check that it is the one you expect. TIME is ISO 8601 (2026-12-25
+    10:06+01:00), '10 minutes ago', @SECONDS of Unix time, or a timestamp from `date`, systemd or a Redis log. To bring
+    keys back without stopping the cluster, use `kvnode recover` instead.
 
     In any other cluster, restore a quorum of the members into empty directories, from the same sources and under a name
     that they have never used. List the members in --cluster, and start the others empty and without --join.
@@ -107,6 +109,7 @@ def restore(
     from kvnode.admin.restore.prepare import Request
     from kvnode.admin.restore.restore import refuse_import_files, writing
     from kvnode.admin.restore.restore_file import NAME, is_restore_file, read_header
+    from kvnode.cli.places import place_of
 
     if survivors is not None and members is not None:
         raise Refusal("--survivors and --members are mutually exclusive")
@@ -115,11 +118,13 @@ def restore(
         raise click.UsageError(
             f"Missing argument: give {NAME if undo else 'a backup, a data directory or --survivors'}."
         )
-    paths = [path_of(text) for text in sources]
+    with interruptible("nothing was restored"):
+        places = [place_of(text) for text in sources]
+    paths = [each for each in places if isinstance(each, Path)]
     refuse_import_files(paths)
-    request = Request(paths, until_seq, _parse_time(until_time), ids, bool(survivors), again, other_cluster)
+    request = Request(places, until_seq, _parse_time(until_time), ids, bool(survivors), again, other_cluster)
     is_prepared = "-" in sources or any(map(is_restore_file, paths))
-    if is_prepared and (len(paths) > 1 or until_seq or until_time or ids or again):
+    if is_prepared and (len(places) > 1 or until_seq or until_time or ids or again):
         raise Refusal(f"{NAME} already fixes the data and the members; to change them, restore from the backup again")
     if undo and not is_prepared:
         raise Refusal(f"--undo needs the file {NAME} that the restore wrote")
@@ -231,7 +236,8 @@ def _restore_named_member(request: Request, sources: Sequence[str], options: Opt
         "--cluster-name": options["cluster_name"],
         "--data": "DIR" if is_own and options["data"] else None,
     }
-    again = [*sources, *(str(word) for item in given.items() if item[1] is not None for word in item)]
+    named = [text if isinstance(each, Path) else str(each) for text, each in zip(sources, request.sources, strict=True)]
+    again = [*named, *(str(word) for item in given.items() if item[1] is not None for word in item)]
     config = load(options, os.environ, file, warn)
     identity = new_member(config)
     plan = plan_restore(request.sources, identity.cluster_id, request.until_seq, request.time_ms, REPORTER)
@@ -239,9 +245,9 @@ def _restore_named_member(request: Request, sources: Sequence[str], options: Opt
         summary = restore_member(plan, config.data, identity, bar.add)
     heading = f"{config.data}: member {config.id} of the new cluster {config.cluster_name!r}"
     print_report(heading, plan, summary, request.time_ms)
-    if plan.until_seq != SEQ_MAX:
-        # The other members get the seq, because a time may be read differently on another machine.
-        again += ["--until-seq", str(plan.until_seq)]
+    if plan.until_seq != SEQ_MAX or isinstance(plan.source.path, str):
+        # The other members get the seq, because a time may be read differently there, and an archive may grow.
+        again += ["--until-seq", str(summary.end.seq)]
     echo("\n".join(_next_steps(config, summary.cluster_id, again, has_config_file=is_own)))
     warn_if_not_owner(config.data)
 

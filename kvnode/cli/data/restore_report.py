@@ -21,7 +21,7 @@ def print_report(
         echo(_describe_copy(copy))
     echo(heading)
     path = plan.source.path
-    source = path if path.exists() else path.name  # A survivor's log was in a temporary file.
+    source = path if isinstance(path, str) or path.exists() else path.name  # A survivor's log was a temporary file.
     echo(f"{count(summary.keys, 'key')} from {source} at seq {summary.end.seq}, {moment(summary.time_ms)}")
     echo(f"digest {summary.digest}")
     users = [name.removeprefix(USER) for name in summary.settings if name.startswith(USER)]

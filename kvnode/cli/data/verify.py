@@ -1,4 +1,4 @@
-"""`kvnode verify`: check a data directory or a backup. It writes nothing and takes no lock, so the node may run."""
+"""`kvnode verify`: check a data directory, a backup or an archive. It changes nothing and takes no lock."""
 
 from __future__ import annotations
 
@@ -12,37 +12,45 @@ import click
 
 from kvclient.cli.terminal import echo, joined, styled
 from kvnode.admin.formatting import count, moment, named
-from kvnode.cli.common import FAILED, path_of
+from kvnode.cli.common import FAILED, interruptible, path_of
 from kvnode.cli.progress import REPORTER
 
 COLORS = {"OK": "green", "WARNING": "yellow", "FAILURE": "red"}
 
 
-@click.command(short_help="Check a data directory or a backup for corruption.")
-@click.argument("data", type=click.Path(path_type=Path, readable=False))
+@click.command(short_help="Check a data directory, a backup or an archive.")
+@click.argument("data", type=click.Path(readable=False))
 @click.option("--json", "as_json", is_flag=True, help="Print the report as one JSON object.")
-def verify(data: Path, as_json: bool) -> None:
-    """Check the data directory or backup file DATA for corruption.
+def verify(data: str, as_json: bool) -> None:
+    """Check the data directory, backup file or archive DATA for corruption.
 
     For a directory, this checks the metadata files, log segments, record checksums and checkpoints. Each check reports
     OK, WARNING or FAILURE, and corrupt or missing entries are listed with their file and offset. The last line says
     what `kvnode start` would do. Nothing is modified, and the node may be running.
 
-    For a backup, this checks that the file is intact and summarizes its contents.
+    For a backup, this checks that the file is intact and summarizes its contents. For an archive, it reads the log
+    and all checkpoints, lists the times that can be restored, and rebuilds the newest state in TMPDIR.
 
     \b
     Exit codes:
       0  no check reported FAILURE
       1  at least one check reported FAILURE
-      2  invalid usage, or DATA is not a readable data directory or backup
+      2  invalid usage, or DATA is not a readable data directory, backup or archive
     """
+    from kvnode.admin.archive.checking import verify_archive
     from kvnode.admin.verify import seems_backup, verify_backup, verify_directory
+    from kvnode.cli.places import place_of
 
-    if seems_backup(data):
-        report = verify_backup(path_of(str(data)), REPORTER)
+    place = place_of(data, Path)
+    if not isinstance(place, Path):
+        with interruptible("the archive was not verified"):
+            report = verify_archive(place, REPORTER)
+        lines = _archive_lines(report)
+    elif seems_backup(place):
+        report = verify_backup(path_of(data), REPORTER)
         lines = _backup_lines(report)
     else:
-        report = verify_directory(data, REPORTER)
+        report = verify_directory(place, REPORTER)
         lines = directory_lines(report)
     echo(json.dumps(report, indent=2) if as_json else joined(lines))
     sys.exit(exit_code_of(report))
@@ -79,6 +87,33 @@ def _places(directory: Path, check: dict[str, Any]) -> Iterator[str]:
         yield f"{entries}{where if path != directory else ''}{place['reason']}"
 
 
+def _archive_lines(report: dict[str, Any]) -> Iterator[str]:
+    from kvnode.admin.archive.catalog import Span
+
+    rows = [
+        (
+            "OK",
+            "archive",
+            f"{report['archive']}, {count(report['objects'], 'object')}, {count(report['bytes'], 'byte')}",
+        )
+    ]
+    rows += [("OK", "restorable", str(Span(**span))) for span in report["restorable"]]
+    if report["digest"]:
+        rows += [("OK", "state", _state(report)), ("OK", "digest", report["digest"])]
+    rows += [(problem["status"], "objects", problem["summary"]) for problem in report["problems"]]
+    for status, name, text in rows:
+        yield styled(f"{status:<8}", f" {name:<10} {text}", fg=COLORS[status])
+    if report["status"] == "FAILURE":
+        yield ""
+        yield "Move corrupt objects out of the archive. `kvnode archive` then uploads what the newest state needs."
+
+
+def _state(report: dict[str, Any]) -> str:
+    return (
+        f"{count(report['keys'], 'key')} at seq {report['seq']} of term {report['term']}, {moment(report['time_ms'])}"
+    )
+
+
 def _backup_lines(report: dict[str, Any]) -> Iterator[str]:
     if report["damage"] is not None:
         where = f"corrupt at offset {report['damage']['offset']}: {report['damage']['reason']}"
@@ -87,13 +122,10 @@ def _backup_lines(report: dict[str, Any]) -> Iterator[str]:
         yield "This backup cannot be restored. Copy the file again or take a new backup."
         return
     log = report["log"]
-    state = (
-        f"{count(report['keys'], 'key')} at seq {report['seq']} of term {report['term']}, {moment(report['time_ms'])}"
-    )
     rows = {
         "file": f"intact, {count(report['bytes'], 'byte')}",
         "cluster": report["cluster_id"],
-        "state": state,
+        "state": _state(report),
         "digest": report["digest"],
         "log": f"from seq {log['first_seq']} to {log['last_seq']}" if log else "not included",
     }

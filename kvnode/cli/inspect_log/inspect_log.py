@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 import click
@@ -67,8 +68,8 @@ def timestamp(text: str) -> int:
         raise click.BadParameter(str(error)) from None
 
 
-@click.command("inspect-log", short_help="Show the log entries in a data directory or a backup.")
-@click.argument("data", type=click.Path(path_type=Path, readable=False), nargs=-1, required=True, metavar="DATA")
+@click.command("inspect-log", short_help="Show the log in a data directory, a backup or an archive.")
+@click.argument("data", type=click.Path(readable=False), nargs=-1, required=True, metavar="DATA")
 @click.option("--from", "from_seq", type=click.IntRange(1), metavar="SEQ", help="First entry to show.")
 @click.option("--to", "to_seq", type=click.IntRange(1), metavar="SEQ", help="Last entry to show.")
 @click.option("--from-time", type=timestamp, metavar="TIME", help="Only entries from this time on (default zone: UTC).")
@@ -96,7 +97,7 @@ def timestamp(text: str) -> int:
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 def inspect_log(
-    data: tuple[Path, ...],
+    data: tuple[str, ...],
     from_seq: int | None,
     to_seq: int | None,
     from_time: int | None,
@@ -118,8 +119,8 @@ def inspect_log(
     The columns are seq (log index), term, time (UTC), verb (operation), key and value. Lines are truncated to the
     terminal's width unless the output is redirected. IN 3 marks an entry in database 3.
 
-    DATA is a backup, a data directory, or one file of a data directory, including those in discarded/. The node may be
-    running. Nothing is modified or locked.
+    DATA is an archive, a backup, a data directory, or one file of a data directory, including those in discarded/. The
+    node may be running. Nothing is modified or locked.
 
     \b
       kvnode inspect-log data/A --last 20 --follow   # watch new writes
@@ -157,30 +158,42 @@ def inspect_log(
         raise Refusal(f"--from {from_seq} is greater than --to {to_seq}")
     if from_time is not None and to_time is not None and from_time > to_time:
         raise Refusal("--from-time is later than --to-time")
+    from kvnode.cli.inspect_log.archive_view import show_archive
     from kvnode.cli.inspect_log.diff_view import show_diff
     from kvnode.cli.inspect_log.filters import Choice
     from kvnode.cli.inspect_log.state_view import show_state
     from kvnode.cli.inspect_log.views import show, show_segments
+    from kvnode.cli.places import place_of
     from kvnode.log.errors import LogError
     from kvnode.log.viewing.listing import list_log
     from kvnode.log.viewing.reader import find_last_seq
 
+    def choose(last_seq: Callable[[], int]) -> Choice:
+        first_seq = from_seq if last is None else max(1, last_seq() - last + 1)
+        return Choice(first_seq, to_seq, term, frozenset(verbs), key, from_time, to_time, db)
+
     try:
+        place, *_ = places = [place_of(text, Path) for text in data]
+        paths = [each for each in places if isinstance(each, Path)]
+        if paths != places and (unfit := names & {"--diff", "--follow", "--segments"}):
+            raise Refusal(f"{min(unfit)} needs a data directory; `kvnode verify` summarizes an archive")
         if diff:
-            sys.exit(show_diff(*data, as_json=as_json))
+            sys.exit(show_diff(*paths, as_json=as_json))
         if state_at is not None:
-            show_state(data[0], state_at, key, db, as_json=as_json, only_members=only_members)
+            path = place if isinstance(place, Path) else place.download(state_at)
+            show_state(path, state_at, key, db, as_json=as_json, only_members=only_members)
             return
-        log = list_log(data[0])
-        if follow and log.backup:
-            raise Refusal(f"--follow needs a data directory, but {log.path} is a backup or a checkpoint")
-        if last is not None:
-            from_seq = max(1, find_last_seq(log) - last + 1)
-        choice = Choice(from_seq, to_seq, term, frozenset(verbs), key, from_time, to_time, db)
-        if segments:
-            damaged = show_segments(log, choice, as_json=as_json)
+        if isinstance(place, Path):
+            log = list_log(place)
+            if follow and log.backup:
+                raise Refusal(f"--follow needs a data directory, but {log.path} is a backup or a checkpoint")
+            choice = choose(lambda: find_last_seq(log))
+            if segments:
+                damaged = show_segments(log, choice, as_json=as_json)
+            else:
+                damaged = show(log, choice, by_record=records, is_following=follow, as_json=as_json)
         else:
-            damaged = show(log, choice, by_record=records, is_following=follow, as_json=as_json)
+            damaged = show_archive(place, choose(lambda: place.catalog.last_seq), by_record=records, as_json=as_json)
     except LogError as error:
         raise Refusal(str(error)) from None
     except OSError as error:

@@ -57,7 +57,7 @@ def show(log: Listing, choice: Choice, *, by_record: bool, as_json: bool, is_fol
         if not as_json:
             write([f"# {describe(log)}", *([] if by_record else [entries.HEADING])])
         if choice.key is not None and not by_record:
-            write(_in_checkpoint(log, choice, as_json=as_json))
+            write(in_checkpoint(log, choice, as_json=as_json))
         try:
             for item in items:
                 lines = list(view.show(item))
@@ -80,7 +80,7 @@ def show(log: Listing, choice: Choice, *, by_record: bool, as_json: bool, is_fol
     return damaged
 
 
-def _in_checkpoint(log: Listing, choice: Choice, *, as_json: bool) -> Iterator[str]:
+def in_checkpoint(log: Listing, choice: Choice, *, as_json: bool) -> Iterator[str]:
     """Yield the key's values in the oldest checkpoint, if the start of the log has been compacted."""
     seqs = checkpoint_seqs(REAL, log.path) if log.is_directory and log.segments[0].first_seq > 1 else []
     if log.backup and log.backup.state.end.seq:

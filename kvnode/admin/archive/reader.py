@@ -1,0 +1,205 @@
+"""Reads an archive, also while archivers merge and prune it."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from pathlib import Path
+
+from kvnode.admin.archive.catalog import Base, Hole
+from kvnode.admin.archive.folder import Folder, UnusableError, identities_in, is_cluster_folder
+from kvnode.admin.archive.stores.store import Store
+from kvnode.admin.backup.file import BackupWriter, read_backup
+from kvnode.admin.backup.source import Source
+from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.formatting import count, moment
+from kvnode.admin.reporter import Reporter
+from kvnode.log.files import REAL
+from kvnode.log.mark import RecordEnd
+from kvnode.log.record import SEQ_MAX, BadRecord, Record, decode_at, why_not_after, why_not_next
+from kvnode.log.viewing.reader import Found
+
+
+def find_folder(store: Store, warn: Callable[[str], None]) -> Folder | None:
+    """Return the one cluster in a store, or None if it has none. Raises Failure."""
+    folders = [Folder(store, each, warn) for each in [""] * is_cluster_folder(store) + identities_in(store)]
+    # Safety: The newest cluster may be an empty one that replaced the lost site, so only the operator can choose.
+    if len(folders) > 1:
+        choices = "".join(f"\n  {folder.location}\n    {_describe(folder)}" for folder in folders)
+        raise Refusal(f"{store.location} has the archives of {len(folders)} clusters. Give one of these:{choices}")
+    return folders[0] if folders else None
+
+
+def _describe(folder: Folder) -> str:
+    found = folder.catalog()
+    spans = found.spans()
+    whole = replace(spans[-1], first_seq=spans[0].first_seq, first_ms=spans[0].first_ms) if spans else None
+    return f"{whole or 'nothing can be restored'}, {count(sum(found.sizes.values()), 'byte')}"
+
+
+class ArchiveReader:
+    """`work` is a directory for downloads, which the caller deletes. The methods raise Failure."""
+
+    def __init__(self, folder: Folder, work: Path, reporter: Reporter) -> None:
+        self.folder = folder
+        self.location = folder.location
+        # A listing during a merge may miss the last runs, which leaves no hole. The next one has their replacement.
+        self.catalog = max(folder.catalog(), folder.catalog(), key=lambda each: each.last_seq)
+        self._work = work
+        self._reporter = reporter
+        self._downloads = 0
+
+    def __str__(self) -> str:
+        return self.location
+
+    def refusal(self, point: str, reason: str) -> Refusal:
+        spans = "".join(f"\n  {span}" for span in self.catalog.spans())
+        choices = f". These times can be restored, with --until-time or --until-seq:{spans}" if spans else ""
+        return Refusal(f"{self.location} cannot be restored to {point}: {reason}{choices}")
+
+    # The log
+
+    def items(self, from_seq: int | None = None, to_seq: int | None = None) -> Iterator[Found | Hole]:
+        """Yield the records that overlap a range, and its holes. The default is the whole log."""
+        first_seq = self.catalog.first_seq if from_seq is None else from_seq
+        seq, last_seq = first_seq - 1, min(self.catalog.last_seq, SEQ_MAX if to_seq is None else to_seq)
+        previous = None
+        while seq < last_seq:
+            try:
+                for found in self._read(seq, last_seq):
+                    record = found.record
+                    if record.first_seq > seq + 1:
+                        yield self.catalog.hole(seq + 1, record.first_seq - 1)
+                    elif previous and (reason := why_not_after(previous, record)):
+                        raise Failure(f"{self.location}/{found.path} does not continue the log: {reason}")
+                    yield found
+                    seq, previous = record.last_seq, record
+            except UnusableError:
+                self.catalog = self.folder.catalog()
+                continue
+            if seq < last_seq:
+                yield self.catalog.hole(seq + 1, last_seq)
+            return
+
+    def _read(self, seq: int, last_seq: int) -> Iterator[Found]:
+        runs = [run for run in self.catalog.log if run.last_seq > seq and run.first_seq <= last_seq]
+        for run, batch in self.folder.read_runs(runs):
+            data, path, offset = batch.data(), Path(run.name), 0
+            while offset < len(data) and seq < last_seq:
+                try:
+                    record = decode_at(data, offset)
+                except BadRecord as bad:
+                    raise self.folder.mark_corrupt(run.name, str(bad)) from None
+                if record.last_seq > seq:
+                    yield Found(record, path, offset)
+                    seq = record.last_seq
+                offset += record.size
+
+    def records(self, from_seq: int | None = None, to_seq: int | None = None) -> Iterator[Record]:
+        """Like `items`, for a search. A hole causes a warning."""
+        for item in self.items(from_seq, to_seq):
+            if isinstance(item, Hole):
+                self._reporter.warn(f"{self.location}: {item}")
+            else:
+                yield item.record
+
+    def timestamps(self, time_ms: int) -> Iterator[tuple[int, int, int]]:
+        """Yield (first seq, last seq, time) in log order. Only the runs that cross `time_ms` are read in detail."""
+        bases = [(base.seq, base.seq, base.time_ms) for base in self.catalog.bases if base.seq]
+        # A checkpoint in the middle of a run is sorted after it, but must not count as the later entry.
+        seq = 0
+        for stamp in heapq.merge(bases, self._log_timestamps(time_ms)):
+            if stamp[1] > seq:
+                yield stamp
+                seq = stamp[1]
+
+    def _log_timestamps(self, time_ms: int) -> Iterator[tuple[int, int, int]]:
+        seq = 0
+        for run in self.catalog.log:
+            first_seq, seq = max(seq + 1, run.first_seq), run.last_seq
+            if run.earliest_ms <= time_ms < run.latest_ms:
+                yield from ((each.first_seq, each.last_seq, each.time_ms) for each in self.records(first_seq, seq))
+            else:
+                yield first_seq, seq, run.latest_ms
+
+    def require_time(self, time_ms: int, seq: int) -> None:
+        """Raise Refusal unless `seq`, the last entry known to precede a time, gives the state at that time."""
+        found = self.catalog
+        if not seq or not found.base_for(seq):
+            raise self.refusal(moment(time_ms), self._why_not(seq))
+        # Safety: The entries in a hole may precede the time too.
+        for span in found.spans():
+            if span.last_seq == seq < found.last_seq and time_ms > span.last_ms:
+                raise self.refusal(moment(time_ms), self._why_not(seq + 1))
+
+    # States
+
+    def source(self, until_seq: int = SEQ_MAX) -> Source:
+        """Return a source that reaches `until_seq`, and has the following entry if the archive does."""
+        return replace(read_backup(REAL, self.download(until_seq)), path=self.location)
+
+    def newest_readable(self) -> Source:
+        """Return the newest state that missing or corrupt objects do not affect."""
+        while True:
+            seq = spans[-1].last_seq if (spans := self.catalog.spans()) else SEQ_MAX
+            try:
+                return self.source(seq)
+            except Refusal:
+                if not spans or self.catalog.base_for(seq):
+                    raise
+
+    def download(self, until_seq: int = SEQ_MAX) -> Path:
+        """Like `source`, but return the path of a backup file."""
+        self._downloads += 1
+        path = self._work / f"{self._downloads}.backup"
+        while True:
+            # Safety: The newest state is the highest seq of any object. A hole before it is an error, not the end.
+            seq = self.catalog.last_seq if until_seq == SEQ_MAX else until_seq
+            if (base := self.catalog.base_for(seq)) is None:
+                raise self.refusal("its newest state" if until_seq == SEQ_MAX else f"seq {seq}", self._why_not(seq))
+            try:
+                if self._save(path, base, seq):
+                    return path
+            except UnusableError:
+                self.catalog = self.folder.catalog()
+            except OSError as error:
+                raise Failure(f"cannot download to {path}: {error.strerror}; set TMPDIR to another directory") from None
+
+    def _save(self, path: Path, base: Base, seq: int) -> bool:
+        """Return whether the file reaches `seq`. If it does not, the catalog has changed."""
+        log_bytes = sum(run.size for run in self.catalog.runs_after(base.seq) if run.first_seq <= seq)
+        fd = REAL.create(path)
+        try:
+            with self._reporter.progress("downloading", self.catalog.size_of(base) + log_bytes) as progress:
+                writer = BackupWriter(REAL, path, fd)
+                (_, end, _), frames = self.folder.read_base(base)
+                for data in frames:
+                    writer.add(data)
+                    progress.add(len(data))
+                for item in self.items(base.seq + 1, seq + 1):
+                    if isinstance(item, Hole):
+                        break
+                    record = item.record
+                    if reason := why_not_next(record, end.seq, end.term, end.checksum):
+                        raise Failure(f"{self.location}/{item.path} does not continue its checkpoint: {reason}")
+                    writer.add(record.raw)
+                    progress.add(record.size)
+                    end = RecordEnd(record.last_seq, record.term, record.checksum)
+                writer.finish(end)
+        finally:
+            REAL.close(fd)
+        return end.seq >= seq
+
+    def _why_not(self, seq: int) -> str:
+        found = self.catalog
+        if not found.bases:
+            return "it has no complete and intact checkpoint"
+        if seq > found.last_seq:
+            return f"it ends at seq {found.last_seq}"
+        hole = next((hole for hole in reversed(found.holes()) if hole.first_seq <= seq), None)
+        if hole is None:
+            return "that is before its oldest intact checkpoint" if found.bases[0].seq else "its log starts later"
+        if hole.is_gap and seq > hole.last_seq:
+            return f"the checkpoint at seq {hole.last_seq} is missing or corrupt"
+        return str(hole)
