@@ -12,7 +12,7 @@ from kvnode.admin.archive.catalog import CHECKPOINTS, LOG
 from kvnode.admin.archive.reader import ArchiveReader, find_folder
 from kvnode.admin.archive.stores.opening import is_url, open_store
 from kvnode.admin.errors import Refusal
-from kvnode.cli.common import path_of, warn
+from kvnode.cli.common import path_of
 from kvnode.cli.progress import REPORTER
 
 
@@ -21,7 +21,7 @@ def place_of(text: str, as_path: Callable[[str], Path] = path_of) -> Path | Arch
     if not is_url(text) and not _seems_archive(text):
         return as_path(text)
     store = open_store(text if is_url(text) else str(path_of(text)))
-    if (folder := find_folder(store, warn)) is None:
+    if (folder := find_folder(store, REPORTER.note)) is None:
         raise Refusal(f"{store.location} has no archive; give the location that `kvnode archive` was started with")
     try:
         work = click.get_current_context().with_resource(TemporaryDirectory(prefix="kvnode-archive-"))

@@ -14,7 +14,8 @@ from kvnode.admin.archive.reader import ArchiveReader
 from kvnode.admin.errors import Failure
 from kvnode.admin.formatting import moment
 from kvnode.admin.reporter import Reporter
-from kvnode.admin.verify import FAILURE, OK, WARNING, verify_backup
+from kvnode.admin.verify import OK, verify_backup
+from kvnode.log.damage import FAILURE, WARNING
 
 STATE_FIELDS = ("cluster_id", "cluster_identity", "seq", "term", "time_ms", "keys", "digest", "membership")
 

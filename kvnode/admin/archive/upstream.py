@@ -104,8 +104,11 @@ class Upstream:
         # Safety: BACKUP also returns uncommitted records. Only those up to this node's earlier commit index are taken.
         fields, batch = self._info(connection), Batch(end)
         if (commit_seq := min(int(fields["commit_seq"]), int(fields["durable_seq"]))) < end.seq:
-            advice = f". {ROLLED_BACK}" if fields["role"] == "leader" and int(fields["last_seq"]) < end.seq else ""
-            raise Failure(f"it has committed only seq {commit_seq}, but the archive has seq {end.seq}{advice}")
+            if fields["role"] == "leader" and int(fields["last_seq"]) < end.seq:
+                raise Refusal(f"the leader's log ends before seq {end.seq}, which the archive has. {ROLLED_BACK}")
+            raise Failure(f"it has committed only seq {commit_seq}, but the archive has seq {end.seq}")
+        if fields["applied_seq"] == end.seq and fields["log_checksum"] != f"{end.checksum:08x}":
+            raise _why_nothing(DIFFERS, end.seq, fields)
         while (seq := batch.end.seq) < commit_seq and batch.size < catalog.OBJECT_BYTES:
             data, why, _ = connection.execute(command("BACKUP", "LOG", seq, batch.end.checksum), SILENCE_S)
             batch.add(data, until_seq=commit_seq)

@@ -40,32 +40,33 @@ def refuse_bad_target(path: Path) -> None:
 
 def publish(made: Path, target: Path, reporter: Reporter, *, replace: bool, is_leaderless: bool) -> str:
     """Rename `made`, and return a line about the backup that was kept, or "". Raises Failure, LogError or OSError."""
-    note = _keep_old(read_backup(REAL, made), target, replace, is_leaderless, reporter) if target.exists() else ""
+    note = _keep_old(made, target, replace, is_leaderless, reporter) if target.exists() else ""
     REAL.rename(made, target)
     REAL.fsync_dir(target.parent)
     return note
 
 
-def _keep_old(new: Source, target: Path, replace: bool, is_leaderless: bool, reporter: Reporter) -> str:
+def _keep_old(made: Path, target: Path, replace: bool, is_leaderless: bool, reporter: Reporter) -> str:
+    new = read_backup(REAL, made)
     previous, corrupt = (target.with_name(f"{target.name}.{suffix}") for suffix in ("previous", "corrupt"))
     try:
         old = read_backup(REAL, target)
     except BadRecord as bad:  # Safety: It must not displace an intact backup.
         if not replace and (earlier := _intact(previous)):
             _check_succession(earlier, new, is_leaderless, reporter)
-        _duplicate(target, corrupt, new.path.parent)
+        _duplicate(target, corrupt, made.parent)
         reporter.warn(f"the replaced file is corrupt ({bad.reason}), and is kept as {corrupt}")
         return ""
     except LogError as error:
         if not replace:
             raise Refusal(f"{error} To replace that file, pass --replace") from None
-        _duplicate(target, previous, new.path.parent)
+        _duplicate(target, previous, made.parent)
         return f"the replaced backup is kept as {previous}"
     if not replace:
         _check_succession(old, new, is_leaderless, reporter)
     if (why := _why_dispensable(old, new)) and (earlier := _intact(previous)):
         return f"the replaced backup ({_describe(old)}) {why}, so {previous} is unchanged: {_describe(earlier)}"
-    _duplicate(target, previous, new.path.parent)
+    _duplicate(target, previous, made.parent)
     return f"the replaced backup is kept as {previous}: {_describe(old)}"
 
 

@@ -1,0 +1,132 @@
+"""A cluster in virtual time, and its archive in the directory `archive`."""
+
+import json
+import re
+import shutil
+import signal
+from pathlib import Path
+
+import pytest
+
+from kvnode.admin.archive.archiver import Archiver
+from kvnode.admin.archive.folder import Folder
+from kvnode.admin.archive.stores.directory import DirectoryStore
+from kvnode.admin.archive.upstream import Upstream
+from kvnode.admin.connector import Connector
+from kvnode.cli.progress import REPORTER
+from tests.support.cli.running import NEW, output_of
+from tests.support.cli.virtual_tools import VirtualTools
+from tests.support.small_cluster import led_by
+
+
+class Site(VirtualTools):
+    """`digests` has the state after each seq that `write` has returned."""
+
+    def __init__(self, monkeypatch, ids, **settings):
+        super().__init__(monkeypatch, led_by(ids[0], ids, **settings))
+        self.cluster.run_until(lambda: self.identity)
+        self.store, self.digests = DirectoryStore(Path("archive")), {}
+
+    @property
+    def identity(self):
+        return self.cluster[self.cluster.leader].compatibility.identity
+
+    @property
+    def now_ms(self):
+        return self.time_ns() // 1_000_000
+
+    def ask(self, request):
+        return self.cluster.client(self.cluster.leader).wait_for(request)
+
+    def write(self, request=None):
+        self.cluster.run(20)
+        assert not isinstance(self.ask(request or f"SET k{len(self.digests) % 3} {len(self.digests):0300}"), str)
+        seq = self.cluster[self.cluster.leader].raft.commit_seq
+        self.digests[seq] = self.ask("DEBUG DIGEST").decode()
+        return seq
+
+    def checkpoint(self):
+        assert self.ask("SAVE") == b"OK"
+        self.cluster.run(200)
+        return self.cluster[self.cluster.leader].checkpoints.seq
+
+    def archive(self, *options, code=0):
+        return output_of("archive", "archive", "--once", *options, code=code)
+
+    def runs(self, count):
+        """Archive `count` writes, each in its own run, and return their seqs."""
+        upload, seqs = self.uploader(), []
+        for _ in range(count):
+            seqs.append(self.write())
+            upload()
+        return seqs
+
+    def add_base(self):
+        """Archive enough log to outweigh the last checkpoint, and a new checkpoint. Return its seq."""
+        self.runs(4)
+        seq = self.checkpoint()
+        self.archive()
+        assert self.folder().catalog().bases[-1].seq == seq
+        return seq
+
+    def uploader(self):
+        """Return a function that lets a new archiver catch up."""
+        upstream = Upstream(Connector(), [member.client_address for member in self.cluster.members])
+        archiver = Archiver(self.folder(), REPORTER)
+
+        def upload():
+            upstream.identity()
+            while archiver.upload_run(upstream, self.monotonic()):
+                pass
+            return archiver.end.seq
+
+        return upload
+
+    def serve(self, scenario, *options, code=0):
+        """Run the continuous archiver. The generator `scenario` takes a step in each pause, and then presses Ctrl-C."""
+
+        def step():
+            if next(scenario, "end") == "end":
+                raise KeyboardInterrupt
+
+        self.on_sleep, handler = step, signal.getsignal(signal.SIGTERM)
+        try:
+            return output_of("archive", "archive", *options, code=code)
+        finally:
+            self.on_sleep = lambda: None
+            signal.signal(signal.SIGTERM, handler)
+
+    def folder(self):
+        return Folder(self.store, self.identity, REPORTER.note)
+
+    def files(self, suffix=""):
+        return sorted(Path("archive").glob(f"*/*/*{suffix}"))
+
+    def run_with(self, seq):
+        run = next(run for run in self.folder().catalog().log if run.last_seq >= seq)
+        return Path("archive", self.identity, run.name)
+
+    def restore(self, *options, code=0, location="archive"):
+        shutil.rmtree("data", ignore_errors=True)
+        return output_of("restore", location, *NEW, *options, code=code)
+
+    def restored(self, *options, **more):
+        return re.search("^digest (.*)", self.restore(*options, **more), re.MULTILINE)[1]
+
+    def verify(self, code=0):
+        return json.loads(output_of("verify", "archive", "--json", code=code))
+
+    def assert_complete(self):
+        report = self.verify()
+        assert (report["problems"], report["digest"]) == ([], self.ask("DEBUG DIGEST").decode())
+
+
+@pytest.fixture
+def make_site(monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    return lambda ids="A", **settings: Site(monkeypatch, ids, **settings)
+
+
+@pytest.fixture
+def site(make_site):
+    return make_site()
