@@ -29,7 +29,8 @@ jobs:
         uses: mamba-org/setup-micromamba@v2
         with:
           environment-name: tools
-          create-args: -c conda-forge docker-compose kubernetes-client kubernetes-helm kubernetes-server valkey-server
+          create-args: >-
+            -c conda-forge docker-compose kubernetes-client kubernetes-helm kubernetes-server seaweedfs valkey-server
           init-shell: none
       # The stages `timing` and `alone` need an idle machine and more disk space than a hosted runner promises.
       - name: Run the other stages of the release run

@@ -13,6 +13,7 @@ from tests.support.cluster.fixtures import (
     shared,
     single,
 )
+from tests.support.cluster.s3_server import s3
 
 __all__ = [
     "_reused_cluster",
@@ -24,6 +25,7 @@ __all__ = [
     "make_cluster",
     "node",
     "pytest_runtest_makereport",
+    "s3",
     "shared",
     "single",
 ]

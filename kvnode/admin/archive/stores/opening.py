@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import re
+import sys
 from pathlib import Path
 from urllib.parse import unquote
 
 from kvnode.admin.archive.stores.directory import DirectoryStore
+from kvnode.admin.archive.stores.services import SERVICES
 from kvnode.admin.archive.stores.store import Store, StoreRefusal
 
 _EXPECTED = "expected a directory, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH"
-_URL = re.compile(r"\s*([a-z][a-z0-9+.-]*:/|(s3|gs|az)(:|;?//))", re.IGNORECASE)
+_URL = re.compile(r"\s*([\w+.@-]+:/|(s3|gs|az)(:|;?//))", re.IGNORECASE)
 
 
 def is_url(text: str) -> bool:
@@ -34,5 +36,24 @@ def open_store(text: str) -> Store:
         if not rest.startswith(("/", "localhost/")):
             raise StoreRefusal("a file URL needs an absolute path, as in file:///mnt/archive")
         return DirectoryStore(Path(unquote(rest.removeprefix("localhost"))))
+    if scheme in SERVICES:
+        return _open_bucket(scheme, rest)
     advice = ". Put the address of an S3 server in AWS_ENDPOINT_URL" if scheme in ("http", "https") else ""
     raise StoreRefusal(f"{scheme}:// is not supported; {_EXPECTED}{advice}")
+
+
+def _open_bucket(scheme: str, rest: str) -> Store:
+    service = SERVICES[scheme]
+    bucket, *folders = rest.split("/")
+    if re.search("[@?#&;]", rest):
+        raise StoreRefusal(f"the URL must not contain credentials or options. Set {service.credentials}")
+    if not re.fullmatch(r"\w[\w.-]*", bucket, re.ASCII):
+        raise StoreRefusal(f"expected a bucket's name after {scheme}://. A server belongs in {service.endpoints[0]}")
+    if {".", ".."} & {*folders} or not rest.isprintable():
+        raise StoreRefusal("the URL must not contain `.` or `..` as a folder, or a control character")
+    try:
+        from kvnode.admin.archive.stores.bucket import BucketStore
+    except ImportError:
+        install = f"{sys.executable} -m pip install 'obstore>=0.12.1'"
+        raise StoreRefusal(f"{scheme}:// needs kvnode's extra `archive`. To add it, run: {install}") from None
+    return BucketStore(scheme, bucket, "/".join(filter(None, folders)))
