@@ -218,6 +218,12 @@ def test_a_corrupt_last_run_is_uploaded_again(site):
     site.assert_complete()
 
 
+def test_a_corrupt_object_of_the_same_name_is_replaced(site):
+    site.store.create(f"{site.identity}/log/name", b"torn")
+    site.folder().create("log/name", b"whole")
+    assert [path.read_bytes() for path in site.files()] == [b"whole"]
+
+
 def test_a_cluster_that_was_rolled_back_is_refused(site):
     host = site.cluster.hosts["A"]
     snapshot, seq = host.disk.copy(), site.runs(2)[-1]
