@@ -174,7 +174,8 @@ class Operator:
     # Commands
 
     def _send(self, change: Change) -> bool:
-        host = pick_node(self.hosts, self.random)
+        members = [host for host in self.hosts if host.id in self._members.committed.ids]
+        host = pick_node(self.hosts if self.world.is_faulty else members, self.random)  # The others only time out.
         if host is None:
             return False
         verb, id = parts(change)[-1]
