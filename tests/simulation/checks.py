@@ -39,6 +39,7 @@ Other modules check the remaining invariants:
     S32  Members that a rollback has left with different cluster identities refuse each other (split_checks.py).
     S33  A change of a cluster user holds for every command that begins after it is acknowledged (users.py).
     S34  Every node uses the last acknowledged value of a cluster setting (settings.py).
+    S35  An archiver takes only committed records, and no node overstates its progress (archive.py).
 """
 
 from __future__ import annotations

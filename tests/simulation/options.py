@@ -149,6 +149,7 @@ class Options:
     # users, jobs, pauses and stale settings, which only mixed seeds have
     users: int = 0
     changes_settings: bool = False
+    archives: bool = False
     job_workers: int = 0
     client_pause_every_ms: float = NEVER
     script_every_ms: float = NEVER
@@ -254,7 +255,7 @@ def draw(
     if caches or (caches is None and (mixed or seed % 7 == 4)):
         options = _with_caches(options)
     if mixed:
-        options = _with_stale_settings(_with_jobs(replace(options, users=3, changes_settings=True)))
+        options = _with_stale_settings(_with_jobs(replace(options, users=3, changes_settings=True, archives=True)))
     if options.members > 1 and seed % 19 == 14:
         options = _with_suspensions(options)
     if options.set_back_every_ms != NEVER:

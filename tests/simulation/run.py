@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from kvnode import versions
 from kvnode.log.record import Record, split
 from kvnode.node.peers.wire import CHANNELS
+from tests.simulation.archive import Archiver
 from tests.simulation.bank_clients import BankClient
 from tests.simulation.caches import Caches
 from tests.simulation.checks import Checks
@@ -89,6 +90,7 @@ class Simulation:
         self.jobs = Jobs(self.checks) if options.job_workers else None
         self.users = Users(self.checks) if options.users else None
         self.settings = SettingsAdmin(self.checks) if options.changes_settings else None
+        self.archiver = Archiver(self.checks) if options.archives else None
         self.stale_founders = StaleFounders(self.operator, model) if self.operator and options.cluster_name else None
 
     def _make_host(self) -> Host:
@@ -119,7 +121,7 @@ class Simulation:
             world.run_until(self.options.begin_ms)
         for client in self.clients:
             world.after(random.random() * 1500, client.connect)
-        workloads = self.queues, self.feed, self.caches, self.jobs, self.users, self.settings
+        workloads = self.queues, self.feed, self.caches, self.jobs, self.users, self.settings, self.archiver
         for part in (*workloads, self.operator, self.stale_founders):
             if part:
                 part.start()

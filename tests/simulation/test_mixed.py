@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from kvnode.admin.archive.contents import Batch
 from kvnode.node.cluster import split_guard
 from kvnode.node.cluster.split_guard import SplitGuard
 from kvnode.node.commands.host import NodeHost
@@ -29,10 +30,12 @@ CALM = {
     "script_every_ms": NEVER,
     "first_version": SUPPORTED,
     "changes_settings": False,
+    "archives": False,
 }
 PAUSES = {"client_pause_every_ms": 1000}
 USERS = {"job_workers": 0, "members": 3, "users": 3, "safety_ms": 3000}
 SETTINGS = USERS | {"users": 0, "changes_settings": True}
+ARCHIVE = SETTINGS | {"archives": True, "network_ms": 10}
 STALE = {"job_workers": 0, "change_every_ms": 300, "stale_every_ms": 2000, "safety_ms": 10_000}
 
 
@@ -80,6 +83,13 @@ def test_the_checks_detect_an_outdated_setting(monkeypatch) -> None:
     monkeypatch.setattr(NodeHost, "on_settings_committed", lambda *_: None)
     with pytest.raises(Violation, match="S34"):
         run_calm_seeds(SETTINGS)
+
+
+def test_the_checks_detect_an_uncommitted_record_in_the_archive(monkeypatch) -> None:
+    add = Batch.add
+    monkeypatch.setattr(Batch, "add", lambda self, data, until_seq: add(self, data))
+    with pytest.raises(Violation, match=r"S35 .* not committed"):
+        run_calm_seeds(ARCHIVE)
 
 
 @pytest.mark.parametrize(
