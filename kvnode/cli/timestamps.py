@@ -44,6 +44,16 @@ _LAYOUTS = (
     rf"{_WEEKDAY}{_DAY} {_MONTH} {_CLOCK}{_ZONE}(?: {_YEAR})?",  # date in a British locale
     rf"(?:\d+:[MSCX] )?{_WEEKDAY}{_DAY} {_MONTH} {_YEAR},? {_CLOCK}{_ZONE}",  # Redis's log, date -R
 )
+_UNIT_SECONDS = {"S|SECS?|SECONDS?": 1, "M|MINS?|MINUTES?": 60, "H|HOURS?": 3600, "D|DAYS?": 86400, "WEEKS?": 604800}
+
+
+def parse_age(text: str) -> int | None:
+    """Return the milliseconds in a text such as "10 minutes ago" or "now", or None for any other text."""
+    given = " ".join(clean(text).upper().split())
+    for unit, seconds in _UNIT_SECONDS.items():
+        if match := re.fullmatch(rf"(\d{{1,9}}(?:\.\d{{1,3}})?) ?(?:{unit}) AGO", given, re.ASCII):
+            return int(Decimal(match[1]) * seconds * 1000)
+    return 0 if given == "NOW" else None
 
 
 def parse_moment(text: str) -> int:

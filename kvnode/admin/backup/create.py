@@ -55,18 +55,30 @@ def back_up_cluster(
 ) -> Backup:
     """Back up through the first of `addresses` that can provide a backup. Raises Refusal or Failure."""
     refuse_bad_target(file)
+    node = _choose_among(connector, addresses, reporter)
+    return _back_up(connector, node, file, reporter, with_log=with_log, replace=replace)
+
+
+def fetch_committed_log(connector: Connector, addresses: Sequence[Address], file: Path, reporter: Reporter) -> None:
+    """Write a backup with the log to a temporary file, without verifying it. Raises Refusal, Failure or OSError."""
+    node = _choose_among(connector, addresses, reporter)
+    if not node.is_committed:
+        raise Failure("the cluster has lost its leader; repeat the command")
+    with _fetching(connector, node):
+        _fetch(node, file, file, reporter, with_log=True)
+
+
+def _choose_among(connector: Connector, addresses: Sequence[Address], reporter: Reporter) -> Node:
     if len(addresses) > 1:
         connector = pin_common_identity(connector, ask_each(connector, list(map(str, addresses)), REQUEST_TIMEOUT_S))
     problems = []
     for address in addresses:
         try:
-            node = choose_node(connector, address, addresses, reporter)
+            return choose_node(connector, address, addresses, reporter)
         except OtherCluster:
             raise
         except Refusal as error:
             problems.append(str(error))
-        else:
-            return _back_up(connector, node, file, reporter, with_log=with_log, replace=replace)
     raise Refusal("\nkvnode: ".join(dict.fromkeys(problems)))
 
 
@@ -83,18 +95,14 @@ def _back_up(
             if isinstance(source, Path):
                 _read(source, made, reporter, with_log=with_log)
             else:
-                _fetch(source, made, place / "fetched", reporter, with_log=with_log)
+                with _fetching(connector, source):
+                    _fetch(source, made, place / "fetched", reporter, with_log=with_log)
             with reporter.progress("verifying", made.stat().st_size) as progress:
                 summary = summarize(REAL, made, made, progress.add)
             is_leaderless = node is not None and not node.is_committed
             kept = publish(made, target, reporter, replace=replace, is_leaderless=is_leaderless)
     except LogError as error:
         raise Refusal(str(error)) from None
-    except TlsRefused as error:
-        raise Refusal(f"{error}. {connector.certificate_advice(CERTIFICATE)}") from None
-    except RecordsError as error:
-        advice = "" if node and node.connector else f". {CLIENT_PORT_ADVICE}"
-        raise Failure(f"backup failed: {error}{advice}") from None
     except BadRecord as error:
         raise Failure(f"backup failed: {error}") from None
     except OSError as error:
@@ -106,6 +114,17 @@ def _back_up(
             f"{node.restorable_seq}. If you need the earlier entries, try again or back up a data directory"
         )
     return Backup(summary, kept, warning)
+
+
+@contextmanager
+def _fetching(connector: Connector, node: Node) -> Iterator[None]:
+    try:
+        yield
+    except TlsRefused as error:
+        raise Refusal(f"{error}. {connector.certificate_advice(CERTIFICATE)}") from None
+    except RecordsError as error:
+        advice = "" if node.connector else f". {CLIENT_PORT_ADVICE}"
+        raise Failure(f"backup failed: {error}{advice}") from None
 
 
 @contextmanager

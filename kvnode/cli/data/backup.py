@@ -83,7 +83,7 @@ def backup(
         if sources and os.path.exists(path_of(sources[0])):  # noqa: PTH110 (Path.exists quotes a long URL in an error)
             back_up = partial(back_up_directory, path_of(sources[0]))
         else:
-            back_up = partial(back_up_cluster, *_locate(connect, sources, cluster, file, nodes))
+            back_up = partial(back_up_cluster, *locate(connect, sources, cluster, file, nodes))
         path = _target_path(target)
         _print_backup(back_up(path, REPORTER, with_log=with_log, replace=replace), path)
 
@@ -101,7 +101,7 @@ def _is_meant_as_source(text: str, is_cluster_named: bool) -> bool:
     return not is_cluster_named and (bool(_HAS_PORT.search(text)) or os.path.isdir(text))  # noqa: PTH112
 
 
-def _locate(
+def locate(
     connect: Connect, sources: Sequence[str], cluster: str | None, file: Path | None, nodes: Sequence[str]
 ) -> tuple[Connector, list[Address]]:
     """Return the connector and the client addresses to try."""

@@ -1,0 +1,117 @@
+"""The private files of one cluster's recoveries, in $XDG_STATE_HOME/kvnode/recover/IDENTITY.
+
+    FIRST-LAST.backup   the retained log, with the states from seq FIRST to LAST
+    ID.plan             the keys that an unfinished recovery writes
+    ID.job              its Job, as one frame of JSON. The file's time is that of its last progress.
+    work.unfinished/    the lock and temporary files
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from kvnode.admin.backup.create import staging_directory
+from kvnode.admin.backup.file import read_backup
+from kvnode.admin.backup.source import identity_of
+from kvnode.admin.errors import OtherCluster, Refusal
+from kvnode.log.errors import LockedError
+from kvnode.log.files import REAL, make_directories, replace_durably
+from kvnode.log.record import HEADER_BYTES, frame
+
+REPEAT_S = 3600
+"""For this long after an interruption, the same arguments mean the same point, even if they are relative."""
+
+
+@dataclass(slots=True)
+class Job:
+    """`id` is a digest of what is recovered, and `asked` one of the arguments. `option` names the point by its seq."""
+
+    id: str
+    asked: str
+    option: str
+    time_ms: int
+    databases: list[int]
+    keys: int
+    failed: int = 0
+    finished_ms: int = 0
+
+
+class Folder:
+    def __init__(self, path: Path, work: Path) -> None:
+        self.path, self.work = path, work
+
+    def logs(self) -> dict[Path, tuple[int, int]]:
+        """Return the first and last seq of each saved log, newest first."""
+        names = filter(None, (re.fullmatch(r"([0-9]+)-([0-9]+)\.backup", name) for name in REAL.listdir(self.path)))
+        found = [(self.path / name[0], (int(name[1]), int(name[2]))) for name in names]
+        return dict(sorted(found, key=lambda each: each[1], reverse=True))
+
+    def keep_log(self, fetched: Path) -> Path:
+        """Safety: An older file may be the only copy of the deleted keys, so it stays unless this one contains it."""
+        source = read_backup(REAL, fetched)
+        if identity_of(source) != self.path.name:
+            raise OtherCluster("the cluster's identity has changed while its log was being saved")
+        path = self.path / f"{source.begin.seq}-{source.end.seq}.backup"
+        self._keep(fetched, path)
+        for other, (first_seq, last_seq) in self.logs().items():
+            if other != path and source.begin.seq <= first_seq and last_seq <= source.end.seq:
+                other.unlink()
+        return path
+
+    def plan_of(self, job: Job) -> Path:
+        return self.path / f"{job.id}.plan"
+
+    def keep_plan(self, job: Job, plan: Path) -> None:
+        self._keep(plan, self.plan_of(job))
+        self.save(job)
+
+    def _keep(self, temporary: Path, path: Path) -> None:
+        REAL.rename(temporary, path)
+        REAL.fsync_dir(self.path)
+
+    def save(self, job: Job) -> None:
+        replace_durably(REAL, self.path / f"{job.id}.job", frame(json.dumps(asdict(job)).encode())[0])
+
+    def note_progress(self, job: Job) -> None:
+        os.utime(self.path / f"{job.id}.job")
+
+    def job(self, id: str) -> Job | None:
+        path = self.path / f"{id}.job"
+        if not path.exists():
+            return None
+        data = path.read_bytes()
+        payload = data[HEADER_BYTES:]
+        if not payload or frame(payload)[0] != data:
+            raise Refusal(f"{path} is corrupt; delete it, then repeat the command")
+        return Job(**json.loads(payload))
+
+    def interrupted(self, asked: str) -> Job | None:
+        """Return the job that these arguments have started last, if it was recently interrupted."""
+        times = {path.stem: path.stat().st_mtime for path in self.path.glob("*.job")}
+        for id in sorted(times, key=times.__getitem__, reverse=True):
+            if time.time() - times[id] < REPEAT_S and (job := self.job(id)) and job.asked == asked:
+                return None if job.finished_ms else job
+        return None
+
+
+@contextmanager
+def open_folder(identity: str) -> Iterator[Folder]:
+    """Raises Refusal or OSError."""
+    state = Path(os.environ.get("XDG_STATE_HOME", ""))
+    try:
+        state = state if state.is_absolute() else Path("~/.local/state").expanduser()
+        make_directories(REAL, path := state / "kvnode" / "recover" / identity)
+    except (OSError, RuntimeError) as error:
+        raise Refusal(f"cannot keep the recovery's files ({error}); set XDG_STATE_HOME to a writable path") from None
+    try:
+        with staging_directory(path / "work") as work:
+            yield Folder(path, work)
+    except LockedError:
+        raise Refusal("another `kvnode recover` is running for this cluster; wait for it, or stop it") from None

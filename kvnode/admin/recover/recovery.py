@@ -1,0 +1,192 @@
+"""The steps of `kvnode recover`. `prepare` only reads the cluster, and `write` changes it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from hashlib import sha256
+from itertools import chain
+from pathlib import Path
+
+from kvclient.migration.checks import SKEW_MS_MAX, check_pause
+from kvclient.migration.connection import Endpoint
+from kvclient.migration.pieces import MigrationError, Report
+from kvclient.migration.server import Rejected, Server
+from kvclient.nodes import Node
+from kvnode import versions
+from kvnode.admin.backup.choose_node import REQUEST_TIMEOUT_S
+from kvnode.admin.backup.create import fetch_committed_log
+from kvnode.admin.backup.data_dir import NoStateError
+from kvnode.admin.backup.source import identity_of
+from kvnode.admin.connector import Connector
+from kvnode.admin.current_members import ask_each, pin_common_identity
+from kvnode.admin.errors import Failure, OtherCluster, Refusal
+from kvnode.admin.formatting import moment
+from kvnode.admin.recover.deletions import Name, Scope
+from kvnode.admin.recover.folder import Folder, Job, open_folder
+from kvnode.admin.recover.history import Point, Wanted, find_point
+from kvnode.admin.recover.plan import Preview, write_plan
+from kvnode.admin.recover.values import keys_in
+from kvnode.admin.recover.writer import Markers, Outcome, Writer
+from kvnode.admin.reporter import Reporter
+from kvnode.admin.restore.sources import Place
+from kvnode.config.members import Address
+from kvnode.log.checkpoint import blocks
+from kvnode.log.errors import LogError
+from kvnode.log.files import REAL
+from kvnode.log.record import BadRecord
+from kvnode.store.database import DATABASES
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """Without a `source`, the keys come from the cluster's retained log."""
+
+    source: Place | None
+    wanted: Wanted
+    scope: Scope
+    replace: bool
+    other_cluster: bool
+    again: bool
+
+    def digest(self, *about: object) -> str:
+        return sha256(repr((*about, self.scope.pattern, self.scope.db, self.replace)).encode()).hexdigest()[:16]
+
+
+class Recovery:
+    def __init__(
+        self, connector: Connector, addresses: Sequence[Address], server: Server, folder: Folder, reporter: Reporter
+    ) -> None:
+        self._connector, self._addresses, self._server, self._reporter = connector, addresses, server, reporter
+        self._new_plan = folder.work / "plan"
+        self.folder = folder
+
+    def save_log(self) -> Path:
+        """Safety: The recovery's own writes can compact the log, so it is saved before the first of them."""
+        self._server.ask(0, b"DBSIZE")  # This waits for a leader.
+        fetch_committed_log(self._connector, self._addresses, self.folder.work / "log", self._reporter)
+        return self.folder.keep_log(self.folder.work / "log")
+
+    def prepare(self, request: Request) -> tuple[Job, Preview | None]:
+        """Return the job, and its preview unless an earlier run has started or finished it."""
+        source = request.source.resolve() if isinstance(request.source, Path) else request.source
+        asked = request.digest(str(source), request.wanted, request.again)
+        if (job := self.folder.interrupted(asked)) and self._can_continue(job, request):
+            return job, None
+        point = self._find_point(request)
+        identity = identity_of(point.source)
+        # Safety: A mistyped path must not mix another cluster's keys into this one.
+        if identity != self._connector.cluster_identity and not request.other_cluster:
+            raise OtherCluster(
+                f"{point.source.path} comes from another cluster, or from before a restore: its identity is "
+                f"{identity or 'unknown'}, not {self._connector.cluster_identity}. To use it, pass --other-cluster"
+            )
+        id = request.digest(identity, point.option)
+        job = None if request.again else self.folder.job(id)
+        if job and (job.finished_ms or self._can_continue(job, request)):
+            return job, None
+        self._check_pause()
+        found = write_plan(self._new_plan, point, request.scope, self._server, self._reporter, replace=request.replace)
+        keys = found.missing.count + (found.existing.count if request.replace else 0)
+        return Job(id, asked, point.option, found.time_ms, sorted(found.databases), keys), found
+
+    def _find_point(self, request: Request) -> Point:
+        wanted, now_ms = request.wanted, self._server.now_ms()
+        if wanted.age_ms is not None:
+            wanted = Wanted(time_ms=now_ms - wanted.age_ms)
+        if wanted.time_ms and wanted.time_ms > now_ms + SKEW_MS_MAX:
+            raise Refusal(f"--until-time {moment(wanted.time_ms)} is in the future; a time without a zone is UTC")
+        if request.source is not None:
+            return find_point(request.source, wanted, request.scope, self._reporter)
+        newest = self.save_log()
+        try:
+            return find_point(newest, wanted, request.scope, self._reporter)
+        except NoStateError as error:
+            problem = f"{error} For an earlier point, give an archive or a backup as SOURCE"
+        for path, (first_seq, last_seq) in self.folder.logs().items():
+            seq = wanted.undone[-1] if wanted.undone else wanted.seq or first_seq
+            if path != newest and not wanted.is_last_flush and first_seq <= seq <= last_seq:
+                with suppress(NoStateError):
+                    point = find_point(path, wanted, request.scope, self._reporter)
+                    # Safety: A log that ends before the time lacks the writes up to it.
+                    if wanted.time_ms is None or point.seq < last_seq:
+                        return point
+        raise Refusal(problem)
+
+    def _markers(self, job: Job, request: Request) -> Markers:
+        return Markers(self._server, job.id, request.scope.pattern)
+
+    def _can_continue(self, job: Job, request: Request) -> bool:
+        """After another flush, the markers are gone, and more keys may be missing than the plan has."""
+        self._check_pause()
+        return self.folder.plan_of(job).exists() and all(map(self._markers(job, request).find, job.databases))
+
+    def _check_pause(self) -> None:
+        check_pause(self._server, Report(lambda text: self._reporter.warn(str(text))))
+
+    def write(self, job: Job, request: Request, show_failure: Callable[[Name, str], None]) -> Outcome:
+        def fail(name: Name, reason: str) -> None:
+            job.failed += 1
+            self.folder.save(job)
+            show_failure(name, reason)
+
+        markers, plan = self._markers(job, request), self.folder.plan_of(job)
+        if self._new_plan.exists():
+            if request.again:
+                markers.remove(job.databases)
+            self.folder.keep_plan(job, self._new_plan)
+        writer = Writer(self._server, {db: markers.create(db) for db in job.databases}, fail, replace=request.replace)
+        try:
+            with self._reporter.progress("recovering", job.keys) as progress:
+                for count in writer.write(keys_in(chain.from_iterable(blocks(REAL, plan)))):
+                    progress.add(count)
+                    self.folder.note_progress(job)
+        except BadRecord as bad:
+            raise Failure(f"{plan} is corrupt ({bad}); delete it, then repeat the command") from None
+        job.finished_ms = self._server.now_ms()
+        self.folder.save(job)  # Safety: Without the markers, only this keeps a repeated run from writing again.
+        self.clean_up(job, request)
+        return writer.outcome
+
+    def clean_up(self, job: Job, request: Request) -> None:
+        self._markers(job, request).remove(range(DATABASES))
+        self.folder.plan_of(job).unlink(missing_ok=True)
+
+
+@contextmanager
+def open_recovery(connector: Connector, addresses: Sequence[Address], reporter: Reporter) -> Iterator[Recovery]:
+    """Use this within `explained`."""
+    answers = ask_each(connector, [*map(str, addresses)], REQUEST_TIMEOUT_S)
+    if all("problem" in fields for fields in answers.values()):
+        raise Refusal("; ".join(f"{address}: {fields['problem']}" for address, fields in answers.items()))
+    connector = pin_common_identity(connector, answers)
+    if not re.fullmatch("[0-9a-f]{32}", identity := connector.cluster_identity):
+        raise Refusal(f"the cluster is still starting, or is below cluster version {versions.IDENTITIES}")
+    addresses = sorted(addresses, key=lambda each: "problem" in answers[str(each)])
+    nodes = tuple(Node(each.host, each.port) for each in addresses)
+    endpoint = Endpoint("the cluster", nodes, connector.credentials, connector.context, is_remote=False)
+    with open_folder(identity) as folder, Server(endpoint, identity) as server:
+        yield Recovery(connector, addresses, server, folder, reporter)
+
+
+@contextmanager
+def explained() -> Iterator[None]:
+    """Turn the errors of a recovery into Refusal or Failure."""
+    try:
+        yield
+    except Rejected as error:
+        if error.reply.startswith("NOPERM"):
+            raise Refusal(f"{error}; pass another --user, or narrow the recovery with --match or --db") from None
+        raise Failure(f"{error}. Once that is corrected, repeat the command") from None
+    except MigrationError as error:
+        raise Failure(str(error)) from None
+    except BadRecord as bad:
+        raise Failure(f"the source cannot be read: {bad}") from None
+    except LogError as error:
+        raise Refusal(str(error)) from None
+    except OSError as error:
+        if error.filename is None:
+            raise Failure(f"{error.strerror or error}; XDG_STATE_HOME sets where a recovery keeps its files") from None
+        raise Refusal(f"{error.filename}: {error.strerror}") from None

@@ -1,0 +1,122 @@
+"""Converts the entries of one key in a checkpoint into a command, or into the pieces of an import."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from heapq import merge
+from itertools import groupby
+from operator import itemgetter
+from typing import Any
+
+from kvclient.migration import pieces
+from kvclient.migration.pieces import NO_EXPIRY, Entries, Group, Large, Pending, StreamEnd, id_order
+from kvclient.wire import pack
+from kvnode.store.commands.keys.dumps import encode_payload
+from kvnode.store.effects import Entry
+from kvnode.store.types import stream_value as stream
+from kvnode.store.types.stream_dumps import COUNTS
+
+Key = tuple[int, bytes, int, list[Entry]]
+"""A database, a key, its expiry time in Unix milliseconds or 0, and the effects that create its value."""
+
+_TYPES = {"SET": "string", "RPUSH": "list", "SADD": "set", "HSET": "hash", "ZADD": "zset", "XSETID": "stream"}
+_TABLES = _ENTRIES, _GROUPS, _CONSUMERS, _PENDING = range(4)
+_SMALL_EFFECTS_MAX = 5
+"""A small stream has a header and four tables. An effect has at most 64 KiB, or a single element."""
+
+
+def keys_in(entries: Iterable[Entry]) -> Iterator[Key]:
+    """Group the key entries of a checkpoint."""
+    db, key, expires_ms = -1, b"", 0
+    effects: list[Entry] = []
+    for entry in entries:
+        number, effect = entry[1:] if entry[0] == "IN" else (0, entry)
+        if effect[0] == "EXPIREAT":
+            expires_ms = effect[2]
+        elif effect[1] == key and number == db:
+            effects.append(effect)
+        else:
+            if effects:
+                yield db, key, expires_ms, effects
+            db, key, expires_ms, effects = number, effect[1], 0, [effect]
+    if effects:
+        yield db, key, expires_ms, effects
+
+
+def as_command(row: Key, bytes_max: int, *, replace: bool) -> bytes | None:
+    """Return one packed command that writes the key, or None if the value is too large for that.
+
+    Safety: Without `replace`, the command itself checks that the key is missing."""
+    _, key, expires_ms, effects = row
+    if len(effects) > _SMALL_EFFECTS_MAX:
+        return None
+    verb = effects[0][0]
+    if verb == "SET":
+        value = effects[0][2]
+        command = (b"SET", key, value) if replace else (b"SET", key, value, b"NX")
+        options: tuple[bytes | int, ...] = (b"PXAT", expires_ms) if expires_ms else ()
+    else:
+        items = _stream_dump(effects) if verb == "XSETID" else [item for effect in effects for item in effect[2:]]
+        value = encode_payload(_TYPES[verb], items)
+        command = (b"RESTORE", key, b"%d" % expires_ms, value)
+        options = (b"ABSTTL", b"REPLACE") if replace else (b"ABSTTL",)
+    return pack(command + options) if len(value) <= bytes_max else None
+
+
+def _stream_dump(effects: list[Entry]) -> list[bytes]:
+    _, _, last_id, added, deleted_id = effects[0]
+    header = stream.HEADER.pack(stream.pack_id(*id_order(last_id)), stream.pack_id(*id_order(deleted_id)), added)
+    counts = [0] * len(_TABLES)
+    items: list[bytes] = []
+    for effect in effects[1:]:
+        counts[effect[2]] += (len(effect) - 3) // 2
+        items += effect[3:]
+    return [header, COUNTS.pack(*counts), *items]
+
+
+def as_large(row: Key) -> Large:
+    db, key, expires_ms, effects = row
+    type = _TYPES[effects[0][0]].encode()
+    parts: Iterator[Any]
+    length = None
+    if type == pieces.STREAM:
+        parts = _stream_pieces(effects)
+    elif type == pieces.STRING:
+        parts = iter([effects[0][2]])
+    else:
+        # Reversing an effect puts each member before its score.
+        parts = ([*effect[:1:-1]] if type == pieces.ZSET else [*effect[2:]] for effect in effects)
+        length = sum(len(effect) - 2 for effect in effects) // (2 if type in (pieces.HASH, pieces.ZSET) else 1)
+    return Large(db, key, type, expires_ms or NO_EXPIRY, parts, length)
+
+
+def _stream_pieces(effects: list[Entry]) -> Iterator[Group | Entries | StreamEnd]:
+    def rows(table: int) -> Iterator[tuple[bytes, bytes]]:
+        for effect in effects[1:]:
+            if effect[2] == table:
+                yield from zip(effect[3::2], effect[4::2], strict=True)
+
+    consumers = defaultdict(list)
+    for name, _ in rows(_CONSUMERS):
+        group, consumer = _split_scope(name)
+        consumers[group].append(consumer)
+    for group, row in rows(_GROUPS):
+        last_id, read = stream.GROUP.unpack(row)
+        yield Group(group, stream.format_id(last_id), None if read == stream.UNKNOWN else read, consumers[group])
+    entries: Iterator[Any] = ((id, None, row) for id, row in rows(_ENTRIES))
+    pending = sorted((*reversed(_split_scope(name)), row) for name, row in rows(_PENDING))
+    for packed_id, same in groupby(merge(entries, pending, key=itemgetter(0)), key=itemgetter(0)):
+        id, piece = stream.format_id(packed_id), Entries([], [])
+        for _, owner, row in same:
+            if owner is None:
+                piece.entries.append((id, stream.unpack_fields(row)))
+            else:
+                piece.pending.append(Pending(id, owner, row[stream.DELIVERY_BYTES :], *stream.DELIVERY.unpack_from(row)))
+        yield piece
+    yield StreamEnd(*effects[0][2:])
+
+
+def _split_scope(name: bytes) -> tuple[bytes, bytes]:
+    end = 4 + int.from_bytes(name[:4], "big")
+    return name[4:end], name[end:]

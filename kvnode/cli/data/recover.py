@@ -1,0 +1,149 @@
+"""`kvnode recover`: bring deleted or overwritten keys back into the running cluster."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from kvclient.cli.terminal import echo
+from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.formatting import count
+from kvnode.cli.common import cluster_option, config_option, interruptible
+from kvnode.cli.connecting import Connect, connection_options
+from kvnode.cli.data.backup import locate
+from kvnode.cli.node_addresses import node_option
+from kvnode.cli.progress import REPORTER
+
+if TYPE_CHECKING:
+    from kvnode.admin.recover.history import Wanted
+    from kvnode.admin.recover.recovery import Recovery, Request
+
+
+@click.command(short_help="Bring deleted or overwritten keys back into the running cluster.")
+@click.argument("source", required=False)
+@click.option("--undo", metavar="SEQ[-SEQ]|flush", help="Recover what these entries, or the latest flush, deleted.")
+@click.option("--until-seq", type=click.IntRange(1), metavar="SEQ", help="Recover keys as they were after this entry.")
+@click.option("--until-time", metavar="TIME", help="Recover keys as they were at this time (default zone: UTC).")
+@click.option("--match", "patterns", multiple=True, metavar="PATTERN", help="Only keys that match, as in SCAN.")
+@click.option("--db", type=click.IntRange(0, 15), metavar="N", help="Only this database (default: all).")
+@click.option("--replace", is_flag=True, help="Also overwrite keys that exist, which discards their later writes.")
+@click.option("--yes", is_flag=True, help="Write without asking.")
+@click.option("--again", is_flag=True, help="Start over, although the same recovery was finished or interrupted.")
+@click.option("--other-cluster", is_flag=True, help="Accept a source from another cluster, or from before a restore.")
+@cluster_option
+@config_option
+@node_option("Reach the cluster through this node.")
+@connection_options
+def recover(
+    connect: Connect,
+    source: str | None,
+    undo: str | None,
+    until_seq: int | None,
+    until_time: str | None,
+    patterns: tuple[str, ...],
+    db: int | None,
+    yes: bool,
+    cluster: str | None,
+    file: Path | None,
+    nodes: tuple[str, ...],
+    **flags: bool,
+) -> None:
+    """Bring deleted or overwritten keys back into the running cluster. Later writes stay.
+
+    \b
+      kvnode recover
+      kvnode recover --undo flush
+      kvnode recover --until-time '10 minutes ago' --match 'order:*'
+
+    Without a point, this lists the recent flushes and deletions, with the command that undoes each. With one, it shows
+    the keys that are missing, asks, and writes them. It never deletes a key. If it is interrupted, repeat it.
+
+    SOURCE is a backup, a data directory or an archive. A backup without a log needs no point. The default is the
+    cluster's retained log, which is first saved under $XDG_STATE_HOME/kvnode/recover (~/.local/state).
+
+    TIME is `now`, an age such as '90 seconds ago' or '2h ago', or a time as for `kvnode restore`.
+
+    \b
+    Exit codes:
+      0    the keys were recovered, none was missing, or the list was printed
+      1    the recovery failed or was declined, or the cluster refused some keys
+      2    invalid usage, access was denied, an unusable source, or no terminal and no --yes
+      130  interrupted by Ctrl-C (143: by SIGTERM)
+    """
+    from kvnode.admin.recover.deletions import Scope
+    from kvnode.admin.recover.history import Wanted, read_recent
+    from kvnode.admin.recover.recovery import Request, explained, open_recovery
+    from kvnode.cli.data.recover_report import print_deletions, print_saved_logs
+    from kvnode.cli.places import place_of
+
+    wanted = _parse_point(undo, until_seq, until_time)
+    if len(patterns) > 1:
+        raise Refusal("--match takes one pattern; run the command once for each")
+    scope = Scope(os.fsencode(patterns[0]) if patterns else None, db)
+    with interruptible("repeat the command to continue"), explained():
+        place = None if source is None else place_of(source)
+        is_listing = wanted == Wanted() and (place is None or (recent := read_recent(place, REPORTER)).has_log)
+        if is_listing and yes:
+            raise Refusal("--yes needs --undo, --until-seq or --until-time; omit it to list the recent deletions")
+        if is_listing and place is not None:
+            print_deletions(recent, scope)
+            return
+        with open_recovery(*locate(connect, (), cluster, file, nodes), REPORTER) as recovery:
+            try:
+                if is_listing:
+                    print_deletions(read_recent(recovery.save_log(), REPORTER), scope)
+                else:
+                    _recover(recovery, Request(place, wanted, scope, **flags), yes)
+            finally:
+                if place is None:
+                    print_saved_logs([*recovery.folder.logs()])
+
+
+def _parse_point(undo: str | None, until_seq: int | None, until_time: str | None) -> Wanted:
+    from kvnode.admin.recover.history import Wanted
+    from kvnode.cli.timestamps import parse_age, parse_moment
+
+    if [undo, until_seq, until_time].count(None) < 2:
+        raise Refusal("--undo, --until-seq and --until-time are mutually exclusive")
+    if until_time is not None:
+        try:
+            age_ms = parse_age(until_time)
+            return Wanted(time_ms=parse_moment(until_time)) if age_ms is None else Wanted(age_ms=age_ms)
+        except ValueError as error:
+            raise Refusal(f"--until-time: {error}. An age is written like '10 minutes ago'") from None
+    if undo is None:
+        return Wanted(seq=until_seq)
+    if undo.lower() == "flush":
+        return Wanted(is_last_flush=True)
+    found = re.fullmatch(r"([1-9][0-9]{0,17})(?:-([0-9]{1,18}))?", undo)
+    if not found or not (seqs := range(int(found[1]), int(found[2] or found[1]) + 1)):
+        raise Refusal(f"--undo: {undo!r} is not a seq (42), a range of seqs (42-50) or `flush`")
+    return Wanted(undone=seqs)
+
+
+def _recover(recovery: Recovery, request: Request, yes: bool) -> None:
+    from kvnode.cli.data.recover_report import command_line, print_failure, print_outcome, print_preview
+
+    job, preview = recovery.prepare(request)
+    print_preview(job, preview, replace=request.replace)
+    if job.finished_ms or not job.keys:
+        recovery.clean_up(job, request)
+    else:
+        if not yes and not sys.stdin.isatty():
+            command = command_line(f"{job.option} --yes")
+            raise Refusal(f"nothing was written, because there is no terminal to ask. To write, run:\n  {command}")
+        if not yes:
+            echo(f"Write {count(job.keys, 'key') if preview else 'the rest'}? [y/N] ", nl=False, err=True)
+            if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+                raise Failure("nothing was written")
+        print_outcome(recovery.write(job, request, print_failure))
+    if job.failed:
+        raise Failure(
+            f"the cluster refused {count(job.failed, 'key')}. Correct the cause, and repeat the command with --again "
+            "and a --match for those keys"
+        )

@@ -1,0 +1,396 @@
+"""Tests `kvnode recover` on real nodes. The command runs in this process, so that a test can act between its steps."""
+
+import os
+import pty
+import re
+import shlex
+import shutil
+import subprocess
+import time
+from contextlib import contextmanager
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from kvclient.migration.server import Interrupted, Server
+from kvnode.admin.backup import create
+from kvnode.admin.recover import folder, writer
+from tests.support.certificates import Authority
+from tests.support.cli.running import output_of
+from tests.support.cluster.fixtures import started
+from tests.support.cluster.harness import HANG_S, HOST, eventually, node_environment, program
+from tests.support.cluster.migration import fill, losing_replies, nodes, raw, snapshot
+from tests.support.cluster.tunnels import FarCluster, tunnel
+
+UNDO = "--undo", "flush", "--yes"
+LARGE = [b"%06d" % number * 200 for number in range(2000)]
+
+
+@pytest.fixture(autouse=True)
+def _in_process(monkeypatch, tmp_path):
+    monkeypatch.setattr(create, "NICENESS", 0)
+    monkeypatch.chdir(tmp_path)
+    for name in [name for name in os.environ if name.startswith(("KVNODE_", "KVCLIENT_"))]:
+        monkeypatch.delenv(name)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+
+
+@pytest.fixture
+def client(single, monkeypatch):
+    monkeypatch.setenv("KVCLIENT_NODES", nodes(single)[1])
+    return single.client("A")
+
+
+def recover(*words, code=0):
+    return output_of("recover", *words, code=code)
+
+
+def commands_in(output):
+    return [shlex.split(line) for line in re.findall(r"^  kvnode recover (.*)", output, re.MULTILINE)]
+
+
+def seq_of(client):
+    return client.info("raft")["commit_seq"]
+
+
+def saved(pattern):
+    return sorted(Path("state").glob(f"kvnode/recover/*/{pattern}"))
+
+
+def write_keys(client, *names):
+    """The name of a key starts with its kind."""
+    for name in names:
+        if name.startswith("string"):
+            client.set(name, "old")
+        else:
+            client.rpush(name, *(LARGE if name.startswith("large") else ["old"]))
+
+
+@contextmanager
+def at_transaction(word, act):
+    """Call `act` in place of sending the first transaction that contains `word`. It gets the function that sends."""
+    exchange, acts = Server.exchange, [act]
+
+    def intercept(server, db, commands, bytes_max=None):
+        if acts and commands[-1].endswith(b"EXEC\r\n") and any(word in each for each in commands):
+            return acts.pop()(lambda: exchange(server, db, commands))
+        return exchange(server, db, commands, bytes_max)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Server, "exchange", intercept)
+        yield
+    assert not acts
+
+
+def interrupt(send):
+    send()
+    raise KeyboardInterrupt
+
+
+def compact(client):
+    last_seq = seq_of(client)
+
+    def is_gone():
+        client.set("filler", "x" * 5000)
+        return client.info("everything")["earliest_restorable_seq"] > last_seq
+
+    eventually(is_gone, "the log is compacted")
+    client.delete("filler")
+
+
+@pytest.mark.parametrize("bytes_max", [writer.PIECE_BYTES, 0], ids=["whole", "in pieces"])
+def test_every_type_returns_although_replies_are_lost(single, client, monkeypatch, bytes_max):
+    def client_of(db=0):
+        return raw(*single.address("A"), db=db)
+
+    monkeypatch.setattr(writer, "PIECE_BYTES", bytes_max)
+    fill(SimpleNamespace(client=client_of))
+    for db in range(16):
+        client_of(db).set("number of the database", db)
+    before, digest = snapshot(client_of), single.digest("A")
+    client.flushall()
+    with losing_replies(single.client_ports["A"], [True, *[False] * 6]) as (port, lost):
+        recover(*UNDO, "--node", f"{HOST}:{port}")
+    assert lost
+    assert snapshot(client_of) == before
+    assert not bytes_max or single.digest("A") == digest
+    assert not saved("*.plan")
+    assert {path.stat().st_mode & 0o077 for path in Path("state").rglob("*")} == {0}
+
+
+def test_each_listed_command_undoes_only_its_deletion(single, client):
+    other = single.client("A", db=5)
+    client.mset({f"{kind}:{number}": "v" for kind in ("order", "lock", "user") for number in range(120)})
+    client.set("expiring", "v", px=1)
+    eventually(lambda: not client.exists("expiring"), "the key expires")
+    pipeline = client.pipeline(transaction=False)
+    for number in range(120):
+        pipeline.delete(f"order:{number}")
+        if number == 60:
+            pipeline.delete("lock:1").set("order:119", "paid")
+    pipeline.execute()
+    client.eval("redis.call('DEL', 'user:1', 'user:2')", 0)
+    other.set(b"\xff", "v")
+    other.flushdb()
+    orders, lock, users, flush = commands_in(recover())
+    for command, count in ((users, 239), (orders, 359), (flush, 359), (lock, 360)):
+        recover(*command, "--yes")
+        assert client.dbsize() == count
+    assert (client.get("order:119"), other.keys()) == (b"paid", [b"\xff"])
+    assert len(saved("*.backup")) == 1
+
+
+@pytest.mark.parametrize(("name", "word"), [("string", b"string"), ("list", b"list"), ("large", b"RENAME")])
+def test_a_key_that_a_client_creates_at_the_last_moment_stays(client, name, word):
+    write_keys(client, name)
+    client.flushall()
+    with at_transaction(word, lambda send: client.set(name, "new") and send()):
+        assert f'1 key created by clients meanwhile and left alone: "{name}"' in recover(*UNDO)
+    assert (client.get(name), client.dbsize()) == (b"new", 1)
+
+
+def test_only_replace_overwrites_and_nothing_is_deleted(single, client):
+    write_keys(client, "string", "list", "large")
+    point, digest = ("--until-seq", seq_of(client), "--yes"), single.digest("A")
+    client.mset(dict.fromkeys(["string", "list", "large", "later"], "new"))
+    assert '3 keys in the cluster and left alone (--replace overwrites): "large"' in recover(*point)
+    assert client.mget("string", "list", "large") == [b"new"] * 3
+    assert "3 keys in the cluster and to be OVERWRITTEN" in recover(*point, "--replace")
+    assert client.delete("later") == 1
+    assert single.digest("A") == digest
+
+
+def test_an_expired_key_does_not_replace_the_current_one(client, monkeypatch):
+    write_keys(client, "a list", "large", "string", "string that expires first")
+    for name, seconds in (("large", 2000), ("string", 2000), ("string that expires first", 500)):
+        client.expire(name, seconds)
+    seq, now_ms = seq_of(client), [int(time.time() + 1000) * 1000]
+    client.mset(dict.fromkeys(client.keys(), "new"))
+    monkeypatch.setattr(Server, "now_ms", lambda _: sum(now_ms))
+    with at_transaction(b"a list", lambda send: now_ms.append(2_000_000) or send()):
+        output = recover("--until-seq", seq, "--replace", "--yes")
+    assert client.mget("large", "string", "string that expires first") == [b"new"] * 3
+    assert "1 key expired and skipped" in output
+    assert "2 keys expired meanwhile" in output
+
+
+def test_receipts_are_not_copied(client):
+    client.rpush("celery", "first", "second")
+    with client.client() as worker:
+        worker.brpop("celery")
+    eventually(lambda: not client.exists("kvnode:receipts"), "the receipt is settled")
+    seq = next(change[0] for change in client.execute_command("CHANGES", 0)[1] if change[4] == b"kvnode:receipts")
+    client.flushall()
+    assert '1 key missing: "celery"\n' in recover("--until-seq", seq, "--yes")
+
+
+@pytest.mark.parametrize(("name", "word"), [("list", b"list"), ("large", b"RENAME")])
+def test_a_consumed_key_is_not_written_twice(client, name, word):
+    for failure, code in ((Interrupted, 0), (KeyboardInterrupt, 130)):
+
+        def consume_and_fail(send, failure=failure):
+            send()
+            assert client.delete(name) == 1
+            raise failure
+
+        write_keys(client, name)
+        client.flushall()
+        with at_transaction(word, consume_and_fail):
+            recover(*UNDO, code=code)
+        recover(*UNDO)
+        assert "so nothing is written" in recover(*UNDO)
+        assert client.keys() == []
+    assert "Recovered 1 key." in recover(*UNDO, "--again")
+
+
+def test_a_delayed_attempt_has_no_effect_after_its_retry(client, monkeypatch):
+    write_keys(client, "list")
+    client.flushall()
+    exchange, delayed = Server.exchange, []
+
+    def delay(server, db, commands, bytes_max=None):
+        if delayed or not commands[-1].endswith(b"EXEC\r\n"):
+            return exchange(server, db, commands, bytes_max)
+        delayed.extend([server._connection, commands])
+        server._connection = None
+        server.close()
+        raise Interrupted
+
+    monkeypatch.setattr(Server, "exchange", delay)
+    recover(*UNDO)
+    assert client.lpop("list") == b"old"
+    connection, commands = delayed
+    connection.exchange(b"".join(commands), len(commands))
+    connection.close()
+    assert client.keys() == []
+
+
+def test_a_relative_time_keeps_its_point_only_while_the_recovery_is_unfinished(client, monkeypatch):
+    write_keys(client, "a list", "large", "string", "string that is consumed")
+    seconds, micros = client.time()
+    now_ms = [seconds * 1000 + micros // 1000 + 60_050]
+    monkeypatch.setattr(Server, "now_ms", lambda _: sum(now_ms))
+    time.sleep(0.1)
+    client.delete("a list", "large", "string")
+    words = "--until-time", "1 minute ago", "--yes"
+    with at_transaction(b"a list", interrupt):
+        recover(*words, code=130)
+    now_ms.append(600_000)
+    client.delete("string that is consumed")
+    with monkeypatch.context() as later:
+        later.setattr(folder, "REPEAT_S", 0)
+        assert "nothing to write" in recover(*words)
+    assert "Continuing" in recover(*words)
+    assert sorted(client.keys()) == [b"a list", b"large", b"string"]
+    assert "nothing to write" in recover(*words)
+
+
+def test_the_saved_log_outlives_compaction(make_cluster):
+    cluster = started(make_cluster("A", {"retain_bytes": 0, "checkpoint_min_bytes": 4096}))
+    client = cluster.client("A")
+    write_keys(client, "string")
+    client.flushall()
+    (command,) = commands_in(recover(*nodes(cluster)))
+    time.sleep(0.1)
+    unsaved = "--until-time", f"@{time.time():.3f}", *nodes(cluster)
+    time.sleep(0.1)
+    compact(client)
+    assert "1 earlier log" in recover(*nodes(cluster))
+    assert "give an archive or a backup" in recover(*unsaved, code=2)
+    assert "has no flush" in recover(*nodes(cluster), *UNDO, code=2)
+    recover(*command, "--yes")
+    assert client.get("string") == b"old"
+
+
+def test_a_second_flush_stops_the_recovery_and_a_repeated_run_has_all_keys(client):
+    write_keys(client, "a list", "large", "string")
+    words = "--until-seq", seq_of(client), "--yes"
+    client.delete("a list", "large")
+    with at_transaction(b"RPUSH", lambda send: client.flushall() and send()):
+        assert "another flush" in recover(*words, code=1)
+    assert "Recovered 3 keys." in recover(*words)
+
+
+def test_an_unfinished_large_value_is_invisible_and_expires(client):
+    def look_and_interrupt(send):
+        send()
+        assert [client.ttl(key) > 0 and b":kvclient-partial-" in key for key in client.keys()] == [True] * 3
+        raise KeyboardInterrupt
+
+    write_keys(client, "large")
+    client.flushall()
+    with at_transaction(b"RPUSH", look_and_interrupt):
+        recover(*UNDO, code=130)
+    assert client.keys("large*") == []
+    for path in saved("*.plan") + saved("*.job"):
+        intact = path.read_bytes()
+        path.write_bytes(intact[:-1])
+        assert f"{path.name} is corrupt" in recover(*UNDO, code=1 if path.suffix == ".plan" else 2)
+        path.write_bytes(intact)
+    recover(*UNDO)
+    assert (client.lrange("large", 0, -1), client.ttl("large"), client.dbsize()) == (LARGE, -1, 1)
+
+
+def test_a_pause_or_a_limit_is_named_and_the_recovery_continues_afterwards(client):
+    write_keys(client, "a list", "large")
+    client.set("long", "x" * 5000)
+    client.flushall()
+    for mode in ("WRITE", "ALL"):
+        client.execute_command("CLIENT", "PAUSE", 600_000, mode)
+        assert "CLIENT UNPAUSE" in recover(*UNDO, code=1)
+        client.execute_command("CLIENT", "UNPAUSE")
+    output_of("config", "set", "maxmemory", "1MiB")
+    assert "raise its maxmemory" in recover(*UNDO, code=1)
+    assert client.set("later", "v")
+    output_of("config", "unset", "maxmemory")
+    output_of("config", "set", "value_bytes_max", "2000")
+    assert re.search('cannot recover "long": .*value_bytes_max', recover(*UNDO, code=1))
+    assert "refused 1 key" in recover(*UNDO, code=1)
+    output_of("config", "unset", "value_bytes_max")
+    recover(*UNDO, "--again", "--match", "long")
+    assert sorted(client.keys()) == [b"a list", b"large", b"later", b"long"]
+
+
+def test_backups_directories_and_archives_are_sources(single, client):
+    output_of("archive", "archive", "--once")
+    write_keys(client, "string", "list")
+    seq = seq_of(client)
+    output_of("backup", "plain")
+    client.delete("string")
+    client.flushall()
+    output_of("backup", "with log", "--with-log")
+    output_of("archive", "archive", "--once")
+    shutil.copytree(single.data("A"), "copy")
+    assert "Recovered 2 keys." in recover("plain", "--yes")
+    for source in ("with log", "copy", "archive"):
+        assert commands_in(recover(source)) == [[source, "--undo", str(seq + step)] for step in (1, 2)]
+        for *point, count in (("--until-seq", seq, 2), ("--undo", f"{seq + 1}-{seq + 2}", 2), ("--undo", "flush", 1)):
+            client.flushall()
+            recover(source, *point, "--yes", "--again")
+            assert client.dbsize() == count
+        assert "too late" in recover(source, "--undo", f"{seq}-999", code=2)
+    assert not saved("*.backup")
+
+
+def test_another_clusters_source_needs_a_flag(client, make_cluster):
+    write_keys(client, "string")
+    output_of("backup", "old")
+    output_of("restore", "old", "--cluster-name", "new", "--id", "A", "--data", (new := make_cluster("A")).data("A"),
+              "--cluster", new.spec)  # fmt: skip
+    new.start(cluster_name="new")
+    new.wait_for_leader()
+    new.client("A").flushall()
+    assert "pass --other-cluster" in recover("old", *nodes(new), "--yes", code=2)
+    assert "Recovered 1 key." in recover("old", *nodes(new), "--yes", "--other-cluster")
+
+
+def test_nothing_is_written_without_consent_or_after_a_slip(client):
+    write_keys(client, "string")
+    client.flushall()
+    seq = seq_of(client)
+    assert commands_in(recover("--undo", "flush", code=2)) == [["--undo", str(seq), "--yes"]]
+    for words, text in {
+        "": "--yes needs",
+        "--undo 5-3": "'5-3' is not a seq",
+        f"--undo {seq - 1}": "no key was deleted",
+        "--undo 1 --until-seq 1": "mutually exclusive",
+        "--until-seq 999": "too late",
+        "--until-time yesterday": "'yesterday' is not a time",
+        "--until-time 2999-01-01": "in the future",
+        "--until-time '9 days ago'": "has nothing from",
+        "--undo flush --match a --match b": "one pattern",
+        "absent --undo flush": "absent",
+    }.items():
+        assert text in recover(*shlex.split(words), "--yes", code=2)
+    with folder.open_folder(client.info("raft")["cluster_identity"]):
+        assert "is running" in recover(*UNDO, code=2)
+    for answer, code in ((b"\n", 1), (b"y\n", 0)):
+        assert seq_of(client) == seq
+        keyboard, terminal = pty.openpty()
+        os.write(keyboard, answer)
+        command = [*program("kvnode"), "recover", "--undo", "flush"]
+        assert subprocess.call(command, stdin=terminal, env=node_environment(), timeout=HANG_S) == code
+        os.close(keyboard)
+        os.close(terminal)
+    assert client.get("string") == b"old"
+
+
+def test_a_restricted_user_recovers_its_keys_through_a_tunnel_to_a_follower(tmp_path, clusters):
+    rules = "~l* %R~* +info +backup +select +@read +@write +@transaction"
+    Path("users").write_text(f"user default on nopass ~* &* +@all\nuser shop on >secret-word {rules}\n")
+    authority = Authority(tmp_path / "ca")
+    clusters.append(cluster := FarCluster(tmp_path / "far", options={"acl_file": tmp_path / "users"}))
+    started(cluster.with_tls(authority))
+    client = cluster.client("A", **cluster.credentials)
+    write_keys(client, "list", "large", "string")
+    client.flushall()
+    with tunnel(cluster.address(cluster.followers()[0])) as address:
+        access = "--node", f"rediss://shop:secret-word@{address}", "--tls-ca-file", cluster.credentials["ssl_ca_certs"]
+        assert "NOPERM" in recover(*access, *UNDO, code=2)
+        assert "secret-word" not in (output := recover(*access, "--match", "l*"))
+        (command,) = commands_in(output)
+        command.remove("--ask-password")
+        Path("password").write_text("secret-word")
+        recover(*command, "--password-file", "password", "--yes")
+    assert sorted(client.keys()) == [b"large", b"list"]
