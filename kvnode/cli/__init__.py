@@ -39,7 +39,7 @@ PACKAGES = {
         "upgrade",
         "kubernetes",
     ),
-    "data": ("verify", "repair", "archive", "backup", "restore"),
+    "data": ("verify", "repair", "archive", "backup", "restore", "recover"),
     "inspect_log": ("inspect-log",),
     "security": ("init", "cert", "user"),
 }

@@ -1,9 +1,9 @@
 """The private files of one cluster's recoveries, in $XDG_STATE_HOME/kvnode/recover/IDENTITY.
 
-    FIRST-LAST.backup   the retained log, with the states from seq FIRST to LAST
-    ID.plan             the keys that an unfinished recovery writes
-    ID.job              its Job, as one frame of JSON. The file's time is that of its last progress.
-    work.unfinished/    the lock and temporary files
+FIRST-LAST.backup   the retained log, with the states from seq FIRST to LAST
+ID.plan             the keys that an unfinished recovery writes
+ID.job              its Job, as one frame of JSON. The file's time is that of its last progress.
+work.unfinished/    the lock and temporary files
 """
 
 from __future__ import annotations

@@ -22,8 +22,8 @@ Key = tuple[int, bytes, int, list[Entry]]
 
 _TYPES = {"SET": "string", "RPUSH": "list", "SADD": "set", "HSET": "hash", "ZADD": "zset", "XSETID": "stream"}
 _TABLES = _ENTRIES, _GROUPS, _CONSUMERS, _PENDING = range(4)
-_SMALL_EFFECTS_MAX = 5
-"""A small stream has a header and four tables. An effect has at most 64 KiB, or a single element."""
+_SMALL_EFFECTS_MAX = 8
+"""An effect has at most 64 KiB or one element, so this stays below the number of items that RESTORE accepts."""
 
 
 def keys_in(entries: Iterable[Entry]) -> Iterator[Key]:
@@ -112,7 +112,9 @@ def _stream_pieces(effects: list[Entry]) -> Iterator[Group | Entries | StreamEnd
             if owner is None:
                 piece.entries.append((id, stream.unpack_fields(row)))
             else:
-                piece.pending.append(Pending(id, owner, row[stream.DELIVERY_BYTES :], *stream.DELIVERY.unpack_from(row)))
+                piece.pending.append(
+                    Pending(id, owner, row[stream.DELIVERY_BYTES :], *stream.DELIVERY.unpack_from(row))
+                )
         yield piece
     yield StreamEnd(*effects[0][2:])
 

@@ -122,7 +122,7 @@ class Writer:
         return self._server.transact(db, [marker, *watched], [pack((b"GET", marker)), *reads], with_marker)
 
     def _advance(self, db: int, key: bytes) -> bytes:
-        return pack((b"SET", self._markers[db], _AFTER + key, b"EX", MARKER_S))
+        return bytes(pack((b"SET", self._markers[db], _AFTER + key, b"EX", MARKER_S)))
 
     def _write_small(self, db: int, step: list[tuple[bytes, int, bytes]]) -> None:
         left = live = step

@@ -175,14 +175,17 @@ def test_an_expired_key_does_not_replace_the_current_one(client, monkeypatch):
     assert "2 keys expired meanwhile" in output
 
 
-def test_receipts_are_not_copied(client):
-    client.rpush("celery", "first", "second")
+def test_receipts_are_not_copied(make_cluster):
+    cluster = started(make_cluster("A", {"redeliver_keys": "jobs"}))
+    client = cluster.client("A")
+    cursor, _ = client.execute_command("CHANGES", "$")
+    client.rpush("jobs", "first", "second")
     with client.client() as worker:
-        worker.brpop("celery")
+        worker.brpop("jobs")
     eventually(lambda: not client.exists("kvnode:receipts"), "the receipt is settled")
-    seq = next(change[0] for change in client.execute_command("CHANGES", 0)[1] if change[4] == b"kvnode:receipts")
+    seq = next(change[0] for change in client.execute_command("CHANGES", cursor)[1] if change[4] == b"kvnode:receipts")
     client.flushall()
-    assert '1 key missing: "celery"\n' in recover("--until-seq", seq, "--yes")
+    assert '1 key missing: "jobs"\n' in recover("--until-seq", seq, "--yes", *nodes(cluster))
 
 
 @pytest.mark.parametrize(("name", "word"), [("list", b"list"), ("large", b"RENAME")])
@@ -275,7 +278,7 @@ def test_a_second_flush_stops_the_recovery_and_a_repeated_run_has_all_keys(clien
 def test_an_unfinished_large_value_is_invisible_and_expires(client):
     def look_and_interrupt(send):
         send()
-        assert [client.ttl(key) > 0 and b":kvclient-partial-" in key for key in client.keys()] == [True] * 3
+        assert [client.ttl(key) > 0 and b":kvclient-partial-" in key for key in client.keys("*")] == [True] * 3
         raise KeyboardInterrupt
 
     write_keys(client, "large")
@@ -388,7 +391,8 @@ def test_a_restricted_user_recovers_its_keys_through_a_tunnel_to_a_follower(tmp_
     with tunnel(cluster.address(cluster.followers()[0])) as address:
         access = "--node", f"rediss://shop:secret-word@{address}", "--tls-ca-file", cluster.credentials["ssl_ca_certs"]
         assert "NOPERM" in recover(*access, *UNDO, code=2)
-        assert "secret-word" not in (output := recover(*access, "--match", "l*"))
+        output = recover(*access, "--match", "l*")
+        assert "secret-word" not in output
         (command,) = commands_in(output)
         command.remove("--ask-password")
         Path("password").write_text("secret-word")

@@ -2,7 +2,6 @@
 
 import random
 import subprocess
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from hashlib import sha256
@@ -44,7 +43,9 @@ def creation(number):
 
 
 def replies(cluster, keys, commands_of):
-    connection = Connection(Node(*cluster.address(cluster.wait_for_leader())), Endpoint("", (), timeouts=Timeouts(60, 60)))
+    connection = Connection(
+        Node(*cluster.address(cluster.wait_for_leader())), Endpoint("", (), timeouts=Timeouts(60, 60))
+    )
     for start in range(0, keys, 1000):
         commands = [pack(command) for number in range(start, start + 1000) for command in commands_of(number)]
         yield from connection.exchange(b"".join(commands), len(commands))

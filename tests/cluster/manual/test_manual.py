@@ -32,6 +32,7 @@ def run_script(tmp_path, script):
     environment = cluster.environment("A") | {
         "PATH": f"{tmp_path}:{os.environ['PATH']}",
         "KVNODE_CLUSTER": cluster.spec,
+        "XDG_STATE_HOME": str(tmp_path / "state"),
     }
     environment.pop("KVCLIENT_NODES", None)
 
@@ -79,6 +80,7 @@ def test_the_readme_example_shows_a_killed_node_catching_up(tmp_path):
     output = run_transcripts(tmp_path, "README.md")
     assert 'node=B event="caught up"' in output
     assert re.search(r"SET +color green\n.*UPD +color blue\n(.*\n)*.*SET +size large\n", output)
+    assert re.search(r"Recovered 2 keys\.\n(.*\n)*blue\n", output)
 
 
 def test_the_development_node_serves_alone_and_keeps_its_data(tmp_path):
@@ -115,6 +117,12 @@ def test_a_local_cluster_is_restored(tmp_path):
     output = run_script(tmp_path, f"{script}kvclient raw DEBUG DIGEST")
     saved, restored = re.findall(r"^digest (\w+)", output, re.MULTILINE)
     assert {"hello", saved, restored} <= set(output.splitlines())
+
+
+def test_mistakes_are_undone_as_the_manual_says(tmp_path):
+    script = "".join(blocks("docs/operate/RECOVER.md", "sh"))
+    checked = re.sub(r"# prints (.*)", lambda found: f"> printed; grep -F {shlex.quote(found[1])} printed", script)
+    run_script(tmp_path, f"kvnode cluster > cluster.log &\n{WAIT_FOR_ALL}\n{checked}")
 
 
 def test_the_time_examples_are_the_same_time():
