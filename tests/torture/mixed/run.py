@@ -3,7 +3,7 @@
 A cluster with TLS serves the string workloads and the application of application.py. Every round pauses the clients,
 freezes a node, writes a checkpoint and adds or removes a member, among random faults. Nodes restart with their first
 member list. Once the cluster has recovered, an endless script is killed and one member loses its disk. The traffic
-then stops for the checks.
+then stops for the checks. An archiver runs throughout, and each round recovers deleted keys (backups.py).
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from tests.support.cluster.harness import HANG_S, PRODUCT_TIMEOUTS, STABLE_TIMEO
 from tests.torture import checks
 from tests.torture.clients import CLOSED, BalancedClient, Clients, Shared, Spec, all_workloads
 from tests.torture.mixed.application import DATABASE, Application, seq_of
+from tests.torture.mixed.backups import Backups
 from tests.torture.mixed.checks import check_copies, check_feed, check_jobs, check_pauses
 from tests.torture.mixed.cluster import MACHINES, ChangingCluster
 from tests.torture.mixed.connection import Connection
@@ -45,15 +46,18 @@ class MixedRounds(Rounds):
         self.cluster = ChangingCluster(directory, options.node | {"cluster_name": generate_name()}, library, seed)
         self.application = Application(self.cluster, options.node["request_timeout_ms"])
         self.nemesis = Operator(self.cluster, f"{seed} {options.number}", self.application.socket_timeout_s)
+        self.backups = Backups(self.cluster, self.application.counts)
         self.shared = Shared([], faults=self.application.faults)
         self._balanced: list[str] = []
         """The members over which the clients of the string workloads spread."""
 
     def start(self) -> None:
         self.cluster.grow(len(self.options.ids))
+        self.backups.restart_archiver()
 
     def close(self, totals: Totals) -> None:
         totals.application += self.application.counts
+        self.backups.close()
         try:
             super().close(totals)
         finally:
@@ -69,12 +73,14 @@ class MixedRounds(Rounds):
         new_from = len(self.shared.recorder.history())
         with self._string_clients(), self.application.running(name):
             self._wait_for_progress()
-            faults_s = time.monotonic()
-            nemesis.run_faults(faults, PLAN_S + self.application.socket_timeout_s + OVERTIME_S)
-            healed_s = time.monotonic()
-            nemesis.heal()
-            self._balanced[:] = self.cluster.ids
-            recovery_s = self._wait_for_writes(healed_s)
+            with self.backups.recovering(f"deleted{self.rounds}", Random(f"recover {name}"), PLAN_S):
+                nemesis.after(Random(f"archive {name}").uniform(0, PLAN_S), self.backups.restart_archiver)
+                faults_s = time.monotonic()
+                nemesis.run_faults(faults, PLAN_S + self.application.socket_timeout_s + OVERTIME_S)
+                healed_s = time.monotonic()
+                nemesis.heal()
+                self._balanced[:] = self.cluster.ids
+                recovery_s = self._wait_for_writes(healed_s)
             self._wait_for_progress()
             nemesis.run_endless_script(random)
             self._wait_for_writes(time.monotonic())
@@ -92,6 +98,7 @@ class MixedRounds(Rounds):
         client = self.cluster.client(self.cluster.wait_for_leader(), db=DATABASE)
         eventually(lambda: not client.exists(RECEIPTS), "no receipt remains", poll_s=0.2)
         check_jobs(client, self.application.owed, self.application.dropped)
+        self.backups.check_restore()
 
     @contextmanager
     def _string_clients(self) -> Iterator[None]:
@@ -141,6 +148,7 @@ class MixedRounds(Rounds):
         checks.require(all(change[4] != SCRIPT_KEY.encode() for change in application.changes), "a killed script wrote")
         check_copies(application.copies, self.entries)
         check_pauses(application.changes, self.entries)
+        self.backups.wait_for_archive()
 
     def _read_rest_of_feed(self) -> bool:
         for id in self.cluster.ids:

@@ -1,0 +1,135 @@
+"""Runs `kvnode archive` and `kvnode recover` through the faults of a mixed run."""
+
+from __future__ import annotations
+
+import subprocess
+from collections import Counter
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
+from random import Random
+from threading import Event
+from typing import Any
+
+from tests.support.cluster.harness import HANG_S, Cluster, eventually, node_environment, parse_info, program
+from tests.torture.checks import require
+from tests.torture.mixed.application import RECONNECT_S
+from tests.torture.mixed.cluster import ChangingCluster
+from tests.torture.mixed.connection import Connection
+
+DATABASE = 2
+KEYS = 200
+
+
+class Backups:
+    """The tools write their output to archive.out, recover.out and restore.out."""
+
+    def __init__(self, cluster: ChangingCluster, counts: Counter[str]) -> None:
+        self._cluster, self._counts = cluster, counts
+        self._location = str(cluster.directory / "archive")
+        self._archiver: subprocess.Popen[bytes] | None = None
+        self._processes: list[subprocess.Popen[bytes]] = []
+
+    def close(self) -> None:
+        for process in self._processes:
+            process.kill()
+            process.wait()
+
+    def _launch(self, tool: str, *arguments: str) -> subprocess.Popen[bytes]:
+        directory = self._cluster.directory
+        environment = node_environment() | {"XDG_STATE_HOME": str(directory / "state")}
+        command = [*program("kvnode"), tool, *arguments]
+        with self._cluster.output(tool).open("ab") as output:
+            process = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+        self._processes.append(process)
+        return process
+
+    def _connection_options(self) -> list[str]:
+        cluster = self._cluster
+        nodes = [f"--node={cluster.host}:{cluster.client_ports[id]}" for id in cluster.ids]
+        return [*nodes, "--tls-ca-file", cluster.credentials["ssl_ca_certs"]]
+
+    def _require(self, condition: bool, tool: str, what: str) -> None:
+        text = self._cluster.log_text(tool)
+        require(condition and "Traceback" not in text, f"kvnode {tool} {what}: {text[-2000:]}")
+
+    # The archive
+
+    def restart_archiver(self) -> None:
+        if self._archiver is not None:
+            self._check_archiver()
+            self._archiver.kill()
+        self._archiver = self._launch("archive", self._location, *self._connection_options())
+
+    def _check_archiver(self) -> None:
+        self._require(self._archiver is not None and self._archiver.poll() is None, "archive", "has failed")
+
+    def wait_for_archive(self) -> None:
+        """Wait until every member reports that its committed log is archived. No client may be writing."""
+
+        def is_archived() -> bool:
+            self._check_archiver()
+            infos = map(self._cluster.info, self._cluster.ids)
+            return all(
+                (each.get("archive_seq"), each.get("archive_lag_ms")) == (each["commit_seq"], 0) for each in infos
+            )
+
+        eventually(is_archived, "the archive catches up", poll_s=RECONNECT_S)
+
+    def check_restore(self) -> None:
+        """Check that a node restored from the archive has the cluster's data, which must no longer change."""
+        digest = self._cluster.wait_until_equal()
+        self.wait_for_archive()
+        with closing(Cluster(self._cluster.directory / "restored", "A", {"cluster_name": "restored"})) as restored:
+            target = "--id=A", "--cluster-name=restored", f"--cluster={restored.spec}", f"--data={restored.data('A')}"
+            self._require(self._launch("restore", self._location, *target).wait(HANG_S) == 0, "restore", "has failed")
+            restored.start()
+            restored.wait_for_leader()
+            require(restored.wait_until_equal() == digest, "the archive restores other data than the cluster has")
+        self._counts["restores"] += 1
+
+    # Recovery
+
+    @contextmanager
+    def recovering(self, prefix: str, random: Random, within_s: float) -> Iterator[None]:
+        """Delete keys and write one again. Recover them during the block, which must leave the cluster healthy."""
+        values = {f"{prefix}:{number}": b"old %d" % number for number in range(KEYS)}
+        *_, info = self._ask(
+            ["MSET", *(word for pair in values.items() for word in pair)], ["DBSIZE"], ["INFO", "raft"]
+        )
+        seq = parse_info(info.decode())["applied_seq"]
+        values[f"{prefix}:0"] = b"new"
+        self._ask(["DEL", *values], ["SET", f"{prefix}:0", "new"])
+        source = random.choice(([], [self._location]))
+        arguments = [*source, f"--until-seq={seq}", f"--match={prefix}:*", "--yes", *self._connection_options()]
+        is_over = Event()
+        with ThreadPoolExecutor(1) as thread:
+            recovery = thread.submit(self._recover, arguments, random.uniform(0, within_s), is_over)
+            try:
+                yield
+                eventually(recovery.done, "kvnode recover succeeds")
+            except BaseException:
+                is_over.set()
+                self.close()
+                raise
+        recovery.result()
+        self._require(self._ask(["MGET", *values]) == [[*values.values()]], "recover", "has left wrong values")
+        self._counts["recoveries"] += 1
+
+    def _recover(self, arguments: list[str], wait_s: float, is_over: Event) -> None:
+        """Repeat the command while faults make it fail, as its errors advise."""
+        while not is_over.wait(wait_s) and self._launch("recover", *arguments).wait(2 * HANG_S) != 0:
+            self._counts["recoveries repeated"] += 1
+            wait_s = 1.0
+
+    def _ask(self, *commands: list[Any]) -> list[Any]:
+        """Send repeatable commands until no election interrupts them."""
+
+        def attempt() -> list[Any]:
+            leader = self._cluster.wait_for_leader()
+            with suppress(OSError), closing(Connection(self._cluster, leader, HANG_S)) as connection:
+                connection.ask("SELECT", DATABASE)
+                return [connection.ask(*command) for command in commands]
+            return []
+
+        return eventually(attempt, f"{commands[0][0]} succeeds", poll_s=RECONNECT_S)
