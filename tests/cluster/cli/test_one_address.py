@@ -257,7 +257,7 @@ def test_an_upgrade_through_a_follower_names_the_command_that_helps(far, monkeyp
 
 @pytest.mark.parametrize("is_balanced", [False, True])
 def test_a_restricted_user_archives_through_one_address(secured, is_balanced):
-    secured.client("A").set("archived", str(is_balanced))
+    secured.client("A", **secured.credentials).set("archived", str(is_balanced))
     with tunnel(*map(secured.address, secured.ids if is_balanced else secured.followers()[:1])) as address:
         output_of("archive", "archive", "--once", "--node", address, "--user", "backup")
         assert "+backup" in output_of("archive", "archive", "--node", address, "--user", "old-backup", code=2)
