@@ -5,9 +5,11 @@ from __future__ import annotations
 import re
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
+from functools import partial
 from itertools import chain
 
+from kvclient.wire import in_background
 from kvnode.admin.archive import catalog
 from kvnode.admin.archive.catalog import ANY_VERSION, CHECKPOINTS, LOG, Base, Catalog, Run
 from kvnode.admin.archive.contents import Batch, Header, checkpoint_frames, checkpoint_header
@@ -77,16 +79,12 @@ class Folder:
 
     def read_runs(self, runs: Iterable[Run]) -> Iterator[tuple[Run, Batch]]:
         """Read ahead, because an hour has thousands of runs until they are merged."""
-        pool = ThreadPoolExecutor(READS_MAX)
         ahead: deque[tuple[Run, Future[Batch]]] = deque()
-        try:
-            for run in runs:
-                ahead.append((run, pool.submit(self.read_run, run)))
-                while len(ahead) >= READS_MAX or sum(each.size for each, _ in ahead) > 2 * catalog.OBJECT_BYTES:
-                    yield ahead[0][0], ahead.popleft()[1].result()
-            yield from ((run, reading.result()) for run, reading in ahead)
-        finally:
-            pool.shutdown(wait=False, cancel_futures=True)
+        for run in runs:
+            ahead.append((run, in_background(partial(self.read_run, run))))
+            while len(ahead) >= READS_MAX or sum(each.size for each, _ in ahead) > 2 * catalog.OBJECT_BYTES:
+                yield ahead[0][0], ahead.popleft()[1].result()
+        yield from ((run, reading.result()) for run, reading in ahead)
 
     def read_base(self, base: Base) -> tuple[Header, Iterator[bytes]]:
         """Return a checkpoint's header and its frames. It is fully verified only when all frames have been read."""

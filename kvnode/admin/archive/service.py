@@ -9,13 +9,13 @@ from concurrent.futures import Future
 from contextlib import closing, suppress
 from functools import partial
 from math import inf
-from threading import Thread
 from typing import NoReturn, TypeVar
 
+from kvclient.wire import in_background
 from kvnode.admin.archive.archiver import Archiver
 from kvnode.admin.archive.folder import Folder, UnusableError, identities_in, is_cluster_folder
 from kvnode.admin.archive.pruning import merge, prune
-from kvnode.admin.archive.stores.store import Store
+from kvnode.admin.archive.stores.store import Store, StoreFailure, StoreRefusal
 from kvnode.admin.archive.upstream import Upstream
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.reporter import Reporter
@@ -52,12 +52,7 @@ class Service:
         if self._keep_ms is not None:
             with suppress(Failure):  # A full bucket may need the space. A lasting error is raised below.
                 prune(archiver.folder, self._keep_ms, _now_ms())
-        try:
-            target_seq = self._patiently(self._upstream.acknowledged_seq)
-        except Failure as error:
-            while not isinstance(error, Refusal) and upload():
-                pass
-            raise type(error)(f"the archive may lack acknowledged writes: {error}") from None
+        target_seq = self._patiently(self._upstream.acknowledged_seq)
         is_behind = self._patiently(upload)
         while archiver.end.seq < target_seq:
             time.sleep(0 if is_behind else UPLOAD_S)
@@ -114,14 +109,21 @@ class Service:
         return self._archiver
 
     def _upload(self, archiver: Archiver, *, is_continuous: bool) -> bool:
+        """An outage of the store is reported too, so that the members keep their log."""
         try:
-            return archiver.upload_run(self._upstream, time.monotonic())
+            is_behind = archiver.upload_run(self._upstream, time.monotonic())
         except UnusableError:
             return True
-        finally:
-            if archiver.end.seq:
-                with suppress(Failure):
-                    self._upstream.report(archiver.end.seq, is_continuous=is_continuous)
+        except (StoreFailure, StoreRefusal):
+            self._report(archiver, is_continuous)
+            raise
+        self._report(archiver, is_continuous)
+        return is_behind
+
+    def _report(self, archiver: Archiver, is_continuous: bool) -> None:
+        if archiver.end.seq:  # A first attempt with a wrong location must not turn the warning on.
+            with suppress(Failure):
+                self._upstream.report(archiver.end.seq, is_continuous=is_continuous)
 
     def _start_upkeep(self) -> None:
         if self._upkeep is not None and self._upkeep.done():
@@ -134,18 +136,12 @@ class Service:
         if self._upkeep or time.monotonic() < self._upkeep_due_s or not (archiver and archiver.end.seq):
             return
         upstream = self._upstream.copy(archiver.folder.identity)
-        result = self._upkeep = Future()
 
         def work() -> None:
-            try:
-                with closing(upstream):
-                    self._keep_up(archiver, upstream)
-                result.set_result(None)
-            except Exception as error:
-                result.set_exception(error)
+            with closing(upstream):
+                self._keep_up(archiver, upstream)
 
-        # The process must not wait for this thread, and may stop at any point.
-        Thread(target=work, name="archive upkeep", daemon=True).start()
+        self._upkeep = in_background(work)
 
     def _keep_up(self, archiver: Archiver, upstream: Upstream) -> None:
         """Run each task even if another one fails, and raise the first error."""

@@ -58,6 +58,7 @@ class Upstream:
         self._connector = connector
         self._members: deque[str] = deque()  # by listed address; the first is in use
         self._connection: Connection | None = None
+        self._confirmed: Connection | None = None  # the last one that has answered a linearizable read
         self._fields: Fields = {}  # the last INFO
         self._is_found = False
         self._leader_tried: tuple[object, float] = 0, 0.0  # the term and the time
@@ -101,8 +102,10 @@ class Upstream:
         return self._ask(partial(self._fetch, end))
 
     def _fetch(self, end: RecordEnd, connection: Connection) -> Batch:
+        # Safety: A member that restarts on a diverged log trusts it until it meets the leader, which a read requires.
+        fields = self._info(connection) if connection is self._confirmed else self._info_after_read(connection)
         # Safety: BACKUP also returns uncommitted records. Only those up to this node's earlier commit index are taken.
-        fields, batch = self._info(connection), Batch(end)
+        batch = Batch(end)
         if (commit_seq := min(int(fields["commit_seq"]), int(fields["durable_seq"]))) < end.seq:
             if fields["role"] == "leader" and int(fields["last_seq"]) < end.seq:
                 raise Refusal(f"the leader's log ends before seq {end.seq}, which the archive has. {ROLLED_BACK}")
@@ -120,17 +123,22 @@ class Upstream:
 
     def acknowledged_seq(self) -> int:
         """Return a seq that covers every write that has been acknowledged so far. This needs a leader."""
+        return int(self._ask(self._info_after_read)["commit_seq"])
 
-        def read(connection: Connection) -> int:
+    def _info_after_read(self, connection: Connection) -> Fields:
+        try:
             connection.execute(requests.dbsize(), TIMEOUT_S)
-            return int(self._info(connection)["commit_seq"])
-
-        return self._ask(read)
+        except KVError:
+            if self._fields.get("leader") == "":
+                raise Failure("it has no leader") from None
+            raise
+        self._confirmed = connection
+        return self._info(connection)
 
     def newest_checkpoint(self, after_seq: int = -1) -> Download | None:
         """Return the newest checkpoint of the first member that has one after `after_seq`. The empty state is seq 0."""
         for _ in range(len(self._members)):
-            fields = self._ask(self._info)
+            fields = self._ask(self._info_after_read)
             if (seq := int(fields["checkpoint_seq"])) > max(after_seq, 0):
                 size, digest = int(fields["checkpoint_bytes"]), str(fields["checkpoint_digest"]).zfill(32)
                 return Download(seq, size, digest, self._pieces(seq, size))

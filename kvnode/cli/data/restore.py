@@ -85,7 +85,7 @@ def restore(
 
     For point-in-time recovery, use --until-seq or --until-time; a backup must have been taken with --with-log. The
     command prints the first entry left out, so check that it is the one you expect. TIME is ISO 8601 (2026-12-25
-    10:06+01:00), '10 minutes ago', @SECONDS of Unix time, or a timestamp from `date`, systemd or a Redis log. To bring
+    10:06+01:00), @SECONDS of Unix time, or a timestamp from `date`, systemd or a Redis log. To bring
     keys back without stopping the cluster, use `kvnode recover` instead.
 
     In any other cluster, restore a quorum of the members into empty directories, from the same sources and under a name

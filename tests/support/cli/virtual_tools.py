@@ -2,7 +2,6 @@
 
 from concurrent.futures import Executor, Future
 from contextlib import closing
-from types import SimpleNamespace
 
 from kvclient.replies import ErrorReply
 from kvnode.admin import connection, current_members
@@ -32,9 +31,9 @@ class VirtualTools:
         monkeypatch.setenv("KVCLIENT_NODES", ",".join(member.client_address for member in cluster.members))
         monkeypatch.setattr(connection, "Link", lambda node, _, credentials, __: _Link(self, node, credentials))
         monkeypatch.setattr(Connector, "_execute_at", _execute_at)
-        monkeypatch.setattr(service, "Thread", lambda target, **_: SimpleNamespace(start=target))
-        for module in (current_members, folder):
-            monkeypatch.setattr(module, "ThreadPoolExecutor", InlineExecutor)
+        monkeypatch.setattr(current_members, "ThreadPoolExecutor", InlineExecutor)
+        for module in (service, folder):
+            monkeypatch.setattr(module, "in_background", InlineExecutor().submit)
         for module in (service, upstream):
             monkeypatch.setattr(module, "time", self)
 

@@ -9,6 +9,7 @@ from kvnode.admin.archive import catalog, service
 from kvnode.admin.archive.stores.directory import DirectoryStore
 from kvnode.admin.archive.stores.store import StoreFailure, StoreRefusal
 from kvnode.log.checkpoint import checkpoint_path
+from kvnode.log.record import encode
 from tests.support.cli.running import output_of
 from tests.support.cli.small_logs import flip
 
@@ -28,7 +29,9 @@ def test_an_archiver_resumes_after_its_last_seq_and_uploads_nothing_while_idle(s
 
 def test_an_uncommitted_record_is_not_archived(make_site):
     site = make_site("ABC")
-    cluster, upload, seq = site.cluster, site.uploader(), site.write()
+    cluster, upload = site.cluster, site.uploader()
+    upload()
+    seq = site.write()
     cluster.partition("A")
     cluster.client("A").send("SET lost 1")
     cluster.settle()
@@ -61,9 +64,9 @@ def test_the_archiver_follows_the_members_when_its_only_given_address_is_gone(ma
 def test_the_archiver_leaves_a_follower_that_falls_behind(make_site):
     site = make_site("ABC")
     site.cluster.elect("C")
+    (upload := site.uploader())()
     site.cluster.stop_disk("A")
-    upload, seq = site.uploader(), site.write()
-    upload()
+    seq = site.write()
     assert upload() == seq
 
 
@@ -74,13 +77,32 @@ def test_the_last_write_before_a_pause_is_archived(site):
     assert site.restored() == site.digests[seq]
 
 
-def test_once_without_a_quorum_saves_what_it_can_and_fails(make_site, monkeypatch):
+def test_once_without_a_quorum_fails(make_site, monkeypatch):
     monkeypatch.setattr(service, "ONCE_PATIENCE_S", 1)
     site = make_site("ABC")
-    seq = site.write()
     site.cluster.crash("B", "C")
-    assert "may lack acknowledged writes" in site.archive(code=1)
-    assert site.restored() == site.digests[seq]
+    site.cluster.run(2000)
+    assert "host:3000: it has no leader" in site.archive(code=1)
+
+
+def test_a_member_that_restarts_with_another_history_is_not_archived(make_site):
+    site = make_site("ABC")
+    site.runs(1)
+    seq, cluster = site.write(), site.cluster
+    site.write()
+    records = cluster.hosts["A"].records[:-2]
+    for at in (seq, seq + 1):
+        last = records[-1]
+        records.append(encode(last.checksum, at, last.term, last.time_ms, at - 1, [("SET", b"other", b"history")]))
+    cluster.elect("B")
+    cluster.crash("A")
+    cluster.hosts["A"].records = records
+    cluster.partition("A")
+    cluster.start("A")
+    site.uploader()()
+    cluster.heal()
+    cluster.run(3000)
+    assert site.write() == site.uploader()()
 
 
 def test_two_archivers_continue_after_each_other(site):
@@ -236,6 +258,7 @@ def test_a_cluster_that_was_rolled_back_is_refused(site):
         assert "archive it to another location" in site.archive(code=2)
         site.write()
     assert (site.files(), site.restored()) == (files, digest)
+    assert b"archive_seq" not in site.ask("INFO raft")
 
 
 def test_a_new_cluster_gets_its_own_folder_and_a_reader_must_choose(make_site):
