@@ -1,7 +1,7 @@
 """Measures `kvclient import` against `redis-cli --pipe`, which sends the same keys as ready-made commands.
 
 Each measurement fills a new cluster. All ways of loading a data set must give the same key count, and the same values
-and expiry times in a sample.
+and expiry times in a sample. After the import of a file, FLUSHALL deletes the keys and `kvnode recover` is timed.
 """
 
 from __future__ import annotations
@@ -63,6 +63,13 @@ def _measure(bench: Bench, name: str, redis: Servers) -> Iterator[Sample]:
     time_pipe(redis.ports["master"], commands)
     sources = {"redis": f"redis://{HOST}:{redis.ports['master']}", "jsonl": str(export)}
     samples = set()
+
+    def checked(port: int, way: str, number: int, seconds: float) -> Sample:
+        samples.add(_sample(port, bench.keys))
+        if int(ask(port, "DBSIZE")) != bench.keys or len(samples) > 1:
+            raise LoadError(f"import: the cluster has the wrong keys after loading {name} from {way}")
+        return Sample(f"{name}/{bench.keys}", way, number, {"seconds": seconds})
+
     for number in range(bench.rounds):
         for way in in_turn(["pipe", *sources], number):  # In round 0, "pipe" is first and provides the export.
             with bench.kvnode(f"{name}-{way}-{number}") as cluster:
@@ -70,13 +77,13 @@ def _measure(bench: Bench, name: str, redis: Servers) -> Iterator[Sample]:
                 seconds = (
                     time_pipe(port, commands) if way == "pipe" else time_kvclient(port, bench, "import", sources[way])
                 )
-                samples.add(_sample(port, bench.keys))
-                if int(ask(port, "DBSIZE")) != bench.keys or len(samples) > 1:
-                    raise LoadError(f"import: the cluster has the wrong keys after loading {name} from {way}")
+                found = [checked(port, way, number, seconds)]
+                if way == "jsonl":
+                    found.append(checked(port, "recover", number, time_recovery(port, cluster.home)))
                 if not export.exists():
                     time_kvclient(port, bench, "export", str(export))
             shutil.rmtree(cluster.home)
-            yield Sample(f"{name}/{bench.keys}", way, number, {"seconds": seconds})
+            yield from found
 
 
 def _sample(port: int, keys: int) -> tuple[object, ...]:
@@ -93,6 +100,12 @@ def time_pipe(port: int, commands: Path) -> float:
 
 def time_kvclient(port: int, bench: Bench, *arguments: str) -> float:
     return _seconds([sys.executable, "-m", "kvclient", "--node", f"{HOST}:{port}", *arguments], bench.home)
+
+
+def time_recovery(port: int, home: Path) -> float:
+    ask(port, "FLUSHALL")
+    kvnode = "env", f"XDG_STATE_HOME={home.resolve()}", sys.executable, "-m", "kvnode"
+    return _seconds([*kvnode, "recover", "--node", f"{HOST}:{port}", "--undo", "flush", "--yes"], home)
 
 
 def _seconds(command: list[str], directory: Path, stdin: int = subprocess.DEVNULL) -> float:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain
 
-from kvclient.migration.pieces import is_temporary
+from kvclient.migration.pieces import TEMPORARY_PATTERN, is_temporary
 from kvclient.migration.receipts import RECEIPTS
 from kvnode.admin.backup.source import Source
 from kvnode.store.database import DATABASES
@@ -37,11 +37,13 @@ class Scope:
         self.pattern, self.db = pattern, db
         self._matches = None if pattern is None else matcher(pattern)
 
-    def has(self, db: int, key: bytes) -> bool:
+    def among(self, db: int, keys: list[bytes]) -> list[bytes]:
+        if self.db not in (None, db):
+            return []
+        if TEMPORARY_PATTERN.strip(b"*") in b"".join(keys):
+            keys = [key for key in keys if not is_temporary(key)]
         # Safety: Old receipts would make the leader redeliver jobs, or displace those of the running ones.
-        if key == RECEIPTS or is_temporary(key):
-            return False
-        return self.db in (None, db) and (self._matches is None or bool(self._matches(key)))
+        return [key for key in (filter(self._matches, keys) if self._matches else keys) if key != RECEIPTS]
 
 
 def effects_in(entry: Entry) -> list[tuple[int, Entry]]:
@@ -144,7 +146,9 @@ def _removals(
             effects = effects_in(entry)
             if may_remove:
                 flushed, keys = removed_by(effects)
-                keys = [key for key in keys if not expiries.is_due(key, record.time_ms) and scope.has(*key)]
+                keys = [
+                    key for key in keys if not expiries.is_due(key, record.time_ms) and scope.among(key[0], [key[1]])
+                ]
                 if (flush := _flush_name(flushed, scope)) or keys:
                     yield seq, record.time_ms, flush, keys
             expiries.apply(effects)

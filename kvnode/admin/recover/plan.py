@@ -7,10 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from operator import length_hint
+from itertools import chain
 from pathlib import Path
 
-from kvclient.migration.pieces import BATCH_BYTES
 from kvclient.migration.server import Server
 from kvclient.migration.server_source import for_each
 from kvnode.admin.backup.build import State
@@ -18,14 +17,13 @@ from kvnode.admin.errors import Refusal
 from kvnode.admin.recover.deletions import Name, Scope
 from kvnode.admin.recover.history import Point
 from kvnode.admin.recover.undo import undoing
-from kvnode.admin.recover.values import Key, keys_in
+from kvnode.admin.recover.values import Key, batches_in
 from kvnode.admin.reporter import Reporter
 from kvnode.log.checkpoint import key_entries, write_state
 from kvnode.log.files import REAL, replacing
 from kvnode.store.effects import Entry, wrap
 
 EXAMPLES = 5
-CHECKED_KEYS_MAX = 1000
 
 
 @dataclass(slots=True)
@@ -56,31 +54,37 @@ def write_plan(path: Path, point: Point, scope: Scope, server: Server, reporter:
             state = State(REAL, undo.source if point.undone else point.source, path, point.seq, progress.add)
             if point.undone and undo.is_empty:
                 raise Refusal(f"{point.option}: no key was deleted there. To undo another change, use --until-seq")
-            keys = (row for row in keys_in(key_entries(state.entries())) if scope.has(row[0], row[1]))
-            if point.undone:
-                keys = (row for row in keys if undo.was_deleted(row[0], row[1]))
+            batches = batches_in(key_entries(state.entries()))
+            keys = (undo.deleted_among(batch) if point.undone else batch for batch in batches)
             preview = Preview(state.time_ms)
             with replacing(REAL, path) as fd:
-                chosen = _choose(keys, server, preview, replace)
-                write_state(REAL, path, fd, point.source.cluster_id, state.end, state.time_ms, chosen)
+                chosen = _choose(keys, scope, server, preview, replace)
+                write_state(
+                    REAL, path, fd, point.source.cluster_id, state.end, state.time_ms, chain.from_iterable(chosen)
+                )
         return preview
 
 
-def _choose(keys: Iterable[Key], server: Server, preview: Preview, replace: bool) -> Iterator[Entry]:
-    for batch in _batches(keys):
+def _choose(
+    batches: Iterable[list[Key]], scope: Scope, server: Server, preview: Preview, replace: bool
+) -> Iterator[list[Entry]]:
+    for batch in filter(None, batches):
         db, now_ms = batch[0][0], server.now_ms()
-        preview.expired.add(db, [row[1] for row in batch if 0 < row[2] <= now_ms])
-        live = [row for row in batch if not 0 < row[2] <= now_ms]
-        existing = _existing(server, db, [row[1] for row in live]) if live else set()
-        missing = [row for row in live if row[1] not in existing]
+        keys = scope.among(db, [row[1] for row in batch if not 0 < row[2] <= now_ms])
+        existing = _existing(server, db, keys) if keys else set()
+        missing = [key for key in keys if key not in existing]
+        preview.expired.add(db, scope.among(db, [row[1] for row in batch if 0 < row[2] <= now_ms]))
         preview.existing.add(db, sorted(existing))
-        preview.missing.add(db, [row[1] for row in missing])
-        if chosen := live if replace else missing:
+        preview.missing.add(db, missing)
+        chosen, entries = set(keys if replace else missing), []
+        for _, key, expires_ms, effects in batch:
+            if key in chosen:
+                entries += effects
+                if expires_ms:
+                    entries.append(("EXPIREAT", key, expires_ms))
+        if entries:
             preview.databases.add(db)
-        for _, key, expires_ms, effects in chosen:
-            if expires_ms:
-                effects.append(("EXPIREAT", key, expires_ms))
-            yield from [wrap(db, effect) for effect in effects] if db else effects
+            yield [wrap(db, effect) for effect in entries] if db else entries
 
 
 def _existing(server: Server, db: int, keys: list[bytes]) -> set[bytes]:
@@ -91,17 +95,3 @@ def _existing(server: Server, db: int, keys: list[bytes]) -> set[bytes]:
     replies = server.each(db, for_each(keys, b"EXISTS"))
     server.check(replies)
     return {key for key, exists in zip(keys, replies, strict=True) if exists}
-
-
-def _batches(keys: Iterable[Key]) -> Iterator[list[Key]]:
-    batch: list[Key] = []
-    size = 0
-    for row in keys:
-        if batch and (row[0] != batch[0][0] or len(batch) == CHECKED_KEYS_MAX or size >= BATCH_BYTES):
-            yield batch
-            batch, size = [], 0
-        batch.append(row)
-        for effect in row[3]:
-            size += sum(map(length_hint, effect))  # A number counts as 0.
-    if batch:
-        yield batch

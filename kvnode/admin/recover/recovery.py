@@ -28,7 +28,7 @@ from kvnode.admin.recover.deletions import Name, Scope
 from kvnode.admin.recover.folder import Folder, Job, open_folder
 from kvnode.admin.recover.history import Point, Wanted, find_point
 from kvnode.admin.recover.plan import Preview, write_plan
-from kvnode.admin.recover.values import keys_in
+from kvnode.admin.recover.values import batches_in
 from kvnode.admin.recover.writer import Markers, Outcome, Writer
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore.sources import Place
@@ -132,6 +132,10 @@ class Recovery:
             self.folder.save(job)
             show_failure(name, reason)
 
+        def advance(count: int) -> None:
+            progress.add(count)
+            self.folder.note_progress(job)
+
         markers, plan = self._markers(job, request), self.folder.plan_of(job)
         if self._new_plan.exists():
             if request.again:
@@ -140,9 +144,7 @@ class Recovery:
         writer = Writer(self._server, {db: markers.create(db) for db in job.databases}, fail, replace=request.replace)
         try:
             with self._reporter.progress("recovering", job.keys) as progress:
-                for count in writer.write(keys_in(chain.from_iterable(blocks(REAL, plan)))):
-                    progress.add(count)
-                    self.folder.note_progress(job)
+                writer.write(batches_in(chain.from_iterable(blocks(REAL, plan))), advance)
         except BadRecord as bad:
             raise Failure(f"{plan} is corrupt ({bad}); delete it, then repeat the command") from None
         job.finished_ms = self._server.now_ms()

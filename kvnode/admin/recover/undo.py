@@ -14,13 +14,14 @@ from dataclasses import replace
 from kvclient.migration.name_set import temporary_table
 from kvnode.admin.backup.source import Source
 from kvnode.admin.recover.deletions import effects_in, removed_by
+from kvnode.admin.recover.values import Key
 from kvnode.log.record import Record
 from kvnode.store.effects import Entry, wrap
 from kvnode.store.keyspace import KEY_EFFECTS
 
 
 class Undo:
-    """`source` is the changed log. `was_deleted` is valid once that has been replayed to the end of `seqs`."""
+    """`source` is the changed log. `deleted_among` is valid once that has been replayed to the end of `seqs`."""
 
     def __init__(self, source: Source, seqs: range, table: sqlite3.Connection) -> None:
         self._seqs, self._table = seqs, table
@@ -31,8 +32,8 @@ class Undo:
     def is_empty(self) -> bool:
         return not self._flushed and not self._table.total_changes
 
-    def was_deleted(self, db: int, key: bytes) -> bool:
-        return db in self._flushed or self._row(db, key) == (1,)
+    def deleted_among(self, keys: list[Key]) -> list[Key]:
+        return [row for row in keys if row[0] in self._flushed or self._row(row[0], row[1]) == (1,)]
 
     def _is_frozen(self, db: int, key: bytes) -> bool:
         return db in self._flushed or self._row(db, key) is not None

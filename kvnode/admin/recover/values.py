@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from heapq import merge
 from itertools import groupby
-from operator import itemgetter
+from operator import itemgetter, length_hint
 from typing import Any
 
 from kvclient.migration import pieces
@@ -20,28 +20,34 @@ from kvnode.store.types.stream_dumps import COUNTS
 Key = tuple[int, bytes, int, list[Entry]]
 """A database, a key, its expiry time in Unix milliseconds or 0, and the effects that create its value."""
 
+BATCH_WEIGHT, _FIELD_WEIGHT = 512 * 1024, 64
+"""A batch becomes a transaction, for which other clients wait. Its weight is its bytes plus some for each field."""
 _TYPES = {"SET": "string", "RPUSH": "list", "SADD": "set", "HSET": "hash", "ZADD": "zset", "XSETID": "stream"}
 _TABLES = _ENTRIES, _GROUPS, _CONSUMERS, _PENDING = range(4)
 _SMALL_EFFECTS_MAX = 8
 """An effect has at most 64 KiB or one element, so this stays below the number of items that RESTORE accepts."""
 
 
-def keys_in(entries: Iterable[Entry]) -> Iterator[Key]:
-    """Group the key entries of a checkpoint."""
-    db, key, expires_ms = -1, b"", 0
-    effects: list[Entry] = []
+def batches_in(entries: Iterable[Entry]) -> Iterator[list[Key]]:
+    """Group the key entries of a checkpoint by key, and the keys into batches of one database."""
+    batch: list[Key] = []
+    db, key, weight = 0, None, 0
     for entry in entries:
         number, effect = entry[1:] if entry[0] == "IN" else (0, entry)
-        if effect[0] == "EXPIREAT":
-            expires_ms = effect[2]
-        elif effect[1] == key and number == db:
-            effects.append(effect)
+        if effect[1] != key or number != db:
+            if batch and (weight >= BATCH_WEIGHT or number != db):
+                yield batch
+                batch, weight = [], 0
+            db, key = number, effect[1]
+            batch.append((db, key, 0, [effect]))
+        elif effect[0] == "EXPIREAT":
+            batch[-1] = db, key, effect[2], batch[-1][3]
         else:
-            if effects:
-                yield db, key, expires_ms, effects
-            db, key, expires_ms, effects = number, effect[1], 0, [effect]
-    if effects:
-        yield db, key, expires_ms, effects
+            batch[-1][3].append(effect)
+        weight += _FIELD_WEIGHT * len(effect)
+        weight += len(key) + len(effect[2]) if effect[0] == "SET" else sum(map(length_hint, effect))
+    if batch:
+        yield batch
 
 
 def as_command(row: Key, bytes_max: int, *, replace: bool) -> bytes | None:

@@ -7,9 +7,11 @@ stored one. It watches the marker, which cancels an earlier attempt that is stil
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from kvclient.migration.building import Builder
@@ -25,8 +27,6 @@ from kvnode.store.glob import literals_of
 
 MARKER_S, PARTIAL_S = 7 * 24 * 3600, 3600
 """How long a marker, and an unfinished large value, outlive a recovery that is never continued."""
-STEP_KEYS, STEP_BYTES = 1000, 128 * 1024
-"""The size of a transaction, for which other clients wait."""
 _AFTER = b">"
 """Precedes the key in a marker. A new marker is empty, and so sorts before that of the empty key."""
 
@@ -84,26 +84,27 @@ class Writer:
         limit = server.ask(server.selected_db, b"CONFIG", b"GET", b"value_bytes_max")
         self._bytes_max = min(PIECE_BYTES, int(limit[1])) if isinstance(limit, list) else PIECE_BYTES
 
-    def write(self, keys: Iterable[Key]) -> Iterator[int]:
-        """Yield the number of keys in each finished step. Raises MigrationError or Rejected."""
-        step: list[tuple[bytes, int, bytes]] = []
-        db = size = 0
-        for row in keys:
-            command = as_command(row, self._bytes_max, replace=self._replace)
-            if step and (command is None or row[0] != db or len(step) == STEP_KEYS or size >= STEP_BYTES):
-                self._write_small(db, step)
-                yield len(step)
-                step, size = [], 0
-            db = row[0]
-            if command is None:
-                self._write_large(row)
-                yield 1
-            else:
-                step.append((row[1], row[2], command))
-                size += len(command)
-        if step:
-            self._write_small(db, step)
-            yield len(step)
+    def write(self, batches: Iterable[list[Key]], report: Callable[[int], None]) -> None:
+        """A second thread prepares the next batch. `report` gets the sizes. Raises MigrationError or Rejected."""
+        writes = ((len(batch), self._prepare(batch)) for batch in batches)
+        with ThreadPoolExecutor(1) as pool:
+            ahead = pool.submit(lambda: next(writes, None))
+            while prepared := ahead.result():
+                ahead = pool.submit(lambda: next(writes, None))
+                count, write = prepared
+                write()
+                report(count)
+
+    def _prepare(self, batch: list[Key]) -> Callable[[], None]:
+        if not self._replace and not any(row[2] or row[3][0][0] != "SET" for row in batch):
+            pairs = [word for row in batch for word in row[3][0][1:]]
+            if max(map(len, pairs)) <= self._bytes_max:
+                position = self._markers[batch[0][0]] + STEP_SUFFIX, _AFTER + batch[-1][1]
+                return partial(self._write_strings, batch, pack((b"MSETNX", *pairs, *position)))
+        return partial(self._write_each, batch, self._commands(batch))
+
+    def _commands(self, batch: list[Key]) -> list[bytes | None]:
+        return [as_command(row, self._bytes_max, replace=self._replace) for row in batch]
 
     def _transact(
         self, db: int, watched: list[bytes], reads: list[bytes], plan: Callable[[bytes, list[Any]], list[bytes]]
@@ -124,6 +125,27 @@ class Writer:
     def _advance(self, db: int, key: bytes) -> bytes:
         return bytes(pack((b"SET", self._markers[db], _AFTER + key, b"EX", MARKER_S)))
 
+    def _write_strings(self, batch: list[Key], msetnx: bytes) -> None:
+        """MSETNX is much faster than a command for each key. It also creates the next marker, unless a key exists."""
+        db, first = batch[0][:2]
+        next_marker = self._markers[db] + STEP_SUFFIX
+        commands = [msetnx, pack((b"EXPIRE", next_marker, MARKER_S)), pack((b"RENAME", next_marker, self._markers[db]))]
+        if self._transact(db, [], [], lambda position, _: commands if position < _AFTER + first else [])[:1] == [1]:
+            self.outcome.written += len(batch)
+        else:
+            self._write_each(batch, self._commands(batch))
+
+    def _write_each(self, batch: list[Key], commands: list[bytes | None]) -> None:
+        db, step = batch[0][0], []
+        for row, command in zip(batch, commands, strict=True):
+            if command:
+                step.append((row[1], row[2], command))
+            else:
+                self._write_small(db, step)
+                step = []
+                self._write_large(row)
+        self._write_small(db, step)
+
     def _write_small(self, db: int, step: list[tuple[bytes, int, bytes]]) -> None:
         left = live = step
 
@@ -135,7 +157,7 @@ class Writer:
             live = [each for each in left if not 0 < each[1] <= now_ms]
             return [*[each[2] for each in live], self._advance(db, step[-1][0])] if live else []
 
-        results = self._transact(db, [], [], plan)
+        results = self._transact(db, [], [], plan) if step else []
         self._server.check(results[-1:])
         outcome = self.outcome
         outcome.earlier += len(step) - len(left)
@@ -150,7 +172,7 @@ class Writer:
 
     def _write_large(self, row: Key) -> None:
         db, key, expires_ms, _ = row
-        partial = [temporary_name(key), temporary_name(key) + STEP_SUFFIX]
+        temporary = [temporary_name(key), temporary_name(key) + STEP_SUFFIX]
 
         def transact(db: int, keys: list[bytes], reads: list[bytes], build: Callable[..., list[bytes]]) -> list[Any]:
             def plan(position: bytes, replies: list[Any]) -> list[bytes]:
@@ -160,8 +182,8 @@ class Writer:
                     raise Vanished
                 commands = build(replies)
                 if key in keys:  # Safety: This is the rename, which must not pass the temporary key's TTL on.
-                    commands = [pack((b"PERSIST", partial[0])), *commands, self._advance(db, key)]
-                return [*commands, *(pack((b"EXPIRE", name, PARTIAL_S)) for name in partial)]
+                    commands = [pack((b"PERSIST", temporary[0])), *commands, self._advance(db, key)]
+                return [*commands, *(pack((b"EXPIRE", name, PARTIAL_S)) for name in temporary)]
 
             # A busy key would abort every attempt to replace it.
             return self._transact(db, [each for each in keys if each != key or not self._replace], reads, plan)
@@ -182,5 +204,5 @@ class Writer:
         except BaseException:  # At maxmemory, the unfinished value would keep the clients from writing.
             self._server.close()
             with suppress(Interrupted, MigrationError):
-                self._server.exchange(db, [pack((b"DEL", *partial))])
+                self._server.exchange(db, [pack((b"DEL", *temporary))])
             raise

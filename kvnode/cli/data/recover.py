@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import re
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -22,6 +25,11 @@ from kvnode.cli.progress import REPORTER
 if TYPE_CHECKING:
     from kvnode.admin.recover.history import Wanted
     from kvnode.admin.recover.recovery import Recovery, Request
+
+SWITCH_INTERVAL_S = 0.0002
+"""By default the writing thread would wait up to 5 ms after each reply, while the next batch is prepared."""
+GC_THRESHOLD = 1_000_000
+"""A replay creates millions of tuples and no cycles, so frequent garbage collection would only slow it down."""
 
 
 @click.command(short_help="Bring deleted or overwritten keys back into the running cluster.")
@@ -85,7 +93,7 @@ def recover(
     if len(patterns) > 1:
         raise Refusal("--match takes one pattern; run the command once for each")
     scope = Scope(os.fsencode(patterns[0]) if patterns else None, db)
-    with interruptible("repeat the command to continue"), explained():
+    with interruptible("repeat the command to continue"), explained(), _tuned_interpreter():
         place = None if source is None else place_of(source)
         is_listing = wanted == Wanted() and (place is None or (recent := read_recent(place, REPORTER)).has_log)
         if is_listing and yes:
@@ -102,6 +110,18 @@ def recover(
             finally:
                 if place is None:
                     print_saved_logs([*recovery.folder.logs()])
+
+
+@contextmanager
+def _tuned_interpreter() -> Iterator[None]:
+    thresholds, interval_s = gc.get_threshold(), sys.getswitchinterval()
+    gc.set_threshold(GC_THRESHOLD)
+    sys.setswitchinterval(SWITCH_INTERVAL_S)
+    try:
+        yield
+    finally:
+        gc.set_threshold(*thresholds)
+        sys.setswitchinterval(interval_s)
 
 
 def _parse_point(undo: str | None, until_seq: int | None, until_time: str | None) -> Wanted:

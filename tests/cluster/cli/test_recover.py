@@ -143,11 +143,11 @@ def test_each_listed_command_undoes_only_its_deletion(single, client):
 
 @pytest.mark.parametrize(("name", "word"), [("string", b"string"), ("list", b"list"), ("large", b"RENAME")])
 def test_a_key_that_a_client_creates_at_the_last_moment_stays(client, name, word):
-    write_keys(client, name)
+    write_keys(client, name, "string beside it")
     client.flushall()
     with at_transaction(word, lambda send: client.set(name, "new") and send()):
         assert f'1 key created by clients meanwhile and left alone: "{name}"' in recover(*UNDO)
-    assert (client.get(name), client.dbsize()) == (b"new", 1)
+    assert (client.get(name), client.dbsize()) == (b"new", 2)
 
 
 def test_only_replace_overwrites_and_nothing_is_deleted(single, client):
@@ -188,7 +188,7 @@ def test_receipts_are_not_copied(make_cluster):
     assert '1 key missing: "jobs"\n' in recover("--until-seq", seq, "--yes", *nodes(cluster))
 
 
-@pytest.mark.parametrize(("name", "word"), [("list", b"list"), ("large", b"RENAME")])
+@pytest.mark.parametrize(("name", "word"), [("string", b"string"), ("list", b"list"), ("large", b"RENAME")])
 def test_a_consumed_key_is_not_written_twice(client, name, word):
     for failure, code in ((Interrupted, 0), (KeyboardInterrupt, 130)):
 

@@ -12,7 +12,7 @@ from kvnode.admin.backup.build import State
 from kvnode.admin.backup.download import empty_source
 from kvnode.admin.recover.deletions import LISTED_MAX, Scope, last_flush, recent_deletions
 from kvnode.admin.recover.undo import undoing
-from kvnode.admin.recover.values import keys_in
+from kvnode.admin.recover.values import batches_in
 from kvnode.cli.timestamps import parse_age
 from kvnode.log.checkpoint import key_entries
 from kvnode.log.files import REAL
@@ -40,8 +40,8 @@ def listed(*timed, scope=ALL):
 def undone(entries, first_seq):
     source = log(*((1, entry) for entry in entries))
     with undoing(source, range(first_seq, len(entries) + 1)) as undo:
-        keys = keys_in(key_entries(State(REAL, undo.source, source.path / "unused").entries()))
-        return {(db, key): effects[0][2] for db, key, _, effects in keys if undo.was_deleted(db, key)}
+        batches = batches_in(key_entries(State(REAL, undo.source, source.path / "unused").entries()))
+        return {(db, key): effects[0][2] for batch in batches for db, key, _, effects in undo.deleted_among(batch)}
 
 
 def test_flushes_and_deletions_are_found_in_transactions():
