@@ -65,14 +65,12 @@ def removed_by(effects: Iterable[tuple[int, Entry]]) -> tuple[set[int], list[Nam
     return flushed, [*deleted]
 
 
-def last_flush(source: Source, scope: Scope) -> int | None:
-    found = None
+def flush_seqs(source: Source, scope: Scope) -> Iterator[int]:
     for record in source.records():
         if b"FLUSH" in record.raw:
             for seq, entry in enumerate(record.entries, record.first_seq):
                 if _flush_name(removed_by(effects_in(entry))[0], scope):
-                    found = seq
-    return found
+                    yield seq
 
 
 def _flush_name(flushed: set[int], scope: Scope) -> str:

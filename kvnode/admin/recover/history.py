@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -13,7 +14,7 @@ from kvnode.admin.backup.source import Source
 from kvnode.admin.directory_info import require_data_directory
 from kvnode.admin.errors import Refusal
 from kvnode.admin.formatting import moment
-from kvnode.admin.recover.deletions import Scope, last_flush
+from kvnode.admin.recover.deletions import Scope, flush_seqs
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore.source_conflicts import source_of
 from kvnode.admin.restore.sources import Place, read_source
@@ -59,8 +60,11 @@ def find_point(place: Place, wanted: Wanted, scope: Scope, reporter: Reporter) -
     found: Source | Copy
     if wanted.is_last_flush:
         found = read_recent(place, reporter)
-        if (seq := last_flush(source_of(found), scope)) is None:
+        if not (latest := deque(flush_seqs(source_of(found), scope), 2)):
             raise NoStateError(f"{place} has no flush from {extent(source_of(found))}.")
+        seq = latest.pop()
+        if latest:
+            reporter.warn(f"this undoes only the flush at seq {seq}; for the one before it, use --undo {latest[0]}")
         undone = range(seq, seq + 1)
     elif not undone:
         found, seq = read_source(place, wanted.seq or SEQ_MAX, wanted.time_ms, reporter)

@@ -31,7 +31,7 @@ _SMALL_EFFECTS_MAX = 8
 def batches_in(entries: Iterable[Entry]) -> Iterator[list[Key]]:
     """Group the key entries of a checkpoint by key, and the keys into batches of one database."""
     batch: list[Key] = []
-    db, key, weight = 0, None, 0
+    db, key, weight = -1, b"", 0
     for entry in entries:
         number, effect = entry[1:] if entry[0] == "IN" else (0, entry)
         if effect[1] != key or number != db:

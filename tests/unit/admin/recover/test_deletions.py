@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from kvclient.migration.pieces import temporary_name
 from kvnode.admin.backup.build import State
 from kvnode.admin.backup.download import empty_source
-from kvnode.admin.recover.deletions import LISTED_MAX, Scope, last_flush, recent_deletions
+from kvnode.admin.recover.deletions import LISTED_MAX, Scope, flush_seqs, recent_deletions
 from kvnode.admin.recover.undo import undoing
 from kvnode.admin.recover.values import batches_in
 from kvnode.cli.timestamps import parse_age
@@ -53,7 +53,7 @@ def test_flushes_and_deletions_are_found_in_transactions():
     ]
     assert listed(*timed) == [(1, 1, "FLUSHALL"), (2, 2, 2), (3, 3, "FLUSHDB of database 3"), (4, 4, 1)]
     assert listed(*timed, scope=Scope(b"b", 0)) == [(1, 1, "FLUSHALL"), (2, 2, 1)]
-    assert [last_flush(log(*timed), Scope(None, db)) for db in (None, 0, 3)] == [3, 1, 3]
+    assert [[*flush_seqs(log(*timed), Scope(None, db))] for db in (None, 0, 3)] == [[1, 3], [1], [1, 3]]
 
 
 def test_overwritten_and_internal_keys_are_not_listed():
