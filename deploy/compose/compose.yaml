@@ -1,24 +1,27 @@
 # Three secured nodes on one machine. docs/operate/DEPLOYMENT.md has the commands that write kvnode-cluster/ and .env.
 name: kvnode
 
-x-node: &node
+x-container: &container
   build:
     context: ../..
     dockerfile: deploy/docker/Dockerfile
   # Only its owner can read a node's folder. The image's group 10001 can write to the volume.
   user: "${OWNER_UID:?write .env as docs/operate/DEPLOYMENT.md describes}:10001"
+  read_only: true
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+  restart: unless-stopped
+  stop_grace_period: 30s
+
+x-node: &node
+  <<: *container
   environment:
     KVNODE_MAXMEMORY: 256MiB
     KVNODE_REPORT_AS_MASTER: "true" # Some clients with one address refuse a follower.
   mem_limit: 1536m # Raise it with maxmemory; see docs/operate/SIZING.md.
   ulimits:
     nofile: 65536
-  read_only: true
   tmpfs: [/tmp]
-  cap_drop: [ALL]
-  security_opt: ["no-new-privileges:true"]
-  restart: unless-stopped
-  stop_grace_period: 30s
   healthcheck:
     test: [CMD, python, /opt/kvnode/probe.py, /readyz]
     interval: 5s
@@ -55,6 +58,28 @@ services:
     volumes:
       - {type: bind, source: ./kvnode-cluster/node-C, target: /etc/kvnode, read_only: true, bind: {create_host_path: false}}
       - {type: volume, source: data-c, target: /var/lib/kvnode}
+  archive:
+    <<: *container
+    profiles: [archive]
+    entrypoint: [sh, /opt/kvnode/archive.sh]
+    environment:
+      KVCLIENT_NODES: node-a:3000,node-b:3001,node-c:3002
+    mem_limit: 512m
+    healthcheck: {test: [CMD, "true"], interval: 10s} # The image's check is for nodes. `kvnode status` shows the lag.
+    # The rest of `operator`, such as the CA's key, stays outside. A restart mounts the current files.
+    secrets:
+      - {source: archive.env, target: /etc/kvnode/archive.env}
+      - {source: archive.password, target: /etc/kvnode/archive.password}
+      - {source: ca.crt, target: /etc/kvnode/ca.crt}
+      - {source: backup.crt, target: /etc/kvnode/backup.crt}
+      - {source: backup.key, target: /etc/kvnode/backup.key}
+
+secrets:
+  archive.env: {file: ./kvnode-cluster/operator/archive.env}
+  archive.password: {file: ./kvnode-cluster/operator/archive.password}
+  ca.crt: {file: ./kvnode-cluster/operator/ca.crt}
+  backup.crt: {file: ./kvnode-cluster/operator/backup.crt}
+  backup.key: {file: ./kvnode-cluster/operator/backup.key}
 
 volumes:
   data-a:

@@ -12,8 +12,8 @@ RUN python -m pip wheel --require-hashes --requirement requirements.lock --wheel
 ARG KVNODE_PURE=never
 COPY . ./
 RUN python -m venv --without-pip /opt/kvnode \
- && python -m pip --python /opt/kvnode/bin/python install --no-index --find-links /wheels . \
- && install -m 644 deploy/docker/probe.py /opt/kvnode/probe.py
+ && python -m pip --python /opt/kvnode/bin/python install --no-index --find-links /wheels '.[archive]' \
+ && install -m 644 deploy/docker/archive.sh deploy/docker/probe.py /opt/kvnode
 
 FROM python:3.13-slim-trixie
 # The group may write to the volume, so that a container can run as whichever user owns its key.

@@ -17,6 +17,16 @@ minReadySeconds: 30
 onePodPerWorker: true # Turn this off only for a trial, because one worker's failure could then stop the cluster.
 networkPolicy: true # Admit only clients from namespaces with the label kvnode-client=true.
 
+# The archiver reads its location from operator/archive.env; see docs/operate/DEPLOYMENT.md.
+archive:
+  replicas: 0 # 1 turns it on. With 2, archiving continues while Kubernetes replaces a failed worker's pod.
+  memory: 512Mi
+  # These name existing objects, which can take the place of the bucket's keys in that file.
+  secret: "" # Its keys become variables, such as AWS_SECRET_ACCESS_KEY.
+  serviceAccount: default # For a cloud's workload identity, which may also need podLabels.
+  claim: "" # It is mounted at /mnt/archive, for a location in that directory.
+  podLabels: {}
+
 imagePullSecrets: []
 nodeSelector: {}
 tolerations: []

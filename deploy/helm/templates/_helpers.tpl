@@ -14,7 +14,7 @@ httpGet: {scheme: HTTPS, port: http, path: {{ last . }}}
 {{- end }}
 {{- end }}
 
-{{/* What the members' pods and the update's pod have in common. */}}
+{{/* What all pods have in common. */}}
 {{- define "kvnode.pod" -}}
 enableServiceLinks: false # They would add variables such as KVNODE_PORT.
 imagePullSecrets: {{ toJson .Values.imagePullSecrets }}

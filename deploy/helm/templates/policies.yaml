@@ -26,6 +26,11 @@ spec:
             matchLabels:
               app.kubernetes.io/name: kvnode
       ports: [{port: 3000}, {port: 13000}]
+    - from:
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/name: kvnode-archive
+      ports: [{port: 3000}]
     # Applications and monitoring.
     - from:
         - namespaceSelector:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import subprocess
+from base64 import b64encode
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import IO, Any
 
@@ -28,3 +30,14 @@ class Kubectl:
     def get(self, kind: str, name: str) -> Any:
         """Return the object, or {} if it does not exist."""
         return json.loads(self.run("get", kind, name, "--ignore-not-found", "--output=json") or "{}")
+
+    def write_secret(self, name: str, data: Mapping[str, bytes], version: str) -> str:
+        """Fail unless the Secret still has `version`, which is "" for a new one. Return its new version."""
+        secret = {
+            "apiVersion": "v1",
+            "kind": "Secret",
+            "metadata": {"name": name, "resourceVersion": version},
+            "data": {key: b64encode(value).decode() for key, value in data.items()},
+        }
+        words = "replace" if version else "create", "-f", "-", "--output=jsonpath={.metadata.resourceVersion}"
+        return self.run(*words, stdin=json.dumps(secret).encode())

@@ -24,6 +24,8 @@ from kvnode.config.members import Member, parse_member
 from kvnode.runtime.tls.contexts import TlsError, load_tls
 
 VALUES: Final = Path(OPERATOR, "values.yaml")
+_ARCHIVER_OWN: Final = "archive.env", "archive.password"
+ARCHIVER_FILES: Final = (*_ARCHIVER_OWN, CA_CERT, "backup.crt", "backup.key")
 _CONFIG: Final = "kvnode.toml"
 _USERS: Final = "users.acl"
 _NAMESPACE: Final = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
@@ -109,10 +111,20 @@ class PodFolders:
         ids = chain([pod_name(number)], (f"{pod_name(number)}-v{version}" for version in count(2)))
         return _member(next(id for id in ids if id not in removed and not self.knows(id)), self.namespace, number)
 
+    def archiver_data(self) -> dict[str, bytes]:
+        """Return those of ARCHIVER_FILES that exist, or none if the cluster has no archiver. Raises Refusal."""
+        folder = self.root / OPERATOR
+        if not any((folder / name).exists() for name in _ARCHIVER_OWN):
+            return {}
+        try:
+            return {name: (folder / name).read_bytes() for name in ARCHIVER_FILES if (folder / name).exists()}
+        except OSError as error:
+            raise Refusal(f"cannot read {error.filename}: {error.strerror}") from None
+
     def secret_data(self) -> dict[str, bytes]:
         """Return the files for the pods. Raises Refusal if a node could not use them.
 
-        Safety: The CA's key and the passwords stay out of Kubernetes."""
+        Safety: The CA's key and the local users' passwords stay out of Kubernetes."""
         paths = {name: self.root / OPERATOR / name for name in (CA_CERT, _USERS)}
         for number, config in self.configs.items():
             for name in (_CONFIG, "node.crt", "node.key"):

@@ -6,14 +6,14 @@ import json
 import re
 import time
 import tomllib
-from base64 import b64decode, b64encode
+from base64 import b64decode
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.kubernetes.kubectl import Kubectl
-from kvnode.admin.kubernetes.pod_folders import PodFolders, place_of, pod_name
+from kvnode.admin.kubernetes.pod_folders import ARCHIVER_FILES, PodFolders, place_of, pod_name
 from kvnode.admin.restore import restore_file
 from kvnode.admin.security.init_folders import OPERATOR
 from kvnode.admin.security.issuing import CA_CERT
@@ -21,6 +21,8 @@ from kvnode.config.parsing import decode_file
 
 NAME: Final = "kvnode"
 """The name of the Secret and of the StatefulSet."""
+ARCHIVER: Final = "kvnode-archive"
+"""The name of the archiver's Secret and Deployment."""
 HOLD: Final = "hold"
 """While the Secret has this key, a new pod stays in the init container of the same name."""
 START_TIMEOUT_S: Final = 600
@@ -33,6 +35,7 @@ class Pods:
         self._folders, self._say = PodFolders.read(root), say
         self._restore_file = root / OPERATOR / restore_file.NAME
         self._wanted = self._folders.secret_data()
+        self._archiver_files = self._folders.archiver_data()
         self._kubectl = Kubectl(self._folders.namespace)
         secret = self._kubectl.get("secret", NAME)
         self._version = secret.get("metadata", {}).get("resourceVersion", "")
@@ -57,7 +60,7 @@ class Pods:
             )
 
     def push(self) -> None:
-        """Write the Secret, and run a pod for each folder."""
+        """Write the Secrets, and run a pod for each folder."""
         if self._needs_restore():
             advice = "use the current folders" if self._found else f"delete {self._restore_file}"
             raise Refusal(
@@ -70,6 +73,7 @@ class Pods:
             self._say("A kvnode.toml has changed. Run `helm upgrade` to restart the pods with it.")
         self._apply(self._wanted)
         self._say(f"Pushed the files of {', '.join(after)}.")
+        self._push_archiver()
         self._report_gaps()
 
     def restore(self, *, undo: bool) -> None:
@@ -80,6 +84,7 @@ class Pods:
             self._say(f"The pods already run the cluster {self._folders.cluster_name}.")
             return
         self._apply(self._wanted | {HOLD: b""})
+        self._push_archiver()
         self._replace_pods()
         for pod in [pod_name(place_of(member)[1]) for member in new.members]:
             self._wait_until_held(pod)
@@ -116,16 +121,24 @@ class Pods:
 
     def _apply(self, data: Mapping[str, bytes]) -> None:
         """The version makes the write fail if somebody else has changed the Secret since it was checked."""
-        secret = {
-            "apiVersion": "v1",
-            "kind": "Secret",
-            "metadata": {"name": NAME, "resourceVersion": self._version},
-            "data": {key: b64encode(value).decode() for key, value in data.items()},
-        }
-        words = "replace" if self._version else "create", "-f", "-", "--output=jsonpath={.metadata.resourceVersion}"
-        self._version = self._kubectl.run(*words, stdin=json.dumps(secret).encode())
+        self._version = self._kubectl.write_secret(NAME, data, self._version)
         if self._is_installed:
             self._kubectl.run("scale", f"statefulset/{NAME}", f"--replicas={self._folders.replicas}")
+
+    def _push_archiver(self) -> None:
+        """The archiver reads its files only at its start. An annotation restarts it once for each version of them."""
+        if missing := [name for name in ARCHIVER_FILES if name not in self._archiver_files]:
+            if self._archiver_files:
+                self._say(f"The archiver's files were not pushed, because {OPERATOR}/{missing[0]} is missing.")
+            return
+        version = self._kubectl.get("secret", ARCHIVER).get("metadata", {}).get("resourceVersion", "")
+        version = self._kubectl.write_secret(ARCHIVER, self._archiver_files, version)
+        if self._kubectl.get("deployment", ARCHIVER):
+            patch = {"spec": {"template": {"metadata": {"annotations": {"kvnode/files": version}}}}}
+            self._kubectl.run("patch", "deployment", ARCHIVER, "--patch", json.dumps(patch))
+            self._say("Pushed the archiver's files. It restarts if they have changed.")
+        else:
+            self._say("Pushed the archiver's files. To start it, set the value archive.replicas to 1.")
 
     def _replace_pods(self) -> None:
         """Wait by UID, because the StatefulSet recreates the pods under the same names."""

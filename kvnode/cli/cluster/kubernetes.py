@@ -59,14 +59,15 @@ def init(out: Path, namespace: str, **options: Any) -> None:
 
         create(out, namespace, **options)
     echo(
-        f"Wrote {out}. Keep it private and back it up, because Kubernetes gets neither the CA's key nor a password.\n"
+        f"Wrote {out}. Keep it private and back it up, because Kubernetes does not get the CA's key.\n"
         f"Check the sizes in {out / VALUES}, and then run:\n"
         f"  . {shell_path(out / OPERATOR / 'env.sh')}\n"
         f"  kubectl create namespace {namespace}\n"
         "  kvnode kubernetes push\n"
         f"  helm install kvnode deploy/helm -n {namespace} -f {shell_path(out / VALUES)} --wait --wait-for-jobs\n"
         f"  kubectl -n {namespace} port-forward kvnode-0 3000 &\n"
-        "  kvnode status"
+        "  kvnode status\n"
+        "Then archive the data, as docs/operate/DEPLOYMENT.md describes."
     )
 
 
@@ -75,7 +76,8 @@ def init(out: Path, namespace: str, **options: Any) -> None:
 def push(folders: Path | None) -> None:
     """Copy the members' settings and certificates, and operator/users.acl, to the Secret. Run a pod for each member.
 
-    Running nodes load changed certificates and local users within a minute or two.
+    Running nodes load changed certificates and local users within a minute or two. If operator/archive.env exists,
+    the archiver gets its files in a second Secret, and restarts if they have changed.
     """
     with interruptible("run the command again"):
         from kvnode.admin.kubernetes.pods import Pods
