@@ -159,7 +159,8 @@ def test_a_cluster_of_the_last_release_goes_through_every_task(tmp_path, cluster
 
     follow_backup_page(machines, "Take a backup")
     machines.check("kvclient del greeting")
-    follow_backup_page(machines, "Restore a backup", "Restore the servers")
+    machines.check("kvnode restore monday.backup")
+    follow_backup_page(machines, "Restore the servers")
     with celery(machines, "restored", is_undisturbed=True):
         assert_has_all_changes(machines)
 

@@ -16,9 +16,11 @@ from threading import Event
 import pytest
 
 from tests.support.cluster.control_plane import needs_kubernetes
+from tests.support.cluster.deployed_archive import archive_greeting, write_archive_env
 from tests.support.cluster.deployments import assert_is_secured, manual_commands
 from tests.support.cluster.harness import HANG_S, ROOT, Cluster, eventually
 from tests.support.cluster.pods import Kubernetes
+from tests.support.cluster.s3_server import SECRET, S3Server
 from tests.support.releases import COMMITS, release_source
 
 pytestmark = [needs_kubernetes, pytest.mark.slow]
@@ -204,8 +206,8 @@ def test_secrets_stay_private_and_files_and_backups_reach_the_pods(pods: Kuberne
     pods.check("kvnode backup --node localhost:3000 kvnode.backup")
     pods.check("kvclient --user app --password-file app.password set greeting mistake")
 
-    prepare, restore = manual_commands("Restore the pods")
-    pods.check(prepare)
+    _, restore = manual_commands("Restore the pods")
+    pods.check("kvnode restore kvnode.backup")
     assert_refused(pods, PUSH, restore)
     pods.broken.add("kvnode-2")
     interrupt = "until grep -q kvnode-1 printed; do kill -0 $!; sleep 0.2; done; kill $!"
@@ -230,6 +232,48 @@ def test_secrets_stay_private_and_files_and_backups_reach_the_pods(pods: Kuberne
     assert_refused(pods, f"{restore} --folders outdated", "outdated")
     pods.check(SHRINK)
     assert_serves(pods, 3, b"survivor")
+
+
+def test_the_pods_are_archived_and_restored_at_an_empty_site(s3: S3Server, pods: Kubernetes) -> None:
+    def archivers() -> set[str]:
+        return {name for name in pods.objects("pods") if name.startswith("kvnode-archive")}
+
+    def restart_with(line: str) -> None:
+        old = archivers()
+        pods.follow([line])
+        eventually(lambda: old.isdisjoint(archivers()), "the archiver is replaced", poll_s=0.2)
+
+    members = pods.uids()
+    write_archive_env(pods, s3.url, s3.variables())
+    pods.check(f"{PUSH}  # prints archive.password is missing")
+    pods.follow(manual_commands("Archive the pods"))
+    archive_greeting(pods, "first")
+    assert pods.uids() == members
+    assert SECRET not in pods.run("helm get all kvnode -n kvnode").stdout + pods.log_text("archive")
+
+    pods.check("kvnode user rotate archive --save-password kvnode-cluster/operator/archive.password")
+    restart_with(PUSH)
+    running = archivers()
+    pods.follow([PUSH, "kvnode user rotate archive --finish", UPGRADE])
+    archive_greeting(pods, "last")
+    assert archivers() == running
+
+    pods.check("helm uninstall kvnode -n kvnode")
+    delete(pods, "secret/kvnode{,-archive} pvc/data-kvnode-{0,1,2}")
+    pods.follow([INSTALL.partition(" --wait")[0], *manual_commands("Restore the pods")])
+    assert_serves(pods, 3, b"last")
+    archive_greeting(pods, "restored")
+
+    # The location is now a volume, and comes from the operator's own Secret.
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    pods.api.request("POST", "kvnode/persistentvolumeclaims", {"metadata": {"name": "data-archive"}, "spec": claim})
+    pods.check("kubectl -n kvnode create secret generic own --from-literal ARCHIVE_LOCATION=/mnt/archive")
+    pods.check("kubectl -n kvnode create serviceaccount own")
+    (pods.operator / "archive.env").write_text("")
+    pods.check(PUSH)
+    restart_with(f"{UPGRADE} --set archive.claim=data-archive,archive.secret=own,archive.serviceAccount=own")
+    archive_greeting(pods, "on a volume")
+    pods.check(f"kvnode verify {pods.volume('archive').name}")
 
 
 def test_the_chart_adopts_the_manifests_of_0_4_0(tmp_path: Path, clusters: list[Cluster]) -> None:

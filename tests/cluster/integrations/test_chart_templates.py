@@ -50,6 +50,7 @@ def test_the_chart_has_this_version_and_passes_the_linter(root: Path) -> None:
         ("-n kvnode --set image=new", "pass -f"),
         (f"-n other -f {VALUES}", "for the namespace kvnode, not other"),
         (f"{USUAL} --set replicas=5", "replicas"),
+        (f"{USUAL} --set archive.location=s3://bucket", "location"),
         (f"{USUAL} --set memory=3GiB", "memory"),
         (f"{USUAL} --set settings.DATA=/tmp", "settings.DATA"),
         (f"{USUAL} --set settings.password=secret", "settings.password"),
@@ -81,6 +82,15 @@ def test_services_and_policies_select_the_pods_and_their_ports(root: Path) -> No
     for direction, side in (("ingress", "from"), ("egress", "to")):
         (rule,) = [each for each in policy[direction] if {"port": ports["peer"]} in each["ports"]]
         assert rule[side] == [{"podSelector": selector}]
+
+
+def test_the_archiver_is_optional_and_reaches_only_the_client_port(root: Path) -> None:
+    assert ("Deployment", "kvnode-archive") not in render(root)
+    objects = render(root, "--set archive.replicas=2,archive.podLabels.identity=cloud")
+    archiver = objects["Deployment", "kvnode-archive"]["spec"]
+    assert archiver["template"]["metadata"]["labels"] == archiver["selector"]["matchLabels"] | {"identity": "cloud"}
+    rule = {"from": [{"podSelector": archiver["selector"]}], "ports": [{"port": 3000}]}
+    assert rule in objects["NetworkPolicy", "kvnode"]["spec"]["ingress"]
 
 
 def test_optional_values(root: Path) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+import subprocess
 import tomllib
 from pathlib import Path
 
@@ -21,7 +22,7 @@ def test_compose(tmp_path: Path, clusters: list[Cluster]) -> None:
     compose.follow()
     assert "3 of 3 members up" in compose.printed
     assert_is_secured(compose)
-    compose.check("kvnode verify kvnode.backup")
+    compose.check("kvnode backup --node localhost:3000 kvnode.backup && kvnode verify kvnode.backup")
     for id in compose.ids:
         assert compose.client(id, **compose.credentials).get("greeting") == b"hello"
         assert compose.get(id, "/metrics") == 401
@@ -53,8 +54,17 @@ def test_compose(tmp_path: Path, clusters: list[Cluster]) -> None:
     assert "Connection refused" in failed.stdout
 
 
+def test_the_archiver_refuses_a_missing_or_temporary_location(tmp_path: Path) -> None:
+    (folder := tmp_path / "files").mkdir()
+    for text in ("", "ARCHIVE_LOCATION=/var/lib/kvnode/archive"):
+        (folder / "archive.env").write_text(text)
+        done = subprocess.run(["/bin/sh", files.archive_script(folder)], env={}, capture_output=True, text=True)
+        assert done.returncode != 0
+        assert "ARCHIVE_LOCATION: " in done.stderr
+
+
 def test_compose_publishes_ports_on_loopback_only() -> None:
-    for service in files.COMPOSE["services"].values():
+    for service in files.NODE_SERVICES.values():
         assert {port.split(":")[0] for port in service["ports"]} == {"127.0.0.1"}
         assert "8080" in [port.split(":")[2] for port in service["ports"]]
 
@@ -63,7 +73,7 @@ def test_memory_limits_follow_the_sizing_rule() -> None:
     def needed(maxmemory: str) -> int:
         return 2 * load({"id": "A", "maxmemory": maxmemory}, {}).maxmemory + GIB
 
-    for service in files.COMPOSE["services"].values():
+    for service in files.NODE_SERVICES.values():
         assert int(service["mem_limit"].removesuffix("m")) * 1024**2 >= needed(
             service["environment"]["KVNODE_MAXMEMORY"]
         )
@@ -73,6 +83,7 @@ def test_the_build_of_the_image_gets_only_the_source() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     rules = [line for line in (ROOT / ".dockerignore").read_text().splitlines() if not line.startswith("#")]
     assert rules[0] == "*"
-    source = {"kvnode", "kvclient", "pyproject.toml", "setup.py", "requirements.lock", "deploy/docker/probe.py"}
+    source = {"kvnode", "kvclient", "pyproject.toml", "setup.py", "requirements.lock"}
+    source |= {"deploy/docker/archive.sh", "deploy/docker/probe.py"}
     included = {rule[1:] for rule in rules if rule.startswith("!")}
     assert included == {*source, project["readme"], *project["license-files"]}

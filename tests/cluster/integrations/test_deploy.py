@@ -17,18 +17,6 @@ from tests.support.cluster.deployments import Systemd, assert_is_secured, manual
 from tests.support.cluster.harness import Cluster, eventually
 
 
-def system_calls(names: list[str]) -> set[str]:
-    """Expand the groups of a systemd filter."""
-    found = set()
-    for name in names:
-        if name.startswith("@"):
-            text = subprocess.check_output(["systemd-analyze", "syscall-filter", name], text=True)
-            found |= system_calls(re.findall(r"^ +([@\w-]+)$", text, re.MULTILINE))
-        else:
-            found.add(name)
-    return found
-
-
 def test_systemd(tmp_path: Path, clusters: list[Cluster]) -> None:
     clusters.append(machines := Systemd(tmp_path))
     machines.follow()
@@ -136,7 +124,7 @@ def test_the_advice_for_members_at_new_addresses_works(tmp_path: Path, clusters:
     assert machines.client("B", **machines.credentials).get("greeting") == b"goodbye"
 
 
-@pytest.mark.skipif(not (shutil.which("strace") and shutil.which("systemd-analyze")), reason="needs strace and systemd")
+@files.needs_tracing
 def test_the_unit_allows_every_system_call_of_a_node(tmp_path: Path, clusters: list[Cluster]) -> None:
     clusters.append(machines := Systemd(tmp_path))
     # With -D, the node is the process that the harness signals.
@@ -160,19 +148,17 @@ def test_the_unit_allows_every_system_call_of_a_node(tmp_path: Path, clusters: l
     trace = "".join(path.read_text(errors="replace") for path in tmp_path.glob("*.trace"))
     used = set(re.findall(r"^\d+ +(\w+)\(", trace, re.MULTILINE))
     assert {"fdatasync", "setsid", "socketpair", "timer_create"} <= used
-    allowed, denied = unit_values("SystemCallFilter")
-    assert used - (system_calls(allowed.split()) - system_calls(denied.removeprefix("~").split())) == set()
-    (families,) = unit_values("RestrictAddressFamilies")
-    assert set(re.findall(r" socket(?:pair)?\((\w+)", trace)) <= set(families.split())
-    written = re.findall(r' openat\(AT_FDCWD, "(/[^"]*)", O_(?:WRONLY|RDWR)', trace)
-    elsewhere = {path for path in written if not path.startswith(f"{tmp_path}/data/") and "__pycache__" not in path}
+    elsewhere = {
+        path for path in files.assert_unit_allows(files.UNIT, trace) if not path.startswith(f"{tmp_path}/data/")
+    }
     assert elsewhere <= {"/dev/null", f"{tmp_path}/names.log"}
 
 
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="needs systemd-analyze")
-def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
-    unit = tmp_path / files.UNIT.name
-    unit.write_text(files.UNIT.read_text().replace("/opt/kvnode/bin/kvnode", sys.executable))
+@pytest.mark.parametrize("name", ["kvnode.service", "kvnode-archive.service"])
+def test_systemd_accepts_the_unit(tmp_path: Path, name: str) -> None:
+    unit = tmp_path / name
+    unit.write_text(files.UNIT.with_name(name).read_text().replace("/opt/kvnode/bin/kvnode", sys.executable))
     verified = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True)
     assert (verified.returncode, verified.stdout, verified.stderr) == (0, "", "")
     command = ["systemd-analyze", "security", "--offline=true", "--threshold=20", unit]  # Exposure up to 2.0.

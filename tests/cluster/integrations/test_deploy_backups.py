@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from pathlib import Path
 
-from tests.support.cluster.deployments import Systemd, manual_commands
+from tests.support.cluster.deployments import DEPLOY, Systemd, manual_commands
 from tests.support.cluster.harness import Cluster
 from tests.support.cluster.restoring import follow_backup_page
 
@@ -13,9 +14,15 @@ from tests.support.cluster.restoring import follow_backup_page
 def test_a_secured_cluster_undoes_a_flushall_and_returns_to_a_backup(tmp_path: Path, clusters: list[Cluster]) -> None:
     clusters.append(machines := Systemd(tmp_path))
     machines.follow()
-    follow_backup_page(machines, "Take a backup", "Recover from an accidental FLUSHALL", "Restore the servers")
+    follow_backup_page(machines, "Take a backup")
+    machines.check("kvclient set order:1 paid")
+    seq = machines.info(machines.wait_for_leader())["commit_seq"]
+    machines.check("kvclient raw FLUSHALL && kvnode backup incident.backup --with-log")
+    machines.check(f"kvnode restore incident.backup --until-seq {seq}  # prints FLUSHALL")
+    follow_backup_page(machines, "Restore the servers")
     machines.check("kvclient --user app --password-file app.password get order:1  # prints paid")
-    follow_backup_page(machines, "Restore a backup", "Restore the servers")
+    machines.check("kvnode restore monday.backup")
+    follow_backup_page(machines, "Restore the servers")
     machines.check(f'test "$KVCLIENT_CLUSTER_IDENTITY" = {machines.info("A")["cluster_identity"]}')
     assert machines.client("A", **machines.credentials).mget("greeting", "order:1") == [b"goodbye", None]
     assert len(list(tmp_path.glob("data/*.before-*"))) == 6
@@ -45,8 +52,9 @@ def test_the_nightly_backup_prunes_only_after_a_success_and_reports_problems(
     machines.follow()
     folder = tmp_path / "backups"
     machines.replacements |= {"/etc/kvnode-backup": str(tmp_path / "credentials"), "/var/backups/kvnode": str(folder)}
-    machines.follow(manual_commands("Back up every night", "BACKUP.md"))
-    *variables, schedule = manual_commands("Back up every night", "BACKUP.md", "crontab")
+    instructions = re.findall(r"(?m)^#   (.*)", (DEPLOY / "backup/kvnode-backup").read_text())
+    machines.follow(instructions[:3])
+    *variables, schedule = instructions[3:]
     job, _, count = schedule.partition(" root ")[2].rpartition(" ")
 
     def run_job(count: str) -> tuple[int, str]:

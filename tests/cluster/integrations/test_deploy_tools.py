@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from kvnode.admin.kubernetes.pod_folders import ARCHIVER_FILES
 from tests.support.cluster.deployments import DEPLOY, manual_commands
 from tests.support.cluster.harness import node_environment, program
 
@@ -58,3 +59,11 @@ def test_compose_accepts_the_file(checkout: Path) -> None:
         (folder,) = [each for each in service["volumes"] if each["type"] == "bind"]
         assert folder["read_only"]
         assert Path(folder["source"], "node.key").stat().st_uid == os.getuid()
+
+    (turn_on,) = [line for line in manual_commands("Archive with Compose") if line.startswith("echo ")]
+    config = json.loads(output(f"cd deploy/compose; {turn_on}; docker-compose config --format json", checkout))
+    archiver = config["services"]["archive"]
+    assert all(archiver[name] == service[name] for name in ("build", "user", "read_only", "cap_drop", "restart"))
+    assert not {"ports", "volumes"} & archiver.keys()
+    operator = checkout / "deploy/compose/kvnode-cluster/operator"
+    assert {Path(each["file"]) for each in config["secrets"].values()} == {operator / name for name in ARCHIVER_FILES}

@@ -24,6 +24,15 @@ from tests.support.cluster.tunnels import tunnel
 
 DOCKERFILE = (DEPLOY / "docker/Dockerfile").read_text().replace("\\\n", "")
 COMPOSE = yaml.safe_load((DEPLOY / "compose/compose.yaml").read_text())
+NODE_SERVICES = {name: service for name, service in COMPOSE["services"].items() if name != "archive"}
+ARCHIVE_SCRIPT = "/opt/kvnode/archive.sh"
+
+
+def archive_script(folder: Path) -> str:
+    """Return the path of a copy of the image's script that has `folder` as /etc/kvnode."""
+    copy = folder.with_suffix(".sh")
+    copy.write_text((DEPLOY / "docker/archive.sh").read_text().replace(CONFIG, str(folder)))
+    return str(copy)
 
 
 def image_instruction(name: str) -> str:
@@ -106,7 +115,7 @@ class Compose(Containers):
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory, "ABC")
-        self.services = dict(zip(self.ids, COMPOSE["services"], strict=True))
+        self.services = dict(zip(self.ids, NODE_SERVICES, strict=True))
         for id, service in self.services.items():
             self.inner_names.set(0, self.hosts[id], service)
             # The member list has one port for the host and the container, so the two must be the same.
@@ -130,11 +139,25 @@ class Compose(Containers):
         return self.run(shlex.join(command), id)
 
     def perform(self, line: str) -> None:
-        assert line == "docker compose up --build --wait"
+        if line == "docker compose stop":
+            for id in list(self.running):
+                self.stop(id)
+        elif found := re.fullmatch(r"docker compose run --rm -T (\S+) (.*)", line):
+            (id,) = [id for id, service in self.services.items() if service == found[1]]
+            before = {file: file.read_bytes() for file in self.config(id).iterdir()}
+            self.check(f"{IMAGE_COMMAND[0]} {found[2]}", id)
+            assert {file: file.read_bytes() for file in self.config(id).iterdir()} == before, "the mount is read-only"
+        else:
+            assert line in ("docker compose up --build --wait", "docker compose up --wait")
+            if not self.running:
+                self._start_nodes()
+
+    def _start_nodes(self) -> None:
         for id in self.ids:
             assert not {"command", "entrypoint"} & self.service(id).keys()
             mounts = {each["target"]: each["source"] for each in self.service(id)["volumes"]}
             assert mounts[DATA] in COMPOSE["volumes"]
+            self.config(id).unlink(missing_ok=True)
             self.config(id).symlink_to(self.working_directory / mounts[CONFIG])
         self.start_all()
         for id in self.ids:

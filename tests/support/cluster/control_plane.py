@@ -62,7 +62,8 @@ class ControlPlane:
         eventually(self._is_ready, "the API server is ready", 120, poll_s=0.3)
         self._start(
             "kube-controller-manager --kubeconfig kubeconfig --secure-port 0 --leader-elect=false"
-            " --controllers statefulset,disruption,job,serviceaccount,garbagecollector,pvc-protection"
+            " --controllers statefulset,deployment,replicaset,"
+            "disruption,job,serviceaccount,garbagecollector,pvc-protection"
         )
 
     def _start(self, command: str) -> None:

@@ -37,6 +37,9 @@ from tests.support.releases import release_environment
 DEPLOY = ROOT / "deploy"
 UNIT = DEPLOY / "systemd/kvnode.service"
 CONFIG, DATA = "/etc/kvnode", "/var/lib/kvnode"
+needs_tracing = pytest.mark.skipif(
+    not (shutil.which("strace") and shutil.which("systemd-analyze")), reason="needs strace and systemd"
+)
 
 
 def manual_commands(heading: str, page: str = "DEPLOYMENT.md", language: str = "sh") -> list[str]:
@@ -47,8 +50,32 @@ def manual_commands(heading: str, page: str = "DEPLOYMENT.md", language: str = "
     return "".join(re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL)).replace("\\\n", "").splitlines()
 
 
-def unit_values(name: str) -> list[str]:
-    return re.findall(rf"^{name}=(.*)", UNIT.read_text(), re.MULTILINE)
+def unit_values(name: str, unit: Path = UNIT) -> list[str]:
+    return re.findall(rf"^{name}=(.*)", unit.read_text().replace("\\\n", " "), re.MULTILINE)
+
+
+def system_calls(names: list[str]) -> set[str]:
+    """Expand the groups of a systemd filter."""
+    found = set()
+    for name in names:
+        if name.startswith("@"):
+            text = subprocess.check_output(["systemd-analyze", "syscall-filter", name], text=True)
+            found |= system_calls(re.findall(r"^ +([@\w-]+)$", text, re.MULTILINE))
+        else:
+            found.add(name)
+    return found
+
+
+def assert_unit_allows(unit: Path, trace: str) -> set[str]:
+    """Check the output of strace against the unit's filters. Return the paths that were opened for writing."""
+    used = set(re.findall(r"^\d+ +(\w+)\(", trace, re.MULTILINE))
+    assert "connect" in used
+    allowed, denied = unit_values("SystemCallFilter", unit)
+    assert used - (system_calls(allowed.split()) - system_calls(denied.removeprefix("~").split())) == set()
+    (families,) = unit_values("RestrictAddressFamilies", unit)
+    assert set(re.findall(r" socket(?:pair)?\((\w+)", trace)) <= set(families.split())
+    written = re.findall(r' openat\(AT_FDCWD, "(/[^"]*)", O_(?:WRONLY|RDWR)', trace)
+    return {path for path in written if "__pycache__" not in path}
 
 
 class Deployment(Cluster):
@@ -58,6 +85,7 @@ class Deployment(Cluster):
     heading = ""
 
     def __init__(self, directory: Path, hosts: dict[str, str]) -> None:
+        directory.mkdir(exist_ok=True)
         super().__init__(directory, hosts)
         self.hosts = hosts
         self.http_ports = dict(zip(self.ids, free_ports(len(self.ids)), strict=True))
@@ -79,7 +107,9 @@ class Deployment(Cluster):
             (directory / "bin" / name).write_text(f'#!/bin/sh\nexec {shlex.join(words)} "$@"\n')
             (directory / "bin" / name).chmod(0o755)
         path = f"{directory / 'bin'}:{os.environ['PATH']}"
-        inherited = {name: value for name, value in node_environment().items() if not name.startswith("KVCLIENT_")}
+        inherited = {
+            name: value for name, value in node_environment().items() if not name.startswith(("KVCLIENT_", "AWS_"))
+        }
         self._environment = inherited | self.names.environment | {"PATH": path}
 
     def use_one_port_for_all(self) -> None:
@@ -139,7 +169,7 @@ class Deployment(Cluster):
                 self.working_directory /= line.removeprefix("cd ")
             elif line.startswith(". "):
                 self._sourced += line + "\n"
-            elif line.startswith(("kvnode ", "kvclient ", "echo ", "sed ", "install ")):
+            elif line.startswith(("kvnode ", "kvclient ", "echo ", "sed ", "install ", "ln ")):
                 self.check(line)
             else:
                 self.perform(line)
@@ -254,7 +284,8 @@ class Systemd(Deployment):
         elif command == "systemctl start kvnode":
             self.start(id)
         elif command == "systemctl stop kvnode":
-            self.stop(id)
+            if id in self.running:
+                self.stop(id)
         elif command == "systemctl disable --now kvnode":
             assert str(self.wait_for_exit(id)) in unit_values("RestartPreventExitStatus")[0].split()
             self.forget(id)
@@ -279,7 +310,7 @@ class Systemd(Deployment):
         elif not line.startswith(("ufw allow ", "sleep ")):
             assert line in (
                 "python3 -m venv /opt/kvnode",
-                "/opt/kvnode/bin/pip install .",
+                "/opt/kvnode/bin/pip install '.[archive]'",
                 'export PATH="$PATH:/opt/kvnode/bin"',
             )
 

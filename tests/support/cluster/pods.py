@@ -19,9 +19,9 @@ from threading import Event
 from typing import Any
 
 from kvnode.local.processes import spawn
-from tests.support.cluster.containers import IMAGE_COMMAND, IMAGE_VARIABLES, Containers
+from tests.support.cluster.containers import ARCHIVE_SCRIPT, IMAGE_COMMAND, IMAGE_VARIABLES, Containers, archive_script
 from tests.support.cluster.control_plane import ControlPlane
-from tests.support.cluster.deployments import CONFIG, DATA
+from tests.support.cluster.deployments import CONFIG
 from tests.support.cluster.harness import HOST, eventually
 from tests.support.releases import COMMITS, release_environment
 
@@ -102,13 +102,13 @@ class Kubernetes(Containers):
         return {each["name"]: each["uid"] for each in found if "deletionTimestamp" not in each}
 
     def wait_for_ready(self, *numbers: int) -> None:
-        """Wait until the API server lists exactly these pods as ready."""
+        """Wait until the API server lists exactly these members' pods as ready."""
 
         def ready() -> set[str]:
             if self._loop.done():
                 self._loop.result()
             pods = self.objects("pods").items()
-            return {name for name, pod in pods if _conditions(pod).get("Ready") == "True"}
+            return {name for name, pod in pods if name in self.hosts and _conditions(pod).get("Ready") == "True"}
 
         eventually(lambda: ready() == {f"kvnode-{n}" for n in numbers}, f"pods {numbers} are ready", 90, SYNC_S)
 
@@ -129,7 +129,7 @@ class Kubernetes(Containers):
     def _run_pods(self) -> None:
         while not self._closing.wait(SYNC_S):
             listed = {each["metadata"]["uid"]: each for each in self.objects("pods").values()}
-            secret = self._request("GET", "secrets/kvnode")
+            secrets = {name: self._request("GET", f"secrets/{name}") for name in ("kvnode", "kvnode-archive")}
             for uid in self._pods.keys() - listed.keys():
                 _kill(self._pods.pop(uid))
             for uid, found in listed.items():
@@ -139,7 +139,7 @@ class Kubernetes(Containers):
                     self._stop(pod, uid)
                 elif "nodeName" not in spec:
                     self._schedule(pod)
-                elif secret:
+                elif secret := secrets["kvnode-archive" if "archive" in name else "kvnode"]:
                     self._mount(pod, uid, secret)
                     self._report(pod, found, self._advance(pod, secret))
 
@@ -182,12 +182,18 @@ class Kubernetes(Containers):
         if len(pod.containers) > 1:
             state = {"running" if pod.process else "waiting": {}}
             return {"initContainerStatuses": [{"name": container["name"], "state": state}]}
-        is_ready = "readinessProbe" in container and self.probe(pod.name, container, "readiness") == 200
+        if "readinessProbe" in container:
+            is_ready = self.probe(pod.name, container, "readiness") == 200
+        else:
+            is_ready = code is None
         conditions = [{"type": "Ready", "status": str(is_ready)}]
         return {"phase": "Running", "initContainerStatuses": None, "conditions": conditions}
 
     def _start(self, pod: Pod, container: dict[str, Any], secret: Any) -> None:
         variables = dict(IMAGE_VARIABLES)
+        for each in container.get("envFrom", []):
+            data = self._request("GET", f"secrets/{each['secretRef']['name']}")["data"]
+            variables |= {name: b64decode(value).decode() for name, value in data.items()}
         for each in container.get("env", []):
             source = each.get("valueFrom", {})
             if "secretKeyRef" in source:
@@ -205,7 +211,7 @@ class Kubernetes(Containers):
         script = f'cd /; exec env -i PATH="$PATH" PYTHONPATH="$PYTHONPATH" {words} "$@"'
         (self.directory / f"exec-{pod.name}-{container['name']}").write_text(script)
         command = [self._inside(pod, word) for word in container.get("command", IMAGE_COMMAND)]
-        with self.output(pod.name if pod.name in self.hosts else "update").open("ab") as log:
+        with self.output(pod.name if pod.name in self.hosts else container["name"]).open("ab") as log:
             options = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log, "cwd": self.directory}
             pod.process = spawn(command, env=self.environment(pod.name) | variables, **options)
         pod.started_s = time.monotonic()
@@ -233,9 +239,12 @@ class Kubernetes(Containers):
                     (folder / name).write_text(text)
                 pod.mounts = {ACCOUNT: str(folder)}
             else:
-                volume = self._claim(at[DATA]["persistentVolumeClaim"]["claimName"])
-                (volume / "lost+found").mkdir(parents=True, exist_ok=True)
-                pod.mounts = {CONFIG: str(folder), DATA: str(volume)}
+                pod.mounts = {CONFIG: str(folder), ARCHIVE_SCRIPT: archive_script(folder)}
+            for path, each in at.items():
+                if "persistentVolumeClaim" in each:
+                    volume = self._claim(each["persistentVolumeClaim"]["claimName"])
+                    (volume / "lost+found").mkdir(parents=True, exist_ok=True)
+                    pod.mounts[path] = str(volume)
         if CONFIG in at:
             self._write_secret(pod, folder, at[CONFIG]["secret"], secret)
 

@@ -36,13 +36,9 @@ def follow_backup_page(machines: Systemd, *headings: str) -> None:
         return "".join(loop[1].replace("$host", machines.hosts[id]) for id in machines.ids)
 
     text = "\n".join(line.strip() for heading in headings for line in manual_commands(heading, "BACKUP.md"))
-    variables = ""
+    text = text.replace("3 of 3 members up", f"{len(machines.ids)} of {len(machines.ids)}")
     for line in re.sub(r"(?s)for host in .*?; do\n(.*?)done\n", unroll, text).splitlines():
-        if re.match(r"\w+=", line):
-            variables += f"{line}\n"
-        elif "$" in line:
-            machines.check(variables + line)
-        elif line.startswith("sleep "):
+        if line.startswith("sleep "):
             machines.wait_until_all_vote()
             machines.wait_for_leader()
         else:

@@ -1,0 +1,99 @@
+"""Follows the manual to archive a cluster and to rebuild its site, under systemd and Compose."""
+
+from __future__ import annotations
+
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.support.cluster.deployed_archive import (
+    ARCHIVE_UNIT,
+    ArchivedCompose,
+    ArchivedMachines,
+    archive_greeting,
+    write_archive_env,
+)
+from tests.support.cluster.deployments import assert_unit_allows, manual_commands, needs_tracing
+from tests.support.cluster.harness import Cluster
+from tests.support.cluster.restoring import follow_backup_page
+from tests.support.cluster.s3_server import SECRET, S3Server
+
+pytestmark = pytest.mark.slow
+RESTART = "systemctl restart kvnode-archive"
+
+
+@needs_tracing
+def test_a_site_and_its_folders_are_lost(tmp_path: Path, s3: S3Server, clusters: list[Cluster]) -> None:
+    clusters.append(old := ArchivedMachines(tmp_path / "old"))
+    old.prefixes = {"archive": ["strace", "-D", "-f", "-A", "-o", str(tmp_path / "trace")]}
+    old.follow()
+    write_archive_env(old, s3.url, s3.variables())
+    follow_backup_page(old, "Run the archiver")
+    archive_greeting(old, "last")
+    follow_backup_page(old, "Check the archive")
+    old.kill(*old.ids)
+    old.archiver.stop()
+    assert SECRET not in old.archiver.log.read_text()
+    written = assert_unit_allows(ARCHIVE_UNIT, (tmp_path / "trace").read_text(errors="replace"))
+    assert written <= {"/dev/null", "/dev/tty", f"{old.directory}/names.log"}
+
+    clusters.append(new := ArchivedMachines(tmp_path / "new"))
+    new.follow(manual_commands("Create the configuration", new.page))
+    new.log_in()
+    write_archive_env(new, s3.url, s3.variables())
+    follow_backup_page(new, "Rebuild a lost site", "Restore the servers")
+    new.check("kvclient --user app --password-file ../../old/kvnode-cluster/app.password get greeting  # prints last")
+    add_user, *others = manual_commands("Run the archiver", "BACKUP.md")
+    new.follow([f"{add_user} --replace", *others])
+    archive_greeting(new, "rebuilt")
+    identity = new.info("A")["cluster_identity"]
+    assert identity in new.run('kvnode restore "$ARCHIVE_LOCATION"').stderr
+    new.check(f'kvnode verify "$ARCHIVE_LOCATION/{identity}"')
+
+
+def test_the_unit_outlives_a_restore_its_credentials_and_its_addresses(tmp_path: Path, clusters: list[Cluster]) -> None:
+    clusters.append(machines := ArchivedMachines(tmp_path))
+    machines.follow()
+    machines.check("kvnode member add C=10.0.0.3:3000")  # C is a member, so this only writes the pin.
+    write_archive_env(machines, tmp_path / "my archive", {})
+    follow_backup_page(machines, "Run the archiver")
+    archive_greeting(machines, "right")
+    follow_backup_page(machines, "Check the archive")
+    seconds, microseconds = machines.client("A", **machines.credentials).time()
+    machines.check("kvclient set greeting wrong")
+    archive_greeting(machines, "worse")
+
+    (command,) = manual_commands("Restore to a time", "BACKUP.md")
+    machines.check(re.sub("'.*'", f"{seconds * 1000 + microseconds // 1000} --members C  # prints wrong", command))
+    machines.lose_machine("A")
+    machines.lose_machine("B")
+    follow_backup_page(machines, "Restore the servers")
+    machines.check("kvclient get greeting  # prints right")
+    archive_greeting(machines, "restored")
+
+    # The operator forgets the restart.
+    machines.check("kvnode user rotate archive --save-password operator/archive.password")
+    machines.check("kvnode user rotate archive --finish")
+    archive_greeting(machines, "rotated")
+
+    machines.add_machine("E", "10.0.0.9")
+    machines.follow(manual_commands("Replace a machine", "MEMBERS.md"))
+    archive_greeting(machines, "moved")
+    machines.follow([RESTART])
+    archive_greeting(machines, "rebooted")
+
+
+def test_compose_archives_and_restores_lost_volumes(tmp_path: Path, s3: S3Server, clusters: list[Cluster]) -> None:
+    clusters.append(compose := ArchivedCompose(tmp_path))
+    compose.follow()
+    write_archive_env(compose, s3.url, s3.variables())
+    compose.follow(manual_commands("Archive with Compose"))
+    archive_greeting(compose, "last")
+    compose.kill(*compose.ids)
+    shutil.rmtree(tmp_path / "data")
+    compose.follow(manual_commands("Restore with Compose"))
+    compose.check("kvclient get greeting  # prints last")
+    archive_greeting(compose, "restored")
+    assert "docker compose run --rm -T node-c restore -" in compose.printed
