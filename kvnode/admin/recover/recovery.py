@@ -23,7 +23,7 @@ from kvnode.admin.backup.source import identity_of
 from kvnode.admin.connector import Connector
 from kvnode.admin.current_members import ask_each, pin_common_identity
 from kvnode.admin.errors import Failure, OtherCluster, Refusal
-from kvnode.admin.formatting import moment
+from kvnode.admin.formatting import count, moment
 from kvnode.admin.recover.deletions import Name, Scope
 from kvnode.admin.recover.folder import Folder, Job, open_folder
 from kvnode.admin.recover.history import Point, Wanted, find_point
@@ -61,19 +61,23 @@ class Recovery:
     ) -> None:
         self._connector, self._addresses, self._server, self._reporter = connector, addresses, server, reporter
         self._new_plan = folder.work / "plan"
-        self.folder = folder
+        self._folder = folder
 
     def save_log(self) -> Path:
         """Safety: The recovery's own writes can compact the log, so it is saved before the first of them."""
         self._server.ask(0, b"DBSIZE")  # This waits for a leader.
-        fetch_committed_log(self._connector, self._addresses, self.folder.work / "log", self._reporter)
-        return self.folder.keep_log(self.folder.work / "log")
+        fetch_committed_log(self._connector, self._addresses, self._folder.work / "log", self._reporter)
+        path = self._folder.keep_log(self._folder.work / "log")
+        self._reporter.note(f"the log is saved as {path}. It has all data, so delete it when you are done")
+        if earlier := len(self._folder.logs()) - 1:
+            self._reporter.note(f"that directory also has {count(earlier, 'earlier log')}, for use as SOURCE")
+        return path
 
     def prepare(self, request: Request) -> tuple[Job, Preview | None]:
         """Return the job, and its preview unless an earlier run has started or finished it."""
         source = request.source.resolve() if isinstance(request.source, Path) else request.source
         asked = request.digest(str(source), request.wanted, request.again)
-        if (job := self.folder.interrupted(asked)) and self._can_continue(job, request):
+        if (job := self._folder.interrupted(asked)) and self._can_continue(job, request):
             return job, None
         point = self._find_point(request)
         identity = identity_of(point.source)
@@ -84,7 +88,7 @@ class Recovery:
                 f"{identity or 'unknown'}, not {self._connector.cluster_identity}. To use it, pass --other-cluster"
             )
         id = request.digest(identity, point.option)
-        job = None if request.again else self.folder.job(id)
+        job = None if request.again else self._folder.job(id)
         if job and (job.finished_ms or self._can_continue(job, request)):
             return job, None
         self._check_pause()
@@ -105,7 +109,7 @@ class Recovery:
             return find_point(newest, wanted, request.scope, self._reporter)
         except NoStateError as error:
             problem = f"{error} For an earlier point, give an archive or a backup as SOURCE"
-        for path, (first_seq, last_seq) in self.folder.logs().items():
+        for path, (first_seq, last_seq) in self._folder.logs().items():
             seq = wanted.undone[-1] if wanted.undone else wanted.seq or first_seq
             if path != newest and not wanted.is_last_flush and first_seq <= seq <= last_seq:
                 with suppress(NoStateError):
@@ -121,7 +125,7 @@ class Recovery:
     def _can_continue(self, job: Job, request: Request) -> bool:
         """After another flush, the markers are gone, and more keys may be missing than the plan has."""
         self._check_pause()
-        return self.folder.plan_of(job).exists() and all(map(self._markers(job, request).find, job.databases))
+        return self._folder.plan_of(job).exists() and all(map(self._markers(job, request).find, job.databases))
 
     def _check_pause(self) -> None:
         check_pause(self._server, Report(lambda text: self._reporter.warn(str(text))))
@@ -129,18 +133,18 @@ class Recovery:
     def write(self, job: Job, request: Request, show_failure: Callable[[Name, str], None]) -> Outcome:
         def fail(name: Name, reason: str) -> None:
             job.failed += 1
-            self.folder.save(job)
+            self._folder.save(job)
             show_failure(name, reason)
 
-        def advance(count: int) -> None:
-            progress.add(count)
-            self.folder.note_progress(job)
+        def advance(keys: int) -> None:
+            progress.add(keys)
+            self._folder.note_progress(job)
 
-        markers, plan = self._markers(job, request), self.folder.plan_of(job)
+        markers, plan = self._markers(job, request), self._folder.plan_of(job)
         if self._new_plan.exists():
             if request.again:
                 markers.remove(job.databases)
-            self.folder.keep_plan(job, self._new_plan)
+            self._folder.keep_plan(job, self._new_plan)
         writer = Writer(self._server, {db: markers.create(db) for db in job.databases}, fail, replace=request.replace)
         try:
             with self._reporter.progress("recovering", job.keys) as progress:
@@ -148,13 +152,13 @@ class Recovery:
         except BadRecord as bad:
             raise Failure(f"{plan} is corrupt ({bad}); delete it, then repeat the command") from None
         job.finished_ms = self._server.now_ms()
-        self.folder.save(job)  # Safety: Without the markers, only this keeps a repeated run from writing again.
+        self._folder.save(job)  # Safety: Without the markers, only this keeps a repeated run from writing again.
         self.clean_up(job, request)
         return writer.outcome
 
     def clean_up(self, job: Job, request: Request) -> None:
         self._markers(job, request).remove(range(DATABASES))
-        self.folder.plan_of(job).unlink(missing_ok=True)
+        self._folder.plan_of(job).unlink(missing_ok=True)
 
 
 @contextmanager

@@ -86,7 +86,7 @@ def recover(
     from kvnode.admin.recover.deletions import Scope
     from kvnode.admin.recover.history import Wanted, read_recent
     from kvnode.admin.recover.recovery import Request, explained, open_recovery
-    from kvnode.cli.data.recover_report import print_deletions, print_saved_logs
+    from kvnode.cli.data.recover_report import print_deletions
     from kvnode.cli.places import place_of
 
     wanted = _parse_point(undo, until_seq, until_time)
@@ -102,14 +102,10 @@ def recover(
             print_deletions(recent, scope)
             return
         with open_recovery(*locate(connect, (), cluster, file, nodes), REPORTER) as recovery:
-            try:
-                if is_listing:
-                    print_deletions(read_recent(recovery.save_log(), REPORTER), scope)
-                else:
-                    _recover(recovery, Request(place, wanted, scope, **flags), yes)
-            finally:
-                if place is None:
-                    print_saved_logs([*recovery.folder.logs()])
+            if is_listing:
+                print_deletions(read_recent(recovery.save_log(), REPORTER), scope)
+            else:
+                _recover(recovery, Request(place, wanted, scope, **flags), yes)
 
 
 @contextmanager

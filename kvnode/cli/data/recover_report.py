@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Sequence
-from pathlib import Path
 
 import click
 
@@ -68,12 +66,6 @@ def _print_deletion(deletion: Deletion) -> None:
         point += f" --match '{deletion.prefix.decode()}*'"
         text += f" (without --match, {deletion.others:,} more)"
     echo(f"\n{moment(deletion.time_ms)}  {text}\n  {command_line(point)}")
-
-
-def print_saved_logs(paths: Sequence[Path]) -> None:
-    if paths:
-        earlier = f", beside {count(len(paths) - 1, 'earlier log')} that you can give as SOURCE" if paths[1:] else ""
-        REPORTER.note(f"the log is saved as {paths[0]}{earlier}. It has all data; delete it when you are done")
 
 
 def print_preview(job: Job, preview: Preview | None, *, replace: bool) -> None:
