@@ -81,6 +81,8 @@ class MemberChanges:
             is_there = member.address in (current.addresses[member.id], known[member.id].address)
             if is_there and not is_correction:
                 return True
+            if is_there and self._raft.is_changing_members:
+                return False  # This request may have added the learner, so a refusal would be wrong.
             # Safety: a voter's old machine could return with its votes, so only a learner's address may change.
             if not is_there and (not is_correction or self._peers.is_up(member.id)):
                 raise CommandError(

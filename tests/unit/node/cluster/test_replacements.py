@@ -139,3 +139,19 @@ def test_status_asks_for_join_only_on_a_sole_founder(founders, is_warned):
     assert cluster.ask_to_add("D") == b"OK"
     warnings = member_warnings([{"id": id, "alive": True, **info(cluster, id)} for id in founders])
     assert any("set join" in line for line in warnings) == is_warned
+
+
+def test_a_replacement_that_has_added_its_learner_is_not_refused_during_another_change():
+    cluster = led_by("A", "ABCD")
+    cluster.crash("D")
+    cluster.run(2000)
+    assert ask(cluster, "C", "E") == b"OK"
+    cluster.stop_disk("B", "C")
+    cluster.client("A").send("MEMBER REMOVE D")
+    cluster.run(50)
+    assert cluster["A"].raft.is_changing_members
+    (client := cluster.client("B")).send(f"MEMBER REPLACE C {cluster.member('E')}")
+    cluster.run(50)
+    cluster.start_disk("B", "C")
+    cluster.run_until(lambda: client.replies)
+    assert client.replies == [b"OK"]
