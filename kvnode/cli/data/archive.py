@@ -80,7 +80,7 @@ def archive(
     from kvnode.admin.archive.stores.opening import open_store
     from kvnode.admin.archive.upstream import Upstream
 
-    store = open_store(location)
+    store = open_store(location.strip())
     with closing(Upstream(*find_addresses(connect, cluster, file, nodes))) as upstream:
         if once:
             with interruptible("repeat the command to finish"):
