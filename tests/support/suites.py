@@ -62,6 +62,7 @@ SUITES = {
 """The first suite that matches applies."""
 
 LONGEST = (
+    "tests/cluster/integrations/test_archive_kills.py",
     "tests/cluster/node/test_exactly_once.py",
     "tests/fault_matrix/test_one_fault.py",
     "tests/fault_matrix/test_packet_loss.py",

@@ -24,7 +24,7 @@ from kvnode.local.processes import is_stopped
 from tests.support.archive_stores import check_store
 from tests.support.certificates import Authority
 from tests.support.cluster.harness import HANG_S, HOST, eventually, free_ports, node_environment
-from tests.support.cluster.s3_server import BUCKET, CLOUD_PREFIXES, SECRET, S3Server
+from tests.support.cluster.s3_server import BUCKET, CLOUD_PREFIXES, SECRET, S3Server, variables_for
 
 LARGE = bytes(8 * 2**20)
 TOKEN = "dummySessionToken012"
@@ -46,13 +46,14 @@ def server(tmp_path_factory):
 
 
 @pytest.fixture
-def opened(server, monkeypatch):
-    """`opened(url, **variables)` opens a store, by default in a new folder of SeaweedFS."""
+def opened(request, monkeypatch):
+    """`opened(url, **variables)` opens a store. Without an endpoint, it is in a new folder of SeaweedFS."""
     for name in [name for name in os.environ if name.startswith(CLOUD_PREFIXES)]:
         monkeypatch.delenv(name)
 
     def open_with(url=None, **variables):
-        for name, value in (server.variables() | variables).items():
+        endpoint = variables.get("AWS_ENDPOINT_URL") or request.getfixturevalue("server").endpoint
+        for name, value in (variables_for(endpoint) | variables).items():
             monkeypatch.setenv(name, value)
         return open_store(url or f"s3://{BUCKET}/{uuid4().hex}")
 

@@ -155,6 +155,10 @@ class Load:
         """The number of acknowledged writes so far."""
         return sum(len(outcomes.acknowledged) for outcomes in self._outcomes)
 
+    def acknowledged_at(self) -> dict[str, float]:
+        """Return the time at which each key was acknowledged. The writers must have stopped."""
+        return {key: at for each in self._outcomes for key, at in zip(each.acknowledged, each.times, strict=True)}
+
     def last_s(self) -> float:
         """Return the time of the last acknowledgment."""
         return max((outcomes.times[-1] for outcomes in self._outcomes if outcomes.times), default=0.0)

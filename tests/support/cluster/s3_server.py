@@ -24,6 +24,17 @@ _PARTS = "master", "volume", "filer", "s3"
 _PORTS = [f"{part}.port{kind}" for part in _PARTS for kind in ("", ".grpc")]
 
 
+def variables_for(endpoint, user="archiver"):
+    """Return the environment variables that lead to a server, and to no cloud service."""
+    return {
+        "AWS_ENDPOINT_URL": endpoint,
+        "AWS_METADATA_ENDPOINT": endpoint,
+        "AWS_ALLOW_HTTP": "true",
+        "AWS_ACCESS_KEY_ID": f"{user}-key",
+        "AWS_SECRET_ACCESS_KEY": SECRET,
+    }
+
+
 class S3Server:
     """A server with one empty bucket, which runs within a `with` block. `url` is a location in that bucket."""
 
@@ -63,14 +74,7 @@ class S3Server:
         self._reservations.close()
 
     def variables(self, user="archiver"):
-        """Return the environment variables that lead to this server, and to no cloud service."""
-        return {
-            "AWS_ENDPOINT_URL": self.endpoint,
-            "AWS_METADATA_ENDPOINT": self.endpoint,
-            "AWS_ALLOW_HTTP": "true",
-            "AWS_ACCESS_KEY_ID": f"{user}-key",
-            "AWS_SECRET_ACCESS_KEY": SECRET,
-        }
+        return variables_for(self.endpoint, user)
 
     def environment(self, user="archiver"):
         """Return the whole environment for a `kvnode` command."""
