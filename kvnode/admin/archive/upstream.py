@@ -16,7 +16,7 @@ from kvnode.admin.archive import catalog
 from kvnode.admin.archive.contents import Batch, empty_checkpoint
 from kvnode.admin.archive.folder import IDENTITY
 from kvnode.admin.connection import Connection
-from kvnode.admin.connector import Connector
+from kvnode.admin.connector import Connector, OutOfReach
 from kvnode.admin.current_members import pin_common_identity, survey
 from kvnode.admin.errors import Denied, Failure, Refusal
 from kvnode.admin.records_client import SILENCE_S
@@ -189,8 +189,10 @@ class Upstream:
                 problems[address] = Refusal(RULES)
             except Denied as error:
                 problems[address] = Refusal(error.reason)
+            except OutOfReach as error:  # It lists every address that was tried.
+                problems[address] = Failure(error.text.rpartition(f"{address}: ")[2].partition("; ")[0])
             except (KVError, BadRecord) as error:
-                problems[address] = Failure(str(error).removeprefix(f"{address}: "))
+                problems[address] = Failure(str(error))
             except Failure as error:
                 problems[address] = error
             self.skip_member()

@@ -13,6 +13,7 @@ from kvnode.cli.progress import REPORTER
 from kvnode.log.record import decode, encode
 from tests.support.cli.running import output_of
 from tests.support.cli.small_logs import flip
+from tests.support.forms import size
 
 DAMAGE = {
     "missing": Path.unlink,
@@ -49,6 +50,21 @@ def test_a_damaged_run_is_reported_and_never_skipped(site, damage):
         assert f"seq {damaged} to {damaged} are missing or corrupt" in output
     assert damage == "missing" or path.name in outputs[0]
     assert site.restored("--until-seq", before) == site.digests[before]
+
+
+@pytest.mark.parametrize("kind", [".log", ".checkpoint"])
+def test_an_object_that_is_changed_or_cut_at_any_byte_fails_verification(site, kind):
+    site.write("SET a 1")
+    site.checkpoint()
+    site.write("SET b 2")
+    site.write("SET c 3")
+    site.archive()
+    (path,) = site.files(kind)
+    data = path.read_bytes()
+    for at in range(0, len(data), size(23, 1)):
+        for damaged in (data[:at], data[:at] + bytes([data[at] ^ 0x81]) + data[at + 1 :]):
+            path.write_bytes(damaged)
+            assert path.name in site.verify(code=1)["problems"][0]["summary"]
 
 
 def test_a_corrupt_last_run_does_not_shorten_the_archive_silently(site):

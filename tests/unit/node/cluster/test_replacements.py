@@ -151,7 +151,7 @@ def test_a_replacement_that_has_added_its_learner_is_not_refused_during_another_
     cluster.run(50)
     assert cluster["A"].raft.is_changing_members
     (client := cluster.client("B")).send(f"MEMBER REPLACE C {cluster.member('E')}")
-    cluster.run(50)
+    cluster.run(300)
     cluster.start_disk("B", "C")
     cluster.run_until(lambda: client.replies)
     assert client.replies == [b"OK"]
