@@ -186,12 +186,47 @@ def imports(parts: Parts) -> Iterator[str]:
     for work in dict.fromkeys(sample.work for sample in part.samples):
         name, size = work.split("/")
         for way, source in (("redis", "Redis"), ("jsonl", "JSON Lines")):
-            pair = (work, way), (work, "pipe")
-            times = [cell_text(part.median(*each, "seconds"), ".2f") for each in pair]
-            cells = [*times, quotient(*times), span(part.ratios("seconds", *pair), ".2f")]
-            rows.append([name.capitalize(), source, f"{int(size):,}", *cells])
+            rows.append([name.capitalize(), source, f"{int(size):,}", *_durations(part, work, way, "pipe")])
     head = ["Data", "Source", "Keys", "Import (s)", "`--pipe` (s)", "Ratio", "Range"]
     yield from table(head, rows, text_columns=2)
+
+
+def recoveries(parts: Parts) -> Iterator[str]:
+    part = _part(parts, "import")
+    rows = []
+    for work in dict.fromkeys(sample.work for sample in part.samples if sample.system == "recover"):
+        name, size = work.split("/")
+        rows.append([name.capitalize(), f"{int(size):,}", *_durations(part, work, "recover", "jsonl")])
+    yield from table(["Data", "Keys", "Recovery (s)", "Import (s)", "Ratio", "Range"], rows)
+
+
+def _durations(part: Part, work: str, way: str, baseline: str) -> list[str]:
+    pair = (work, way), (work, baseline)
+    times = [cell_text(part.median(*each, "seconds"), ".2f") for each in pair]
+    return [*times, quotient(*times), span(part.ratios("seconds", *pair), ".2f")]
+
+
+def archive(parts: Parts) -> Iterator[str]:
+    part = _part(parts, "archive")
+    rows = [
+        [label, *_change(part, ["set/none", work], "kvnode", *RATE), f"{max(lags):.1f}"]
+        for label, work in (("S3", "set/s3"), ("Directory", "set/directory"))
+        if (lags := part.values(work, "kvnode", "lag_seconds"))
+    ]
+    yield from table(["Location", "SET alone", "While archived", "Ratio", "Range", "Lag (s)"], rows)
+    for idle in part.of("idle", "kvnode"):
+        yield "\nIn {seconds:.0f} seconds without writes, the archiver uploaded {uploads} objects.".format(
+            **idle.figures
+        )
+
+
+def archive_memory(parts: Parts) -> Iterator[str]:
+    part = _part(parts, "archive")
+    rows = []
+    for size in part.sizes("memory"):
+        median = partial(part.median, f"memory/{size}", "kvnode")
+        rows.append([f"{size:,}", mebibytes(median("checkpoint_bytes")), mebibytes(median("peak_bytes"))])
+    yield from table(["Keys", "Checkpoint (MiB)", "Archiver (MiB)"], rows, text_columns=0)
 
 
 def follows(parts: Parts) -> Iterator[str]:
@@ -428,6 +463,9 @@ BLOCKS: dict[str, Block] = {
     "security": security,
     "import": imports,
     "follow": follows,
+    "recover": recoveries,
+    "archive": archive,
+    "archive_memory": archive_memory,
     "collection_growth": collection_growth,
     "collection_memory": collection_memory,
     "throughput": set_throughput,

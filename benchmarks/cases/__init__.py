@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from benchmarks.bench import Bench, Measured
 from benchmarks.cases import (
+    archiving,
     catch_up,
     checkpoints,
     collection_growth,
@@ -38,6 +39,7 @@ CASES: dict[str, Callable[[Bench], Measured]] = {
     "security": security.measure,
     "import": importing.measure,
     "follow": following.measure,
+    "archive": archiving.measure,
     "expiry": expiry.measure,
     "start": start.measure,
     "missed": missed.measure,
