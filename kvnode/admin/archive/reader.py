@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import heapq
+import os
+import shutil
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from kvnode.admin.archive.catalog import Base, Hole
 from kvnode.admin.archive.folder import Folder, UnusableError, identities_in, is_cluster_folder
@@ -15,18 +19,24 @@ from kvnode.admin.backup.source import Source
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.formatting import count, moment
 from kvnode.admin.reporter import Reporter
+from kvnode.log.directory import LOCK
 from kvnode.log.files import REAL
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import SEQ_MAX, BadRecord, Record, decode_at, why_not_after, why_not_next
 from kvnode.log.viewing.reader import Found
 
+_TEMPORARY = "kvnode-download-"
 
-def find_folder(store: Store, warn: Callable[[str], None]) -> Folder | None:
+
+def find_folder(store: Store, warn: Callable[[str], None], pinned: str | None) -> Folder | None:
     """Return the one cluster in a store, or None if it has none. Raises Failure."""
     folders = [Folder(store, each, warn) for each in [""] * is_cluster_folder(store) + identities_in(store)]
     # Safety: The newest cluster may be an empty one that replaced the lost site, so only the operator can choose.
     if len(folders) > 1:
-        choices = "".join(f"\n  {folder.location}\n    {_describe(folder)}" for folder in folders)
+        marks = {pinned or None: "; this shell pins it as the current cluster"}
+        choices = "".join(
+            f"\n  {each.location}\n    {_describe(each)}{marks.get(each.identity, '')}" for each in folders
+        )
         raise Refusal(f"{store.location} has the archives of {len(folders)} clusters. Give one of these:{choices}")
     return folders[0] if folders else None
 
@@ -36,6 +46,24 @@ def _describe(folder: Folder) -> str:
     spans = found.spans()
     whole = replace(spans[-1], first_seq=spans[0].first_seq, first_ms=spans[0].first_ms) if spans else None
     return f"{whole or 'nothing can be restored'}, {count(sum(found.sizes.values()), 'byte')}"
+
+
+@contextmanager
+def download_directory() -> Iterator[Path]:
+    """Yield a locked temporary directory, and delete those that killed readers have left. Raises OSError."""
+    with TemporaryDirectory(prefix=_TEMPORARY) as name:
+        work = Path(name)
+        fd = REAL.lock(work / LOCK)
+        try:
+            for other in work.parent.glob(f"{_TEMPORARY}*"):
+                with suppress(OSError):
+                    is_own = other.lstat().st_uid == os.geteuid() and other != work
+                    if is_own and (other / LOCK).exists() and any(other.glob("*.backup")):
+                        REAL.unlock(REAL.lock(other / LOCK))
+                        shutil.rmtree(other)
+            yield work
+        finally:
+            REAL.unlock(fd)
 
 
 class ArchiveReader:

@@ -2,13 +2,14 @@
 
 import json
 import shutil
+import tempfile
 from pathlib import Path
 
 import pytest
 
 from kvnode.admin.archive.contents import Batch
 from kvnode.admin.archive.pruning import MERGE_MS, merge
-from kvnode.admin.archive.reader import ArchiveReader
+from kvnode.admin.archive.reader import ArchiveReader, download_directory
 from kvnode.cli.progress import REPORTER
 from kvnode.log.record import decode, encode
 from tests.support.cli.running import output_of
@@ -132,6 +133,19 @@ def test_a_copy_of_the_clusters_folder_is_read_under_any_name(site):
     (seq,) = site.runs(1)
     shutil.copytree(Path("archive", site.identity), "my copy [1]")
     assert site.restored(location="my copy [1]/") == site.digests[seq]
+
+
+def test_only_the_downloads_of_a_killed_reader_are_deleted(tmp_path, monkeypatch):
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    with download_directory() as running:
+        (running / "1.backup").touch()
+        shutil.copytree(running, f"{running}-killed")
+        with download_directory() as new:
+            assert {*tmp_path.iterdir()} == {running, new}
+
+
+def test_an_unset_variable_is_not_the_current_directory():
+    assert "is empty" in output_of("verify", "", code=2)
 
 
 def test_a_newer_format_is_refused(site):

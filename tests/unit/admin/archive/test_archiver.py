@@ -1,5 +1,6 @@
 """Tests what `kvnode archive` uploads, through faults of the cluster and of the store."""
 
+import re
 import shutil
 from pathlib import Path
 
@@ -261,7 +262,7 @@ def test_a_cluster_that_was_rolled_back_is_refused(site):
     assert b"archive_seq" not in site.ask("INFO raft")
 
 
-def test_a_new_cluster_gets_its_own_folder_and_a_reader_must_choose(make_site):
+def test_a_new_cluster_gets_its_own_folder_and_a_reader_must_choose(make_site, monkeypatch):
     new = make_site("B")
     site = make_site()
     seq, old = site.write(), site.identity
@@ -272,9 +273,10 @@ def test_a_new_cluster_gets_its_own_folder_and_a_reader_must_choose(make_site):
         yield from range(3)
 
     assert "other clusters" in site.serve(scenario(), "--keep", "1s")
+    monkeypatch.setenv("KVCLIENT_CLUSTER_IDENTITY", new.identity)
     for output in (site.restore(code=2), *(output_of(tool, "archive", code=2) for tool in ("verify", "inspect-log"))):
         assert f"archive/{old}\n" in output
-        assert f"archive/{new.identity}\n" in output
+        assert re.search(f"archive/{new.identity}\n.*the current cluster", output)
     assert site.restored(location=f"archive/{old}") == site.digests[seq]
     assert "folder of one cluster" in output_of("archive", f"archive/{old}", code=2)
 
