@@ -53,6 +53,7 @@ PATIENCE = 3
 PAUSE_S = 0.1
 COUNTS_LAG_S = 0.5
 """Ample time for the members of a cluster to tell each other their subscriber counts."""
+_CLUSTER_ADVICE = "with a --node that is running, once `kvnode status` shows a leader and a quorum"
 _DISCARDED = "EXECABORT Transaction discarded because of: "
 _TRANSIENT = ("CLUSTERDOWN ", "UNKNOWN ", "LOADING ", "BUSY ", "TRYAGAIN ", "MASTERDOWN ")
 _FATAL = {
@@ -236,7 +237,7 @@ class Server:
                 deadline = deadline or time.monotonic() + patience_s
                 if time.monotonic() > deadline:
                     text = f"{self.name} has been unavailable for {patience_s:g} s ({error})"
-                    advice = "when it is back" if self.endpoint.is_remote else "with a --node that is running"
+                    advice = "when it is back" if self.endpoint.is_remote else _CLUSTER_ADVICE
                     raise MigrationError(f"{text}; repeat the command {advice}") from None
                 time.sleep(PAUSE_S)
 

@@ -1,6 +1,6 @@
 """The private files of one cluster's recoveries, in $XDG_STATE_HOME/kvnode/recover/IDENTITY.
 
-FIRST-LAST.backup   the retained log, with the states from seq FIRST to LAST
+FROM-TO-SUM.backup  the retained log, with the seqs of its first and last state and its last checksum
 ID.plan             the keys that an unfinished recovery writes
 ID.job              its Job, as one frame of JSON. The file's time is that of its last progress.
 work.unfinished/    the lock and temporary files
@@ -13,7 +13,7 @@ import os
 import re
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
@@ -21,12 +21,13 @@ from kvnode.admin.backup.create import staging_directory
 from kvnode.admin.backup.file import read_backup
 from kvnode.admin.backup.source import identity_of
 from kvnode.admin.errors import OtherCluster, Refusal
+from kvnode.admin.restore.source_conflicts import contradicts
 from kvnode.log.errors import LockedError
 from kvnode.log.files import REAL, make_directories, replace_durably
-from kvnode.log.record import HEADER_BYTES, frame
+from kvnode.log.record import HEADER_BYTES, BadRecord, frame
 
 REPEAT_S = 3600
-"""For this long after an interruption, the same arguments mean the same point, even if they are relative."""
+"""For this long after a run, the same arguments mean the same point, even if they are relative."""
 
 
 @dataclass(slots=True)
@@ -49,20 +50,25 @@ class Folder:
 
     def logs(self) -> dict[Path, tuple[int, int]]:
         """Return the first and last seq of each saved log, newest first."""
-        names = filter(None, (re.fullmatch(r"([0-9]+)-([0-9]+)\.backup", name) for name in REAL.listdir(self.path)))
+        names = filter(None, (re.fullmatch(r"([0-9]+)-([0-9]+)-\w+\.backup", name) for name in REAL.listdir(self.path)))
         found = [(self.path / name[0], (int(name[1]), int(name[2]))) for name in names]
-        return dict(sorted(found, key=lambda each: each[1], reverse=True))
+        return dict(sorted(found, key=lambda each: each[0].stat().st_mtime, reverse=True))
 
     def keep_log(self, fetched: Path) -> Path:
         """Safety: An older file may be the only copy of the deleted keys, so it stays unless this one contains it."""
         source = read_backup(REAL, fetched)
         if identity_of(source) != self.path.name:
             raise OtherCluster("the cluster's identity has changed while its log was being saved")
-        path = self.path / f"{source.begin.seq}-{source.end.seq}.backup"
-        self._keep(fetched, path)
+        path = self.path / f"{source.begin.seq}-{source.end.seq}-{source.end.checksum:08x}.backup"
+        contained = []
         for other, (first_seq, last_seq) in self.logs().items():
             if other != path and source.begin.seq <= first_seq and last_seq <= source.end.seq:
-                other.unlink()
+                with suppress(BadRecord):  # A cluster that was rolled back to a snapshot reuses seqs.
+                    if not contradicts(source, read_backup(REAL, other), last_seq):
+                        contained.append(other)
+        self._keep(fetched, path)
+        for other in contained:
+            other.unlink()
         return path
 
     def plan_of(self, job: Job) -> Path:
@@ -92,12 +98,12 @@ class Folder:
             raise Refusal(f"{path} is corrupt; delete it, then repeat the command")
         return Job(**json.loads(payload))
 
-    def interrupted(self, asked: str) -> Job | None:
-        """Return the job that these arguments have started last, if it was recently interrupted."""
+    def recent(self, asked: str) -> Job | None:
+        """Return the job that these arguments have started last, if it ran recently."""
         times = {path.stem: path.stat().st_mtime for path in self.path.glob("*.job")}
         for id in sorted(times, key=times.__getitem__, reverse=True):
             if time.time() - times[id] < REPEAT_S and (job := self.job(id)) and job.asked == asked:
-                return None if job.finished_ms else job
+                return job
         return None
 
 

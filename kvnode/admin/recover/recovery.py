@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -12,9 +13,11 @@ from pathlib import Path
 
 from kvclient.migration.checks import SKEW_MS_MAX, check_pause
 from kvclient.migration.connection import Endpoint
+from kvclient.migration.other_writers import seq_of
 from kvclient.migration.pieces import MigrationError, Report
 from kvclient.migration.server import Rejected, Server
 from kvclient.nodes import Node
+from kvclient.replies import ErrorReply
 from kvnode import versions
 from kvnode.admin.backup.choose_node import REQUEST_TIMEOUT_S
 from kvnode.admin.backup.create import fetch_committed_log
@@ -23,7 +26,7 @@ from kvnode.admin.backup.source import identity_of
 from kvnode.admin.connector import Connector
 from kvnode.admin.current_members import ask_each, pin_common_identity
 from kvnode.admin.errors import Failure, OtherCluster, Refusal
-from kvnode.admin.formatting import count, moment
+from kvnode.admin.formatting import moment
 from kvnode.admin.recover.deletions import Name, Scope
 from kvnode.admin.recover.folder import Folder, Job, open_folder
 from kvnode.admin.recover.history import Point, Wanted, find_point
@@ -32,12 +35,15 @@ from kvnode.admin.recover.values import batches_in
 from kvnode.admin.recover.writer import Markers, Outcome, Writer
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore.sources import Place
+from kvnode.config.config import parse_address
 from kvnode.config.members import Address
 from kvnode.log.checkpoint import blocks
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL
 from kvnode.log.record import BadRecord
 from kvnode.store.database import DATABASES
+
+NAMED_LOGS_MAX = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,15 +75,18 @@ class Recovery:
         fetch_committed_log(self._connector, self._addresses, self._folder.work / "log", self._reporter)
         path = self._folder.keep_log(self._folder.work / "log")
         self._reporter.note(f"the log is saved as {path}. It has all data, so delete it when you are done")
-        if earlier := len(self._folder.logs()) - 1:
-            self._reporter.note(f"that directory also has {count(earlier, 'earlier log')}, for use as SOURCE")
+        for earlier in [each for each in self._folder.logs() if each != path][:NAMED_LOGS_MAX]:
+            self._reporter.note(f"to search an earlier log, run: kvnode recover {shlex.quote(str(earlier))}")
         return path
 
     def prepare(self, request: Request) -> tuple[Job, Preview | None]:
         """Return the job, and its preview unless an earlier run has started or finished it."""
         source = request.source.resolve() if isinstance(request.source, Path) else request.source
         asked = request.digest(str(source), request.wanted, request.again)
-        if (job := self._folder.interrupted(asked)) and self._can_continue(job, request):
+        job = self._folder.recent(asked)
+        # Safety: By now the same age may name a point after the mistake, whose values would replace the recovered ones.
+        stays_finished = request.wanted.age_ms is not None and not request.again
+        if job and (stays_finished if job.finished_ms else self._can_continue(job, request)):
             return job, None
         point = self._find_point(request)
         identity = identity_of(point.source)
@@ -101,14 +110,17 @@ class Recovery:
         if wanted.age_ms is not None:
             wanted = Wanted(time_ms=now_ms - wanted.age_ms)
         if wanted.time_ms and wanted.time_ms > now_ms + SKEW_MS_MAX:
-            raise Refusal(f"--until-time {moment(wanted.time_ms)} is in the future; a time without a zone is UTC")
+            raise Refusal(f"--until-time {moment(wanted.time_ms)} is in the future")
         if request.source is not None:
-            return find_point(request.source, wanted, request.scope, self._reporter)
+            point = find_point(request.source, wanted, request.scope, self._reporter)
+            if identity_of(point.source) == self._connector.cluster_identity:
+                self._check_lag(point, wanted, request.scope)
+            return point
         newest = self.save_log()
         try:
             return find_point(newest, wanted, request.scope, self._reporter)
         except NoStateError as error:
-            problem = f"{error} For an earlier point, give an archive or a backup as SOURCE"
+            problem = f"{error} For an earlier point, give an archive, a backup or an earlier log as SOURCE"
         for path, (first_seq, last_seq) in self._folder.logs().items():
             seq = wanted.undone[-1] if wanted.undone else wanted.seq or first_seq
             if path != newest and not wanted.is_last_flush and first_seq <= seq <= last_seq:
@@ -118,6 +130,33 @@ class Recovery:
                     if wanted.time_ms is None or point.seq < last_seq:
                         return point
         raise Refusal(problem)
+
+    def _check_lag(self, point: Point, wanted: Wanted, scope: Scope) -> None:
+        source = point.source
+        ends = f"{source.path} ends at seq {source.end.seq} ({moment(source.end_ms)})"
+        # Safety: The keys from before an older flush are outdated, and would keep the right ones from being written.
+        if wanted.is_last_flush and self._may_have_flushed(source.end.seq, scope):
+            raise Refusal(
+                f"{ends}, and the cluster may have been flushed since. Run `kvnode recover --undo flush` without "
+                f"SOURCE, or pass {point.option} for the last flush in the source"
+            )
+        if (wanted.time_ms or 0) > source.end_ms and point.seq == source.end.seq:
+            self._reporter.warn(f"{ends}, before that time, and lacks any later writes; omit SOURCE to include them")
+
+    def _may_have_flushed(self, after_seq: int, scope: Scope) -> bool:
+        """The change feed shows flushes whatever the prefix, so one that few keys have keeps its pages short."""
+        cursor, end = b"%d" % after_seq, self._server.ask(0, b"CHANGES", b"$")
+        if isinstance(end, ErrorReply):
+            return True
+        while seq_of(cursor) < seq_of(end[0]):
+            page = self._server.ask(0, b"CHANGES", cursor, b"KEYSONLY", b"PREFIX", b"kvnode-recover-")
+            if isinstance(page, ErrorReply):
+                return True
+            cursor, changes = page
+            for _, _, db, verb, *_ in changes:
+                if verb == b"FLUSHALL" or (verb == b"FLUSHDB" and scope.db in (None, db)):
+                    return True
+        return False
 
     def _markers(self, job: Job, request: Request) -> Markers:
         return Markers(self._server, job.id, request.scope.pattern)
@@ -162,15 +201,15 @@ class Recovery:
 
 
 @contextmanager
-def open_recovery(connector: Connector, addresses: Sequence[Address], reporter: Reporter) -> Iterator[Recovery]:
+def open_recovery(connector: Connector, given: Sequence[str], reporter: Reporter) -> Iterator[Recovery]:
     """Use this within `explained`."""
-    answers = ask_each(connector, [*map(str, addresses)], REQUEST_TIMEOUT_S)
+    answers = ask_each(connector, given, REQUEST_TIMEOUT_S)
     if all("problem" in fields for fields in answers.values()):
         raise Refusal("; ".join(f"{address}: {fields['problem']}" for address, fields in answers.items()))
     connector = pin_common_identity(connector, answers)
     if not re.fullmatch("[0-9a-f]{32}", identity := connector.cluster_identity):
         raise Refusal(f"the cluster is still starting, or is below cluster version {versions.IDENTITIES}")
-    addresses = sorted(addresses, key=lambda each: "problem" in answers[str(each)])
+    addresses = [*map(parse_address, sorted(given, key=lambda each: "problem" in answers[each]))]
     nodes = tuple(Node(each.host, each.port) for each in addresses)
     endpoint = Endpoint("the cluster", nodes, connector.credentials, connector.context, is_remote=False)
     with open_folder(identity) as folder, Server(endpoint, identity) as server:
@@ -184,7 +223,8 @@ def explained() -> Iterator[None]:
         yield
     except Rejected as error:
         if error.reply.startswith("NOPERM"):
-            raise Refusal(f"{error}; pass another --user, or narrow the recovery with --match or --db") from None
+            advice = "narrow the recovery with --match" if "keys" in error.reply else "change this one's rules"
+            raise Refusal(f"{error}; pass another --user, or {advice}") from None
         raise Failure(f"{error}. Once that is corrected, repeat the command") from None
     except MigrationError as error:
         raise Failure(str(error)) from None

@@ -20,7 +20,7 @@ from kvnode.store.types.stream_dumps import COUNTS
 Key = tuple[int, bytes, int, list[Entry]]
 """A database, a key, its expiry time in Unix milliseconds or 0, and the effects that create its value."""
 
-BATCH_WEIGHT, _FIELD_WEIGHT = 512 * 1024, 64
+BATCH_WEIGHT, _FIELD_WEIGHT = 2 * 1024 * 1024, 64
 """A batch becomes a transaction, for which other clients wait. Its weight is its bytes plus some for each field."""
 _TYPES = {"SET": "string", "RPUSH": "list", "SADD": "set", "HSET": "hash", "ZADD": "zset", "XSETID": "stream"}
 _TABLES = _ENTRIES, _GROUPS, _CONSUMERS, _PENDING = range(4)

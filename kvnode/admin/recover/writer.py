@@ -114,8 +114,8 @@ class Writer:
         def with_marker(replies: list[Any]) -> list[bytes]:
             if replies[0] is None:
                 raise MigrationError(
-                    f"the recovery's marker key in database {db} was deleted, as by another flush; stop whatever "
-                    "deletes keys, then repeat the command"
+                    f"the recovery's marker key in database {db} was deleted, by another flush or because the same "
+                    "recovery has finished elsewhere. If keys are still missing, repeat the command"
                 )
             return plan(replies[0], replies[1:])
 

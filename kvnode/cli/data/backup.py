@@ -12,15 +12,15 @@ from typing import TYPE_CHECKING
 import click
 
 from kvclient.cli.terminal import echo
-from kvclient.nodes import NODES_VARIABLE
 from kvnode.admin.connector import Connector
 from kvnode.admin.errors import Refusal
 from kvnode.admin.formatting import count, moment
 from kvnode.cli.common import cluster_option, config_option, interruptible, path_of, warn
 from kvnode.cli.connecting import Connect, connection_options, is_url
-from kvnode.cli.node_addresses import node_option, nodes_in_environment, parse_addresses, refuse_node_and_cluster
+from kvnode.cli.finding import find_addresses
+from kvnode.cli.node_addresses import node_option, parse_addresses
 from kvnode.cli.progress import REPORTER
-from kvnode.config.config import load_members
+from kvnode.config.config import parse_address
 from kvnode.config.members import Address
 
 if TYPE_CHECKING:
@@ -83,7 +83,7 @@ def backup(
         if sources and os.path.exists(path_of(sources[0])):  # noqa: PTH110 (Path.exists quotes a long URL in an error)
             back_up = partial(back_up_directory, path_of(sources[0]))
         else:
-            back_up = partial(back_up_cluster, *locate(connect, sources, cluster, file, nodes))
+            back_up = partial(back_up_cluster, *_locate(connect, sources, cluster, file, nodes))
         path = _target_path(target)
         _print_backup(back_up(path, REPORTER, with_log=with_log, replace=replace), path)
 
@@ -101,21 +101,17 @@ def _is_meant_as_source(text: str, is_cluster_named: bool) -> bool:
     return not is_cluster_named and (bool(_HAS_PORT.search(text)) or os.path.isdir(text))  # noqa: PTH112
 
 
-def locate(
+def _locate(
     connect: Connect, sources: Sequence[str], cluster: str | None, file: Path | None, nodes: Sequence[str]
 ) -> tuple[Connector, list[Address]]:
     """Return the connector and the client addresses to try."""
-    refuse_node_and_cluster(nodes, cluster)
-    if sources and not is_url(sources[0]) and ":" not in sources[0]:  # A mistyped directory is more likely than a host.
+    if not sources:
+        connector, found = find_addresses(connect, cluster, file, nodes)
+        return connector, [*map(parse_address, found)]
+    if not is_url(sources[0]) and ":" not in sources[0]:  # A mistyped directory is more likely than a host.
         raise Refusal(f"SOURCE {sources[0]!r} is neither a directory nor a node address: it has no port (host:port)")
-    given = {"SOURCE": sources, "--node": nodes, NODES_VARIABLE: nodes_in_environment(cluster, file)}
-    for name, texts in given.items():
-        if texts:
-            addresses = parse_addresses(name, texts)
-            return connect(texts), addresses
-    connector = connect(())
-    members = load_members({"cluster": cluster}, os.environ, file, warn)
-    return connector, [Address(member.host, member.client_port) for member in members]
+    addresses = parse_addresses("SOURCE", sources)
+    return connect(sources), addresses
 
 
 def _print_backup(made: Backup, path: Path) -> None:

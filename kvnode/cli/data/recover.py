@@ -15,11 +15,10 @@ import click
 
 from kvclient.cli.terminal import echo
 from kvnode.admin.errors import Failure, Refusal
-from kvnode.admin.formatting import count
-from kvnode.cli.common import cluster_option, config_option, interruptible
-from kvnode.cli.connecting import Connect, connection_options
-from kvnode.cli.data.backup import locate
-from kvnode.cli.node_addresses import node_option
+from kvnode.admin.formatting import count, moment
+from kvnode.cli.common import interruptible
+from kvnode.cli.connecting import Connect
+from kvnode.cli.finding import cluster_options, find_addresses
 from kvnode.cli.progress import REPORTER
 
 if TYPE_CHECKING:
@@ -43,10 +42,7 @@ GC_THRESHOLD = 1_000_000
 @click.option("--yes", is_flag=True, help="Write without asking.")
 @click.option("--again", is_flag=True, help="Start over, although the same recovery was finished or interrupted.")
 @click.option("--other-cluster", is_flag=True, help="Accept a source from another cluster, or from before a restore.")
-@cluster_option
-@config_option
-@node_option("Reach the cluster through this node.")
-@connection_options
+@cluster_options
 def recover(
     connect: Connect,
     source: str | None,
@@ -90,6 +86,8 @@ def recover(
     from kvnode.cli.places import place_of
 
     wanted = _parse_point(undo, until_seq, until_time)
+    if source and re.fullmatch(r"flush(all|db)?|[0-9]+(-[0-9]+)?", source.lower()) and not Path(source).exists():
+        raise Refusal(f"there is no file {source}; did you mean --undo {source if source[0].isdigit() else 'flush'}?")
     if len(patterns) > 1:
         raise Refusal("--match takes one pattern; run the command once for each")
     scope = Scope(os.fsencode(patterns[0]) if patterns else None, db)
@@ -101,7 +99,7 @@ def recover(
         if is_listing and place is not None:
             print_deletions(recent, scope)
             return
-        with open_recovery(*locate(connect, (), cluster, file, nodes), REPORTER) as recovery:
+        with open_recovery(*find_addresses(connect, cluster, file, nodes), REPORTER) as recovery:
             if is_listing:
                 print_deletions(read_recent(recovery.save_log(), REPORTER), scope)
             else:
@@ -128,10 +126,13 @@ def _parse_point(undo: str | None, until_seq: int | None, until_time: str | None
         raise Refusal("--undo, --until-seq and --until-time are mutually exclusive")
     if until_time is not None:
         try:
-            age_ms = parse_age(until_time)
-            return Wanted(time_ms=parse_moment(until_time)) if age_ms is None else Wanted(age_ms=age_ms)
+            if (age_ms := parse_age(until_time)) is not None:
+                return Wanted(age_ms=age_ms)
+            time_ms = parse_moment(until_time)
         except ValueError as error:
             raise Refusal(f"--until-time: {error}. An age is written like '10 minutes ago'") from None
+        REPORTER.note(f"--until-time is read as {moment(time_ms)}; a time without a zone is UTC")
+        return Wanted(time_ms=time_ms)
     if undo is None:
         return Wanted(seq=until_seq)
     if undo.lower() == "flush":

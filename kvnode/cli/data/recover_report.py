@@ -54,7 +54,7 @@ def print_deletions(source: Source, scope: Scope) -> None:
     for deletion in deletions:
         _print_deletion(deletion)
     if omitted:
-        echo(f"\nThe list omits {count(omitted, 'earlier one')}; narrow it with --match or --db.")
+        echo(f"\nThe list omits {count(omitted, 'earlier one')}; a narrower --match finds them.")
     echo("\nTo recover keys as they were at a time, use --until-time; `now` stands for the source's newest state.")
 
 
@@ -72,7 +72,7 @@ def print_preview(job: Job, preview: Preview | None, *, replace: bool) -> None:
     point = f"{job.option} ({moment(job.time_ms)})"
     if job.finished_ms:
         echo(f"The recovery {point} finished at {moment(job.finished_ms)}, so nothing is written.")
-        echo("To bring back keys that were deleted since, pass --again.")
+        echo("To recover from a later mistake, pass --again.")
         return
     if preview is None:
         echo(f"Continuing the recovery {point} of {count(job.keys, 'key')}.")
@@ -84,7 +84,11 @@ def print_preview(job: Job, preview: Preview | None, *, replace: bool) -> None:
         echo(f"  {_counted(preview.existing, f'in the cluster and {fate}')}")
     if preview.expired.count:
         echo(f"  {_counted(preview.expired, 'expired and skipped')}")
-    if job.keys:
+    if preview.existing.count and not replace:
+        echo(f"For the old jobs of a queue that exists, wait until it is empty, then use {job.option} --match QUEUE.")
+    if not (preview.missing.count or preview.existing.count or preview.expired.count):
+        echo("The source has no matching key at that point, so there is nothing to write. Check any --match or --db.")
+    elif job.keys:
         echo("Recovered queues repeat their jobs, and keys that were deleted on purpose return too.")
     else:
         echo("There is nothing to write. Without a point, the command lists the recent deletions.")

@@ -229,7 +229,7 @@ def test_a_delayed_attempt_has_no_effect_after_its_retry(client, monkeypatch):
     assert client.keys() == []
 
 
-def test_a_relative_time_keeps_its_point_only_while_the_recovery_is_unfinished(client, monkeypatch):
+def test_a_relative_time_keeps_its_point_for_a_while(client, monkeypatch):
     write_keys(client, "a list", "large", "string", "string that is consumed")
     seconds, micros = client.time()
     now_ms = [seconds * 1000 + micros // 1000 + 60_050]
@@ -246,7 +246,8 @@ def test_a_relative_time_keeps_its_point_only_while_the_recovery_is_unfinished(c
         assert "nothing to write" in recover(*words)
     assert "Continuing" in recover(*words)
     assert sorted(client.keys()) == [b"a list", b"large", b"string"]
-    assert "nothing to write" in recover(*words)
+    assert "so nothing is written" in recover(*words)
+    assert "nothing to write" in recover(*words, "--again")
 
 
 def test_the_saved_log_outlives_compaction(make_cluster):
@@ -259,11 +260,34 @@ def test_the_saved_log_outlives_compaction(make_cluster):
     unsaved = "--until-time", f"@{time.time():.3f}", *nodes(cluster)
     time.sleep(0.1)
     compact(client)
-    assert "1 earlier log" in recover(*nodes(cluster))
-    assert "give an archive or a backup" in recover(*unsaved, code=2)
+    (earlier,) = saved("*.backup")
+    assert f"kvnode recover {earlier.absolute()}" in recover(*nodes(cluster))
+    assert "give an archive" in recover(*unsaved, code=2)
     assert "has no flush" in recover(*nodes(cluster), *UNDO, code=2)
     recover(*command, "--yes")
     assert client.get("string") == b"old"
+
+
+def test_a_saved_log_stays_after_the_cluster_is_rolled_back(single, client):
+    single.stop("A")
+    shutil.copytree(single.data("A"), "snapshot")
+    for name in ("string", "list"):
+        single.wipe("A")
+        shutil.copytree("snapshot", single.data("A"))
+        write_keys(started(single).client("A"), name)
+        recover()
+        single.stop("A")
+    assert len(saved("*.backup")) == 2
+
+
+def test_a_queue_with_a_new_job_returns_once_it_is_empty(client):
+    write_keys(client, "queue", "string")
+    client.flushall()
+    client.rpush("queue", "new")
+    assert "--match QUEUE" in recover(*UNDO)
+    assert client.lpop("queue") == b"new"
+    recover(*UNDO, "--match", "queue")
+    assert client.lrange("queue", 0, -1) == [b"old"]
 
 
 def test_a_second_flush_stops_the_recovery_and_a_repeated_run_has_all_keys(client):
@@ -327,11 +351,16 @@ def test_backups_directories_and_archives_are_sources(single, client):
     shutil.copytree(single.data("A"), "copy")
     assert "Recovered 2 keys." in recover("plain", "--yes")
     for source in ("with log", "copy", "archive"):
+        client.delete("list")
+        assert "Recovered 1 key." in recover(source, *UNDO, "--again")
+    for source in ("with log", "copy", "archive"):
         assert commands_in(recover(source)) == [[source, "--undo", str(seq + step)] for step in (1, 2)]
-        for *point, count in (("--until-seq", seq, 2), ("--undo", f"{seq + 1}-{seq + 2}", 2), ("--undo", "flush", 1)):
+        for *point, count in (("--until-seq", seq, 2), ("--undo", f"{seq + 1}-{seq + 2}", 2)):
             client.flushall()
             recover(source, *point, "--yes", "--again")
             assert client.dbsize() == count
+        assert f"or pass --undo {seq + 2}" in recover(source, *UNDO, "--again", code=2)
+        assert "lacks any later writes" in recover(source, "--until-time", "now")
         assert "too late" in recover(source, "--undo", f"{seq}-999", code=2)
     assert not saved("*.backup")
 
@@ -363,9 +392,12 @@ def test_nothing_is_written_without_consent_or_after_a_slip(client):
         "--until-time 2999-01-01": "in the future",
         "--until-time '9 days ago'": "has nothing from",
         "--undo flush --match a --match b": "one pattern",
+        "--until-time 2001-01-01": "without a zone is UTC",
+        "55": "did you mean --undo 55",
         "absent --undo flush": "absent",
     }.items():
         assert text in recover(*shlex.split(words), "--yes", code=2)
+    assert "no matching key" in recover(*UNDO, "--match", "typo")
     with folder.open_folder(client.info("raft")["cluster_identity"]):
         assert "is running" in recover(*UNDO, code=2)
     for answer, code in ((b"\n", 1), (b"y\n", 0)):

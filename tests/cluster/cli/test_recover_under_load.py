@@ -34,7 +34,7 @@ def creation(number):
         yield "XGROUP", "CREATE", key, "group", 0
         yield "XREADGROUP", "GROUP", "group", "consumer", "STREAMS", key, ">"
     elif number % 10_000 == 7:
-        yield "RPUSH", key, *(b"%0400d" % each for each in range(1000))
+        yield "RPUSH", key, *(b"%0400d" % each for each in range(1500))
     else:
         verb = ["SET", "HSET", "SADD", "SET", "RPUSH", "ZADD", "SET"][number % 7]
         yield verb, key, number, *(() if verb == "SET" else ("value",))
@@ -81,7 +81,7 @@ def write(addresses, numbers, is_done):
     "is_large", [False, pytest.param(True, marks=[pytest.mark.slow, pytest.mark.alone, pytest.mark.timeout(3600)])]
 )
 def test_all_keys_return_and_no_write_is_overwritten(make_cluster, tmp_path, is_large):
-    keys = size(50_000, 1_000_000) if is_large else 20_000
+    keys = size(50_000, 1_000_000) if is_large else 30_000
     cluster = started(make_cluster())
     for _ in replies(cluster, keys, creation):
         pass
@@ -104,9 +104,9 @@ def test_all_keys_return_and_no_write_is_overwritten(make_cluster, tmp_path, is_
         writers = [pool.submit(write, nodes(cluster)[1], numbers[at::WRITERS], is_done) for at in range(WRITERS)]
         process = subprocess.Popen(command, env=environment)
         try:
-            wait_for_progress(0.1)
+            wait_for_progress(0.05)
             cluster.kill(leader := cluster.wait_for_leader())
-            wait_for_progress(0.5)
+            wait_for_progress(0.4)
             process.kill()
             process.wait()
             cluster.start(leader)
