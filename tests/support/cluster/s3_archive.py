@@ -39,7 +39,7 @@ class S3Archive:
 
     def kill_archiver(self, index=0):
         archiver = self.archivers.pop(index)
-        assert archiver.poll() is None, "the archiver has exited by itself"
+        assert archiver.poll() is None, "the archiver has exited unexpectedly"
         archiver.kill()
         archiver.wait()
 
@@ -47,7 +47,7 @@ class S3Archive:
         """Wait until an archiver reports the entries that are committed now, and return the last seq of those."""
 
         def highest(section, field):
-            assert all(each.poll() is None for each in self.archivers), "an archiver has exited by itself"
+            assert all(each.poll() is None for each in self.archivers), "an archiver has exited unexpectedly"
             return max(self._cluster.info(id, section).get(field, 0) for id in self._cluster.running)
 
         seq = highest("raft", "commit_seq")

@@ -11,6 +11,8 @@ from kvnode.admin.archive.contents import Batch
 from kvnode.admin.archive.pruning import MERGE_MS, merge
 from kvnode.admin.archive.reader import ArchiveReader, download_directory
 from kvnode.cli.progress import REPORTER
+from kvnode.log.directory import read_identity
+from kvnode.log.files import REAL
 from kvnode.log.record import decode, encode
 from tests.support.cli.running import output_of
 from tests.support.cli.small_logs import flip
@@ -39,7 +41,16 @@ def test_a_point_outside_the_archive_gets_the_restorable_times(site):
     (last,) = site.runs(1)
     for point in (("--until-seq", early), ("--until-time", early_ms), ("--until-seq", last + 1)):
         assert site.restore(*point, code=2).endswith(f"(seq {base} to {last})\n")
-    assert f"--until-seq {last} " in site.restore()
+
+
+def test_members_that_are_restored_from_a_growing_archive_get_the_same_state(site):
+    site.write("ACL SETUSER app on >pw")
+    (seq,) = site.runs(1)
+    assert f"--until-seq {seq} " in site.restore()
+    origin = read_identity(REAL, Path("data/A")).origin
+    site.runs(1)
+    site.restore("--until-seq", seq)
+    assert read_identity(REAL, Path("data/A")).origin == origin
 
 
 @pytest.mark.parametrize("damage", DAMAGE)
