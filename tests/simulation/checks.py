@@ -247,6 +247,8 @@ class Checks:
             healthy = [
                 each for each in self.hosts if each.is_healthy and (each is host or self.network.connects(host, each))
             ]
+            if self.world.rolled_back_at is not None:  # A member must refuse a leader that lacks its committed entries.
+                healthy = [each for each in healthy if each.node.raft.divergence is None]
             if host not in healthy or not self._in_effect[host.id].is_quorum(each.id for each in healthy):
                 self._stalled_since_ms = now_ms
             is_brief = now_ms - self._stalled_since_ms <= self._stall_ms_max
