@@ -17,7 +17,7 @@ from kvnode.cli.common import path_of
 from kvnode.cli.progress import REPORTER
 
 
-def place_of(text: str, as_path: Callable[[str], Path] = path_of) -> Path | ArchiveReader:
+def open_place(text: str, as_path: Callable[[str], Path] = path_of) -> Path | ArchiveReader:
     """An archive's downloads are deleted when the command ends. Raises Failure."""
     if not text:
         raise Refusal("the path or location is empty; if it comes from a variable, set that first")

@@ -83,7 +83,7 @@ def recover(
     from kvnode.admin.recover.history import Wanted, read_recent
     from kvnode.admin.recover.recovery import Request, explained, open_recovery
     from kvnode.cli.data.recover_report import print_deletions
-    from kvnode.cli.places import place_of
+    from kvnode.cli.places import open_place
 
     wanted = _parse_point(undo, until_seq, until_time)
     if source and re.fullmatch(r"flush(all|db)?|[0-9]+(-[0-9]+)?", source.lower()) and not Path(source).exists():
@@ -92,7 +92,7 @@ def recover(
         raise Refusal("--match takes one pattern; run the command once for each")
     scope = Scope(os.fsencode(patterns[0]) if patterns else None, db)
     with interruptible("repeat the command to continue"), explained(), _tuned_interpreter():
-        place = None if source is None else place_of(source)
+        place = None if source is None else open_place(source)
         is_listing = wanted == Wanted() and (place is None or (recent := read_recent(place, REPORTER)).has_log)
         if is_listing and yes:
             raise Refusal("--yes needs --undo, --until-seq or --until-time; omit it to list the recent deletions")

@@ -109,7 +109,7 @@ def restore(
     from kvnode.admin.restore.prepare import Request
     from kvnode.admin.restore.restore import refuse_import_files, writing
     from kvnode.admin.restore.restore_file import NAME, is_restore_file, read_header
-    from kvnode.cli.places import place_of
+    from kvnode.cli.places import open_place
 
     if survivors is not None and members is not None:
         raise Refusal("--survivors and --members are mutually exclusive")
@@ -119,7 +119,7 @@ def restore(
             f"Missing argument: give {NAME if undo else 'a backup, a data directory or --survivors'}."
         )
     with interruptible("nothing was restored"):
-        places = [place_of(text) for text in sources]
+        places = [open_place(text) for text in sources]
     paths = [each for each in places if isinstance(each, Path)]
     refuse_import_files(paths)
     request = Request(places, until_seq, _parse_time(until_time), ids, bool(survivors), again, other_cluster)

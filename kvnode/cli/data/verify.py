@@ -39,9 +39,9 @@ def verify(data: str, as_json: bool) -> None:
     """
     from kvnode.admin.archive.checking import verify_archive
     from kvnode.admin.verify import seems_backup, verify_backup, verify_directory
-    from kvnode.cli.places import place_of
+    from kvnode.cli.places import open_place
 
-    place = place_of(data, Path)
+    place = open_place(data, Path)
     if not isinstance(place, Path):
         with interruptible("the archive was not verified"):
             report = verify_archive(place, REPORTER)

@@ -163,7 +163,7 @@ def inspect_log(
     from kvnode.cli.inspect_log.filters import Choice
     from kvnode.cli.inspect_log.state_view import show_state
     from kvnode.cli.inspect_log.views import show, show_segments
-    from kvnode.cli.places import place_of
+    from kvnode.cli.places import open_place
     from kvnode.log.errors import LogError
     from kvnode.log.viewing.listing import list_log
     from kvnode.log.viewing.reader import find_last_seq
@@ -173,7 +173,7 @@ def inspect_log(
         return Choice(first_seq, to_seq, term, frozenset(verbs), key, from_time, to_time, db)
 
     try:
-        place, *_ = places = [place_of(text, Path) for text in data]
+        place, *_ = places = [open_place(text, Path) for text in data]
         paths = [each for each in places if isinstance(each, Path)]
         if paths != places and (unfit := names & {"--diff", "--follow", "--segments"}):
             raise Refusal(f"{min(unfit)} needs a data directory; `kvnode verify` summarizes an archive")
