@@ -33,19 +33,17 @@ def find_folder(store: Store, warn: Callable[[str], None], pinned: str | None) -
     folders = [Folder(store, each, warn) for each in [""] * is_cluster_folder(store) + identities_in(store)]
     # Safety: The newest cluster may be an empty one that replaced the lost site, so only the operator can choose.
     if len(folders) > 1:
-        marks = {pinned or None: "; this shell pins it as the current cluster"}
-        choices = "".join(
-            f"\n  {each.location}\n    {_describe(each)}{marks.get(each.identity, '')}" for each in folders
-        )
+        choices = "".join(f"\n  {each.location}\n    {_describe(each, pinned)}" for each in folders)
         raise Refusal(f"{store.location} has the archives of {len(folders)} clusters. Give one of these:{choices}")
     return folders[0] if folders else None
 
 
-def _describe(folder: Folder) -> str:
+def _describe(folder: Folder, pinned: str | None) -> str:
     found = folder.catalog()
     spans = found.spans()
     whole = replace(spans[-1], first_seq=spans[0].first_seq, first_ms=spans[0].first_ms) if spans else None
-    return f"{whole or 'nothing can be restored'}, {count(sum(found.sizes.values()), 'byte')}"
+    mark = "; this shell pins it as the current cluster" if pinned and folder.identity == pinned else ""
+    return f"{whole or 'nothing can be restored'}, {count(sum(found.sizes.values()), 'byte')}{mark}"
 
 
 @contextmanager

@@ -54,7 +54,7 @@ class Upstream:
     """It uses one member until a request fails, and then tries each of the others once. Its methods raise Failure."""
 
     def __init__(self, connector: Connector, addresses: Sequence[str]) -> None:
-        self._given = connector, list(addresses)
+        self._given_connector, self._given_addresses = connector, list(addresses)
         self._connector = connector
         self._members: deque[str] = deque()  # by listed address; the first is in use
         self._connection: Connection | None = None
@@ -66,7 +66,7 @@ class Upstream:
     def identity(self) -> str:
         """Return the cluster's identity. After a restore it changes, unless the user has pinned it."""
         if not self._is_found:
-            connector = replace(self._given[0], routes=Routes())
+            connector = replace(self._given_connector, routes=Routes())
             view, answers = survey(connector, self._addresses(), TIMEOUT_S)
             connector = pin_common_identity(connector, answers)
             if view is None or not view.voters:
@@ -80,7 +80,8 @@ class Upstream:
 
     def _addresses(self) -> list[str]:
         """Behind a tunnel, a listed address may lead to another cluster."""
-        return list(dict.fromkeys([*self._given[1], *([] if self._connector.routes.is_indirect else self._members)]))
+        listed = () if self._connector.routes.is_indirect else self._members
+        return list(dict.fromkeys([*self._given_addresses, *listed]))
 
     def copy(self, identity: str) -> Upstream:
         """Return a client for another thread, which accepts only this identity. It starts with another member."""
@@ -221,9 +222,8 @@ class Upstream:
         if (view := newest_view([fields])) and view.voters:
             self._learn(view)
         address, (term, tried_s) = routes.address_of(str(fields["leader"]), ""), self._leader_tried
-        is_due = term != fields["term"] or time.monotonic() > tried_s + LEADER_RETRY_S * (
-            10 if routes.is_indirect else 1
-        )
+        pause_s = LEADER_RETRY_S * (10 if routes.is_indirect else 1)
+        is_due = term != fields["term"] or time.monotonic() > tried_s + pause_s
         if is_due and address in self._members and address != self._members[0]:
             self._leader_tried = fields["term"], time.monotonic()
             with suppress(KVError, Denied):

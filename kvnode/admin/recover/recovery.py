@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -19,6 +18,7 @@ from kvclient.migration.server import Rejected, Server
 from kvclient.nodes import Node
 from kvclient.replies import ErrorReply
 from kvnode import versions
+from kvnode.admin.archive.folder import IDENTITY
 from kvnode.admin.backup.choose_node import REQUEST_TIMEOUT_S
 from kvnode.admin.backup.create import fetch_committed_log
 from kvnode.admin.backup.data_dir import NoStateError
@@ -207,7 +207,7 @@ def open_recovery(connector: Connector, given: Sequence[str], reporter: Reporter
     if all("problem" in fields for fields in answers.values()):
         raise Refusal("; ".join(f"{address}: {fields['problem']}" for address, fields in answers.items()))
     connector = pin_common_identity(connector, answers)
-    if not re.fullmatch("[0-9a-f]{32}", identity := connector.cluster_identity):
+    if not IDENTITY.fullmatch(identity := connector.cluster_identity):
         raise Refusal(f"the cluster is still starting, or is below cluster version {versions.IDENTITIES}")
     addresses = [*map(parse_address, sorted(given, key=lambda each: "problem" in answers[each]))]
     nodes = tuple(Node(each.host, each.port) for each in addresses)
