@@ -7,8 +7,12 @@ from pathlib import Path
 import pytest
 
 from kvnode.admin.archive import catalog, service
+from kvnode.admin.archive.archiver import Archiver
 from kvnode.admin.archive.stores.directory import DirectoryStore
 from kvnode.admin.archive.stores.store import StoreFailure, StoreRefusal
+from kvnode.admin.archive.upstream import Upstream
+from kvnode.admin.connector import Connector
+from kvnode.cli.progress import REPORTER
 from kvnode.log.checkpoint import checkpoint_path
 from kvnode.log.record import encode
 from tests.support.cli.running import output_of
@@ -206,6 +210,18 @@ def test_a_checkpoint_is_uploaded_only_when_the_log_outweighs_the_last_one(site)
     site.checkpoint()
     site.archive()
     assert len(site.files(".checkpoint")) == 2
+
+
+def test_a_checkpoint_is_not_uploaded_before_the_log_that_it_covers(site):
+    upstream, archiver = Upstream(Connector(), ["host:3000"]), Archiver(site.folder(), REPORTER)
+    upstream.identity()
+    site.write()
+    archiver.upload_run(upstream, 0)
+    seq = site.write()
+    site.checkpoint()
+    archiver.review(upstream)
+    site.archive()
+    assert site.restored("--until-seq", seq) == site.digests[seq]
 
 
 @pytest.mark.parametrize("offset", [20, 700, -3])
