@@ -78,7 +78,7 @@ class FieldWorkload:
         self._payload = b""
 
     def connection(self, random: Random) -> Steps:
-        """The steps of one RESP2 connection. They end after an error, or by chance."""
+        """The steps of one RESP2 connection. They end after an error, or at random."""
         database = random.choice((0, *DATABASES))
         if _plain((yield [[b"SELECT", b"%d" % database], [b"CLIENT", b"REPLYSEQ", b"ON"]]))[0] != b"OK":
             return
