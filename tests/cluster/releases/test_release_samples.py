@@ -12,7 +12,13 @@ from tests.support.cluster.harness import ROOT, eventually
 from tests.support.cluster.migration import kvclient, nodes, raw
 from tests.support.cluster.release_samples import changes_after
 
-pytestmark = pytest.mark.parametrize("samples", sorted(ROOT.glob("tests/formats/release-*")), ids=lambda it: it.name)
+FORMATS = ROOT / "tests/formats"
+WITH_LOG = sorted([*FORMATS.glob("release-*/with-log.backup"), *FORMATS.glob("release-*/archive")])
+
+
+@pytest.fixture(params=sorted(path.name for path in FORMATS.glob("release-*")))
+def samples(request):
+    return FORMATS / request.param
 
 
 @pytest.fixture
@@ -69,7 +75,9 @@ def test_the_backup_the_export_and_the_dumps_hold_the_same_data(samples, content
     check_replies(cluster, contents)
 
 
-def test_the_receipt_in_a_backup_returns_its_job(samples, contents, make_cluster):
-    cluster = restored(make_cluster, samples / "with-log.backup", "--until-seq", contents["pop_seq"])
+@pytest.mark.parametrize(("samples", "name"), [(it.parent.name, it.name) for it in WITH_LOG], indirect=["samples"])
+def test_a_backup_or_archive_restores_a_seq_and_returns_its_popped_job(samples, name, contents, make_cluster):
+    kvnode("verify", samples / name)
+    cluster = restored(make_cluster, samples / name, "--until-seq", contents["pop_seq"])
     assert eventually(lambda: asker(cluster)("LPOP", "queue:default"), "the job returns") == b"job"
     check_replies(cluster, contents)

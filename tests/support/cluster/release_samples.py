@@ -1,6 +1,8 @@
 """Makes a release write its samples in tests/formats. Add its new kinds of data to WRITES, and run this once:
 
 .venv/bin/python -m tests.support.cluster.release_samples VERSION
+
+The working tree writes the samples of its own version.
 """
 
 import json
@@ -12,6 +14,7 @@ from contextlib import closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from kvnode import __version__
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import ROOT, Cluster
 from tests.support.cluster.migration import raw
@@ -37,6 +40,15 @@ WRITES = [
     "CONFIG SET notify-keyspace-events Ex",
     "CLIENT PAUSE 1 WRITE",
     "CLIENT UNPAUSE",
+    "HSETEX fields@ PXAT 4102444800000 FIELDS 4 early 1 late 2 persisted 3 overwritten 4",
+    "HPEXPIREAT fields@ 4102444800001 FIELDS 1 late",
+    "HPERSIST fields@ FIELDS 1 persisted",
+    "HSET fields@ overwritten 5",
+    "HINCRBY fields@ early 1",
+    "FUNCTION LOAD \"#!lua name=valkey@\nserver.register_function('valkey@', function() return @ end)\"",
+    "ACL SETUSER user@ on >password@ ~hash* &news +hget '(%R~string* +get)'",
+    "ACL DELUSER former1",
+    "ACL SETUSER former@ off",
 ]
 """These run before and after the checkpoint, with 1 and 2 in place of @."""
 READS = [
@@ -48,6 +60,14 @@ READS = [
     "GEOPOS places2 berlin",
     "XPENDING stream1 workers",
     "CONFIG GET notify-keyspace-events",
+    "HPEXPIRETIME fields1 FIELDS 4 early late persisted overwritten",
+    "HPEXPIRETIME fields2 FIELDS 4 early late persisted overwritten",
+    "FCALL valkey1 0",
+    "FCALL valkey2 0",
+    "ACL LIST",
+    "CONFIG GET maxmemory",
+    "CONFIG GET timeout",
+    "CONFIG GET redeliver_extra_keys",
 ]
 
 
@@ -60,24 +80,29 @@ def changes_after(ask, cursor):
 
 
 def write_samples(cluster, version, target):
-    environment = release_environment(version)
+    environment = {"PYTHONPATH": str(ROOT)} if version == __version__ else release_environment(version)
 
     def tool(*words):
         return subprocess.check_output([sys.executable, "-m", *words], env=environment, text=True)
 
-    def write(number):
+    def write(number, ask):
         for line in WRITES:
             ask(*shlex.split(line.replace("@", str(number))))
 
     cluster.environments = dict.fromkeys("AB", environment)
     started(cluster).let_grow()
     cluster.add_member("B")
+    write(1, raw(*cluster.address("B")).execute_command)  # The log also has the replies to a follower's writes.
     cluster.remove_member("B")
     ask = raw(*cluster.address("A")).execute_command
-    write(1)
+    ask("CONFIG", "CLUSTERSET", "maxmemory", "1GiB", "timeout", 1000)
+    ask("MEMBER", "REPLACE", "A", cluster.reserve("C"))  # C never starts, so the checkpoint has an open replacement.
     ask("SAVE")
+    ask("MEMBER", "REMOVE", "C")
+    ask("CONFIG", "CLUSTERSET", "redeliver_extra_keys", "jobs:*")
+    ask("CONFIG", "CLUSTERUNSET", "timeout")
     cursors = [ask("CHANGES", "$")[0], ask("CHANGES", 0, "COUNT", 3)[0]]
-    write(2)
+    write(2, ask)
     contents = {
         "cluster_id": cluster.info("A")["cluster_id"],
         "cluster_identity": cluster.info("A")["cluster_identity"],
@@ -91,11 +116,13 @@ def write_samples(cluster, version, target):
     contents["short_entries"] = [line for line in lines if len(line) < 1000]
     tool("kvnode", "backup", target / "state.backup", "--cluster", cluster.spec)
     tool("kvclient", "export", target / "export.jsonl", "--node", "{}:{}".format(*cluster.address("A")))
+    tool("kvnode", "archive", target / "archive", "--once", "--cluster", cluster.spec)
     ask("RPUSH", "queue:default", "job")
     contents["pop_seq"] = cluster.info("A")["last_seq"] + 1
     ask("BRPOP", "queue:default", 0)
     (target / "contents.json").write_text(json.dumps(contents, indent=1) + "\n")
     tool("kvnode", "backup", target / "with-log.backup", "--with-log", "--cluster", cluster.spec)
+    tool("kvnode", "archive", target / "archive", "--once", "--cluster", cluster.spec)
 
 
 def main(version):
