@@ -33,7 +33,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help run example-celery build wheel lint types types-macos sim torture costs bench lock clean programs libraries
 .PHONY: test test-unit test-smoke test-crash test-compiled test-system test-integrations test-timing coverage docs
 .PHONY: test-tools test-fault-matrix test-programs test-mutants check-mutants test-root test-sample test-costs test-all
-.PHONY: redis-servers
+.PHONY: redis-servers soak
 .DEFAULT_GOAL := help
 
 help:            ## list the targets
@@ -218,9 +218,11 @@ RUNS ?= 1000
 sim: $(READY)    ## simulated clusters under faults: make sim SEED=1 RUNS=1000
 	$(BIN)/python -m tests.simulation --seed $(SEED) --runs $(RUNS)
 
-MINUTES ?= 10
 torture: $(BUILT) $(READY)  ## real clusters under faults: make torture MINUTES=10 SEED=1
-	$(BIN)/python -m tests.torture --minutes $(MINUTES) --seed $(SEED)
+	$(BIN)/python -m tests.torture --minutes $(or $(MINUTES),10) --seed $(SEED)
+
+soak: $(BUILT) $(READY) $(PROGRAMS)-queues/.python $(NODE_LIBRARIES)  ## check that memory, disk and open files stay level under load: make soak MINUTES=120
+	$(BIN)/python -m tests.soak --minutes $(or $(MINUTES),120)
 
 test-costs: $(BUILT) $(READY) $(NODE_LIBRARIES)  ## check the budgets of CPU instructions; options: COSTS=--help
 	$(BIN)/python -m tests.costs.virtual $(COSTS)

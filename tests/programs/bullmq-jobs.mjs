@@ -10,9 +10,11 @@ const generated = process.env.CLIENT_CONFIG && (await import(process.env.CLIENT_
 const cluster = process.env.CLUSTER_CLIENT && (await import('./cluster.mjs')).connectIoredis(nodes)
 const connection = cluster ?? generated?.connection ?? (nodes.length === 1 ? nodes[0] : { name: 'mymaster', sentinels: nodes })
 const name = cluster ? '{jobs}' : 'jobs'
+const age = Number(process.env.RESULT_TTL)
+const retention = age ? { defaultJobOptions: { removeOnComplete: { age } }, streams: { events: { maxLen: 200 } } } : {}
 
 async function produce() {
-  const queue = new Queue(name, { connection }).on('error', report)
+  const queue = new Queue(name, { connection, ...retention }).on('error', report)
   const lines = createInterface({ input: process.stdin })[Symbol.asyncIterator]()
   const jobs = []
   async function send() {

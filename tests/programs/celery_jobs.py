@@ -26,6 +26,8 @@ else:
         task_acks_late=True,
     )
 app.conf.broker_transport_options |= json.loads(os.environ.get("TRANSPORT_OPTIONS", "{}"))
+if RESULT_TTL := os.environ.get("RESULT_TTL"):
+    app.conf.result_expires = int(RESULT_TTL)
 
 
 @app.task
@@ -34,7 +36,9 @@ def double(number: int) -> int:
     return 2 * number
 
 
-if ROLE == "produce":
+if ROLE == "produce" and RESULT_TTL:
+    produce(lambda number: double.delay(number).get(timeout=120))
+elif ROLE == "produce":
     for number in produce(lambda number: double.apply_async([number], task_id=f"job-{number}")):
         if app.AsyncResult(f"job-{number}").result == 2 * number:
             report(f"result {number}")

@@ -25,6 +25,7 @@ SUITES = {
             "tests/faults/test_shim.py",
             "tests/mutants/",
             "tests/runner/",
+            "tests/soak/",
             "tests/support/",
             "tests/torture/control/",
             *(
