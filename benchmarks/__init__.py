@@ -3,6 +3,7 @@
 __main__.py   command line: runs the benchmarks and stores the results
 keys.py       defines the keys and the lengths of values
 load/         the load generator, in C
+delays/       adds a round trip between servers and a slow fsync
 systems/      starts and stops kvnode and the systems it is compared with
 cases/        the benchmarks
 job_losses.py counts the jobs that queues lose on Redis with Sentinel; it is a command of its own

@@ -4,6 +4,7 @@
     python -m benchmarks --only start      run one benchmark and keep the other results
     python -m benchmarks --render          regenerate the page from the stored results
     python -m benchmarks --quick           smoke test; writes to benchmarks/out/ only
+    python -m benchmarks --only delays --row get --skip all     print one row for kvnode alone, and store nothing
 
 All servers and the load generator run on this machine and use only the loopback interface.
 """
@@ -15,6 +16,7 @@ import shutil
 import sys
 import tempfile
 import time
+import traceback
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
@@ -30,10 +32,9 @@ from benchmarks.bench import Bench
 from benchmarks.cases import CASES
 from benchmarks.load import LoadError, build
 from benchmarks.machine import busy_cores, cpu_time, describe
-from benchmarks.proof import LostWrites, Proof
+from benchmarks.proof import Proof
 from benchmarks.results import Part
 from benchmarks.systems.install import NotInstalled, find_program, find_pysyncobj, find_valkey
-from benchmarks.systems.processes import NotReady
 
 OUTPUT = Path(__file__).parent / "out"
 PEERS = ("valkey", "redis", "etcd", "pysyncobj")
@@ -46,6 +47,8 @@ BYTES_PER_KEY = 1000
 @click.command(help=(__doc__ or "").split("\n", 1)[0])
 @click.option("--only", multiple=True, type=click.Choice(list(CASES)),
               help="Run only this benchmark. Can be repeated.")  # fmt: skip
+@click.option("--row", "rows", multiple=True,
+              help="Run only this workload of `delays` or `shapes`, and store nothing. Can be repeated.")  # fmt: skip
 @click.option("--rounds", type=click.IntRange(1), default=5, show_default=True, help="Rounds per benchmark.")
 @click.option("--seconds", type=click.FloatRange(0.1), default=2.0, show_default=True,
               help="Duration of each throughput measurement.")  # fmt: skip
@@ -54,11 +57,12 @@ BYTES_PER_KEY = 1000
               help="Number of keys in the large data set.")  # fmt: skip
 @click.option("--growth-keys", type=click.IntRange(10_000), default=10_000_000, show_default=True,
               help="Maximum keys in the growth benchmark. Each needs about 1 KiB of memory.")  # fmt: skip
-@click.option("--skip", multiple=True, type=click.Choice(PEERS), help="Skip this system. Can be repeated.")
+@click.option("--skip", multiple=True, type=click.Choice([*PEERS, "all"]), help="Skip this system. Can be repeated.")
 @click.option("--quick", is_flag=True, help="Run a short smoke test and write the results to benchmarks/out/.")
 @click.option("--render", is_flag=True, help="Regenerate the page from the stored results without measuring.")
 def main(
     only: Sequence[str],
+    rows: Sequence[str],
     rounds: int,
     seconds: float,
     trials: int,
@@ -69,24 +73,43 @@ def main(
     render: bool,
 ) -> None:
     results_path = OUTPUT / "quick.json" if quick else page.RESULTS
+    if rows and not only:
+        raise click.UsageError("--row requires --only")
+    failed = []
     if not render:
         OUTPUT.mkdir(exist_ok=True)
         with tempfile.TemporaryDirectory(prefix="data-", dir=OUTPUT) as home:
-            bench = Bench(Path(home), OUTPUT, rounds, seconds, trials, keys, growth_keys, {})
+            bench = Bench(Path(home), OUTPUT, rounds, seconds, trials, keys, growth_keys, {}, rows)
             if quick:
                 bench = replace(bench, **QUICK)  # type: ignore[arg-type]
             bench = replace(bench, growth_keys=limit_to_memory(bench.growth_keys))
             try:
                 build(OUTPUT)
-                bench = replace(bench, peers=find_peers(skip))
-                for name in only or CASES:
-                    part = measure(bench, name)
-                    if part.samples:  # A skipped benchmark keeps its stored results.
-                        results.save(results_path, name, part)
-            except (LoadError, NotReady, LostWrites) as error:
+            except LoadError as error:
                 raise click.ClickException(str(error)) from None
-    written = page.write(results.load(results_path), OUTPUT / "quick" if quick else page.DOCS)
-    say(f"wrote {written.relative_to(Path.cwd()) if written.is_relative_to(Path.cwd()) else written.name}")
+            bench = replace(bench, peers=find_peers(PEERS if "all" in skip else skip))
+            failed = [name for name in only or CASES if not run(bench, name, results_path)]
+    if not rows:
+        written = page.write(results.load(results_path), OUTPUT / "quick" if quick else page.DOCS)
+        say(f"wrote {written.relative_to(Path.cwd()) if written.is_relative_to(Path.cwd()) else written.name}")
+    if failed:
+        raise click.ClickException(f"these benchmarks failed and keep their old results: {', '.join(failed)}")
+
+
+def run(bench: Bench, name: str, results_path: Path) -> bool:
+    """Run one benchmark and store its results. If it fails, report why and return False."""
+    try:
+        part = measure(bench, name)
+    except Exception:
+        say(f"{name}: failed\n{traceback.format_exc()}")
+        return False
+    finally:
+        shutil.rmtree(bench.home / name, ignore_errors=True)
+    if bench.rows:
+        click.echo(page.tables(name, part))
+    elif part.samples:  # A skipped benchmark keeps its stored results.
+        results.save(results_path, name, part)
+    return True
 
 
 def find_peers(skip: Sequence[str]) -> dict[str, Path]:
@@ -133,7 +156,6 @@ def measure(bench: Bench, name: str) -> Part:
         else:
             say(f"{name}: {item}")
             part.samples.append(item)
-    shutil.rmtree(home)
     part.taken["duration"] = f"{time.monotonic() - begin:.0f} s"
     part.taken["steal"] = f"{cpu_time().steal_since(cpu):.0%}"
     part.taken["other_load"] = f"{max(busy, busy_cores()):.1f}"

@@ -37,6 +37,11 @@ class Bench:
     keys: int
     growth_keys: int
     peers: Mapping[str, Path]
+    rows: Sequence[str] = ()
+
+    def wants(self, row: str) -> bool:
+        """Return whether `--row` selects this workload. By default, all are selected."""
+        return not self.rows or row in self.rows
 
     def kvnode(self, name: str = "kvnode", *, makes_checkpoints: bool = True) -> Kvnode:
         """Create a cluster without starting it. If `makes_checkpoints` is false, the first 4 GiB of log cause none."""

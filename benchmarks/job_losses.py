@@ -17,7 +17,7 @@ from tests.programs.job_application import FAULTS, PROGRAMS, run_jobs
 
 
 class UnproxiedRedis(RedisWithSentinels):
-    master_host = HOST
+    dialed_host = HOST
     down_after_ms = 1000
     failover_timeout_ms = 5000
 

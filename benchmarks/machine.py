@@ -87,13 +87,13 @@ def cpu_time() -> CpuTime:
     return CpuTime((user + nice + system + irq + softirq + steal) / ticks, steal / ticks)
 
 
-def fsync_ms(directory: Path) -> float:
+def fsync_ms(directory: Path, count: int = FSYNCS) -> float:
     """The median time of one 4 KiB append with fdatasync in this directory, in milliseconds."""
     times = []
     path = directory / "fsync.probe"
     descriptor = os.open(path, os.O_CREAT | os.O_WRONLY | os.O_APPEND, 0o600)
     try:
-        for _ in range(FSYNCS):
+        for _ in range(count):
             begin = time.perf_counter()
             os.write(descriptor, b"\0" * 4096)
             os.fdatasync(descriptor)
@@ -101,4 +101,8 @@ def fsync_ms(directory: Path) -> float:
     finally:
         os.close(descriptor)
         path.unlink()
-    return sorted(times)[FSYNCS // 2] * 1000
+    return sorted(times)[count // 2] * 1000
+
+
+if __name__ == "__main__":  # benchmarks.delays runs this with delayed fsyncs.
+    sys.stdout.write(str(fsync_ms(Path(sys.argv[1]), int(sys.argv[2]))))

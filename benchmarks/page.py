@@ -63,6 +63,24 @@ WORKLOADS = (  # label, benchmark, workload
     ("MULTI/EXEC with 5 SETs", "commands", "exec of 5 SET"),
     ("Lock acquire or release", "commands", "lock taken or released"),
 )
+DELAYED_WORKLOADS = {
+    "SET, one client": "set/1",
+    "SET, 50 clients": "set/50",
+    "GET, 50 clients": "get",
+    "Ten pipelined transactions": "transactions",
+    "Ten pipelined pairs of PING and SET": "pings",
+    "25 tasks with transactions on one connection": "tasks",
+    "2,000 pipelined SETs of 1 KB": "bulk",
+    "150 GETs and SETs a second on one connection": "distant",
+}
+SHAPES = {
+    "Sets of 100 integers": "set/100",
+    "Sorted sets of 5": "zset/5",
+    "Sorted sets of 100": "zset/100",
+    "Hashes of 50 fields": "hash/50",
+    "Lists of 10": "list/10",
+    "Hashes of 5 fields with TTLs": "hash-ttl/5",
+}
 FAULTS = {"sigkill": "Killed", "partition": "Partitioned", "sigterm": "Stopped"}
 FAILOVER_CLIENTS = {
     "kvnode": "kvnode, Sentinel",
@@ -93,6 +111,11 @@ def write(parts: Parts, directory: Path) -> Path:
         if name in parts:
             (plots / f"{name}.svg").write_text(draw(parts[name]), encoding="utf-8")
     return directory / PAGE
+
+
+def tables(name: str, part: Part) -> str:
+    """Return the blocks that one benchmark fills."""
+    return "\n\n".join(filter(None, ("\n".join(block({name: part})) for block in BLOCKS.values())))
 
 
 def _render(name: str, parts: Parts) -> str:
@@ -142,6 +165,50 @@ def set_latency(parts: Parts) -> Iterator[str]:
 def _latency(part: Part, work: str, system: str) -> str:
     p50, p99 = (part.median(work, system, figure) for figure in ("p50_ms", "p99_ms"))
     return "" if p50 is None or p99 is None else f"{p50:.2f} / {p99:.2f}"
+
+
+def delays(parts: Parts) -> Iterator[str]:
+    part = _part(parts, "delays")
+
+    def cell(work: str, system: str) -> str:
+        pair = [cell_text(part.median(work, f"{system} {at}", "multiple"), ".1f") for at in ("leader", "follower")]
+        return " / ".join(text or "–" for text in pair) if any(pair) else ""
+
+    rows = []
+    for label, work in DELAYED_WORKLOADS.items():
+        for probe in part.of(work, "delays"):
+            times = [f"{probe.figures[name]:.1f}" for name in ("round_trip_ms", "fsync_ms")]
+            rows.append([label, *times, *(cell(work, system) for system in ("kvnode", "valkey", "etcd"))])
+    yield from table(["Workload", "R (ms)", "F (ms)", "kvnode", "Valkey", "etcd"], rows)
+
+
+def delayed_catch_up(parts: Parts) -> Iterator[str]:
+    part = _part(parts, "delays")
+    pair = ("catch-up", "delayed"), ("catch-up", "undelayed")
+    if ratios := part.ratios("mib_per_second", *pair):
+        rates = [cell_text(part.median(*each, "mib_per_second"), ".0f") for each in pair]
+        row = [*rates, quotient(*rates), span(ratios, ".2f")]
+        yield from table(["With delays (MiB/s)", "Without (MiB/s)", "Ratio", "Range"], [row], text_columns=0)
+
+
+def shape_memory(parts: Parts) -> Iterator[str]:
+    """Show the higher peak of the two ways to restart."""
+    rows = []
+    for label, work in SHAPES.items():
+        samples = [sample for sample in _part(parts, "shapes").samples if sample.work == work]
+        size = {sample.system: sample.figures["bytes"] for sample in samples if "bytes" in sample.figures}
+        if valkey := size.get("valkey"):
+            ours = size["leader"], size["follower"], max(size["log peak"], size["checkpoint peak"]), size["counted"]
+            rows.append([label, f"{valkey:,.0f}", *(f"{each / valkey:.1f}" for each in ours)])
+    head = ["Keys", "Valkey (bytes per key)", "Leader", "Follower", "Peak of a restart", "Counted by `maxmemory`"]
+    yield from table(head, rows)
+
+
+def shape_rates(parts: Parts) -> Iterator[str]:
+    part = _part(parts, "shapes")
+    loads = {"Reads": "read 1", "Writes": "write 1", "Pipelined reads": "read 16", "Pipelined writes": "write 16"}
+    rows = [[label, *(_rate(part, work, load) for load in loads.values())] for label, work in SHAPES.items()]
+    yield from table(["Keys", *loads], [row for row in rows if any(row[1:])])
 
 
 def waiters(parts: Parts) -> Iterator[str]:
@@ -457,6 +524,10 @@ BLOCKS: dict[str, Block] = {
     "durability": durability,
     "valkey": partial(beside_valkey, {"valkey": VALKEY_WORKLOADS, "collections": COLLECTION_WORKLOADS}),
     "queues": partial(beside_valkey, {"queues": QUEUE_WORKLOADS}),
+    "delays": delays,
+    "delayed_catch_up": delayed_catch_up,
+    "shape_memory": shape_memory,
+    "shape_rates": shape_rates,
     "waiters": waiters,
     "feed": feed,
     "deliveries": deliveries,

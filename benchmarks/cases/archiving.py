@@ -8,13 +8,12 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
-from pathlib import Path
 
 from benchmarks.bench import Bench, Measured, in_turn
 from benchmarks.load import Load
 from benchmarks.results import Sample
 from benchmarks.systems.kvnode import Kvnode
-from benchmarks.systems.processes import HOST, NotReady, parse_fields
+from benchmarks.systems.processes import HOST, NotReady, resident_bytes
 from tests.support.cluster.s3_server import BUCKET, S3Server
 
 SET_FACTOR, IDLE_FACTOR = 3, 35
@@ -60,7 +59,7 @@ def _measure_memory(bench: Bench, s3: S3Server, keys: int) -> Measured:
         with _archiver(kvnode, s3, f"s3://{BUCKET}/{folder}") as pid:
             kvnode.run(Load("set", clients=50, pipeline=16, count=keys, value_bytes=LARGE_VALUE_BYTES))
             _wait_until_archived(kvnode)
-            peak, old = _peak_bytes(pid), _objects(s3, folder)
+            peak, old = resident_bytes(pid, peak=True), _objects(s3, folder)
         kvnode.checkpoint()
         time.sleep(1)
 
@@ -70,7 +69,7 @@ def _measure_memory(bench: Bench, s3: S3Server, keys: int) -> Measured:
 
         with _archiver(kvnode, s3, f"s3://{BUCKET}/{folder}", "--keep", "1s") as pid:
             kvnode.wait_for("pruning", load_until_pruned, seconds_max=WAIT_SECONDS_MAX)
-            peak = max(peak, _peak_bytes(pid))
+            peak = max(peak, resident_bytes(pid, peak=True))
         size = int(kvnode.info(kvnode.leader(), "persistence")["checkpoint_bytes"])
         yield Sample(f"memory/{keys}", "kvnode", 0, {"checkpoint_bytes": size, "peak_bytes": peak})
         yield kvnode.prove()
@@ -104,7 +103,3 @@ def _wait_until_archived(kvnode: Kvnode) -> float:
 
 def _objects(s3: S3Server, folder: str) -> set[tuple[str, object]]:
     return {(each["path"], each["last_modified"]) for each in s3.client().list(folder).collect()}
-
-
-def _peak_bytes(pid: int) -> int:
-    return 1024 * int(parse_fields(Path(f"/proc/{pid}/status").read_text())["VmHWM"].split()[0])

@@ -17,6 +17,7 @@ from benchmarks.bench import Bench, Measured
 from benchmarks.load import Load
 from benchmarks.results import Sample
 from benchmarks.systems.kvnode import Kvnode
+from benchmarks.systems.processes import resident_bytes
 
 POLL_SECONDS = 0.05
 SETTLE_SECONDS = 0.7
@@ -108,7 +109,7 @@ class Watch:
         self.checkpoints[int(fields["checkpoint_seq"])] = int(fields["checkpoint_bytes"])
         self.log_bytes.append(int(fields["log_bytes_written"]))
         for process in children(self._kvnode.processes[self._leader].pid):
-            self.memory_bytes = max(self.memory_bytes, peak_bytes(process))
+            self.memory_bytes = max(self.memory_bytes, resident_bytes(process, peak=True))
 
 
 def children(pid: int) -> list[int]:
@@ -122,12 +123,3 @@ def children(pid: int) -> list[int]:
 
 def command_line(pid: int) -> bytes:
     return Path(f"/proc/{pid}/cmdline").read_bytes()
-
-
-def peak_bytes(pid: int) -> float:
-    """Return the peak RSS of a process, or 0 if it has exited."""
-    try:
-        status = Path(f"/proc/{pid}/status").read_text()
-    except OSError:
-        return 0
-    return next((1024 * int(line.split()[1]) for line in status.splitlines() if line.startswith("VmHWM:")), 0)

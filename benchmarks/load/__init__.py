@@ -15,18 +15,19 @@ from benchmarks.load.scripts import SCRIPTS, script_sha
 
 SOURCES = sorted(Path(__file__).parent.glob("*.[ch]"))
 RUN_SECONDS_MAX = 600.0
-FLAGS = ("-O2", "-Wall", "-Wextra", "-Werror")
+FLAGS = ("-O2", "-pthread", "-Wall", "-Wextra", "-Werror")
 
 
 class LoadError(Exception):
-    """The load generator could not be built, or its run failed."""
+    """A C program could not be built, or a run of the load generator failed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Load:
     """The parameters of one run. It sends `count` commands, or runs for `seconds` if `count` is 0.
 
-    See main.c for `command`, `keys`, `first` and `life_ms` (the TTL). `value_bytes` is the mean length of a value.
+    See main.c for `command`, `keys`, `first`, `life_ms` (the TTL), `tasks` and `rate`. `value_bytes` is the mean length
+    of a value.
     """
 
     command: str
@@ -38,12 +39,14 @@ class Load:
     keys: int = 100_000
     first: int = 0
     life_ms: int = 60_000
+    tasks: int = 0
+    rate: int = 0
 
     def words(self, program: Path, ports: Sequence[int]) -> list[str]:
         """The command line."""
         length = ["-n", str(self.count), "-f", str(self.first)] if self.count else ["-s", str(self.seconds)]
         numbers = {"-c": self.clients, "-p": self.pipeline, "-d": self.value_bytes, "-k": self.keys}
-        numbers |= {"-t": self.life_ms}
+        numbers |= {"-t": self.life_ms, "-o": self.tasks, "-r": self.rate}
         options = [word for option, number in numbers.items() for word in (option, str(number))]
         if (name := self.command.removesuffix("-wait")) in SCRIPTS:
             options += ["-e", script_sha(name)]
@@ -72,18 +75,22 @@ class Answer:
 
 
 def build(directory: Path) -> Path:
-    """Compile the program into `directory` if it is missing or outdated, and return its path. Raises LoadError."""
-    program = directory / "load.bin"
-    if program.exists() and program.stat().st_mtime > max(source.stat().st_mtime for source in SOURCES):
+    """Return the path of the load generator, which is compiled into `directory`."""
+    return compile_program(directory / "load.bin", SOURCES)
+
+
+def compile_program(program: Path, sources: Sequence[Path]) -> Path:
+    """Compile a C program if it is missing or outdated, and return its path. Raises LoadError."""
+    if program.exists() and program.stat().st_mtime > max(source.stat().st_mtime for source in sources):
         return program
     compiler = shutil.which("cc")
     if compiler is None:
-        raise LoadError("building benchmarks/load requires a C compiler, cc (Debian: apt install gcc libc6-dev)")
-    directory.mkdir(parents=True, exist_ok=True)
-    sources = [str(source) for source in SOURCES if source.suffix == ".c"]
-    done = subprocess.run([compiler, *FLAGS, "-o", str(program), *sources], capture_output=True, text=True, check=False)
+        raise LoadError("the benchmarks require a C compiler, cc (Debian: apt install gcc libc6-dev)")
+    program.parent.mkdir(parents=True, exist_ok=True)
+    command = [compiler, *FLAGS, "-o", str(program), *(str(path) for path in sources if path.suffix == ".c"), "-lm"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
     if done.returncode:
-        raise LoadError(f"cannot compile benchmarks/load: {done.stderr.strip()}")
+        raise LoadError(f"cannot compile {program.stem}: {done.stderr.strip()}")
     return program
 
 

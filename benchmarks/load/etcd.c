@@ -1,9 +1,9 @@
-/* A minimal gRPC client for etcd's Put, which is the request that etcd's own benchmark sends. The JSON gateway is not
-   used because it costs the server several times as much per request.
+/* A minimal gRPC client for etcd's Put, Txn and linearizable Range, as etcd's own benchmark sends them. The JSON gateway
+   is not used because it costs the server several times as much per request.
 
-   A request is a HEADERS frame and a DATA frame with one PutRequest. The header block is constant because it does not
-   use the dynamic table. A successful response is HEADERS, DATA and HEADERS with END_STREAM. An error response has no
-   DATA frame, so the client never needs to decode a response.
+   A request is a HEADERS frame and a DATA frame with one message. The header block does not use the dynamic table. A
+   successful response is HEADERS, DATA and HEADERS with END_STREAM. An error response has no DATA frame, so the client
+   never needs to decode a response.
 
    Flow control: main.c keeps the bytes in flight within the initial window that every server grants. The client's
    receive window is large enough that it never fills. */
@@ -13,6 +13,8 @@
 #include <string.h>
 
 #define FRAME_BYTES 9
+#define PREFIX_BYTES 5 /* of a gRPC message */
+#define MESSAGE_BYTES_MAX 16384
 #define PING_BYTES 8
 enum type { DATA = 0, HEADERS = 1, RST_STREAM = 3, SETTINGS = 4, PING = 6, GOAWAY = 7, WINDOW_UPDATE = 8 };
 enum flag { END_STREAM = 1, ACK = 1, END_HEADERS = 4 };
@@ -20,7 +22,6 @@ enum flag { END_STREAM = 1, ACK = 1, END_HEADERS = 4 };
 /* HPACK fields without indexing. A name is a static table index or a literal. Literals are length-prefixed. */
 static const char HEADER_BLOCK[] =
     "\x83\x86"                                                /* :method POST, :scheme http */
-    "\x04\x14" "/etcdserverpb.KV/Put"                         /* :path */
     "\x01\x09" "localhost"                                    /* :authority */
     "\x0f\x10\x10" "application/grpc"                         /* content-type */
     "\x00\x02" "te" "\x08" "trailers";
@@ -53,32 +54,52 @@ static char *greet(char *at) {
     return put_number(at, 1 << 30, 4);
 }
 
-static char *set(struct connection *c, char *at, const char *key) {
+static char *put_call(struct connection *c, char *at, const char *path, const char *message, const char *end) {
+    size_t size = (size_t)(end - message);
+    size_t path_size = (size_t)sprintf(at + FRAME_BYTES, "\x04%c%s", (int)strlen(path), path); /* :path */
+    size_t header_size = path_size + sizeof HEADER_BLOCK - 1;
+    memcpy(at + FRAME_BYTES + path_size, HEADER_BLOCK, sizeof HEADER_BLOCK - 1);
     c->stream = c->stream ? c->stream + 2 : 1;
-    at = put_frame(at, sizeof HEADER_BLOCK - 1, HEADERS, END_HEADERS, c->stream);
-    memcpy(at, HEADER_BLOCK, sizeof HEADER_BLOCK - 1);
-    char *frame = at + sizeof HEADER_BLOCK - 1, *message = frame + FRAME_BYTES, *end = message + 5;
-    end = put_field(end, 1, key, strlen(key));
-    end = put_field(end, 2, value, (size_t)value_bytes);
-    put_frame(frame, (size_t)(end - message), DATA, END_STREAM, c->stream);
-    *message = 0; /* not compressed */
-    put_number(message + 1, (uint32_t)(end - message - 5), 4);
-    return end;
+    at = put_frame(at, header_size, HEADERS, END_HEADERS, c->stream) + header_size;
+    at = put_frame(at, PREFIX_BYTES + size, DATA, END_STREAM, c->stream);
+    *at++ = 0; /* not compressed */
+    return (char *)memcpy(put_number(at, (uint32_t)size, 4), message, size) + size;
+}
+
+static char *put_pair(char *at, const char *key) {
+    return put_field(put_field(at, 1, key, strlen(key)), 2, value, (size_t)value_bytes);
+}
+
+static char *set(struct connection *c, char *at, const char *key) {
+    char message[MESSAGE_BYTES_MAX];
+    return put_call(c, at, "/etcdserverpb.KV/Put", message, put_pair(message, key));
 }
 
 static char *get(struct connection *c, char *at, const char *key) {
-    (void)c, (void)at, (void)key;
-    fail("usage", "get is not supported for etcd");
+    char message[MESSAGE_BYTES_MAX];
+    return put_call(c, at, "/etcdserverpb.KV/Range", message, put_field(message, 1, key, strlen(key)));
+}
+
+static char *transaction(struct connection *c, char *at) {
+    char message[MESSAGE_BYTES_MAX], operation[MESSAGE_BYTES_MAX], pair[MESSAGE_BYTES_MAX], key[64], *end = message;
+    for (int i = 0; i < SETS_IN_EXEC; i++) {
+        snprintf(key, sizeof key, "%s%d", next_write(), i); /* etcd refuses to write a key twice in a transaction. */
+        size_t size = (size_t)(put_pair(pair, key) - pair);
+        size = (size_t)(put_field(operation, 2, pair, size) - operation); /* RequestOp.request_put */
+        end = put_field(end, 2, operation, size);                         /* TxnRequest.success */
+    }
+    return put_call(c, at, "/etcdserverpb.KV/Txn", message, end);
 }
 
 /* Handles a complete frame. `payload` holds at most its first PING_BYTES bytes. */
-static void take_frame(struct connection *c, enum type type, int flags, const char *payload) {
+static void take_frame(struct connection *c, enum type type, int flags, long stream, const char *payload) {
     char answer[FRAME_BYTES + PING_BYTES];
     if (type == RST_STREAM || type == GOAWAY) fail("refused", "etcd ended a stream or the connection");
     if (type == DATA) c->values++;
     if (type == HEADERS && flags & END_STREAM) {
         c->missing--;
         if (c->values-- == 0) fail("refused", "etcd answered with an error");
+        on_answer(c, stream / 2);
     }
     if (type == SETTINGS && !(flags & ACK)) {
         put_frame(answer, 0, SETTINGS, ACK, 0);
@@ -115,8 +136,8 @@ static void take(struct connection *c, const char *data, size_t size) {
         c->body -= (long)n;
         if (c->body) return;
         c->head_size = 0;
-        take_frame(c, head[3], head[4], c->head + FRAME_BYTES);
+        take_frame(c, head[3], head[4], head[5] << 24 | head[6] << 16 | head[7] << 8 | head[8], c->head + FRAME_BYTES);
     }
 }
 
-const struct protocol etcd = {256, greet, get, set, take};
+const struct protocol etcd = {256, greet, get, set, transaction, take};

@@ -20,6 +20,7 @@ struct connection {
     size_t head_size;
     long body;             /* bytes still to come */
     long values;           /* etcd: DATA frames whose stream has not ended yet */
+    long answered;         /* RESP: the pipelines that have all their replies */
     uint32_t stream;       /* etcd: the most recent stream ID */
 };
 
@@ -28,6 +29,7 @@ struct protocol {
     char *(*greet)(char *at);                       /* writes the connection preface */
     char *(*get)(struct connection *, char *at, const char *key);
     char *(*set)(struct connection *, char *at, const char *key);
+    char *(*transaction)(struct connection *, char *at);  /* SETS_IN_EXEC calls of next_write */
     void (*take)(struct connection *, const char *data, size_t size);
 };
 
@@ -42,6 +44,8 @@ extern int zero_is_error; /* whether the integer reply 0 means that a command fa
 #define WAIT_COMMAND "*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n0\r\n"
 
 void fail(const char *what, const char *detail) __attribute__((noreturn));
+const char *next_write(void);  /* fills `value` and returns its key */
+void on_answer(struct connection *, long request);  /* a connection's requests are numbered from 0 */
 long random_below(long end);
 char *put_words(char *at, ...) __attribute__((sentinel));  /* encodes C strings as a RESP command */
 void send_now(struct connection *, const char *data, size_t size);

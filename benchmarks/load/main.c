@@ -1,7 +1,7 @@
-/* A closed-loop load generator for all benchmarked servers. It is written in C to leave most of the CPU to them.
+/* A load generator for all benchmarked servers. It is written in C to leave most of the CPU to them.
 
        load [-c CLIENTS] [-p PIPELINE] [-s SECONDS | -n COUNT] [-d VALUE_BYTES] [-k KEYS] [-f FIRST] [-t MILLISECONDS]
-            [-e SHA1] COMMAND PORT...
+            [-e SHA1] [-o TASKS | -r RATE] COMMAND PORT...
 
    COMMAND   set        SET a random key among the first KEYS keys
              set-ex     like set, with a random TTL between MILLISECONDS and twice that
@@ -16,14 +16,19 @@
              exec       MULTI, five SETs and EXEC, sent together
              lock       alternately acquire the connection's own lock with SET NX PX and release it with EVALSHA SHA1
              get        GET a random key
-             put        like set, for etcd (gRPC)
+             get-set    like get or set, at random
+             ping-set   PING and a SET, sent together
+             put, range, range-put, txn   like set, get, get-set and exec, for etcd (gRPC)
+             'A B ...'  any command, in which @ is a random key and <N> is a random number below N
              ...-wait   a RESP write with `WAIT 1 0` after each pipeline, so that the server waits for a replica
-   -n COUNT  write COUNT keys once each, from key number FIRST, instead of running for SECONDS (set, set-ex and put);
+   -n COUNT  write COUNT keys once each, from key number FIRST, instead of running for SECONDS (set, set-ex, put, @);
              with lpush, fill COUNT / 100 lists with 100 elements each
+   -o TASKS  share one connection among TASKS tasks, each of which waits only for the reply to its own command
+   -r RATE   send RATE commands a second on one connection, at random times and without waiting for replies
 
-   Each connection sends a pipeline and waits for all replies before it sends the next. Connections are assigned to the
-   ports round-robin. A timed run starts with an uncounted warm-up of 10% of SECONDS, at most 0.5 s. SIGTERM ends a
-   timed run early.
+   Otherwise, each connection sends a pipeline and waits for all replies before it sends the next. Connections are
+   assigned to the ports round-robin. A timed run starts with an uncounted warm-up of 10% of SECONDS, at most 0.5 s.
+   SIGTERM ends a timed run early.
 
    Keys are numbered from 0, and the numbers are scrambled so that keys are not written in sorted order. Keys have 10
    to 22 bytes, and values 50% to 150% of VALUE_BYTES, as defined in ../keys.py. Every value is unique: it starts with
@@ -40,7 +45,9 @@
 #include "load.h"
 #include <arpa/inet.h>
 #include <errno.h>
+#include <math.h>
 #include <netinet/tcp.h>
+#include <poll.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -60,6 +67,7 @@
 #define SILENCE_MS 60000
 #define KEY_PADDING_MAX 12
 #define KEY_BYTES_MAX (10 + KEY_PADDING_MAX)
+#define SHARED_REQUESTS_MAX 65536  /* in flight with -o or -r */
 #define FIELDS_PER_HASH 10
 #define KEYS_PER_COLLECTION 100
 
@@ -67,12 +75,14 @@ char *value;
 long value_bytes, life_ms;
 int has_wait, zero_is_error;
 
-static const char *script_sha = "";
+static const char *script_sha = "", *template = "";
 static const struct protocol *protocol = &resp;
 static int poll_fd;
 static long value_bytes_mean = 64, value_bytes_max;
 static char *(*put_command)(struct connection *, char *);
 static long replies = 1;  /* replies per command */
+static long values = 1;   /* values per command */
+static long tasks, rate;
 static long pipeline = 1, keys = 100000, count, next_key, writes;
 static uint64_t run, random_state;
 static uint32_t *times_us;
@@ -163,12 +173,37 @@ static void next_value(void) {
     memcpy(value, mark, (size_t)snprintf(mark, sizeof mark, "%016llx:%012ld:", (unsigned long long)run, writes++));
 }
 
-static char *put_set(struct connection *c, char *at) {
+const char *next_write(void) {
     next_value();
-    return protocol->set(c, at, next_name("key"));
+    return next_name("key");
 }
 
+static char *put_set(struct connection *c, char *at) { return protocol->set(c, at, next_write()); }
+
 static char *put_get(struct connection *c, char *at) { return protocol->get(c, at, next_name("key")); }
+
+static char *put_get_or_set(struct connection *c, char *at) { return random_below(2) ? put_get(c, at) : put_set(c, at); }
+
+static char *put_ping_and_set(struct connection *c, char *at) { return put_set(c, put_words(at, "PING", NULL)); }
+
+static char *put_template(struct connection *c, char *at) {
+    (void)c;
+    char word[KEY_BYTES_MAX * strlen(template)], *end = word;
+    int words = 1;
+    for (const char *from = template; *from; from++) words += *from == ' ';
+    at += sprintf(at, "*%d\r\n", words);
+    for (char *from = (char *)template; words; from++) {
+        if (*from == '@') end = stpcpy(end, next_name("key"));
+        else if (*from == '<') end += sprintf(end, "%ld", random_below(strtol(from + 1, &from, 10)));
+        else if (*from && *from != ' ') *end++ = *from;
+        else {
+            at += sprintf(at, "$%d\r\n%.*s\r\n", (int)(end - word), (int)(end - word), word);
+            end = word;
+            words--;
+        }
+    }
+    return at;
+}
 
 static char *put_incr(struct connection *c, char *at) {
     (void)c;
@@ -220,11 +255,7 @@ static char *put_limit(struct connection *c, char *at) {
     return put_words(at, "EVALSHA", script_sha, "1", next_name("lim"), "3600000", NULL);
 }
 
-static char *put_exec(struct connection *c, char *at) {
-    at = put_words(at, "MULTI", NULL);
-    for (int i = 0; i < SETS_IN_EXEC; i++) at = put_set(c, at);
-    return put_words(at, "EXEC", NULL);
-}
+static char *put_exec(struct connection *c, char *at) { return protocol->transaction(c, at); }
 
 static char *put_lock(struct connection *c, char *at) {
     char name[KEY_BYTES_MAX + 1];
@@ -259,7 +290,8 @@ static int dial(int port) {
 
 static struct connection *make_connection(int port) {
     struct connection *c = calloc(1, sizeof *c);
-    size_t bytes = (size_t)(pipeline * replies) * ((size_t)value_bytes_max + protocol->request_bytes_max);
+    size_t bytes = (size_t)(pipeline * values) * ((size_t)value_bytes_max + protocol->request_bytes_max);
+    bytes += (size_t)pipeline * KEY_BYTES_MAX * strlen(template);
     c->fd = dial(port);
     c->out = malloc(bytes + sizeof WAIT_COMMAND + 2 * ANSWERS_MAX);
     struct epoll_event event = {.events = EPOLLIN, .data.ptr = c};
@@ -271,9 +303,16 @@ static int has_more(double time, double end) {
     return count ? next_key < keys : time < end && !is_over;
 }
 
+static void receive(struct connection *c) {
+    static char data[READ_BYTES];
+    ssize_t n = recv(c->fd, data, sizeof data, MSG_DONTWAIT);
+    if (n < 0 && (errno == EAGAIN || errno == EINTR)) return;
+    if (n <= 0) fail("connection", n ? strerror(errno) : "closed by the server");
+    protocol->take(c, data, (size_t)n);
+}
+
 /* Runs until every request has a reply. Returns the number of counted commands. `*last` is the last reply's time. */
 static long answer_all(long busy, double count_from, double end, double *last) {
-    static char data[READ_BYTES];
     struct epoll_event events[256];
     long done = 0;
     while (busy) {
@@ -283,10 +322,7 @@ static long answer_all(long busy, double count_from, double end, double *last) {
             struct connection *c = events[i].data.ptr;
             if (events[i].events & EPOLLOUT) flush_out(c);
             if (!(events[i].events & (EPOLLIN | EPOLLHUP))) continue;
-            ssize_t n = recv(c->fd, data, sizeof data, MSG_DONTWAIT);
-            if (n < 0 && (errno == EAGAIN || errno == EINTR)) continue;
-            if (n <= 0) fail("connection", n ? strerror(errno) : "closed by the server");
-            protocol->take(c, data, (size_t)n);
+            receive(c);
             if (c->missing || !c->began) continue;
             *last = now();
             if (*last >= count_from && *last < end) {
@@ -298,6 +334,45 @@ static long answer_all(long busy, double count_from, double end, double *last) {
         }
     }
     return done;
+}
+
+/* The connection of -o and -r. `began` has the time of each request in flight, or 0 during the warm-up. */
+static struct {
+    double began[SHARED_REQUESTS_MAX];
+    long sent, in_flight;
+} shared;
+
+void on_answer(struct connection *c, long request) {
+    if (!tasks && !rate) return;
+    double began = shared.began[request % SHARED_REQUESTS_MAX];
+    if (began) note_time(now() - began);
+    shared.in_flight--;
+    c->missing = replies + has_wait;
+}
+
+static void send_request(struct connection *c, double began) {
+    if (c->waits_to_send || ++shared.in_flight > SHARED_REQUESTS_MAX) fail("send", "the server does not keep up");
+    long missing = shared.sent ? c->missing : replies + has_wait; /* It belongs to the oldest request. */
+    send_pipeline(c, shared.sent ? c->out : protocol->greet(c->out));
+    c->missing = missing;
+    shared.began[shared.sent++ % SHARED_REQUESTS_MAX] = began;
+}
+
+/* Like answer_all, for -o and -r. Every request that is sent after the warm-up counts, however late its reply is. */
+static long share_connection(struct connection *c, double count_from, double end, double *last) {
+    for (double due = now(); has_more(*last = now(), end) || shared.in_flight;) {
+        int is_sending = has_more(*last, end), is_timed = is_sending && rate;
+        if (is_sending && (rate ? due <= *last : shared.in_flight < tasks)) {
+            send_request(c, *last < count_from ? 0 : rate ? due : *last);
+            if (rate) due -= log((double)(1 + random_below(1000000)) / 1e6) / (double)rate; /* Poisson arrivals */
+            continue;
+        }
+        double wait = is_timed ? due - *last : SILENCE_MS / 1000;
+        struct timespec timeout = {(time_t)wait, (long)(fmod(wait, 1) * 1e9)};
+        if (ppoll(&(struct pollfd){c->fd, POLLIN, 0}, 1, &timeout, NULL)) receive(c);
+        else if (!is_timed) fail("timeout", "no reply for 60 seconds");
+    }
+    return (long)times_count;
 }
 
 static int compare(const void *a, const void *b) {
@@ -336,6 +411,13 @@ static void read_command(char *word) {
     if (!strcmp(word, "lock")) put_command = put_lock, zero_is_error = 1;
     if (!strcmp(word, "get")) put_command = put_get;
     if (!strcmp(word, "put")) put_command = put_set, protocol = &etcd;
+    if (!strcmp(word, "get-set")) put_command = put_get_or_set;
+    if (!strcmp(word, "ping-set")) put_command = put_ping_and_set, replies = 2;
+    if (!strcmp(word, "range")) put_command = put_get, protocol = &etcd;
+    if (!strcmp(word, "range-put")) put_command = put_get_or_set, protocol = &etcd;
+    if (!strcmp(word, "txn")) put_command = put_exec, protocol = &etcd;
+    if (strchr(word, ' ')) put_command = put_template, template = word;
+    if (put_command == put_exec) values = SETS_IN_EXEC;
     if (!put_command) fail("usage", "unknown COMMAND; see the comment at the top of main.c");
     if (strcmp(word, "set-ex")) life_ms = 0;
     else if (life_ms < 1) fail("usage", "set-ex requires -t");
@@ -349,7 +431,7 @@ static void on_sigterm(int number) {
 int main(int words_count, char **words) {
     long clients = 1, first = 0;
     double seconds = 1;
-    for (int option; (option = getopt(words_count, words, "c:p:s:n:d:k:f:t:e:")) != -1;) {
+    for (int option; (option = getopt(words_count, words, "c:p:s:n:d:k:f:t:e:o:r:")) != -1;) {
         if (option == 'c') clients = atol(optarg);
         if (option == 'p') pipeline = atol(optarg);
         if (option == 's') seconds = atof(optarg);
@@ -359,16 +441,20 @@ int main(int words_count, char **words) {
         if (option == 'f') first = atol(optarg);
         if (option == 't') life_ms = atol(optarg);
         if (option == 'e') script_sha = optarg;
+        if (option == 'o') tasks = atol(optarg);
+        if (option == 'r') rate = atol(optarg);
         if (option == '?') fail("usage", "see the comment at the top of main.c");
     }
     if (words_count - optind < 2 || words_count - optind > PORTS_MAX) fail("usage", "expected COMMAND PORT...");
     read_command(words[optind++]);
     if (clients < 1 || pipeline < 1 || keys < 1 || count < 0) fail("usage", "a number is out of range");
-    if (count && put_command != put_set && put_command != put_lpush) fail("usage", "this COMMAND does not take -n");
+    if (count && put_command != put_set && put_command != put_lpush && !strchr(template, '@'))
+        fail("usage", "this COMMAND does not take -n");
+    if ((tasks || rate) && (clients > 1 || pipeline > 1 || count)) fail("usage", "-o and -r exclude -c, -p and -n");
     if (value_bytes_mean < VALUE_BYTES_MIN) fail("usage", "VALUE_BYTES must be at least 64");
     value_bytes_max = value_bytes_mean + value_bytes_mean / 2;
-    if (protocol == &etcd &&
-        (value_bytes_max > ETCD_VALUE_BYTES_MAX || pipeline * value_bytes_max > ETCD_IN_FLIGHT_BYTES_MAX))
+    long command_bytes = values * value_bytes_max, in_flight_bytes = (tasks ? tasks : pipeline) * command_bytes;
+    if (protocol == &etcd && (command_bytes > ETCD_VALUE_BYTES_MAX || in_flight_bytes > ETCD_IN_FLIGHT_BYTES_MAX))
         fail("usage", "the value or pipeline is too large for this etcd client");
     if (getrandom(&run, sizeof run, 0) != sizeof run) fail("random", strerror(errno));
     random_state = run | 1;
@@ -382,9 +468,10 @@ int main(int words_count, char **words) {
     for (long i = 0; i < clients; i++) all[i] = make_connection(atoi(words[optind + i % (words_count - optind)]));
     double begin = now(), before = seconds / 10 < 0.5 ? seconds / 10 : 0.5;
     double count_from = count ? begin : begin + before, end = count ? 1e300 : count_from + seconds, last = begin;
-    long busy = 0;
-    for (; busy < clients && has_more(begin, end); busy++) send_pipeline(all[busy], protocol->greet(all[busy]->out));
-    long done = answer_all(busy, count_from, end, &last);
+    long busy = 0, is_shared = tasks || rate;
+    for (; !is_shared && busy < clients && has_more(begin, end); busy++)
+        send_pipeline(all[busy], protocol->greet(all[busy]->out));
+    long done = is_shared ? share_connection(all[0], count_from, end, &last) : answer_all(busy, count_from, end, &last);
     /* With -n, the last pipeline may be shorter. A timed run may have been ended early by SIGTERM. */
     print_result(count ? count : done, (count || last < end ? last : end) - count_from);
     return 0;

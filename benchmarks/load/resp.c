@@ -38,6 +38,16 @@ static char *set(struct connection *c, char *at, const char *key) {
     return at + sprintf(at, "$2\r\nPX\r\n$%d\r\n%s\r\n", size, life);
 }
 
+static char *transaction(struct connection *c, char *at) {
+    at = put_words(at, "MULTI", NULL);
+    for (int i = 0; i < SETS_IN_EXEC; i++) at = set(c, at, next_write());
+    return put_words(at, "EXEC", NULL);
+}
+
+static void count_reply(struct connection *c) {
+    if (!--c->missing) on_answer(c, c->answered++);
+}
+
 /* Handles one reply line, without its CRLF. WAIT's reply is the last of its pipeline. */
 static void take_line(struct connection *c, const char *line) {
     if (line[0] == '-') fail("refused", line);
@@ -45,10 +55,10 @@ static void take_line(struct connection *c, const char *line) {
         fail("refused", "0: WAIT found no replica, the lock was not held, or the member was not new");
     if (line[0] == '$' && line[1] != '-')
         c->body = atol(line + 1) + 2;
-    else if (line[0] == '*')
+    else if (line[0] == '*' && atol(line + 1) > 0)
         c->missing += atol(line + 1) - 1;
     else
-        c->missing--;
+        count_reply(c);
 }
 
 static void take(struct connection *c, const char *data, size_t size) {
@@ -58,7 +68,7 @@ static void take(struct connection *c, const char *data, size_t size) {
             c->body -= (long)n;
             data += n;
             size -= n;
-            if (!c->body) c->missing--;
+            if (!c->body) count_reply(c);
             continue;
         }
         const char *end = memchr(data, '\n', size);
@@ -77,4 +87,4 @@ static void take(struct connection *c, const char *data, size_t size) {
     }
 }
 
-const struct protocol resp = {160, greet, get, set, take};
+const struct protocol resp = {160, greet, get, set, transaction, take};

@@ -28,15 +28,16 @@ class Etcd(Servers):
         super().__init__(home, tools)
         ports = free_ports(6)
         self.ports = dict(zip(self.names, ports, strict=False))
-        self._peers = dict(zip(self.names, ports[3:], strict=True))
+        self.peer_ports = dict(zip(self.names, ports[3:], strict=True))
 
     def command(self, name: str) -> list[str]:
-        client, peer = (f"http://{HOST}:{ports[name]}" for ports in (self.ports, self._peers))
-        members = ",".join(f"{other}=http://{HOST}:{port}" for other, port in self._peers.items())
+        client, peer = (f"http://{HOST}:{ports[name]}" for ports in (self.ports, self.peer_ports))
+        members = ",".join(f"{other}=http://{self.dialed_host}:{port}" for other, port in self.peer_ports.items())
         command = ["etcd", "--name", name, "--data-dir", str(self.home / name), "--log-level", "error"]
         command += ["--logger", "zap", "--initial-cluster", members, "--initial-cluster-state", "new"]
         command += ["--listen-client-urls", client, "--advertise-client-urls", client]
-        return [*command, "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
+        advertised = peer.replace(HOST, self.dialed_host)
+        return [*command, "--listen-peer-urls", peer, "--initial-advertise-peer-urls", advertised]
 
     def start(self) -> None:
         for name in self.names:

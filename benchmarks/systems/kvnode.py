@@ -36,7 +36,7 @@ class Kvnode(Servers):
 
     def peer_host(self, dialer: str, target: str) -> str:
         """Return the host at which one node reaches the peer port of another."""
-        return HOST
+        return HOST if dialer == target else self.dialed_host
 
     def command(self, name: str) -> list[str]:
         cluster = ",".join(
@@ -120,11 +120,6 @@ class Kvnode(Servers):
 
         self.wait_for("a leader", is_found)
         return found[0]
-
-    def followers(self) -> list[str]:
-        """Return the running nodes other than the leader."""
-        leader = self.leader()
-        return [name for name in self.processes if name != leader]
 
     def prove(self) -> Proof:
         """Kill all nodes and search their logs for every acknowledged write. Raises LostWrites."""

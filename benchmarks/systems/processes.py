@@ -47,6 +47,10 @@ class Servers:
     write = "set"
     """The load generator command whose reply means that a write has reached two servers."""
     names: Sequence[str] = ("A", "B", "C")
+    dialed_host = HOST
+    """The host at which the servers reach each other's `peer_ports`."""
+    launcher: Sequence[str] = ()
+    """A prefix for the command line of each server."""
 
     def __init__(self, home: Path, tools: Path) -> None:
         """`home` is created for data and server logs. `tools` is the build directory of the load generator."""
@@ -54,6 +58,7 @@ class Servers:
         self.tools = tools
         self.processes: dict[str, subprocess.Popen[Any]] = {}
         self.ports: dict[str, int] = {}
+        self.peer_ports: dict[str, int] = {}
         self.acknowledged: dict[str, Collection[int]] = {}
         """The numbers of the acknowledged writes, by run ID."""
 
@@ -76,11 +81,17 @@ class Servers:
 
     # Shared by all systems.
 
+    def followers(self) -> list[str]:
+        """Return the running servers other than the leader."""
+        leader = self.leader()
+        return [name for name in self.processes if name != leader]
+
     def launch(self, name: str) -> None:
         """Start one server. Its output goes to NAME.out in `home`."""
+        command = [*self.launcher, *self.command(name)]
         with (self.home / f"{name}.out").open("ab") as output:
             self.processes[name] = subprocess.Popen(
-                self.command(name), cwd=self.home, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT
+                command, cwd=self.home, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT
             )
 
     def end(self, *names: str, number: int = signal.SIGTERM) -> None:
@@ -187,6 +198,15 @@ class Servers:
 def parse_fields(text: str) -> Mapping[str, str]:
     """The `name:value` lines of an INFO reply."""
     return dict(line.split(":", 1) for line in text.splitlines() if ":" in line and not line.startswith("#"))
+
+
+def resident_bytes(pid: int, *, peak: bool = False) -> int:
+    """Return the current or the highest RSS of a process, or 0 if it has exited."""
+    try:
+        status = parse_fields(Path(f"/proc/{pid}/status").read_text())
+    except OSError:
+        return 0
+    return 1024 * int(status.get("VmHWM" if peak else "VmRSS", "0").split()[0])
 
 
 def ask_line(port: int, command: str, timeout_s: float = 5.0) -> bytes:

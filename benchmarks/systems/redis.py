@@ -19,13 +19,12 @@ class Redis(Servers):
     label = "redis"
     program = "redis-server"
     write = "set-wait"
-    master_host = HOST
-    """The host at which the replicas reach the master."""
 
     def __init__(self, home: Path, tools: Path, replicas: int = 2) -> None:
         super().__init__(home, tools)
         self.names = ("master", *(f"replica{number}" for number in range(1, replicas + 1)))
         self.ports = dict(zip(self.names, free_ports(len(self.names)), strict=True))
+        self.peer_ports = {"master": self.ports["master"]}
 
     def command(self, name: str) -> list[str]:
         home = self.home / name
@@ -33,7 +32,7 @@ class Redis(Servers):
         command = [self.program, "--port", str(self.ports[name]), "--bind", HOST, "--dir", str(home), "--save", ""]
         command += ["--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0"]
         command += ["--repl-diskless-sync-delay", "0"]
-        return command if name == "master" else [*command, "--replicaof", self.master_host, str(self.ports["master"])]
+        return command if name == "master" else [*command, "--replicaof", self.dialed_host, str(self.ports["master"])]
 
     def start(self) -> None:
         for name in self.names:

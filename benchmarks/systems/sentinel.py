@@ -51,7 +51,7 @@ class ProxiedKvnode(Kvnode):
 class RedisWithSentinels(Redis):
     """A Redis primary, two replicas and three Sentinels. Only the first primary can be partitioned."""
 
-    master_host = PROXY_HOSTS[0]
+    dialed_host = PROXY_HOSTS[0]
     """With HOST, there is no proxy."""
     down_after_ms = 500
     """This equals kvnode's shortest election timeout. Redis's default is 30,000."""
@@ -80,15 +80,15 @@ class RedisWithSentinels(Redis):
             f"bind {HOST}\n"
             f"port {self.ports[name]}\n"
             f"sentinel announce-ip {HOST}\n"
-            f"sentinel monitor {SERVICE} {self.master_host} {self.ports['master']} 2\n"
+            f"sentinel monitor {SERVICE} {self.dialed_host} {self.ports['master']} 2\n"
             f"sentinel down-after-milliseconds {SERVICE} {self.down_after_ms}\n"
             f"sentinel failover-timeout {SERVICE} {self.failover_timeout_ms}\n"
         )
 
     def start(self) -> None:
         """Start the Sentinels last, because they look for new replicas only every 10 seconds."""
-        if self.master_host != HOST:
-            self._proxies.append(Proxy(self.master_host, self.ports["master"]))
+        if self.dialed_host != HOST:
+            self._proxies.append(Proxy(self.dialed_host, self.ports["master"]))
         super().start()
         for name in SENTINELS:
             self.launch(name)
