@@ -83,6 +83,7 @@ class CheckpointProcess:
 
     pause_s: float | None = None
     rest_s = 0.0
+    group_bytes = 1  # There are no appends to group.
 
     def __init__(self, directory: Path, due_bytes: int, post_all: Callable[[list[ev.Event]], None]) -> None:
         self._directory = directory

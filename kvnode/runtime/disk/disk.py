@@ -13,14 +13,10 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from queue import Empty, SimpleQueue
-from typing import Final, Protocol
+from typing import Protocol
 
 from kvnode.node.disk_ops import AppendRecords
 from kvnode.runtime.disk.log_writer import Performable
-
-GROUP_BYTES: Final = 256 * 1024
-"""A group commit takes no more appends once it reaches this size. A node that is catching up has megabytes queued, and
-writing them at once would delay the fsyncs of other nodes on the same disk."""
 
 
 class Performer(Protocol):
@@ -34,6 +30,7 @@ class Performer(Protocol):
     def pause_s(self) -> float | None: ...
 
     rest_s: float
+    group_bytes: int
 
     def begin(self) -> None: ...
     def perform(self, ops: Sequence[Performable]) -> None: ...
@@ -74,7 +71,7 @@ class Worker:
             self._on_failure(error)
 
     def _take(self) -> list[Performable] | None:
-        """Wait for operations and return up to GROUP_BYTES of them, with consecutive appends merged.
+        """Wait for operations and return up to `group_bytes` of them, with consecutive appends merged.
 
         Return [] if none arrive within `pause_s`, and None if the thread must stop.
         """
@@ -92,7 +89,7 @@ class Worker:
                 last.add(op.records, is_missed=op.is_missed)
             else:
                 ops.append(op)
-            if self._queue.empty() or size >= GROUP_BYTES:
+            if self._queue.empty() or size >= self._performer.group_bytes:
                 break
             op = self._queue.get()
         if op is None:

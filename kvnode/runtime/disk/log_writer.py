@@ -22,10 +22,12 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from math import inf
 from typing import Any, Final, Protocol
 
 from kvnode.log.errors import NoSpaceError
 from kvnode.log.repair.damaged import DamagedLog
+from kvnode.log.repair.layout import WRITE_BYTES_MAX
 from kvnode.log.space import UNLIMITED, mebibytes
 from kvnode.log.wal import WriteAheadLog
 from kvnode.node import events as ev
@@ -47,10 +49,18 @@ THROTTLE_REST_S_MAX: Final = 0.25
 THROTTLE_S. Otherwise a fast client would fill a small disk before the checkpoint is finished."""
 SEGMENT_BYTES: Final = 4096
 """Bytes of the reserve that a new segment is assumed to use."""
+GROUP_BYTES: Final = 256 * 1024
+"""A group commit takes no more appends once it reaches this size. A node that is catching up has megabytes queued, and
+writing them at once would delay the fsyncs of other nodes on the same disk."""
 RESTS: Final = 2.0
 REST_S_MAX: Final = 0.01
 """After writing catch-up records, the writer sleeps RESTS times as long as the write took, up to REST_S_MAX. This slows
 catch-up a little, but reduces write latency for other nodes that share the disk and CPUs."""
+SLOW_WRITE_S: Final = 0.002
+SLOW_GROUP_BYTES: Final = WRITE_BYTES_MAX - GROUP_BYTES
+"""If even the fastest catch-up write took SLOW_WRITE_S, that time is the disk's latency, which burdens nobody. The
+writer does not rest for it, and takes larger groups. They leave room for their last append within the size that
+recovery recognizes as a torn write."""
 
 
 class Performable(Protocol):
@@ -64,6 +74,7 @@ class LogReader:
 
     pause_s: float | None = None
     rest_s = 0.0
+    group_bytes = 1  # There are no appends to group.
 
     def __init__(self, log: WriteAheadLog | DamagedLog, post_all: Callable[[list[ev.Event]], None]) -> None:
         self._log = log
@@ -97,6 +108,8 @@ class LogWriter:
         self._clock = clock
         self._stop_checkpoints = stop_checkpoints
         self.rest_s = 0.0
+        self.group_bytes = GROUP_BYTES
+        self._fastest_write_s = inf
         self._unmarked_since_s: float | None = None  # When the durable marker fell behind the log.
         self._is_full = self._is_low = False
         self._retry_at_s = self._look_at_s = 0.0
@@ -147,7 +160,9 @@ class LogWriter:
         log = self._reserved
         if log is not None and (now_s >= self._look_at_s or log.counters.bytes_written >= self._look_at_bytes):
             self._check_free_space(log, now_s)
-        self.rest_s = min(REST_S_MAX, RESTS * (now_s - began_s)) if nobody_waits else 0.0
+        self.rest_s = 0.0
+        if nobody_waits and not self._is_full:
+            self._pace_catch_up(now_s - began_s)
         if self._throttle_s_per_byte and log is not None:
             self._throttle(log.counters.bytes_written)
         if self._unmarked_since_s is None:
@@ -165,6 +180,12 @@ class LogWriter:
         if self._reserved is not None:
             self._check_free_space(self._reserved, self._clock())
         self._sync_mark()
+
+    def _pace_catch_up(self, took_s: float) -> None:
+        self._fastest_write_s = min(self._fastest_write_s, took_s)
+        latency_s = self._fastest_write_s if self._fastest_write_s >= SLOW_WRITE_S else 0.0
+        self.group_bytes = SLOW_GROUP_BYTES if latency_s else GROUP_BYTES
+        self.rest_s = min(REST_S_MAX, RESTS * (took_s - latency_s))
 
     def _sync_mark(self) -> None:
         if self._reserved is not None:
@@ -283,4 +304,4 @@ def _append_bytes(op: Performable) -> float:
     """
     if isinstance(op, SealSegment):
         return SEGMENT_BYTES
-    return sum(record.size for record in op.records) if isinstance(op, AppendRecords) else float("inf")
+    return sum(record.size for record in op.records) if isinstance(op, AppendRecords) else inf

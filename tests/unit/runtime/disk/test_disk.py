@@ -25,13 +25,15 @@ from kvnode.log.wal import LogOptions, WriteAheadLog
 from kvnode.node import events as ev
 from kvnode.node.disk_ops import AppendRecords, ReadRecords, SaveHardState, SaveVoter, TruncateDivergedLog, TruncateLog
 from kvnode.runtime.disk import disk
-from kvnode.runtime.disk.disk import GROUP_BYTES, Worker
+from kvnode.runtime.disk.disk import Worker
 from kvnode.runtime.disk.log_writer import (
+    GROUP_BYTES,
     IDLE_S,
     RESERVE_APPEND_BYTES_MAX,
     REST_S_MAX,
     RESTS,
     RETRY_S,
+    SLOW_GROUP_BYTES,
     LogReader,
     LogWriter,
     Performable,
@@ -544,7 +546,7 @@ def test_group_commit_size_is_bounded() -> None:
 
 def test_writer_throttles_only_catch_up_appends() -> None:
     rig = Rig()
-    took_s = 0.002
+    took_s = 0.001
     clock = iter(number * took_s for number in range(100))
     writing = LogWriter(rig.log, rig.events.extend, lambda: next(clock))
     first, second, third, fourth = chain(4)
@@ -560,12 +562,23 @@ def test_writer_throttles_only_catch_up_appends() -> None:
     assert writing.rest_s == 0
 
 
-def test_throttle_delay_is_capped() -> None:
+def after_catch_up_writes(*durations_s: float) -> LogWriter:
     rig = Rig()
-    clock = iter((0.0, 60.0))
+    clock = iter([now_s for took_s in durations_s for now_s in (0.0, took_s)])
     writing = LogWriter(rig.log, rig.events.extend, lambda: next(clock))
-    writing.perform([AppendRecords(chain(1), is_missed=True)])
-    assert writing.rest_s == REST_S_MAX
+    for record in chain(len(durations_s)):
+        writing.perform([AppendRecords([record], is_missed=True)])
+    return writing
+
+
+def test_fast_disk_that_is_busy_keeps_small_groups_and_a_capped_throttle() -> None:
+    writing = after_catch_up_writes(0.001, 60.0)
+    assert (writing.group_bytes, writing.rest_s) == (GROUP_BYTES, REST_S_MAX)
+
+
+def test_slow_disk_gets_larger_groups_and_no_throttle_for_its_latency() -> None:
+    writing = after_catch_up_writes(0.005, 0.006)
+    assert (writing.group_bytes, writing.rest_s) == (SLOW_GROUP_BYTES, pytest.approx(RESTS * 0.001))
 
 
 @pytest.mark.system
@@ -573,7 +586,7 @@ def test_worker_sleeps_for_the_throttle_delay(monkeypatch: pytest.MonkeyPatch) -
     rig, posted = Rig(), EventSink()
     rests: list[float] = []
     monkeypatch.setattr(disk.time, "sleep", rests.append)
-    clock = iter((0.0, 60.0))
+    clock = iter((0.0, 0.001))
     worker = Worker("writer", LogWriter(rig.log, posted.post_all, lambda: next(clock)), posted.fail)
     missed, new = chain(2)
     worker.put(AppendRecords([missed], is_missed=True))
@@ -581,7 +594,7 @@ def test_worker_sleeps_for_the_throttle_delay(monkeypatch: pytest.MonkeyPatch) -
     worker.put(AppendRecords([new]))
     worker.stop()
     assert posted.events == [appended(missed), appended(new)]
-    assert rests == [REST_S_MAX]
+    assert rests == [RESTS * 0.001]
 
 
 @pytest.mark.system
