@@ -71,6 +71,11 @@ class Frames:
         self._parts: list[bytes] = []  # the incomplete body of a large frame
         self.missing = 0  # the bytes that this body lacks
 
+    @property
+    def is_partial(self) -> bool:
+        """Whether only a part of the latest frame has arrived."""
+        return bool(self.missing or self._held)
+
     def copy(self) -> Frames:
         """Return a splitter that continues from the same point of the stream."""
         other = Frames(self.frame_bytes_max)

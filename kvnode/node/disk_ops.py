@@ -358,11 +358,11 @@ class SavePiece:
         with log.operations("save an incoming checkpoint"):
             save_piece(log.files, log.directory, self.seq, self.offset, self.data)
             if end < self.size:
-                return ev.PIECE_SAVED(self.seq, end, "")
+                return ev.PIECE_SAVED("")
             try:
                 receive(log.files, log.directory, log.identity.cluster_id, self.seq)
             except BadRecord as bad:
-                return ev.PIECE_SAVED(0, 0, bad.reason)
+                return ev.PIECE_SAVED(bad.reason)
         return ev.CHECKPOINT_RECEIVED(self.seq)
 
 

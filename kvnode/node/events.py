@@ -79,7 +79,7 @@ HISTORY_READ: Final[Kind[Run | bool, RecordEnd, str]] = Kind()  # what was found
 # Checkpoint transfers
 CHECKPOINT_READ: Final[Kind[int, int, int, int, bytes]] = Kind()  # link id, token, seq, size, chunk
 PART_FOUND: Final[Kind[int, int]] = Kind()  # seq, the bytes saved so far
-PIECE_SAVED: Final[Kind[int, int, str]] = Kind()  # seq, the bytes saved so far, error
+PIECE_SAVED: Final[Kind[str]] = Kind()  # why the complete checkpoint is invalid, or ""
 CHECKPOINT_RECEIVED: Final[Kind[int]] = Kind()  # seq
 
 # Repair. Only RepairMode receives the events about gaps.

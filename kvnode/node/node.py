@@ -9,10 +9,11 @@ The node has no direct access to disk, network or clocks, so the simulator can d
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from math import inf
 from random import Random
 from typing import Final
 
-from kvnode import log_events
+from kvnode import log_events, versions
 from kvnode.config.config import Config
 from kvnode.log.recovery import Recovered
 from kvnode.log.timed_files import Counters
@@ -51,6 +52,8 @@ from kvnode.raft import messages as m
 
 SWEEP_INTERVAL_MS: Final = 50.0
 """The resolution of timeouts, and the interval at which blocked sessions are retried."""
+CPU_BOUND_SHARE: Final = 0.9
+"""The CPU is the limit if the event loop has run for this share of the time between two sweeps."""
 
 
 def _recover_raft(config: Config, recovered: Recovered, applier: Applier, random: Random, now_ms: float) -> Raft:
@@ -135,6 +138,8 @@ class Node:
         self._notified_commit_seq = raft.commit_seq  # the commit seq last reported to `batches`
         self._logged_identity = ""  # the applied cluster identity last reported to `admission`
         self._sweep_due_ms = now_ms
+        self._swept_ms, self._cpu_ms_at_sweep = -inf, 0.0
+        self._fetch_due_ms = inf  # A checkpoint transfer needs a finer timer than the sweep.
         self._progress_at_sweep = (0, 0)
         self._handlers = dict(self._route_events())
         self._message_handlers = self._route_messages()
@@ -236,7 +241,7 @@ class Node:
         soon_ms = min(self.services.batches.deadline_ms(), self.deferred_applier.deadline_ms())
         waiters = self.services.waiters
         due_ms = min(self._sweep_due_ms, waiters.deadline_ms()) if waiters.count else self._sweep_due_ms
-        sweep_ms = max(due_ms, self.long_turns.cooldown_until_ms)
+        sweep_ms = min(max(due_ms, self.long_turns.cooldown_until_ms), self._fetch_due_ms)
         return min(min(soon_ms, sweep_ms), min(self.raft.deadline_ms(), self.cluster.admission.deadline_ms()))
 
     def _do_what_is_due(self) -> None:
@@ -247,6 +252,8 @@ class Node:
             self.cluster.admission.tick()
         if self.current_turn.now_ms >= max(self._sweep_due_ms, self.long_turns.cooldown_until_ms):
             self._sweep()
+        elif self.current_turn.now_ms >= self._fetch_due_ms:
+            self._fetch_checkpoint()
         if self.clients.intake.waiting:
             self.clients.intake.run()
 
@@ -360,6 +367,7 @@ class Node:
     def _sweep(self) -> None:
         """Check timeouts, run background tasks and retry blocked sessions."""
         self._sweep_due_ms = self.current_turn.now_ms + SWEEP_INTERVAL_MS
+        self._decide_read_overlap()
         self._check_disk()
         self.long_turns.sweep()
         if self.raft.may_be_outdated:
@@ -370,6 +378,7 @@ class Node:
         self.peers.sweep()
         self.clients.sweep()
         self.repair.sweep()
+        self._fetch_checkpoint()
         self.checkpoints.sweep()
         if self.services.leader.long_writes.running is None:
             self.cluster.version.maybe_log(self.services.batches.propose_alone)
@@ -382,6 +391,19 @@ class Node:
         is_idle, self._progress_at_sweep = progress == self._progress_at_sweep, progress
         if is_idle and self.applier.keyspace.merge_some():
             self.current_turn.outputs.wants_turn = True
+
+    def _fetch_checkpoint(self) -> None:
+        self.repair.checkpoint_receiver.tick()
+        self._fetch_due_ms = self.repair.checkpoint_receiver.deadline_ms()
+
+    def _decide_read_overlap(self) -> None:
+        """A leader before 0.5.0 may answer only a follower's latest request, so more requests would delay reads."""
+        now_ms, cpu_ms = self.current_turn.now_ms, self.context.stats.clock() * 1000
+        is_cpu_bound = cpu_ms - self._cpu_ms_at_sweep > CPU_BOUND_SHARE * (now_ms - self._swept_ms)
+        self._swept_ms, self._cpu_ms_at_sweep = now_ms, cpu_ms
+        leader = None if self.raft.leading else self.raft.leader
+        is_leader_old = leader is not None and self.peers.links.version_for(leader) < versions.OVERLAPPING_READS
+        self.raft.may_overlap_reads = not is_cpu_bound and not is_leader_old
 
     def _check_disk(self) -> None:
         if self.disk.check():

@@ -19,6 +19,7 @@ from typing import Final
 
 from kvnode import log_events
 from kvnode.raft import messages as m
+from kvnode.raft.rounds import Rounds
 from kvnode.raft.state import Campaign, Divergence, Follow, State
 
 HINTS_BELOW_COMMIT_MAX: Final = 10
@@ -43,10 +44,8 @@ class Follower:
         self._deadline_ms = raft.election_deadline_ms()
         if raft.quorum == 1 and raft.may_campaign:
             self._deadline_ms = raft.now_ms  # the only voter can campaign immediately
-        self._read_id: int | None = None
-        self._is_read_unsent = False
-        self._is_read_wanted = False
-        self._asked_ms: float | None = None
+        self._rounds = Rounds(raft)
+        self._asked_ms = raft.now_ms
         # A reply that arrived before this log was known to match the leader's.
         self._early_answer: m.ReadIndexReply | None = None
 
@@ -184,8 +183,8 @@ class Follower:
         if heartbeat.probe or self._hints_below_commit or (has_forgotten and is_due):
             self._position_sent_ms = raft.now_ms
             self._send_position(sender, raft.index.last_seq, raft.index.last_term)
-        if self._asked_ms is not None and raft.now_ms - self._asked_ms > raft.options.heartbeat_ms:
-            self._is_read_unsent = True  # resend, because the ReadIndex request or its reply may have been lost
+        if self._rounds.answered < self._rounds.sent and raft.now_ms - self._asked_ms > raft.options.heartbeat_ms:
+            self._ask(sender)  # resend, because the ReadIndex request or its reply may have been lost
 
     def on_room(self) -> None:
         """Notify the leader immediately, so that it stops accepting writes that no quorum has the space to store."""
@@ -254,17 +253,10 @@ class Follower:
     # Reads (dissertation 6.4)
 
     def read(self) -> int | None:
-        """Return a read ticket. One ReadIndex request is in flight at a time, and later reads share the next one."""
+        """Return a read ticket, which is the id of the next ReadIndex request."""
         if self.leader is None or self.leader not in self.raft.links:
             return None
-        if self._read_id is None:
-            self._read_id = self.raft.next_ticket()
-            self._is_read_unsent = True
-            return self._read_id
-        if self._asked_ms is None:
-            return self._read_id
-        self._is_read_wanted = True
-        return self._read_id + 1
+        return self._rounds.join()
 
     def _on_read_index_reply(self, answer: m.ReadIndexReply) -> None:
         """Handle the leader's reply to a ReadIndex request.
@@ -277,22 +269,21 @@ class Follower:
             return
         self._early_answer = None
         raft = self.raft
-        if self._read_id is None or answer.read_id != self._read_id:
+        if not self._rounds.answered < answer.read_id <= self._rounds.sent:
             return
         self._answered_seq = answer.seq  # the records up to this seq may not have arrived yet
         raft.advance_commit(self._end_within(min(answer.seq, self.matched_seq)))
         raft.output.reads_ready.append((answer.read_id, answer.seq))
-        self._read_id = self._asked_ms = None
-        if self._is_read_wanted:
-            self._is_read_wanted = False
-            self._read_id = raft.next_ticket()
-            self._is_read_unsent = True
+        self._rounds.finish(answer.read_id)
 
     def flush(self) -> None:
-        if self._is_read_unsent and self._read_id is not None and self.leader is not None:
-            self._is_read_unsent = False
-            self._asked_ms = self.raft.now_ms
-            self.raft.emit(self.leader, m.ReadIndexRequest(self.raft.term, self._read_id))
+        if self.raft.now_ms >= self._rounds.due_ms and self.leader is not None:
+            self._rounds.start()
+            self._ask(self.leader)
+
+    def _ask(self, leader: str) -> None:
+        self._asked_ms = self.raft.now_ms
+        self.raft.emit(leader, m.ReadIndexRequest(self.raft.term, self._rounds.sent))
 
     # Time, links, votes
 
@@ -301,7 +292,7 @@ class Follower:
         return self.leader is not None and waited_ms < self.raft.options.election_timeout_ms
 
     def deadline_ms(self) -> float:
-        return self._deadline_ms
+        return min(self._deadline_ms, self._rounds.due_ms)
 
     def tick(self) -> Follow | Campaign | None:
         raft = self.raft

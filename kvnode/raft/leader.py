@@ -43,6 +43,7 @@ class Leader:
         self._quorum_due_ms = raft.now_ms + raft.options.election_timeout_max_ms
         self._commit_notice_due_ms = inf
         self.read_index = ReadIndex(raft, self.progress, self.noop_seq)
+        self._rounds = self.read_index.rounds
         self._transfer_to: str | None = None
         self._transfer_sent = self._transfer_needs_disk_space = self._transfer_is_requested = False
         self._transfer_deadline_ms = 0.0
@@ -366,7 +367,9 @@ class Leader:
         self._advance_transfer()
         notice_due = raft.now_ms >= self._commit_notice_due_ms
         untold = False
-        is_new, is_late = self.read_index.is_unsent, raft.now_ms >= self.read_index.late_ms
+        is_new, is_late = raft.now_ms >= self._rounds.due_ms, raft.now_ms >= self.read_index.late_ms
+        if is_new:
+            self._rounds.start()
         for progress in self.progress.values():
             if progress.peer not in raft.links:
                 continue
@@ -374,7 +377,9 @@ class Leader:
             behind = progress.commit_sent < min(raft.commit_seq, progress.match_seq)
             is_small = raft.commit_seq - progress.commit_sent <= URGENT_NOTICE_ENTRIES_MAX
             tells = behind and (notice_due or (is_small and raft.now_ms < progress.wants_commits_until_ms))
-            asks = is_late if progress.is_spare else is_new
+            asks = progress.round_asked < self._rounds.sent if is_late else is_new and not progress.is_spare
+            if asks:
+                progress.round_asked = self._rounds.sent
             if beat or (asks and not carried) or tells:
                 self._heartbeat(progress)
             elif behind:
@@ -383,7 +388,8 @@ class Leader:
             self._commit_notice_due_ms = inf
         elif self._commit_notice_due_ms == inf:
             self._commit_notice_due_ms = raft.now_ms + raft.options.commit_notice_ms
-        self.read_index.sent()
+        if is_new or is_late:
+            self.read_index.sent()
 
     def _replicate(self, progress: Progress) -> bool:
         """Send as many records as the window allows. Return whether a small enough Append carried the read round."""
@@ -417,7 +423,7 @@ class Leader:
 
     def _make_append(self, prev_seq: int, last_seq: int, catch_up_to: int) -> m.Append:
         raft, prev_term = self.raft, self.raft.index.term_at(prev_seq)
-        return m.Append(raft.term, prev_seq, prev_term, raft.commit_seq, self.read_index.number, catch_up_to, last_seq)
+        return m.Append(raft.term, prev_seq, prev_term, raft.commit_seq, self._rounds.sent, catch_up_to, last_seq)
 
     def _heartbeat(self, progress: Progress) -> None:
         raft = self.raft
@@ -438,7 +444,7 @@ class Leader:
             checksum = raft.index.checksum_at(commit_seq)
         else:
             commit_seq = 0
-        raft.emit(progress.peer, m.Heartbeat(raft.term, commit_seq, self.read_index.number, probe, checksum))
+        raft.emit(progress.peer, m.Heartbeat(raft.term, commit_seq, self._rounds.sent, probe, checksum))
 
     def compact(self, to_seq: int) -> None:
         """Stop streaming to followers whose next records have been compacted, so that they are probed instead."""
@@ -450,7 +456,7 @@ class Leader:
 
     def deadline_ms(self) -> float:
         # mypyc inlines a two-argument `min`. With three arguments it makes a call, which is slow on this hot path.
-        soon_ms = min(self._commit_notice_due_ms, self.read_index.late_ms)
+        soon_ms = min(self._commit_notice_due_ms, min(self.read_index.late_ms, self._rounds.due_ms))
         return min(min(self._heartbeat_due_ms, self._quorum_due_ms), soon_ms)
 
     def tick(self) -> Follow | None:

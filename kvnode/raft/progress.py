@@ -42,6 +42,8 @@ class Progress:
         """The delay from `progress_ms` to the next probe. It doubles with each probe until `match_seq` advances."""
         self.round = 0
         """The latest read round that the follower has confirmed as a voter. It never decreases."""
+        self.round_asked = 0
+        """The latest read round that the leader has asked the follower to confirm."""
         self.is_spare = False
         """Whether the last read round was confirmed without the follower (see read_index.py)."""
         self.commit_sent = 0

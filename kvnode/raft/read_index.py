@@ -1,7 +1,7 @@
 """ReadIndex: the leader confirms its leadership before it serves a read (dissertation 6.4).
 
 A confirmation is a numbered round. Every Append and heartbeat carries the latest round number, and a voter's reply to
-either counts. One round is in flight at a time, and reads that arrive meanwhile share the next one.
+either counts. rounds.py decides when a round starts.
 
 The followers that a round did not need are *spare*. They get a heartbeat for a later round only if it is late. After
 each regular heartbeat, one round goes to all followers, so the fastest ones are chosen again.
@@ -17,6 +17,7 @@ from typing import Final
 
 from kvnode.raft import messages as m
 from kvnode.raft.progress import Progress
+from kvnode.raft.rounds import Rounds
 from kvnode.raft.state import State
 
 LATE_MS: Final = 2.0
@@ -26,20 +27,18 @@ LATE_MS: Final = 2.0
 class ReadIndex:
     """Tracks the leader's read rounds and the followers' ReadIndex requests.
 
-    `number` is the latest round. `is_unsent` means that this round will be sent at the end of the current turn.
-    `confirmed` is the latest round that a quorum has answered. The spare followers are asked at `late_ms`."""
+    At `late_ms`, the latest round goes to the followers that have not been asked for it."""
 
     def __init__(self, raft: State, progress: dict[str, Progress], noop_seq: int) -> None:
         """`noop_seq` is the seq of the first entry in this leader's term."""
         self.raft = raft
         self._progress = progress
         self._noop_seq = noop_seq
-        self.number = self.raft.next_ticket()
-        self.confirmed = 0
-        self.is_unsent = False
+        raft.next_ticket()  # Messages carry this number until the first round.
+        self.rounds = Rounds(raft)
         self.late_ms = inf
-        self._in_flight = self._is_wanted = self._asks_all = False
-        self._requests: dict[str, tuple[int, int, int]] = {}  # member -> (request, commit index on arrival, round)
+        self._asks_all = False
+        self._requests: dict[tuple[str, int], tuple[int, int]] = {}  # (member, round) -> (request, commit index)
         self._early_requests: dict[str, int] = {}
 
     def read(self) -> int | None:
@@ -49,16 +48,7 @@ class ReadIndex:
         behind writes that an earlier leader acknowledged."""
         if self.raft.commit_seq < self._noop_seq:
             return None
-        if not self._in_flight:
-            self._start()
-        elif not self.is_unsent:
-            self._is_wanted = True
-            return self.number + 1
-        return self.number
-
-    def _start(self) -> None:
-        self.number = self.raft.next_ticket()
-        self._in_flight = self.is_unsent = True
+        return self.rounds.join()
 
     # ReadIndex requests from followers
 
@@ -83,53 +73,50 @@ class ReadIndex:
             # a non-voter, which may have forgotten a newer term.
             raft.emit(peer, m.ReadIndexReply(raft.term, read_id, raft.commit_seq))
             return
-        asked = self._requests.get(peer)
-        if asked is not None and asked[0] == read_id:
+        if any(key[0] == peer and asked[0] == read_id for key, asked in self._requests.items()):
             return  # a retry of a request that is already waiting for its round
-        round_number = self.read()
-        if round_number is not None:
-            self._requests[peer] = (read_id, raft.commit_seq, round_number)
+        # A request replaces only one of the same round, which its reply covers. Otherwise a busy follower could starve.
+        self._requests[peer, self.rounds.join()] = (read_id, raft.commit_seq)
 
     # Rounds
 
     def ask_all_next(self) -> None:
         """Send the next round to every follower."""
-        self._asks_all = self._in_flight
-        if not self._in_flight:
+        self._asks_all = self.rounds.answered < self.rounds.sent
+        if not self._asks_all:
             for progress in self._progress.values():
                 progress.is_spare = False
 
     def sent(self) -> None:
-        """Record that the latest round has been sent, at first or to the spare followers."""
-        if self.is_unsent:
-            self.is_unsent = False
-            self.late_ms = self.raft.now_ms + LATE_MS
-            self.maybe_confirm()  # a single-node cluster needs no replies
-        elif self.raft.now_ms >= self.late_ms:
-            self.late_ms = inf
+        """Record that the latest round has been sent, because it is new or late."""
+        now_ms = self.raft.now_ms
+        # A new round must not postpone the time at which an earlier one is late.
+        self.late_ms = inf if now_ms >= self.late_ms else min(self.late_ms, now_ms + LATE_MS)
+        self.maybe_confirm()  # a single-node cluster needs no replies
 
     def maybe_confirm(self) -> None:
-        """Complete the round in flight if a quorum has answered it."""
-        if not self._in_flight or self.is_unsent:
+        """Complete the rounds that a quorum has answered."""
+        raft, rounds = self.raft, self.rounds
+        number = rounds.answered
+        while number < rounds.sent and self._has_quorum(number + 1):
+            number += 1
+        if number == rounds.answered:
             return
-        raft, number = self.raft, self.number
-        confirmed = 1
-        for progress in self._progress.values():
-            if progress.voting and progress.round >= number:
-                confirmed += 1
-        if confirmed < raft.quorum:
-            return
-        self._in_flight = False
-        self.late_ms = inf
-        self.confirmed = number
+        rounds.finish(number)
+        if number == rounds.sent:
+            self.late_ms = inf
         for progress in self._progress.values():
             progress.is_spare = progress.round < number and not self._asks_all
         self._asks_all = False
         raft.output.reads_ready.append((number, raft.commit_seq))
-        for peer, (read_id, seq, round_number) in list(self._requests.items()):
+        for (peer, round_number), (read_id, seq) in list(self._requests.items()):
             if round_number <= number:
-                del self._requests[peer]
+                del self._requests[peer, round_number]
                 raft.emit(peer, m.ReadIndexReply(raft.term, read_id, seq))
-        if self._is_wanted:
-            self._is_wanted = False
-            self._start()
+
+    def _has_quorum(self, number: int) -> bool:
+        confirmed = 1
+        for progress in self._progress.values():
+            if progress.voting and progress.round >= number:
+                confirmed += 1
+        return confirmed >= self.raft.quorum

@@ -169,6 +169,8 @@ class State:
         self.now_ms = now_ms
         self.elections_started = 0
         """The terms in which this node has been a candidate. Pre-votes do not count."""
+        self.read_rounds_overlapped = 0
+        """The read rounds that this node has started while another was in flight."""
         self.links: set[str] = set()
         self.has_disk_space = True
         """Whether the disk has space for records (see `set_disk_space`). The hard state can be saved even if not."""
@@ -182,6 +184,8 @@ class State:
         """Set by the node while the cluster may have voters that this log lacks. Such a node does not campaign."""
         self.is_disk_stalled = False
         """Set by the node while a log write has been in progress for longer than an election timeout."""
+        self.may_overlap_reads = True
+        """Cleared by the node while it has no CPU time to spare, or follows an older release (see rounds.py)."""
         self.divergence: Divergence | None = None
         """Set if the leader lacks entries that are committed here. Either log may be the wrong one, so the node must
         not serve its applied state. Cleared once a leader is known to have all of this node's committed entries."""
@@ -193,7 +197,7 @@ class State:
         self._held: list[tuple[str, m.Message]] = []
         self._pending_truncations: deque[int] = deque()
         # Tickets start at a random number so that a reply meant for an earlier run cannot confirm a read in this one.
-        self._last_ticket = random.getrandbits(48)
+        self.last_ticket = random.getrandbits(48)
         self.output = Output()
         self._update_members()
         self.begin()
@@ -257,8 +261,8 @@ class State:
         self._let_campaign[member] = max(term, self._let_campaign.get(member, 0))
 
     def next_ticket(self) -> int:
-        self._last_ticket += 1
-        return self._last_ticket
+        self.last_ticket += 1
+        return self.last_ticket
 
     def election_deadline_ms(self) -> float:
         """Return a new election deadline, randomized to avoid repeated split votes (dissertation 3.4)."""

@@ -88,6 +88,7 @@ class Checks:
         self._position: tuple[object, ...] = ()
         self._stalled_since_ms = 0.0
         self._votes: dict[tuple[str, int], str] = {}
+        self._overlapped: dict[tuple[str, int], int] = {}  # (host, life) -> the read rounds counted so far
         self._seen: dict[str, tuple[int, int, int, int]] = {}  # host -> (life, commit, applied, term)
         self._digests: dict[int, int] = {}  # applied seq -> key space digest of the first node to reach it
         # host -> the last life in which it had committed records that the leader lacked
@@ -189,6 +190,9 @@ class Checks:
         members_before = self._in_effect.get(host.id, self.members.history[0])
         self._in_effect[host.id] = self.members.check_node(host)
         self._check_role(host, node)
+        if overlapped := raft.read_rounds_overlapped - self._overlapped.get((host.id, host.life), 0):
+            self._overlapped[host.id, host.life] = raft.read_rounds_overlapped
+            self.world.count(f"overlapping read rounds of {'leaders' if raft.leading else 'followers'}", overlapped)
         if (
             raft.divergence is not None
             and self.world.rolled_back_at is not None

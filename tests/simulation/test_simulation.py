@@ -84,6 +84,13 @@ def test_time_recovers_after_all_clocks_were_ahead(first_version: int) -> None:
     assert simulation.world.counts[f"runs from version {first_version} to {SUPPORTED}"]
 
 
+def test_read_rounds_overlap() -> None:
+    simulation = _quiet_simulation([], network_ms=10, clients=8, think_ms=5, safety_ms=400, first_version=SUPPORTED)
+    simulation.run()
+    for role in ("leaders", "followers"):
+        assert simulation.world.counts.get(f"overlapping read rounds of {role}"), role
+
+
 def _queue_simulation() -> Simulation:
     types = ("list", "zset", "set", "stream")
     workload = {"workers": 6, "subscribers": 2, "databases": (0, 1), "queue_types": types, "requests_max": 80}

@@ -71,6 +71,8 @@ class Totals:
     messages: int = 0
     """Received by subscribers."""
     fuzzer_commands: int = 0
+    overlaps: int = 0
+    """Read rounds that overlapped. Those of a node that restarted may be missing."""
     application: Counter[str] = field(default_factory=Counter)
     """What the application of a mixed run has done."""
     seconds: float = 0.0
@@ -101,7 +103,7 @@ class Totals:
             (
                 f"minutes {self.seconds / 60:.1f}, clusters {self.clusters}, rounds {self.rounds}, "
                 f"operations {self.operations:,} ({format_counts(self.outcomes)}), "
-                f"fuzzer commands {self.fuzzer_commands:,}",
+                f"fuzzer commands {self.fuzzer_commands:,}, overlapping read rounds {self.overlaps:,}",
                 f"collection operations: {format_counts(self.collection_operations)}; "
                 f"messages received: {self.messages:,}",
                 *([f"field TTLs: {format_counts(self.fields)}"] if self.fields else []),
@@ -242,16 +244,20 @@ class ClusterRun(Rounds):
         collections_from = len(self.collected.recorder.history())
         self.fleet.use(workloads)
         self.collected.use_new_keys(f"{self.rounds}")
+        overlaps = self._overlaps()
+        self._add_distance()
         self.fleet.resume()
         self.nemesis.run_faults([], BEFORE_S)
         faults_s = time.monotonic()
         self.nemesis.run_faults(faults, FAULTS_S)
         healed_s = time.monotonic()
         self.nemesis.heal()
+        self._add_distance()
         totals.faults += Counter(fault.kind for fault in faults)
         recovery_s = self._wait_for_writes(healed_s)
         self.fleet.pause()
         checks.converge(self.cluster)
+        totals.overlaps += (self._overlaps() - overlaps).total()
         self._check(new_from, workloads)
         self._field_counts = self._check_fields()
         self._check_collections(collections_from, totals)
@@ -286,6 +292,14 @@ class ClusterRun(Rounds):
         history = checks.after_rollback(self.collected.recorder.history(), lost_s, collection_models.may_write)
         collection_checks.check_against_log(history, self.entries)
         self._check_fields(lost_s)
+
+    def _add_distance(self) -> None:
+        """Give every other cluster a slow network, so that its faults meet overlapping read rounds."""
+        if (self.seed + self.options.number) % 2 == 0:
+            self.cluster.links.add_rule(self.cluster.links.all, delay_ms=5)
+
+    def _overlaps(self) -> Counter[str]:
+        return Counter({id: self.cluster.info(id).get("read_rounds_overlapped", 0) for id in self.cluster.ids})
 
     def _check_fields(self, lost_s: float = -inf) -> Counter[str]:
         log = FieldLog(self.fields.calls, lost_s, UNBOUNDED_MS if "clock" in self.options.kinds else 0)

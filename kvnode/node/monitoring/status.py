@@ -245,6 +245,7 @@ class NodeStatus:
         yield "catch_up_bytes_received", self._catch_up.bytes_received
         yield "leader_changes", self.leader_changes
         yield "elections_started", raft.elections_started
+        yield "read_rounds_overlapped", raft.read_rounds_overlapped
         yield "commits", self.commit_latencies.count
         yield "commit_total_us", self.commit_latencies.total_us
         for member in raft.members:

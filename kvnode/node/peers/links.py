@@ -67,6 +67,8 @@ REPEAT_MS: Final = 5000.0
 HANDSHAKE_CONFIG_BYTES_MAX: Final = wire.HELLO_BYTES_MAX // 2
 DIFFERENCE_REPEAT_MS: Final = 3_600_000.0
 """How often a configuration mismatch is logged. Mismatched nodes keep reconnecting until an operator fixes it."""
+REPLIES_PENDING_MAX: Final = 5
+"""Replies on the records channel are large, so a link's further requests are dropped. Before 0.5.0, the limit was 1."""
 TOOL: Final = "tool "
 """The start of `Link.peer` for a tool, which has no id."""
 LINES_MAX: Final = 50
@@ -121,7 +123,7 @@ class Link:
         self.uris: tuple[str, ...] | None = None  # the URIs in the certificate of an accepted TLS connection
         self.since_ms = self.heard_ms = now_ms
         self.was_heard = False  # whether data has arrived since the last sweep, which updates `heard_ms`
-        self.is_reply_pending = False  # whether a request on this link is waiting for its reply
+        self.replies_pending = 0  # the requests on this link that are waiting for their replies
         self.info = PeerInfo()
         self.declared: Member | None = None  # the sender of an accepted link, at the address in its own settings
         self.sent_origin = self.sent_identity = ""
@@ -203,7 +205,7 @@ class Links:
         """Send the reply to a fetch request, if the link is still open."""
         link = self._links.get(link_id)
         if link is not None:
-            link.is_reply_pending = False
+            link.replies_pending -= 1
             self.send(link, answer)
 
     def hold(self, peer: str, channel: str, message: wire.Message) -> None:
@@ -415,9 +417,9 @@ class Links:
         if wire.channel_of(message) != link.channel or is_answer != link.is_dialed:
             raise FrameError(f"unexpected {type(message).__name__} on the {link.channel} channel")
         if is_fetching and not is_answer:
-            if link.is_reply_pending:
-                return  # Replies are large, so only one request may be in flight. The peer will retry.
-            link.is_reply_pending = True
+            if link.replies_pending >= REPLIES_PENDING_MAX:
+                return  # The peer will retry.
+            link.replies_pending += 1
         self._on_message(link, message)
 
     def _shake_hands(self, link: Link, hello: list[Any]) -> None:

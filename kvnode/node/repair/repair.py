@@ -30,4 +30,3 @@ class Repair:
     def sweep(self) -> None:
         self.scrubber.sweep()
         self.divergence_detector.sweep()
-        self.checkpoint_receiver.tick()

@@ -14,26 +14,28 @@ from typing import Final
 
 from kvnode import log_events
 from kvnode.node.disk_ops import ENDS, FindPart, ReadCheckpoint, SavePiece
-from kvnode.node.peers.links import Links
+from kvnode.node.peers.links import REPLIES_PENDING_MAX, Links
 from kvnode.node.protocol.checkpoints import CheckpointPiece, FetchCheckpoint
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX, PAUSE_MS, Answer, RecordFetcher
 from kvnode.node.turn import Turn
 
 PIECE_PAUSE_MS: Final = 10.0
-"""The pause after each chunk, which limits the load on the sender to 100 MB/s."""
+"""The pause between two requests, which limits the load on the sender to 100 MB/s."""
+PIECES_MAX: Final = REPLIES_PENDING_MAX - 1
+"""Limit on the chunks that are requested and not yet saved. The scrubber may have a request on the same link."""
 
 
 class CheckpointReceiver:
     """Downloads one checkpoint. `is_active` is set from the start of the transfer until it is complete.
 
-    `seq` and `size` describe the checkpoint, and `offset` is the number of bytes saved so far."""
+    `seq` and `size` describe the checkpoint, and `offset` is the number of bytes received so far."""
 
     def __init__(self, turn: Turn, links: Links, first_token: int) -> None:
         self.fetcher = RecordFetcher(self, turn, links, first_token)
         self.is_active = False
         self.seq = self.size = self.offset = 0
         self._turn = turn
-        self._least_seq = 0
+        self._least_seq = self._unsaved = 0
         self._senders: set[str] = set()
         self._ask_due_ms = inf
 
@@ -59,12 +61,17 @@ class CheckpointReceiver:
     def tick(self) -> None:
         self.fetcher.tick()
         if self._turn.now_ms >= self._ask_due_ms:
-            self._ask_due_ms = inf
             self._ask()
 
     def _ask(self) -> None:
-        seq, offset = self.seq, self.offset
-        self.fetcher.ask(lambda token: FetchCheckpoint(token, seq, offset, FETCH_BYTES_MAX))
+        """Request the next chunk, if there is one and the limit allows it."""
+        self._ask_due_ms = self._turn.now_ms + PIECE_PAUSE_MS
+        unanswered = self.fetcher.unanswered
+        seq, offset = self.seq, self.offset + unanswered * FETCH_BYTES_MAX
+        has_more = offset < self.size if self.size else not unanswered  # The first answer has the size.
+        if has_more and unanswered + self._unsaved < PIECES_MAX:
+            ask = self.fetcher.ask_ahead if unanswered else self.fetcher.ask
+            ask(lambda token: FetchCheckpoint(token, seq, offset, FETCH_BYTES_MAX))
 
     def _begin_with_the_newest(self, pause_ms: float = PIECE_PAUSE_MS) -> None:
         self.seq = self.size = self.offset = 0
@@ -81,8 +88,13 @@ class CheckpointReceiver:
             return ENDS
         self.size = answer.size
         self._senders.add(peer)
-        self.fetcher.stop()
         self._turn.outputs.disk.append(SavePiece(self.seq, self.offset, answer.records, self.size))
+        self.offset += len(answer.records)
+        self._unsaved += 1
+        if len(answer.records) == FETCH_BYTES_MAX:
+            self.fetcher.advance()
+        else:
+            self.fetcher.stop()  # Any later requests have the wrong offsets.
         return None
 
     def on_refused(self, peer: str, why: str, leads: bool) -> None:
@@ -104,14 +116,12 @@ class CheckpointReceiver:
         fields: dict[str, object] = {"seq": seq, "bytes": self.size, "from_members": ",".join(sorted(self._senders))}
         self._turn.log_event("info", log_events.CHECKPOINT_FETCHED, **fields)
 
-    def on_piece_saved(self, seq: int, offset: int, bad: str) -> None:
+    def on_piece_saved(self, bad: str) -> None:
+        self._unsaved -= 1
         if bad:
             fields: dict[str, object] = {"member": self.fetcher.skip_member(), "reason": bad}
             self._turn.log_event("error", log_events.FETCHED_CHECKPOINT_CORRUPT, **fields)
             self._begin_with_the_newest(PAUSE_MS)
-            return
-        self.offset = offset
-        self._ask_due_ms = self._turn.now_ms + PIECE_PAUSE_MS
 
 
 # The sending side

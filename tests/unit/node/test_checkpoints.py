@@ -12,7 +12,7 @@ from kvnode.node import events as ev
 from kvnode.node.disk_ops import CompactLog, SavePiece
 from kvnode.node.peers import wire
 from kvnode.node.repair import transfer
-from kvnode.node.repair.pins import PIN_IDLE_MS
+from kvnode.node.repair.pins import PIN_IDLE_MS, SLOTS
 from kvnode.raft import messages as m
 from tests.support.node.checkpoint_files import corrupt, seqs
 from tests.support.small_cluster import DIRECTORY, Cluster, Host, led_by
@@ -343,7 +343,7 @@ def test_sender_pins_a_checkpoint_until_the_transfer_is_idle_or_the_disk_is_full
         write_and_checkpoint(cluster, key)
     assert (len(seqs(sender)), seqs(sender)[0], base(sender)) == (3, seq, seq)
     if why == "silence":
-        cluster.run(PIN_IDLE_MS)
+        cluster.run(PIN_IDLE_MS + PIN_IDLE_MS / SLOTS)
         write_and_checkpoint(cluster, b"a")
     else:
         sender.post(ev.DISK_FULL, "Only 9 KiB are left.")

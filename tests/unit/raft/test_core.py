@@ -201,7 +201,7 @@ def test_large_append_does_not_delay_read_confirmation() -> None:
     raft.propose(next_record(raft, 10))
     kinds = [type(message) for to, message in drain_output(raft) if to == "B"]
     assert kinds == [m.Append]
-    raft.step("B", m.HeartbeatReply(raft.term, raft.leading.read_index.number, True, True), raft.now_ms)  # type: ignore[union-attr]
+    raft.step("B", m.HeartbeatReply(raft.term, raft.leading.read_index.rounds.sent, True, True), raft.now_ms)  # type: ignore[union-attr]
     raft.read()
     raft.propose(next_record(raft, 1000))
     kinds = [type(message) for to, message in drain_output(raft) if to == "B"]
@@ -378,7 +378,7 @@ def test_demoted_leader_steps_down_and_cancels_its_reads() -> None:
     raft.step("B", m.AppendReply(raft.term, 3, True), raft.now_ms)
     assert raft.read() is not None
     raft.flush()
-    raft.step("B", m.HeartbeatReply(raft.term, raft._last_ticket, True, True), raft.now_ms)
+    raft.step("B", m.HeartbeatReply(raft.term, raft.last_ticket, True, True), raft.now_ms)
     raft.set_aside()
     raft.flush()
     output = raft.take_output()

@@ -7,6 +7,7 @@ import pytest
 from kvnode.log.errors import NoSpaceError
 from kvnode.log.record import encode
 from kvnode.node.peers import wire
+from kvnode.node.peers.links import REPLIES_PENDING_MAX
 from tests.support.node.scrubbing import (
     PAUSE_MS,
     VALUE,
@@ -208,7 +209,7 @@ def test_scrub_pass_completes_while_clients_write() -> None:
     assert cluster["B"].repair.scrubber.healed == 1
 
 
-def test_each_peer_has_at_most_one_fetch_in_progress() -> None:
+def test_each_peer_has_only_a_few_fetches_in_progress() -> None:
     """Replies are large, so a peer must not be able to queue many."""
     cluster = scrubbing_cluster()
     fill(cluster)
@@ -216,7 +217,7 @@ def test_each_peer_has_at_most_one_fetch_in_progress() -> None:
     for token in range(100):
         cluster.inject("B", "A", wire.Fetch(token, 0, 0, 1 << 20))
     cluster.settle()
-    assert len(cluster.hosts["A"].reads) == 1
+    assert len(cluster.hosts["A"].reads) == REPLIES_PENDING_MAX
 
 
 def test_failed_repair_is_retried() -> None:
