@@ -1,17 +1,19 @@
 """The procedures of docs/operate/UPGRADES.md with real released nodes, while clients write to every member."""
 
 import subprocess
+from functools import partial
 
 import pytest
 import redis
 
-from kvnode import __version__
+from kvnode import __version__, log_events
 from kvnode.versions import SUPPORTED
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import eventually, node_environment, program
 from tests.support.cluster.load import load
+from tests.support.cluster.pipelined_load import PipelinedLoad
+from tests.support.cluster.restoring import kvnode
 from tests.support.cluster.varied_load import varied_load
-from tests.support.forms import size
 from tests.support.releases import release_environment
 
 SCRIPT = "return redis.call('INCR', 'calls')"
@@ -39,6 +41,13 @@ def tool(cluster, *arguments, release=None):
 
 def status(cluster):
     return tool(cluster, "status", "--timeout", "10")
+
+
+def wait_until_ok(cluster):
+    def is_ok(id):
+        return (info := cluster.maybe_info(id)) and info["state"] in ("", "ok")
+
+    eventually(lambda: all(map(is_ok, cluster.ids)), "every member is ok")
 
 
 def check_checkpoints_match(cluster):
@@ -134,16 +143,16 @@ def test_rollback_while_the_version_is_held(make_cluster, release, version):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rolls_back", [True, False], ids=["rollback", "version rises"])
-@pytest.mark.parametrize(("release", "version"), [("0.4.0", 3), *size([], [("0.3.0", 2)])])
-def test_upgrade_under_varied_load(make_cluster, tmp_path, rolls_back, release, version):
+def test_upgrade_under_varied_load(make_cluster, tmp_path, rolls_back):
     """Both releases lead each mixed cluster, and each loads the checkpoints and the log that the other has written."""
+    release, version = "0.3.0", 2
     cluster = start_release(make_cluster, release)
 
     def roll(to=None, **settings):
         for member in cluster.ids:
             check_checkpoints_match(cluster)
             replace(cluster, member, clients, to, **settings)
-            eventually(lambda: all(cluster.info(id)["state"] in ("", "ok") for id in "ABC"), "every member is ok")
+            wait_until_ok(cluster)
             for leader in "CA":
                 tool(cluster, "transfer-leader", leader)
                 clients.wait_for(10)
@@ -165,6 +174,63 @@ def test_upgrade_under_varied_load(make_cluster, tmp_path, rolls_back, release, 
     for member in cluster.ids:
         assert cluster.info(member)["kvnode_version"] == (release if rolls_back else __version__)
         outcomes.check(cluster.client(member))
+        clients.check(member)
+        assert "level=error" not in cluster.log_text(member)
+    cluster.wait_until_equal()
+
+
+def check_catch_up(cluster, member, **settings):
+    """The member misses writes twice. It first fetches the log, and then a checkpoint."""
+    others = [id for id in cluster.ids if id != member]
+
+    def have_compacted(seq):
+        cluster.client(others[0]).save()
+        return all(cluster.info(id, "persistence")["oldest_seq"] > seq for id in others)
+
+    for needs_checkpoint in False, True:
+        assert cluster.stop(member) == 0
+        since = len(cluster.log_text(member))
+        with load(cluster, "missed", *others, clients=1, pipeline=10, value_bytes=50_000) as writers:
+            writers.wait_for(200)  # These exceed the records that a leader has in memory.
+        if needs_checkpoint:
+            eventually(partial(have_compacted, cluster.info(others[0])["last_seq"]), "the log is compacted", poll_s=1)
+        cluster.start(member, **settings)
+        cluster.wait_for_log(member, log_events.CHECKPOINT_FETCHED if needs_checkpoint else log_events.CAUGHT_UP, since)
+        wait_until_ok(cluster)
+        assert (log_events.CHECKPOINT_FETCHED in cluster.log_text(member)[since:]) == needs_checkpoint
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("rolls_back", [True, False], ids=["rollback", "finish"])
+def test_upgrade_from_the_last_release_under_pipelined_load(make_cluster, tmp_path, rolls_back):
+    """Both releases lead each mixed cluster, and each catches up from two members of the other."""
+    release, hold = "0.4.0", {"cluster_version_max": 3}
+    cluster = start_release(make_cluster, release, retain_bytes=0)
+
+    def roll(to):
+        for member in cluster.ids:
+            replace(cluster, member, clients, to, **hold)
+            wait_until_ok(cluster)
+            for leader in "CA":
+                tool(cluster, "transfer-leader", leader)
+                clients.wait_for(3)
+            if member == "A" and rolls_back:
+                check_catch_up(cluster, member, **hold)
+            check_checkpoints_match(cluster)
+
+    with varied_load(cluster, PipelinedLoad) as clients:
+        clients.wait_for(3)
+        tool(cluster, "backup", tmp_path / "backup")
+        assert "KVNODE_CLUSTER_VERSION_MAX=3" in kvnode("upgrade", "begin", "--cluster", cluster.spec).stderr
+        roll(None)
+        assert status(cluster).count("(holds version 3)") == 3
+        if rolls_back:
+            roll(release)
+        else:
+            assert "has risen" in tool(cluster, "upgrade", "finish")
+            replace(cluster, "A", clients)
+    for member in cluster.ids:
+        assert cluster.info(member)["kvnode_version"] == (release if rolls_back else __version__)
         clients.check(member)
         assert "level=error" not in cluster.log_text(member)
     cluster.wait_until_equal()

@@ -44,16 +44,18 @@ CONSUMERS = {
 class VariedLoad:
     """Each member has one writer, one subscriber and one of each consumer. They use database 1."""
 
-    def __init__(self, cluster):
+    def __init__(self, cluster, more_steps=()):
         self._cluster = cluster
         self._outcomes = {kind: WriteOutcomes() for kind in WRITES}
-        self._seen = {(member, kind): [] for member in cluster.ids for kind in (*WRITES, *CONSUMERS, "message")}
+        kinds = (*WRITES, *CONSUMERS, "message", *more_steps)
+        self._seen = {(member, kind): [] for member in cluster.ids for kind in kinds}
         self._lost_replies = []
         self._faults = []
         self._numbers = count()
         self._stopping = threading.Event()
         self._client(cluster.ids[0]).xgroup_create("stream", "group", mkstream=True)
         steps = {"write": self._write, "message": self._listen} | dict.fromkeys(CONSUMERS, self._consume)
+        steps.update(more_steps)
         self._threads = [
             threading.Thread(target=self._repeat, args=(step, member, kind))
             for member in cluster.ids
@@ -156,8 +158,8 @@ class VariedLoad:
 
 
 @contextmanager
-def varied_load(cluster):
-    running = VariedLoad(cluster)
+def varied_load(cluster, kind=VariedLoad):
+    running = kind(cluster)
     try:
         yield running
     finally:
