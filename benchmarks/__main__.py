@@ -1,6 +1,6 @@
 """Compare kvnode with Valkey, Redis, etcd and PySyncObj, and update docs/reference/BENCHMARKS.md.
 
-    python -m benchmarks                   run everything (over an hour)
+    python -m benchmarks                   run everything (under an hour)
     python -m benchmarks --only start      run one benchmark and keep the other results
     python -m benchmarks --render          regenerate the page from the stored results
     python -m benchmarks --quick           smoke test; writes to benchmarks/out/ only
@@ -29,7 +29,7 @@ sys.path.sort(key=lambda entry: Path(entry).resolve() == Path(__file__).resolve(
 
 from benchmarks import page, results
 from benchmarks.bench import Bench
-from benchmarks.cases import CASES
+from benchmarks.cases import CASES, DEFAULT_ROUNDS, ROUNDS
 from benchmarks.load import LoadError, build
 from benchmarks.machine import busy_cores, cpu_time, describe
 from benchmarks.proof import Proof
@@ -38,7 +38,8 @@ from benchmarks.systems.install import NotInstalled, find_program, find_pysyncob
 
 OUTPUT = Path(__file__).parent / "out"
 PEERS = ("valkey", "redis", "etcd", "pysyncobj")
-QUICK = {"rounds": 1, "seconds": 0.3, "trials": 1, "keys": 20_000, "growth_keys": 100_000}
+ROWS = (*page.DELAYED_WORKLOADS.values(), "catch-up", *page.SHAPES.values())
+QUICK = {"seconds": 0.3, "trials": 1, "keys": 20_000, "growth_keys": 100_000}
 
 BYTES_PER_KEY = 1000
 """Memory per key for all three nodes together, including a margin."""
@@ -47,9 +48,9 @@ BYTES_PER_KEY = 1000
 @click.command(help=(__doc__ or "").split("\n", 1)[0])
 @click.option("--only", multiple=True, type=click.Choice(list(CASES)),
               help="Run only this benchmark. Can be repeated.")  # fmt: skip
-@click.option("--row", "rows", multiple=True,
+@click.option("--row", "rows", multiple=True, type=click.Choice(ROWS),
               help="Run only this workload of `delays` or `shapes`, and store nothing. Can be repeated.")  # fmt: skip
-@click.option("--rounds", type=click.IntRange(1), default=5, show_default=True, help="Rounds per benchmark.")
+@click.option("--rounds", type=click.IntRange(1), help=f"Rounds per benchmark. Most have {DEFAULT_ROUNDS} by default.")
 @click.option("--seconds", type=click.FloatRange(0.1), default=2.0, show_default=True,
               help="Duration of each throughput measurement.")  # fmt: skip
 @click.option("--trials", type=click.IntRange(1), default=5, show_default=True, help="Failover trials per fault.")
@@ -63,7 +64,7 @@ BYTES_PER_KEY = 1000
 def main(
     only: Sequence[str],
     rows: Sequence[str],
-    rounds: int,
+    rounds: int | None,
     seconds: float,
     trials: int,
     keys: int,
@@ -79,7 +80,7 @@ def main(
     if not render:
         OUTPUT.mkdir(exist_ok=True)
         with tempfile.TemporaryDirectory(prefix="data-", dir=OUTPUT) as home:
-            bench = Bench(Path(home), OUTPUT, rounds, seconds, trials, keys, growth_keys, {}, rows)
+            bench = Bench(Path(home), OUTPUT, DEFAULT_ROUNDS, seconds, trials, keys, growth_keys, {}, rows)
             if quick:
                 bench = replace(bench, **QUICK)  # type: ignore[arg-type]
             bench = replace(bench, growth_keys=limit_to_memory(bench.growth_keys))
@@ -88,7 +89,10 @@ def main(
             except LoadError as error:
                 raise click.ClickException(str(error)) from None
             bench = replace(bench, peers=find_peers(PEERS if "all" in skip else skip))
-            failed = [name for name in only or CASES if not run(bench, name, results_path)]
+            for name in only or CASES:
+                count = rounds or (1 if quick else ROUNDS.get(name, DEFAULT_ROUNDS))
+                if not run(replace(bench, rounds=count), name, results_path):
+                    failed.append(name)
     if not rows:
         written = page.write(results.load(results_path), OUTPUT / "quick" if quick else page.DOCS)
         say(f"wrote {written.relative_to(Path.cwd()) if written.is_relative_to(Path.cwd()) else written.name}")

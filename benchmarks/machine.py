@@ -11,12 +11,11 @@ import sys
 import time
 from collections.abc import Collection
 from datetime import UTC, datetime
-from importlib.metadata import version
 from pathlib import Path
 from typing import NamedTuple
 
 FSYNCS = 200
-BUSY_SECONDS = 1.0
+BUSY_SECONDS = 0.3
 PROGRAMS = {"valkey": "valkey-server", "redis": "redis-server", "etcd": "etcd"}
 
 
@@ -32,7 +31,7 @@ def describe(home: Path, rounds: int, seconds: float, peers: Collection[str]) ->
         "memory": f"{memory:.0f} GiB",
         "kernel": re.match(r"[\d.]+", platform.release())[0],  # type: ignore[index]
         "python": platform.python_version(),
-        "kvnode": f"{version('kvnode')}, {'compiled' if _is_compiled() else 'not compiled'}",
+        "kvnode": _kvnode_build(),
     }
     for name, program in PROGRAMS.items():
         if name in peers:
@@ -56,15 +55,15 @@ def _revision() -> str:
     return (git("rev-parse", "--short=10", "HEAD") or "?") + ("+" if changed else "")
 
 
-def _is_compiled() -> bool:
-    """Return whether the installed package, which the nodes run, was compiled with mypyc."""
-    code = "from kvnode.runtime.installation import build_name; print(build_name())"
-    done = subprocess.run([sys.executable, "-I", "-c", code], cwd="/", capture_output=True, text=True, check=True)
-    return done.stdout.strip() == "compiled"
+def _kvnode_build() -> str:
+    """Return the version of the package that the nodes run, and whether it was compiled with mypyc."""
+    code = "import kvnode.runtime.installation; print(kvnode.__version__, kvnode.runtime.installation.build_name())"
+    version, build = subprocess.check_output([sys.executable, "-P", "-c", code], text=True).strip().split(" ", 1)
+    return f"{version}, {'compiled' if build == 'compiled' else 'not compiled'}"
 
 
 def busy_cores() -> float:
-    """Return how many cores the whole machine keeps busy during the next second."""
+    """Return how many cores the whole machine keeps busy during the next BUSY_SECONDS."""
     begin, before = time.monotonic(), cpu_time().busy
     time.sleep(BUSY_SECONDS)
     return (cpu_time().busy - before) / (time.monotonic() - begin)

@@ -254,7 +254,7 @@ def imports(parts: Parts) -> Iterator[str]:
         name, size = work.split("/")
         for way, source in (("redis", "Redis"), ("jsonl", "JSON Lines")):
             rows.append([name.capitalize(), source, f"{int(size):,}", *_durations(part, work, way, "pipe")])
-    head = ["Data", "Source", "Keys", "Import (s)", "`--pipe` (s)", "Ratio", "Range"]
+    head = ["Data", "Source", "Keys", "Import (s)", "`--pipe` (s)", "Ratio"]
     yield from table(head, rows, text_columns=2)
 
 
@@ -264,13 +264,13 @@ def recoveries(parts: Parts) -> Iterator[str]:
     for work in dict.fromkeys(sample.work for sample in part.samples if sample.system == "recover"):
         name, size = work.split("/")
         rows.append([name.capitalize(), f"{int(size):,}", *_durations(part, work, "recover", "jsonl")])
-    yield from table(["Data", "Keys", "Recovery (s)", "Import (s)", "Ratio", "Range"], rows)
+    yield from table(["Data", "Keys", "Recovery (s)", "Import (s)", "Ratio"], rows)
 
 
 def _durations(part: Part, work: str, way: str, baseline: str) -> list[str]:
     pair = (work, way), (work, baseline)
     times = [cell_text(part.median(*each, "seconds"), ".2f") for each in pair]
-    return [*times, quotient(*times), span(part.ratios("seconds", *pair), ".2f")]
+    return [*times, quotient(*times)]
 
 
 def archive(parts: Parts) -> Iterator[str]:
@@ -302,9 +302,8 @@ def follows(parts: Parts) -> Iterator[str]:
     for size in part.sizes("follow"):
         median = partial(part.median, f"follow/{size}", "kvnode")
         times = [cell_text(median(f"{name}_seconds"), ".1f") for name in ("copy", "verify", "estimate", "downtime")]
-        extremes = span(part.values(f"follow/{size}", "kvnode", "downtime_seconds"), ".1f")
-        rows.append([f"{size:,}", cell_text(median("writes_per_second"), ",.0f"), *times, extremes])
-    head = ["Keys", "Writes/s", "Copy (s)", "Verify (s)", "Estimate (s)", "Downtime (s)", "Range"]
+        rows.append([f"{size:,}", cell_text(median("writes_per_second"), ",.0f"), *times])
+    head = ["Keys", "Writes/s", "Copy (s)", "Verify (s)", "Estimate (s)", "Downtime (s)"]
     yield from table(head, rows, text_columns=0)
 
 
@@ -429,17 +428,6 @@ def by_size(name: str, head: str, columns: Mapping[str, tuple[str, str, str]], s
     return render
 
 
-def soak(parts: Parts) -> Iterator[str]:
-    part = _part(parts, "soak")
-    disk, memory, seconds = (part.values("soak", "kvnode", name) for name in ("disk_bytes", "bytes", "seconds"))
-    if seconds:
-        disk_mib, memory_mib = (span([value / MIB for value in values], ".1f") for values in (disk, memory))
-        yield (
-            f"The restarted leader used {disk_mib} MiB of disk and {memory_mib} MiB of memory, "
-            f"and answered after {span(seconds, '.2f')} s."
-        )
-
-
 def failover(parts: Parts) -> Iterator[str]:
     """Show the median and the maximum time of a trial, and the totals of all trials."""
     part = _part(parts, "failover")
@@ -550,7 +538,6 @@ BLOCKS: dict[str, Block] = {
     "join": joins,
     "checkpoints": checkpoint_cost,
     "growth": by_size("growth", "Keys", GROWTH_COLUMNS, ".1f"),
-    "soak": soak,
     "scaling": scaling,
     "store_costs": store_costs,
 }

@@ -10,11 +10,12 @@ drops unsynced data, and in tests/costs, which counts fsyncs.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import chain
+from itertools import chain, zip_longest
 from pathlib import Path
 
+from kvnode.log.record import Record
 from kvnode.log.viewing.listing import list_log
 from kvnode.log.viewing.reader import Fault, Found, Reader
 
@@ -43,8 +44,14 @@ def prove(logs: Sequence[Path], acknowledged: Mapping[str, Collection[int]]) -> 
     Raises LostWrites if any write is in fewer than a quorum of the logs.
     """
     holders = {run: bytearray(max(numbers, default=-1) + 1) for run, numbers in acknowledged.items()}
-    for position, log in enumerate(logs):
-        note_writes(log, 1 << position, holders)
+    by_name = {run.encode(): writes for run, writes in holders.items()}
+    for records in zip_longest(*map(read_records, logs)):
+        if len({record and record.raw for record in records}) == 1:  # One search covers equal records.
+            note_writes(records[0], (1 << len(logs)) - 1, by_name)
+        else:
+            for position, record in enumerate(records):
+                if record is not None:
+                    note_writes(record, 1 << position, by_name)
     majority = len(logs) // 2 + 1
     everywhere, lost = 0, Counter[str]()
     for run, numbers in acknowledged.items():
@@ -58,21 +65,23 @@ def prove(logs: Sequence[Path], acknowledged: Mapping[str, Collection[int]]) -> 
     return Proof(sum(map(len, acknowledged.values())), everywhere)
 
 
-def note_writes(log: Path, bit: int, holders: Mapping[str, bytearray]) -> None:
-    """Set `bit` in `holders` for each write in this log. Raises LostWrites if the log is corrupt."""
-    by_name = {run.encode(): writes for run, writes in holders.items()}
+def read_records(log: Path) -> Iterator[Record]:
+    """Raises LostWrites if the log is corrupt."""
     for item in Reader(list_log(log)):
         if isinstance(item, Fault) and not item.is_torn:
             raise LostWrites(f"a log is corrupt: {item}")
-        if not isinstance(item, Found):
+        if isinstance(item, Found):
+            yield item.record
+
+
+def note_writes(record: Record, bits: int, holders: Mapping[bytes, bytearray]) -> None:
+    """Set `bits` in `holders` for each write in this record."""
+    for entry in chain.from_iterable(entry[1] if entry[0] == "TX" else (entry,) for entry in record.entries):
+        if entry[0] not in WRITES:
             continue
-        entries = item.record.entries
-        for entry in chain.from_iterable(entry[1] if entry[0] == "TX" else (entry,) for entry in entries):
-            if entry[0] not in WRITES:
-                continue
-            value = entry[-1]
-            writes = by_name.get(value[:RUN_BYTES])
-            if writes is not None:
-                number = int(value[RUN_BYTES + 1 : NUMBER_END])
-                if number < len(writes):
-                    writes[number] |= bit
+        value = entry[-1]
+        writes = holders.get(value[:RUN_BYTES])
+        if writes is not None:
+            number = int(value[RUN_BYTES + 1 : NUMBER_END])
+            if number < len(writes):
+                writes[number] |= bits

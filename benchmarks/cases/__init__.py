@@ -23,7 +23,6 @@ from benchmarks.cases import (
     scaling,
     security,
     shapes,
-    soak,
     start,
     store_costs,
     throughput,
@@ -50,10 +49,13 @@ CASES: dict[str, Callable[[Bench], Measured]] = {
     "catch_up": catch_up.measure,
     "join": joining.measure,
     "checkpoints": checkpoints.measure,
-    "soak": soak.measure,
     "growth": growth.measure,
     "collection_growth": collection_growth.measure,
     "failover": failover.measure,
     "scaling": scaling.measure,
     "store_costs": store_costs.measure,
 }
+
+DEFAULT_ROUNDS = 3
+ROUNDS = {"valkey": 5, "import": 1, "follow": 1}
+"""The README cites `valkey`. A round of the other two takes minutes, which evens out most of the noise."""

@@ -25,31 +25,31 @@ POLL_SECONDS, WAIT_SECONDS_MAX = 0.2, 600.0
 def measure(bench: Bench) -> Measured:
     if shutil.which("weed") is None:
         return
-    with S3Server(bench.home / "s3") as s3:
-        yield from _measure_set_and_idle(bench, s3)
-        for keys in (bench.keys // 10, bench.keys):
-            yield from _measure_memory(bench, s3, keys)
-
-
-def _measure_set_and_idle(bench: Bench, s3: S3Server) -> Measured:
-    with bench.kvnode(makes_checkpoints=False) as kvnode:
-        places = {"s3": f"s3://{BUCKET}/set", "directory": str(bench.home / "archive")}
-        load = Load("set", clients=50, seconds=SET_FACTOR * bench.seconds)
-        kvnode.fill(load.keys)
-        for number in range(bench.rounds):
-            for place in in_turn(("none", *places), number):
-                with _archiver(kvnode, s3, places[place]) if place in places else nullcontext():
-                    kvnode.rest()
-                    figures = kvnode.run(load).figures
-                    if place in places:
-                        figures["lag_seconds"] = _wait_until_archived(kvnode)
-                    yield Sample(f"set/{place}", "kvnode", number, figures)
-        with _archiver(kvnode, s3, places["s3"], "--keep", "14d"):
+    with S3Server(bench.home / "s3") as s3, bench.kvnode(makes_checkpoints=False) as kvnode:
+        yield from _measure_set(bench, s3, kvnode)
+        with _archiver(kvnode, s3, f"s3://{BUCKET}/set", "--keep", "14d"):
             kvnode.rest()
-            before = _objects(s3, "set")
-            time.sleep(seconds := IDLE_FACTOR * bench.seconds)
-            yield Sample("idle", "kvnode", 0, {"seconds": seconds, "uploads": len(_objects(s3, "set") - before)})
+            begin, before = time.monotonic(), _objects(s3, "set")
+            for keys in (bench.keys // 10, bench.keys):  # These use other clusters, while this one is idle.
+                yield from _measure_memory(bench, s3, keys)
+            time.sleep(max(0.0, begin + IDLE_FACTOR * bench.seconds - time.monotonic()))
+            uploads = len(_objects(s3, "set") - before)
+            yield Sample("idle", "kvnode", 0, {"seconds": time.monotonic() - begin, "uploads": uploads})
         yield kvnode.prove()
+
+
+def _measure_set(bench: Bench, s3: S3Server, kvnode: Kvnode) -> Measured:
+    places = {"s3": f"s3://{BUCKET}/set", "directory": str(bench.home / "archive")}
+    load = Load("set", clients=50, seconds=SET_FACTOR * bench.seconds)
+    kvnode.fill(load.keys)
+    for number in range(bench.rounds):
+        for place in in_turn(("none", *places), number):
+            with _archiver(kvnode, s3, places[place]) if place in places else nullcontext():
+                kvnode.rest()
+                figures = kvnode.run(load).figures
+                if place in places:
+                    figures["lag_seconds"] = _wait_until_archived(kvnode)
+                yield Sample(f"set/{place}", "kvnode", number, figures)
 
 
 def _measure_memory(bench: Bench, s3: S3Server, keys: int) -> Measured:

@@ -35,7 +35,7 @@ def measure(bench: Bench) -> Measured:
             kvnode.rest()
             seconds, writes = checkpoint_under_load(kvnode, bench.keys)
             yield Sample("meanwhile", "kvnode", number, {**writes, "seconds": seconds})
-            quiet = kvnode.run(Load("set", clients=50, seconds=max(bench.seconds, seconds), keys=bench.keys))
+            quiet = kvnode.run(Load("set", clients=50, seconds=max(bench.seconds, seconds / 3), keys=bench.keys))
             yield Sample("without", "kvnode", number, quiet.figures)
             begin = time.monotonic()
             kvnode.checkpoint()

@@ -19,8 +19,8 @@ SMALL_KEYS_MAX = 100_000
 
 
 def measure(bench: Bench) -> Measured:
-    """Run kvnode and then Redis. Running both at once would need too much memory."""
-    with bench.kvnode() as kvnode:
+    """Run kvnode and then Redis, both without checkpoints. Running both at once would need too much memory."""
+    with bench.kvnode(makes_checkpoints=False) as kvnode:
         yield from grow(bench, kvnode, bench.growth_keys)
         yield kvnode.prove()
     redis = bench.redis()

@@ -73,7 +73,6 @@ AGAINST_ALL = (
     Work("set at follower", OURS, at=one_follower),
 )
 AGAINST_REDIS = (
-    Work("set 16", REDIS, pipeline=16),
     Work("get", REDIS, command="get"),
     Work("get 16", REDIS, pipeline=16, command="get"),
     Work("get spread", OURS, command="get", at=all_nodes),

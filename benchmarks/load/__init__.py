@@ -26,8 +26,8 @@ class LoadError(Exception):
 class Load:
     """The parameters of one run. It sends `count` commands, or runs for `seconds` if `count` is 0.
 
-    See main.c for `command`, `keys`, `first`, `life_ms` (the TTL), `tasks` and `rate`. `value_bytes` is the mean length
-    of a value.
+    See main.c for `command`, `keys`, `first`, `life_ms` (the mean TTL), `tasks` and `rate`. `value_bytes` is the mean
+    length of a value.
     """
 
     command: str
@@ -38,7 +38,7 @@ class Load:
     value_bytes: int = VALUE_BYTES
     keys: int = 100_000
     first: int = 0
-    life_ms: int = 60_000
+    life_ms: int = 120_000
     tasks: int = 0
     rate: int = 0
 

@@ -36,7 +36,7 @@ struct protocol {
 extern const struct protocol resp, etcd;
 extern char *value;       /* the value for the next write, terminated by a zero byte */
 extern long value_bytes;  /* its length */
-extern long life_ms;      /* TTLs are between life_ms and twice that; 0 means no TTL */
+extern long life_ms;      /* TTLs are 50% to 150% of life_ms; 0 means no TTL */
 extern int has_wait;      /* whether each pipeline ends with WAIT */
 extern int zero_is_error; /* whether the integer reply 0 means that a command failed */
 

@@ -4,7 +4,7 @@
             [-e SHA1] [-o TASKS | -r RATE] COMMAND PORT...
 
    COMMAND   set        SET a random key among the first KEYS keys
-             set-ex     like set, with a random TTL between MILLISECONDS and twice that
+             set-ex     like set, with a random TTL of 50% to 150% of MILLISECONDS
              incr       INCR a random key
              hset       HSET a random field among KEYS fields, ten to a hash
              lpush      LPUSH a value to a random list among KEYS / 100 lists

@@ -34,7 +34,7 @@ static char *set(struct connection *c, char *at, const char *key) {
     at += value_bytes + 2;
     if (!life_ms) return at;
     char life[24];
-    int size = snprintf(life, sizeof life, "%ld", life_ms + random_below(life_ms));
+    int size = snprintf(life, sizeof life, "%ld", life_ms / 2 + random_below(life_ms));
     return at + sprintf(at, "$2\r\nPX\r\n$%d\r\n%s\r\n", size, life);
 }
 

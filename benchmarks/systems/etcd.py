@@ -6,6 +6,7 @@ Clients share connections, as is usual with gRPC. This makes etcd 15% faster tha
 from __future__ import annotations
 
 import json
+import signal
 import urllib.error
 import urllib.request
 from dataclasses import replace
@@ -43,6 +44,10 @@ class Etcd(Servers):
         for name in self.names:
             self.launch(name)
         self.leader()
+
+    def stop(self) -> None:
+        """After SIGTERM, the leader would spend seconds on a handover to members that are also stopping."""
+        self.end(*self.processes, number=signal.SIGKILL)
 
     def leader(self) -> str:
         found: list[str] = []

@@ -20,6 +20,9 @@ LOADS = (
     Load("set", clients=50, pipeline=16, seconds=0.5),
     Load("set", clients=5, seconds=0.3, value_bytes=16 * 1024),
     Load("set", clients=10, pipeline=16, count=1000),
+    Load("ping-set", clients=2, pipeline=10, seconds=0.1),
+    Load("exec", clients=1, tasks=25, seconds=0.2),
+    Load("get-set", clients=1, rate=500, seconds=0.2),
 )
 
 
@@ -111,3 +114,10 @@ def test_the_rate_limiter_counts_requests_and_sets_a_ttl(cluster: Cluster, progr
     begin(cluster, program, Load("limit", clients=5, seconds=0.2, keys=1)).wait()
     assert int(client.get(key_name(0, "lim"))) >= 5
     assert 0 < client.ttl(key_name(0, "lim")) <= 3600
+
+
+def test_a_template_has_new_random_numbers_for_each_key(cluster: Cluster, program: Path) -> None:
+    begin(cluster, program, Load("RPUSH @ a<3>b <1>", clients=3, pipeline=16, count=100)).wait()
+    client = cluster.client(cluster.wait_for_leader())
+    lists = {tuple(client.lrange(key_name(number), 0, -1)) for number in range(100)}
+    assert lists == {(b"a0b", b"0"), (b"a1b", b"0"), (b"a2b", b"0")}

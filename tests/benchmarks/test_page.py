@@ -189,3 +189,18 @@ def test_a_chart_is_svg_and_its_points_are_on_it(points: list[tuple[float, float
 )
 def test_numbers_of_an_axis_are_short(value: float, text: str) -> None:
     assert number(value) == text
+
+
+def test_delays_show_the_measured_times_and_mark_a_missing_place() -> None:
+    multiples = {"kvnode leader": 1.1, "kvnode follower": 1.5, "valkey leader": 1.9}
+    samples = [Sample("set/1", system, 0, {"multiple": value}) for system, value in multiples.items()]
+    samples.append(Sample("set/1", "delays", 0, {"round_trip_ms": 2.2, "fsync_ms": 4.4}))
+    rows = list(page.delays({"delays": Part({}, samples)}))[2:]
+    assert rows == ["| SET, one client | 2.2 | 4.4 | 1.1 / 1.5 | 1.9 / – |  |"]
+
+
+def test_shapes_show_multiples_of_valkey_and_the_higher_peak() -> None:
+    sizes = {"valkey": 100, "leader": 200, "follower": 190, "log peak": 210, "checkpoint peak": 300, "counted": 150}
+    samples = [Sample("list/10", system, 0, {"bytes": size}) for system, size in sizes.items()]
+    rows = list(page.shape_memory({"shapes": Part({}, samples)}))[2:]
+    assert rows == ["| Lists of 10 | 100 | 2.0 | 1.9 | 3.0 | 1.5 |"]
