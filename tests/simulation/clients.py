@@ -141,6 +141,7 @@ class Client:
         self.checks = checks
         self.history = history
         self.random = world.random(f"client {number}")
+        self._bursts = world.random(f"bursts {number}")
         self.pending: list[Request] = []
         self.is_done = False
         self._connection: Connection | None = None
@@ -205,15 +206,19 @@ class Client:
 
     def _next(self) -> list[Planned]:
         """Return the next pipeline."""
-        return [words for _ in range(self.random.randint(1, self.world.options.pipeline)) for words in self._make()]
+        count = self.random.randint(1, self.world.options.pipeline)
+        if self._bursts.random() < 0.05:  # Several tasks share the connection, and most use transactions.
+            echo = Planned([b"ECHO", b"%d" % self._value_count], is_control=True)
+            return [words for _ in range(3) for words in (*self._make(0.7), echo)]
+        return [words for _ in range(count) for words in self._make()]
 
-    def _make(self) -> list[Planned]:
+    def _make(self, transaction_chance: float = 0.08) -> list[Planned]:
         random = self.random
         self._value_count += 1
         token = b"t%d.%d." % (self.number, self._value_count)
         value = token + random.choice((b"", b"", b"x" * random.choice((10, 100, 700))))
         register, other = random.sample(REGISTERS, 2)
-        if not self._only_reads and random.random() < 0.08:
+        if not self._only_reads and random.random() < transaction_chance:
             commands = [("SET", register, value), ("GET", random.choice(ANY), None), ("DEL", other, None)]
             commands += [("APPEND", random.choice(LISTS), token), ("MGET", (register, other), None)]
             random.shuffle(commands)
@@ -297,6 +302,10 @@ class Client:
                 self.checks.on_seq(reply[0], request)
             elif not isinstance(reply, hiredis.ReplyError):
                 raise Violation(f"a reply without its seq: {request}")
+        if request.command[0] == b"ECHO":
+            echoed = reply[1] if isinstance(reply, list) else reply
+            if echoed != request.command[1] and not isinstance(echoed, hiredis.ReplyError):
+                raise Violation(f"the reply belongs to another command: {request}")
         self._check_unknown(request)
 
     def _check_unknown(self, request: Request) -> None:

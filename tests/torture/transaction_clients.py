@@ -22,6 +22,7 @@ from tests.checker.workloads import Request, Workload
 from tests.torture.clients import CONNECT_S, POLL_S, RECONNECT_DELAYS_S, AbortedExec, Address, Call, Overdue, Shared
 
 READ_BYTES = 65_536
+PIPELINED = (1, 1, 2, 4)
 
 
 class ConnectionEnded(Exception):
@@ -155,7 +156,7 @@ class TransactionClient:
                 self.is_busy = False
 
     async def _run_transaction(self, connection: StreamConnection, process: str) -> None:
-        """Run one transaction. Raise ConnectionEnded on a disconnect."""
+        """Run one transaction, or pipeline several that watch nothing. Raise ConnectionEnded on a disconnect."""
         shared, random = self._shared, self._random
         with shared.lock:
             workload: Any = random.choice([each for each in shared.workloads if isinstance(each, Transactions)])
@@ -171,20 +172,32 @@ class TransactionClient:
                 await connection.ask([b"UNWATCH"])  # Otherwise the watch would affect the next transaction.
                 return
             found, since_seq = values.reply, watch.seq or 0
-        with shared.lock:
-            request = workload.execute(random, keys, watched, found)
-        call = self._begin(process, workload, request)
-        commands = [words(*each) for each in request.argument[1]]
-        *queued, result = await connection.ask([b"MULTI"], *commands, [b"EXEC"])
+        for _ in range(1 if watched else random.choice(PIPELINED)):
+            with shared.lock:
+                request = workload.execute(random, keys, watched, found)
+            self._begin(process, workload, request)
+            connection.send([b"MULTI"], *[words(*each) for each in request.argument[1]], [b"EXEC"], [b"PING"])
+        for call in list(self._in_flight):
+            result = await self._finish(connection, call)
+            if result.reply is None:
+                aborted = AbortedExec(process, watched, sent_s, time.monotonic(), since_seq, result.seq or 0)
+                shared.aborts.append(aborted)
+
+    async def _finish(self, connection: StreamConnection, call: Call) -> Response:
+        """Record the replies to a transaction and its PING, and return that of EXEC."""
+        shared, request, commands = self._shared, call.request, call.request.argument[1]
+        *queued, result, pong = [_parse_response(await connection.receive()) for _ in range(len(commands) + 3)]
+        if not pong.is_error and pong.reply != b"PONG":
+            shared.faults.append(f"{connection.node} answers PING with {pong}")
         if result.reply is None:
             self._in_flight.remove(call)
             shared.recorder.fail(call.ticket)
             shared.counts["null"] += 1
-            shared.aborts.append(AbortedExec(process, watched, sent_s, time.monotonic(), since_seq, result.seq or 0))
-            return
+            return result
         if not result.is_error and [response.reply for response in queued] != [b"OK", *[b"QUEUED"] * len(commands)]:
             shared.faults.append(f"{connection.node} runs a transaction that it has not queued: {request}: {queued}")
         self._record(connection, call, result)
+        return result
 
     def _begin(self, process: str, workload: Workload, request: Request) -> Call:
         call = self._shared.begin(process, workload, request)

@@ -26,6 +26,7 @@ from kvnode.node.commands import (
     user_changes,
 )
 from kvnode.node.commands.host import WORDS_MAX, Host
+from kvnode.node.sessions.placeholders import PLACEHOLDER
 from kvnode.node.sessions.session import Session
 from kvnode.reply import CommandError, Reply
 from kvnode.store.command_table import all_commands, register
@@ -53,6 +54,7 @@ register(
     *declared_in("sentinel", sentinel),
     *declared_in("cluster", cluster_protocol),
     # The remaining commands have no handler of their own.
+    PLACEHOLDER,
     _container("ACL", "server", "Inspect and change the users", "@none"),
     _container("CLIENT", "connection", "Inspect and manage this node's client connections"),
     _container("CLUSTER", "cluster", "Describe the cluster as one shard, if cluster_protocol is on", "@none"),

@@ -15,6 +15,7 @@ from typing import Any, Final, TypeVar
 
 from kvnode.config.settings import SLOW_US
 from kvnode.node.context import NodeContext
+from kvnode.node.sessions.placeholders import REPLY
 from kvnode.node.sessions.session import Session
 from kvnode.node.stats.redaction import shown
 from kvnode.reply import CommandError, Reply
@@ -71,7 +72,7 @@ class SlowLog:
     def note(self, session: Session, command: Command, seconds: float) -> None:
         """Add an entry if the command was slow. LATENCY keeps the default threshold, as it has its own in Redis."""
         took_us = round(seconds * 1e6)
-        if 0 <= self._threshold_us <= took_us:
+        if 0 <= self._threshold_us <= took_us and command[0] != REPLY:
             self._last_id += 1
             words: list[Reply] = list(shown(command, WORDS_MAX, WORD_BYTES_MAX))
             at_s = int(self._turn.wall_ms / 1000)

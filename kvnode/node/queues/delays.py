@@ -13,6 +13,7 @@ from kvnode import versions
 from kvnode.node.context import NodeContext
 from kvnode.node.peers.peers import Peers
 from kvnode.node.protocol.peers import ClientsDelayed
+from kvnode.node.sessions.placeholders import PLACEHOLDER
 from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.store.command_table import try_resolve
@@ -145,4 +146,4 @@ def _waits_for_cluster(session: Session) -> bool:
     if (spec := try_resolve(command)) is None:
         return False
     is_other = spec.is_local or spec.whole or spec.waits_for_replicas or spec.blocks is not None
-    return spec.controls_transaction or not is_other
+    return spec.controls_transaction or spec is PLACEHOLDER or not is_other

@@ -7,6 +7,7 @@ from kvnode.net.replies import RESP2
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.commands.pubsub import check_allowed
 from kvnode.node.service.node_commands import NodeCommands
+from kvnode.node.service.pipelines import Pipelines
 from kvnode.node.service.reads import Reads
 from kvnode.node.service.transactions import Transactions
 from kvnode.node.sessions.requests import RequestBatch
@@ -22,6 +23,7 @@ class CommonSteps:
         self.replica_waits = host.replica_waits
         self.commands = NodeCommands(host, reads)
         self.transactions = Transactions(host.node, host)
+        self.pipelines = Pipelines(host)
         self._sessions = host.sessions
         self._keyspace = host.node.keyspace
         self._order = host.subscriptions.order

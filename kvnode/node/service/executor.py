@@ -13,6 +13,7 @@ from kvnode.node.context import NodeContext
 from kvnode.node.monitoring.slow_log import SlowLog
 from kvnode.node.read_barriers import ReadBarrier, ReadBarriers
 from kvnode.node.service.batches import Batches
+from kvnode.node.sessions.placeholders import PLACEHOLDER, known_reply
 from kvnode.node.sessions.requests import RequestBatch
 from kvnode.node.sessions.session import REPLY_BYTES_MAX, UNLOGGED_BYTES_MAX, PendingReply, RemoteSession, Session
 from kvnode.node.sessions.sessions import Sessions
@@ -74,6 +75,7 @@ class Executor:
         self._last_name = b""
         self._last_count = 0  # arguments, including the name
         self._last_calls = Calls()
+        self._uncounted = Calls()  # The client's node has counted the commands that placeholders stand for.
         self._has_written = False  # whether the current command wrote
 
     def run(self, pending: PendingReply, batch: RequestBatch, end: int) -> Stop:
@@ -109,7 +111,7 @@ class Executor:
                 spec = self._spec_of(session, command)
                 if spec is None:
                     break
-                if is_delayed:
+                if is_delayed and spec is not PLACEHOLDER:
                     stop = Stop.STUCK
                     break
                 if spec is not GET and spec is not SET and not self._node.turn.has_time():
@@ -117,7 +119,7 @@ class Executor:
                 if spec.kind is READ:
                     if reads_locally:
                         break
-                elif not fits and (stop := self._reserve(command)) is not Stop.DONE:
+                elif not fits and spec.kind is WRITE and (stop := self._reserve(command)) is not Stop.DONE:
                     break
                 reply = self._evaluate(spec, command)
                 if is_tight and spec.kind is READ and not self._memory.has_room(size_of(reply)):
@@ -194,12 +196,15 @@ class Executor:
         return Encoded(cast("bytes", data))
 
     def _spec_of(self, session: Session, command: Command) -> CommandSpec | None:
-        """Return the spec of a read or write that runs in one step, or None for any other command."""
+        """Return the spec of a placeholder, or of a read or write that runs in one step. Otherwise return None."""
         spec = self._last_spec
         if spec is None or command[0] != self._last_name or len(command) != self._last_count:
             spec = resolve(command)
             if spec.kind is SESSION or spec.whole or spec.is_wide(command):
-                return None
+                if spec is not PLACEHOLDER:
+                    return None
+                self._last_spec, self._last_calls = None, self._uncounted
+                return spec
             if session.wait_of(spec, command) is not None:
                 return None
             is_cached = spec.blocks is None and "|" not in spec.name
@@ -219,6 +224,8 @@ class Executor:
 
     def _evaluate(self, spec: CommandSpec, command: Command) -> Reply:
         """GET and SET are called directly rather than through their specs, which saves about 15% in pipelines."""
+        if spec.kind is SESSION:
+            return known_reply(command)
         evaluation = self._evaluation
         self.has_read = True
         if evaluation.keyspace.db.has_ttls:

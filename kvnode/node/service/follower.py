@@ -2,10 +2,10 @@
 
 A leader that cannot currently evaluate commands also uses this path.
 
-A session has one pending reply at a time, which covers a run of consecutive commands. A run that starts with a read
-contains only reads, and all reads in a turn share one ReadIndex request. A run that starts with a write is forwarded
-along with the reads that follow it, because the leader evaluates them in order. SCAN, whose cursors are local to a
-node, and other reads of the whole keyspace are never forwarded.
+A session has one pending reply at a time, which covers a run of consecutive commands. All runs of reads in a turn
+share one ReadIndex request. A write is forwarded along with the reads and transactions that follow it, and with a few
+reads before it (pipelines.py), because the leader evaluates them in order. SCAN, whose cursors are local to a node, and
+other reads of the whole keyspace are never forwarded.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from kvnode.node.forwarding.sender import FORWARD_BYTES_MAX, ForwardSender
 from kvnode.node.peers.peers import Peers
 from kvnode.node.service.common_steps import CommonSteps
 from kvnode.node.sessions.intake import SHORT_BYTES
+from kvnode.node.sessions.placeholders import PLACEHOLDER, known_reply
 from kvnode.node.sessions.requests import RequestBatch
 from kvnode.node.sessions.session import ClientSession, Session
 from kvnode.node.sessions.sessions import Sessions
@@ -67,6 +68,9 @@ class FollowerService:
             except CommandError as error:
                 reply = CommandError(command.text) if isinstance(command, Refused) else error
                 self._sessions.answer_next(session, batch, reply)
+                continue
+            if spec is PLACEHOLDER:
+                self._sessions.answer_next(session, batch, known_reply(command))
                 continue
             if spec.controls_transaction:
                 self._common.transactions.run(session, batch)
@@ -171,14 +175,19 @@ class FollowerService:
         return True
 
     def _read(self, session: Session, batch: RequestBatch) -> bool:
-        barrier = None if session.reads_locally else self._common.reads.barriers.request()
-        if barrier is not None and barrier.is_canceled:
-            return False
-
         def fits(spec: CommandSpec, command: Command) -> bool:
             return spec.kind is Kind.READ and not self._common.reads.is_for_leader(session, spec, command)
 
-        pending = self._sessions.start(session, batch, _count(session, batch, fits))
+        count = _count(session, batch, fits)
+        if batch.position + count < len(batch.commands) and self._common.pipelines.leads_to_write(session, batch):
+            leader = None if self.raft.leading or self._sender.is_window_full else self.raft.leader
+            if leader is not None and self._peers.can_forward_to(leader):
+                self._forward_writes(leader, session, batch)
+                return True
+        barrier = None if session.reads_locally else self._common.reads.barriers.request()
+        if barrier is not None and barrier.is_canceled:
+            return False
+        pending = self._sessions.start(session, batch, count)
         if barrier is None:
             self._common.reads.read_locally(pending)
         else:
@@ -204,9 +213,15 @@ class FollowerService:
             if spec.group == "scripting" or spec.name == "EXEC":
                 may_run_scripts = True
                 inlined_bytes += self._sender.scripts.inlined_bytes(session, command)
-            return spec.kind is Kind.WRITE or (reads_too and spec.kind is Kind.READ and not spec.whole)
+            if spec.kind is Kind.READ:
+                return reads_too and not spec.whole
+            return spec.kind is Kind.WRITE or spec is PLACEHOLDER
 
-        pending = self._sessions.start(session, batch, _count(session, batch, fits))
+        count = _count(session, batch, fits)
+        end = batch.position + count
+        if end < len(batch.commands) and self._common.pipelines.rewrite(session, batch, end):
+            count = _count(session, batch, fits)
+        pending = self._sessions.start(session, batch, count)
         self._sender.send(leader, pending, may_run_scripts=may_run_scripts)
 
 

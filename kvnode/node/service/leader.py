@@ -18,6 +18,7 @@ from kvnode.node.service.batches import Batches
 from kvnode.node.service.common_steps import CommonSteps
 from kvnode.node.service.executor import NEVER, Executor, Stop
 from kvnode.node.service.long_writes import LongWrites
+from kvnode.node.sessions.placeholders import PLACEHOLDER
 from kvnode.node.sessions.requests import RequestBatch
 from kvnode.node.sessions.session import PendingReply, RemoteSession, Session
 from kvnode.node.sessions.sessions import Sessions
@@ -157,6 +158,14 @@ class LeaderService:
         is_long = stop is Stop.LONG or spec.is_wide(command)
         if not is_long and (spec.kind is WRITE or (spec.kind is READ and not spec.whole and not session.reads_locally)):
             return True
+        if spec is PLACEHOLDER:
+            return True
+        if session.pending_replies:
+            if spec.name == "MULTI" and len(session.batches) > 1:
+                session.merge_batches()  # Its EXEC may be in a later batch.
+                batch = session.batches[0]
+            if self._common.pipelines.rewrite(session, batch, batch.position):
+                return True
         if (spec.sets_mode or spec.waits_for_replicas) and session.pending_replies:
             return False
         if spec.controls_transaction:

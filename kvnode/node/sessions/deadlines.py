@@ -35,7 +35,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from kvnode.node.context import NodeContext
-from kvnode.node.sessions.session import Attempt, ClientSession, PendingReply, RemoteSession, Session
+from kvnode.node.sessions.session import MERGE_WINDOW_MS, Attempt, ClientSession, PendingReply, RemoteSession, Session
 from kvnode.store.command_table import try_resolve
 
 WORKER_PATIENCE_MS: Final = 120_000.0
@@ -94,9 +94,14 @@ class Deadlines:
             _postpone(pending.session, advanced_ms + self._config.request_timeout_ms, pending)
 
     def on_progress(self, session: Session) -> None:
-        """Keep a pipeline from timing out while its commands succeed. A forwarded one returns, as in `keep_waiting`."""
+        """Keep a pipeline from timing out while its commands succeed. A forwarded one returns, as in `keep_waiting`.
+
+        A follower renews several batches sooner, so that all that arrived during a long round trip can be merged."""
         now_ms, timeout_ms = self._turn.now_ms, self._config.request_timeout_ms
-        if not 0 < session.batches[0].deadline_ms - now_ms < timeout_ms / 2 or self._raft.is_shutting_down:
+        renews_below_ms = timeout_ms / 2
+        if len(session.batches) > 1 and self._raft.leading is None:
+            renews_below_ms = max(renews_below_ms, timeout_ms - MERGE_WINDOW_MS)
+        if not 0 < session.batches[0].deadline_ms - now_ms < renews_below_ms or self._raft.is_shutting_down:
             return
         if isinstance(session, RemoteSession):
             if session.done:

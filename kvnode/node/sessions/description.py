@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from kvnode.config.config import Config
 from kvnode.node.sessions.parts import Subscriber
+from kvnode.node.sessions.placeholders import REPLY
 from kvnode.node.sessions.session import Session
 from kvnode.store.command_table import find, find_full
 
@@ -33,7 +34,7 @@ def describe(session: Session, config: Config, now_ms: float, is_blocked: bool =
 
 
 def _last_command(session: Session) -> str:
-    words = session.last_command
+    words = session.last_command[1:2] if session.last_command[:1] == [REPLY] else session.last_command
     spec = find(words[0]) if words else None
     if spec is not None and spec.subcommands and len(words) > 1:
         spec = find_full(b"%b|%b" % (words[0], words[1]))

@@ -23,7 +23,7 @@ from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.unavailable import INTRODUCTION
 from kvnode.reply import CommandError
 from kvnode.store.command_table import find, resolve, try_resolve, unknown_command
-from kvnode.store.commands.transactions import commands_in
+from kvnode.store.commands.transactions import EXEC, commands_in
 from kvnode.store.execution.arguments import keyword, printable
 from kvnode.store.execution.spec import SESSION, Command, CommandSpec
 
@@ -186,11 +186,16 @@ class Gate:
         session.input.must_recheck = False
         for batch in session.batches:
             for at in range(batch.position, len(batch.commands)):
-                if (denied := _first_denied(session, commands_in(batch.commands[at]))) is not None:
+                if (denied := _first_denied(session, _as_sent(batch.commands[at]))) is not None:
                     batch.commands[at] = self.check(session, denied, now_ms)
         transaction = session.transaction
         if transaction is not None and (denied := _first_denied(session, transaction.commands)) is not None:
             transaction.fault = cast("Refused", self.check(session, denied, now_ms)).text
+
+
+def _as_sent(command: Command) -> list[Command]:
+    """Return the client's commands that a packed transaction stands for, or the command itself."""
+    return [[b"MULTI"], *commands_in(command), [b"EXEC"]] if command[0] == EXEC else [command]
 
 
 def _first_denied(session: Session, commands: Iterable[Command]) -> Command | None:
@@ -231,10 +236,10 @@ def _unfinished(session: Session) -> Iterator[Command]:
     """Yield the commands that have passed the gate and are not answered yet, and one for each subscription."""
     for pending in session.pending_replies:
         for command in pending.commands:
-            yield from commands_in(command)
+            yield from _as_sent(command)
     for batch in session.batches:
         for command in batch.commands[batch.position :]:
-            yield from commands_in(command)
+            yield from _as_sent(command)
     if session.transaction is not None:
         yield from session.transaction.commands
     yield from _ongoing(session)

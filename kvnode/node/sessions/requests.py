@@ -95,6 +95,10 @@ class RequestBatch:
         self.commands[self.position] = command
         self._memory = 0
 
+    def replace(self, at: int, commands: list[Command]) -> None:
+        self.commands[at : at + len(commands)] = commands
+        self._memory = 0
+
 
 class Transaction:
     """The commands queued since MULTI.

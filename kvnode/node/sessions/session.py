@@ -24,6 +24,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable, Generator
+from itertools import islice
 from typing import Any, Final
 
 from kvnode.invariant import invariant
@@ -51,8 +52,11 @@ UNLOGGED_BYTES_MAX = 256 * 1024
 """A forwarded request ends once the replies since its last write exceed this size, because its next write would have to
 log them. Continuing in a new request costs a commit, so a much lower limit would make mixed pipelines time out."""
 MERGE_WINDOW_MS: Final = 50.0
-MERGE_BYTES_MAX: Final = 64 * 1024
-"""Limits on merging batches. The window is the time by which a merged command's deadline may come early."""
+MERGE_BYTES_MAX: Final = 1024 * 1024
+MERGE_COMMANDS_MAX: Final = 5_000
+MERGE_REST_MAX: Final = 256
+"""Limits on merging batches. The window is the time by which a merged command's deadline may come early. A batch
+that has started is merged only if at most MERGE_REST_MAX commands are left, such as the beginning of a transaction."""
 
 NAME_BYTES_MAX: Final = 32
 """The name of every command and subcommand is shorter."""
@@ -380,17 +384,24 @@ class Session:
         return b"*2\r\n:%d\r\n%b" % (seq, data) if self.tells_seq else data
 
     def merge_batches(self) -> None:
-        """Join the first batches if they are new and arrived close together. They keep the earliest deadline."""
-        first, size, count = self.batches[0], 0, 0
-        for batch in self.batches:
+        """Join the first batches if their deadlines are close together. They keep the earliest."""
+        first, count = self.batches[0], 1
+        left = len(first.commands) - first.position
+        if not first.size or first.place or left > (MERGE_REST_MAX if first.position else MERGE_COMMANDS_MAX):
+            return
+        commands = first.commands[first.position :]
+        # `Sessions.take` has already subtracted the size of a batch that has started from `queued_bytes`.
+        size, rest_bytes = (0, memory_of(commands)) if first.position else (first.size, 0)
+        for batch in islice(self.batches, 1, None):
             is_close = 0 <= batch.deadline_ms - first.deadline_ms <= MERGE_WINDOW_MS
             is_new = not batch.position and batch.size > 0 and not batch.place
-            if not is_new or not is_close or size + batch.size > MERGE_BYTES_MAX:
+            fits = rest_bytes + size + batch.size <= MERGE_BYTES_MAX
+            if not (is_new and is_close and fits) or len(commands) + len(batch.commands) > MERGE_COMMANDS_MAX:
                 break
+            commands += batch.commands
             size += batch.size
             count += 1
         if count > 1:
-            commands = [command for batch in self.batches[:count] for command in batch.commands]
             self.batches[:count] = [RequestBatch(commands, first.deadline_ms, size)]
 
     def next_ready(self) -> PendingReply | None:

@@ -21,6 +21,7 @@ from kvnode.node.sessions.gate import Gate
 from kvnode.node.sessions.memory import ClientMemory, Unsent
 from kvnode.node.sessions.monitors import Monitors
 from kvnode.node.sessions.parts import ClientInfo
+from kvnode.node.sessions.placeholders import PLACEHOLDER, known_reply
 from kvnode.node.sessions.requests import RequestBatch
 from kvnode.node.sessions.session import (
     REPLY_BYTES_MAX,
@@ -361,6 +362,7 @@ class Sessions:
         """Complete a pending reply that has a single command."""
         if isinstance(reply, CommandError):
             remember_scripts(self._node.evaluation, pending.session.scripts, pending.commands[0])
+            reply = known_reply(pending.commands[0], reply)
         data = pending.session.encode(reply, self.known_seq)
         self._turn.charge_copy(len(data))
         self.answer_encoded(pending, data)
@@ -378,7 +380,7 @@ class Sessions:
             session.output.skips_reply = False
             pending.complete([b""])
         else:
-            errors = [CommandError(error_of(command)) for command in pending.commands]
+            errors = [known_reply(command, CommandError(error_of(command))) for command in pending.commands]
             pending.complete([session.encode(error, self.known_seq) for error in errors])
         self.release(session)
 
@@ -398,6 +400,9 @@ class Sessions:
         if batch.deadline_ms > self._turn.now_ms:
             return False
         spec = spec or try_resolve(batch.commands[batch.position])
+        if spec is PLACEHOLDER:  # The leader would otherwise run the expired commands behind it too.
+            self.answer_next(session, batch, known_reply(batch.next_command))
+            return True
         if spec is None or spec.is_local or (spec.kind is Kind.READ and session.reads_locally):
             return False
         self._node.stats.of(spec.name).rejected += 1

@@ -142,7 +142,7 @@ def test_broken_link_gives_forwarded_reads_clusterdown_instead_of_unknown() -> N
 def test_later_commands_wait_for_the_pending_forwarded_request() -> None:
     cluster = led_by("A")
     cluster.hold("A>B B>A")
-    client = cluster.client("B").send("INCR n", "PING", "INCR n")
+    client = cluster.client("B").send("INCR n", "SELECT 0", "INCR n")
     client.send("GET n", "INCR n", "KEYS *")
     cluster.settle()
     assert requests(cluster, "B>A") == [[b"INCR", b"n"]]
@@ -150,7 +150,7 @@ def test_later_commands_wait_for_the_pending_forwarded_request() -> None:
     assert client.replies == []
     cluster.release("A>B B>A")
     cluster.run(50)
-    assert client.take() == [1, b"PONG", 2, b"2", 3, [b"n"]]
+    assert client.take() == [1, b"OK", 2, b"2", 3, [b"n"]]
 
 
 def test_pending_request_is_resolved_first_even_if_its_sender_becomes_leader() -> None:

@@ -243,3 +243,13 @@ def test_delays_are_not_reported_below_cluster_version_4():
         cluster.run(500)
         recorder.close()
     assert returns(cluster)
+
+
+def test_a_delayed_transaction_behind_a_read_keeps_the_receipt():
+    cluster, _ = popped("A", election_timeout_ms=3_000, election_timeout_max_ms=4_000, heartbeat_ms=500)
+    with stalled_disk(cluster, "A"):
+        recorder = cluster.client("A").send("GET other", *RECORD)
+        cluster.run(2_000)
+        recorder.close()
+        cluster.run(10)
+    assert returns(cluster)

@@ -81,16 +81,17 @@ def test_read_index_is_requested_after_earlier_writes_complete() -> None:
     assert client.take() == [[b"k"]]
 
 
-def test_later_write_is_forwarded_only_after_the_read_executes() -> None:
+def test_later_write_is_forwarded_only_after_a_large_read_executes() -> None:
     cluster = led_by("A")
-    cluster.client("B").ask("SET k 1")
+    cluster.client("B").ask(f"SET k {'1' * 20_000}")
+    cluster.run(200)
     cluster.hold("A>B B>A")
     client = cluster.client("B").send("GET k", "SET k 2")
     cluster.settle()
     assert cluster.messages("B>A", Forward) == []
     cluster.release("A>B B>A")
     cluster.settle()
-    assert client.take() == [b"1", b"OK"]
+    assert client.take() == [b"1" * 20_000, b"OK"]
 
 
 def test_concurrent_reads_share_a_read_index_request() -> None:

@@ -284,11 +284,11 @@ def test_a_client_may_write_a_whole_pipeline_before_it_reads(cluster, at):
 @anywhere
 def test_a_pipeline_does_not_time_out_while_its_commands_succeed(cluster, at):
     cluster.slow_disk(50, "A", "B", "C")
-    client = cluster.client(at).send(*["MULTI", "INCR n", "EXEC"] * 150)
+    client = cluster.client(at).send(*["SELECT 0", "PING", "INCR n"] * 150)
     cluster.run(5000)
     assert len(client.replies) < 450
     cluster.run(10_000)
-    assert client.take()[2::3] == [[n] for n in range(1, 151)]
+    assert client.take()[2::3] == list(range(1, 151))
 
 
 @pytest.mark.parametrize("commands", [1, 10])
