@@ -22,8 +22,8 @@ from kvnode.store.expiries import Expiries
 from kvnode.store.journal import STEP, Journal
 from kvnode.store.libraries import Function, Library
 from kvnode.store.limits import DEFAULT_LIMITS, Limits
-from kvnode.store.sequence import Deque
-from kvnode.store.table import FREE_SLICE, Collection, Garbage, Table, free_some
+from kvnode.store.sequence import ListValue
+from kvnode.store.table import FREE_SLICE, Collection, Garbage, Map, Table, free_some
 from kvnode.store.watches import Watches
 
 KEEP: Final = -1
@@ -62,7 +62,7 @@ class Contents:
         self.event_classes = 0
         """The keyspace notifications that `settings` turn on (events.py)."""
         self.created_bytes = 0
-        """The memory of the empty collections and databases that were created since `MemoryLimit` reset this."""
+        """The memory of the databases and the values of `create` that were made since `MemoryLimit` reset this."""
 
     def __repr__(self) -> str:
         return f"KeySpace keys={len(self)} batches={[batch.last_seq for batch in self.journal.batches]}"
@@ -163,16 +163,17 @@ class Contents:
         """Set a key's value, or delete the key if `value` is None. An `expires_ms` of 0 removes the TTL."""
         self._will_change(key)
         db = self.db
-        self._record(db, key, db.put(key, value))
+        old = db.put(key, value)
+        self._record(db, key, old)
         if value is None:
             expires_ms = 0
         if expires_ms != KEEP and (expires_ms or db.expiries.count):
             self._put_expiry(db.expiries, key, expires_ms)
-        if db.field_expiries.count:
+        if db.field_expiries.count and isinstance(old, Collection) and old.first_expiry_ms():
             self.index_fields(key)
 
     def create(self, key: bytes, value: Collection) -> None:
-        """Like `put` for an empty collection, which takes far more memory than the entry that creates it."""
+        """Like `put` for a collection that takes far more memory than the entry that creates it."""
         self.created_bytes += value.footprint()
         self.put(key, value)
 
@@ -196,36 +197,36 @@ class Contents:
         if expires_ms or old is not None:
             self._record(expiries, key, old)
 
-    def put_element(self, key: bytes, table: Table, name: bytes, value: Any) -> Any:
+    def put_element(self, key: bytes, table: Map, name: bytes, value: Any) -> Any:
         """Change one element of `table`, which is (part of) the value of `key`. Return the element's old value."""
         self._will_change(key)
         old = self._put_element(table, name, value)
         self._record(table, name, old)
         return old
 
-    def _put_element(self, table: Table, name: bytes, value: Any) -> Any:
+    def _put_element(self, table: Map, name: bytes, value: Any) -> Any:
         before = table.footprint()
         old = table.put(name, value)
         self.db.size += table.footprint() - before
         return old
 
-    def cut(self, key: bytes, table: Table, start: Any, count: int) -> None:
-        """Like `put_element` with None for consecutive elements (see `Table.cut`), but faster."""
+    def cut(self, key: bytes, table: Map, start: Any, count: int) -> None:
+        """Like `put_element` with None for consecutive elements (see `Map.cut`), but faster."""
         self._will_change(key)
         before = table.footprint()
         for pair in table.cut(start, count):
             self._record(table, pair[1], pair[0])
         self.db.size += table.footprint() - before
 
-    def splice(self, key: bytes, sequence: bytearray | Deque, at: int, count: int, items: Any) -> Any:
+    def splice(self, key: bytes, sequence: bytearray | ListValue, at: int, count: int, items: Any) -> Any:
         """Replace `count` items from position `at` of `sequence`, which is the value of `key`. Return those items."""
         self._will_change(key)
         removed = self._splice(sequence, at, count, items)
         self._record(sequence, (at, len(items)), removed)
         return removed
 
-    def _splice(self, sequence: bytearray | Deque, at: int, count: int, items: Any) -> Any:
-        if isinstance(sequence, Deque):
+    def _splice(self, sequence: bytearray | ListValue, at: int, count: int, items: Any) -> Any:
+        if isinstance(sequence, ListValue):
             before = sequence.footprint()
             elements = sequence.splice(at, count, items)
             self.db.size += sequence.footprint() - before
@@ -330,7 +331,7 @@ class Contents:
                 setattr(self, where, old)
             elif target is self.libraries:
                 self._put_library(where, old)
-            elif not isinstance(target, Table):
+            elif not isinstance(target, Map):
                 self._splice(target, where[0], where[1], old)
             elif target is self.db or isinstance(target, Expiries) or target is self.scripts:
                 target.put(where, old)

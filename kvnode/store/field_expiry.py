@@ -16,7 +16,7 @@ from typing import Any, Final
 from kvnode.store import events
 from kvnode.store.effects import split
 from kvnode.store.evaluation import Evaluation, NotYet
-from kvnode.store.table import Table
+from kvnode.store.table import Map
 from kvnode.store.types.hashes import HASH, expired_count, expires_ms_of, times_of
 from kvnode.store.view import DETACHED, View
 
@@ -85,7 +85,7 @@ def _delete(store: Evaluation, key: bytes, names: list[bytes]) -> None:
 # Reading
 
 
-def value_of(view: View, fields: Table, name: bytes) -> bytes | None:
+def value_of(view: View, fields: Map, name: bytes) -> bytes | None:
     """Return the value of a field that the request names, or None."""
     if view.hides_expired and 0 < expires_ms_of(fields, name) <= view.now_ms:
         return None
@@ -93,7 +93,7 @@ def value_of(view: View, fields: Table, name: bytes) -> bytes | None:
     return value
 
 
-def all_fields(view: View, key: bytes, *, waits: bool = True) -> Table:
+def all_fields(view: View, key: bytes, *, waits: bool = True) -> Map:
     """Return a hash for a read of all its fields. The caller must leave out `hidden_count` of them.
 
     The leader first deletes up to one slice of expired fields. If there are more, `waits` raises FieldsExpiring."""
@@ -106,11 +106,11 @@ def all_fields(view: View, key: bytes, *, waits: bool = True) -> Table:
     return HASH.read(view.lookup(key))
 
 
-def hidden_count(view: View, fields: Table) -> int:
+def hidden_count(view: View, fields: Map) -> int:
     return expired_count(fields, view.now_ms) if view.hides_expired else 0
 
 
-def visible_fields(view: View, key: bytes) -> Generator[Any, None, Table]:
+def visible_fields(view: View, key: bytes) -> Generator[Any, None, Map]:
     """Return a hash, or a copy of it without the hidden fields."""
     fields = HASH.read(view.lookup(key))
     if count := hidden_count(view, fields):

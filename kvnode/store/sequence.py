@@ -7,6 +7,7 @@ from itertools import chain
 from operator import attrgetter
 from typing import Any, Final
 
+from kvnode.store.native import mypyc_attr
 from kvnode.store.table import FREE_BYTES_SHIFT, FREE_SLICE, SPREAD_MIN, Collection, Garbage
 
 SEQUENCE_BYTES: Final = 900
@@ -16,6 +17,41 @@ CHUNK_MAX = 2_048
 """The most items in a chunk. It is not Final, so that tests can lower it."""
 
 _items_of: Final[Any] = attrgetter("items")
+
+
+@mypyc_attr(acyclic=True)
+class ListValue(Collection):
+    """A sequence of bytes: a `Deque`, or a packed list (types/lists.py). Change it through `Contents.splice`."""
+
+    __slots__ = ()
+
+    def footprint(self) -> int:
+        return SEQUENCE_BYTES + ITEM_BYTES * self.count + self.size
+
+    def copy(self) -> ListValue:
+        raise NotImplementedError
+
+    def item(self, position: int) -> bytes:
+        return self.read(position, position + 1)[0]
+
+    def iterate(self, is_backward: bool = False) -> Iterator[bytes]:
+        """Return an iterator over the items, which is valid until the next change."""
+        items = self.read(0, self.count)
+        return reversed(items) if is_backward else iter(items)
+
+    def read(self, start: int, stop: int) -> list[bytes]:
+        """Return the items at positions [start, stop). Raises IndexError unless they exist."""
+        raise NotImplementedError
+
+    def slices(self, start: int, stop: int, length: int) -> Iterator[list[bytes]]:
+        """Yield `read` in slices. The first step makes a copy, so the sequence may change afterwards."""
+        source = self.copy() if stop - start > length else self
+        for at in range(start, stop, length):
+            yield source.read(at, min(at + length, stop))
+
+    def splice(self, at: int, count: int, added: Any) -> list[bytes]:
+        """Replace `count` items from position `at` with the sequence `added`. Return the removed items."""
+        raise NotImplementedError
 
 
 class _Chunk:
@@ -33,13 +69,14 @@ class _Chunk:
             self.garbage.append(self.items)
 
 
-class Deque(Collection):
-    """A sequence of bytes. Change it through `Contents.splice`. Only an empty sequence has an empty chunk.
+class Deque(ListValue):
+    """The large form of a list. Only an empty sequence has an empty chunk.
 
     The cursor is the chunk that was used last. A position is found by skipping chunks from there or from an end."""
 
     def __init__(self, garbage: Garbage) -> None:
-        super().__init__(garbage)
+        super().__init__()
+        self.garbage = garbage
         self._owner = object()
         self._chunks = [_Chunk(self._owner, [])]
         self._cursor = 0
@@ -49,9 +86,6 @@ class Deque(Collection):
         if self.count > SPREAD_MIN or self.size >> FREE_BYTES_SHIFT > FREE_SLICE:
             for chunk in self._chunks:
                 chunk.garbage = self.garbage
-
-    def footprint(self) -> int:
-        return SEQUENCE_BYTES + ITEM_BYTES * self.count + self.size
 
     def copy(self) -> Deque:
         """Safety: both sequences give up the shared chunks, so each copies a chunk before it changes it."""
@@ -82,13 +116,11 @@ class Deque(Collection):
         return self._chunks[self._cursor].items[offset]
 
     def iterate(self, is_backward: bool = False) -> Iterator[bytes]:
-        """Return an iterator over the items, which is valid until the next change."""
         if is_backward:
             return chain.from_iterable(map(reversed, map(_items_of, reversed(self._chunks))))
         return chain.from_iterable(map(_items_of, self._chunks))
 
     def read(self, start: int, stop: int) -> list[bytes]:
-        """Return the items at positions [start, stop). Raises IndexError unless they exist."""
         offset, count = self._seek(start), stop - start
         number = self._cursor
         found = self._chunks[number].items[offset : offset + count]
@@ -97,14 +129,7 @@ class Deque(Collection):
             found += self._chunks[number].items[: count - len(found)]
         return found
 
-    def slices(self, start: int, stop: int, length: int) -> Iterator[list[bytes]]:
-        """Yield `read` in slices. The first step makes a copy, so the sequence may change afterwards."""
-        source = self.copy() if stop - start > length else self
-        for at in range(start, stop, length):
-            yield source.read(at, min(at + length, stop))
-
     def splice(self, at: int, count: int, added: Any) -> list[bytes]:
-        """Replace `count` items from position `at` with the sequence `added`. Return the removed items."""
         if at < 0 or count < 0 or at + count > self.count:
             raise IndexError("the range is outside the list")
         offset, added_count = at if len(self._chunks) == 1 else self._seek(at), len(added)

@@ -13,6 +13,7 @@ from random import Random
 from sys import getrefcount
 from typing import TYPE_CHECKING, Any, Final
 
+from kvnode.store.native import mypyc_attr
 from kvnode.store.scan_order import ScanOrder
 
 if TYPE_CHECKING:
@@ -40,11 +41,15 @@ Garbage = list[Any]
 """Dicts and lists that are no longer used. `free_some` empties them incrementally."""
 
 
+@mypyc_attr(acyclic=True)
 class Collection:
-    """A value that changes in place. `count` is the number of its elements, and `size` is the memory of their data."""
+    """A value that changes in place. `count` is the number of its elements, and `size` is the memory of their data.
 
-    def __init__(self, garbage: Garbage) -> None:
-        self.garbage = garbage
+    A node may hold millions of packed values, so their classes have slots, and no header for the cycle collector."""
+
+    __slots__ = ("count", "size")
+
+    def __init__(self) -> None:
         self.count = 0
         self.size = 0
 
@@ -67,6 +72,44 @@ class Collection:
     def copy(self) -> Collection:
         """Return a value with the same contents that later changes do not affect."""
         raise NotImplementedError
+
+
+@mypyc_attr(acyclic=True)
+class Map(Collection):
+    """Maps names to values, which are never None. It is a `Table`, or a packed value (types/tables.py)."""
+
+    __slots__ = ()
+
+    def get(self, name: bytes) -> Any:
+        raise NotImplementedError
+
+    def put(self, name: bytes, value: Any) -> Any:
+        """Set an element, or remove it if `value` is None. Return the old value, which undoes the change."""
+        raise NotImplementedError
+
+    def cut(self, start: Any, count: int) -> list[Any]:
+        """Remove `count` consecutive elements of an ordered table, and return them as tuples of value and name.
+
+        `start` is a rank in a sorted set, and a name in a sorted table. Raises IndexError if there are too few."""
+        raise NotImplementedError
+
+    def copy(self) -> Map:
+        raise NotImplementedError
+
+    def pick(self, random: Random) -> bytes:
+        raise NotImplementedError
+
+    def unpacked(self) -> Table:
+        """Return the elements as a table for reading, which is valid until the next change."""
+        raise NotImplementedError
+
+    def for_lookups(self, count: int) -> Map:
+        """Return this map or `unpacked`, whichever is faster for `count` calls of `get`."""
+        return self
+
+    def names(self) -> list[bytes]:
+        """Return a new list of all names, in any order."""
+        return [name for dict_ in self.unpacked().dicts for name in dict_]
 
 
 class _Candidates:
@@ -95,9 +138,7 @@ class _Candidates:
                 return name
 
 
-class Table(Collection):
-    """Maps names to values, which are never None."""
-
+class Table(Map):
     def __init__(self, garbage: Garbage, items: dict[bytes, Any] | None = None) -> None:
         """`items` makes a read-only table, whose `size` is not computed."""
         self.garbage = garbage
@@ -127,7 +168,6 @@ class Table(Collection):
         return self._dict_of(name).get(name)
 
     def put(self, name: bytes, value: Any) -> Any:
-        """Set an element, or remove it if `value` is None. Return the old value, which undoes the change."""
         dict_ = self._dict_of(name)
         old = dict_.get(name)
         if value is not None:
@@ -143,12 +183,6 @@ class Table(Collection):
             self.size -= len(name) + memory_of(old)
             self._count_changed(name, -1)
         return old
-
-    def cut(self, start: Any, count: int) -> list[Any]:
-        """Remove `count` consecutive elements of an ordered table, and return them as tuples of value and name.
-
-        `start` is a rank in a sorted set, and a name in a sorted table. Raises IndexError if there are too few."""
-        raise NotImplementedError
 
     def _count_changed(self, name: bytes, by: int) -> None:
         self.count += by
@@ -181,6 +215,9 @@ class Table(Collection):
         copy.count, copy.size, copy._mask = self.count, self.size, self._mask
         return copy
 
+    def unpacked(self) -> Table:
+        return self
+
     def items_of(self, names: list[bytes]) -> list[Any]:
         """Return these names, each followed by its value."""
         items: list[Any] = []
@@ -191,7 +228,7 @@ class Table(Collection):
 
     def sorted_items(self) -> list[Any]:
         """Return alternating names and values, sorted by name."""
-        return self.items_of(sorted([name for dict_ in self.dicts for name in dict_]))
+        return self.items_of(sorted(self.names()))
 
     def sorted_slices(self) -> Iterator[list[Any]]:
         """Yield `sorted_items` in slices, which take a few milliseconds and may be empty.

@@ -19,7 +19,8 @@ CHANNELS = (PREFIX + b"news", PREFIX + b"events")
 SHARD_CHANNEL = PREFIX + b"shard"
 TIMEOUTS_S = (b"0.005", b"0.05")
 TIMEOUTS_MS = (b"5", b"50")
-MEMBERS = (b"a", b"b", b"c", b"d", b"e")
+MEMBERS = (b"a", b"b", b"c", b"d\xf5a", b"e" * 5_200)
+"""A packed collection escapes the fourth member, and takes the large form while it has the fifth."""
 ENDS = (b"LEFT", b"RIGHT")
 WHOLE = {"LRANGE": (b"0", b"-1"), "SMEMBERS": (), "ZRANGE": (b"0", b"-1", b"WITHSCORES"), "XRANGE": (b"-", b"+")}
 """The arguments with which a command reads a whole value."""

@@ -46,7 +46,8 @@ VALUES = (
     *(b"abc", b"hello", b"two words", b"\x00\xff\r\n\x80", "é…".encode(), b"y" * 44, b"y" * 45, b"long " * 30),
     *ODD_NUMBERS,
 )
-MEMBERS = (b"f", b"g", b"h", b"1", b"2.5", b"", b"a field", b"\xff\x00")
+MEMBERS = (b"f", b"g", b"h", b"1", b"2.5", b"", b"a field", b"\xff\x00", b"f\xf5g\xf6\xf71")
+"""The last has the bytes that a packed collection escapes."""
 DATABASES = (b"0", b"1", b"1", b"16", b"-1", b"x")
 PATTERNS = (b"*", b"?", b"[a-c]", b"[^a]*", b"t*s", b"\\a", b"", b"[", b"nothing")
 SCRIPTS = (

@@ -44,14 +44,25 @@ CLEAR_CACHED_ESTIMATE = rb"""
 if redis.pcall('GETRANGE', KEYS[1], 0, 3) == 'HYLL' then redis.call('SETRANGE', KEYS[1], 8, '\0\0\0\0\0\0\0\128') end
 """
 """This script follows PFCOUNT, because only Redis stores the estimate in the counter."""
+LONG = "l" * 5_000
+"""A collection with this element is not packed."""
 FILLS = {
     "geo": ["GEOADD ? 13.36 38.11 f 15.08 37.5 g 13.58 37.31 h 179.9 -70 1"],
     "hyperloglog": ["PFADD ? f g h", "PFADD ? " + " ".join(map(str, range(2_000)))],
     "string": ["SET ? 10", "SET ? hello"],
-    "hash": ["HSET ? f 1 g 2.5 h abc", f"HSET ? f 1 g 2.5 h abc; HEXPIREAT ? {FAR_S} FIELDS 2 f h"],
-    "list": ["RPUSH ? f g 1 f h 2.5 f", "RPUSH ? 3 1 10 2.5 1"],
-    "set": ["SADD ? f g h 1", "SADD ? 1 2 10 -1"],
-    "sorted-set": ["ZADD ? 0 e 0 f 0 g 0 h", "ZADD ? 0 e 1 f 2.5 g 1e17 h", "ZADD ? -1 1 -1 2.5 2 f 2 g 3 h"],
+    "hash": [
+        "HSET ? f 1 g 2.5 h abc",
+        f"HSET ? f 1 g 2.5 h abc; HEXPIREAT ? {FAR_S} FIELDS 2 f h",
+        f"HSET ? f 1 g {LONG} h abc",
+    ],
+    "list": ["RPUSH ? f g 1 f h 2.5 f", "RPUSH ? 3 1 10 2.5 1", f"RPUSH ? f g 1 f {LONG}"],
+    "set": ["SADD ? f g h 1", "SADD ? 1 2 10 -1", f"SADD ? f g 1 {LONG}"],
+    "sorted-set": [
+        "ZADD ? 0 e 0 f 0 g 0 h",
+        "ZADD ? 0 e 1 f 2.5 g 1e17 h",
+        "ZADD ? -1 1 -1 2.5 2 f 2 g 3 h",
+        f"ZADD ? 0 f 0 g 0 h 0 {LONG}",
+    ],
     "stream": [
         "XADD ? 1-1 f 1; XADD ? 1-2 g 2; XADD ? 2-0 h 3; XGROUP CREATE ? g1 0; XGROUP CREATE ? g2 1-1; "
         "XREADGROUP GROUP g1 c1 COUNT 2 STREAMS ? >"

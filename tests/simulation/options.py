@@ -27,6 +27,8 @@ from kvnode.node.tracking import tracking
 from kvnode.raft import Options as RaftOptions
 from kvnode.store import field_expiry
 from kvnode.store.commands.keys import keys
+from kvnode.store.types.packed import SMALL
+from tests.support.store.packing import packed_limits
 
 NEVER = 1e18
 """A mean time between faults that disables the fault."""
@@ -141,6 +143,8 @@ class Options:
     whole_bytes_max: int = source.WHOLE_BYTES_MAX
     block_bytes: int = checkpoint.BLOCK_BYTES
     feed_work_per_turn: int = feed_readers.WORK_PER_TURN
+    # the most elements of a packed collection
+    packed_count: int = SMALL.count
     # client-side caches, which only some seeds have
     caches: int = 0
     tracking_work_per_turn: int = tracking.WORK_PER_TURN
@@ -232,6 +236,7 @@ class Options:
             (tracking, "WAIT_MS_MAX", self.invalidation_wait_ms),
             (recent_changes, "RECENT_BYTES_MAX", self.recent_bytes_max),
             (field_expiry, "FIELDS_PER_SLICE", self.fields_per_slice),
+            *packed_limits(self.packed_count),
         )
         before = [(owner, name, getattr(owner, name)) for owner, name, _ in limits]
         try:
@@ -253,7 +258,8 @@ def draw(
 
     A mixed seed has all three by default, and adds users, jobs, pauses and stale settings."""
     variant, seed = divmod(seed, VARIANT_STEP)
-    options = replace(_with_queues(_draw(seed)), variant=variant)
+    packed_count = Random(f"packing {seed}").choice((1, 2, 4, Options.packed_count))
+    options = replace(_with_queues(_draw(seed)), variant=variant, packed_count=packed_count)
     if changes or (changes is None and (mixed or seed % 5 == 3)):
         options = _with_changes(options)
     if feed or (feed is None and (mixed or seed % 4 == 2)):

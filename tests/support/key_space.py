@@ -10,7 +10,7 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.expiries import Expiries
 from kvnode.store.journal import STEP
 from kvnode.store.keyspace import KeySpace
-from kvnode.store.table import Collection, Table
+from kvnode.store.table import Collection, Map, Table
 from kvnode.store.types.hashes import HASH, Hash, times_of
 from kvnode.store.types.registry import type_name, type_of
 
@@ -27,7 +27,7 @@ def content(keyspace: KeySpace) -> Content:
 def committed_content(evaluation: Evaluation) -> Content:
     """Return the content without uncommitted changes, by applying the journal to copies of the changed objects.
 
-    Collections other than hashes are rolled back in place and then restored."""
+    Collections other than large hashes are rolled back in place and then restored."""
     databases, copies, redo = evaluation.keyspace.databases, {}, []
     steps = [step for batch in evaluation.journal.batches for step in batch.steps]
     for at in range(len(steps) - STEP, -1, -STEP):
@@ -51,7 +51,7 @@ def committed_content(evaluation: Evaluation) -> Content:
 
 def _swap(target: Any, where: Any, old: Any) -> tuple[Any, Any]:
     """Apply a journal step to a collection, and return the step that reverses it."""
-    if isinstance(target, Table):
+    if isinstance(target, Map):
         return where, target.put(where, old)
     return (where[0], len(old)), target.splice(*where, old)
 
@@ -64,11 +64,11 @@ def plain(value: Any, copies: dict[int, Any] | None = None) -> Any:
     if value is None:
         return None
     fields, times = sorted(_items(HASH.read(value), copies or {}).items()), times_of(value)
-    return {name: (each, times.get(name)) if times.get(name) else each for name, each in fields}
+    return {name: (each, int(times.get(name))) if times.get(name) else each for name, each in fields}
 
 
-def _items(table: Table, copies: dict[int, Any]) -> dict[bytes, Any]:
-    dicts = [copies[id(table)]] if id(table) in copies else table.dicts
+def _items(table: Map, copies: dict[int, Any]) -> dict[bytes, Any]:
+    dicts = [copies[id(table)]] if id(table) in copies else table.unpacked().dicts
     return {name: value for dict_ in dicts for name, value in dict_.items() if value is not None}
 
 

@@ -232,7 +232,7 @@ class Receipts:
             except CommandError:
                 self._warn(f"{RECEIPTS.decode()} in database {database} is not a hash; delete that key")
                 continue
-            ids = self._seen[database] = set(islice(chain.from_iterable(receipts.dicts), SCANNED_MAX))
+            ids = self._seen[database] = set(islice(chain.from_iterable(receipts.unpacked().dicts), SCANNED_MAX))
             if old := ids & before.get(database, set()):
                 # The newest pop is undone first, so that a node's elements regain their order.
                 commands = [[RETURN, receipt_id] for receipt_id in sorted(old, reverse=True)]

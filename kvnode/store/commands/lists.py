@@ -27,8 +27,8 @@ from kvnode.store.execution.blocking import Wait, for_element, parse_timeout
 from kvnode.store.execution.elements import collect
 from kvnode.store.execution.slicing import COPIES, LongCommand, run_read, run_write
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, command
-from kvnode.store.sequence import Deque
-from kvnode.store.types.lists import LIST_SLICE, list_of
+from kvnode.store.sequence import ListValue
+from kvnode.store.types.lists import LIST, LIST_SLICE, list_of
 from kvnode.store.view import View
 
 SEARCH_SLICE: Final = 50_000  # elements, at about 25 nanoseconds each
@@ -128,13 +128,13 @@ def llen(view: View, args: list[bytes]) -> Reply:
     return 0 if list_ is None else list_.count
 
 
-def _position(list_: Deque, index: bytes) -> int | None:
+def _position(list_: ListValue, index: bytes) -> int | None:
     """Return the position of an index, which counts from the end if it is negative, or None if it is out of range."""
     number = parse_int64(index)
     return number % list_.count if -list_.count <= number < list_.count else None
 
 
-def _range(view: View, args: list[bytes]) -> tuple[Deque | None, int, int]:
+def _range(view: View, args: list[bytes]) -> tuple[ListValue | None, int, int]:
     """Return the list and the positions [start, stop) of a request of the form `LRANGE key start stop`."""
     first, last = parse_int64(args[2]), parse_int64(args[3])
     list_ = list_of(view.lookup(args[1]))
@@ -241,7 +241,7 @@ def _per_slice(count: int, element: bytes) -> int:
 
 
 def _search(
-    list_: Deque, element: bytes, count: int, is_backward: bool, length_max: int = INT64_MAX
+    list_: ListValue, element: bytes, count: int, is_backward: bool, length_max: int = INT64_MAX
 ) -> Generator[Any, None, list[int]]:
     """Return the positions of the first `count` matches among the first `length_max` elements from one end.
 
@@ -317,9 +317,10 @@ def _insert(store: Evaluation, args: list[bytes]) -> LongCommand:
     found = yield from _search(list_, pivot, 1, False)
     if not found:
         return -1
+    length = list_.count + 1  # The effect may replace the list by its large form.
     store.apply(("LSPLICE", key, found[0] + (1 if keyword(where) == b"AFTER" else 0), 0, element))
     store.notify(events.LIST, b"linsert", key)
-    return list_.count
+    return length
 
 
 @command(
@@ -392,7 +393,7 @@ def _pop_one(store: Evaluation, verb: str, key: bytes) -> bytes:
 
 def _pop_slice(store: Evaluation, verb: str, key: bytes, count: int, size: int = 0) -> list[Any]:
     """Pop `count` elements, which must exist, for a reply that already has `size` bytes."""
-    list_: Deque = store.lookup(key)
+    list_: ListValue = store.lookup(key)
     found = list_.read(0, count) if verb == "LPOP" else list_.read(list_.count - count, list_.count)[::-1]
     store.limits.check_reply_bytes(size + sum(map(len, found)))
     if count:
@@ -491,7 +492,7 @@ def _pop_first_in_slices(store: Evaluation, args: list[bytes]) -> LongCommand:
 
 
 def _wait_to_pop(args: list[bytes]) -> Wait:
-    return for_element(args, args[1:-1], Deque, args[-1])
+    return for_element(args, args[1:-1], LIST, args[-1])
 
 
 @command(
@@ -537,7 +538,7 @@ def _mpop_in_slices(store: Evaluation, args: list[bytes]) -> LongCommand:
 
 
 def _wait_to_mpop(args: list[bytes]) -> Wait:
-    return for_element(args, _parse_mpop(args)[0], Deque, args[1])
+    return for_element(args, _parse_mpop(args)[0], LIST, args[1])
 
 
 @command(
@@ -580,7 +581,7 @@ def _move(store: Evaluation, source: bytes, target: bytes, pop: str, push: str) 
 
 
 def _wait_to_move(args: list[bytes]) -> Wait:
-    wait = for_element(args, args[1:2], Deque, args[-1])
+    wait = for_element(args, args[1:2], LIST, args[-1])
     wait.destination = args[2]
     return wait
 

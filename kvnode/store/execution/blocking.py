@@ -12,7 +12,7 @@ from typing import Any, Final
 from kvnode.reply import CommandError
 from kvnode.store.execution.arguments import INT64_MAX, check_key_count
 from kvnode.store.execution.floats import parse_float
-from kvnode.store.table import Collection
+from kvnode.store.types.interface import ValueType
 
 EVERYONE: Final = 1 << 60
 """A supply that wakes all waiters."""
@@ -23,7 +23,7 @@ class Demand:
 
     Waiters with an equal `queue`, which must be hashable, compete for the same elements, oldest first."""
 
-    def __init__(self, key: bytes, queue: object) -> None:
+    def __init__(self, key: bytes, queue: Any) -> None:
         self.key = key
         self.queue = queue
 
@@ -33,10 +33,10 @@ class Demand:
 
 
 class AnyElement(Demand):
-    """An element of a collection of class `queue`."""
+    """An element of a collection whose ValueType is `queue`."""
 
     def supply(self, value: Any) -> int:
-        return value.count if type(value) is self.queue else 0
+        return value.count if type(value) in self.queue.classes else 0
 
 
 class Wait:
@@ -57,10 +57,10 @@ class Wait:
         raise NotImplementedError
 
 
-def for_element(args: list[bytes], keys: list[bytes], class_: type[Collection], timeout: bytes) -> Wait:
+def for_element(args: list[bytes], keys: list[bytes], type_: ValueType, timeout: bytes) -> Wait:
     """Return the wait of a blocking pop, whose timeout is in seconds."""
     check_key_count(len(keys))
-    return Wait(args, [AnyElement(key, class_) for key in keys], parse_timeout(timeout))
+    return Wait(args, [AnyElement(key, type_) for key in keys], parse_timeout(timeout))
 
 
 def parse_timeout(seconds: bytes) -> int:

@@ -14,7 +14,7 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, INT64_MIN, keyword, parse_int64, syntax_error
 from kvnode.store.execution.slicing import WORK_SLICE, LongCommand
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE
-from kvnode.store.table import SPREAD_MIN, Table
+from kvnode.store.table import SPREAD_MIN, Map
 from kvnode.store.view import DETACHED, View
 
 PICKS_MAX: Final = 1_000
@@ -53,8 +53,9 @@ def parse_random_count(args: list[bytes], option: bytes = b"") -> int:
     return count
 
 
-def random_slices(table: Table, random: Random, count: int) -> Iterator[list[bytes]]:
+def random_slices(elements: Map, random: Random, count: int) -> Iterator[list[bytes]]:
     """Yield alternating names and values of `count` distinct random elements. A negative count allows repeats."""
+    table = elements.unpacked()
     if table.count > max(SPREAD_MIN, 2 * count) and abs(count) <= PICKS_MAX:
         names = [table.pick(random) for _ in range(abs(count))]
         while count > 0 and len(names := list(dict.fromkeys(names))) < count:
@@ -62,7 +63,7 @@ def random_slices(table: Table, random: Random, count: int) -> Iterator[list[byt
         yield table.items_of(names)
         return
     table = table.copy()
-    names = [name for dict_ in table.dicts for name in dict_]
+    names = table.names()
     total = min(count, len(names)) if count > 0 or not names else -count
     for begin in range(0, total, ARGUMENTS_PER_SLICE):
         end = min(begin + ARGUMENTS_PER_SLICE, total)

@@ -11,7 +11,7 @@ from kvnode.store.execution.slicing import LIVE, LongCommand, run_read
 from kvnode.store.glob import Pattern
 from kvnode.store.limits import Limits
 from kvnode.store.scan_order import PLACES
-from kvnode.store.table import SPREAD_MIN, Table
+from kvnode.store.table import SPREAD_MIN, Map
 from kvnode.store.view import View
 
 ONE_PAGE_BYTES_MAX: Final = 1024 * 1024
@@ -89,7 +89,7 @@ def scan_pages(
 def scan_elements(
     view: View,
     args: list[bytes],
-    table_of: Callable[[Any], Table],
+    table_of: Callable[[Any], Map],
     page_of: Callable[[View, Any, int, int, int], Page | None],
 ) -> Reply | LongCommand:
     """Run a request of the form `HSCAN key cursor [options]`.
@@ -109,22 +109,22 @@ def scan_elements(
     return run_read(view, args, lambda view, _: scan_pages(view, read_page, place, count, pattern), LIVE)
 
 
-def is_one_page(table: Table) -> bool:
+def is_one_page(table: Map) -> bool:
     """As in Redis, a small value is returned in one page, whatever COUNT says."""
     return table.count <= SPREAD_MIN and table.size <= ONE_PAGE_BYTES_MAX
 
 
-def page_of_names(view: View, table: Table, place: int, count: int, bytes_max: int) -> Page | None:
-    page = (table.sorted_items()[::2], PLACES) if is_one_page(table) else table.page(place, count, bytes_max)
+def page_of_names(view: View, table: Map, place: int, count: int, bytes_max: int) -> Page | None:
+    page = (sorted(table.names()), PLACES) if is_one_page(table) else table.unpacked().page(place, count, bytes_max)
     return None if page is None else Page(page[0], None, len(page[0]), page[1])
 
 
-def page_of_items(view: View, table: Table, place: int, count: int, bytes_max: int) -> Page | None:
+def page_of_items(view: View, table: Map, place: int, count: int, bytes_max: int) -> Page | None:
     """Like `page_of_names`, with the values. The page has fewer names if their values are large."""
     if is_one_page(table):
-        items = table.sorted_items()
+        items = table.unpacked().sorted_items()
         return Page(items[::2], dict(zip(items[::2], items[1::2], strict=True)), table.count, PLACES)
-    while page := table.page(place, count, bytes_max):
+    while page := table.unpacked().page(place, count, bytes_max):
         values = {name: table.get(name) for name in page[0]}
         if count == 1 or sum(map(len, values.values())) <= view.limits.reply_bytes_max // 4:
             return Page(page[0], values, len(values), page[1])

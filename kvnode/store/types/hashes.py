@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from hashlib import blake2b
 from itertools import chain
 from typing import Any, Final
@@ -10,16 +10,29 @@ from typing import Any, Final
 from kvnode import versions
 from kvnode.store.contents import Contents
 from kvnode.store.effects import Effect, Entry, existing, split
-from kvnode.store.table import Table
+from kvnode.store.native import mypyc_attr
+from kvnode.store.table import ELEMENT_BYTES, TABLE_BYTES, Garbage, Map, Table
 from kvnode.store.types.interface import DIGEST_BYTES, DIGEST_ITEM_BYTES, DIGEST_SLICE_BYTES, DigestPiece, length_of
-from kvnode.store.types.sorted_sets import SortedSet
-from kvnode.store.types.tables import TableType
+from kvnode.store.types.packed import (
+    EQUALS,
+    SEPARATOR,
+    SMALL,
+    escape,
+    find,
+    offset_of,
+    unescape,
+    unpack,
+)
+from kvnode.store.types.sorted_sets import SORTED_SET, AnySortedSet, PackedSortedSet, SortedSet
+from kvnode.store.types.tables import PackedMap, TableType
 
 LISTPACK_FIELDS_MAX: Final = 512
 LISTPACK_BYTES_MAX: Final = 64
 EXPIRES_MS_MAX: Final = 2**46 - 1
 """The latest expiry time of a field, as in Redis."""
 TIME_BYTES: Final = len(str(EXPIRES_MS_MAX))
+PACKED_TIMES_BYTES: Final = 120
+"""The memory that the expiry times of a packed hash take in addition to their string."""
 
 
 class FieldTimes(SortedSet):
@@ -33,7 +46,7 @@ _NO_TIMES: Final = FieldTimes([])
 
 
 class Hash(Table):
-    """A hash that is large or has field TTLs. `times` stays when it is emptied, because the journal may refer to it."""
+    """A large hash. `times` stays when it is emptied, because the journal may refer to it."""
 
     times: SortedSet | None = None
 
@@ -41,12 +54,10 @@ class Hash(Table):
         return super().footprint() + (0 if self.times is None else self.times.footprint())
 
     def first_expiry_ms(self) -> int:
-        times = times_of(self)
-        return int(times.order.at(0)[0]) if times.count else 0
+        return _first_expiry_ms(self)
 
     def last_expiry_ms(self) -> int:
-        times = times_of(self)
-        return int(times.order.maxes[-1][0]) if 0 < times.count == self.count else 0
+        return _last_expiry_ms(self)
 
     def copy(self) -> Table:
         copy: Any = super().copy()
@@ -55,18 +66,127 @@ class Hash(Table):
         return copy  # type: ignore[no-any-return]
 
 
-def times_of(value: Any) -> SortedSet:
-    """Return the expiry times of any value's fields, for reading."""
+@mypyc_attr(acyclic=True)
+class PackedHash(PackedMap):
+    """Each element of `data` is a field, EQUALS and a value."""
+
+    __slots__ = ()
+
+    def large_footprint(self) -> int:
+        return TABLE_BYTES + ELEMENT_BYTES * self.count + self.size
+
+    def _is_escaped(self) -> bool:
+        return len(self.data) > self.size + 2 * self.count + 1
+
+    def _value(self, at: int, name: bytes, end: int) -> bytes:
+        """Return the value of the field between the separators at two offsets."""
+        if self._is_escaped():
+            return unescape(self.data[at + len(escape(name)) + 2 : end])
+        return self.data[at + len(name) + 2 : end]
+
+    def get(self, name: bytes) -> Any:
+        at = self.search(name, EQUALS, len(self.data))
+        return None if at < 0 else self._value(at, name, find(self.data, SEPARATOR, at + 1))
+
+    def put(self, name: bytes, value: Any) -> Any:
+        data = self.data
+        old: bytes | None = None
+        at = self.search(name, EQUALS, len(data))
+        if at < 0:
+            at = end = len(data) - 1
+        else:
+            end = find(data, SEPARATOR, at + 1)
+            old = self._value(at, name, end)
+            self.count -= 1
+            self.size -= len(name) + len(old)
+        if value is None:
+            self.data = data[:at] + data[end:]
+        else:
+            self.data = b"".join([data[: at + 1], escape(name), EQUALS, escape(value), data[end:]])
+            self.count += 1
+            self.size += len(name) + len(value)
+        return old
+
+    def name_at(self, position: int) -> bytes:
+        at = offset_of(self.data, len(self.data) - 1, self.count, position)
+        return unescape(self.data[at + 1 : find(self.data, EQUALS, at)])
+
+    def items(self) -> dict[bytes, Any]:
+        flat = unpack(self.data.replace(EQUALS, SEPARATOR), 0, 2 * self.count, self._is_escaped())
+        return {flat[i]: flat[i + 1] for i in range(0, len(flat), 2)}
+
+
+@mypyc_attr(acyclic=True)
+class PackedTimes(PackedSortedSet):
+    """The FieldTimes of a packed hash. They count as packed only while the hash does, which sets `is_small`."""
+
+    __slots__ = ("is_small",)
+
+    def __init__(self, times: PackedMap, is_small: bool) -> None:
+        super().__init__(times.data, times.count, times.size)
+        self.is_small = is_small
+
+    def footprint(self) -> int:
+        if not self.count:
+            return 0
+        return PACKED_TIMES_BYTES + len(self.data) if self.is_small else self.large_footprint()
+
+
+@mypyc_attr(acyclic=True)
+class PackedTimedHash(PackedHash):
+    """A packed hash that has had field TTLs. Other hashes save the memory of the attribute."""
+
+    __slots__ = ("times",)
+
+    def __init__(self, fields: PackedMap, times: PackedMap) -> None:
+        super().__init__(fields.data, fields.count, fields.size)
+        self.times = PackedTimes(times, SMALL.allows(fields.count, fields.size))
+
+    def footprint(self) -> int:
+        return super().footprint() + self.times.footprint()
+
+    def put(self, name: bytes, value: Any) -> Any:
+        old = super().put(name, value)
+        self.times.is_small = SMALL.allows(self.count, self.size)
+        return old
+
+    def first_expiry_ms(self) -> int:
+        return _first_expiry_ms(self)
+
+    def last_expiry_ms(self) -> int:
+        return _last_expiry_ms(self)
+
+    def copy(self) -> Map:
+        return PackedTimedHash(self, self.times)
+
+    def for_lookups(self, count: int) -> Map:
+        return self  # An unpacked table would lack the times.
+
+
+def times_of(value: Any) -> AnySortedSet:
+    """Return the expiry times of any value's fields."""
+    if isinstance(value, PackedTimedHash):
+        return value.times
     return value.times if isinstance(value, Hash) and value.times is not None else _NO_TIMES
+
+
+def _first_expiry_ms(fields: Map) -> int:
+    times = times_of(fields)
+    return int(times.score_at(0)) if times.count else 0
+
+
+def _last_expiry_ms(fields: Map) -> int:
+    times = times_of(fields)
+    return int(times.score_at(times.count - 1)) if 0 < times.count == fields.count else 0
 
 
 def expires_ms_of(value: Any, field: bytes) -> int:
     """Return a field's expiry time, or 0 if it has none."""
-    return times_of(value).get(field) or 0
+    return int(times_of(value).get(field) or 0)
 
 
 def expired_count(value: Any, now_ms: int) -> int:
-    return times_of(value).order.rank_of((now_ms + 1,))
+    return times_of(value).rank_of_score(float(now_ms), True)
 
 
 # Effects
@@ -81,10 +201,10 @@ def _hset(contents: Contents, entry: Entry) -> int:
 
 def _hdel(contents: Contents, entry: Entry) -> None:
     existing(contents, entry)
-    _write(contents, entry[1], entry[2:], [None] * (len(entry) - 2))
+    _write(contents, entry[1], entry[2:], (None,) * (len(entry) - 2))
 
 
-def _write(contents: Contents, key: bytes, names: Sequence[bytes], values: Sequence[bytes | None]) -> int:
+def _write(contents: Contents, key: bytes, names: tuple[bytes, ...], values: tuple[bytes | None, ...]) -> int:
     had_times = contents.db.field_expiries.count > 0 and _remove_times(contents, key, names)
     added = HASH.write(contents, key, names, values)
     if had_times:
@@ -93,31 +213,27 @@ def _write(contents: Contents, key: bytes, names: Sequence[bytes], values: Seque
 
 
 def _hexpireat(contents: Contents, entry: Entry) -> None:
-    key, value = entry[1], existing(contents, entry)
-    if type(value) not in HASH.classes:
-        raise TypeError("the value is not a hash")
-    if not isinstance(value, Hash):
-        value = HASH.table_of(contents, HASH.read(value).dicts[0])
-        contents.put(key, value)
-    fields: Hash = value
-    if fields.times is None:
+    key, fields = entry[1], HASH.checked(existing(contents, entry))
+    if type(fields) is PackedHash:
+        fields = PackedTimedHash(fields, PackedSortedSet())
+        contents.put(key, fields)
+    elif isinstance(fields, Hash) and fields.times is None:
         fields.times = FieldTimes(contents.garbage)
     for i in range(2, len(entry), 2):
         if fields.get(entry[i]) is None:
             raise KeyError("the field is missing")
-        contents.put_element(key, fields.times, entry[i], _parse_time(entry[i + 1]))
+        contents.put_element(key, times_of(fields), entry[i], float(_parse_time(entry[i + 1])))
     contents.index_fields(key)
 
 
 def _hpersist(contents: Contents, entry: Entry) -> None:
-    fields = existing(contents, entry)
+    existing(contents, entry)
     if not _remove_times(contents, entry[1], entry[2:]):
         raise ValueError("the value has no field TTLs")
     contents.index_fields(entry[1])
-    HASH.pack_if_small(contents, entry[1], fields)
 
 
-def _remove_times(contents: Contents, key: bytes, names: Sequence[bytes]) -> bool:
+def _remove_times(contents: Contents, key: bytes, names: tuple[bytes, ...]) -> bool:
     """Return whether the hash had any field TTLs."""
     times = times_of(contents.lookup(key))
     if not times.count:
@@ -137,17 +253,17 @@ def _parse_time(text: bytes) -> int:
 # Dumps and digests
 
 
-def _time_slices(times: SortedSet) -> Iterator[list[bytes]]:
+def _time_slices(times: AnySortedSet) -> Iterator[list[bytes]]:
     """Yield alternating fields and expiry times, ordered by time and then by field."""
     for pairs in times.slices(0, times.count):
-        yield [part for pair in pairs for part in (pair[1], b"%d" % pair[0])]
+        yield [part for pair in pairs for part in (pair[1], b"%d" % int(pair[0]))]
 
 
-def _digest(mark: bytes, table: Table) -> Iterator[DigestPiece]:
+def _digest(mark: bytes, table: Map) -> Iterator[DigestPiece]:
     total = work = 0
-    for dict_ in table.dicts:
+    for dict_ in table.unpacked().dicts:
         for field, each in dict_.items():
-            data = length_of(field) + field + (each if isinstance(each, bytes) else b"%d" % each)
+            data = length_of(field) + field + (each if isinstance(each, bytes) else b"%d" % int(each))
             total += int.from_bytes(blake2b(data, digest_size=DIGEST_BYTES).digest(), "big")
             work += 2 * DIGEST_ITEM_BYTES + len(data)
             if work > DIGEST_SLICE_BYTES:
@@ -162,15 +278,28 @@ class HashType(TableType):
 
     Safety: such a dump has an odd number of items, which earlier releases refuse."""
 
-    def pack_if_small(self, contents: Contents, key: bytes, table: Table) -> None:
-        if not times_of(table).count:
-            super().pack_if_small(contents, key, table)
+    def pack(self, items: dict[bytes, Any], size: int) -> PackedMap:
+        parts = [b"%b%b%b%b" % (SEPARATOR, escape(name), EQUALS, escape(value)) for name, value in items.items()]
+        parts.append(SEPARATOR)
+        return PackedHash(b"".join(parts), len(items), size)
+
+    def build(self, garbage: Garbage, items: dict[bytes, Any], old: Map | None) -> Map:
+        """Safety: the fields keep their TTLs in the new form."""
+        new: Any = super().build(garbage, items, old)
+        times = times_of(old)
+        if times.count and isinstance(new, PackedHash):
+            return PackedTimedHash(new, SORTED_SET.pack(times.unpacked().dicts[0], times.size))
+        if times.count:
+            new.times = FieldTimes(garbage)
+            for pair in times.between(0, times.count):
+                new.times.put(pair[1], pair[0])
+        return new  # type: ignore[no-any-return]
 
     def dump(self, value: Any) -> Iterator[list[bytes]]:
         if not times_of(value).count:
-            return self.read(value).sorted_slices()
+            return self.read(value).unpacked().sorted_slices()
         copy = value.copy()
-        return chain(copy.sorted_slices(), _time_slices(copy.times), [[b"%d" % copy.times.count]])
+        return chain(copy.unpacked().sorted_slices(), _time_slices(copy.times), [[b"%d" % copy.times.count]])
 
     def load(self, key: bytes, items: Iterable[bytes]) -> Iterator[Entry]:
         fields = list(items)
@@ -186,7 +315,7 @@ class HashType(TableType):
 
     def entries(self, key: bytes, value: Any) -> Iterator[Entry]:
         """Unlike `load`, this does not hold the whole dump."""
-        yield from split("HSET", key, chain.from_iterable(self.read(value).sorted_slices()), 2)
+        yield from split("HSET", key, chain.from_iterable(self.read(value).unpacked().sorted_slices()), 2)
         if times_of(value).count:
             yield from split("HEXPIREAT", key, chain.from_iterable(_time_slices(times_of(value))), 2)
 
@@ -208,7 +337,9 @@ class HashType(TableType):
     def encoding(self, value: Any) -> str:
         fields = self.read(value)
         is_small = fields.count <= LISTPACK_FIELDS_MAX and all(
-            max(len(field), len(each)) <= LISTPACK_BYTES_MAX for dict_ in fields.dicts for field, each in dict_.items()
+            max(len(field), len(each)) <= LISTPACK_BYTES_MAX
+            for dict_ in fields.unpacked().dicts
+            for field, each in dict_.items()
         )
         if not is_small:
             return "hashtable"
@@ -218,6 +349,7 @@ class HashType(TableType):
 HASH: Final[HashType] = HashType(
     "hash",
     Hash,
+    (PackedHash, PackedTimedHash),
     {
         "HSET": Effect(_hset, "key fields", repeated=2, version=versions.HASHES_AND_EXPIRY),
         "HDEL": Effect(_hdel, "key fields", repeated=1, version=versions.HASHES_AND_EXPIRY),

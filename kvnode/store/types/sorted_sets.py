@@ -2,26 +2,37 @@
 
 from __future__ import annotations
 
+from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from math import inf, nextafter
 from operator import itemgetter
 from random import Random
+from struct import Struct
 from typing import Any, Final
 
 from kvnode import versions
 from kvnode.reply import CommandError
 from kvnode.store.contents import Contents
 from kvnode.store.effects import Effect, Entry, existing, split
+from kvnode.store.native import mypyc_attr
 from kvnode.store.table import SPREAD_MIN, Garbage, Table
-from kvnode.store.types.interface import WRONG_TYPE, ValueType
+from kvnode.store.types.interface import WRONG_TYPE
+from kvnode.store.types.packed import (
+    SEPARATOR,
+    escape,
+    offset_of,
+    pack,
+    unpack,
+)
 from kvnode.store.types.ranking import Ranking
 from kvnode.store.types.ranking import Scored as Scored
+from kvnode.store.types.tables import PackedMap, TableType
 
 SORTED_SET_BYTES: Final = 1_000
 MEMBER_BYTES: Final = 195
 """The memory that a sorted set, and each of its members, takes in addition to the members' bytes."""
-SCORE_BYTES: Final = 8  # in the size of a dump, which is an estimate
+SCORE_BYTES: Final = 8  # in a packed set, and as an estimate in a dump
 RANK_SLICE: Final = 2_000  # members
 CUT_SINGLY_MAX: Final = 64
 """For more members, rebuilding the lists of the order is faster than removing each."""
@@ -29,6 +40,8 @@ LISTPACK_MEMBERS_MAX: Final = 128
 LISTPACK_BYTES_MAX: Final = 64
 
 _member_of: Final[Any] = itemgetter(1)
+_pack_score: Final[Any] = Struct("d").pack
+_unpack_score: Final[Any] = Struct("d").unpack_from
 
 
 class SortedSet(Table):
@@ -109,12 +122,12 @@ class SortedSet(Table):
     # Copies
 
     def copy(self) -> Table:
-        copy = self._copy_order()
+        copy = self.copy_order()
         copy.dicts = self._share(copy, self.dicts)
         copy.count, copy.size, copy._mask = self.count, self.size, self._mask
         return copy
 
-    def _copy_order(self) -> SortedSet:
+    def copy_order(self) -> SortedSet:
         """Return a copy of which only `order` may be read."""
         copy = SortedSet(self.garbage)
         copy.order.lists = self._share(copy, self.order.lists)
@@ -158,6 +171,17 @@ class SortedSet(Table):
 
     # Ranges
 
+    def at(self, rank: int) -> Any:
+        """Return the score and the member with this rank."""
+        return self.order.at(rank)
+
+    def score_at(self, rank: int) -> Any:
+        return self.order.at(rank)[0]
+
+    def rank_of(self, score: float, name: bytes) -> int:
+        """Return the rank of a member that has this score."""
+        return self.order.rank_of((score, name))
+
     def rank_of_score(self, score: float, is_after: bool) -> int:
         """Return the number of members with a lower score. If `is_after` is set, those with this score count too."""
         if is_after and score == inf:
@@ -183,25 +207,136 @@ class SortedSet(Table):
 
     def slices(self, start: int, stop: int, is_reversed: bool = False) -> Iterator[Scored]:
         """Yield `between` in slices. The first step makes a copy, so the set may change afterwards."""
-        source = self._copy_order() if stop - start > RANK_SLICE else self
+        source = self.copy_order() if stop - start > RANK_SLICE else self
         starts = list(range(start, stop, RANK_SLICE))
         for at in starts[::-1] if is_reversed else starts:
             yield source.between(at, min(at + RANK_SLICE, stop), is_reversed)
 
-    def random_slices(self, random: Random, count: int) -> Iterator[Scored]:
-        """Like `slices`, for `count` distinct random members. A negative count allows repeats."""
-        size = self.count
-        total = min(count, size) if count > 0 or not size else -count
-        source = self._copy_order() if total > RANK_SLICE else self
-        moved: dict[int, int] = {}  # A Fisher-Yates shuffle of the ranks, which stores only those that it has moved.
-        for begin in range(0, total, RANK_SLICE):
-            scored: Scored = []
-            for i in range(begin, min(begin + RANK_SLICE, total)):
-                at = random.randrange(i if count > 0 else 0, size)
-                scored.append(source.order.at(moved.get(at, at)))
-                if count > 0:
-                    moved[at] = moved.pop(i, i)
-            yield scored
+
+@mypyc_attr(acyclic=True)
+class PackedSortedSet(PackedMap):
+    """`data` has the packed members in order, and then their scores as doubles. The methods are those of SortedSet."""
+
+    __slots__ = ()
+
+    def large_footprint(self) -> int:
+        return SORTED_SET_BYTES + MEMBER_BYTES * self.count + self.size
+
+    def _end(self) -> int:
+        """Return the offset of the last separator. Safety: scores are not escaped, so a search must end here."""
+        return len(self.data) - SCORE_BYTES * self.count - 1
+
+    def _offset(self, rank: int) -> int:
+        return offset_of(self.data, self._end(), self.count, rank)
+
+    def _score_offset(self, rank: int) -> int:
+        return len(self.data) - SCORE_BYTES * (self.count - rank)
+
+    def score_at(self, rank: int) -> Any:
+        return _unpack_score(self.data, self._score_offset(rank))[0]
+
+    def _scores(self, start: int, stop: int) -> Any:
+        return array("d", self.data[self._score_offset(start) : self._score_offset(stop)])
+
+    def _names(self, start: int, stop: int) -> list[bytes]:
+        return unpack(self.data, self._offset(start), stop - start, self._end() > self.size + self.count)
+
+    def items(self) -> dict[bytes, Any]:
+        return dict(zip(self._names(0, self.count), self._scores(0, self.count), strict=True))
+
+    def get(self, name: bytes) -> Any:
+        at = self.search(name, SEPARATOR, self._end() + 1)
+        return None if at < 0 else self.score_at(self.data.count(SEPARATOR, 0, at))
+
+    def put(self, name: bytes, value: Any) -> Any:
+        old: Any = None
+        at = self.search(name, SEPARATOR, self._end() + 1)
+        if at >= 0:
+            rank = self.data.count(SEPARATOR, 0, at)
+            old = self.score_at(rank)
+            self._remove(rank, 1, at, at + 1 + len(escape(name)))
+            self.size -= len(name)
+        if value is not None:
+            rank = self.rank_of(value, name)
+            data, at, score_at = self.data, self._offset(rank), self._score_offset(rank)
+            self.data = b"".join([data[: at + 1], escape(name), data[at:score_at], _pack_score(value), data[score_at:]])
+            self.count += 1
+            self.size += len(name)
+        return old
+
+    def cut(self, start: Any, count: int) -> list[Any]:
+        if start < 0 or count <= 0 or start + count > self.count:
+            raise IndexError("the range is outside the sorted set")
+        scored = self.between(start, start + count)
+        self._remove(start, count, self._offset(start), self._offset(start + count))
+        for pair in scored:
+            self.size -= len(pair[1])
+        return scored
+
+    def _remove(self, rank: int, count: int, at: int, end: int) -> None:
+        """Remove `count` members from a rank on, whose names lie between the separators at two offsets."""
+        data, score_at = self.data, self._score_offset(rank)
+        self.data = b"".join([data[:at], data[end:score_at], data[score_at + SCORE_BYTES * count :]])
+        self.count -= count
+
+    def copy_order(self) -> PackedSortedSet:
+        return PackedSortedSet(self.data, self.count, self.size)
+
+    def at(self, rank: int) -> Any:
+        return self.score_at(rank), self._names(rank, rank + 1)[0]
+
+    def rank_of(self, score: float, name: bytes) -> int:
+        if not self.count or score > self.score_at(self.count - 1):  # Scores are often times, which rise.
+            return self.count
+        scores = self._scores(0, self.count)
+        start: int = bisect_left(scores, score)
+        if scores[start] != score:
+            return start
+        return start + bisect_left(self._names(start, bisect_right(scores, score, start)), name)
+
+    def rank_of_score(self, score: float, is_after: bool) -> int:
+        if not self.count or score < self.score_at(0):
+            return 0
+        scores = self._scores(0, self.count)
+        return bisect_right(scores, score) if is_after else bisect_left(scores, score)
+
+    def rank_of_name(self, name: bytes, is_after: bool) -> int:
+        names = self._names(0, self.count)
+        search: Any = bisect_right if is_after else bisect_left
+        # If the scores put the names out of order, testing the last one first gives the result of the large form.
+        return self.count if search(names[-1:], name) else search(names, name)
+
+    def between(self, start: int, stop: int, is_reversed: bool = False) -> Scored:
+        stop = min(stop, self.count)
+        if stop - start <= 1:
+            return [self.at(start)] if start < stop else []
+        scored: Scored = list(zip(self._scores(start, stop), self._names(start, stop)))  # noqa: B905 - This is faster.
+        if is_reversed:
+            scored.reverse()
+        return scored
+
+    def slices(self, start: int, stop: int, is_reversed: bool = False) -> Iterator[Scored]:
+        if start < stop:
+            yield self.between(start, stop, is_reversed)
+
+
+AnySortedSet = SortedSet | PackedSortedSet
+
+
+def random_slices(zset: AnySortedSet, random: Random, count: int) -> Iterator[Scored]:
+    """Like `slices`, for `count` distinct random members. A negative count allows repeats."""
+    size = zset.count
+    total = min(count, size) if count > 0 or not size else -count
+    source = zset.copy_order() if total > RANK_SLICE else zset
+    moved: dict[int, int] = {}  # A Fisher-Yates shuffle of the ranks, which stores only those that it has moved.
+    for begin in range(0, total, RANK_SLICE):
+        scored: Scored = []
+        for i in range(begin, min(begin + RANK_SLICE, total)):
+            at = random.randrange(i if count > 0 else 0, size)
+            scored.append(source.at(moved.get(at, at)))
+            if count > 0:
+                moved[at] = moved.pop(i, i)
+        yield scored
 
 
 _EMPTY: Final = SortedSet([])
@@ -222,39 +357,22 @@ def _parse_logged(text: bytes) -> float:
 def _zadd(contents: Contents, entry: Entry) -> None:
     if len(entry) % 2 or len(entry) < 4:
         raise ValueError("a score has no member")
-    key: bytes = entry[1]
-    value = contents.lookup(key)
-    if value is None:
-        value = SortedSet(contents.garbage)
-        contents.create(key, value)
-    elif type(value) is not SortedSet:
-        raise TypeError("the value is not a sorted set")
-    for i in range(2, len(entry), 2):
-        contents.put_element(key, value, entry[i + 1], _parse_logged(entry[i]))
-
-
-def _existing(contents: Contents, entry: Entry) -> SortedSet:
-    value = existing(contents, entry)
-    if type(value) is not SortedSet:
-        raise TypeError("the value is not a sorted set")
-    return value
+    if len(entry) == 4:  # the hot path
+        SORTED_SET.write(contents, entry[1], (entry[3],), (_parse_logged(entry[2]),))
+    else:
+        SORTED_SET.write(contents, entry[1], entry[3::2], tuple([_parse_logged(text) for text in entry[2::2]]))
 
 
 def _zrem(contents: Contents, entry: Entry) -> None:
-    key: bytes = entry[1]
-    value = _existing(contents, entry)
-    for i in range(2, len(entry)):
-        contents.put_element(key, value, entry[i], None)
-    if not value.count:
-        contents.put(key, None)
+    existing(contents, entry)
+    SORTED_SET.write(contents, entry[1], entry[2:], (None,) * (len(entry) - 2))
 
 
 def _zremrange(contents: Contents, entry: Entry) -> None:
     _, key, start, count = entry
-    value = _existing(contents, entry)
+    value = SORTED_SET.checked(existing(contents, entry))
     contents.cut(key, value, start, count)
-    if not value.count:
-        contents.put(key, None)
+    SORTED_SET.shrink(contents, key, value)
 
 
 def fields_of(scored: Scored) -> list[bytes]:
@@ -266,10 +384,15 @@ def fields_of(scored: Scored) -> list[bytes]:
     return fields
 
 
-class SortedSetType(ValueType):
-    def read(self, value: Any) -> SortedSet:
-        """Return a value for reading, or an empty set for None. Raises CommandError for another type."""
-        if type(value) is SortedSet:
+class SortedSetType(TableType):
+    def pack(self, items: dict[bytes, Any], size: int) -> PackedMap:
+        scored: Scored = [(score, name) for name, score in items.items()]
+        scored.sort()
+        scores = b"".join([_pack_score(pair[0]) for pair in scored])
+        return PackedSortedSet(pack([pair[1] for pair in scored]) + scores, len(items), size)
+
+    def read(self, value: Any) -> AnySortedSet:
+        if type(value) is SortedSet or type(value) is PackedSortedSet:
             return value
         if value is not None:
             raise CommandError(WRONG_TYPE)
@@ -292,13 +415,14 @@ class SortedSetType(ValueType):
 
     def encoding(self, value: Any) -> str:
         zset = self.read(value)
-        is_small = zset.count <= LISTPACK_MEMBERS_MAX and all(len(pair[1]) <= LISTPACK_BYTES_MAX for pair in zset.order)
+        is_small = zset.count <= LISTPACK_MEMBERS_MAX and all(len(name) <= LISTPACK_BYTES_MAX for name in zset.names())
         return "listpack" if is_small else "skiplist"
 
 
 SORTED_SET: Final[SortedSetType] = SortedSetType(
     "zset",
-    (SortedSet,),
+    SortedSet,
+    (PackedSortedSet,),
     {
         "ZADD": Effect(_zadd, "key members", repeated=2, version=versions.COLLECTIONS),
         "ZREM": Effect(_zrem, "key members", repeated=1, version=versions.COLLECTIONS),

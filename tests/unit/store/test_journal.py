@@ -13,9 +13,9 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.keyspace import KEY_EFFECTS, SCRIPT_EFFECTS, KeySpace
 from kvnode.store.table import SPREAD_MIN, free_some
 from kvnode.store.types.hashes import HASH, times_of
+from kvnode.store.types.packed import SMALL
 from kvnode.store.types.registry import TYPES, effects_of, type_name
 from kvnode.store.types.strings import IN_PLACE_BYTES, STRING
-from kvnode.store.types.tables import PACKED_BYTES_MAX, PACKED_COUNT_MAX
 from kvnode.store.view import View, indexed
 from tests.support.forms import size
 from tests.support.key_space import content
@@ -25,7 +25,7 @@ from tests.support.store.hosts import new_evaluation
 KEYS = [b"a", b"b", b"c"]
 NUMBERS = [0, 1, 15]
 LENGTHS = [0, 1, IN_PLACE_BYTES // 2, IN_PLACE_BYTES - 1, IN_PLACE_BYTES, 3 * IN_PLACE_BYTES]
-COUNTS = [1, 2, PACKED_COUNT_MAX, PACKED_COUNT_MAX + 1, SPREAD_MIN // 4, SPREAD_MIN + 1]
+COUNTS = [1, 2, SMALL.count, SMALL.count + 1, SPREAD_MIN // 4, SPREAD_MIN + 1]
 FIELDS = [b"%d" % number for number in range(max(COUNTS))]
 
 
@@ -37,7 +37,7 @@ def random_effect(random: Random, keyspace: KeySpace) -> Entry:
             [("FLUSHALL",), ("FLUSHDB",), ("SCRIPTFLUSH",), ("SCRIPTLOAD", key), ("SCRIPTLOAD", other)]
         )
     data, count = random.randbytes(random.choice(LENGTHS)), random.choice(COUNTS)
-    value = random.randbytes(random.choice([0, 3, PACKED_BYTES_MAX // 2] if count <= 2 else [0, 3]))
+    value = random.randbytes(random.choice([0, 3, SMALL.size // 2] if count <= 2 else [0, 3]))
     set_, setrange = ("SET", key, data), ("SETRANGE", key, random.choice(LENGTHS), data)
     hset = ("HSET", key, *(item for field in FIELDS[:count] for item in (field, value)))
     hdel = ("HDEL", key, *random.choice([FIELDS[:count], FIELDS[count - 1 :]]))
@@ -49,7 +49,7 @@ def random_effect(random: Random, keyspace: KeySpace) -> Entry:
     }
     stored = keyspace.lookup(key)
     if type_name(stored) == "hash":
-        fields = HASH.read(stored).sorted_items()[: 2 * count : 2]
+        fields = HASH.read(stored).unpacked().sorted_items()[: 2 * count : 2]
         times = [item for field in fields for item in (field, b"%d" % random.randint(1, 3))]
         choices["hash"].append(("HEXPIREAT", key, *times))
         choices["hash"] += [("HPERSIST", key, *fields)] * 3 if times_of(stored).count else []

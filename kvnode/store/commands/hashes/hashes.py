@@ -12,12 +12,12 @@ from kvnode.store.execution.scanning import Page, page_of_items, scan_elements
 from kvnode.store.execution.slicing import LIVE, LongCommand, run_read
 from kvnode.store.execution.spec import command
 from kvnode.store.field_expiry import all_fields, hidden_count, value_of, visible_fields
-from kvnode.store.table import SPREAD_MIN, Table
+from kvnode.store.table import SPREAD_MIN, Map
 from kvnode.store.types.hashes import HASH, expires_ms_of
 from kvnode.store.view import View
 
 
-def _fields(view: View, args: list[bytes]) -> Table:
+def _fields(view: View, args: list[bytes]) -> Map:
     return HASH.read(view.lookup(args[1]))
 
 
@@ -36,7 +36,7 @@ def _get(view: View, args: list[bytes]) -> bytes | None:
     "Read several hash fields atomically, with null for each missing one",
 )
 def hmget(view: View, args: list[bytes]) -> Reply:
-    fields = _fields(view, args)
+    fields = _fields(view, args).for_lookups(len(args) - 2)
     values: list[Reply] = [value_of(view, fields, field) for field in args[2:]]
     view.limits.check_reply_bytes(sum(len(value) for value in values if isinstance(value, bytes)))
     return values
@@ -132,7 +132,7 @@ def hdel(store: Evaluation, args: list[bytes]) -> Reply:
 
 
 def delete_fields(store: Evaluation, key: bytes, names: list[bytes]) -> int:
-    fields = HASH.read(store.lookup(key))
+    fields = HASH.read(store.lookup(key)).for_lookups(len(names))
     found = [field for field in dict.fromkeys(names) if fields.get(field) is not None]
     if found:
         store.require_version_1()
@@ -193,14 +193,14 @@ def _read_all(view: View, args: list[bytes], wanted: slice) -> Reply | LongComma
     fields = all_fields(view, args[1])
     if fields.count > SPREAD_MIN or hidden_count(view, fields):
         return _read_all_in_slices(view, args, wanted)
-    found = fields.sorted_items()[wanted]
+    found = fields.unpacked().sorted_items()[wanted]
     view.limits.check_reply_bytes(sum(map(len, found)))
     return found if wanted.step else Pairs(found, is_map=True)
 
 
 def _read_all_in_slices(view: View, args: list[bytes], wanted: slice) -> LongCommand:
     fields = yield from visible_fields(view, args[1])
-    found = yield from collect(view, fields.sorted_slices(), wanted)
+    found = yield from collect(view, fields.unpacked().sorted_slices(), wanted)
     return found if wanted.step else Pairs(found, is_map=True)
 
 
@@ -216,7 +216,7 @@ def hscan(view: View, args: list[bytes]) -> Reply | LongCommand:
     return scan_elements(view, args, HASH.read, _page)
 
 
-def _page(view: View, fields: Table, place: int, count: int, bytes_max: int) -> Page | None:
+def _page(view: View, fields: Map, place: int, count: int, bytes_max: int) -> Page | None:
     page = page_of_items(view, fields, place, count, bytes_max)
     if page is None or not hidden_count(view, fields):
         return page
@@ -240,7 +240,7 @@ def hrandfield(view: View, args: list[bytes]) -> Reply | LongCommand:
     return run_read(view, args, _random_fields, LIVE, is_short=is_short)
 
 
-def _pick(view: View, fields: Table) -> bytes | None:
+def _pick(view: View, fields: Map) -> bytes | None:
     return fields.pick(view.keyspace.random) if fields.count else None
 
 

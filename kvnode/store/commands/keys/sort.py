@@ -22,10 +22,10 @@ from kvnode.store.execution.elements import is_quick_result, store_result
 from kvnode.store.execution.slicing import SNAPSHOT, WORK_SLICE, LongCommand, Work, paced, run_read, run_write
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, command
 from kvnode.store.field_expiry import expire_named, value_of
-from kvnode.store.sequence import Deque
 from kvnode.store.types.hashes import HASH
+from kvnode.store.types.lists import LIST
 from kvnode.store.types.sets import SET
-from kvnode.store.types.sorted_sets import SortedSet
+from kvnode.store.types.sorted_sets import SORTED_SET
 from kvnode.store.view import View
 
 NOT_A_NUMBER: Final = "ERR One or more scores can't be converted into double"
@@ -120,7 +120,7 @@ class Sorter:
     def run(self) -> Work:
         options = self._options
         value = self._view.lookup(options.key)
-        if type(value) not in (Deque, SortedSet):
+        if type(value) not in LIST.classes + SORTED_SET.classes:
             length = SET.read(value).count
             if options.keeps_order:  # A set has no order to keep. Redis also sorts it, in scripts and for STORE.
                 options.keeps_order, options.is_alpha, options.by = False, True, None
@@ -139,10 +139,10 @@ class Sorter:
         """Return the elements at positions [start, stop), or all members of a set in any order."""
         yield stop - start  # This ends an attempt to run at once before it has copied a large value.
         value = self._view.lookup(self._options.key)
-        if type(value) is Deque:
+        if type(value) in LIST.classes:
             return value.read(start, stop)
         members: list[bytes] = []
-        if type(value) is SortedSet:
+        if type(value) in SORTED_SET.classes:
             for scored in value.slices(start, stop):
                 members += [member for _, member in scored]
                 yield len(scored)
@@ -155,7 +155,7 @@ class Sorter:
     def _sorted(self, elements: list[bytes], start: int, stop: int) -> Work:
         """Sort short runs and merge them, because one large sort would block the node. This uses up `elements`."""
         is_descending = self._options.is_descending
-        is_list = type(self._view.lookup(self._options.key)) is Deque
+        is_list = type(self._view.lookup(self._options.key)) in LIST.classes
         runs: list[list[tuple[Any, ...]]] = []
         try:
             for begin in range(0, len(elements), WORK_SLICE):

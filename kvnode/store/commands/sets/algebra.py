@@ -62,7 +62,7 @@ def _intersection(view: View, keys: list[bytes], limit: int = INT64_MAX) -> Work
         for key in keys:
             work = LOOKUP_WORK + len(common)
             if key != smallest:
-                other = members_of(view, key)
+                other = members_of(view, key).for_lookups(len(common))
                 common = [member for member in common if other.get(member) is not None]
             yield work
             if not common:
@@ -84,7 +84,7 @@ def _difference(view: View, keys: list[bytes]) -> Work:
                 yield len(members)
         else:
             for members in _slices(result.dicts):  # A table that shrinks leaves its old list of dicts intact.
-                other = members_of(view, key)
+                other = members_of(view, key).for_lookups(len(members))
                 for member in members:
                     if other.get(member) is not None:
                         result.put(member, None)

@@ -13,7 +13,7 @@ from kvnode.store.execution.elements import PICKS_MAX, collect, parse_random_cou
 from kvnode.store.execution.scanning import page_of_names, scan_elements
 from kvnode.store.execution.slicing import SNAPSHOT, LongCommand, finish, run_read
 from kvnode.store.execution.spec import command
-from kvnode.store.table import SPREAD_MIN, Table, sorted_names
+from kvnode.store.table import SPREAD_MIN, Map, Table, sorted_names
 from kvnode.store.types.sets import SET, is_intset
 from kvnode.store.view import View
 
@@ -21,7 +21,7 @@ COPIED_SHARE: Final = 4
 """To pop more than a quarter of a set, shuffling a copy is faster than picking each member."""
 
 
-def members_of(view: View, key: bytes) -> Table:
+def members_of(view: View, key: bytes) -> Map:
     return SET.read(view.lookup(key))
 
 
@@ -29,8 +29,10 @@ def dicts_of(view: View, key: bytes) -> Iterator[dict[bytes, Any]]:
     """Yield the dicts of a set without copying it. `view` must not change, and each dict must be read in one step.
 
     If the set changes, a snapshot switches to a copy, which has the same members in each dict."""
-    number = 0
-    while number < len(dicts := members_of(view, key).dicts):
+    number, count = 0, 1
+    while number < count:
+        dicts = members_of(view, key).unpacked().dicts
+        count = len(dicts)
         yield dicts[number]
         number += 1
 
@@ -46,7 +48,7 @@ def _distinct_members(args: list[bytes]) -> list[bytes]:
 )
 def sadd(store: Evaluation, args: list[bytes]) -> Reply:
     key, limits = args[1], store.limits
-    members = members_of(store, key)
+    members = members_of(store, key).for_lookups(len(args) - 2)
     added = [member for member in _distinct_members(args) if members.get(member) is None]
     for member in added:
         if len(key) > limits.key_bytes_max or len(member) > limits.value_bytes_max:
@@ -63,7 +65,7 @@ def sadd(store: Evaluation, args: list[bytes]) -> Reply:
     "Remove members from a set and return how many existed; an empty set is deleted",
 )
 def srem(store: Evaluation, args: list[bytes]) -> Reply:
-    members = members_of(store, args[1])
+    members = members_of(store, args[1]).for_lookups(len(args) - 2)
     found = [member for member in _distinct_members(args) if members.get(member) is not None]
     store.apply_split("SREM", args[1], found)
     if found:
@@ -110,7 +112,7 @@ def sismember(view: View, args: list[bytes]) -> Reply:
     "Return 1 or 0 for each member, depending on whether a set has it",
 )
 def smismember(view: View, args: list[bytes]) -> Reply:
-    members = members_of(view, args[1])
+    members = members_of(view, args[1]).for_lookups(len(args) - 2)
     return [0 if members.get(member) is None else 1 for member in args[2:]]
 
 
@@ -126,14 +128,14 @@ def _list_in_slices(view: View, key: bytes) -> LongCommand:
     return list_members(view, members_of(view, key), dicts_of(view, key))
 
 
-def _list_at_once(view: View, members: Table) -> Members:
-    found: list[Any] = [member for dict_ in members.dicts for member in dict_]
+def _list_at_once(view: View, members: Map) -> Members:
+    found: list[Any] = members.names()
     view.limits.check_reply_bytes(sum(map(len, found)))
-    found.sort(key=int if is_intset(members) else None)
+    found.sort(key=int if is_intset(found) else None)
     return Members(found)
 
 
-def list_members(view: View, members: Table, dicts: Iterable[dict[bytes, Any]]) -> LongCommand:
+def list_members(view: View, members: Map, dicts: Iterable[dict[bytes, Any]]) -> LongCommand:
     """Return the members in an order that depends on them alone: by bytes, or by number where Redis does that too.
 
     This yields only for a large set, which it reads through `dicts`."""
@@ -220,7 +222,7 @@ def _pop(store: Evaluation, key: bytes, count: int) -> LongCommand:
         if found:
             store.notify(events.SET, b"spop", key)
         return Members(found)
-    reply = yield from list_members(store, members, members.dicts)
+    reply = yield from list_members(store, members, dicts_of(store, key))
     if members.count:
         store.apply(("DEL", key))
         store.notify(events.SET, b"spop", key)

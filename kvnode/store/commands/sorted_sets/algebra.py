@@ -14,9 +14,9 @@ from kvnode.store.execution.arguments import OPTIONS_MAX, check_key_count, keywo
 from kvnode.store.execution.elements import QUICK_BYTES_MAX, store_result
 from kvnode.store.execution.slicing import COPIES, LongCommand, run_read, run_write
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, command
-from kvnode.store.table import Garbage, Table
+from kvnode.store.table import Garbage, Map, Table
 from kvnode.store.types.sets import SET
-from kvnode.store.types.sorted_sets import Scored, SortedSet, fields_of
+from kvnode.store.types.sorted_sets import SORTED_SET, Scored, SortedSet, fields_of
 from kvnode.store.view import View
 
 UNION: Final = b"ZUNION"
@@ -47,16 +47,16 @@ def _score_of(value: Any) -> float:
     return value if type(value) is float else 1.0
 
 
-def _parts(table: Table, size: int) -> Iterator[list[tuple[bytes, Any]]]:
-    for dict_ in table.dicts:
+def _parts(table: Map, size: int) -> Iterator[list[tuple[bytes, Any]]]:
+    for dict_ in table.unpacked().dicts:
         items = iter(dict_.items())
         while part := list(islice(items, size)):
             yield part
 
 
-def _tables(view: View, keys: list[bytes]) -> list[Table]:
+def _tables(view: View, keys: list[bytes]) -> list[Map]:
     values = [view.lookup(key) for key in keys]
-    return [value if type(value) is SortedSet else SET.read(value) for value in values]
+    return [value if type(value) in SORTED_SET.classes else SET.read(value) for value in values]
 
 
 class Operation:
@@ -103,7 +103,7 @@ class Operation:
             else:
                 raise syntax_error()
 
-    def _inputs(self) -> list[tuple[Table, float]]:
+    def _inputs(self) -> list[tuple[Map, float]]:
         """Return the tables with their weights. Redis adds from the smallest input on, which decides the rounding."""
         inputs = list(zip(self.tables, self.weights, strict=True))
         return inputs if self.kind == DIFF else sorted(inputs, key=lambda each: each[0].count)
@@ -141,7 +141,8 @@ class Operation:
         (first, first_weight), *others = self._inputs()
         for part in _parts(first, 1 + ARGUMENTS_PER_SLICE // len(self.tables)):
             scored = [(_or_zero(first_weight * _score_of(value)), member) for member, value in part]
-            for table, weight in others:
+            for other, weight in others:
+                table = other.for_lookups(len(scored))
                 scored = [
                     (self.aggregate(total, weight * _score_of(value)), member)
                     for total, member in scored
@@ -153,7 +154,8 @@ class Operation:
         first, *others = self.tables
         for part in _parts(first, 1 + ARGUMENTS_PER_SLICE // len(self.tables)):
             scored = [(_score_of(value), member) for member, value in part]
-            for table in others:
+            for other in others:
+                table = other.for_lookups(len(scored))
                 scored = [pair for pair in scored if table.get(pair[1]) is None]
             yield scored
 

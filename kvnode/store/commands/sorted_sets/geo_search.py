@@ -19,7 +19,7 @@ from kvnode.store.execution.arguments import keyword, parse_int64, printable, sy
 from kvnode.store.execution.elements import QUICK_BYTES_MAX, store_result
 from kvnode.store.execution.slicing import COPIES, LongCommand, LongList, run_read, run_write
 from kvnode.store.execution.spec import command
-from kvnode.store.types.sorted_sets import SortedSet, fields_of
+from kvnode.store.types.sorted_sets import AnySortedSet, fields_of
 from kvnode.store.view import View
 
 ARGUMENTS_MAX: Final = 64
@@ -95,7 +95,7 @@ class Search:
         if self.count and not self.order and b"ANY" not in self.given:
             self.order = b"ASC"
 
-    def _parse(self, zset: SortedSet, option: bytes, values: list[bytes]) -> None:
+    def _parse(self, zset: AnySortedSet, option: bytes, values: list[bytes]) -> None:
         if not option or _EXCLUDES.get(option) in self.given:
             raise syntax_error()
         self.given.add(option)
@@ -111,7 +111,7 @@ class Search:
             self.target = values[0] if values else self.target
             self.stores_distances = option == b"STOREDIST"
 
-    def _parse_area(self, zset: SortedSet, option: bytes, values: list[bytes]) -> None:
+    def _parse_area(self, zset: AnySortedSet, option: bytes, values: list[bytes]) -> None:
         area = self.area
         if option == b"FROMLONLAT":
             area.longitude, area.latitude = parse_position(*values)
@@ -144,7 +144,7 @@ class Search:
         if b"ANY" in self.given and not self.count:
             raise CommandError("ERR the ANY argument requires COUNT argument")
 
-    def collect(self, zset: SortedSet, runs: list[Matches]) -> Iterator[None]:
+    def collect(self, zset: AnySortedSet, runs: list[Matches]) -> Iterator[None]:
         """Add the matches to `runs`, in slices. Each run is sorted alone, because one large sort would block."""
         wanted = self.count if b"ANY" in self.given else zset.count
         step, examined = min(SEARCH_SLICE, max(ANY_SLICE_MIN, wanted)), 0

@@ -18,7 +18,7 @@ from kvnode.store.execution.arguments import (
 from kvnode.store.execution.blocking import Wait, for_element, parse_timeout
 from kvnode.store.execution.slicing import LongCommand, LongList, finish
 from kvnode.store.execution.spec import command
-from kvnode.store.types.sorted_sets import SortedSet
+from kvnode.store.types.sorted_sets import SORTED_SET
 
 ENDS: Final = (b"MIN", b"MAX")
 POP: Final = "O(N*log(M)) for M members in the set and N popped"
@@ -29,7 +29,7 @@ def _pop_one(store: Evaluation, key: bytes, is_max: bool) -> list[Reply]:
     zset = sorted_set(store, key)
     if not zset.count:
         return []
-    pair = zset.order.at(-1 if is_max else 0)
+    pair = zset.at(zset.count - 1 if is_max else 0)
     store.apply(("ZREM", key, pair[1]))
     store.notify(events.SORTED_SET, b"zpopmax" if is_max else b"zpopmin", key)
     return [pair[1], score_reply(pair[0])]
@@ -79,7 +79,7 @@ def zpop(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
 
 def _wait_for_one(args: list[bytes]) -> Wait:
     check_key_count(len(args) - 2)
-    return for_element(args, args[1:-1], SortedSet, args[-1])
+    return for_element(args, args[1:-1], SORTED_SET, args[-1])
 
 
 @command(
@@ -107,7 +107,7 @@ def bzpop(store: Evaluation, args: list[bytes]) -> Reply:
 
 
 def _wait_for_many(args: list[bytes]) -> Wait:
-    return for_element(args, parse_multi_pop(args, 2, ENDS)[0], SortedSet, args[1])
+    return for_element(args, parse_multi_pop(args, 2, ENDS)[0], SORTED_SET, args[1])
 
 
 @command(

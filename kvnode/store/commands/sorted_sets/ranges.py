@@ -20,7 +20,7 @@ from kvnode.store.execution.arguments import OPTIONS_MAX, keyword, parse_int64, 
 from kvnode.store.execution.elements import store_result
 from kvnode.store.execution.slicing import LongCommand, finish, run_write
 from kvnode.store.execution.spec import command
-from kvnode.store.types.sorted_sets import LISTPACK_MEMBERS_MAX, SortedSet, fields_of
+from kvnode.store.types.sorted_sets import LISTPACK_MEMBERS_MAX, AnySortedSet, fields_of
 from kvnode.store.view import View
 
 BY_RANK: Final = b""
@@ -69,7 +69,7 @@ class Range:
         if self.with_scores and self.by == BY_LEX:
             raise CommandError("ERR syntax error, WITHSCORES not supported in combination with BYLEX")
 
-    def find(self, view: View) -> tuple[SortedSet, int, int]:
+    def find(self, view: View) -> tuple[AnySortedSet, int, int]:
         """Return the set and the ranks [start, stop). As in Redis, the ends are checked before the type."""
         if self.by == BY_RANK:
             return self._find_ranks(view)
@@ -83,7 +83,7 @@ class Range:
             if not (_is_name_bound(low) and _is_name_bound(high)):
                 raise CommandError("ERR min or max not valid string range item")
             zset = sorted_set(view, self.key)
-            if 1 < zset.count <= LISTPACK_MEMBERS_MAX and zset.order.at(0)[0] != zset.order.at(-1)[0]:
+            if 1 < zset.count <= LISTPACK_MEMBERS_MAX and zset.score_at(0) != zset.score_at(zset.count - 1):
                 start, stop = self._walk(zset, low, high)
             else:
                 start, stop = _rank_of_bound(zset, low, b"("), _rank_of_bound(zset, high, b"[")
@@ -95,12 +95,12 @@ class Range:
         start = stop - self.offset - count if self.is_reversed else start + self.offset
         return zset, start, start + count
 
-    def _walk(self, zset: SortedSet, low: bytes, high: bytes) -> tuple[int, int]:
+    def _walk(self, zset: AnySortedSet, low: bytes, high: bytes) -> tuple[int, int]:
         """Return the ranks of a range of names in a small set, whose scores may put the names in any order.
 
         As in Redis, the range starts at the first name that reaches its near end, and stops before the next name beyond
         its far end. The names that LIMIT skips are not compared."""
-        names: list[bytes] = [pair[1] for pair in zset.order]
+        names: list[bytes] = [pair[1] for pair in zset.between(0, zset.count)]
         near = [_is_above(name, low, b"[") for name in names]
         far = [not _is_above(name, high, b"(") for name in names]
         if self.is_reversed:
@@ -113,7 +113,7 @@ class Range:
             stop += 1
         return (zset.count - stop, zset.count - start) if self.is_reversed else (start, stop)
 
-    def _find_ranks(self, view: View) -> tuple[SortedSet, int, int]:
+    def _find_ranks(self, view: View) -> tuple[AnySortedSet, int, int]:
         first, last = parse_int64(self.first), parse_int64(self.last)
         zset = sorted_set(view, self.key)
         count = zset.count
@@ -135,7 +135,7 @@ def _is_above(name: bytes, bound: bytes, before: bytes) -> bool:
     return name >= bound[1:] if bound.startswith(before) else name > bound[1:]
 
 
-def _rank_of_bound(zset: SortedSet, bound: bytes, after: bytes) -> int:
+def _rank_of_bound(zset: AnySortedSet, bound: bytes, after: bytes) -> int:
     """`after` is the bracket that puts this end of the range after the member that it names."""
     if bound in (b"-", b"+"):
         return 0 if bound == b"-" else zset.count

@@ -15,7 +15,7 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.elements import QUICK_BYTES_MAX
 from kvnode.store.execution.floats import FLOAT_BYTES_MAX, NOT_A_FLOAT
 from kvnode.store.execution.slicing import LongCommand, LongList
-from kvnode.store.types.sorted_sets import RANK_SLICE, SORTED_SET, Scored, SortedSet
+from kvnode.store.types.sorted_sets import RANK_SLICE, SORTED_SET, AnySortedSet, Scored
 from kvnode.store.view import DETACHED, View
 
 PLAIN_DIGITS_MAX: Final = 300  # So many digits cannot overflow.
@@ -78,11 +78,11 @@ def score_reply(score: float) -> Resp3Value:
 # Members with their scores
 
 
-def sorted_set(view: View, key: bytes) -> SortedSet:
+def sorted_set(view: View, key: bytes) -> AnySortedSet:
     return SORTED_SET.read(view.lookup(key))
 
 
-def is_quick_write(zset: SortedSet, start: int, stop: int) -> bool:
+def is_quick_write(zset: AnySortedSet, start: int, stop: int) -> bool:
     """Whether the members with these ranks can be removed or stored in one step."""
     if stop - start > QUICK_MEMBERS_MAX:
         return False
@@ -126,7 +126,7 @@ def list_in_slices(view: View, slices: Iterable[Scored], with_scores: bool) -> L
     return Pairs(flat) if with_scores else flat
 
 
-def is_quick_removal(store: Evaluation, zset: SortedSet, start: int, stop: int) -> bool:
+def is_quick_removal(store: Evaluation, zset: AnySortedSet, start: int, stop: int) -> bool:
     """Whether `remove_ranks` can run in one step. The size of the members matters only if they are logged."""
     if store.keyspace.version >= versions.RANGE_REMOVALS and stop - start <= RANK_SLICE:
         return True

@@ -21,7 +21,14 @@ from kvnode.store.execution.scanning import Page, is_one_page, scan_elements
 from kvnode.store.execution.slicing import LIVE, LongCommand, run_read
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, command
 from kvnode.store.scan_order import PLACES
-from kvnode.store.types.sorted_sets import LISTPACK_MEMBERS_MAX, SORTED_SET, SortedSet, fields_of, logged_score
+from kvnode.store.types.sorted_sets import (
+    LISTPACK_MEMBERS_MAX,
+    SORTED_SET,
+    AnySortedSet,
+    fields_of,
+    logged_score,
+    random_slices,
+)
 from kvnode.store.view import View
 
 NX: Final = 1
@@ -94,7 +101,7 @@ def _add(store: Evaluation, args: list[bytes], flags: int) -> Reply:
 
 def _add_many(store: Evaluation, args: list[bytes], flags: int, start: int, scores: list[float]) -> int:
     """Add the members from position `start` on, one for each score. Return ZADD's reply."""
-    zset = sorted_set(store, args[1])
+    zset = sorted_set(store, args[1]).for_lookups(len(scores))
     changed: dict[bytes, float] = {}
     count = 0
     for i, score in enumerate(scores):
@@ -150,7 +157,7 @@ def zincrby(store: Evaluation, args: list[bytes]) -> Reply:
     complexity="O(log(M)) for each member, with M members in the set",
 )
 def zrem(store: Evaluation, args: list[bytes]) -> Reply:
-    zset = sorted_set(store, args[1])
+    zset = sorted_set(store, args[1]).for_lookups(len(args) - 2)
     found = [member for member in dict.fromkeys(args[2:]) if zset.get(member) is not None]
     store.apply_split("ZREM", args[1], found)
     if found:
@@ -175,7 +182,7 @@ def zscore(view: View, args: list[bytes]) -> Reply:
     "Return the scores of several members, with null for each missing one",
 )
 def zmscore(view: View, args: list[bytes]) -> Reply:
-    zset = sorted_set(view, args[1])
+    zset = sorted_set(view, args[1]).for_lookups(len(args) - 2)
     scores = [zset.get(member) for member in args[2:]]
     return [None if score is None else score_reply(score) for score in scores]
 
@@ -210,7 +217,7 @@ def _rank(view: View, args: list[bytes], is_reversed: bool) -> Reply:
     score = zset.get(args[2])
     if score is None:
         return NullArray() if with_score else None
-    rank = zset.order.rank_of((score, args[2]))
+    rank = zset.rank_of(score, args[2])
     if is_reversed:
         rank = zset.count - 1 - rank
     return [rank, score_reply(score)] if with_score else rank
@@ -225,14 +232,14 @@ def _rank(view: View, args: list[bytes], is_reversed: bool) -> Reply:
 def zrandmember(view: View, args: list[bytes]) -> Reply | LongCommand:
     if len(args) == 2:
         zset = sorted_set(view, args[1])
-        return zset.order.at(view.keyspace.random.randrange(zset.count))[1] if zset.count else None
+        return zset.at(view.keyspace.random.randrange(zset.count))[1] if zset.count else None
     count = parse_random_count(args, b"WITHSCORES")
     size = sorted_set(view, args[1]).count
     return run_read(view, args, _random_members, LIVE, is_short=max(-count, min(count, size)) <= QUICK_MEMBERS_MAX)
 
 
 def _random_members(view: View, args: list[bytes]) -> LongCommand:
-    slices = sorted_set(view, args[1]).random_slices(view.keyspace.random, int(args[2]))
+    slices = random_slices(sorted_set(view, args[1]), view.keyspace.random, int(args[2]))
     return (yield from list_in_slices(view, slices, len(args) == 4))
 
 
@@ -246,9 +253,12 @@ def zscan(view: View, args: list[bytes]) -> Reply | LongCommand:
     return scan_elements(view, args, SORTED_SET.read, _read_page)
 
 
-def _read_page(view: View, zset: SortedSet, place: int, count: int, bytes_max: int) -> Page | None:
+def _read_page(view: View, zset: AnySortedSet, place: int, count: int, bytes_max: int) -> Page | None:
     """As in Redis, a small set is returned in one page, ordered by score."""
-    page = ([pair[1] for pair in zset.order], PLACES) if is_one_page(zset) else zset.page(place, count, bytes_max)
+    if is_one_page(zset):
+        scores = {pair[1]: _scanned_score(zset, pair[0]) for pair in zset.between(0, zset.count)}
+        return Page(list(scores), scores, zset.count, PLACES)
+    page = zset.unpacked().page(place, count, bytes_max)
     if page is None:
         return None
     members, end = page
@@ -256,7 +266,7 @@ def _read_page(view: View, zset: SortedSet, place: int, count: int, bytes_max: i
     return Page(members, scores, len(members), end)
 
 
-def _scanned_score(zset: SortedSet, score: float) -> bytes:
+def _scanned_score(zset: AnySortedSet, score: float) -> bytes:
     """Redis's scan of a small set gives all digits of a large integer, such as a time in nanoseconds."""
     is_integer = zset.count <= LISTPACK_MEMBERS_MAX and 1e17 <= abs(score) <= 2.0**62
     return b"%d" % int(score) if is_integer else format_score(score)

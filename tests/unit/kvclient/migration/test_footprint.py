@@ -19,11 +19,11 @@ ADDITIONS = {
 }
 
 
-@pytest.mark.parametrize("size", [16, 200, 2000])
+@pytest.mark.parametrize(("count", "size"), [(1, 16), (128, 16), (129, 16), (21, 200), (300, 200), (300, 2000)])
 @pytest.mark.parametrize("type", ADDITIONS)
-def test_the_estimate_of_a_collection_is_its_memory_usage(type, size):
+def test_the_estimate_of_a_collection_is_its_memory_usage(type, count, size):
     leader, footprint = Leader(version=SUPPORTED), Footprint(type)
-    for number in range(300):
+    for number in range(count):
         command, piece = ADDITIONS[type](b"%d".ljust(size) % number)
         leader.execute(*command)
         footprint.add(piece)

@@ -17,7 +17,7 @@ from kvnode.store.journal import OPEN
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
 from kvnode.store.table import SPREAD_MIN
-from kvnode.store.types.tables import PACKED_COUNT_MAX
+from kvnode.store.types.packed import SMALL
 from kvnode.store.view import View
 from tests.support import forms
 from tests.support.key_space import committed_content, content
@@ -251,7 +251,7 @@ def test_replies_and_digests_do_not_depend_on_insertion_order() -> None:
     assert drain(digest(one)) == drain(digest(other))
 
 
-@pytest.mark.parametrize("count", [2, PACKED_COUNT_MAX, PACKED_COUNT_MAX + 1, SPREAD_MIN, SPREAD_MIN + 1, len(MANY)])
+@pytest.mark.parametrize("count", [2, SMALL.count, SMALL.count + 1, SPREAD_MIN, SPREAD_MIN + 1, len(MANY)])
 def test_fields_are_listed_in_sorted_order_at_every_size(count: int) -> None:
     pairs = list(MANY.items())[:count]
     shrunk = store_of({b"extra": b"", **MANY})

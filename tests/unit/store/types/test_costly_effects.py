@@ -65,5 +65,5 @@ def test_maxmemory_counts_what_a_script_creates_and_deletes(line):
             run(store, words(*request.split()), True, True)
 
     with pytest.raises(CommandAborted, match="OOM"):
-        script(200)
+        script(600)
     script(5)

@@ -97,7 +97,7 @@ def test_indexes_release_removed_names(kind, width):
 def test_a_set_that_shrinks_during_a_scan_releases_memory():
     keyspace = KeySpace()
     apply(keyspace, FILLS["set"], range(6_000))
-    for start in range(40, 6_000, 20):
+    for start in range(140, 6_000, 20):
         apply(keyspace, REMOVALS["set"], range(start, start + 20))
         scan(keyspace.lookup(b"k"))
     assert_holds_what_it_counts(keyspace)
