@@ -108,6 +108,7 @@ def test_listed_requests(redis, protocol):
 
 @pytest.mark.system
 @pytest.mark.parametrize("protocol", [2, 3])
+@pytest.mark.usefixtures("both_forms")
 def test_random_requests(live_redis, protocol):
     both = Comparison(live_redis, protocol)
     both.compare("SET", "text", "abc")

@@ -142,6 +142,7 @@ def test_a_few_matches_that_are_far_apart_are_removed():
         (stream, ("XACKFIRST", KEY, b"other", b"a", 11)),
     ],
 )
+@pytest.mark.usefixtures("both_forms")
 def test_a_range_that_does_not_exist_stops_the_node(fill, entry):
     with pytest.raises(InvariantError):
         leader_at(versions.RANGE_REMOVALS, fill).follower.apply([entry])

@@ -167,6 +167,7 @@ def test_listed_set_requests(redis, protocol):
 
 @pytest.mark.system
 @pytest.mark.parametrize("protocol", [2, 3])
+@pytest.mark.usefixtures("both_forms")
 def test_random_set_requests(live_redis, protocol):
     both = Comparison(live_redis, protocol, UNORDERED)
     both.compare("SET", "text", "abc")
@@ -181,6 +182,7 @@ def test_sort(redis, protocol):
 
 @pytest.mark.system
 @pytest.mark.parametrize("protocol", [2, 3])
+@pytest.mark.usefixtures("both_forms")
 def test_random_sort_requests(live_redis, protocol):
     both = Comparison(live_redis, protocol, UNORDERED)
     both.compare_lines(SORT_REQUESTS)

@@ -137,5 +137,6 @@ def test_the_first_random_commands_reply_as_recorded(redis, protocol):
 
 @pytest.mark.system
 @pytest.mark.parametrize("protocol", [2, 3])
+@pytest.mark.usefixtures("both_forms")
 def test_random_commands_reply_as_redis_and_survive_rollback_and_replay(live_redis, protocol):
     compare(live_redis, protocol, steps=5_000)
