@@ -67,8 +67,8 @@ COMPILED = {
     "kvnode/store/commands/streams": "arguments streams",
     "kvnode/store/commands/strings": "strings",
     "kvnode/store/execution": "arguments spec",
-    "kvnode/store/types": "hashes interface lists ranking registry sets sorted_sets sorted_table stream_blocks "
-    "stream_dumps stream_entries stream_value streams strings tables",
+    "kvnode/store/types": "hashes interface lists packed ranking registry sets sorted_sets sorted_table "
+    "stream_blocks stream_dumps stream_entries stream_value streams strings tables",
 }
 """The modules on the hot path, and those that subclass their classes. Compiling more would only slow down the build.
 

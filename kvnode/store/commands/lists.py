@@ -188,7 +188,8 @@ def lrange(view: View, args: list[bytes]) -> Reply | LongCommand:
     if stop - start > ARGUMENTS_PER_SLICE:
         return _read_in_slices(view, args)
     found: list[Any] = [] if list_ is None else list_.read(start, stop)
-    view.limits.check_reply_bytes(sum(map(len, found)))
+    if list_ is not None and list_.size > view.limits.reply_bytes_max:
+        view.limits.check_reply_bytes(sum(map(len, found)))
     return found
 
 

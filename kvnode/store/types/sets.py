@@ -73,7 +73,7 @@ def is_intset(members: list[bytes]) -> bool:
     """Whether Redis would store these members as a sorted array of integers."""
     if len(members) > INTSET_MEMBERS_MAX:
         return False
-    return all(_INTEGER.fullmatch(member) and -(1 << 63) <= int(member) < 1 << 63 for member in members)
+    return all(_INTEGER.fullmatch(each) and (len(each) < 19 or -(1 << 63) <= int(each) < 1 << 63) for each in members)
 
 
 def _sadd(contents: Contents, entry: Entry) -> None:

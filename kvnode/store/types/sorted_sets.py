@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from math import inf, nextafter
@@ -20,6 +19,7 @@ from kvnode.store.table import SPREAD_MIN, Garbage, Table
 from kvnode.store.types.interface import WRONG_TYPE
 from kvnode.store.types.packed import (
     SEPARATOR,
+    STAYS_PACKED,
     escape,
     offset_of,
     pack,
@@ -41,7 +41,7 @@ LISTPACK_BYTES_MAX: Final = 64
 
 _member_of: Final[Any] = itemgetter(1)
 _pack_score: Final[Any] = Struct("d").pack
-_unpack_score: Final[Any] = Struct("d").unpack_from
+_unpack_scores: Final[list[Any]] = [Struct(f"{count}d").unpack_from for count in range(STAYS_PACKED.count + 1)]
 
 
 class SortedSet(Table):
@@ -175,12 +175,13 @@ class SortedSet(Table):
         """Return the score and the member with this rank."""
         return self.order.at(rank)
 
-    def score_at(self, rank: int) -> Any:
-        return self.order.at(rank)[0]
+    def score_at(self, rank: int) -> float:
+        return self.order.at(rank)[0]  # type: ignore[no-any-return]
 
-    def rank_of(self, score: float, name: bytes) -> int:
-        """Return the rank of a member that has this score."""
-        return self.order.rank_of((score, name))
+    def rank_of(self, name: bytes) -> int:
+        """Return the rank of a member, or -1 if it is missing."""
+        score = self.get(name)
+        return -1 if score is None else self.order.rank_of((score, name))
 
     def rank_of_score(self, score: float, is_after: bool) -> int:
         """Return the number of members with a lower score. If `is_after` is set, those with this score count too."""
@@ -204,6 +205,10 @@ class SortedSet(Table):
         if is_reversed:
             scored.reverse()
         return scored
+
+    def names_between(self, start: int, stop: int) -> list[bytes]:
+        """Like `between`, without the scores. The ranks must exist."""
+        return [pair[1] for pair in self.order.between(start, stop)]
 
     def slices(self, start: int, stop: int, is_reversed: bool = False) -> Iterator[Scored]:
         """Yield `between` in slices. The first step makes a copy, so the set may change afterwards."""
@@ -232,21 +237,21 @@ class PackedSortedSet(PackedMap):
     def _score_offset(self, rank: int) -> int:
         return len(self.data) - SCORE_BYTES * (self.count - rank)
 
-    def score_at(self, rank: int) -> Any:
-        return _unpack_score(self.data, self._score_offset(rank))[0]
+    def score_at(self, rank: int) -> float:
+        return self._scores(rank, rank + 1)[0]  # type: ignore[no-any-return]
 
-    def _scores(self, start: int, stop: int) -> Any:
-        return array("d", self.data[self._score_offset(start) : self._score_offset(stop)])
+    def _scores(self, start: int, stop: int) -> tuple[Any, ...]:
+        return _unpack_scores[stop - start](self.data, self._score_offset(start))  # type: ignore[no-any-return]
 
-    def _names(self, start: int, stop: int) -> list[bytes]:
+    def names_between(self, start: int, stop: int) -> list[bytes]:
         return unpack(self.data, self._offset(start), stop - start, self._end() > self.size + self.count)
 
     def items(self) -> dict[bytes, Any]:
-        return dict(zip(self._names(0, self.count), self._scores(0, self.count), strict=True))
+        return dict(zip(self.names_between(0, self.count), self._scores(0, self.count), strict=True))
 
     def get(self, name: bytes) -> Any:
-        at = self.search(name, SEPARATOR, self._end() + 1)
-        return None if at < 0 else self.score_at(self.data.count(SEPARATOR, 0, at))
+        rank = self.rank_of(name)
+        return None if rank < 0 else self.score_at(rank)
 
     def put(self, name: bytes, value: Any) -> Any:
         old: Any = None
@@ -257,7 +262,7 @@ class PackedSortedSet(PackedMap):
             self._remove(rank, 1, at, at + 1 + len(escape(name)))
             self.size -= len(name)
         if value is not None:
-            rank = self.rank_of(value, name)
+            rank = self._rank_for(value, name)
             data, at, score_at = self.data, self._offset(rank), self._score_offset(rank)
             self.data = b"".join([data[: at + 1], escape(name), data[at:score_at], _pack_score(value), data[score_at:]])
             self.count += 1
@@ -283,34 +288,42 @@ class PackedSortedSet(PackedMap):
         return PackedSortedSet(self.data, self.count, self.size)
 
     def at(self, rank: int) -> Any:
-        return self.score_at(rank), self._names(rank, rank + 1)[0]
+        return self.score_at(rank), self.names_between(rank, rank + 1)[0]
 
-    def rank_of(self, score: float, name: bytes) -> int:
-        if not self.count or score > self.score_at(self.count - 1):  # Scores are often times, which rise.
-            return self.count
-        scores = self._scores(0, self.count)
-        start: int = bisect_left(scores, score)
-        if scores[start] != score:
+    def rank_of(self, name: bytes) -> int:
+        at = self.search(name, SEPARATOR, self._end() + 1)
+        return -1 if at < 0 else self.data.count(SEPARATOR, 0, at)
+
+    def _rank_for(self, score: float, name: bytes) -> int:
+        start = self.rank_of_score(score, False)
+        if start == self.count or self.score_at(start) != score:
             return start
-        return start + bisect_left(self._names(start, bisect_right(scores, score, start)), name)
+        return start + bisect_left(self.names_between(start, self.rank_of_score(score, True)), name)
 
     def rank_of_score(self, score: float, is_after: bool) -> int:
-        if not self.count or score < self.score_at(0):
-            return 0
-        scores = self._scores(0, self.count)
-        return bisect_right(scores, score) if is_after else bisect_left(scores, score)
+        """The binary search tries both ends first, because scores are often times."""
+        low, high = 0, self.count
+        while low < high:
+            rank = high - 1 if high == self.count else (low + high) >> 1 if low else 0
+            found = self.score_at(rank)
+            if found < score or (is_after and found == score):
+                low = rank + 1
+            else:
+                high = rank
+        return low
 
     def rank_of_name(self, name: bytes, is_after: bool) -> int:
-        names = self._names(0, self.count)
+        names = self.names_between(0, self.count)
         search: Any = bisect_right if is_after else bisect_left
         # If the scores put the names out of order, testing the last one first gives the result of the large form.
         return self.count if search(names[-1:], name) else search(names, name)
 
     def between(self, start: int, stop: int, is_reversed: bool = False) -> Scored:
         stop = min(stop, self.count)
-        if stop - start <= 1:
-            return [self.at(start)] if start < stop else []
-        scored: Scored = list(zip(self._scores(start, stop), self._names(start, stop)))  # noqa: B905 - This is faster.
+        if start >= stop:
+            return []
+        scores, names = self._scores(start, stop), self.names_between(start, stop)
+        scored: Scored = [(scores[i], names[i]) for i in range(stop - start)]
         if is_reversed:
             scored.reverse()
         return scored

@@ -194,7 +194,8 @@ def _read_all(view: View, args: list[bytes], wanted: slice) -> Reply | LongComma
     if fields.count > SPREAD_MIN or hidden_count(view, fields):
         return _read_all_in_slices(view, args, wanted)
     found = fields.unpacked().sorted_items()[wanted]
-    view.limits.check_reply_bytes(sum(map(len, found)))
+    if fields.size > view.limits.reply_bytes_max:
+        view.limits.check_reply_bytes(sum(map(len, found)))
     return found if wanted.step else Pairs(found, is_map=True)
 
 

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
-from kvnode.reply import CommandError, Reply
+from kvnode.reply import CommandError, Pairs, Reply
 from kvnode.store.commands.sorted_sets.scores import (
     QUICK_MEMBERS_MAX,
+    Listing,
     is_quick_removal,
     is_quick_write,
-    list_at_once,
     list_in_slices,
     parse_score_bound,
     remove_ranks,
@@ -100,7 +100,7 @@ class Range:
 
         As in Redis, the range starts at the first name that reaches its near end, and stops before the next name beyond
         its far end. The names that LIMIT skips are not compared."""
-        names: list[bytes] = [pair[1] for pair in zset.between(0, zset.count)]
+        names = zset.names_between(0, zset.count)
         near = [_is_above(name, low, b"[") for name in names]
         far = [not _is_above(name, high, b"(") for name in names]
         if self.is_reversed:
@@ -148,7 +148,14 @@ def _list(view: View, args: list[bytes], by: bytes, is_reversed: bool, may_choos
     zset, start, stop = range_.find(view)
     if stop - start > QUICK_MEMBERS_MAX:
         return _list_in_slices(view, range_)
-    return list_at_once(view, zset.between(start, stop, range_.is_reversed), range_.with_scores)
+    if range_.with_scores:
+        return Pairs(Listing(view, True).elements(zset.between(start, stop, range_.is_reversed)))
+    names: list[Any] = zset.names_between(start, stop)
+    if zset.size > view.limits.reply_bytes_max:
+        view.limits.check_reply_bytes(sum(map(len, names)))
+    if range_.is_reversed:
+        names.reverse()
+    return names
 
 
 def _list_in_slices(view: View, range_: Range) -> LongCommand:

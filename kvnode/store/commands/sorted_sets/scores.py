@@ -112,11 +112,6 @@ class Listing:
         return flat
 
 
-def list_at_once(view: View, scored: Scored, with_scores: bool) -> Reply:
-    flat = Listing(view, with_scores).elements(scored)
-    return Pairs(flat) if with_scores else flat
-
-
 def list_in_slices(view: View, slices: Iterable[Scored], with_scores: bool) -> LongCommand:
     """`slices` must have made its copy when it yields the first one."""
     listing, flat = Listing(view, with_scores), LongList(view.keyspace.garbage)

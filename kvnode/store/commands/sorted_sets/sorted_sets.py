@@ -214,13 +214,12 @@ def _rank(view: View, args: list[bytes], is_reversed: bool) -> Reply:
     if with_score and keyword(args[3]) != b"WITHSCORE":
         raise syntax_error()
     zset = sorted_set(view, args[1])
-    score = zset.get(args[2])
-    if score is None:
+    rank = zset.rank_of(args[2])
+    if rank < 0:
         return NullArray() if with_score else None
-    rank = zset.rank_of(score, args[2])
     if is_reversed:
         rank = zset.count - 1 - rank
-    return [rank, score_reply(score)] if with_score else rank
+    return [rank, score_reply(zset.get(args[2]))] if with_score else rank
 
 
 @command(
