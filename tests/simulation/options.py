@@ -258,7 +258,7 @@ def draw(
 
     A mixed seed has all three by default, and adds users, jobs, pauses and stale settings."""
     variant, seed = divmod(seed, VARIANT_STEP)
-    packed_count = Random(f"packing {seed}").choice((1, 2, 4, Options.packed_count))
+    packed_count = Random(f"packing {seed}").choice((1, 2, 4, SMALL.count))
     options = replace(_with_queues(_draw(seed)), variant=variant, packed_count=packed_count)
     if changes or (changes is None and (mixed or seed % 5 == 3)):
         options = _with_changes(options)
