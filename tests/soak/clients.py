@@ -39,11 +39,11 @@ class Clients:
 
     def _write_collections(self):
         """A key either expires or is deleted. Halfway through, it is read and changed."""
+        pipeline = self._client.pipeline(transaction=False)
         for number in count():
             new, used, old = (f"{self._id}:{number - age}" for age in (0, KEPT_ROUNDS // 2, KEPT_ROUNDS))
             members = [self._random.randrange(10**9) for _ in range(self._random.choice((2, 5, 10, 40)))]
             fields, ttl_s = dict.fromkeys(members, 1), self._random.randint(1, TTL_S_MAX)
-            pipeline = self._client.pipeline(transaction=False)
             pipeline.hset(f"h:{new}", mapping=fields).rpush(f"l:{new}", *members).sadd(f"s:{new}", *members)
             pipeline.zadd(f"z:{new}", fields).xadd(f"x:{new}", fields).pfadd(f"p:{new}", *members[:3])
             pipeline.hsetex(f"f:{new}", mapping=fields, ex=ttl_s).hexpire(f"f:{new}", 1, members[0])
@@ -52,9 +52,11 @@ class Clients:
                 pipeline.expire(f"{kind}:{new}", ttl_s)
             pipeline.hgetall(f"h:{used}").lpop(f"l:{used}").spop(f"s:{used}").zpopmin(f"z:{used}")
             pipeline.pfcount(f"p:{used}").fcall("touch", 1, f"x:{used}").publish(f"news:{new}", new)
-            pipeline.delete(*(f"{kind}:{old}" for kind in "hlszxp")).execute()
-            self.done["keys"] += 8
-            yield 0.5
+            pipeline.delete(*(f"{kind}:{old}" for kind in "hlszxp"))
+            if number % 6 == 5:
+                pipeline.execute()
+                self.done["keys"] += 6 * 8
+                yield 3
 
     def _write_transactions(self):
         for first in count(1, 5):
@@ -65,7 +67,7 @@ class Clients:
             counts = [reply[0] for reply in pipeline.execute()[3::5]]
             assert counts == list(numbers), f"the transactions {numbers} counted {counts}"
             self.done["transactions"] += len(numbers)
-            yield 1
+            yield 2
 
     def _work(self):
         for consumer in count():

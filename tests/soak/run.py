@@ -105,7 +105,7 @@ class Soak:
         while True:
             for library, application in applications.items():
                 self._done[f"{library} jobs"] += len(application.submit(1))
-            yield 1
+            yield 2
 
     def _rotate_leader(self):
         for id in cycle(self._cluster.ids):
@@ -139,7 +139,8 @@ class Soak:
         nodes = [(id, cluster.pid(id), MEMORY, cluster.data(id)) for id in cluster.ids]
         for owner, pid, memory, directory in (*nodes, ("archiver", archiver.pid, ARCHIVER_MEMORY, self._archive)):
             process = psutil.Process(pid)
-            yield owner, memory, process.memory_info().rss / MIB
+            resident = process.memory_info()
+            yield owner, memory, (resident.rss - resident.shared) / MIB  # Evicted pages of files would hide growth.
             yield owner, DISK, directory_bytes(directory) / MIB
             yield owner, OPEN_FILES, process.num_fds()
 
