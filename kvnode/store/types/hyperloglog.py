@@ -31,6 +31,7 @@ REGISTERS: Final = 1 << INDEX_BITS
 RANK_MAX: Final = 64 - INDEX_BITS + 1
 HEADER_BYTES: Final = 16
 PACKED_BYTES: Final = REGISTERS * 6 // 8
+BYTES_MAX: Final = HEADER_BYTES + 2 * REGISTERS
 ENCODING_AT: Final = 4
 STALE_AT: Final = 15
 STALE: Final = 0x80
@@ -169,10 +170,11 @@ class Counter:
         self.is_dense = value.startswith(b"HYLL\0") and len(value) == HEADER_BYTES + PACKED_BYTES
         if not self.is_dense and (len(value) < HEADER_BYTES or not value.startswith(b"HYLL\1")):
             raise CommandError(NOT_A_COUNTER)
-        if len(value) > HEADER_BYTES + 2 * REGISTERS:  # No valid value is this long, and parsing it could stall.
+        if len(value) > BYTES_MAX:  # No valid value is this long, and parsing it could stall.
             raise CommandError(CORRUPT)
         self.data = bytearray(value)
         self._lengths: list[int] = []
+        self._resume = HEADER_BYTES, 0  # the position and first register of a run that the last change did not move
 
     def count(self) -> int:
         if self.data[STALE_AT] & STALE:
@@ -232,15 +234,19 @@ class Counter:
     def _find_run(self, index: int) -> tuple[int, int]:
         """Return the position of a register's run, and the number of registers before it in that run."""
         lengths = self._run_lengths()
-        for start in range(HEADER_BYTES, len(lengths), SEEK_STRIDE):
+        begin, first = self._resume if index >= self._resume[1] else (HEADER_BYTES, 0)  # A merge goes in order.
+        left = index - first
+        for start in range(begin, len(lengths), SEEK_STRIDE):
             covered = sum(lengths[start : start + SEEK_STRIDE])
-            if index < covered:
+            if left < covered:
                 at = start
-                while index >= lengths[at]:
-                    index -= lengths[at]
+                while left >= lengths[at]:
+                    left -= lengths[at]
                     at += 1
-                return at, index
-            index -= covered
+                previous = at - 1 if lengths[at - 1] else at - 2
+                self._resume = previous, index - left - lengths[previous]
+                return at, left
+            left -= covered
         raise CommandError(CORRUPT)
 
     def _split_run(self, at: int, before: int, rank: int) -> bool:

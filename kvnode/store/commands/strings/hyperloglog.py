@@ -2,11 +2,16 @@
 
 Unlike in Redis, PFCOUNT does not store its estimate in the counter, so it is a read that any node can serve. It uses an
 estimate that Redis has stored, and every write marks that as stale.
+
+Safety: Each process remembers its estimates by a *fingerprint* of the counters' bytes, so no write, rollback or restore
+has to invalidate them. The fingerprint is Python's hash, a 64-bit SipHash with a random key.
 """
 
 from __future__ import annotations
 
-from typing import Final
+import sys
+from array import array
+from typing import Any, Final
 
 from kvnode import versions
 from kvnode.reply import OK, Reply
@@ -17,6 +22,7 @@ from kvnode.store.execution.arguments import check_key_count
 from kvnode.store.execution.slicing import SNAPSHOT, LongCommand, Work, paced, run_read, run_write
 from kvnode.store.execution.spec import command
 from kvnode.store.types.hyperloglog import (
+    BYTES_MAX,
     EMPTY,
     HASH_STEP_BYTES,
     Counter,
@@ -33,6 +39,25 @@ UNION_WORK: Final = 80
 SEEK_BYTES_SHIFT: Final = 6
 DECODE_BYTES_SHIFT: Final = 4
 """Searching 64 bytes of a sparse counter, or decoding 16, is one unit of work."""
+FINGERPRINT_WORK: Final = 12
+ESTIMATES_MAX: Final = 100_000 if sys.hash_info.width >= 64 else 0  # Shorter fingerprints would collide.
+
+_estimates: Final[dict[int, int]] = {}
+
+
+def _fingerprint(value: Any) -> int:
+    """All values that are too long or of another type share one fingerprint. Counting them always fails."""
+    if value is None:
+        return 1
+    return hash(bytes(value)) if isinstance(value, (bytes, bytearray)) and len(value) <= BYTES_MAX else 0
+
+
+def _remember(fingerprint: int, count: int) -> int:
+    _estimates[fingerprint] = count
+    if len(_estimates) > ESTIMATES_MAX:
+        for each in list(_estimates)[::8]:  # Dropping the oldest would miss every time if counters are read in turn.
+            del _estimates[each]
+    return count
 
 
 def _register_work(counter: Counter) -> int:
@@ -103,12 +128,28 @@ def pfcount(view: View, args: list[bytes]) -> Reply | LongCommand:
         keys = args[1:]
         return run_read(view, keys, _count_union, SNAPSHOT, keys)
     value = string_at(view, args[1])
-    return 0 if value is None else Counter(value).count()
+    if value is None:
+        return 0
+    fingerprint = _fingerprint(value)
+    count = _estimates.get(fingerprint)
+    return _remember(fingerprint, Counter(value).count()) if count is None else count
 
 
 def _count_union(view: View, keys: list[bytes]) -> LongCommand:
-    registers, _ = yield from paced(_union_of(view, keys))
-    return estimate(registers)
+    return paced(_estimate_union(view, keys))
+
+
+def _estimate_union(view: View, keys: list[bytes]) -> Work:
+    check_key_count(len(keys))
+    parts = array("q")
+    for key in keys:
+        parts.append(_fingerprint(view.lookup(key)))
+        yield FINGERPRINT_WORK
+    fingerprint = hash(parts.tobytes()) ^ 1  # A string with these very bytes has another fingerprint.
+    if fingerprint in _estimates:
+        return _estimates[fingerprint]
+    registers, _ = yield from _union_of(view, keys)
+    return _remember(fingerprint, estimate(registers))
 
 
 @command(

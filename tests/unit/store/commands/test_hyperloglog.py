@@ -5,7 +5,9 @@ from random import Random
 import pytest
 
 from kvnode.reply import CommandError
+from kvnode.store.commands.strings import hyperloglog as commands
 from kvnode.store.limits import Limits
+from kvnode.store.types import hyperloglog as counters
 from kvnode.store.types.hyperloglog import CORRUPT, NOT_A_COUNTER, REGISTERS, union
 from kvnode.versions import SUPPORTED
 from tests.support.comparison import NOW_MS, Comparison, compare_short_commands
@@ -227,3 +229,46 @@ def test_random_counters_have_the_bytes_of_redis(live_redis):
         return random.choices([*requests, ("DEL", key, other)], (8, 6, 3, 1, 1))[0]
 
     Comparison(live_redis).compare_random(request, size(400, 4_000))
+
+
+@pytest.fixture
+def estimated(monkeypatch):
+    """The estimates that were computed. Each calls `_sigma` once."""
+    calls, sigma = [], counters._sigma
+    monkeypatch.setattr(commands, "_estimates", {})
+    monkeypatch.setattr(counters, "_sigma", lambda share: calls.append(share) or sigma(share))
+    return calls
+
+
+@pytest.mark.parametrize("request_", ["PFCOUNT a", "PFCOUNT none a"])
+def test_a_follower_estimates_again_only_after_a_change(estimated, request_):
+    client = led_by("A").client("B")
+    client.ask([b"SET", b"a", DENSE + bytes(12_288)])
+    for count, change in enumerate(["PFADD a x", "PFADD a y", "SETBIT a 135 1"], 1):
+        client.ask(change)
+        assert [client.ask(request_) for _ in range(3)] == [count] * 3
+        assert len(estimated) == count
+
+
+def test_an_estimate_does_not_outlive_a_rollback():
+    leader = leader_with(a=3)
+    leader.execute("PFADD", "a", "x")
+    assert leader.execute("PFCOUNT", "a") == 4
+    leader.roll_back()
+    assert leader.execute("PFCOUNT", "a") == 3
+
+
+def test_slightly_too_many_counters_that_are_read_in_turn_are_mostly_remembered(estimated, monkeypatch):
+    monkeypatch.setattr(commands, "ESTIMATES_MAX", 50)
+    keys = [f"k{number}:" for number in range(55)]
+    leader = leader_with(**dict.fromkeys(keys, 1))
+    assert {leader.execute("PFCOUNT", key) for key in keys * 5} == {1}
+    assert len(estimated) < 3 * len(keys)
+    assert len(commands._estimates) <= 50
+
+
+def test_a_merge_of_sparse_counters_does_not_search_from_the_start_for_each_register(monkeypatch):
+    leader, strides = leader_with(a=300), []
+    monkeypatch.setattr(counters, "sum", lambda lengths: strides.append(1) or sum(lengths), raising=False)
+    leader.execute("PFMERGE", "b", "a")
+    assert 250 < len(strides) < 700
