@@ -22,6 +22,7 @@ import re
 import sys
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
+from itertools import groupby
 from typing import Any
 
 import click
@@ -38,6 +39,8 @@ from kvnode.store.setting_names import USER
 SEQ_WIDTH = 8
 TERM_WIDTH = 4
 VERB_WIDTH = 8
+WIDE_OPERANDS = 4
+_BARE = bytes(code for code in range(0x21, 0x7F) if code not in b'";\\')
 _NAMED = {"\n": "\\n", "\r": "\\r", "\t": "\\t", "\\": "\\\\"}
 _MEANT = {"n": "\n", "r": "\r", "t": "\t", "\\": "\\", '"': '"'}
 _ESCAPED = re.compile(r'(?s)\\(?:([nrt\\"])|x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|.?)')
@@ -79,7 +82,7 @@ def escape(data: object, limit: int | None = None) -> str:
     text = str(data)
     if text.isprintable() and "\\" not in text:
         return text
-    return "".join(_escape(character) for character in text)
+    return "".join(map(_escape, text))
 
 
 def quoted(data: object, limit: int | None = None) -> str:
@@ -134,6 +137,7 @@ def cut(text: str, width: int | None) -> str:
     return set_cell_size(text, max(0, width - 1)).rstrip() + "…"
 
 
+@lru_cache(maxsize=4096)
 def _escape(character: str) -> str:
     code = ord(character)
     if 0xDC80 <= code <= 0xDCFF:  # a byte that was not UTF-8
@@ -173,6 +177,23 @@ def field_moment(text: Any) -> Any:
     return moment(int(text)) if isinstance(text, bytes) and text.isdigit() and len(text) < 20 else text
 
 
+def _field_moments(times: list[Any]) -> list[Any]:
+    """One command gives all its fields the same time, so each run of equal times is formatted once."""
+    found: list[Any] = []
+    for time, run in groupby(times):
+        text, equal = field_moment(time), list(run)
+        found += [text.encode()] * len(equal) if isinstance(text, str) else equal
+    return found
+
+
+def _operands_text(operands: list[Any], limit: int | None) -> str:
+    """Most wide entries need no quotes or escapes, which one pass over all their operands shows."""
+    is_wide = limit is None and len(operands) > WIDE_OPERANDS and set(map(type, operands)) == {bytes}
+    if is_wide and all(operands) and not b"".join(operands).translate(None, _BARE):
+        return b" ".join(operands).decode()
+    return joined((quoted(operand, limit) for operand in operands), " ", limit)
+
+
 def effect_text(effect: Any, limit: int | None) -> str:
     return " ".join(_verb_and_rest(effect, limit)).rstrip(" ")
 
@@ -189,8 +210,8 @@ def _verb_and_rest(entry: Any, limit: int | None, shown: Sequence[Any] | None = 
         if verb == "EXPIREAT" and len(operands) == 2 and isinstance(operands[1], int):
             operands[1] = moment(operands[1])
         if verb == "HEXPIREAT":
-            operands[2::2] = map(field_moment, operands[2::2])
-        return escape(verb), joined((quoted(operand, limit) for operand in operands), " ", limit)
+            operands[2::2] = _field_moments(operands[2::2])
+        return escape(verb), _operands_text(operands, limit)
     shown = effects if shown is None else shown
     verb = TRANSACTION if len(shown) == len(effects) else f"{TRANSACTION} {len(shown)}/{len(effects)}"
     return verb, joined((effect_text(effect, limit) for effect in shown), "; ", limit)
@@ -206,10 +227,11 @@ def _as_object(entry: Any) -> dict[str, Any]:
     verb, *operands = _checked(entry)
     if verb == MEMBERS and (membership := last_membership([entry])):
         return {"verb": verb, **membership_object(membership)}
+    operands = plain(operands)
     named = named_operands(verb, operands)
     if named is None:
-        return {"verb": plain(verb), "args": plain(operands)}
-    return {"verb": verb, **{name: plain(operand) for name, operand in named.items()}}
+        return {"verb": plain(verb), "args": operands}
+    return {"verb": verb, **named}
 
 
 def named_operands(verb: Any, operands: Sequence[Any]) -> dict[str, Any] | None:

@@ -157,3 +157,16 @@ def test_a_time_out_of_range_is_shown_as_a_number() -> None:
     assert time_text(TIME) == SHOWN
     assert time_text(0) == "1970-01-01T00:00:00.000Z"
     assert time_text(2**60) == f"{2**60:<24}"
+
+
+def test_the_fields_of_a_wide_entry_are_not_formatted_one_by_one(monkeypatch):
+    moments = []
+    monkeypatch.setattr(entries, "moment", lambda time_ms: moments.append(time_ms) or "then")
+    monkeypatch.setattr(entries, "quoted", None)
+    assert entries.effect_text(("HEXPIREAT", b"k", *[b"f", b"5"] * 100), None) == "HEXPIREAT k" + " f then" * 100
+    assert moments == [5]
+
+
+def test_a_wide_entry_quotes_and_escapes_like_any_other():
+    for operand in [b"", 7, None, *(bytes([code]) for code in range(256))]:
+        assert entries.effect_text(("SADD", *[b"a"] * 9, operand), None) == f"SADD {'a ' * 9}{entries.quoted(operand)}"
