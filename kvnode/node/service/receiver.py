@@ -21,7 +21,7 @@ from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.tracking.stamps import StampSender
 
 
-@lru_cache(maxsize=1024)
+@lru_cache(maxsize=16_384)  # This is more than the users that a cluster can store.
 def _permissions(rules: bytes) -> Permissions | None:
     """Safety: Rules that this release cannot read allow nothing."""
     try:
