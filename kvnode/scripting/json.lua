@@ -1,5 +1,5 @@
 -- The cjson library of Redis, with its options and error messages. See guard.codec for the rules that this code obeys.
-local guard, arguments = ...
+local guard, arguments, join = ...
 local null, check_time = guard.null, guard.check_time
 local find, match, sub, gsub, format = string.find, string.match, string.sub, string.gsub, string.format
 local char, byte, concat, floor = string.char, string.byte, table.concat, math.floor
@@ -319,7 +319,7 @@ local function new_library(is_shared)
     if select("#", ...) ~= 1 then error("bad argument #1 to 'encode' (expected 1 argument)") end
     local parts = {}
     append(parts, 0, "", (...), 1, options)
-    return (concat(parts))
+    return (join(parts))
   end)
   cjson.decode = guard.codec(function(...)
     if select("#", ...) ~= 1 then error("bad argument #1 to 'decode' (expected 1 argument)") end

@@ -1,4 +1,4 @@
-"""The Lua runtime, which runs one script at a time, and the callbacks through which it reaches Python.
+"""The Lua runtimes, which run one script at a time, and the callbacks through which they reach Python.
 
 Safety: a callback never raises into Lua, because the script would receive the exception as a Python object. It stores
 the exception and aborts the script instead, and `run` raises the exception afterward.
@@ -31,17 +31,15 @@ _SOURCES: Final = {
 }
 
 MEMORY_MIN: Final = 4 * 1024 * 1024
-COMPILED_BYTES_MAX: Final = 8 * 1024 * 1024  # Beyond this, the oldest scripts are compiled again when they next run.
+COMPILED_BYTES_MAX: Final = 8 * 1024 * 1024  # for one runtime, because each collection visits all of its code
 COMPILE_MS: Final = 250  # The time limit for compiling a script: half of the default election timeout.
 REGISTER_MS: Final = 500  # The time limit for the top-level code of a new library, as in Redis.
 REGISTER_BYTES_MAX: Final = 8 * 1024 * 1024  # The memory that this code may keep.
 ARGUMENTS_MS: Final = 400  # The time limit for passing many arguments: less than the default election timeout.
 ARGUMENTS_PER_CALL_MAX: Final = 1_000
 SMALL_ARGUMENTS_BYTES: Final = 64 * 1024  # Arguments up to this size always fit into a runtime between scripts.
-INTERNING_MAX: Final = 10**10
-"""Arguments per call times the size of all arguments: Lua may compare each new string with all the others."""
-PIECE_INTERNING_MAX: Final = INTERNING_MAX // 4
-"""The same for each of several calls. It is lower because it bounds how far they can overrun ARGUMENTS_MS."""
+INTERNING_MAX: Final = 10**8
+"""Arguments of one call times their total size: Lua may compare each new string with all the others."""
 
 Call = Callable[[list[bytes]], Reply]
 
@@ -53,7 +51,7 @@ class _LimitExceeded(Exception):
 class _Runtime:
     """A Lua state, the functions that sandbox.lua exports, and the scripts compiled in it."""
 
-    def __init__(self, callbacks: dict[bytes, Any], memory_max: int, version: int) -> None:
+    def __init__(self, callbacks: dict[bytes, Any], memory_max: int, version: int, seed: int) -> None:
         lua = lua51.LuaRuntime(
             encoding=None,
             unpack_returned_tuples=True,
@@ -68,7 +66,7 @@ class _Runtime:
         # Safety: Lua sees only what every member offers, so that a stored library loads on any later leader.
         offered = versions.redis_version(version).encode(), version >= versions.LUA_SERVER
         exported = sandbox(
-            lua.table_from(callbacks), memory_max, lua.table_from(values.KINDS), NAME_BYTES_MAX, *offered
+            lua.table_from(callbacks), memory_max, lua.table_from(values.KINDS), NAME_BYTES_MAX, seed, *offered
         )
         self.compile, self.reset_arguments, self.add_arguments, self.run, self.items_of = exported[:5]
         self._evict, self.stop, self._set_baseline, self.register, self.select_function = exported[5:]
@@ -90,14 +88,15 @@ class _Runtime:
 
 
 class Machine:
-    """Compiles and runs scripts under the time and memory limits. The runtime is created when it is first needed."""
+    """Compiles and runs scripts under the time and memory limits. A runtime is created when it is first needed."""
 
     def __init__(self, time_max_ms: float, memory_max: int, clock: ScriptClock, host: ScriptHost) -> None:
         self.time_max_ms = time_max_ms
         self._memory_max = max(memory_max, MEMORY_MIN)
         self._clock = clock
         self._host = host
-        self._runtime: _Runtime | None = None
+        self._runtimes: list[_Runtime] = []
+        self._runtime: _Runtime | None = None  # the one of them that is in use
         self._version = versions.SUPPORTED
         self._last_number = 0
         # The state of the running script.
@@ -115,22 +114,40 @@ class Machine:
         self.time_max_ms = time_max_ms
         if max(memory_max, MEMORY_MIN) != self._memory_max:
             self._memory_max = max(memory_max, MEMORY_MIN)
-            self._runtime = None
+            self._runtime, self._runtimes = None, []
 
     def set_cluster_version(self, version: int) -> None:
         """A runtime has fixed globals, so a change replaces it."""
         if version != self._version:
-            self._version, self._runtime = version, None
+            self._version, self._runtime, self._runtimes = version, None, []
 
-    def compile(self, script: Script) -> int:
-        """Compile a script and return its number in Lua. Raises CommandError if it does not compile."""
-        runtime = self._runtime
-        if runtime is not None:
-            runtime.evict(script.sha)
+    def _make_room(self, may_spread: bool) -> _Runtime:
+        """Switch to a runtime with room for more code. There may be several, whose code shares one memory limit."""
+        if may_spread and sum([each.memory.baseline for each in self._runtimes]) < self._memory_max:
+            with_room = [each for each in self._runtimes if each.memory.baseline <= COMPILED_BYTES_MAX]
+            self._runtime = with_room[-1] if with_room else None
+        elif self._runtimes:
+            runtime = self._runtime = self._runtimes[0]
             while runtime.memory.baseline > COMPILED_BYTES_MAX and runtime.compiled:
                 runtime.evict(next(iter(runtime.compiled)))
-            self._clean_up()
-        runtime = self._get_runtime()
+        self._clean_up()
+        return self._get_runtime()
+
+    def _find(self, sha: bytes) -> int:
+        """Switch to the runtime that has compiled a script, and return the script's number. Return 0 if none has."""
+        for runtime in self._runtimes:
+            compiled = runtime.compiled.get(sha)
+            if compiled is not None:
+                self._runtime = runtime
+                return compiled[0]
+        return 0
+
+    def compile(self, script: Script, may_spread: bool = False) -> int:
+        """Compile a script and return its number in Lua. Raises CommandError if it does not compile.
+
+        A new script may never run again, so only libraries and scripts that return after an eviction `may_spread`."""
+        self.evict(script.sha)
+        runtime = self._make_room(may_spread)
         if not runtime.memory.has_space(len(script.code)):
             raise self._limit_error(MEMORY)
         number = self._last_number = self._last_number + 1
@@ -156,7 +173,7 @@ class Machine:
 
     def describe(self, library: Script) -> list[bytes]:
         """Return the name, flags and description of each function that a library registers, and discard it."""
-        packed = self._register(library, self.compile(library), REGISTER_MS, REGISTER_BYTES_MAX)
+        packed = self._register(library, self.compile(library, may_spread=True), REGISTER_MS, REGISTER_BYTES_MAX)
         self.evict(library.sha)
         self._clean_up()
         fields: list[bytes] = msgpack.unpackb(packed, raw=True)
@@ -199,18 +216,28 @@ class Machine:
             raise self._limit_error(TIME)
 
     def evict(self, sha: bytes) -> None:
-        if self._runtime is not None:
-            self._runtime.evict(sha)
+        for runtime in self._runtimes:
+            if sha in runtime.compiled:
+                runtime.evict(sha)
+                if not runtime.compiled and runtime is not self._runtimes[0]:
+                    self._drop(runtime)
+                return
+
+    def _drop(self, runtime: _Runtime) -> None:
+        self._runtimes.remove(runtime)
+        if runtime is self._runtime:
+            self._runtime = None
 
     def run(self, script: Script, name: bytes, keys: list[bytes], args: list[bytes], call: Call) -> Reply:
         """`name` is the script's SHA1, or the function to call if `script` is a library."""
         if self._script is not None:
             raise CommandError("ERR This Redis command is not allowed from script")
-        compiled = self._get_runtime().compiled.get(script.sha)
-        number = self.compile(script) if compiled is None else compiled[0]
-        if script.is_library and compiled is None:
-            # The limits are higher than for a new library, so that an accepted one also loads on a slower leader.
-            self._register(script, number, REGISTER_MS + self.time_max_ms, 2 * REGISTER_BYTES_MAX)
+        number = self._find(script.sha)
+        if not number:
+            number = self.compile(script, may_spread=True)
+            if script.is_library:
+                # The limits are higher than for a new library, so that an accepted one also loads on a slower leader.
+                self._register(script, number, REGISTER_MS + self.time_max_ms, 2 * REGISTER_BYTES_MAX)
         runtime = self._get_runtime()
         count, size = len(keys) + len(args), _size_in_lua(keys) + _size_in_lua(args)
         if size > SMALL_ARGUMENTS_BYTES and not runtime.memory.has_space(size):
@@ -225,7 +252,7 @@ class Machine:
                 self._deadline = self._clock.start(self.time_max_ms)
                 result = runtime.run(number, self._deadline, size, len(keys), *keys, *args)
             else:
-                self._pass_in_pieces(runtime, keys, args, size)
+                self._pass_in_pieces(runtime, keys, args)
                 self._deadline = self._clock.start(self.time_max_ms)
                 result = runtime.run(number, self._deadline, size)
             if isinstance(result, tuple) and result[0] == LIST:  # This releases nested tables before the clean-up.
@@ -246,26 +273,27 @@ class Machine:
             raise exception
         return self._to_reply(result, pieces) if isinstance(result, tuple) else values.scalar_to_reply(result)
 
-    def _pass_in_pieces(self, runtime: _Runtime, keys: list[bytes], args: list[bytes], size: int) -> None:
+    def _pass_in_pieces(self, runtime: _Runtime, keys: list[bytes], args: list[bytes]) -> None:
         """Set KEYS and ARGV in several calls. Raises CommandAborted if that takes too much time or memory."""
-        step = max(1, min(ARGUMENTS_PER_CALL_MAX, PIECE_INTERNING_MAX // size))
         limit_ms = max(float(ARGUMENTS_MS), self.time_max_ms)
-        deadline = self._clock.start(limit_ms)
+        self._deadline = self._clock.start(limit_ms)
+        builder = values.TableBuilder(runtime.table_from, runtime.memory, self._check_limits, False)
         runtime.reset_arguments()
         try:
             for name, strings in ((b"KEYS", keys), (b"ARGV", args)):
-                for offset in range(0, len(strings), step):
-                    piece = strings[offset : offset + step]
-                    if not runtime.memory.has_space(_size_in_lua(piece)):
-                        raise self._limit_error(MEMORY)
-                    if self._clock.now() > deadline:
-                        what = f"passing its {len(keys) + len(args)} keys and arguments"
-                        text = f"ERR script aborted: {what} took more than {limit_ms:g} ms"
-                        raise ScriptStopped(over_limit(text, "script_time_max_ms"))
-                    runtime.add_arguments(name, offset, *piece)
-        except CommandAborted:
+                for offset in range(0, len(strings), ARGUMENTS_PER_CALL_MAX):
+                    piece: list[Reply] = list(strings[offset : offset + ARGUMENTS_PER_CALL_MAX])
+                    runtime.add_arguments(name, offset, builder.convert(piece))
+        except CommandAborted:  # The script was killed.
             runtime.reset_arguments()
             raise
+        except _LimitExceeded as error:
+            runtime.reset_arguments()
+            if self._abort_reason(error) == MEMORY:
+                raise self._limit_error(MEMORY) from None
+            what = f"passing its {len(keys) + len(args)} keys and arguments"
+            text = f"ERR script aborted: {what} took more than {limit_ms:g} ms"
+            raise ScriptStopped(over_limit(text, "script_time_max_ms")) from None
 
     def _to_reply(self, result: tuple[Any, ...], pieces: list[bytes]) -> Reply:
         kind: int = result[0]
@@ -304,20 +332,23 @@ class Machine:
                 b"set_resp3": self._set_resp3,
                 b"add_reply_piece": self._add_reply_piece,
                 b"library": self._library,
+                b"prefix": self._prefix,
                 b"pack_float": self._pack_float,
                 b"unpack_float": functions.unpack_float,
             }
-            self._runtime = _Runtime(callbacks, self._memory_max, self._version)
+            seed = self._last_number if self._runtimes else 0  # Two runtimes must not draw the same random numbers.
+            self._runtime = _Runtime(callbacks, self._memory_max, self._version, seed)
+            self._runtimes.append(self._runtime)
         return self._runtime
 
     def _clean_up(self) -> None:
         """Free the last script's memory. A runtime that does not shrink is replaced."""
         if self._runtime is not None and not self._runtime.memory.shrink():
-            self._runtime = None
+            self._drop(self._runtime)
 
     def _discard_runtime(self, runtime: _Runtime) -> Any:
         """Discard the runtime after an error that Lua did not catch. Return the abort reason or the error message."""
-        self._runtime = None
+        self._drop(runtime)
         try:
             return runtime.stop() or MEMORY
         except lua51.LuaError:
@@ -427,6 +458,14 @@ class Machine:
             results = functions.call_function(name, arguments)
             size = _size_in_lua([result for result in results if isinstance(result, bytes)])
             return results if self._get_runtime().memory.has_space(size) else (None, MEMORY)
+        except BaseException as error:
+            return None, self._abort_reason(error)
+
+    def _prefix(self, string: bytes, size: int) -> object:
+        """Return the start of a string, or None and the reason to abort the script."""
+        try:
+            memory = self._get_runtime().memory
+            return memory.prepare(string[:size]) if memory.has_space(size + STRING_OVERHEAD_BYTES) else (None, MEMORY)
         except BaseException as error:
             return None, self._abort_reason(error)
 

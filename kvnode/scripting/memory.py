@@ -55,7 +55,7 @@ class LuaMemory:
         return 16 * self.used() + 10 * size < 19 * self._limit
 
     def prepare(self, string: bytes) -> bytes:
-        """Return a string from a command's reply, which must fit and is about to be passed to Lua."""
+        """Return a string that must fit and is about to be passed to Lua."""
         if len(string) >= SAMPLED_BYTES_MIN:
             self._sampled_strings += 1
             if self._sampled_strings > SAMPLED_STRINGS_MAX:

@@ -1,8 +1,8 @@
 -- The cmsgpack library of Redis, and the MessagePack writer that also encodes a script's reply. See guard.codec for the
 -- rules that this code obeys.
-local python, guard, arguments = ...
+local python, guard, arguments, join = ...
 local pack_float, unpack_float, check_stack = python.pack_float, python.unpack_float, guard.check_stack
-local byte, char, sub, concat = string.byte, string.char, string.sub, table.concat
+local byte, char, sub = string.byte, string.char, string.sub
 local type, error, select, next, unpack = type, error, select, next, unpack
 local DEPTH_MAX = 16   -- As in Redis, deeper tables are packed as nil.
 
@@ -95,7 +95,7 @@ local function pack(...)
   local values, parts, count = {...}, {}, 0
   for i = 1, select("#", ...) do count = append(parts, count, values[i], 0) end
   if count == 0 then error("bad argument #0 to 'pack' (MessagePack pack needs input.)") end
-  return (concat(parts))
+  return (join(parts))
 end
 
 -- Unpacking. Each read function takes a position, and returns a value and the position after it.

@@ -1,6 +1,6 @@
 -- Builds the environment that scripts see, and compiles and runs them. This file is executed once per runtime, with
 -- Lua's full standard library. `python` holds the callbacks of machine.py, which never raise an exception.
-local python, memory_max, kinds, name_bytes_max, redis_version, has_server = ...
+local python, memory_max, kinds, name_bytes_max, first_seed, redis_version, has_server = ...
 local error, type, pcall, xpcall, select, rawget, rawset = error, type, pcall, xpcall, select, rawget, rawset
 local setfenv, loadstring, setmetatable, getmetatable = setfenv, loadstring, setmetatable, getmetatable
 local sub, match, floor, concat, next = string.sub, string.match, math.floor, table.concat, next
@@ -62,8 +62,9 @@ end
 local bit = python_library("tobit bnot band bor bxor lshift rshift arshift rol ror bswap tohex")
 local struct = python_library("pack unpack size")
 
-local cjson = import("json.lua", guard, arguments)
-local cmsgpack, writer = import("msgpack.lua", python, guard, arguments)
+local join = import("joining.lua", python, guard)
+local cjson = import("json.lua", guard, arguments, join)
+local cmsgpack, writer = import("msgpack.lua", python, guard, arguments, join)
 local redis, converters, items_of =
   import("redis.lua", python, guard, kinds, writer, COPIED_BYTES_MAX, python_function("sha1hex"))
 local major, minor, patch = match(redis_version, "(%d+).(%d+).(%d+)")
@@ -83,7 +84,7 @@ getmetatable("").__index = strings
 getmetatable("").__metatable = false
 
 -- Redis's random number generator. Its 48-bit state is kept in two halves. A seed lasts for the script that sets it.
-local high, low = 0x1234AB, 0xCD330E
+local high, low = (0x1234AB + first_seed) % 2 ^ 24, 0xCD330E
 local saved_high, saved_low
 local function restore_seed()
   if saved_high then high, low, saved_high = saved_high, saved_low, nil end
@@ -258,8 +259,8 @@ local function reset_arguments()
   start(UNLIMITED, UNLIMITED, 0)
   globals.KEYS, globals.ARGV = {}, {}
 end
-local function add_arguments(name, offset, ...)
-  local target, piece = globals[name], {...}
+local function add_arguments(name, offset, piece)
+  local target = globals[name]
   for i = 1, #piece do target[offset + i] = piece[i] end
 end
 

@@ -14,7 +14,7 @@ from kvnode.scripting.machine import Call, Machine
 from kvnode.scripting.source import Script, library_name
 from kvnode.scripting.stopped_calls import ScriptStopped, StoppedCalls
 
-SCRIPTS_MAX: Final = 1_000
+SCRIPTS_MAX: Final = 10_000  # as many as SCRIPT LOAD accepts
 SOURCES_DIVISOR: Final = 32
 """The cached sources get this fraction of the memory limit. A compiled script takes about ten times its source."""
 NO_SCRIPT: Final = "NOSCRIPT No matching script. Please use EVAL."

@@ -68,6 +68,40 @@ def test_lua_searches_for_few_of_many_similar_strings(source: bytes) -> None:
     assert searches_saved(scripts) > 4_500
 
 
+def test_lua_searches_neither_for_similar_arguments_nor_for_strings_that_it_has() -> None:
+    source = b"for i = 1, #ARGV do assert(redis.call('ONE', i) == ARGV[i]) end return #ARGV"
+    scripts, strings = Scripts(1_000, 64 * MIB, lambda: 0.0), [similar(n) for n in range(900)]
+    assert run(scripts, source, strings, *strings) == 900
+    assert searches_saved(scripts) > 1_400
+
+
+@pytest.mark.parametrize("encode", [b"cjson.encode", b"cmsgpack.pack"])
+def test_lua_does_not_search_for_similar_output_of_an_encoder(encode: bytes) -> None:
+    source = b"""
+    local function job(i) return %b({1000 + i, ARGV[1]}) end
+    local in_small_heap = job(700)
+    local ballast, jobs = ('x'):rep(3e6), {}
+    for i = 1, 700 do jobs[i] = job(i) end
+    return jobs[700] == in_small_heap
+    """
+    scripts = Scripts(1_000, 64 * MIB, lambda: 0.0)
+    assert run(scripts, source % encode, [], b"x" * 1_000) == 1
+    assert searches_saved(scripts) > 350
+
+
+def test_strings_with_different_hashes_may_share_a_bucket() -> None:
+    """Some of 150 hashes fall into one of 1,024 buckets."""
+    lua = lua51.LuaRuntime(encoding=None, max_memory=64 * MIB)
+    lua.execute(b"collectgarbage('stop')")
+    interner, kept, random = Interner(lua), lua.table(), Random(0)
+    strings = [similar(n) + tail for tail in [random.randbytes(1_024) for _ in range(150)] for n in range(3)]
+    for string in random.choices(strings, k=10_000):
+        interner.intern(string)
+        kept[string] = True
+    assert len(interner._chains) < len(interner._lua_hashes)
+    assert sorted(kept) == sorted(strings)
+
+
 @pytest.mark.parametrize("seed", range(size(3, 30)))
 def test_a_string_that_is_read_equals_the_one_that_the_script_makes(seed: int) -> None:
     """The script also causes collections, and makes the string table grow and shrink."""

@@ -8,7 +8,7 @@ import pytest
 from redis.lock import Lock
 
 from kvnode.reply import CommandError
-from kvnode.scripting.scripts import SCRIPTS_MAX, Scripts
+from kvnode.scripting.scripts import Scripts
 from tests.support.scripting.commands import MIB, Commands, scripts_with
 
 RELEASE, EXTEND = Lock.LUA_RELEASE_SCRIPT.encode(), Lock.LUA_EXTEND_SCRIPT.encode()
@@ -32,9 +32,10 @@ def test_a_script_is_cached_by_the_sha1_of_its_source(scripts: Scripts) -> None:
     assert caught.value.text == "NOSCRIPT No matching script. Please use EVAL."
 
 
-def test_the_least_recently_used_script_is_evicted_first(scripts: Scripts) -> None:
+def test_the_least_recently_used_script_is_evicted_first(scripts: Scripts, monkeypatch) -> None:
+    monkeypatch.setattr("kvnode.scripting.scripts.SCRIPTS_MAX", 10)
     first, second = scripts.load(b"return 'first'"), scripts.load(b"return 'second'")
-    for number in range(SCRIPTS_MAX - 2):
+    for number in range(8):
         scripts.load(b"return %d" % number)
     scripts.run(first, [], [], Commands())
     scripts.load(b"return 'one too many'")
