@@ -27,7 +27,7 @@ def diagnose(members: Sequence[Fields], leader: str | None, users: UsersByMember
         *settings_warnings(alive),
         *upgrade_warnings(alive),
         *common_warnings(alive, main_member(alive, leader)),
-        *memory_warnings(main_member(alive, leader)),
+        *memory_warnings(alive, main_member(alive, leader)),
         *archive_warnings(main_member(alive, leader)),
     ]
 

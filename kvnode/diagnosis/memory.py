@@ -1,6 +1,8 @@
-"""The warning that precedes OOM errors."""
+"""The warnings that precede OOM errors."""
 
 from __future__ import annotations
+
+from collections.abc import Sequence
 
 from kvnode.diagnosis import Fields
 
@@ -8,11 +10,20 @@ WARNING_SHARE = 0.9
 """The threshold of the alert KvnodeNearMaxmemory."""
 
 
-def memory_warnings(leader: Fields) -> list[str]:
-    """Only the leader's limit applies."""
+def memory_warnings(alive: Sequence[Fields], leader: Fields) -> list[str]:
+    """Only the leader's limit applies. Another release may count more for the same data, and may be elected."""
     used, limit = leader.get("dataset_bytes", 0), leader.get("maxmemory_bytes", 0)
-    if not limit or used <= WARNING_SHARE * limit:
+    if not limit:
         return []
+    if used <= WARNING_SHARE * limit:
+        return [
+            f"On {member['id']}, the data takes {100 * member['dataset_bytes'] // limit}% of maxmemory, because its "
+            "release needs more memory than the leader's. It may run out of memory, or refuse writes if it is elected. "
+            "Delete keys, or run the leader's release on it."
+            for member in alive
+            if member.get("dataset_bytes", 0) > WARNING_SHARE * limit
+            and member.get("cluster_version_supported") != leader.get("cluster_version_supported")
+        ]
     return [
         f"The data takes {100 * used // limit}% of maxmemory, and writes stop at 100%. Delete keys, or raise "
         "the limit with `kvnode config set maxmemory SIZE` if every member has the memory."

@@ -45,6 +45,12 @@ def test_data_near_maxmemory_is_reported(used, limit, count):
     assert [line[:18] for line in warnings(member, member)] == ["The data takes 91%"] * count
 
 
+@pytest.mark.parametrize(("release", "used", "count"), [(OLD, 90, 0), (OLD, 91, 1), ({}, 91, 1), (NEW, 91, 0)])
+def test_a_follower_whose_release_needs_more_memory_is_reported(release, used, count):
+    found = warnings(NEW | {"dataset_bytes": 20, "maxmemory_bytes": 100}, release | {"dataset_bytes": used})
+    assert [line[:24] for line in found if "% of" in line] == ["On B, the data takes 91%"] * count
+
+
 @pytest.mark.parametrize(
     ("first", "second", "expected"),
     [
