@@ -107,6 +107,21 @@ class Map(Collection):
         """Return this map or `unpacked`, whichever is faster for `count` calls of `get`."""
         return self
 
+    def sorted_items(self) -> list[Any]:
+        """Return alternating names and values, sorted by name."""
+        return self.unpacked().sorted_items()
+
+    def sorted_slices(self) -> Iterator[list[Any]]:
+        """Yield `sorted_items` in slices, which take a few milliseconds and may be empty.
+
+        The first step copies the references, so the table may change afterwards."""
+        if self.count <= SORT_SLICE:
+            yield self.sorted_items()
+            return
+        table = self.copy().unpacked()
+        for names in sorted_names(table.dicts):
+            yield table.items_of(names)
+
     def names(self) -> list[bytes]:
         """Return a new list of all names, in any order."""
         return [name for dict_ in self.unpacked().dicts for name in dict_]
@@ -227,19 +242,7 @@ class Table(Map):
         return items
 
     def sorted_items(self) -> list[Any]:
-        """Return alternating names and values, sorted by name."""
         return self.items_of(sorted(self.names()))
-
-    def sorted_slices(self) -> Iterator[list[Any]]:
-        """Yield `sorted_items` in slices, which take a few milliseconds and may be empty.
-
-        The first step copies the references, so the table may change afterwards."""
-        if self.count <= SORT_SLICE:
-            yield self.sorted_items()
-            return
-        table = self.copy()
-        for names in sorted_names(table.dicts):
-            yield table.items_of(names)
 
     def pick(self, random: Random) -> bytes:
         """Return a uniformly random name, in amortized constant time. The table must not be empty."""

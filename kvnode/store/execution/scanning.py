@@ -122,7 +122,7 @@ def page_of_names(view: View, table: Map, place: int, count: int, bytes_max: int
 def page_of_items(view: View, table: Map, place: int, count: int, bytes_max: int) -> Page | None:
     """Like `page_of_names`, with the values. The page has fewer names if their values are large."""
     if is_one_page(table):
-        items = table.unpacked().sorted_items()
+        items = table.sorted_items()
         return Page(items[::2], dict(zip(items[::2], items[1::2], strict=True)), table.count, PLACES)
     while page := table.unpacked().page(place, count, bytes_max):
         values = {name: table.get(name) for name in page[0]}

@@ -111,6 +111,13 @@ class PackedHash(PackedMap):
         at = offset_of(self.data, len(self.data) - 1, self.count, position)
         return unescape(self.data[at + 1 : find(self.data, EQUALS, at)])
 
+    def sorted_items(self) -> list[Any]:
+        if not self.count or self._is_escaped() or find(self.data, b"\0") >= 0:
+            return super().sorted_items()
+        pairs = self.data[1:-1].replace(EQUALS, b"\0").split(SEPARATOR)  # With the lowest byte, they sort by field.
+        pairs.sort()
+        return b"\0".join(pairs).split(b"\0")
+
     def items(self) -> dict[bytes, Any]:
         flat = unpack(self.data.replace(EQUALS, SEPARATOR), 0, 2 * self.count, self._is_escaped())
         return {flat[i]: flat[i + 1] for i in range(0, len(flat), 2)}
@@ -297,9 +304,9 @@ class HashType(TableType):
 
     def dump(self, value: Any) -> Iterator[list[bytes]]:
         if not times_of(value).count:
-            return self.read(value).unpacked().sorted_slices()
+            return self.read(value).sorted_slices()
         copy = value.copy()
-        return chain(copy.unpacked().sorted_slices(), _time_slices(copy.times), [[b"%d" % copy.times.count]])
+        return chain(copy.sorted_slices(), _time_slices(copy.times), [[b"%d" % copy.times.count]])
 
     def load(self, key: bytes, items: Iterable[bytes]) -> Iterator[Entry]:
         fields = list(items)
@@ -315,7 +322,7 @@ class HashType(TableType):
 
     def entries(self, key: bytes, value: Any) -> Iterator[Entry]:
         """Unlike `load`, this does not hold the whole dump."""
-        yield from split("HSET", key, chain.from_iterable(self.read(value).unpacked().sorted_slices()), 2)
+        yield from split("HSET", key, chain.from_iterable(self.read(value).sorted_slices()), 2)
         if times_of(value).count:
             yield from split("HEXPIREAT", key, chain.from_iterable(_time_slices(times_of(value))), 2)
 

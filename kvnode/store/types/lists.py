@@ -61,25 +61,30 @@ class PackedList(ListValue):
         return unpack(self.data, self._offset(start, stop - start), stop - start, self._is_escaped())
 
     def splice(self, at: int, count: int, added: Any) -> list[bytes]:
-        data = self.data
-        start = end = self._offset(at, count)
-        removed: list[bytes] = []
-        if count:
-            end = self._offset(at + count, 0)
-            is_escaped = self._is_escaped()
-            removed = (
-                [data[start + 1 : end]] if count == 1 and not is_escaped else unpack(data, start, count, is_escaped)
-            )
-        parts = [data[:start]]
-        item: bytes
-        for item in added:
-            parts.append(escape(item))
+        start = self._offset(at, count)
+        removed = self._remove(start, self._offset(at + count, 0), count) if count else []
+        if len(added) == 1 and (at == 0 or at == self.count):  # Pushes are faster without slices.
+            item: bytes = added[0]
+            if at:
+                self.data = b"%b%b%b" % (self.data, escape(item), SEPARATOR)
+            else:
+                self.data = b"%b%b%b" % (SEPARATOR, escape(item), self.data)
+            self.count += 1
             self.size += len(item)
+        elif added:
+            self.data = b"%b%b%b" % (self.data[:start], pack(added), self.data[start + 1 :])
+            self.count += len(added)
+            self.size += sum(map(len, added))
+        return removed
+
+    def _remove(self, start: int, end: int, count: int) -> list[bytes]:
+        """Remove the `count` items between the separators at two offsets."""
+        data, is_escaped = self.data, self._is_escaped()
+        removed = [data[start + 1 : end]] if count == 1 and not is_escaped else unpack(data, start, count, is_escaped)
+        self.data = data[: start + 1] if end == len(data) - 1 else data[:start] + data[end:] if start else data[end:]
+        self.count -= count
         for item in removed:
             self.size -= len(item)
-        self.count += len(parts) - 1 - count
-        parts.append(data[end + 1 :])
-        self.data = SEPARATOR.join(parts)
         return removed
 
 

@@ -26,6 +26,8 @@ UNPACKED_BYTES: Final = 100
 
 # Compiled code would otherwise look these methods up for each call.
 find: Final[Any] = bytes.find
+_rfind: Final[Any] = bytes.rfind
+_split: Final[Any] = bytes.split
 _is_ascii: Final[Any] = bytes.isascii
 
 
@@ -74,7 +76,7 @@ def offset_of(data: bytes, end: int, count: int, position: int) -> int:
     if position == count:
         return end
     if position == count - 1:
-        return data.rfind(SEPARATOR, 0, end)
+        return _rfind(data, SEPARATOR, 0, end)  # type: ignore[no-any-return]
     offset: int = (
         find(data, SEPARATOR, 1) if position == 1 else find(data.replace(SEPARATOR, EQUALS, position), SEPARATOR)
     )
@@ -83,6 +85,6 @@ def offset_of(data: bytes, end: int, count: int, position: int) -> int:
 
 def unpack(data: bytes, offset: int, count: int, is_escaped: bool) -> list[bytes]:
     """Return the `count` items after the separator at `offset`. `is_escaped` tells whether `data` has any ESCAPE."""
-    items = data[offset + 1 :].split(SEPARATOR, count)
+    items: list[bytes] = _split(data[offset + 1 :], SEPARATOR, count)
     items.pop()
     return [unescape(item) for item in items] if is_escaped else items

@@ -49,7 +49,7 @@ def random_effect(random: Random, keyspace: KeySpace) -> Entry:
     }
     stored = keyspace.lookup(key)
     if type_name(stored) == "hash":
-        fields = HASH.read(stored).unpacked().sorted_items()[: 2 * count : 2]
+        fields = HASH.read(stored).sorted_items()[: 2 * count : 2]
         times = [item for field in fields for item in (field, b"%d" % random.randint(1, 3))]
         choices["hash"].append(("HEXPIREAT", key, *times))
         choices["hash"] += [("HPERSIST", key, *fields)] * 3 if times_of(stored).count else []

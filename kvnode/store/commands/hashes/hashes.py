@@ -193,7 +193,7 @@ def _read_all(view: View, args: list[bytes], wanted: slice) -> Reply | LongComma
     fields = all_fields(view, args[1])
     if fields.count > SPREAD_MIN or hidden_count(view, fields):
         return _read_all_in_slices(view, args, wanted)
-    found = fields.unpacked().sorted_items()[wanted]
+    found = fields.sorted_items()[wanted]
     if fields.size > view.limits.reply_bytes_max:
         view.limits.check_reply_bytes(sum(map(len, found)))
     return found if wanted.step else Pairs(found, is_map=True)
@@ -201,7 +201,7 @@ def _read_all(view: View, args: list[bytes], wanted: slice) -> Reply | LongComma
 
 def _read_all_in_slices(view: View, args: list[bytes], wanted: slice) -> LongCommand:
     fields = yield from visible_fields(view, args[1])
-    found = yield from collect(view, fields.unpacked().sorted_slices(), wanted)
+    found = yield from collect(view, fields.sorted_slices(), wanted)
     return found if wanted.step else Pairs(found, is_map=True)
 
 

@@ -80,7 +80,7 @@ def test_a_snapshot_keeps_the_expiry_times():
     leader = with_a_hash()
     with Snapshot(View(leader.keyspace)) as snapshot:
         ask(leader, "HEXPIRE h 9 FIELDS 2 a b")
-        assert times_of(snapshot.lookup(b"h")).unpacked().sorted_items() == [b"a", 5001]
+        assert times_of(snapshot.lookup(b"h")).sorted_items() == [b"a", 5001]
 
 
 def test_dump_and_restore_keep_the_expiry_times():
@@ -143,7 +143,7 @@ def test_rollbacks_and_replay_keep_the_times_their_index_and_the_memory_count(se
             expire_earliest(leader.evaluation)
         random.choice([leader.roll_back, leader.assert_state_is_reproducible, *[leader.log] * 4])()
         for key in (b"g", b"h"):
-            times = times_of(leader.keyspace.lookup(key)).unpacked().sorted_items()[1::2]
+            times = times_of(leader.keyspace.lookup(key)).sorted_items()[1::2]
             assert leader.keyspace.db.field_expiries.time_of(key) == min(times, default=0)
             is_whole = times and len(times) == leader.keyspace.lookup(key).count
             assert leader.keyspace.db.hash_expiries.time_of(key) == (max(times) if is_whole else 0)

@@ -90,6 +90,13 @@ def test_a_score_is_not_taken_for_a_member():
     assert ask("ZREM", "z", "a") == ask("ZREM", "z", "b") == 0
 
 
+@pytest.mark.parametrize("last", [b"a!", b"a\0"])
+def test_a_field_is_listed_before_those_that_it_starts(last):
+    ask = Leader(version=SUPPORTED).execute
+    ask("HSET", "h", last, "", "a", "z", "", "z")
+    assert ask("HGETALL", "h").flat == [b"", b"z", b"a", b"z", last, b""]
+
+
 def entry(verb, key, numbers):
     width = 2 if verb in ("HSET", "ZADD", "HEXPIREAT") else 1
     return verb, key, *[b"%d" % (1_000_000 + number) for number in numbers for _ in range(width)]
