@@ -39,7 +39,7 @@ def main(round_trips, requests):
         start_behind(cluster, links)
         for round_trip in round_trips:
             links.heal()
-            links.impose(links.all, delay_ms=round_trip / 2)
+            links.add_rule(links.all, delay_ms=round_trip / 2)
             for role, id in (("leader", cluster.wait_for_leader()), ("follower", cluster.followers()[0])):
                 for command in ("SET key value", "GET key"):
                     latency = median_ms(cluster.client(id), command, requests)
