@@ -44,8 +44,7 @@ class Pipelines:
     def _may_rewrite(self, session: Session) -> bool:
         """Safety: Even a leader needs the cluster version, because it may have to forward the commands to the next one.
 
-        Safety: A rewritten EXEC would ignore a WATCH. With tracking, PING must wait for invalidations, and CLIENT
-        CACHING must cover a whole transaction."""
+        Safety: A rewritten EXEC would ignore a WATCH. With tracking, PING must wait for invalidations."""
         return (
             isinstance(session, ClientSession)
             and self._node.keyspace.version >= versions.PLACEHOLDERS

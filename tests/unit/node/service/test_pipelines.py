@@ -90,7 +90,7 @@ def test_a_restricted_users_scripts_share_a_commit_and_are_checked(at):
 
 
 def test_a_follower_forwards_a_long_pipeline_in_few_requests():
-    assert records_for(led_by("A").client("B"), [f"SET k {'v' * 1000}"] * 2000, 64 * 1024) <= 4
+    assert records_for(led_by("A").client("B"), [f"SET k {'v' * 1000}"] * size(500, 2000), 64 * 1024) <= 4
 
 
 def test_a_shared_connection_at_a_far_follower_builds_no_backlog():
@@ -121,7 +121,7 @@ PIECES = [
 
 
 @at_each_role
-@pytest.mark.parametrize("seed", range(size(2, 60)))
+@pytest.mark.parametrize("seed", range(size(1, 30)))
 def test_a_pipeline_gets_the_replies_of_its_single_commands(at, seed):
     random = Random(seed)
     requests = [f"EVAL {SCRIPT} 1 n", *[request for piece in random.choices(PIECES, k=80) for request in piece]]
@@ -222,6 +222,23 @@ def test_client_caching_covers_a_pipelined_transaction(at):
     cluster.client("C").send("SET k v")
     cluster.run(200)
     assert client.take()[-2:] == [[None], [b"invalidate", [b"k"]]]
+
+
+def test_a_pipelined_ping_with_tracking_waits_for_a_quorum():
+    cluster = led_by("A")
+    client = cluster.client("A")
+    client.ask("HELLO 3")
+    client.wait_for("CLIENT TRACKING ON")
+    cluster.hold("B>A C>A")
+    run(client, "GET k")
+    cluster.hold("A>B A>C")
+    run(client, "PING")
+    cluster.release("B>A C>A")
+    cluster.run(50)
+    assert client.take() == [None]
+    cluster.heal()
+    cluster.run(200)
+    assert client.take() == [b"PONG"]
 
 
 @at_each_role

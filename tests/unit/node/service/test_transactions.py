@@ -208,13 +208,13 @@ def test_command_delayed_past_its_timeout_is_still_queued(at: str) -> None:
 def test_command_behind_a_write_that_times_out_is_still_queued() -> None:
     cluster = led_by("A", request_timeout_ms=50)
     cluster.hold("B>A C>A")
-    client = cluster.client("A").send("SET earlier 1", "MULTI")
+    client = cluster.client("A").send("SET earlier 1", "SELECT 0", "MULTI")  # SELECT keeps the two batches apart.
     cluster.run(10)
     client.send("SET a 1")
     cluster.run(150)
     cluster.heal()
     cluster.run(20)
-    assert client.take()[1:] == [b"OK", b"QUEUED"]
+    assert client.take()[2:] == [b"OK", b"QUEUED"]
     assert client.ask("EXEC") == [b"OK"]
 
 
