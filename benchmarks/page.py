@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
+from benchmarks.cases import cliffs
 from benchmarks.plots import PLOTS
 from benchmarks.results import Part, percentile
 from benchmarks.tables import MIB, cell_text, mebibytes, quotient, span, table
@@ -456,10 +457,10 @@ def scaling(parts: Parts) -> Iterator[str]:
     yield from table(["Dimension", "Offenders", "Comparisons", "Highest ratio / allowed"], rows, text_columns=2)
 
 
-def store_costs(parts: Parts) -> Iterator[str]:
+def beside_baseline(name: str, works: Mapping[str, tuple[str, str]], parts: Parts) -> Iterator[str]:
     rows = []
-    for work, labels in STORE_COSTS.items():
-        pair = [sample for sample in _part(parts, "store_costs").samples if sample.work == work]
+    for work, labels in works.items():
+        pair = [sample for sample in _part(parts, name).samples if sample.work == work]
         if pair:
             ((figure, measured),), ((_, baseline),) = (sample.figures.items() for sample in pair)
             cells = [
@@ -539,6 +540,7 @@ BLOCKS: dict[str, Block] = {
     "checkpoints": checkpoint_cost,
     "growth": by_size("growth", "Keys", GROWTH_COLUMNS, ".1f"),
     "scaling": scaling,
-    "store_costs": store_costs,
+    "store_costs": partial(beside_baseline, "store_costs", STORE_COSTS),
+    "cliffs": partial(beside_baseline, "cliffs", cliffs.LABELS),
 }
 """The generated blocks of the pages, by the name in their opening comment."""

@@ -9,6 +9,7 @@ from benchmarks.cases import (
     archiving,
     catch_up,
     checkpoints,
+    cliffs,
     collection_growth,
     delayed,
     expiry,
@@ -54,6 +55,7 @@ CASES: dict[str, Callable[[Bench], Measured]] = {
     "failover": failover.measure,
     "scaling": scaling.measure,
     "store_costs": store_costs.measure,
+    "cliffs": cliffs.measure,
 }
 
 DEFAULT_ROUNDS = 3
