@@ -56,11 +56,12 @@ RESTS: Final = 2.0
 REST_S_MAX: Final = 0.01
 """After writing catch-up records, the writer sleeps RESTS times as long as the write took, up to REST_S_MAX. This slows
 catch-up a little, but reduces write latency for other nodes that share the disk and CPUs."""
-SLOW_WRITE_S: Final = 0.002
+SLOW_FSYNC_S: Final = 0.002
+PROBES: Final = 6
+"""A disk is slow if this many fsyncs of the tiny durable marker all take SLOW_FSYNC_S. Its latency is then pause
+enough, so catch-up does not rest."""
 SLOW_GROUP_BYTES: Final = WRITE_BYTES_MAX - GROUP_BYTES
-"""If even the fastest catch-up write took SLOW_WRITE_S, that time is the disk's latency, which burdens nobody. The
-writer does not rest for it, and takes larger groups. They leave room for their last append within the size that
-recovery recognizes as a torn write."""
+"""GROUP_BYTES for a slow disk. It leaves room for the last append within the size that recovery recognizes as torn."""
 
 
 class Performable(Protocol):
@@ -109,7 +110,8 @@ class LogWriter:
         self._stop_checkpoints = stop_checkpoints
         self.rest_s = 0.0
         self.group_bytes = GROUP_BYTES
-        self._fastest_write_s = inf
+        self._probes_left = PROBES
+        self._is_slow = False
         self._unmarked_since_s: float | None = None  # When the durable marker fell behind the log.
         self._is_full = self._is_low = False
         self._retry_at_s = self._look_at_s = 0.0
@@ -161,7 +163,7 @@ class LogWriter:
         if log is not None and (now_s >= self._look_at_s or log.counters.bytes_written >= self._look_at_bytes):
             self._check_free_space(log, now_s)
         self.rest_s = 0.0
-        if nobody_waits and not self._is_full:
+        if nobody_waits and not self._is_slow:
             self._pace_catch_up(now_s - began_s)
         if self._throttle_s_per_byte and log is not None:
             self._throttle(log.counters.bytes_written)
@@ -182,10 +184,16 @@ class LogWriter:
         self._sync_mark()
 
     def _pace_catch_up(self, took_s: float) -> None:
-        self._fastest_write_s = min(self._fastest_write_s, took_s)
-        latency_s = self._fastest_write_s if self._fastest_write_s >= SLOW_WRITE_S else 0.0
-        self.group_bytes = SLOW_GROUP_BYTES if latency_s else GROUP_BYTES
-        self.rest_s = min(REST_S_MAX, RESTS * (took_s - latency_s))
+        """Rest after a catch-up write, and find out after the first ones whether the disk is slow."""
+        self.rest_s = min(REST_S_MAX, RESTS * took_s)
+        if self._probes_left and took_s >= SLOW_FSYNC_S and not self._is_full:
+            began_s = self._clock()
+            self._sync_mark()
+            self._probes_left -= 1
+            if self._clock() - began_s < SLOW_FSYNC_S:
+                self._probes_left = 0
+            elif not self._probes_left:
+                self._is_slow, self.group_bytes = True, SLOW_GROUP_BYTES
 
     def _sync_mark(self) -> None:
         if self._reserved is not None:

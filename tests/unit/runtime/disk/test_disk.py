@@ -29,6 +29,7 @@ from kvnode.runtime.disk.disk import Worker
 from kvnode.runtime.disk.log_writer import (
     GROUP_BYTES,
     IDLE_S,
+    PROBES,
     RESERVE_APPEND_BYTES_MAX,
     REST_S_MAX,
     RESTS,
@@ -562,23 +563,26 @@ def test_writer_throttles_only_catch_up_appends() -> None:
     assert writing.rest_s == 0
 
 
-def after_catch_up_writes(*durations_s: float) -> LogWriter:
+def after_catch_up(fsync_s: float, write_s: float) -> LogWriter:
     rig = Rig()
-    clock = iter([now_s for took_s in durations_s for now_s in (0.0, took_s)])
-    writing = LogWriter(rig.log, rig.events.extend, lambda: next(clock))
-    for record in chain(len(durations_s)):
+
+    def clock() -> float:
+        return fsync_s * sum("sync" in call[0] for call in rig.disk.calls) + write_s * rig.log.counters.appends
+
+    writing = LogWriter(rig.log, rig.events.extend, clock)
+    for record in chain(PROBES + 1):
         writing.perform([AppendRecords([record], is_missed=True)])
     return writing
 
 
-def test_fast_disk_that_is_busy_keeps_small_groups_and_a_capped_throttle() -> None:
-    writing = after_catch_up_writes(0.001, 60.0)
+def test_long_writes_on_a_fast_disk_keep_small_groups_and_a_capped_throttle() -> None:
+    writing = after_catch_up(fsync_s=0.001, write_s=60)
     assert (writing.group_bytes, writing.rest_s) == (GROUP_BYTES, REST_S_MAX)
 
 
-def test_slow_disk_gets_larger_groups_and_no_throttle_for_its_latency() -> None:
-    writing = after_catch_up_writes(0.005, 0.006)
-    assert (writing.group_bytes, writing.rest_s) == (SLOW_GROUP_BYTES, pytest.approx(RESTS * 0.001))
+def test_slow_disk_gets_larger_groups_and_no_throttle() -> None:
+    writing = after_catch_up(fsync_s=0.004, write_s=0.001)
+    assert (writing.group_bytes, writing.rest_s) == (SLOW_GROUP_BYTES, 0)
 
 
 @pytest.mark.system
