@@ -45,7 +45,7 @@ class Leader:
         self.keyspace.raise_version(versions.SUPPORTED)
         self.keyspace.now_ms = NOW_MS
         self.store = new_evaluation(self.keyspace)
-        self.store.host.scripts = Scripts(10_000, 256 * MIB, time.process_time, host=OpenScriptHost())
+        self.store.host.scripts = Scripts(20_000, 256 * MIB, time.process_time, host=OpenScriptHost())
         self._seq = 0
 
     def ask(self, *request: bytes) -> Reply:
