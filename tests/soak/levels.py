@@ -21,8 +21,6 @@ class Resource:
 
 MEMORY = Resource("memory, MiB", slack=5)
 """The heap grows in huge pages of 2 MiB."""
-ARCHIVER_MEMORY = Resource("memory, MiB", slack=24)
-"""A merge holds three copies of an 8 MiB object, and the allocator may keep that memory."""
 DISK = Resource("disk, MiB", fraction=0.25)
 OPEN_FILES = Resource("open files", slack=4)
 

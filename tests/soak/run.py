@@ -14,7 +14,7 @@ from kvclient.wire import in_background
 from kvnode.local.processes import spawn
 from tests.programs.job_application import PROGRAMS, Application
 from tests.soak.clients import TTL_S_MAX, Clients
-from tests.soak.levels import ARCHIVER_MEMORY, DISK, MEMORY, MIB, OPEN_FILES, Series
+from tests.soak.levels import DISK, MEMORY, MIB, OPEN_FILES, Series
 from tests.support.cluster import restoring
 from tests.support.cluster.disk_usage import directory_bytes
 from tests.support.cluster.fixtures import started
@@ -136,11 +136,11 @@ class Soak:
         cluster = self._cluster
         assert archiver.poll() is None, "the archiver has exited"
         assert len(cluster.running) == len(cluster.ids), "a node has exited"
-        nodes = [(id, cluster.pid(id), MEMORY, cluster.data(id)) for id in cluster.ids]
-        for owner, pid, memory, directory in (*nodes, ("archiver", archiver.pid, ARCHIVER_MEMORY, self._archive)):
+        nodes = [(id, cluster.pid(id), cluster.data(id)) for id in cluster.ids]
+        for owner, pid, directory in (*nodes, ("archiver", archiver.pid, self._archive)):
             process = psutil.Process(pid)
             resident = process.memory_info()
-            yield owner, memory, (resident.rss - resident.shared) / MIB  # Evicted pages of files would hide growth.
+            yield owner, MEMORY, (resident.rss - resident.shared) / MIB  # Evicted pages of files would hide growth.
             yield owner, DISK, directory_bytes(directory) / MIB
             yield owner, OPEN_FILES, process.num_fds()
 

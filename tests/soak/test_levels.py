@@ -2,13 +2,12 @@
 
 import pytest
 
-from tests.soak.levels import ARCHIVER_MEMORY, DISK, MEMORY, OPEN_FILES, Series, table
+from tests.soak.levels import DISK, MEMORY, OPEN_FILES, Series, table
 
 LEVEL = {
     "checkpoints": (DISK, lambda minute: 12 + 6 * (minute / 1.3 % 1)),
     "prunings and merges": (DISK, lambda minute: 16 + 6 * (minute % 1) + 8 * (minute % 60 < 2)),
     "two more huge pages": (MEMORY, lambda minute: 80 + 4 * (minute > 40)),
-    "the first merge": (ARCHIVER_MEMORY, lambda minute: 50 + 20 * (minute > 60)),
     "bursts of connections": (OPEN_FILES, lambda minute: 40 + 30 * (minute % 5 < 1)),
 }
 LEAKS = {
@@ -17,7 +16,7 @@ LEAKS = {
     "a late leak": (MEMORY, lambda minute: 80 + max(0, minute - 95)),
     "a slow leak below a sawtooth": (DISK, lambda minute: 12 + 6 * (minute % 1) + 0.1 * minute),
     "a file every ten minutes": (OPEN_FILES, lambda minute: 40 + minute // 10),
-    "a fifth of each upload": (ARCHIVER_MEMORY, lambda minute: 50 + 0.8 * minute),
+    "each merge keeps its buffers": (MEMORY, lambda minute: 33 + 7 * (minute // 60)),
 }
 
 

@@ -79,6 +79,7 @@ def archive(
     from kvnode.admin.archive.service import Service
     from kvnode.admin.archive.stores.opening import open_store
     from kvnode.admin.archive.upstream import Upstream
+    from kvnode.runtime.tuning.allocator import return_large_buffers
 
     store = open_store(location.strip())
     with closing(Upstream(*find_addresses(connect, cluster, file, nodes))) as upstream:
@@ -87,6 +88,7 @@ def archive(
                 done = Service(store, upstream, keep, REPORTER).run_once()
             echo(f"{done.folder.location}: archived up to seq {done.end.seq} ({moment(done.end_ms)})")
         else:
+            return_large_buffers()  # Otherwise the process grows with each hourly merge.
             signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
             with suppress(KeyboardInterrupt):
                 Service(store, upstream, keep, LogReporter()).run()
