@@ -24,6 +24,8 @@ from kvnode.store.types.packed import (
 
 _NO_GARBAGE: Final[Garbage] = []
 _EMPTY: Final = Table(_NO_GARBAGE)
+_last_search: Final[list[tuple[bytes, bytes, int]]] = [(b"", b"", -1)]
+"""The data, the name and the offset. A command usually looks an element up just before its effect does."""
 
 
 @mypyc_attr(acyclic=True)
@@ -66,7 +68,11 @@ class PackedMap(Map):
         """Return the offset of the separator before a name that is followed by `after` in `data[:end]`, or -1."""
         if len(name) > self.size:
             return -1
+        last = _last_search[0]
+        if last[0] is self.data and last[1] is name:
+            return last[2]
         offset: int = find(self.data, b"%b%b%b" % (SEPARATOR, escape(name), after), 0, end)
+        _last_search[0] = self.data, name, offset
         return offset
 
     def name_at(self, position: int) -> bytes:
