@@ -39,11 +39,11 @@ def hset(fields: int) -> str:
 
 
 SHAPES = {
-    "set/100": Shape(0.05, ["SADD @" + f" {ID}" * 100], f"SISMEMBER @ {ID}", f"SADD @ {ID}"),
-    "zset/5": Shape(0.2, ["ZADD @" + f" {MEMBER}" * 5], "ZRANGE @ 0 2", f"ZADD @ {MEMBER}"),
+    "set/100": Shape(0.1, ["SADD @" + f" {ID}" * 100], f"SISMEMBER @ {ID}", f"SADD @ {ID}"),
+    "zset/5": Shape(0.4, ["ZADD @" + f" {MEMBER}" * 5], "ZRANGE @ 0 2", f"ZADD @ {MEMBER}"),
     "zset/100": Shape(0.02, ["ZADD @" + f" {MEMBER}" * 100], "ZRANGE @ 0 2", f"ZADD @ {MEMBER}"),
     "hash/50": Shape(0.04, [hset(50)], "HGET @ field<50>", f"HSET @ field<50> value{ID}"),
-    "list/10": Shape(0.2, ["RPUSH @" + f" job:{ID}" * 10], "LINDEX @ <10>", f"LPUSH @ job:{ID}"),
+    "list/10": Shape(0.4, ["RPUSH @" + f" job:{ID}" * 10], "LINDEX @ <10>", f"LPUSH @ job:{ID}"),
     "hash-ttl/5": Shape(
         0.05,
         [hset(5), "HEXPIRE @ 3600<100> FIELDS 5 field0 field1 field2 field3 field4"],
