@@ -17,9 +17,9 @@ from kvnode.node.commands.host import NodeHost
 from kvnode.node.sessions.placeholders import PLACEHOLDER, placeholder
 from kvnode.node.sessions.requests import QUEUED, RequestBatch, Transaction
 from kvnode.node.sessions.session import ClientSession, Session
-from kvnode.store.command_table import try_resolve
+from kvnode.store.command_table import resolve, try_resolve
 from kvnode.store.commands.scripts import LOAD, is_eval, sha_in
-from kvnode.store.commands.transactions import commands_in, pack
+from kvnode.store.commands.transactions import ANSWERED, commands_in, pack
 from kvnode.store.execution.spec import READ, SESSION, WRITE, Command, CommandSpec
 from kvnode.store.table import memory_to_read
 
@@ -86,35 +86,39 @@ class Pipelines:
                 if queued is None or (may_lack_scripts and any(map(sha_in, queued))):
                     break
                 replies = [placeholder(commands[at], b"+OK\r\n"), *[placeholder(each, QUEUED.data) for each in queued]]
-                batch.replace(at, [*replies, pack(b"", queued)])
+                batch.replace(at, [*replies, pack(b"", [self._for_leader(session, each) for each in queued])])
                 self._node.stats.of("MULTI").calls += 1
                 at += len(replies)
             elif spec.name in ECHOES:
-                batch.replace(at, [self._echo(session, spec, commands[at])])
+                batch.replace(at, [placeholder(commands[at], self._echo(session, spec, commands[at]))])
             may_lack_scripts = may_lack_scripts or _adds_script(commands[at])
             at += 1
         self._node.turn.budget -= (at - batch.position) // COMMANDS_PER_UNIT
         return commands[wanted] is not before
 
     def _queued_after(self, session: Session, commands: list[Command], multi: int, end: int) -> list[Command] | None:
-        """Return the commands between MULTI and EXEC, if all have arrived and are valid reads and writes."""
+        """Return the commands between MULTI and EXEC, if all have arrived and are valid reads, writes and echoes."""
         queue, spec = Transaction(session.database), None
         for at in range(multi + 1, end):
             spec = try_resolve(commands[at])
-            if spec is None or spec.kind is SESSION:
+            if spec is None or (spec.kind is SESSION and not _is_short_echo(spec, commands[at])):
                 break
             queue.add(commands[at], self._node.config.record_bytes_max)
         self._node.turn.budget -= len(queue.commands) // COMMANDS_PER_UNIT
         return queue.commands if spec is not None and spec.name == "EXEC" and not queue.fault else None
 
-    def _echo(self, session: Session, spec: CommandSpec, command: Command) -> Command:
+    def _for_leader(self, session: Session, queued: Command) -> Command:
+        spec = resolve(queued)
+        return [ANSWERED, self._echo(session, spec, queued)] if spec.kind is SESSION else queued
+
+    def _echo(self, session: Session, spec: CommandSpec, command: Command) -> bytes:
         stats = self._node.stats
         began_s = stats.clock() if stats.times_all else 0.0
         reply = encode(spec.answer(self._host, session, command), session.protocol)
         stats.of(spec.name).calls += 1
         if stats.times_all:
             self._host.slow_log.note(session, command, stats.clock() - began_s)
-        return placeholder(command, reply)
+        return reply
 
 
 def _adds_script(command: Command) -> bool:
@@ -122,8 +126,12 @@ def _adds_script(command: Command) -> bool:
     return any(is_eval(each) or each[0] == LOAD for each in commands_in(command))
 
 
+def _is_short_echo(spec: CommandSpec, command: Command) -> bool:
+    return spec.name in ECHOES and len(command) <= 2 and len(command[-1]) <= ECHO_BYTES_MAX
+
+
 def _is_rewritable(spec: CommandSpec, command: Command) -> bool:
-    return spec.name == "MULTI" or (spec.name in ECHOES and len(command) <= 2 and len(command[-1]) <= ECHO_BYTES_MAX)
+    return spec.name == "MULTI" or _is_short_echo(spec, command)
 
 
 def _ends_run(session: Session, spec: CommandSpec, command: Command) -> bool:

@@ -78,6 +78,13 @@ def test_pings_and_echoes_share_a_commit(at):
 
 
 @at_each_role
+def test_transactions_with_pings_and_echoes_share_a_commit(at):
+    client = led_by("A").client(at)
+    assert records_for(client, ["MULTI", "PING", "INCR n", "ECHO a", "EXEC"] * 3) == 1
+    assert client.take()[4::5] == [[b"PONG", n, b"a"] for n in (1, 2, 3)]
+
+
+@at_each_role
 def test_a_restricted_users_scripts_share_a_commit_and_are_checked(at):
     _, client = restricted(at)
     assert run(client, "SELECT 3", "HELLO 3", f"EVAL {SCRIPT} 1 n")[2] == 1
