@@ -23,6 +23,7 @@ ELSEWHERE = {
     "kvnode/cli/connecting.py": {'"/proc/'},  # The user types this path.
     # These do without what they do not find.
     "kvnode/config/memory.py": {'"proc/', '"sys/'},
+    "kvnode/runtime/tuning/allocator.py": {"DLL(None"},
     "kvnode/runtime/tuning/garbage.py": {"DLL(None"},
     "kvnode/runtime/tuning/huge_pages.py": {"DLL(None", '"/proc/', '"/sys/'},
     "kvnode/runtime/watchdog.py": {"DLL(None"},

@@ -11,6 +11,7 @@ from kvnode.invariant import InvariantError
 from kvnode.net.replies import encode
 from kvnode.store.keyspace import EFFECTS
 from kvnode.store.table import free_some
+from kvnode.store.types.sorted_sets import SortedSet
 from tests.support.forms import size
 from tests.support.leader import Leader
 
@@ -148,7 +149,8 @@ def test_a_range_that_does_not_exist_stops_the_node(fill, entry):
         leader_at(versions.RANGE_REMOVALS, fill).follower.apply([entry])
 
 
-@pytest.mark.parametrize("seed", range(size(3, 30)))
+@pytest.mark.parametrize("seed", range(size(2, 22)))
+@pytest.mark.usefixtures("both_forms")
 def test_random_ranges_leave_a_sorted_set_and_its_copies_intact(seed):
     random, count = Random(seed), 9_000
     model = sorted((float(random.randrange(500)), b"%d" % number) for number in range(count))
@@ -162,10 +164,12 @@ def test_random_ranges_leave_a_sorted_set_and_its_copies_intact(seed):
         start = random.choice((0, len(model) - length, random.randint(0, len(model) - length)))
         assert leader.ask("ZREMRANGEBYRANK", "z", start, start + length - 1) == length
         del model[start : start + length]
-        assert (zset.order.count, zset.order.maxes) == (len(model), [pairs[-1] for pairs in zset.order.lists])
-        assert list(zset.order) == model
+        zset = leader.keyspace.lookup(b"z")
+        if isinstance(zset, SortedSet):
+            assert (zset.order.count, zset.order.maxes) == (len(model), [pairs[-1] for pairs in zset.order.lists])
+        assert zset.between(0, zset.count) == model
         free_some(leader.keyspace.garbage)
     leader.roll_back()
     for copy, expected in copies:
-        assert list(copy.order) == expected
-        assert sorted((score, member) for dict_ in copy.dicts for member, score in dict_.items()) == expected
+        assert copy.between(0, copy.count) == expected
+        assert sorted((copy.get(member), member) for member in copy.names()) == expected
