@@ -37,6 +37,8 @@ CONNECT_S = 5.0
 """Connection timeout for each of a member's addresses."""
 SILENCE_S = 10.0
 """Receive timeout. A request fails if no bytes arrive for this long."""
+PIECE_PAUSE_MS = 10.0
+"""The pause after each chunk of a download, which limits the load on the member to 100 MB/s."""
 RECEIVE_BYTES = 256 * 1024
 _RESP_BEGINS = b"-+:$*"
 _CONNECTION_LOST = (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError)

@@ -19,13 +19,12 @@ from kvnode.admin.connection import Connection
 from kvnode.admin.connector import Connector, OutOfReach
 from kvnode.admin.current_members import pin_common_identity, survey
 from kvnode.admin.errors import Denied, Failure, Refusal
-from kvnode.admin.records_client import SILENCE_S
+from kvnode.admin.records_client import PIECE_PAUSE_MS, SILENCE_S
 from kvnode.admin.routes import Routes
 from kvnode.diagnosis.members_view import MembersView, newest_view
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord
 from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS
-from kvnode.node.repair.transfer import PIECE_PAUSE_MS
 from kvnode.versions import IDENTITIES
 
 T = TypeVar("T")

@@ -20,13 +20,12 @@ from kvnode.admin.backup.client_port import ClientPortRecords
 from kvnode.admin.backup.file import BackupWriter
 from kvnode.admin.backup.source import Source
 from kvnode.admin.connector import Connector
-from kvnode.admin.records_client import RecordsClient, RecordsError, Refused, TlsRefused
+from kvnode.admin.records_client import PIECE_PAUSE_MS, RecordsClient, RecordsError, Refused, TlsRefused
 from kvnode.config.members import Address
 from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.record import BadRecord, Record, split, why_not_next
 from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
-from kvnode.node.repair.transfer import PIECE_PAUSE_MS
 
 T = TypeVar("T")
 Client = RecordsClient | ClientPortRecords

@@ -19,8 +19,8 @@ from kvnode.node.protocol.checkpoints import CheckpointPiece, FetchCheckpoint
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX, PAUSE_MS, Answer, RecordFetcher
 from kvnode.node.turn import Turn
 
-PIECE_PAUSE_MS: Final = 10.0
-"""The pause between two requests, which limits the load on the sender to 100 MB/s."""
+PIECE_INTERVAL_MS: Final = 20.0
+"""The time between two requests. It limits a transfer to 50 MiB/s, which leaves CPU time for the clients."""
 PIECES_MAX: Final = REPLIES_PENDING_MAX - 1
 """Limit on the chunks that are requested and not yet saved. The scrubber may have a request on the same link."""
 
@@ -65,7 +65,7 @@ class CheckpointReceiver:
 
     def _ask(self) -> None:
         """Request the next chunk, if there is one and the limit allows it."""
-        self._ask_due_ms = self._turn.now_ms + PIECE_PAUSE_MS
+        self._ask_due_ms = self._turn.now_ms + PIECE_INTERVAL_MS
         unanswered = self.fetcher.unanswered
         seq, offset = self.seq, self.offset + unanswered * FETCH_BYTES_MAX
         has_more = offset < self.size if self.size else not unanswered  # The first answer has the size.
@@ -73,7 +73,7 @@ class CheckpointReceiver:
             ask = self.fetcher.ask_ahead if unanswered else self.fetcher.ask
             ask(lambda token: FetchCheckpoint(token, seq, offset, FETCH_BYTES_MAX))
 
-    def _begin_with_the_newest(self, pause_ms: float = PIECE_PAUSE_MS) -> None:
+    def _begin_with_the_newest(self, pause_ms: float = PIECE_INTERVAL_MS) -> None:
         self.seq = self.size = self.offset = 0
         self._senders.clear()
         self._ask_due_ms = self._turn.now_ms + pause_ms

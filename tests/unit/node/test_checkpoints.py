@@ -308,7 +308,7 @@ def partial_transfer(monkeypatch: pytest.MonkeyPatch) -> Cluster:
     while cluster["C"].repair.checkpoint_receiver.offset < 100_000:
         assert cluster.now_ms < began_ms + 5000
         cluster.run(5)
-    assert cluster.now_ms - began_ms >= 9 * transfer.PIECE_PAUSE_MS, "the transfer is rate-limited"
+    assert cluster.now_ms - began_ms >= 9 * transfer.PIECE_INTERVAL_MS, "the transfer is rate-limited"
     return cluster
 
 

@@ -10,7 +10,7 @@ from kvnode.node.disk_ops import SavePiece
 from kvnode.node.peers import wire
 from kvnode.node.repair import record_fetcher, transfer
 from kvnode.node.repair.record_fetcher import ANSWER_MS_MAX
-from kvnode.node.repair.transfer import PIECE_PAUSE_MS, PIECES_MAX
+from kvnode.node.repair.transfer import PIECE_INTERVAL_MS, PIECES_MAX
 from tests.support.node.slow_links import SlowLinks
 from tests.support.small_cluster import Cluster, led_by
 
@@ -47,7 +47,7 @@ def finish(cluster: Cluster, round_trip_ms: float, bytes_per_ms: float = inf) ->
 
 @pytest.mark.parametrize("round_trip_ms", [2, 20])
 def test_transfer_runs_at_its_rate_limit(round_trip_ms: float) -> None:
-    assert 19 * PIECE_PAUSE_MS <= finish(fetching(20), round_trip_ms) <= 20 * PIECE_PAUSE_MS + round_trip_ms + 50
+    assert 19 * PIECE_INTERVAL_MS <= finish(fetching(20), round_trip_ms) <= 20 * PIECE_INTERVAL_MS + round_trip_ms + 50
 
 
 @pytest.mark.parametrize(("version", "requests"), [(3, 1), (4, PIECES_MAX)])
