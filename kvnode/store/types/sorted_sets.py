@@ -40,6 +40,8 @@ LISTPACK_MEMBERS_MAX: Final = 128
 LISTPACK_BYTES_MAX: Final = 64
 
 _member_of: Final[Any] = itemgetter(1)
+_view: Final[Any] = memoryview
+_cast: Final[Any] = memoryview.cast
 _pack_score: Final[Any] = Struct("d").pack
 _unpack_scores: Final[list[Any]] = [Struct(f"{count}d").unpack_from for count in range(STAYS_PACKED.count + 1)]
 
@@ -294,23 +296,20 @@ class PackedSortedSet(PackedMap):
         at = self.search(name, SEPARATOR, self._end() + 1)
         return -1 if at < 0 else self.data.count(SEPARATOR, 0, at)
 
+    def _all_scores(self) -> Any:
+        """Return a view, so that a binary search unpacks only the scores that it compares."""
+        return _cast(_view(self.data[self._score_offset(0) :]), "d")
+
     def _rank_for(self, score: float, name: bytes) -> int:
-        start = self.rank_of_score(score, False)
-        if start == self.count or self.score_at(start) != score:
+        scores = self._all_scores()
+        start: int = bisect_left(scores, score)
+        if start == self.count or scores[start] != score:
             return start
-        return start + bisect_left(self.names_between(start, self.rank_of_score(score, True)), name)
+        return start + bisect_left(self.names_between(start, bisect_right(scores, score)), name)
 
     def rank_of_score(self, score: float, is_after: bool) -> int:
-        """The binary search tries both ends first, because scores are often times."""
-        low, high = 0, self.count
-        while low < high:
-            rank = high - 1 if high == self.count else (low + high) >> 1 if low else 0
-            found = self.score_at(rank)
-            if found < score or (is_after and found == score):
-                low = rank + 1
-            else:
-                high = rank
-        return low
+        scores = self._all_scores()
+        return bisect_right(scores, score) if is_after else bisect_left(scores, score)
 
     def rank_of_name(self, name: bytes, is_after: bool) -> int:
         names = self.names_between(0, self.count)
