@@ -171,6 +171,8 @@ class Workload:
             yield key
         elif arg.name == "field":
             yield b"field:%d" % (position + (repeat if self._shape.shares_keys else 0))
+        elif arg.name == "numfields":
+            yield b"%d" % self._shape.width
         elif arg.name == "offset":
             yield b"%d" % (8 * (position + (repeat if self._shape.shares_keys else 0)))
         elif arg.name == "library-name":
