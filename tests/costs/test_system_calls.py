@@ -69,7 +69,8 @@ def send_pipelines(wire: Wire, count: int) -> None:
 def call(line: str) -> str:
     """`fdatasync 00000000000000000001.log call=3 …` -> `fdatasync log`."""
     operation, path = line.split()[:2]
-    path = "/".join(dict.fromkeys(path.split("/")))  # One call can carry several messages: member/1/1/.
+    if path.startswith("member/"):  # A call can carry further messages, such as a clock reply: member/1/1/34/.
+        path = f"member/{path.split('/')[1]}/"
     return f"{operation} {'log' if path.endswith('.log') else path}"
 
 
