@@ -111,10 +111,12 @@ class PendingRequest:
 
     @property
     def may_be_unknown(self) -> bool:
-        """Whether -UNKNOWN is a valid reply. WATCH and EXEC count as writes, because they change the leader's state."""
-        changes_scripts = [word.upper() for word in self.command[:2]] in ([b"SCRIPT", b"LOAD"], [b"SCRIPT", b"FLUSH"])
-        is_logged = changes_scripts or [word.lower() for word in self.command[:3]] == [b"config", b"set", SETTING]
-        return self.is_exec or self.may_write or is_logged or self.command[0].upper() in (b"WATCH", b"MEMBER")
+        """Whether -UNKNOWN is a valid reply. WATCH, EXEC and kills count, because they change the leader's state."""
+        match [word.lower() for word in self.command[:3]]:
+            case [b"watch" | b"member", *_] | [b"script", b"load" | b"flush", *_] | [b"script" | b"function", b"kill"]:
+                return True
+            case words:
+                return self.is_exec or self.may_write or words == [b"config", b"set", SETTING]
 
 
 class Conversation:
