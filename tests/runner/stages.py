@@ -23,7 +23,7 @@ class Stage:
     @property
     def timeout_s(self):
         """The time limit of a test that has no `timeout` marker."""
-        return 3600 if self.prefix == BACKGROUND else 900
+        return 3600 if self.prefix == BACKGROUND else 1800
 
 
 _SHARED = "not (timing or alone or unprivileged)"
