@@ -215,6 +215,7 @@ SEGMENTS = size(2_000, 100_000)
 BYTES_PER_SEGMENT = 2048
 
 
+@pytest.mark.alone  # The node syncs each segment at a low priority, and would wait for a busy CPU after each one.
 def test_d22_very_many_segments(make_cluster: MakeFaulty) -> None:
     """A single node's startup time and memory grow with the number of segments, but its open files do not."""
     cluster = make_cluster("d22.segments", "A", **SHORT_TIMEOUTS)
