@@ -25,7 +25,6 @@ CLUSTERS = -n $$((2 * $(CPUS))) --maxprocesses 16 --maxschedchunk 1
 LINK_UNLESS_BUILT = $(MAKE) --no-print-directory --question $(BUILT) 2>/dev/null || $(MAKE) --silent $(LINKED)
 LOCKED = $(PYTHON) -c 'import fcntl, os, sys; lock = os.open("Makefile", os.O_RDONLY); fcntl.flock(lock, fcntl.LOCK_EX); \
   os.set_inheritable(lock, True); os.execvp("sh", ["sh", "-c", sys.argv[1]])'
-IN_ORDER = $(MAKE) --no-print-directory --jobs=1
 
 # The tests start thousands of processes. Without cached bytecode, each would have to compile the source again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -135,8 +134,11 @@ docs: $(VENV)/docs/.python  ## build the manual in build/manual; fails on a brok
 DETERMINISTIC := --suite deterministic tests/costs tests/crash tests/raft tests/simulation tests/unit
 SMOKE := tests/cluster/test_acceptance.py tests/cluster/test_crash_replay.py tests/crash/test_wal_replay.py
 
+# mypy and the smoke tests each use about one core, so they run together.
 test: $(READY)   ## lint, types, the deterministic tests and the smoke tests; needs no compiler
-	@$(IN_ORDER) lint types test-unit test-smoke
+	@$(MAKE) --no-print-directory lint
+	@$(MAKE) --no-print-directory --jobs=2 types test-smoke
+	@$(MAKE) --no-print-directory test-unit
 	@echo "Passed. tests/README.md describes the longer suites."
 
 lint: $(READY)   ## ruff, and the import rules in .importlinter
@@ -198,7 +200,7 @@ coverage: $(READY)  ## measure the coverage of the deterministic tests, or of CO
 	$(BIN)/coverage html
 
 test-root: $(BUILT) $(READY)  ## the system tests that only root can run
-	$(PYTEST) --suite system -m "root and not slow"
+	$(PYTEST) -n 2 --maxschedchunk 1 --suite system -m "root and not slow"
 
 test-sample: $(BUILT) $(READY)  ## a sample of the longer suites, chosen by commit hash; options: SAMPLE=--help
 	$(BIN)/python -m tests.sample $(SAMPLE)

@@ -266,6 +266,7 @@ def test_deletions_are_accepted_on_full_disks_and_free_space(small_disks: SmallD
     wait_for_free_space(cluster, *cluster.ids)
 
 
+@pytest.mark.slow
 def test_workers_empty_a_queue_that_has_filled_the_disks(small_disks: SmallDisks) -> None:
     """Each pop logs a copy of its job as a receipt, so the checkpoints must keep up."""
     cluster, pushed, taken = small_disks, 0, set()
