@@ -9,7 +9,7 @@ permissions:
 jobs:
   suites:
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    timeout-minutes: 360
     container:
       image: node:20-bookworm  # Debian 12 with Node.js, git and gcc
       options: --init --privileged  # Some tests mount file systems and create namespaces.
