@@ -19,7 +19,6 @@ from kvnode.node.sessions.placeholders import REPLY
 from kvnode.node.sessions.session import Session
 from kvnode.node.stats.redaction import shown
 from kvnode.reply import CommandError, Reply
-from kvnode.store.command_table import resolve
 from kvnode.store.execution.spec import Command
 
 T = TypeVar("T")
@@ -66,7 +65,7 @@ class SlowLog:
 
     def took(self, session: Session, command: Command, seconds: float) -> None:
         """Record the CPU time of a potentially slow command."""
-        self._stats.took(resolve(command).name, seconds)
+        self._stats.took(command, seconds)
         self.note(session, command, seconds)
 
     def note(self, session: Session, command: Command, seconds: float) -> None:

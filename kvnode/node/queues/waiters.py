@@ -27,6 +27,7 @@ from kvnode.node.sessions.requests import RequestBatch
 from kvnode.node.sessions.session import Attempt, PendingReply, Session
 from kvnode.node.sessions.sessions import NO_LEADER, UNBLOCKED, Sessions, may_write
 from kvnode.reply import CommandError, NullArray
+from kvnode.store.command_table import resolve
 from kvnode.store.commands.receipts import protected
 from kvnode.store.effects import Entry
 from kvnode.store.execution.blocking import Demand, Wait
@@ -106,6 +107,7 @@ class Waiters:
         self._waiters[session.id] = waiter
         waiter.pending.is_waiter = True
         self.count += 1
+        self._node.stats.of(resolve(wait.attempt).name).calls += 1
         if session.tracker is not None and not may_write(wait.attempt):
             self._tracked_reads.add(session.id)
         session.registered_bytes += waiter.memory
@@ -281,6 +283,8 @@ class Waiters:
             # Safety: A client that has left, or is being disconnected, has not received the element.
             if waiter.receipt_id and not reply.startswith(b"-") and not session.is_ending:
                 self._receipts.on_delivered(session, waiter.receipt_id, attempt.started_ms)
+            if reply.startswith(b"-"):
+                self._node.stats.of(resolve(waiter.wait.attempt).name).failed += 1
             self._end(waiter, attempt.reply)
         elif waiter.last_reply is not None:
             self._end(waiter, waiter.last_reply)

@@ -75,7 +75,6 @@ class Executor:
         self._last_name = b""
         self._last_count = 0  # arguments, including the name
         self._last_calls = Calls()
-        self._uncounted = Calls()  # The client's node has counted the commands that placeholders stand for.
         self._has_written = False  # whether the current command wrote
 
     def run(self, pending: PendingReply, batch: RequestBatch, end: int) -> Stop:
@@ -203,13 +202,13 @@ class Executor:
             if spec.kind is SESSION or spec.whole or spec.is_wide(command):
                 if spec is not PLACEHOLDER:
                     return None
-                self._last_spec, self._last_calls = None, self._uncounted
+                self._last_spec, self._last_calls = None, self._stats.uncounted
                 return spec
             if session.wait_of(spec, command) is not None:
                 return None
             is_cached = spec.blocks is None and "|" not in spec.name
             self._last_spec, self._last_name, self._last_count = spec if is_cached else None, command[0], len(command)
-            self._last_calls = self._stats.of(spec.name)
+            self._last_calls = self._stats.of_executed(spec, command)
         return spec
 
     def _reserve(self, command: Command) -> Stop:

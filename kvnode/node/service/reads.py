@@ -278,7 +278,7 @@ class Reads:
             if not is_common_reply(reply) and isinstance(reply, Generator):
                 queue = self._queues.admit(pending, spec.name, self._memory_for(spec, command))
                 break
-            if self._memory.is_tight and (queue := self._queue_for(pending, spec, reply)) is not None:
+            if self._memory.is_tight and (queue := self._queue_for(pending, spec, command, reply)) is not None:
                 break
             if times_all:
                 self._slow_log.note(session, command, self._stats.clock() - began_s)
@@ -312,12 +312,12 @@ class Reads:
         sample = keys[:: len(keys) // KEYS_SAMPLED + 1]
         return sum([memory_to_read(self._keyspace.lookup(key)) for key in sample]) * len(keys) // max(1, len(sample))
 
-    def _queue_for(self, pending: PendingReply, spec: CommandSpec, reply: Reply) -> ReadQueue | None:
+    def _queue_for(self, pending: PendingReply, spec: CommandSpec, command: Command, reply: Reply) -> ReadQueue | None:
         """Return the queue in which a read must wait because there is no room for its reply, if any."""
         size = size_of(reply)
         queue = self._queues.admit(pending, spec.name, size) if size > SMALL_BYTES else None
         if queue is not None:
-            self._stats.of(spec.name).calls -= 1  # It is counted when it runs again.
+            self._stats.of_executed(spec, command).calls -= 1  # It is counted when it runs again.
         return queue
 
     def _wait_in(self, queue: ReadQueue, pending: PendingReply) -> None:
@@ -350,7 +350,7 @@ class Reads:
             reply = error
             if stats.refused(command):
                 return reply
-        stats.of(spec.name).calls += 1
+        stats.of_executed(spec, command).calls += 1
         return reply
 
     def _finish(self, pending: PendingReply) -> None:

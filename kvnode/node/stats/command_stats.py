@@ -3,6 +3,8 @@
 Every call is counted, but timing is sampled. A run is the commands that one session has sent, or a group of reads that
 wait for the same event. One run in RUNS_PER_SAMPLE is timed, and its average time per command is used for all calls of
 those commands since their last sample. Potentially slow commands are timed on every call.
+
+A blocking command is counted by its waiter, because it may run any number of attempts, and on several leaders.
 """
 
 from __future__ import annotations
@@ -15,6 +17,7 @@ from typing import Any, Final
 from kvnode.node.stats.error_stats import ErrorStats
 from kvnode.reply import CommandError, Reply
 from kvnode.store.command_table import find, resolve
+from kvnode.store.execution.spec import Command, CommandSpec
 from kvnode.store.nested_calls import NestedCalls
 
 RUNS_PER_SAMPLE: Final = 256
@@ -39,6 +42,7 @@ class CommandStats:
         self.errors = ErrorStats()
         self.times_all = False  # If set, whatever runs a command must time it and call `SlowLog.note`.
         self.misses = 0
+        self.uncounted = Calls()  # for attempts and placeholders, whose commands the client's node has counted
         self._mget_keys = 0
         self._calls: defaultdict[str, Calls] = defaultdict(Calls)
         self._sampled_seconds = 0.0
@@ -57,6 +61,12 @@ class CommandStats:
         """Return the counters of a command, given its name in the command table."""
         return self._calls[name]
 
+    def of_executed(self, spec: CommandSpec, command: Command) -> Calls:
+        """Return the counters of a command that runs outside a transaction or script, and so may be an attempt."""
+        if spec.blocks is not None and (spec.internal_name or spec.wait_of(command) is not None):
+            return self.uncounted
+        return self._calls[spec.name]
+
     def counts(self) -> list[tuple[str, Calls]]:
         """Return the name and the counters of each command that has been used."""
         return [(name, calls) for name, calls in self._calls.items() if calls.calls or calls.rejected]
@@ -74,7 +84,7 @@ class CommandStats:
     def refused(self, command: list[bytes]) -> bool:
         """Count an error reply. Return whether the command was rejected before it ran, and so is not a call."""
         try:
-            self.of(resolve(command).name).failed += 1
+            self.of_executed(resolve(command), command).failed += 1
         except CommandError:
             spec = find(command[0])
             if spec is not None:
@@ -98,9 +108,9 @@ class CommandStats:
         self._mget_keys += nested.mget_keys
         nested.clear()
 
-    def took(self, name: str, seconds: float) -> None:
+    def took(self, command: Command, seconds: float) -> None:
         """Count one individually timed call."""
-        calls = self.of(name)
+        calls = self.of_executed(resolve(command), command)
         calls.calls += 1
         calls.timed += 1
         calls.seconds += seconds

@@ -60,6 +60,41 @@ def test_command_is_counted_on_the_node_that_executes_it() -> None:
     assert calls(cluster, "B", "set", "incr", "get", "mget") == [0, 0, 2, 1]
 
 
+@pytest.mark.parametrize("at", ["A", "B"])
+@pytest.mark.parametrize(
+    ("blocking", "supply"),
+    [
+        ("BLPOP list 1", "RPUSH list x"),
+        ("BRPOP queue:protected 1", "RPUSH queue:protected x"),
+        pytest.param(f"BRPOP {'queue:wide ' * 1500}1", "RPUSH queue:wide x", id="wide"),
+        ("BZPOPMIN scores 1", "ZADD scores 1 x"),
+        ("XREAD BLOCK 1000 STREAMS stream $", "XADD stream * f v"),
+        ("XREADGROUP GROUP g c BLOCK 1000 STREAMS stream >", "XADD stream * f v"),
+    ],
+)
+def test_a_blocking_command_is_counted_once_at_its_clients_node(at: str, blocking: str, supply: str) -> None:
+    cluster = led_by("A")
+    producer, worker, name = cluster.client("A"), cluster.client(at), blocking.split(maxsplit=1)[0].lower()
+    producer.ask("XGROUP CREATE stream g $ MKSTREAM")
+    worker.send(blocking)
+    cluster.run(100)
+    producer.ask(supply)
+    cluster.run(100)
+    worker.send(blocking)
+    cluster.run(1500)
+    assert [reply is None for reply in worker.take()] == [False, True]
+    assert [calls(cluster, id, name) for id in "AB"] == [[2 * (id == at)] for id in "AB"]
+
+
+def test_a_blocking_command_that_fails_or_cannot_block_is_counted_once() -> None:
+    cluster = led_by("A")
+    requests = ["SET a 1", "BLPOP a 0", "BRPOP b never", "MULTI", "BZPOPMIN b 0", "EXEC", "XREAD STREAMS b 0"]
+    ask_all(cluster.client("B"), requests)
+    for name, failed in ("blpop", 1), ("brpop", 1), ("bzpopmin", 0), ("xread", 0):
+        (found,) = filter(None, [stats(cluster, id, name) for id in "AB"])
+        assert (found["calls"], found["failed_calls"]) == (1, failed)
+
+
 def test_commandstats_distinguishes_rejected_and_failed_calls() -> None:
     cluster = led_by("A")
     for at in "AB":
