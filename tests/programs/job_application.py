@@ -80,6 +80,9 @@ class Application:
                 command, stdin=stdin, stdout=out, stderr=log, env=self._environment, process_group=0
             )
 
+    def add_worker(self) -> None:
+        self._workers.append(self._start("work"))
+
     def lines(self, role: str, word: str) -> list[str]:
         return re.findall(rf"^{word} (.*)\n", (self._directory / f"{role}.out").read_text(), re.MULTILINE)
 
