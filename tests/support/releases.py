@@ -18,6 +18,7 @@ COMMITS = {
     "0.2.0": "b43ca402d9c7a5fe638f3966cef83b8af901b2bd",
     "0.3.0": "b9d7545fa0afeefd0357f6b257519543fdcdf29f",
     "0.4.0": "2df8392926ad29a1018f667adce08cd1fdac26c2",
+    "0.5.0": "fc8c8e11a9dcd7ac633f4477961e754b0118dd98",
 }
 
 

@@ -6,6 +6,7 @@ import shutil
 import pytest
 from click.testing import CliRunner
 
+from kvnode.admin.restore.restore_file import read_header
 from kvnode.cli import main
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import ROOT, eventually
@@ -81,3 +82,14 @@ def test_a_backup_or_archive_restores_a_seq_and_returns_its_popped_job(samples, 
     cluster = restored(make_cluster, samples / name, "--until-seq", contents["pop_seq"])
     assert eventually(lambda: asker(cluster)("LPOP", "queue:default"), "the job returns") == b"job"
     check_replies(cluster, contents)
+
+
+@pytest.mark.parametrize("samples", sorted(it.parent.name for it in FORMATS.glob("*/cluster.restore")), indirect=True)
+def test_a_restore_file_creates_its_cluster(samples, contents, make_cluster):
+    with (samples / "cluster.restore").open("rb") as file:
+        new = read_header(file)
+    cluster = make_cluster("A", {"cluster_name": new.name})
+    shutil.copytree(samples / "A", cluster.data("A"))
+    kvnode("restore", samples / "cluster.restore", "--data", cluster.data("A").parent, "--cluster", cluster.spec)
+    check_replies(started(cluster), contents)
+    assert cluster.info("A")["cluster_identity"] == new.identity != contents["cluster_identity"]

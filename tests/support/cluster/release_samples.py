@@ -2,7 +2,7 @@
 
 .venv/bin/python -m tests.support.cluster.release_samples VERSION
 
-The working tree writes the samples of its own version.
+The release must be in tests/support/releases.py.
 """
 
 import json
@@ -14,7 +14,6 @@ from contextlib import closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from kvnode import __version__
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import ROOT, Cluster
 from tests.support.cluster.migration import raw
@@ -80,7 +79,7 @@ def changes_after(ask, cursor):
 
 
 def write_samples(cluster, version, target):
-    environment = {"PYTHONPATH": str(ROOT)} if version == __version__ else release_environment(version)
+    environment = release_environment(version)
 
     def tool(*words):
         return subprocess.check_output([sys.executable, "-m", *words], env=environment, text=True)
@@ -123,6 +122,10 @@ def write_samples(cluster, version, target):
     (target / "contents.json").write_text(json.dumps(contents, indent=1) + "\n")
     tool("kvnode", "backup", target / "with-log.backup", "--with-log", "--cluster", cluster.spec)
     tool("kvnode", "archive", target / "archive", "--once", "--cluster", cluster.spec)
+    with TemporaryDirectory() as data:
+        shutil.copytree(target / "A", Path(data, "A"))
+        tool("kvnode", "restore", target / "state.backup", "--data", data, "--cluster", cluster.spec)
+        shutil.copy(Path(data, "cluster.restore"), target)
 
 
 def main(version):
