@@ -5,7 +5,7 @@ Safety: a feature is used only when every member supports its version (node/clus
 
 from typing import Final
 
-RELEASE: Final = "0.5.0"
+RELEASE: Final = "0.6.0"
 
 CHECKPOINTS: Final = 1
 CLOCK_READINGS: Final = 1
@@ -51,7 +51,7 @@ FIELD_EXPIRY: Final = 4
 LUA_SERVER: Final = 4
 REDIS_7_4: Final = 4
 
-SUPPORTED: Final = 4
+SUPPORTED: Final = 5
 """The highest cluster version that this release supports."""
 
 

@@ -9,6 +9,7 @@ import redis
 from click.testing import CliRunner
 
 from kvnode.cli import main
+from kvnode.versions import SUPPORTED
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.manual import blocks
 from tests.support.cluster.tunnels import FarCluster, tunnel
@@ -90,10 +91,10 @@ def test_an_upgrade_without_folders_and_then_with_a_logged_hold(make_cluster, mo
         patch.setattr("kvnode.admin.upgrade.PATIENCE_S", 0)
         assert re.search(r": C (is|may be) down.* has not changed", run(cluster, "upgrade finish", 1))
     cluster.start("C")
-    assert "risen from 3 to 4" in run(cluster, "upgrade finish")
+    assert f"risen from 3 to {SUPPORTED}" in run(cluster, "upgrade finish")
     for _ in range(2):
         assert "held at 4" in run(cluster, "upgrade begin")
-    assert "cluster_version_max cluster all 4" in run(cluster, "config list")
+    assert f"cluster_version_max cluster all {SUPPORTED}" in run(cluster, "config list")
     for _ in range(2):
         assert "already 4" in run(cluster, "upgrade finish")
     assert "kvnode upgrade" not in run(cluster, "status --timeout 10")

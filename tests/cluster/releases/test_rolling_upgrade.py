@@ -7,7 +7,7 @@ import pytest
 import redis
 
 from kvnode import __version__, log_events
-from kvnode.versions import SUPPORTED
+from kvnode.versions import CLUSTER_CONFIG, SUPPORTED
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import eventually, node_environment, program
 from tests.support.cluster.load import load
@@ -16,6 +16,7 @@ from tests.support.cluster.restoring import kvnode
 from tests.support.cluster.varied_load import varied_load
 from tests.support.releases import release_environment
 
+RELEASES = [("0.5.0", 4), ("0.4.0", 3), ("0.3.0", 2), ("0.2.0", 1)]
 SCRIPT = "return redis.call('INCR', 'calls')"
 
 
@@ -68,7 +69,7 @@ def check_scripts_work(cluster):
         assert client.pipeline().set("calls", 0).evalsha(sha, 0).evalsha(sha, 0).execute() == [True, 1, 2]
 
 
-@pytest.mark.parametrize(("release", "version"), [("0.4.0", 3), ("0.3.0", 2), ("0.2.0", 1)])
+@pytest.mark.parametrize(("release", "version"), RELEASES)
 def test_rolling_upgrade_under_load(make_cluster, release, version):
     cluster = start_release(make_cluster, release)
     cluster.client("A").set("expiring", "v", ex=3600)
@@ -122,9 +123,7 @@ def test_an_upgraded_cluster_grows_once_its_version_has_risen(make_cluster, reta
     cluster.wait_until_equal()
 
 
-@pytest.mark.parametrize(
-    ("release", "version"), [("0.4.0", 3), ("0.3.0", 2), ("0.2.0", 1), pytest.param("0.1.0", 0, marks=pytest.mark.slow)]
-)
+@pytest.mark.parametrize(("release", "version"), [*RELEASES, pytest.param("0.1.0", 0, marks=pytest.mark.slow)])
 def test_rollback_while_the_version_is_held(make_cluster, release, version):
     cluster = start_release(make_cluster, release)
     with load(cluster, "k", clients=1, pause_ms=20) as writers:
@@ -202,9 +201,10 @@ def check_catch_up(cluster, member, **settings):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rolls_back", [True, False], ids=["rollback", "finish"])
-def test_upgrade_from_the_last_release_under_pipelined_load(make_cluster, tmp_path, rolls_back):
+@pytest.mark.parametrize(("release", "version"), RELEASES[:2])
+def test_upgrade_under_pipelined_load(make_cluster, tmp_path, release, version, rolls_back):
     """Both releases lead each mixed cluster, and each catches up from two members of the other."""
-    release, hold = "0.4.0", {"cluster_version_max": 3}
+    hold = {"cluster_version_max": version} if version < CLUSTER_CONFIG else {}
     cluster = start_release(make_cluster, release, retain_bytes=0)
 
     def roll(to):
@@ -221,9 +221,12 @@ def test_upgrade_from_the_last_release_under_pipelined_load(make_cluster, tmp_pa
     with varied_load(cluster, PipelinedLoad) as clients:
         clients.wait_for(3)
         tool(cluster, "backup", tmp_path / "backup")
-        assert "KVNODE_CLUSTER_VERSION_MAX=3" in kvnode("upgrade", "begin", "--cluster", cluster.spec).stderr
+        begun = kvnode("upgrade", "begin", "--cluster", cluster.spec)
+        assert (
+            f"KVNODE_CLUSTER_VERSION_MAX={version}" if hold else f"held at {version}"
+        ) in begun.stdout + begun.stderr
         roll(None)
-        assert status(cluster).count("(holds version 3)") == 3
+        assert status(cluster).count(f"(holds version {version})") == 3
         if rolls_back:
             roll(release)
         else:
@@ -236,7 +239,7 @@ def test_upgrade_from_the_last_release_under_pipelined_load(make_cluster, tmp_pa
     cluster.wait_until_equal()
 
 
-@pytest.mark.parametrize("release", ["0.4.0", "0.3.0", "0.2.0"])
+@pytest.mark.parametrize("release", dict(RELEASES))
 def test_an_older_release_does_not_start_at_the_current_version(make_cluster, release):
     cluster = started(make_cluster("A"))
     cluster.client("A").set("k", "v")
@@ -244,6 +247,6 @@ def test_an_older_release_does_not_start_at_the_current_version(make_cluster, re
     cluster.environments["A"] = release_environment(release)
     code, output = cluster.refused_start("A")
     assert code != 0
-    assert "IDENTITY" in output
+    assert (f"version {SUPPORTED}" if release == "0.5.0" else "IDENTITY") in output
     cluster.environments.clear()
     assert started(cluster).client("A").get("k") == b"v"

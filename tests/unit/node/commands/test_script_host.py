@@ -76,7 +76,7 @@ def test_server_and_the_new_version_appear_when_every_member_has_them():
     assert client.ask([b"FUNCTION", b"LOAD", b"#!lua name=o\nredis.register_function('o', function() return 1 end)"])
     assert client.ask("FCALL o 0") == 1
     cluster.client("A").ask("UPGRADE")
-    cluster.run_until(lambda: cluster["A"].applier.keyspace.version == 4)
+    cluster.run_until(lambda: cluster["A"].applier.keyspace.version >= 4)
     assert evaluate(client, version) == [b"7.4.7", 0x070407]
     assert client.ask([b"FUNCTION", b"LOAD", VALKEY_LIBRARY]) == b"v"
     assert [client.ask("FCALL o 0"), client.ask("FCALL v 0")] == [1, 1]

@@ -9,6 +9,7 @@ from kvnode.admin.backup.source import identity_of
 from kvnode.log.directory import read_identity
 from kvnode.node.cluster import cluster_version
 from kvnode.node.peers import wire
+from kvnode.versions import SUPPORTED
 from tests.support.small_cluster import DIRECTORY, Cluster, Link, led_by
 
 
@@ -150,7 +151,7 @@ def test_an_upgraded_cluster_gets_an_identity_at_version_3(version):
     cluster.start(*"ABC")
     cluster.run(3_000)
     (identity,) = identities(cluster)
-    assert cluster.log("A")[-2:] == [("VERSION", 4), ("IDENTITY", identity.encode())]
+    assert cluster.log("A")[-2:] == [("VERSION", SUPPORTED), ("IDENTITY", identity.encode())]
 
 
 @pytest.mark.parametrize("with_log", [False, True])
