@@ -44,8 +44,8 @@ COMPILED = {
     "kvnode/node/protocol": "checkpoints cluster forwarding peers repair",
     "kvnode/node/pubsub": "counts order subscriptions",
     "kvnode/node/queues": "delays queues receipts replica_waits waiters",
-    "kvnode/node/service": "batches common_steps executor follower leader long_writes pipelines read_queues reads "
-    "receiver scheduler services transactions",
+    "kvnode/node/service": "active_expiry batches common_steps executor follower leader long_writes pipelines "
+    "read_queues reads receiver scheduler services transactions",
     "kvnode/node/sessions": "client_pause clients deadlines gate intake logins memory parts placeholders requests "
     "session sessions",
     "kvnode/node/stats": "command_stats error_stats",

@@ -19,7 +19,7 @@ from benchmarks.results import Sample
 from benchmarks.store.leader import NOW_MS, Leader, cpu_seconds
 from benchmarks.store.memory import in_new_process, resident_bytes
 from benchmarks.systems.redis import Redis
-from kvnode.node.service.leader import EXPIRED_KEYS_MAX
+from kvnode.node.service.active_expiry import EXPIRED_KEYS_MAX
 from kvnode.store.effects import Entry
 from kvnode.store.limits import MIB
 from kvnode.store.types.registry import effects_of

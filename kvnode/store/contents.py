@@ -61,6 +61,8 @@ class Contents:
         self.settings: dict[bytes, bytes] = {}
         self.event_classes = 0
         """The keyspace notifications that `settings` turn on (events.py)."""
+        self.is_expiry_behind = False
+        """On the leader: active expiry has left a backlog in this turn, so a command may wait for it (`Expiring`)."""
         self.created_bytes = 0
         """The memory of the databases and the values of `create` that were made since `MemoryLimit` reset this."""
 
@@ -105,6 +107,10 @@ class Contents:
     def lookup_in(self, number: int, key: bytes) -> Any:
         """Like `lookup`, in any database."""
         return self.database(number).get(key)
+
+    def may_have_expired(self) -> bool:
+        """Return False if it is certain that no database holds an expired key or field."""
+        return any(db.blocking_index(self.now_ms, reads_fields=True) is not None for db in self.databases.values())
 
     # The selected database
 

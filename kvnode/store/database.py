@@ -79,6 +79,13 @@ class Database(Table):
         """Return whether one of `keys`, or a field of one, has expired by `now_ms`."""
         return self.expiries.any_expired(keys, now_ms) or self.field_expiries.any_expired(keys, now_ms)
 
+    def blocking_index(self, now_ms: int, *, reads_fields: bool) -> Expiries | None:
+        """Return an index that may have expired data which a read of any key, or of any field, could see."""
+        for index in (self.expiries, self.field_expiries if reads_fields else self.hash_expiries):
+            if index.may_have_expired(now_ms):
+                return index
+        return None
+
     @property
     def unmerged(self) -> int:
         return len(self._unmerged)

@@ -9,11 +9,17 @@ from __future__ import annotations
 from heapq import heappop, heappush
 from typing import Any, Final
 
+from kvnode.reply import CommandAborted
 from kvnode.store.table import Garbage, Table
 
 AHEAD_MS: Final = 60_000
 INDEX_SLICE: Final = 2_000  # keys
 SAMPLE_MIN: Final = 1_000  # keys
+EXPIRY_PENDING: Final = "CLUSTERDOWN timed out waiting for expired keys to be deleted; the command was not applied"
+
+
+class Expiring(CommandAborted):
+    """The command, with its transaction or script, is rolled back and waits for the leader to delete expired data."""
 
 
 class Expiries(Table):

@@ -3,7 +3,7 @@
 Safety: like a key, a field expires through a logged effect. A hidden field would return when time goes back, so only
 READONLY reads hide fields.
 
-A million fields of one hash may expire together, and the leader then deletes a slice in each turn. Meanwhile, a command
+A million fields of one hash may expire together, and the leader then deletes them in slices. Meanwhile, a command
 deletes only the fields that it names, and a read of all fields waits. A hash without a live field counts as an expired
 key (`Evaluation.expire`), so other commands need not know about field TTLs.
 """
@@ -15,7 +15,8 @@ from typing import Any, Final
 
 from kvnode.store import events
 from kvnode.store.effects import split
-from kvnode.store.evaluation import Evaluation, NotYet
+from kvnode.store.evaluation import Evaluation
+from kvnode.store.expiries import Expiring
 from kvnode.store.table import Map
 from kvnode.store.types.hashes import HASH, expired_count, expires_ms_of, times_of
 from kvnode.store.view import DETACHED, View
@@ -26,10 +27,6 @@ KEY_COST: Final = 10
 """Expiring anything in a hash costs as much as deleting this many fields."""
 KEYS_AT_ONCE: Final = 100
 """Of more hashes with one expiry time, each process takes different ones, so a simulation would not repeat."""
-
-
-class FieldsExpiring(NotYet):
-    """The command must wait until the leader has deleted the expired fields of a hash."""
 
 
 # Deleting
@@ -96,13 +93,13 @@ def value_of(view: View, fields: Map, name: bytes) -> bytes | None:
 def all_fields(view: View, key: bytes, *, waits: bool = True) -> Map:
     """Return a hash for a read of all its fields. The caller must leave out `hidden_count` of them.
 
-    The leader first deletes up to one slice of expired fields. If there are more, `waits` raises FieldsExpiring."""
+    The leader first deletes up to one slice of expired fields. If there are more, `waits` raises Expiring."""
     keyspace = view.keyspace
     if keyspace.has_expired_fields(key) and isinstance(view, Evaluation):
         if expired_count(keyspace.lookup(key), view.now_ms) <= FIELDS_PER_SLICE:
             expire_slice(view, [key])
         if waits and keyspace.has_expired_fields(key):
-            raise FieldsExpiring("CLUSTERDOWN expired hash fields are still being deleted; the command was not applied")
+            raise Expiring("CLUSTERDOWN expired hash fields are still being deleted; the command was not applied")
     return HASH.read(view.lookup(key))
 
 

@@ -10,6 +10,7 @@ from typing import Final
 
 from kvnode.reply import CommandAborted, CommandError
 from kvnode.store.contents import Contents
+from kvnode.store.expiries import Expiring
 
 OOM: Final = "OOM command not allowed when used memory > 'maxmemory'."
 OVERSHOOT_DIVISOR: Final = 8
@@ -41,12 +42,12 @@ class MemoryLimit:
         self._contents.created_bytes = 0
         self.was_exceeded = 0 < self.bytes_max < self._bytes_before
         if grows and self.was_exceeded:
-            raise CommandError(OOM)
+            raise self.refusal(CommandError(OOM))
 
     def admit_script_write(self, grows: bool) -> None:
         """As in Redis, only a script's first write is refused, so that the script does not stop halfway."""
         if grows and self.refuses_script:
-            raise CommandError(OOM)
+            raise self.refusal(CommandError(OOM))
         self.refuses_script = False
 
     def check_overshoot(self) -> None:
@@ -55,4 +56,8 @@ class MemoryLimit:
         margin = max(self.bytes_max // OVERSHOOT_DIVISOR, value_bytes)
         used = max(self._contents.memory, self._bytes_before + self.padding + self._contents.created_bytes)
         if used > max(self.bytes_max + margin, self._bytes_before):
-            raise CommandAborted(OOM)
+            raise self.refusal(CommandAborted(OOM))
+
+    def refusal(self, error: CommandError) -> CommandError:
+        """Return what to raise for an OOM error. The command waits instead while expired data takes memory."""
+        return Expiring(error.text) if self._contents.is_expiry_behind else error

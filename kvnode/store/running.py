@@ -15,6 +15,7 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.databases import parse_database
 from kvnode.store.execution.slicing import LongCommand, Slices
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, WRITE, CommandSpec, is_common_reply
+from kvnode.store.expiries import EXPIRY_PENDING, Expiring
 from kvnode.store.field_expiry import expire_earliest, expire_named
 from kvnode.store.table import SPREAD_MIN, free_some
 
@@ -119,7 +120,10 @@ def grows(command: list[bytes]) -> bool:
 
 
 def _expire_all_and_read(store: Evaluation, spec: CommandSpec, long_command: LongCommand) -> LongCommand:
-    """A transaction or script cannot wait for the leader to delete expired keys, so it deletes them itself."""
+    """A transaction or script deletes expired keys itself. A backlog would take too long, so it runs again later."""
+    db = store.keyspace.db
+    if store.keyspace.is_expiry_behind and db.blocking_index(store.now_ms, reads_fields=not spec.whole) is not None:
+        raise Expiring(EXPIRY_PENDING)
     for expiries in (store.keyspace.db.expiries, store.keyspace.db.hash_expiries):
         while expiries.may_have_expired(store.now_ms):
             store.expire(expiries.expired(store.now_ms, ARGUMENTS_PER_SLICE))

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvnode.node.service import leader
+from kvnode.node.service import active_expiry
 from kvnode.store import field_expiry, running
 from kvnode.store.commands.hashes import hashes
 from kvnode.versions import SUPPORTED
@@ -27,7 +27,7 @@ def expire_late(store, budget):
 @pytest.fixture(autouse=True)
 def _backlog(monkeypatch: pytest.MonkeyPatch) -> None:
     """The leader deletes fields late, as if millions were ahead of them, so that commands often meet expired ones."""
-    monkeypatch.setattr(leader, "expire_earliest", expire_late)
+    monkeypatch.setattr(active_expiry, "expire_earliest", expire_late)
 
 
 def run_busy(seed: int, safety_ms: int, **workloads: bool) -> dict[str, int]:

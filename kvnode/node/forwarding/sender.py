@@ -222,9 +222,9 @@ class ForwardSender:
     def keep_waiting(self, session: Session) -> None:
         """A client that waits for the leader does not time out while the leader answers others.
 
-        Its command may also be waiting for expired hash fields, so each applied record counts while there are any."""
-        keyspace, advanced_ms = self._node.keyspace, self._answered_ms
-        if keyspace.database(session.database).field_expiries.may_have_expired(keyspace.now_ms):
+        Its command may also be waiting for active expiry, so each applied record counts while there is expired data."""
+        advanced_ms = self._answered_ms
+        if self._keyspace.may_have_expired():
             advanced_ms = max(advanced_ms, self._applied_ms)
         self._sessions.deadlines.keep_waiting(session, advanced_ms + self._node.config.request_timeout_ms)
 

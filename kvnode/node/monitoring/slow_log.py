@@ -20,6 +20,7 @@ from kvnode.node.sessions.session import Session
 from kvnode.node.stats.redaction import shown
 from kvnode.reply import CommandError, Reply
 from kvnode.store.execution.spec import Command
+from kvnode.store.expiries import Expiring
 
 T = TypeVar("T")
 
@@ -54,6 +55,8 @@ class SlowLog:
                 began = clock()
                 try:
                     pause = next(work)
+                except Expiring:
+                    raise  # It is counted when it runs again.
                 except (StopIteration, CommandError) as end:
                     self.took(session, command, seconds + clock() - began)
                     if isinstance(end, StopIteration):

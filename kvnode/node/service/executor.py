@@ -25,7 +25,7 @@ from kvnode.store.commands.transactions import size_of
 from kvnode.store.evaluation import NotYet, Savepoint, TakesLong
 from kvnode.store.execution.slicing import finish
 from kvnode.store.execution.spec import READ, SESSION, WRITE, Command, CommandSpec, is_common_reply
-from kvnode.store.field_expiry import FieldsExpiring
+from kvnode.store.expiries import Expiring
 from kvnode.store.journal import OPEN
 from kvnode.store.running import check_collection_changes, expire_for
 
@@ -41,7 +41,7 @@ class Stop(Enum):
     STUCK = 2  # The next command must wait: too much is uncommitted, too many replies are held, or it raised NotYet.
     LONG = 3  # It must run in slices, or wait for memory.
     CUT_SHORT = 4  # The forwarded request must end here (see UNLOGGED_BYTES_MAX).
-    EXPIRING = 5  # The next command waits until expired hash fields are deleted.
+    EXPIRING = 5  # The next command waits until expired keys or hash fields are deleted.
 
 
 class Executor:
@@ -282,7 +282,7 @@ class Executor:
 
     def _stop_for(self, error: CommandError, batch: RequestBatch) -> Stop:
         """Return why the command that raised `error` is tried again, or DONE if it fails."""
-        if isinstance(error, FieldsExpiring) and batch.deadline_ms > self._node.turn.now_ms:
+        if isinstance(error, Expiring) and batch.deadline_ms > self._node.turn.now_ms:
             self._evaluation.nested.clear()
             return Stop.EXPIRING
         may_wait = batch.deadline_ms > self._node.turn.now_ms + self._node.config.request_timeout_ms / 2

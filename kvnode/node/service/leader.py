@@ -14,6 +14,7 @@ from typing import Final
 
 from kvnode.node.cluster.cluster_time import ClusterTime
 from kvnode.node.context import NodeContext
+from kvnode.node.service.active_expiry import ActiveExpiry
 from kvnode.node.service.batches import Batches
 from kvnode.node.service.common_steps import CommonSteps
 from kvnode.node.service.executor import NEVER, Executor, Stop
@@ -25,10 +26,7 @@ from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import CommandError
 from kvnode.store.command_table import try_resolve
 from kvnode.store.execution.spec import READ, WRITE, CommandSpec
-from kvnode.store.field_expiry import expire_earliest
 
-EXPIRED_KEYS_MAX: Final = 100
-"""Maximum keys to expire in one turn, small enough not to delay clients."""
 FREEING_REPLY_BYTES_MAX: Final = 4 * 1024
 """Replaces UNLOGGED_BYTES_MAX on a full disk."""
 
@@ -47,8 +45,8 @@ class LeaderService:
         self._common = common
         self._executor = Executor(node, sessions, batches, common.reads.barriers, common.commands.host.slow_log)
         self.long_writes = LongWrites(node, sessions, batches, self._executor, self.can_serve)
+        self.expiry = ActiveExpiry(node, sessions, batches, self._can_evaluate)
         self._has_freed = False
-        self._expiry_rounds = 0
 
     # Running commands
 
@@ -99,7 +97,8 @@ class LeaderService:
 
     def take_freed(self) -> bool:
         """Return whether keys were deleted on a full disk since the last call."""
-        has_freed, self._has_freed = self._has_freed, False
+        has_freed = self._has_freed or self.expiry.has_freed
+        self._has_freed = self.expiry.has_freed = False
         return has_freed
 
     def run(self, session: Session) -> None:
@@ -114,8 +113,7 @@ class LeaderService:
             stop = self._run_data_commands(session, batch)
             if stop is Stop.STUCK or stop is Stop.EXPIRING:
                 if session.batches and (stop is Stop.EXPIRING or sessions.memory.delays(session)):
-                    committed_ms = self._turn.now_ms - self._node.disk.uncommitted_ms
-                    sessions.deadlines.keep_waiting(session, committed_ms + self._node.config.request_timeout_ms)
+                    sessions.deadlines.wait_for_commits(session)
                 sessions.wait(session)
                 return
             if session.batch is batch and not self._run_special(session, batch, stop):
@@ -192,44 +190,6 @@ class LeaderService:
     def _has_expired(self, number: int, keys: list[bytes]) -> bool:
         keyspace = self.evaluation.keyspace
         return keyspace.database(number).any_expired(keys, keyspace.now_ms)
-
-    def expire_keys(self) -> None:
-        """Actively delete some expired keys and fields. If the disk is full, keep at most one such record in flight."""
-        keyspace, raft = self.evaluation.keyspace, self.raft
-        if not keyspace.has_several and not keyspace.db.has_ttls:
-            return
-        numbers = [number for number, db in keyspace.databases.items() if db.has_ttls]
-        if not numbers or not self._batches.below_uncommitted_limit or not self._can_evaluate():
-            return
-        if self.evaluation.bytes > self._node.config.batch_bytes_max:
-            return  # During a slow commit, the batch would otherwise grow without limit.
-        is_full = not self.can_serve()
-        if is_full and (self._node.disk.refusal is None or raft.commit_seq < raft.index.last_seq):
-            return
-        left = EXPIRED_KEYS_MAX
-        self._expiry_rounds += 1
-        first = self._expiry_rounds % len(numbers)  # The databases take turns, so that none starves the others.
-        for number in numbers[first:] + numbers[:first]:
-            expiries = keyspace.database(number).expiries
-            while left > 0 and (expired := expiries.expired(keyspace.now_ms, left)):
-                self.evaluation.expire_in(number, expired)
-                self._has_freed |= is_full
-                left -= len(expired)
-            if left <= 0 or not expiries.is_indexed(keyspace.now_ms):
-                self._turn.outputs.wants_turn = True
-        self._expire_fields(numbers[first:] + numbers[:first], is_full)
-
-    def _expire_fields(self, numbers: list[int], is_full: bool) -> None:
-        """On a full disk, the slice is smaller, so that it fits in the reserved space."""
-        evaluation, keyspace = self.evaluation, self.evaluation.keyspace
-        before = evaluation.bytes
-        for number in numbers:
-            keyspace.select(number)
-            if keyspace.db.field_expiries.count and expire_earliest(evaluation, EXPIRED_KEYS_MAX if is_full else 0):
-                self._turn.outputs.wants_turn = True
-                break
-        keyspace.select(0)
-        self._has_freed |= is_full and evaluation.bytes > before
 
     # The open batch
 

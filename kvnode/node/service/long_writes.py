@@ -15,6 +15,7 @@ from kvnode.reply import CommandError, Encoded, Reply
 from kvnode.store.commands.transactions import remember_scripts
 from kvnode.store.execution.databases import in_database
 from kvnode.store.execution.slicing import LongCommand
+from kvnode.store.expiries import Expiring
 from kvnode.store.running import run_in_slices
 
 
@@ -54,6 +55,8 @@ class LongWrites:
                 next(self.running)
             except StopIteration as stop:
                 self._finish(pending, stop.value)
+            except Expiring:
+                self._wait_for_expiry(pending)
             except CommandError as error:
                 remember_scripts(evaluation, pending.session.scripts, pending.commands[0])
                 evaluation.roll_back()
@@ -104,6 +107,18 @@ class LongWrites:
         if wrote and self._can_serve():  # otherwise it is rolled back, or logged if the leadership transfer fails
             self._batches.propose()
         self._sessions.retry_waiting()
+
+    def _wait_for_expiry(self, pending: PendingReply) -> None:
+        """Safety: The write is rolled back before it returns to its session, so that it is not applied twice."""
+        session, sessions = pending.session, self._sessions
+        self._node.evaluation.roll_back()
+        del self.queue[0]
+        self.running, self._ended_turn = None, self._node.turn.number
+        self._node.evaluation.nested.clear()
+        if not session.is_gone:
+            pending.cancel()
+            sessions.deadlines.wait_for_commits(session)
+            sessions.wait(session)
 
     def expire(self) -> None:
         """If the oldest write times out before starting, requeue all. Each is then refused or retried."""

@@ -63,6 +63,13 @@ class ReadQueues:
         self._turn.allocated += size
         return None
 
+    def on_progress(self, pending: PendingReply) -> None:
+        """Keep a running read, and those behind it, from timing out, because what it waits for has advanced."""
+        self._sessions.deadlines.wait_in_queue(pending, self._turn.now_ms)
+        for queue in self.queues.values():
+            if queue.running is pending:
+                queue.advanced_ms = self._turn.now_ms
+
     def on_done(self, pending: PendingReply) -> None:
         """Note that a long read has finished in time."""
         for queue in self.queues.values():

@@ -32,13 +32,14 @@ from kvnode.store.command_table import GET, resolve
 from kvnode.store.commands.transactions import size_of
 from kvnode.store.execution.arguments import INT64_MAX
 from kvnode.store.execution.databases import in_database
+from kvnode.store.execution.scanning import empty_page
 from kvnode.store.execution.slicing import LongCommand
 from kvnode.store.execution.spec import Command, CommandSpec, is_common_reply
+from kvnode.store.expiries import EXPIRY_PENDING
 from kvnode.store.journal import OPEN
 from kvnode.store.table import memory_to_read
 from kvnode.store.view import DETACHED, Snapshot, View
 
-EXPIRY_PENDING: Final = "CLUSTERDOWN timed out waiting for expired keys to be deleted; the command was not applied"
 TOO_SLOW: Final = over_limit(
     "CLUSTERDOWN the read did not finish in time, and the command was not applied", "request_timeout_ms"
 )
@@ -109,7 +110,9 @@ class Reads:
     def restart(self) -> None:
         """Retry the deferred reads, because writes that they have seen, or that precede them, are being rolled back.
 
-        A long read of a committed snapshot continues. Otherwise repeated rollbacks on a full disk could starve it."""
+        A long read of a committed snapshot continues. Otherwise repeated rollbacks on a full disk could starve it.
+
+        Return False if SCAN should reply without keys instead, so that its client does not time out."""
         for session in self._sessions.all():
             if session.is_blocked and (last := session.pending_replies[-1]).is_deferred and last.is_waiting:
                 is_unaffected = last.is_detached and last.read_seq <= self._node.raft.commit_seq
@@ -202,12 +205,13 @@ class Reads:
         """Run a long read and encode its reply, both in slices. Return the encoded reply."""
         session = pending.session
         if spec.lists_keys and not session.reads_locally:
-            yield from self._wait_for_expiry(pending, spec)
+            if not (yield from self._wait_for_expiry(pending, spec)):
+                long_read = empty_page(pending.commands[-1][1])
         elif spec.group == "hash" and not session.reads_locally:
             # Safety: Since the read was checked, a hash with expired fields may have been renamed to its key.
             keys, time_ms = spec.keys_of(pending.commands[-1]), pending.deferred_ms or self._keyspace.now_ms
             while self._keyspace.db.field_expiries.any_expired(keys, time_ms):
-                yield BLOCKED
+                yield from self._wait_for_record(pending)
         reply = yield from long_read
         pending.is_detached = True
         seq = pending.read_seq if pending.is_deferred else self._sessions.known_seq
@@ -222,22 +226,35 @@ class Reads:
         pending.skips_reply = pending.session.output.skips_reply  # A retry must skip the reply too.
         return pending.session.encode(reply, seq)
 
-    def _wait_for_expiry(self, pending: PendingReply, spec: CommandSpec) -> Generator[Any, None, None]:
-        """Wait until the keys that had expired when the request arrived are deleted. Later ones could starve it."""
+    def _wait_for_expiry(self, pending: PendingReply, spec: CommandSpec) -> Generator[Any, None, bool]:
+        """Wait until the keys that had expired when the request arrived are deleted. Later ones could starve it.
+
+        Return False if SCAN should reply without keys instead, so that its client does not time out."""
         keyspace, turn = self._keyspace, self._turn
         arrived_ms = min(turn.now_ms, pending.deadline_ms - self._node.config.request_timeout_ms)
+        scan_due_ms = turn.now_ms + self._node.config.request_timeout_ms / 4
         while keyspace.db.has_ttls and self._node.raft.leading is not None and not self._time.is_confirmed:
             yield BLOCKED
+        has_advanced = False
         while True:
             time_ms = keyspace.now_ms - int(turn.now_ms - arrived_ms)  # Cluster time may be corrected meanwhile.
-            db = keyspace.db
-            of_hashes = db.hash_expiries if spec.whole else db.field_expiries  # SORT_RO reads hash fields too.
-            behind = [index for index in (db.expiries, of_hashes) if index.may_have_expired(time_ms)]
-            if not behind:
+            index = keyspace.db.blocking_index(time_ms, reads_fields=not spec.whole)  # SORT_RO reads hash fields too.
+            if index is None:
                 pending.timeout_error = ""
-                return
+                return True
+            if has_advanced and spec.name == "SCAN" and turn.now_ms >= scan_due_ms:
+                return False
             pending.timeout_error = EXPIRY_PENDING
-            yield BLOCKED if behind[0].is_indexed(time_ms) else None
+            has_advanced = yield from self._wait_for_record(pending, is_blocked=index.is_indexed(time_ms))
+
+    def _wait_for_record(self, pending: PendingReply, *, is_blocked: bool = True) -> Generator[Any, None, bool]:
+        """Pause a read that waits for expiry. Return whether a record was applied meanwhile, which renews its time."""
+        seq = self._applier.applied_seq
+        yield BLOCKED if is_blocked else None
+        if self._applier.applied_seq == seq:
+            return False
+        self._queues.on_progress(pending)
+        return True
 
     def _seq_of(self, seen: int) -> int:
         """Convert a value of `View.seen` to the seq of the state that was read."""

@@ -159,7 +159,7 @@ class Services:
             self.receiver.log_fences()
         if self._relayed:
             self.relay.run()
-        self.leader.expire_keys()
+        self.leader.expiry.run()
         if not self.subscriptions.is_current:
             self._check_current()
         if self.subscriptions.backlog:
@@ -180,6 +180,8 @@ class Services:
             self.subscriptions.advance_order()
         if self.leader.long_writes.queue:
             self.leader.long_writes.run()
+        if self.leader.expiry.is_earning:
+            self.leader.expiry.earn()
         if self._monitored:
             self._sessions.bytes_sent += self._sessions.monitors.deliver()
         if self.counts.has_changes:

@@ -11,8 +11,9 @@ deadline, merged batches keep their earliest, and a forwarded request takes the 
     the current cluster users, before it is checked           No, that wait has its own timeout     for_input
     one long script, write, rollback or record                No                                    extend
     its turn on a busy node                                   Only for an `Attempt`                 keep_waiting
-    memory at the leader, or room in the forwarding window    Since others last advanced            keep_waiting
-    earlier large reads, or memory for one                    Since their queue advanced            wait_in_queue
+    memory or active expiry at the leader                     Since the last commit                 wait_for_commits
+    room in the forwarding window                             Since others last advanced            keep_waiting
+    earlier large reads, or memory or expiry for one          Since their queue advanced            wait_in_queue
     earlier commands of its pipeline                          Not while those succeed               on_progress
     the end of CLIENT PAUSE                                   Only if `is_cut_off`                  wait_for_pause
     its client to read replies                                No                                    renew
@@ -49,7 +50,7 @@ class Deadlines:
     ) -> None:
         self.had_leader_ms = node.turn.now_ms  # when this node last led, or could get records from the leader
         self.extended_ms = 0.0  # the total of `extend`
-        self._config, self._turn, self._raft = node.config, node.turn, node.raft
+        self._config, self._turn, self._raft, self._disk = node.config, node.turn, node.raft, node.disk
         self._all_sessions = sessions
         self._cut_short = cut_short
 
@@ -88,6 +89,9 @@ class Deadlines:
             _postpone(session, min(deadline_ms, now_ms + timeout_ms))
         elif isinstance(session, RemoteSession) and session.batches[0].deadline_ms < now_ms + timeout_ms / 2:
             self._cut_short(session)
+
+    def wait_for_commits(self, session: Session) -> None:
+        self.keep_waiting(session, self.from_now() - self._disk.uncommitted_ms)
 
     def wait_in_queue(self, pending: PendingReply, advanced_ms: float) -> None:
         if pending.is_waiting and not pending.session.may_have_left and not self._raft.is_shutting_down:

@@ -118,7 +118,7 @@ def check_memory(store: Evaluation, flags: frozenset[bytes], *, has_shebang: boo
     limit = store.memory_limit
     limit.refuses_script = limit.was_exceeded and ALLOW_OOM not in flags
     if limit.refuses_script and NO_WRITES not in flags and has_shebang:
-        raise CommandError(OOM)
+        raise limit.refusal(CommandError(OOM))
 
 
 def key_count(args: list[bytes]) -> int:

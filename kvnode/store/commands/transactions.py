@@ -31,6 +31,7 @@ from kvnode.store.commands.functions import uses_functions
 from kvnode.store.evaluation import Evaluation, NotYet, TakesLong
 from kvnode.store.execution.slicing import LongCommand, Slices
 from kvnode.store.execution.spec import command, is_common_reply
+from kvnode.store.expiries import Expiring
 from kvnode.store.field_expiry import expire_slice
 from kvnode.store.memory_limit import OOM
 from kvnode.store.script_sources import RecentScripts, sha_of
@@ -102,10 +103,16 @@ def remember_scripts(store: Evaluation, used: RecentScripts, command: list[bytes
 
 def execute_in_slices(store: Evaluation, args: list[bytes]) -> LongCommand:
     """Nothing else runs between the slices. If this raises CommandError, the caller must roll back."""
-    if not _may_execute(store, args):
-        return NullArray()
+    watched = store.watches.keys_of(args[1])
     replies: list[Reply] = []
-    yield from _run_queued(store, args, replies)
+    try:
+        if not _may_execute(store, args):
+            return NullArray()
+        yield from _run_queued(store, args, replies)
+    except Expiring:
+        if args[1]:
+            store.watches.add(args[1], watched, is_first=True)
+        raise
     return replies
 
 
@@ -121,7 +128,7 @@ def _may_execute(store: Evaluation, args: list[bytes]) -> bool:
             return False
     limit = store.memory_limit
     if limit.bytes_max and limit.was_exceeded and any(map(store.grows, _unpack(args))):
-        raise CommandError(f"EXECABORT Transaction discarded because of: {OOM}")
+        raise limit.refusal(CommandError(f"EXECABORT Transaction discarded because of: {OOM}"))
     return True
 
 
@@ -158,7 +165,7 @@ def execute(store: Evaluation, args: list[bytes]) -> Reply:
             raise TakesLong("ERR transaction needs more than one time slice")
     except CommandError as error:
         store.roll_back_to(savepoint)
-        if not isinstance(error, (NotYet, TakesLong)):
+        if not isinstance(error, (Expiring, NotYet, TakesLong)):
             remember_scripts(store, store.caller_scripts, args)
         elif args[1]:
             store.watches.add(args[1], watched, is_first=True)  # The transaction will run again.

@@ -86,6 +86,12 @@ def scan_pages(
     return [b"%d" % (0 if place == PLACES else CURSOR_OF_PLACE_0 + place), found]
 
 
+def empty_page(cursor: bytes) -> LongCommand:
+    """Safety: A scan that cannot read yet keeps its place. Returning the cursor 0 would end it."""
+    yield
+    return [b"%d" % (CURSOR_OF_PLACE_0 + parse_cursor(cursor)), []]
+
+
 def scan_elements(
     view: View,
     args: list[bytes],

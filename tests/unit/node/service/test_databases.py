@@ -7,7 +7,7 @@ import pytest
 from kvnode.net.frames import FrameError
 from kvnode.node.peers import wire
 from kvnode.node.protocol.forwarding import Forward, LoggedForward
-from kvnode.node.service.leader import EXPIRED_KEYS_MAX
+from kvnode.node.service.active_expiry import EXPIRED_KEYS_MAX
 from kvnode.store.commands import transactions
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE
 from tests.support.key_space import content

@@ -6,7 +6,7 @@ import pytest
 
 from kvnode.node import events as ev
 from kvnode.node.peers import wire
-from kvnode.node.service.leader import EXPIRED_KEYS_MAX
+from kvnode.node.service.active_expiry import EXPIRED_KEYS_MAX
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE
 from tests.support.forms import size
 from tests.support.small_cluster import Cluster, led_by

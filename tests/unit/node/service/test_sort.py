@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.node.service.leader import EXPIRED_KEYS_MAX
+from kvnode.node.service.active_expiry import EXPIRED_KEYS_MAX
 from tests.support.small_cluster import led_by
 
 
