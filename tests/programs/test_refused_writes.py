@@ -29,7 +29,11 @@ from tests.support.faults.small_disks import MountError, SmallDisks
 from tests.support.forms import size
 from tests.support.redis_server import require_redis
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(SERVER), reason="these tests start their own servers")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.root,
+    pytest.mark.skipif(bool(SERVER), reason="these tests start their own servers"),
+]
 
 REDIS_RELEASE = os.environ.get("KVNODE_PROGRAMS_REDIS")
 MIB = 1024 * 1024
@@ -62,12 +66,15 @@ class Server:
     def __init__(self, disks: SmallDisks, id: str) -> None:
         self.disks, self.address, self.client = disks, disks.address(id), disks.client(id)
 
-    def limit_memory(self, free_bytes: int) -> None:
-        """Store other data, and set maxmemory to `free_bytes` above what is then in use."""
-        self.client.set("ballast", bytes(4 * MIB))
-        self.client.exists("ballast")  # A follower answers once it has applied the write.
-        used_bytes = self.client.info("memory")["used_memory" if REDIS_RELEASE else "used_memory_dataset"]
-        self.client.config_set("maxmemory", used_bytes + free_bytes)
+    def store_other_data(self) -> int:
+        """Return the memory that is then in use. One large value would inflate Redis's figure with its buffers."""
+        for number in range(32):
+            self.client.setrange(f"other:{number}", 120_000, "x")
+        return self.client.info("memory")["used_memory" if REDIS_RELEASE else "used_memory_dataset"]
+
+    def limit_memory(self, limit_bytes: int) -> None:
+        for client in [self.client] if REDIS_RELEASE else map(self.disks.client, self.disks.ids):
+            client.config_set("maxmemory", limit_bytes)
 
     def count_connections(self) -> int:
         return self.client.info("stats")["total_connections_received"]
@@ -116,11 +123,11 @@ def full_disk(server: Server) -> Iterator[None]:
 
 @contextmanager
 def maxmemory(server: Server) -> Iterator[None]:
-    """The limit is exceeded by more than the queue holds, so popping jobs does not help."""
-    server.limit_memory(-2 * MIB)
+    """The other data alone exceeds the limit, so popping jobs does not help."""
+    server.limit_memory(2 * MIB)
     server.write_until("maxmemory")
     yield
-    server.client.config_set("maxmemory", 1024 * MIB)
+    server.limit_memory(1024 * MIB)
 
 
 @contextmanager
@@ -159,6 +166,8 @@ def check_all_jobs_finish(library: Library, application: Application) -> None:
     [(full_disk, "starting"), (full_disk, "busy"), (maxmemory, "starting"), (maxmemory, "busy"), (pause, "busy")],
 )
 def test_no_job_is_lost(library: Library, fault, worker: str, server: Server, tmp_path: Path) -> None:
+    if fault is maxmemory:
+        server.store_other_data()
     with closing(launch(library, server, tmp_path, job_s=0.2 if worker == "busy" else 0)) as application:
         eventually(lambda: len(application.lines("produce", "sent")) == library.jobs, "all jobs are enqueued")
         if worker == "busy":
@@ -180,7 +189,7 @@ def test_no_job_is_lost(library: Library, fault, worker: str, server: Server, tm
 @pytest.mark.parametrize("library", LIBRARIES, ids=lambda library: library.name)
 def test_a_queue_that_fills_the_memory_drains(library: Library, server: Server, tmp_path: Path) -> None:
     """About half of the jobs fit. The producer keeps trying to send the rest, and nobody raises the limit."""
-    server.limit_memory(MIB)
+    server.limit_memory(server.store_other_data() + MIB)
     with closing(launch(library, server, tmp_path, payload_bytes=2 * MIB // library.jobs)) as application:
         eventually(lambda: "maxmemory" in str(application.lines("produce", "error")), "the producer is refused")
         application.add_worker()
