@@ -43,7 +43,7 @@ COMPILED = {
     "kvnode/node/peers": "catch_up_progress clocks commit_notices links peers record_validation tail wire",
     "kvnode/node/protocol": "checkpoints cluster forwarding peers repair",
     "kvnode/node/pubsub": "counts order subscriptions",
-    "kvnode/node/queues": "delays queues receipts replica_waits waiters",
+    "kvnode/node/queues": "delays margin queues receipts replica_waits waiters workers",
     "kvnode/node/service": "active_expiry batches common_steps executor follower leader long_writes pipelines "
     "read_queues reads receiver scheduler services transactions",
     "kvnode/node/sessions": "client_pause clients deadlines gate intake logins memory parts placeholders requests "

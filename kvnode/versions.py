@@ -51,6 +51,9 @@ FIELD_EXPIRY: Final = 4
 LUA_SERVER: Final = 4
 REDIS_7_4: Final = 4
 
+RECEIPT_CHECKSUMS: Final = 5
+WORKER_MARGIN: Final = 5
+
 SUPPORTED: Final = 5
 """The highest cluster version that this release supports."""
 

@@ -127,6 +127,7 @@ def load(
 CHANGEABLE: Final = (
     "checkpoint_min_bytes",
     "client_memory_bytes_max",
+    "drain_when_full",
     "log_level",
     "maxmemory",
     "maxmemory_policy",

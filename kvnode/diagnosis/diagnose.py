@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from kvclient.diagnosis import common_warnings
 from kvnode.diagnosis import Fields
 from kvnode.diagnosis.archive import archive_warnings
+from kvnode.diagnosis.jobs import job_warnings
 from kvnode.diagnosis.members import member_warnings
 from kvnode.diagnosis.memory import memory_warnings
 from kvnode.diagnosis.security import security_warnings
@@ -28,6 +29,7 @@ def diagnose(members: Sequence[Fields], leader: str | None, users: UsersByMember
         *upgrade_warnings(alive),
         *common_warnings(alive, main_member(alive, leader)),
         *memory_warnings(alive, main_member(alive, leader)),
+        *job_warnings(main_member(alive, leader)),
         *archive_warnings(main_member(alive, leader)),
     ]
 

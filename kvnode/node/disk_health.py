@@ -39,6 +39,8 @@ WRITING_MS_MAX: Final = 4000.0
 """Large appends get this much more time before the disk counts as stalled, so that they do not move leadership."""
 COPIES_SHARE: Final = 8
 """Receipts may use the margin of a full disk, divided by this number, until a checkpoint has reclaimed the space."""
+RETRY_BYTES_MIN: Final = 16 * 1024
+"""What the retries of running jobs may take on a disk without any free space: a quarter of the reserve for records."""
 EVENT_BYTES_MAX: Final = 8 * 1024
 """What keyspace notifications may take while the disks are full: an eighth of the reserve for records."""
 
@@ -53,7 +55,7 @@ class DiskHealth:
         self.bytes_needed = 0
         """How much more disk space this node needs, or 0 if it needs none or the amount is unknown."""
         self.copied_bytes = 0
-        """What receipts and returned elements have added to the log on a full disk since the newest checkpoint."""
+        """What receipts, returns and retries have logged since the disk filled, or since the newest checkpoint."""
         self._event_bytes = 0
         self._space = UNLIMITED
         self._needs_rollback = False
@@ -85,10 +87,10 @@ class DiskHealth:
             self.copied_bytes = 0
         self._space = space
 
-    @property
-    def copy_bytes_left(self) -> int:
+    def copy_bytes_left(self, *, is_retry: bool) -> int:
         """Safety: Copies of popped elements must not take the space that deletions and the next checkpoint need."""
-        return max(0, min(self._space.margin, self._space.free) // COPIES_SHARE - self.copied_bytes)
+        budget = min(self._space.margin, self._space.free) // COPIES_SHARE
+        return max(0, max(budget, RETRY_BYTES_MIN if is_retry else 0) - self.copied_bytes)
 
     def admit_events(self, size: int) -> bool:
         """Safety: Keyspace notifications must not take the reserve from the deletions that they report."""
@@ -213,6 +215,7 @@ class DiskHealth:
             self.turn.log_event("error", log_events.WRITES_REFUSED, answer=refusal)
             self._needs_rollback = True
         elif had and not refusal:
+            self.copied_bytes = 0
             self.turn.log_event("info", log_events.WRITES_RESUMED)
 
 

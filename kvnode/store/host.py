@@ -16,6 +16,7 @@ class EvaluationHost:
     why_not_version: Callable[[int], str]  # why entries of this cluster version cannot be logged yet, or ""
     why_not_settings: Callable[[dict[str, str], dict[str, str]], str]  # gets the old and the new cluster settings
     admit_events: Callable[[int], bool]  # whether the disk has space for notifications of this size
+    admits_above_maxmemory: Callable[[Any, list[bytes]], bool]  # gets a spec and a request; may raise CommandError
     check_script_call: Callable[[Any, list[bytes]], None]  # gets a spec and a request; raises CommandError to deny it
     count_subscribers: Callable[[bytes, bool], int]  # of a channel, or of a shard channel
     stopwatch: Callable[[], float]  # returns seconds, and decides when long work yields
@@ -27,5 +28,7 @@ def _fail(*arguments: object) -> NoReturn:
     raise InvariantError("a command was evaluated without a node")
 
 
-REPLAY: Final = EvaluationHost(_fail, _fail, _fail, _fail, _fail, stopwatch=float, pulse=lambda: None, scripts=None)
+REPLAY: Final = EvaluationHost(
+    _fail, _fail, _fail, _fail, _fail, _fail, stopwatch=float, pulse=lambda: None, scripts=None
+)
 """The host while the log is replayed, which applies effects but evaluates no command."""

@@ -2,15 +2,20 @@
 
 Safety: only commands declared with `grows` are refused. Reads, deletes and expiry always work, so a full cluster can be
 emptied. Replay does not come here, so a member with a lower limit still applies everything that is committed.
+
+The workers of job queues are the exception. node/queues/margin.py lets their writes use a margin, and holds their pops.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from kvnode.reply import CommandAborted, CommandError
 from kvnode.store.contents import Contents
+from kvnode.store.events import RECEIPTS
 from kvnode.store.expiries import Expiring
+from kvnode.store.host import EvaluationHost
+from kvnode.store.types.hashes import HASH
 
 OOM: Final = "OOM command not allowed when used memory > 'maxmemory'."
 OVERSHOOT_DIVISOR: Final = 8
@@ -21,8 +26,8 @@ OVERSHOOT_VALUE_BYTES: Final = 16 * 1024 * 1024
 class MemoryLimit:
     """`bytes_max` is the limit, or 0 for none. Callers on the hot path test it before they call any method.
 
-    `was_exceeded`: the limit was exceeded when the client's current command began. `refuses_script`: that also applies
-    to the running script, because it has neither written yet nor declared `allow-oom`."""
+    `was_exceeded`: the limit was exceeded when the client's current command began, and it may not use the margin.
+    `refuses_script`: that also applies to the running script, which has neither written nor declared `allow-oom`."""
 
     def __init__(self, contents: Contents) -> None:
         self.bytes_max = 0
@@ -32,16 +37,38 @@ class MemoryLimit:
         """The zeros that the current command has added to strings. The journal holds them even if it deletes those."""
         self._contents = contents
         self._bytes_before = 0
+        self._uses_margin = False
+        self._margin_start = 0  # the least size of the data since it has exceeded the limit, or 0
+
+    def set(self, bytes_max: int) -> None:
+        if bytes_max != self.bytes_max:
+            self.bytes_max, self._margin_start = bytes_max, 0
+
+    @property
+    def margin(self) -> int:
+        value_bytes = min(self._contents.limits.value_bytes_max, OVERSHOOT_VALUE_BYTES)
+        return max(self.bytes_max // OVERSHOOT_DIVISOR, value_bytes)
+
+    def used_margin(self) -> int:
+        """Return how much the data has grown above the limit. A queue that is far above a lowered limit can drain."""
+        size = self._contents.memory
+        self._margin_start = min(self._margin_start or size, size) if self.is_exceeded_by(size) else 0
+        return size - self._margin_start if self._margin_start else 0
 
     def is_exceeded_by(self, size: int) -> bool:
         return 0 < self.bytes_max < size
 
-    def admit(self, grows: bool) -> None:
+    def admit(self, host: EvaluationHost, spec: Any, command: list[bytes]) -> None:
         """Begin a client's command, which may be a transaction or script. Raises CommandError if it is refused."""
         self._bytes_before, self.padding = self._contents.memory, 0
         self._contents.created_bytes = 0
-        self.was_exceeded = 0 < self.bytes_max < self._bytes_before
-        if grows and self.was_exceeded:
+        self.was_exceeded = self._uses_margin = False
+        if not 0 < self.bytes_max < self._bytes_before:
+            self._margin_start = 0
+            return
+        self._uses_margin = host.admits_above_maxmemory(spec, command)
+        self.was_exceeded = not self._uses_margin
+        if spec.grows and self.was_exceeded:
             raise self.refusal(CommandError(OOM))
 
     def admit_script_write(self, grows: bool) -> None:
@@ -50,12 +77,17 @@ class MemoryLimit:
             raise self.refusal(CommandError(OOM))
         self.refuses_script = False
 
+    def _receipt_bytes(self) -> int:
+        receipts = self._contents.lookup(RECEIPTS)
+        return HASH.extent(receipts)[1] if type(receipts) in HASH.classes else 0
+
     def check_overshoot(self) -> None:
-        """Raise CommandAborted if the current command has added data and is now far above the limit."""
-        value_bytes = min(self._contents.limits.value_bytes_max, OVERSHOOT_VALUE_BYTES)
-        margin = max(self.bytes_max // OVERSHOOT_DIVISOR, value_bytes)
+        """Raise CommandAborted if the current command has added data and is now far above the limit.
+
+        Receipts do not count, because they would keep a worker from recording a large job."""
+        allowed = max((self._bytes_before if self._uses_margin else self.bytes_max) + self.margin, self._bytes_before)
         used = max(self._contents.memory, self._bytes_before + self.padding + self._contents.created_bytes)
-        if used > max(self.bytes_max + margin, self._bytes_before):
+        if used > allowed and used > allowed + self._receipt_bytes():
             raise self.refusal(CommandAborted(OOM))
 
     def refusal(self, error: CommandError) -> CommandError:

@@ -149,11 +149,13 @@ def _all_or_nothing(store: Evaluation, slices: LongCommand) -> LongCommand:
     return reply
 
 
-def _check_changes(store: Evaluation) -> None:
-    """Safety: The effects of a transaction or script must fit in one record."""
+def _check_changes(store: Evaluation, is_receipt: bool = False) -> None:
+    """Safety: The effects of a transaction or script must fit in one record.
+
+    The setting does not limit a receipt or its return, because a job that could be pushed would block its queue."""
     if len(store.effects) > EFFECTS_MAX:
         raise CommandAborted(f"ERR the command, transaction or script makes more than {EFFECTS_MAX} changes")
-    if store.bytes - store.event_bytes > store.limits.transaction_bytes_max:
+    if store.bytes - store.event_bytes > store.limits.transaction_bytes_max and not is_receipt:
         limit = f"the limit is {store.limits.transaction_bytes_max} bytes"
         text = f"ERR the command, transaction or script writes too much data ({limit})"
         raise CommandAborted(over_limit(text, "transaction_bytes_max"))
@@ -166,7 +168,7 @@ def check_collection_changes(store: Evaluation, spec: CommandSpec) -> None:
     if spec.group in ("list", "set", "sorted-set", "stream", "geo") or (
         store.bytes > EFFECTS_BYTES_MAX and spec.group == "hash"
     ):
-        _check_changes(store)
+        _check_changes(store, spec.internal_name != b"")
 
 
 def run_in_slices(store: Evaluation, command: list[bytes]) -> LongCommand:
@@ -174,7 +176,7 @@ def run_in_slices(store: Evaluation, command: list[bytes]) -> LongCommand:
 
     Safety: time stands still meanwhile, and its expired keys are deleted first. Otherwise it could write into a value
     that has expired."""
-    store.memory_limit.admit(resolve(command).grows)
+    store.memory_limit.admit(store.host, resolve(command), command)
     keyspace = store.keyspace
     began_ms = keyspace.now_ms
     with Slices(_expire_and_evaluate(store, command)) as slices:

@@ -319,14 +319,14 @@ class Host(Machine):
 class Client:
     """A client connection. A reply is bytes, an int, None or a list. An error is a string that starts with '-'."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, ip: str = "client") -> None:
         self.host = host
         self.id = host.next_id()
         self.is_closed = False
         self.replies: list[Any] = []
         self._reader = hiredis.Reader()
         host.clients[self.id] = self
-        host.post(CLIENT_CONNECTED, self.id, f"client:{self.id}")
+        host.post(CLIENT_CONNECTED, self.id, f"{ip}:{self.id}")
 
     def send(self, *requests: str | list[bytes]) -> Client:
         """Send the requests in one write. The node does not process them yet."""
@@ -678,8 +678,8 @@ class Cluster:
 
     # Clients
 
-    def client(self, member_id: str) -> Client:
-        return Client(self.hosts[member_id])
+    def client(self, member_id: str, ip: str = "client") -> Client:
+        return Client(self.hosts[member_id], ip)
 
     def local(self, member_id: str, key: str) -> Any:
         """Return a key's value directly from a node's keyspace."""

@@ -24,6 +24,7 @@ from kvnode.node.monitoring.counters import Baseline
 from kvnode.node.monitoring.slow_log import SlowLog
 from kvnode.node.monitoring.status import NodeStatus
 from kvnode.node.pubsub.subscriptions import Subscriptions
+from kvnode.node.queues.margin import WorkerMargin
 from kvnode.node.queues.replica_waits import ReplicaWaits
 from kvnode.node.queues.waiters import Waiters
 from kvnode.node.repair.record_server import RecordServer
@@ -159,6 +160,7 @@ class NodeHost(Host):
         relay: Relay,
         record_server: RecordServer,
         waiters: Waiters,
+        margin: WorkerMargin,
         readers: Readers,
         subscriptions: Subscriptions,
         tracking: Tracking,
@@ -179,6 +181,7 @@ class NodeHost(Host):
         self.relay = relay
         self.record_server = record_server
         self.waiters = waiters
+        self.margin = margin
         self.replica_waits = ReplicaWaits(node, sessions)
         self.readers = readers
         self.subscriptions = subscriptions
@@ -283,5 +286,5 @@ class NodeHost(Host):
         limits.transaction_bytes_max = config.transaction_bytes_max
         limits.transaction_time_max_ms = config.transaction_time_max_ms
         self.store.host.scripts.set_limits(config.script_time_max_ms, config.script_memory_bytes_max)
-        self.store.memory_limit.bytes_max = config.maxmemory
+        self.store.memory_limit.set(config.maxmemory)
         self.slow_log.configure(config.slowlog_threshold_us, config.slowlog_len_max)

@@ -169,8 +169,9 @@ def info_(host: Host, session: Session, args: Command) -> Reply:
     sections = {title: host.baseline.subtract_from(fields) for title, fields in sections.items()}
     sections["Replication"] = info.replication(host.reported_role(session))
     if isinstance(host, NodeHost):
-        sections["Raft"] = chain(sections["Raft"], host.waiters.protection.info_fields(session.login.permissions))
         rights = session.login.permissions
+        queues = host.waiters.protection.info_fields(rights)
+        sections["Raft"] = chain(sections["Raft"], queues, host.margin.info_fields())
         may_back_up = rights is not None and rights.check(resolve(_BACKUP), _BACKUP) is None
         sections["Security"] = chain(sections["Security"], [("backup_allowed", int(may_back_up))])
     # Ray and monitoring tools take any server with this section for a Sentinel, which has no data.

@@ -27,6 +27,7 @@ from kvnode.node.forwarding.scripts import ForwardedScripts
 from kvnode.node.peers.peers import Peers
 from kvnode.node.protocol.forwarding import Fence, Forward, ForwardReplies, ForwardScripts, LoggedForward, ReplyPart
 from kvnode.node.protocol.tracking import Stamps, StampsWanted
+from kvnode.node.queues.workers import Workers
 from kvnode.node.sessions.requests import RequestBatch
 from kvnode.node.sessions.session import PendingReply, Session
 from kvnode.node.sessions.sessions import Sessions, may_write
@@ -65,7 +66,10 @@ class Request:
 
 
 class ForwardSender:
-    def __init__(self, node: NodeContext, sessions: Sessions, peers: Peers, scripts: ForwardedScripts) -> None:
+    def __init__(
+        self, node: NodeContext, sessions: Sessions, peers: Peers, scripts: ForwardedScripts, workers: Workers
+    ) -> None:
+        self._workers = workers
         self.scripts = scripts
         self._raft = node.raft
         self._node = node
@@ -118,14 +122,17 @@ class ForwardSender:
             words += len(command)
         for sha, source in listed:
             size += len(sha) + 2 * WORD_BYTES + (len(source) if type(source) is bytes else 0)
-        user: list[bytes] = []
+        user: list[Any] = []
         if session.is_restricted and any(map(has_script, commands)):
             # Safety: Without the user's rules, the leader would allow every call of the script.
             invariant(self._keyspace.version >= versions.SCRIPT_PERMISSIONS, "the leader may ignore a script's rules")
             login = session.login
             user = [login.username, b"" if login.permissions is None else login.permissions.text]
             size += len(user[0]) + len(user[1]) + 2 * WORD_BYTES
-        if session.login.fingerprint:
+        has_tags = len(self._workers.hosts) > 0 and self._keyspace.version >= versions.WORKER_MARGIN
+        if has_tags and (tag := self._workers.tag_of(session)):
+            user = [*(user or (b"", b"")), session.login.fingerprint, tag]
+        elif session.login.fingerprint:
             user = [*(user or (b"", b"")), session.login.fingerprint]
         if size >= FORWARD_BYTES_MAX:
             if size > self._node.config.record_bytes_max:

@@ -193,6 +193,7 @@ _REQUEST_ENDS: Final[list[list[Rule]]] = [
     [some(_is_script), lambda n: type(n) is int and 0 < n < DATABASES],
     _USER,
     [*_USER, is_a(bytes)],
+    [*_USER, is_a(bytes), is_number],
 ]
 _REQUEST_BY_LENGTH: Final = {len(_REQUEST) + len(end): row_of(*_REQUEST, *end) for end in _REQUEST_ENDS}
 

@@ -84,12 +84,13 @@ class Queues:
             patterns = key_patterns(config.redeliver_keys) + key_patterns(config.redeliver_extra_keys)
             self._is_on, self._protects_celery = bool(patterns), CELERY in patterns
             self._protected, self._exempt = PatternSet(patterns), PatternSet(key_patterns(config.redeliver_exempt_keys))
-            self._listed = {queue: pop for queue, pop in self._listed.items() if self._verdict(pop[1]) is None}
+            self._listed = {queue: pop for queue, pop in self._listed.items() if self.verdict(pop[1]) is None}
 
-    def _verdict(self, keys: list[bytes]) -> bool | None:
+    def verdict(self, keys: list[bytes]) -> bool | None:
         """Return whether the patterns protect a pop, or None if they do not say.
 
         Safety: An exempt key never gets a receipt, because a token that returns would break mutual exclusion."""
+        self._read_settings()
         if not self._is_on or (self._config.redeliver_exempt_keys and any(self._exempt.matches(key) for key in keys)):
             return False
         return True if any(self._protected.matches(key) for key in keys) else None
@@ -99,9 +100,8 @@ class Queues:
         first = wait.demands[0] if wait.demands else None
         if not isinstance(first, AnyElement) or wait.destination == first.key:
             return False
-        self._read_settings()
         name, keys = wait.attempt[0], [demand.key for demand in wait.demands]
-        verdict = self._verdict(keys)
+        verdict = self.verdict(keys)
         if verdict is not None:
             return verdict
         if self._protects_celery and is_celery_pop(name, keys):

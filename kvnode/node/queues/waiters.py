@@ -23,6 +23,7 @@ from kvnode.net.replies import encode
 from kvnode.node.context import NodeContext
 from kvnode.node.queues.queues import Queues
 from kvnode.node.queues.receipts import Receipts
+from kvnode.node.queues.workers import BULLMQ_MARKER, Workers
 from kvnode.node.sessions.requests import RequestBatch
 from kvnode.node.sessions.session import Attempt, PendingReply, Session
 from kvnode.node.sessions.sessions import NO_LEADER, UNBLOCKED, Sessions, may_write
@@ -35,6 +36,8 @@ from kvnode.store.execution.blocking import Demand, Wait
 NULLS: Final = (b"*-1\r\n", b"$-1\r\n", b"_\r\n")
 REFUSALS: Final = (b"-CLUSTERDOWN ", b"-MISCONF ")
 """The errors of attempts that had no effect and may succeed later."""
+HELD: Final = (b"-MISCONF ", b"-OOM ")
+"""The errors with which the leader holds back a protected pop (margin.py)."""
 CLOSE: Final = b""
 """As a waiter's last reply: close the connection instead."""
 STALE_TIMERS_MAX: Final = 1_000
@@ -83,10 +86,13 @@ class WaitQueue:
 class Waiters:
     """`count` is the number of waiters. While it is 0, the node need not call `run` or report changes."""
 
-    def __init__(self, node: NodeContext, sessions: Sessions, protection: Queues, receipts: Receipts) -> None:
+    def __init__(
+        self, node: NodeContext, sessions: Sessions, protection: Queues, receipts: Receipts, workers: Workers
+    ) -> None:
         self.count = 0
         self.protection = protection
         self._receipts = receipts
+        self._workers = workers
         self._node = node
         self._sessions = sessions
         self._turn = node.turn
@@ -245,6 +251,8 @@ class Waiters:
         waiter.pending.read_seq = self._applier.applied_seq
         command = waiter.wait.question or waiter.wait.attempt
         is_protected = self.protection.protects(waiter.database, waiter.wait)
+        if is_protected or command[1].endswith(BULLMQ_MARKER):
+            self._workers.add(waiter.session)
         if is_protected and not self._applier.applied_seq:
             attempt.reply = attempt.encode(CommandError(NO_LEADER), 0)  # The cluster version is not known yet.
             self._on_attempt_done(attempt)
@@ -265,11 +273,14 @@ class Waiters:
         session.last_write_seq, session.reported_seq = attempt.last_write_seq, attempt.reported_seq
         start = attempt.reply.find(b"\n", len(b"*2\r\n")) + 1 if attempt.tells_seq else 0
         reply = attempt.reply[start:]
-        waiter.was_refused = reply.startswith(REFUSALS)
+        is_held = waiter.receipt_id != b"" and reply.startswith(HELD)
+        waiter.was_refused = is_held or reply.startswith(REFUSALS)
         if reply.startswith(b"-UNKNOWN "):
             self._end(waiter, CLOSE)  # Workers reconnect after a lost connection, but most exit on an unknown error.
         elif not reply or waiter.was_refused:
-            if not self._end_if_due(waiter, self._null(waiter) if waiter.is_blocked else self._refusal(attempt)):
+            # A worker that had to reconnect now could not register again, so its queue looks empty instead.
+            gets_null = waiter.is_blocked or (is_held and not attempt.wants_errors)
+            if not self._end_if_due(waiter, self._null(waiter) if gets_null else self._refusal(attempt)):
                 waiter.is_woken = True
                 self._refused.append(waiter)
         elif reply in NULLS:

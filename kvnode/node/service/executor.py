@@ -246,7 +246,7 @@ class Executor:
     def _write(self, spec: CommandSpec, command: Command) -> Reply:
         evaluation = self._evaluation
         if self._memory_limit.bytes_max:
-            self._memory_limit.admit(spec.grows)
+            self._memory_limit.admit(evaluation.host, spec, command)
         first = len(evaluation.effects)
         savepoint = None if spec is SET else evaluation.savepoint()
         try:

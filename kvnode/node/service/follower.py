@@ -163,7 +163,8 @@ class FollowerService:
         refusal = self._node.disk.refusal
         if refusal is None or spec.kind is Kind.READ:  # a read here is waiting for an expired key to be deleted
             return False
-        if spec.frees and not spec.is_wide(batch.commands[batch.position]):
+        command = batch.commands[batch.position]
+        if not spec.is_wide(command) and self._common.commands.host.margin.admits_on_full_disk(session, spec, command):
             if self._free(session, batch, spec):
                 return True
             if self._node.disk.uncommitted_ms < self._node.config.heartbeat_ms:

@@ -74,15 +74,15 @@ class LeaderService:
         """Run a command that frees space although the disk is full. Return False if it must wait.
 
         Its record is small enough for the reserved disk space (see runtime/disk/log_writer.py). The internal commands
-        of receipts log whole elements and therefore have a budget."""
+        of receipts log whole elements and therefore have a budget, and so do the retries that workers write."""
         if isinstance(session, RemoteSession) and session.unlogged_bytes() > FREEING_REPLY_BYTES_MAX:
             self._sessions.cut_short(session)
             return True
         if not self._can_evaluate():
             return False
         disk, executor = self._node.disk, self._executor
-        has_budget = spec.internal_name != b"" and not spec.administers
-        executor.bytes_left = budget = disk.copy_bytes_left if has_budget else NEVER
+        has_budget = not spec.frees or (spec.internal_name != b"" and not spec.administers)
+        executor.bytes_left = budget = disk.copy_bytes_left(is_retry=not spec.frees) if has_budget else NEVER
         stop = self._run_data_commands(session, batch, 1)
         if has_budget:
             disk.copied_bytes += budget - executor.bytes_left

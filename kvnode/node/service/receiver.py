@@ -79,7 +79,9 @@ class ForwardReceiver:
             session.protocol = protocol
             session.database = more[1] if len(more) > 1 else 0
             session.login.permissions = UNRESTRICTED  # The follower has checked all but the calls of scripts.
-            if len(more) > 4:
+            if len(more) > 5:
+                session.worker_tag = more[5]
+            if len(more) > 4 and more[4]:
                 if more[4] not in self._users.fingerprints:  # Safety: The follower's check may have used old rules.
                     self._sessions.outcome(peer, [request_id, 0, b"", 0])
                     continue

@@ -34,9 +34,11 @@ from kvnode.node.protocol.tracking import Stamps, StampsWanted
 from kvnode.node.pubsub.counts import ClusterCounts
 from kvnode.node.pubsub.subscriptions import Subscriptions
 from kvnode.node.queues.delays import Delays
+from kvnode.node.queues.margin import WorkerMargin
 from kvnode.node.queues.queues import Queues
 from kvnode.node.queues.receipts import Receipts
 from kvnode.node.queues.waiters import Waiters
+from kvnode.node.queues.workers import WORKER, Workers
 from kvnode.node.read_barriers import ReadBarriers
 from kvnode.node.script_kills import ScriptKills
 from kvnode.node.service.batches import Batches
@@ -51,6 +53,7 @@ from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.tracking.tracking import Tracking
 from kvnode.raft.leader import URGENT_NOTICE_ENTRIES_MAX
 from kvnode.scripting.scripts import Scripts
+from kvnode.store.execution.spec import Command
 from kvnode.store.host import EvaluationHost
 
 
@@ -80,7 +83,9 @@ class Services:
         self._delays = Delays(node, sessions, peers)
         self.receipts = Receipts(node, sessions, self._delays)
         self.queues = Queues(node, peers)
-        self.waiters = Waiters(node, sessions, self.queues, self.receipts)
+        self._workers = Workers()
+        self._margin = WorkerMargin(node, sessions, self.queues, self._workers)
+        self.waiters = Waiters(node, sessions, self.queues, self.receipts, self._workers)
         self._notices = CommitNotices(node, peers)
         self.readers = Readers(node, sessions, read_barriers, self._notices, feed)
         self.counts = ClusterCounts(peers, node.evaluation)
@@ -103,6 +108,7 @@ class Services:
             self.relay,
             feed.record_server,
             self.waiters,
+            self._margin,
             self.readers,
             self.subscriptions,
             self.tracking,
@@ -113,7 +119,7 @@ class Services:
         self._commands, self.replica_waits = common.commands, common.replica_waits
         self.leader = LeaderService(node, sessions, batches, cluster.time, common)
         scripts = ForwardedScripts(node)
-        self.sender = ForwardSender(node, sessions, peers, scripts)
+        self.sender = ForwardSender(node, sessions, peers, scripts, self._workers)
         self.receiver = ForwardReceiver(node, sessions, peers, scripts, batches, self.users, self.leader.can_serve)
         follower = FollowerService(node, sessions, peers, self.leader.free, self.sender, common)
         self.scheduler = Scheduler(node, sessions, self.leader, follower, peers)
@@ -122,6 +128,7 @@ class Services:
             why_not_version=cluster.version.why_not_version,
             why_not_settings=partial(why_not_logged, node.config),
             admit_events=node.disk.admit_events,
+            admits_above_maxmemory=self._margin.admits_above_maxmemory,
             check_script_call=sessions.check_script_call,
             count_subscribers=self.counts.receivers,
             stopwatch=process.stopwatch,
@@ -233,6 +240,13 @@ class Services:
         if session.is_gone:
             self.subscriptions.unsubscribe_all(session)
             self.tracking.stop(session)
+            self._workers.forget(session)
+
+    def on_no_space(self, session: Session, commands: list[Command]) -> None:
+        is_worker = self._workers.tag_of(session) == WORKER and not self._node.config.drain_when_full
+        if is_worker or not session.output.has_lacked_space:
+            self.receipts.forget_since(session.started_ms)
+        self._workers.on_no_space(session, commands)
 
     def cancel_reads(self) -> None:
         self.reads.on_canceled(self.reads.barriers.cancel())
@@ -264,6 +278,7 @@ class Services:
         self.waiters.sweep()
         self.readers.sweep()
         self.queues.sweep()
+        self._margin.sweep()
         self._delays.sweep()
         self.receipts.sweep()
         if self.tracking.is_active:

@@ -473,6 +473,7 @@ class RemoteSession(Session):
         self.request_id = request_id
         self.term = term
         self.logs_outcome = self.is_cut_short = False
+        self.worker_tag = 0  # what the client is to the job queues (queues/workers.py)
         self.logged = 0
         self.collected: list[bytes] = []
         self._collected_bytes = 0

@@ -56,7 +56,7 @@ class SessionListeners:
     """The calls from `Sessions` to the parts above it."""
 
     on_input_end: Callable[[Session], None]
-    on_no_space: Callable[[Session], None]  # its first error for a full disk or for `maxmemory`
+    on_no_space: Callable[[Session, list[Command]], None]  # a full disk or `maxmemory` has refused one of these
     on_held_done: Callable[[Session], None]  # the commands before its unchecked ones are answered
     on_unparsed_ready: Callable[[Session], None]  # its queue may have room for more input
 
@@ -346,9 +346,9 @@ class Sessions:
                 kept = replies_before_closing(pending.commands, pending.replies, output.closes_when_unavailable)
                 if kept is not None:
                     pending.replies, output.is_turned_away = kept, True
-        if errors.lacks_space and not output.has_lacked_space:
+        if errors.lacks_space:
+            self.listeners.on_no_space(session, pending.commands)
             output.has_lacked_space = True
-            self.listeners.on_no_space(session)
 
     def answer_encoded(self, pending: PendingReply, data: bytes) -> None:
         pending.complete([data])

@@ -6,11 +6,13 @@ A receipt is a field of the hash RECEIPTS, in the database of the pop. Its value
 
 `verb` is the effect that undoes the pop: LPUSH, RPUSH or ZADD. `items` are the elements in the order in which they were
 popped, or alternating scores and members. `destination` is the list to which the element was moved, or nil.
+A large element that was moved is in the log already, so `items` then holds only its length and CRC-32.
 node/queues/receipts.py decides when a receipt is deleted or returned.
 """
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Generator
 from dataclasses import replace
 from functools import partial
@@ -29,6 +31,7 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import keyword, printable
 from kvnode.store.execution.slicing import LongCommand
 from kvnode.store.execution.spec import CommandSpec, command, declared_in
+from kvnode.store.sequence import ListValue
 from kvnode.store.types.hashes import HASH
 from kvnode.store.types.lists import list_of
 from kvnode.store.types.sorted_sets import SORTED_SET, logged_score
@@ -37,6 +40,10 @@ RECEIPTS: Final = events.RECEIPTS
 RETURN: Final = b"\0RETURN"
 FIRST_OWN_ARGUMENT: Final = 3
 """A protected pop is `\\0NAME id previous argument...`, where `previous` is a receipt to delete, or empty."""
+MOVED_BYTES_MAX: Final = 1024 * 1024
+"""A larger element that was moved is described by its checksum."""
+COPIED_BYTES_MAX: Final = 32 * 1024 * 1024
+"""Below cluster version 5, a larger one gets no receipt, because two copies may not fit in a record."""
 MALFORMED: Final = "ERR the receipt is malformed"
 
 
@@ -102,7 +109,14 @@ def _leave_receipt(store: Evaluation, args: list[bytes], reply: Reply) -> Reply:
         has_previous = HASH.read(store.lookup(RECEIPTS)).get(args[2]) is not None
     except CommandError:
         return reply  # Somebody has overwritten the hash. The queue keeps working, and the leader logs a warning.
-    store.apply(("HSET", RECEIPTS, args[1], msgpack.packb(_receipt(_unwrapped(args), reply))))
+    receipt = _receipt(_unwrapped(args), reply)
+    if isinstance(reply, bytes) and len(reply) > MOVED_BYTES_MAX:
+        if store.keyspace.version >= versions.RECEIPT_CHECKSUMS:
+            receipt[-1] = [len(reply), zlib.crc32(reply)]
+        elif len(reply) > COPIED_BYTES_MAX:
+            receipt = []
+    if receipt:
+        store.apply(("HSET", RECEIPTS, args[1], msgpack.packb(receipt)))
     if has_previous:
         store.apply(("HDEL", RECEIPTS, args[2]))
     return reply
@@ -149,7 +163,11 @@ def _parse(store: Evaluation, stored: bytes) -> tuple[str, bytes, bytes | None, 
         verb, key, destination, items = msgpack.unpackb(stored)
     except (ValueError, TypeError):
         raise CommandError(MALFORMED) from None
-    has_items = type(items) is list and items and all(type(item) is bytes for item in items)
+    if type(destination) is bytes and type(items) is list and list(map(type, items)) == [int, int]:
+        items = _with_checksum(store, destination, items[0], items[1])
+        has_items = True
+    else:
+        has_items = type(items) is list and len(items) > 0 and all(type(item) is bytes for item in items)
     if verb not in ("LPUSH", "RPUSH", "ZADD") or type(key) is not bytes or not has_items:
         raise CommandError(MALFORMED)
     if destination is not None and (type(destination) is not bytes or verb == "ZADD" or len(items) > 1):
@@ -158,6 +176,18 @@ def _parse(store: Evaluation, stored: bytes) -> tuple[str, bytes, bytes | None, 
         raise CommandError(MALFORMED)
     store.limits.check(key, b"")
     return verb, key, destination, items
+
+
+def _with_checksum(store: Evaluation, key: bytes, length: int, checksum: int) -> list[bytes]:
+    """Return a list of the key's first element with this length and CRC-32, or an empty one."""
+    value = _live_value(store, key)
+    if isinstance(value, ListValue):
+        for element in value.iterate():
+            if len(element) == length:
+                store.pulse()
+                if zlib.crc32(element) == checksum:
+                    return [element]
+    return []
 
 
 def _live_value(store: Evaluation, key: bytes) -> Any:
@@ -183,7 +213,7 @@ def _return_members(store: Evaluation, key: bytes, items: list[bytes]) -> int:
 
 def _return_to_list(store: Evaluation, verb: str, key: bytes, destination: bytes | None, items: list[bytes]) -> int:
     """Safety: A moved element returns only if it is still in the destination. Otherwise a worker has taken it over."""
-    position = -1 if destination is None else _position(store, destination, items[0])
+    position = -1 if destination is None or not items else _position(store, destination, items[0])
     if destination is not None and position < 0:
         return 0
     try:

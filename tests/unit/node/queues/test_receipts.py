@@ -6,19 +6,22 @@ import msgpack
 import pytest
 
 from kvclient.cli.status import details
-from kvnode.log.space import UNLIMITED
 from kvnode.node import events as ev
-from kvnode.node.disk_health import COPIES_SHARE
 from kvnode.node.queues.receipts import HOLD_MS, SCAN_MS
 from kvnode.node.sessions.deadlines import WORKER_PATIENCE_MS
+from kvnode.store.commands.receipts import MOVED_BYTES_MAX
+from tests.support.forms import size
 from tests.support.node.failovers import any_fault
 from tests.support.node.secured import log_in, secured
+from tests.support.node.space import LOW_DISK, exceed_maxmemory, fill_disks, free_disks
 from tests.support.small_cluster import Cluster, led_by
 
 any_node = pytest.mark.parametrize("node", "AB")
 RETURN_MS = 2 * SCAN_MS + 500
 TIMEOUT_MS = 4_000  # the default of request_timeout_ms
 LIST, SORTED_SET = "RPUSH queue:q a b c", "ZADD queue:q 1.5 a -inf b 1e30 c"
+NO_MARGIN = {"drain_when_full": 1, "cluster_version_max": 4}
+"""With these settings, a worker gets jobs although its writes fail."""
 POPS = [
     (LIST, "BLPOP other queue:q 0", 1),
     (LIST, "brpop queue:q 0", 1),
@@ -322,12 +325,34 @@ def test_a_moved_element_that_has_left_its_destination_does_not_return():
 
 
 @pytest.mark.parametrize("count", [10, 30_000])
-def test_a_pop_whose_receipt_exceeds_the_limit_on_changes_is_rolled_back(count):
+def test_the_limit_on_changes_refuses_neither_a_receipt_nor_its_return(count):
     cluster = led_by("A", batch_bytes_max=100_000)
     ask(cluster, [b"RPUSH", b"queue:q", *[b"x" * (300_000 // count)] * count])
     assert ask(cluster, "CONFIG SET transaction_bytes_max 200000") == b"OK"
-    assert "raise transaction_bytes_max" in ask(cluster, f"BLMPOP 0 1 queue:q LEFT COUNT {count}")
+    assert len(pop_and_crash(cluster, f"BLMPOP 0 1 queue:q LEFT COUNT {count}")[1]) == count
+    cluster.run(RETURN_MS)
     assert (ask(cluster, "LLEN queue:q"), ask(cluster, "EXISTS kvnode:receipts")) == (count, 0)
+
+
+@pytest.mark.parametrize("version", [4, 5])
+def test_the_largest_job_can_be_moved(version):
+    mib = size(2, 60)
+    cluster = led_by("A", "A", cluster_version_max=version, transaction_bytes_max=(mib + 1) << 20)
+    job = b"x" * (mib << 20)
+    assert ask(cluster, [b"LPUSH", b"queue:q", job, b"small"]) == 2
+    assert [len(ask(cluster, "BRPOPLPUSH queue:q busy 0")) for _ in range(2)] == [len(job), 5]
+
+
+@pytest.mark.parametrize(("then", "returned"), [("PING", [b"j"]), ("LTRIM busy 0 0", []), ("SET busy text", [])])
+def test_a_large_moved_job_returns_by_its_checksum(then, returned):
+    cluster = led_by("A")
+    for key, letter in ((b"queue:q", b"j"), (b"busy", b"o")):
+        ask(cluster, [b"RPUSH", key, letter * (MOVED_BYTES_MAX + 1)])
+    pop_and_crash(cluster, "BLMOVE queue:q busy LEFT RIGHT 0", then)
+    assert ask(cluster, "MEMORY USAGE kvnode:receipts") < 1_000
+    cluster.run(RETURN_MS)
+    assert [job[:1] for job in ask(cluster, "LRANGE queue:q 0 -1")] == returned
+    assert ask(cluster, "EXISTS kvnode:receipts") == 0
 
 
 def test_the_destination_of_a_move_does_not_protect_its_source():
@@ -420,25 +445,9 @@ def test_maxmemory_refuses_neither_a_receipt_nor_a_return():
     assert queue(cluster) == "abc"
 
 
-LOW_DISK = replace(UNLIMITED, free=COPIES_SHARE * 25_000, margin=COPIES_SHARE * 25_000)
-
-
-def fill_disks(cluster, space=LOW_DISK):
-    cluster.fill_disk("A", "B", "C", reserve=100)
-    for node in "CBA":
-        cluster.hosts[node].post(ev.SPACE_MEASURED, space)
-        cluster.hosts[node].post(ev.DISK_FULL, "No space left on device")
-    cluster.run(300)
-    assert ask(cluster, "SET k v").startswith("-MISCONF")
-
-
-def exceed_maxmemory(cluster):
-    ask(cluster, "CONFIG SET maxmemory 1")
-
-
 @any_node
 def test_receipts_use_only_a_share_of_the_margin_between_two_checkpoints(node):
-    cluster = led_by("A")
+    cluster = led_by("A", drain_when_full=1)
     ask(cluster, [b"RPUSH", b"queue:q", *[b"x" * 10_000] * 5])
     fill_disks(cluster)
     worker = cluster.client(node).send(*["BLPOP queue:q 0"] * 5)
@@ -452,15 +461,12 @@ def test_receipts_use_only_a_share_of_the_margin_between_two_checkpoints(node):
 
 
 def test_a_protected_pop_leaves_the_reserve_of_a_completely_full_disk_to_deletions():
-    cluster = with_jobs()
+    cluster = with_jobs(drain_when_full=1)
     fill_disks(cluster, replace(LOW_DISK, free=0))
     worker = cluster.client("A").send("BLPOP queue:q 0")
     cluster.run(500)
     assert (worker.take(), ask(cluster, "LPOP queue:q")) == ([], b"a")
-    cluster.free_disk("A", "B", "C")
-    for node in "CBA":
-        cluster.hosts[node].post(ev.DISK_HAS_SPACE)
-    cluster.run(2_000)
+    free_disks(cluster)
     assert worker.take() == [[b"queue:q", b"b"]]
 
 
@@ -470,7 +476,7 @@ def test_a_protected_pop_leaves_the_reserve_of_a_completely_full_disk_to_deletio
     "record", [["HSET unacked 1 a"], ["MULTI", "HSET unacked 1 a", "EXEC"]], ids=["plain", "multi"]
 )
 def test_a_job_returns_if_there_is_no_space_to_record_it(node, run_out, record):
-    cluster = with_jobs()
+    cluster = with_jobs(**NO_MARGIN)
     run_out(cluster)
     recorder = cluster.client(node)
     assert ask(cluster, "BLPOP queue:q 0", node) == [b"queue:q", b"a"]
@@ -482,7 +488,7 @@ def test_a_job_returns_if_there_is_no_space_to_record_it(node, run_out, record):
 @any_node
 @pytest.mark.parametrize("run_out", [fill_disks, exceed_maxmemory])
 def test_a_job_returns_if_its_worker_leaves_after_a_new_connection_lacked_space(node, run_out):
-    cluster = with_jobs()
+    cluster = with_jobs(**NO_MARGIN)
     run_out(cluster)
     worker = cluster.client(node)
     assert worker.ask("BLPOP queue:q 0") == [b"queue:q", b"a"]
@@ -496,11 +502,11 @@ def test_a_job_returns_if_its_worker_leaves_after_a_new_connection_lacked_space(
 def test_producers_that_lack_space_do_not_keep_a_queue_from_shrinking():
     cluster = with_jobs()
     exceed_maxmemory(cluster)
-    producer = cluster.client("B")
+    producer = cluster.client("B", ip="10.0.0.9")
     assert producer.ask("RPUSH queue:q d").startswith("-OOM")
     assert ask(cluster, "BLPOP queue:q 0", "B") == [b"queue:q", b"a"]
     cluster.run(10)
-    for client in (producer, cluster.client("B")):
+    for client in (producer, cluster.client("B", ip="10.0.0.9")):
         assert client.ask("RPUSH queue:q d").startswith("-OOM")
     cluster.run(RETURN_MS)
     assert queue(cluster) == "bc"
@@ -542,7 +548,7 @@ def test_a_worker_does_not_stay_at_an_isolated_node(closes, library, command, wa
 
 
 def test_a_full_disk_refuses_neither_a_receipt_nor_a_return():
-    cluster = with_jobs()
+    cluster = with_jobs(drain_when_full=1)
     fill_disks(cluster)
     cluster.hold("A>B A>C")
     client = cluster.client("A").send("BLPOP queue:q 0")

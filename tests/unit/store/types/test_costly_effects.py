@@ -6,6 +6,7 @@ import pytest
 
 from kvnode import versions
 from kvnode.reply import CommandAborted
+from kvnode.store.command_table import GET
 from kvnode.store.limits import Limits
 from kvnode.store.running import run
 from tests.support.leader import Leader, drain, words
@@ -60,7 +61,7 @@ def test_maxmemory_counts_what_a_script_creates_and_deletes(line):
     store.memory_limit.bytes_max = 100_000
 
     def script(repeats):
-        store.memory_limit.admit(False)
+        store.memory_limit.admit(store.host, GET, [b"GET", b"k"])
         for request in line.split(";") * repeats:
             run(store, words(*request.split()), True, True)
 

@@ -1,0 +1,154 @@
+"""What the leader allows the workers of job queues while it refuses other writes for lack of space.
+
+A library drops a job whose retry it cannot write. The leader therefore hands out jobs only while their writes can
+succeed, and lends running jobs a *margin* of memory or disk space. docs/internals/design/queues.md has an example.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from kvnode import versions
+from kvnode.node.context import NodeContext
+from kvnode.node.queues.queues import Queues
+from kvnode.node.queues.workers import OUTSIDER, WORKER, Workers, is_bookkeeping, is_fetching_script
+from kvnode.node.sessions.session import RemoteSession, Session
+from kvnode.node.sessions.sessions import Sessions
+from kvnode.reply import CommandError
+from kvnode.store.commands.receipts import RECEIPTS
+from kvnode.store.commands.transactions import remember_scripts
+from kvnode.store.execution.spec import Command, CommandSpec
+from kvnode.store.memory_limit import OOM
+
+STEPS: Final = 8
+FETCHING_STEPS: Final = 6
+NEIGHBOR_STEPS: Final = 7
+"""The memory margin is divided into steps. Fetching ends first, then the writes of neighbors, then those of workers."""
+FIRST_BREAK_MS: Final = 2_000.0
+"""The break after the first step. Each further step doubles it, so that slower producers are found too."""
+BREAK_WRITES_MAX: Final = 256
+"""A neighbor that makes more writes in one break, or writes over half a step, is a producer."""
+NEIGHBORS_MAX: Final = 50_000
+"""Bounds the tables of neighbors, because a producer may open a connection for each write."""
+RELAXED_SHARE: Final = 0.9
+"""Below this share of `maxmemory`, the leader forgets which neighbors are producers."""
+
+PLAIN_POPS: Final = ("LPOP", "RPOP", "LMPOP", "ZPOPMIN", "ZPOPMAX", "ZMPOP", "LMOVE", "RPOPLPUSH")
+RETRY_WRITES: Final = ("HSET", "LPUSH", "RPUSH", "SADD", "ZADD")
+"""The commands with which Sidekiq and huey put back a job, of which they keep no other copy."""
+
+Neighbor = tuple[str, int]
+"""A member, or "" for the leader itself, and a tag."""
+
+
+class WorkerMargin:
+    """Decides which commands may use the margins, and when fetching waits.
+
+    A neighbor may be a producer, which would fill the margin and so stop the queue for good. Whenever the data has
+    grown by a step, fetching therefore takes a *break*. Jobs soon stop writing, so whoever goes on is a producer."""
+
+    def __init__(self, node: NodeContext, sessions: Sessions, queues: Queues, workers: Workers) -> None:
+        self._node = node
+        self._sessions = sessions
+        self._queues = queues
+        self._workers = workers
+        self._limit = node.evaluation.memory_limit
+        self._resumed_bytes = 0  # the least use of the margin since the last break
+        self._break_end_ms: float | None = None
+        self._written: dict[Neighbor, int] = {}  # the bytes that each neighbor is charged in this break
+        self._producers: set[Neighbor] = set()
+
+    def _pops_job(self, spec: CommandSpec, command: Command) -> bool:
+        if spec.blocks is not None:
+            return spec.internal_name != b""
+        if spec.name not in PLAIN_POPS:
+            return False
+        keys = spec.keys_of(command)
+        return self._queues.verdict(keys[:1] if spec.grows else keys) is True
+
+    # A full disk
+
+    def admits_on_full_disk(self, session: Session, spec: CommandSpec, command: Command) -> bool:
+        """Safety: No job is handed out, because its writes would fail. Running jobs keep their receipts."""
+        if self._node.config.drain_when_full:
+            return spec.frees
+        if spec.frees:
+            return not self._pops_job(spec, command) and command[:2] != [b"HDEL", RECEIPTS]
+        return spec.name in RETRY_WRITES and self._workers.tag_of(session) == WORKER
+
+    # maxmemory
+
+    def admits_above_maxmemory(self, spec: CommandSpec, command: Command) -> bool:
+        """Return whether the current client's write may use the margin. Raises CommandError if it must not fetch.
+
+        Safety: No job is fetched unless part of the margin is left for the writes of running jobs."""
+        if self._node.keyspace.version < versions.WORKER_MARGIN:
+            return False
+        session = self._sessions.caller
+        tag, used, step = self._workers.tag_of(session), self._limit.used_margin(), self._step
+        self._resumed_bytes = min(self._resumed_bytes, used)
+        neighbor = (session.peer if isinstance(session, RemoteSession) else ""), tag
+        is_outsider = tag == OUTSIDER or neighbor in self._producers
+        is_script = is_fetching_script(spec, command)
+        if is_script or self._pops_job(spec, command):
+            # Refusing an outsider's script tells its node that the connection is a worker.
+            if not self._node.config.drain_when_full and ((is_script and is_outsider) or not self._may_fetch(used)):
+                remember_scripts(self._node.evaluation, session.scripts, command)
+                raise self._limit.refusal(CommandError(OOM))
+            return True
+        if tag == WORKER or is_bookkeeping(spec, command):
+            return used <= STEPS * step
+        may_grow = spec.grows or spec.runs_script or spec.name == "EXEC"
+        if is_outsider or not may_grow:
+            return False
+        size = sum(map(len, command))
+        if used + size > NEIGHBOR_STEPS * step:
+            return False
+        return not self._is_break(used + size) or self._charge(neighbor, size)
+
+    @property
+    def _step(self) -> int:
+        return max(1, self._limit.margin // STEPS)
+
+    def _is_break(self, used: int) -> bool:
+        if self._break_end_ms is None and used > min(self._resumed_bytes + self._step, FETCHING_STEPS * self._step):
+            self._break_end_ms = self._node.turn.now_ms + FIRST_BREAK_MS * (1 << self._resumed_bytes // self._step)
+        return self._break_end_ms is not None
+
+    def _may_fetch(self, used: int) -> bool:
+        if self._is_break(used):
+            if used > FETCHING_STEPS * self._step or self._node.turn.now_ms < (self._break_end_ms or 0.0):
+                return False
+            self._end_break(used)
+        return True
+
+    def _end_break(self, used: int) -> None:
+        self._resumed_bytes, self._break_end_ms = used, None
+        self._written.clear()
+
+    def _charge(self, neighbor: Neighbor, size: int) -> bool:
+        """Count a write during a break, and return whether the neighbor may still be a running job."""
+        if len(self._written) + len(self._producers) >= NEIGHBORS_MAX:
+            return False
+        allowed = self._step // 2
+        written = self._written[neighbor] = self._written.get(neighbor, 0) + max(size, allowed // BREAK_WRITES_MAX)
+        if written > allowed:
+            self._producers.add(neighbor)
+        return written <= allowed
+
+    def sweep(self) -> None:
+        """Followers track the margin too, so that an election does not add another one."""
+        if not self._node.applier.is_halfway and not self._limit.used_margin():
+            self._end_break(0)
+            if not self._limit.is_exceeded_by(int(self._node.keyspace.memory / RELAXED_SHARE)):
+                self._producers.clear()
+
+    def info_fields(self) -> Iterator[tuple[str, object]]:
+        node, cause = self._node, ""
+        if node.disk.refusal is not None:
+            cause = "disk"
+        elif self._break_end_ms is not None and self._limit.used_margin() > FETCHING_STEPS * self._step:
+            cause = "memory"
+        yield "drain_when_full", node.config.drain_when_full
+        yield "jobs_wait_for", "" if node.config.drain_when_full or node.raft.leading is None else cause
