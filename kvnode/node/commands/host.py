@@ -92,10 +92,13 @@ class Host(ABC):
         raise CommandError("LOADING this node has not read the cluster's settings from its log yet")
 
     def reported_role(self, session: Session) -> info.ReplicationInfo:
-        """Return the role for ROLE, HELLO and INFO. kvclient gets the real one, because the tools act on it."""
+        """Return the role for ROLE, HELLO and INFO. kvclient gets the real one, because the tools act on it.
+
+        Followers name a leader to Sentinel clients even while it is not ready. Those clients fail unless it says
+        master, whereas their commands only wait."""
         context = self.context()
         here = context.replication_info
-        if context.config.report_as_master and here.is_serving and not session.wants_errors:
+        if (here.is_elected or (context.config.report_as_master and here.is_serving)) and not session.wants_errors:
             return replace(here, poses_as_master=True)
         return here
 

@@ -130,6 +130,7 @@ class ReplicationInfo:
     """The node's role as Redis clients and load balancers see it. INFO replication, ROLE and HELLO all report this.
 
     is_master      the node is the leader and is ready to serve requests
+    is_elected     the node is the leader, even if it is not ready yet or is transferring leadership
     slaves         on a master: (member, match seq, ms since its last message) for each available follower
     master         on a slave: the leader, if known
     is_linked      on a slave: commands can be forwarded to the leader, and the logs have not diverged
@@ -137,10 +138,11 @@ class ReplicationInfo:
     is_shutting_down     the process is shutting down
     is_joining     its log does not list it as a voter yet
     seq            the applied seq
-    poses_as_master      the node reports itself as master even if it is a follower (`report_as_master`)
+    poses_as_master      the node reports itself as master even without `is_master` (see `Host.reported_role`)
     """
 
     is_master: bool = False
+    is_elected: bool = False
     slaves: tuple[tuple[Member, int, float], ...] = ()
     master: Member | None = None
     is_linked: bool = False

@@ -341,10 +341,12 @@ class NodeStatus:
                 seq=seq,
             )
         if not leader.has_committed or seq < leader.noop_seq or leader.is_transferring or not self._time.is_confirmed:
-            return ReplicationInfo(is_shutting_down=raft.is_shutting_down, seq=seq)
+            return ReplicationInfo(is_elected=True, is_shutting_down=raft.is_shutting_down, seq=seq)
         available = [leader.progress[peer] for peer in raft.peers if self.health.is_available(peer) and peer in members]
         slaves = tuple((members[each.peer], each.match_seq, self.turn.now_ms - each.heard_ms) for each in available)
-        return ReplicationInfo(is_master=True, slaves=slaves, is_shutting_down=raft.is_shutting_down, seq=seq)
+        return ReplicationInfo(
+            is_master=True, is_elected=True, slaves=slaves, is_shutting_down=raft.is_shutting_down, seq=seq
+        )
 
     def topology(self) -> Topology:
         """Return the cluster as this node sees it."""

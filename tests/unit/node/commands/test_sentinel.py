@@ -153,6 +153,29 @@ def test_questions_for_the_master_wait_for_the_election(id: str) -> None:
     assert int(fields(master)["config-epoch"]) > term
 
 
+@pytest.mark.parametrize("change", ["crash", "transfer"])
+def test_the_node_that_is_named_as_master_says_so_throughout_a_change_of_leader(change: str) -> None:
+    cluster = led_by("A")
+    cluster.slow_disk(10, "A", "B", "C")
+    if change == "crash":
+        cluster.crash("A")
+    else:
+        cluster.client("A").send("SET k v")
+        cluster.client("A").send("FAILOVER")
+    clients = {id: cluster.client(id) for id in ("BC" if change == "crash" else "ABC")}
+    for _ in range(1000):
+        cluster.run(2)
+        texts = [pipeline(client, "SENTINEL MYID", "INFO sentinel")[1] for client in clients.values()]
+        named = [id for id in clients for text in texts if b":".join(ADDRESSES[id]) in text]
+        for id in named:
+            role, hello, info = pipeline(clients[id], "ROLE", "HELLO", "INFO replication")
+            assert (role[0], b"master" in hello, b"role:master" in info) == (b"master", True, True)
+        if len(named) == len(clients) and "A" not in named:
+            break
+    assert named == cluster.leaders * len(clients)
+    assert "A" not in named
+
+
 def test_a_waiting_question_is_answered_when_the_quorum_is_lost() -> None:
     cluster = led_by("A")
     cluster.crash("A")

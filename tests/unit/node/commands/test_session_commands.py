@@ -62,11 +62,12 @@ def test_follower_that_cannot_send_to_the_leader_reports_not_serving() -> None:
     assert roles(cluster, "B") == NOT_SERVING
 
 
-def test_new_leader_reports_master_only_after_its_first_commit() -> None:
+def test_new_leader_reports_master_at_once_but_serving_only_after_its_first_commit() -> None:
     cluster = led_by("A")
     cluster.fill_disk("A", "C")  # They can still save their votes.
     cluster.elect("B")
-    assert roles(cluster, "B") == NOT_SERVING
+    assert roles(cluster, "B") == ("master", "master", "master", "0")
+    assert info_fields(cluster.client("B"), "replication")["is_leader"] == "0"
     cluster.free_disk("A", "C")
     cluster.run(1000)
     assert roles(cluster, cluster.leaders[0]) == MASTER
