@@ -9,8 +9,10 @@ from kvnode.node.sessions.session import Session
 from kvnode.store.command_table import find, find_full
 
 
-def describe(session: Session, config: Config, now_ms: float, is_blocked: bool = False, unsent_bytes: int = 0) -> str:
-    """Return the supported Redis 7.0 fields in Redis's order."""
+def describe(
+    session: Session, config: Config, now_ms: float, is_blocked: bool = False, unsent_bytes: int = 0, command: str = ""
+) -> str:
+    """Return the supported Redis 7.0 fields in Redis's order. `command` names one that has not started."""
     library = session.info.library
     age_s, idle_s = (int((now_ms - since_ms) / 1000) for since_ms in (session.started_ms, session.input.heard_ms))
     total = session.own_memory() + session.memory_in_flight() + unsent_bytes
@@ -27,7 +29,8 @@ def describe(session: Session, config: Config, now_ms: float, is_blocked: bool =
         f"qbuf={session.input_memory()} qbuf-free=0 argv-mem=0 multi-mem={session.transaction_memory()} "
         f"obl={session.output.pending_bytes} oll=0 "
         f"omem={unsent_bytes} tot-mem={total} events={'w' if session.output.is_backed_up else 'r'} "
-        f"cmd={_last_command(session)} user={session.login.username.decode(errors='replace')} redir={redirect} "
+        f"cmd={command.lower() or _last_command(session)} "
+        f"user={session.login.username.decode(errors='replace')} redir={redirect} "
         f"resp={session.protocol} "
         f"lib-name={library.get(b'LIB-NAME', b'').decode()} lib-ver={library.get(b'LIB-VER', b'').decode()}"
     )

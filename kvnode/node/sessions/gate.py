@@ -134,9 +134,8 @@ class Gate:
         if denial is None:
             return command
         if spec.name != "CLIENT|MEMBERS":  # kvclient sends it unasked, so its denial must not raise an alert.
-            self._record(
-                session, denial, "toplevel" if session.transaction is None else "multi", session.login.username, now_ms
-            )
+            context = "toplevel" if session.transaction is None else "multi"
+            self._record(session, denial, context, session.login.username, now_ms, spec.name)
         if spec.name == "EXEC":
             return Refused(f"EXECABORT Transaction discarded because of: {denial.error()}", ends_transaction=True)
         return Refused(denial.error())
@@ -151,11 +150,15 @@ class Gate:
         else:
             denial = permissions.check(spec, command)
         if denial is not None:
-            self._record(session, denial, "lua", session.login.username, now_ms)
+            self._record(session, denial, "lua", session.login.username, now_ms, spec.name)
             raise CommandError(denial.script_error())
 
-    def _record(self, session: Session, denial: Denial, context: str, username: bytes, now_ms: float) -> None:
-        self.access.denials.add(denial, context, username, now_ms, lambda: describe(session, self._config, now_ms))
+    def _record(
+        self, session: Session, denial: Denial, context: str, username: bytes, now_ms: float, command: str = ""
+    ) -> None:
+        self.access.denials.add(
+            denial, context, username, now_ms, lambda: describe(session, self._config, now_ms, command=command)
+        )
 
     # Changed users
 

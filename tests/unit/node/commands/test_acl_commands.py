@@ -129,6 +129,28 @@ def test_log_shows_the_newest_denial_first() -> None:
     assert (admin.ask("ACL LOG reset"), admin.ask("ACL LOG")) == (b"OK", [])
 
 
+@pytest.mark.parametrize(
+    ("requests", "name"),
+    [
+        (["FLUSHALL"], b"flushall"),
+        (["GET secret"], b"get"),
+        (["CONFIG SET timeout 1"], b"config|set"),
+        (["PUBLISH secret 1"], b"publish"),
+        (["MULTI", "GET secret"], b"get"),
+        (["AUTH app wrong"], b"auth"),
+        (["HELLO 2 AUTH app wrong"], b"hello"),
+        (["EVAL redis.call('get','secret') 0"], b"get"),
+    ],
+)
+def test_log_names_the_refused_command_in_the_client_info(requests: list[str], name: bytes) -> None:
+    admin = connect()
+    app = admin.host.cluster.client("A")
+    for request in ("AUTH app secret", "PING", *requests):
+        app.ask(request.encode().split())
+    (entry,) = map(fields, admin.ask("ACL LOG"))
+    assert b" cmd=%b " % name in entry[b"client-info"]
+
+
 def test_genpass_does_not_repeat_on_nodes_with_the_same_seed() -> None:
     passwords = set()
     state = random.getstate()
