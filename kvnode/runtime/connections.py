@@ -78,7 +78,6 @@ class Hub:
         take_turn: Callable[[], None],
     ) -> None:
         self.config = config
-        self.inherited_keepalive_s = config.tcp_keepalive  # what the listeners were given at the start
         self.access = access
         self.incidents = Incidents()
         self.disk_space = DiskSpace(config.data)
@@ -263,7 +262,7 @@ class ClientConnection(Connection):
         """Join the hub. A connection that was accepted during a script already has a session."""
         transport = self.raw
         transport.set_write_buffer_limits(SMALL_BYTES, 0)
-        if self.hub.config.tcp_keepalive != self.hub.inherited_keepalive_s:
+        if self.hub.config.tcp_keepalive:
             with suppress(OSError):  # The connection may already be closed.
                 set_keepalive(transport.get_extra_info("socket"), self.hub.config.tcp_keepalive)
         self.hub.clients[self.id] = self

@@ -33,12 +33,11 @@ def listen(host: str, port: int) -> list[socket.socket]:
 
 
 def set_keepalive(sock: socket.socket, idle_s: int) -> None:
-    """Apply `tcp_keepalive` to a connection, or to a listener, whose connections inherit it.
+    """Apply `tcp_keepalive` to a connection. On a listener, the timer would close the port up to macOS 13.
 
     As in Redis, three probes are sent at intervals of a third of `idle_s`. Without them, dead connections would
     eventually use up `clients_max`."""
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, int(idle_s > 0))
-    if idle_s:
-        sock.setsockopt(socket.IPPROTO_TCP, portability.TCP_KEEPIDLE, idle_s)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, max(1, idle_s // 3))
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    sock.setsockopt(socket.IPPROTO_TCP, portability.TCP_KEEPIDLE, idle_s)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, max(1, idle_s // 3))
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)

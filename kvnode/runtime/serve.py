@@ -29,7 +29,7 @@ from kvnode.runtime.access_files import AccessFiles, Exposure, Origin
 from kvnode.runtime.connections import ClientConnection, Hub, LinkConnection
 from kvnode.runtime.disk.opening import StartError, mark_outdated, open_machine
 from kvnode.runtime.exit_codes import EXIT_STOPPED, log_fatal_error
-from kvnode.runtime.listening import BACKLOG, listen, set_keepalive
+from kvnode.runtime.listening import BACKLOG, listen
 from kvnode.runtime.loop import Runtime
 from kvnode.runtime.peers.address_book import AddressBook
 from kvnode.runtime.peers.dialing import Wakeup
@@ -71,8 +71,6 @@ def serve(config: Config, origin: Origin, on_serving: Callable[[], None]) -> int
     peers = _listen(me.peer_host if is_private else config.listen or me.peer_host, me.peer_port)
     http = _listen(*parse_address(config.http), " for HTTP") if config.http else []
     access_files.check_exposure(Exposure(*(not _are_on_loopback(each) for each in (clients, peers, http))))
-    for listener in clients:
-        set_keepalive(listener, config.tcp_keepalive)
     return uvloop.new_event_loop().run_until_complete(_serve(config, access_files, clients, peers, http, on_serving))
 
 

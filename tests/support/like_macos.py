@@ -54,6 +54,7 @@ def install():
     del sys.platform
     sys.__getattr__ = _platform_for_caller
     socket.TCP_KEEPALIVE, fcntl.F_FULLFSYNC = socket.TCP_KEEPIDLE, F_FULLFSYNC
+    socket.socket.setsockopt = _set_socket_option
     select.POLLHUP |= select.POLLRDHUP
     for module, pattern in LINUX_NAMES.items():
         for name in list(filter(re.compile(pattern).fullmatch, vars(module))):
@@ -97,6 +98,13 @@ def _control_file(file, command, argument=0):
         return struct.pack("qqihh", 0, 0, -1, fcntl.F_WRLCK, 0)
     fcntl.flock(file, fcntl.LOCK_UN)
     return struct.pack("qqihh", 0, 0, 0, fcntl.F_UNLCK, 0)
+
+
+def _set_socket_option(sock, level, option, *value):
+    is_listener = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)
+    if is_listener and (level, option) == (socket.IPPROTO_TCP, socket.TCP_KEEPALIVE):
+        raise AssertionError("up to macOS 13, the keepalive timer closes a listener")
+    socket.SocketType.setsockopt(sock, level, option, *value)
 
 
 def _usage_in_bytes(who):
