@@ -21,6 +21,7 @@ from kvclient.cli.help_command import help_command
 from kvclient.cli.listening import listen
 from kvclient.cli.options import COMMON_OPTIONS, Group, Options, pass_options, word
 from kvclient.cli.output import Form, status_of
+from kvclient.cli.redis_cli_flags import FLAGS, apply_security, choose_nodes
 from kvclient.cli.streams import exit_if_output_closed
 from kvclient.cli.watching import check_prefix, print_changes
 from kvclient.nodes import clean
@@ -34,13 +35,18 @@ def _version() -> str:
         return "unknown"
 
 
-@click.group(cls=Group, params=[*COMMON_OPTIONS], context_settings={"help_option_names": ["-h", "--help"]})
+@click.group(cls=Group, params=[*COMMON_OPTIONS, *FLAGS], context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(_version(), prog_name="kvclient")
-def main() -> None:
+@pass_options
+def main(options: Options, /, **flags: Any) -> None:
     """Send commands to a kvnode cluster, one at a time or from a shell.
 
     Put "--" before a key or value that starts with "-".
+
+    redis-cli's connection flags, such as -h HOST and -p PORT, work before the command.
     """
+    options.nodes = choose_nodes(flags, options.nodes)
+    apply_security(flags, options.security)
 
 
 argument = partial(click.argument, type=word)

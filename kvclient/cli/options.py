@@ -15,6 +15,7 @@ import click
 
 from kvclient.calls import access_of
 from kvclient.cli.output import Form, Output
+from kvclient.cli.redis_cli_flags import FLAGS, find_host_flags
 from kvclient.cli.security_options import OPTIONS, SecurityOptions
 from kvclient.cli.streams import standard_streams
 from kvclient.cli.terminal import echo, styled
@@ -124,6 +125,7 @@ COMMON_OPTIONS = (
 )
 
 
+_MISPLACED = 'Put redis-cli\'s flags before the command, or "--" before a value that starts with "-".'
 _NEGATIVE = re.compile(r"-([0-9]|inf$)", re.IGNORECASE)
 _NUMBER = "\0"
 """Prefix that stops click from parsing a negative number as an option. A real argument cannot contain NUL."""
@@ -145,8 +147,8 @@ def _rewording_errors(context: click.Context) -> Iterator[None]:
         message = error.format_message()
         if "@" in message:
             raise click.UsageError(without_urls(message), context) from None
-        if isinstance(error, click.NoSuchOption) and error.option_name == "-p":
-            raise click.UsageError("No such option: -p. Use --node :PORT.", context) from None
+        if isinstance(error, click.NoSuchOption) and any(error.option_name in flag.opts for flag in FLAGS):
+            raise click.UsageError(f"No such option: {error.option_name}. {_MISPLACED}", context) from None
         if message.startswith("Got unexpected extra"):
             raise click.UsageError(f"{message}. `kvclient raw` takes a command in Redis's syntax.", context) from None
         raise
@@ -154,7 +156,9 @@ def _rewording_errors(context: click.Context) -> Iterator[None]:
 
 def _may_be_password(context: click.Context, text: str) -> bool:
     """Whether stray arguments may hold a password, as in `--ask-password secret`."""
-    return context.ensure_object(Options).security.ask_password or "@" in text or is_secret(text)
+    flags = context.find_root().params
+    has_password = context.ensure_object(Options).security.ask_password or flags.get("askpass") or flags.get("pass")
+    return bool(has_password) or "@" in text or is_secret(text)
 
 
 class Command(click.Command):
@@ -167,6 +171,8 @@ class Command(click.Command):
         self.params += [database if each is _DATABASE else each for each in COMMON_OPTIONS]
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if find_host_flags(ctx, args):  # Help would exit with 0, as if the command had run.
+            raise click.UsageError(f"-h takes no value here. {_MISPLACED}", ctx)
         options = [option for option in self.get_params(ctx) if isinstance(option, click.Option) and not option.is_flag]
         with_value = {name for option in options for name in option.opts}
         marked = [
@@ -213,8 +219,9 @@ class Group(click.Group):
         return command
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        hosts = find_host_flags(ctx, args)
         with _rewording_errors(ctx):
-            return super().parse_args(ctx, args)
+            return super().parse_args(ctx, ["--host" if at in hosts else arg for at, arg in enumerate(args)])
 
     def main(self, *args: Any, **extra: Any) -> Any:
         with standard_streams("(error) "):

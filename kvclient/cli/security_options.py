@@ -5,7 +5,7 @@
     def tool(security: SecurityOptions) -> None:
         with security.client("127.0.0.1:3000") as client: ...
 
-No option takes a password, because other users of a machine can see a command line.
+None of them takes a password, because other users of a machine can see a command line.
 """
 
 from __future__ import annotations
@@ -71,6 +71,7 @@ class SecurityOptions:
     tls_key_file: str | None = None
     tls_insecure: bool = False
     cluster_identity: str | None = None
+    fallback_password: bytes | None = field(default=None, repr=False)  # from redis-cli's -a
     _password: bytes | None = field(default=None, repr=False)
 
     def client(
@@ -107,7 +108,7 @@ class SecurityOptions:
             raise click.UsageError(str(error)) from None
 
     def password(self) -> bytes | None:
-        """Return the password of --password-file or --ask-password, or None. Raises click.UsageError.
+        """Return the password of --password-file, --ask-password or -a, or None. Raises click.UsageError.
 
         It is read only once. Call this before you create clients in several threads.
         """
@@ -120,7 +121,7 @@ class SecurityOptions:
                 self._password = parse_password(_ask(), "the password")
         except ValueError as error:
             raise click.UsageError(str(error)) from None
-        return self._password
+        return self.fallback_password if self._password is None else self._password
 
     def tls_files(self) -> TLS:
         """Return the TLS settings of the options and variables, whether or not TLS is on. Raises click.UsageError."""

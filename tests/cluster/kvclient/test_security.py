@@ -293,6 +293,16 @@ def test_the_shell_starts_without_credentials(site, tmp_path, monkeypatch, capsy
     assert printed[3:8] == ["OK", "OK", "  GET", "OK", "  GET key"]
 
 
+def test_the_flags_of_redis_cli_log_in_with_tls(site):
+    flags = "-h {} -p {} --user app --tls --cert {} --key {}".format(*site.c.split(":"), *site.files)
+    for more, warns in (
+        (f"--cacert {site.authority.ca_file} -a", True),
+        ("--insecure --no-auth-warning --pass", False),
+    ):
+        result = CliRunner().invoke(main, f"{flags} {more} app-secret set app:flags 1")
+        assert (result.stdout, "can see a command line" in result.stderr) == ("OK\n", warns)
+
+
 def test_one_shot_commands_and_status(site, tmp_path):
     password = tmp_path / "password"
     password.write_bytes(b"\xef\xbb\xbfapp-secret\r\n")

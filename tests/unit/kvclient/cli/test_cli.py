@@ -305,3 +305,42 @@ def test_closed_or_full_standard_streams_are_handled(
     result = subprocess.run(f"{sys.executable} -m kvclient {command}", shell=True, env=environment, capture_output=True)
     assert (result.returncode, node.received) == (status, received)
     assert result.stderr.count(b"\n") == int(status > 0)
+
+
+@pytest.mark.parametrize(
+    "flags", ["-h {0} -p {1}", "-p {1} --raw -h {0}", "-c -3 -p {1}", "-u redis://{0}:{1}", "-n 0 -h {0} -p{1}"]
+)
+def test_the_flags_of_redis_cli_choose_the_node(node: FakeNode, flags: str) -> None:
+    with unused_address() as default:
+        result = run(default, *flags.format(*node.address.split(":")).split(), "set", "k", "v")
+    assert (result.exit_code, result.stdout) == (0, "OK\n")
+
+
+@pytest.mark.parametrize("line", ["-h", "--raw -h", "-h --raw", "-h set", "set -h", "set k -h", "-h localhost set -h"])
+def test_a_bare_h_prints_help(node: FakeNode, line: str) -> None:
+    result = run(node, *line.split())
+    assert (result.exit_code, result.stdout[:6]) == (0, "Usage:")
+
+
+@pytest.mark.parametrize("line", ["set -- -h v", "raw SET -h v"])
+def test_h_can_be_a_key(node: FakeNode, line: str) -> None:
+    assert run(node, *line.split()).stdout == "OK\n"
+
+
+@pytest.mark.parametrize(
+    ("line", "reason"),
+    [
+        ("set k v -h {0}", "before the command"),
+        ("set k v -p {1}", "before the command"),
+        ("del k -c", "before the command"),
+        ("-h set k v", "No such command"),
+        ("-h {0}", "Missing command"),
+        ("-p {1} -h --raw set k v", "one hostname"),
+        ("-h {0}:{1} set k v", "one hostname"),
+        ("-p 0 set k v", "range"),
+        ("-p {1} --node {0}:{1} set k v", "cannot be combined"),
+    ],
+)
+def test_misused_flags_of_redis_cli_are_usage_errors(node: FakeNode, line: str, reason: str) -> None:
+    result = run(node, *line.format(*node.address.split(":")).split())
+    assert (result.exit_code, reason in result.stderr) == (2, True), result.output

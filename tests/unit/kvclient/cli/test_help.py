@@ -49,7 +49,9 @@ def test_help_for_an_unknown_command_is_a_usage_error():
     assert "No such command 'gte'; did you mean get?" in result.stderr
 
 
-@pytest.mark.parametrize(("words", "hint"), [("SET k v EX 10", "`kvclient raw`"), ("-p 6379 get k", "--node :PORT")])
+@pytest.mark.parametrize(
+    ("words", "hint"), [("SET k v EX 10", "`kvclient raw`"), ("get k -p 6379", "before the command")]
+)
 def test_the_syntax_of_redis_cli_gets_a_hint(words, hint):
     result = CliRunner().invoke(main, words)
     assert (result.exit_code, hint in result.stderr) == (2, True)
