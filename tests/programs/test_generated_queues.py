@@ -21,7 +21,7 @@ from tests.programs.job_application import PROGRAMS, RECOVERY_S, Application, Co
 from tests.programs.launching import ENVIRONMENT, SERVER, interpreter
 from tests.programs.secured import SecuredCluster
 from tests.support.cluster.fixtures import started
-from tests.support.cluster.harness import PRODUCT_TIMEOUTS, Cluster, eventually
+from tests.support.cluster.harness import HANG_S, PRODUCT_TIMEOUTS, Cluster, eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")]
 
@@ -126,6 +126,41 @@ def test_the_watchdog_spares_a_connection_that_has_left_the_frozen_leader(tmp_pa
         """
         command = [interpreter(PROGRAMS["rq"]), "-c", dedent(code)]
         subprocess.run(command, env=ENVIRONMENT | generate("rq", cluster, tmp_path), check=True, timeout=RECOVERY_S)
+
+
+@pytest.mark.parametrize("uses_tls", [False, True])
+@pytest.mark.parametrize("pool", ["threads", "eventlet", "gevent"])
+def test_the_watchdog_ends_a_wait_at_a_frozen_node_in_each_pool(pool: str, uses_tls: bool, tmp_path: Path) -> None:
+    with closing(new_cluster(tmp_path, uses_tls)) as cluster:
+        variables = generate("celery", started(cluster), tmp_path)
+        code = f"""
+            import celery
+            celery.maybe_patch_concurrency(["worker", "--pool={pool}"])
+            import signal
+            from celeryconfig import *
+            client = redis.Redis(*NODES[0], socket_timeout=None, retry=Retry(NoBackoff(), 0), **LOGIN)
+            client.ping()
+            os.kill({cluster.pid("A")}, signal.SIGSTOP)
+            client.blpop("none")
+        """
+        command = [interpreter(PROGRAMS["celery"]), "-c", dedent(code)]
+        done = subprocess.run(command, env=ENVIRONMENT | variables, capture_output=True, text=True, timeout=HANG_S)
+    assert re.search(r"(?s)in blpop.*\nredis.exceptions.ConnectionError", done.stderr), done.stderr
+
+
+@pytest.mark.parametrize("uses_tls", [False, True])
+def test_a_spawn_worker_runs_jobs_without_the_password_in_their_command_line(uses_tls: bool, tmp_path: Path) -> None:
+    code = """
+        import os, rq, rq.cli
+        from rq_config import connection
+        job = rq.Queue(connection=connection).enqueue("builtins.eval", "__import__('sys').orig_argv")
+        options = "--config=rq_config --worker-class=rq.SpawnWorker --with-scheduler --burst"
+        rq.cli.main(["worker", *options.split()], standalone_mode=False)
+        assert os.environ.get("REDIS_PASSWORD", "no password") not in " ".join(job.return_value())
+    """
+    with closing(new_cluster(tmp_path, uses_tls)) as cluster:
+        environment = ENVIRONMENT | generate("rq", started(cluster), tmp_path)
+        subprocess.run([interpreter(PROGRAMS["rq"]), "-c", dedent(code)], env=environment, check=True, timeout=HANG_S)
 
 
 def test_idle_workers_block_for_longer_than_the_timeouts(tmp_path: Path) -> None:
