@@ -11,7 +11,7 @@ from typing import Final
 from kvnode.node.sessions.session import Attempt, RemoteSession, Session
 from kvnode.store.command_table import try_resolve
 from kvnode.store.commands.transactions import first_commands_in
-from kvnode.store.execution.spec import Command, CommandSpec
+from kvnode.store.execution.spec import Command, CommandSpec, counted_keys
 
 OUTSIDER: Final = 0
 WORKER: Final = 1
@@ -29,7 +29,7 @@ def is_fetching_script(spec: CommandSpec, command: Command) -> bool:
     """Whether a script fetches a job for BullMQ, or removes due jobs from the schedule of Sidekiq or huey."""
     if not spec.runs_script or spec.name.endswith("_RO"):
         return False
-    keys = spec.keys_of(command)[:EXAMINED_MAX]
+    keys = counted_keys(2, command)[:EXAMINED_MAX]
     if len(keys) == 1:
         return keys[0] in (b"retry", b"schedule") or b"huey.schedule." in keys[0]
     return any(key.endswith(b":limiter") for key in keys) and any(key.endswith(BULLMQ_MARKER) for key in keys)
