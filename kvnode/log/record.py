@@ -37,6 +37,7 @@ from __future__ import annotations
 import errno
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import reduce
 from struct import Struct
 from typing import Any, Final
 
@@ -46,7 +47,7 @@ import msgpack
 from kvnode import portability
 from kvnode.invariant import InvariantError
 from kvnode.membership import VERB, Membership
-from kvnode.packing import Packing, pack_in_slices, unpack_in_slices
+from kvnode.packing import SLICE_BYTES, Packing, copy_in_slices, pack_in_slices, unpack_in_slices
 from kvnode.record_head import RecordHead
 
 FORMAT_VERSION: Final = 1
@@ -148,10 +149,19 @@ class SegmentHeader:
 
 def frame(payload: bytes) -> tuple[bytes, int]:
     """Return the framed payload and its checksum."""
-    if not 0 < len(payload) <= PAYLOAD_BYTES_MAX:
-        raise InvariantError(f"cannot write a record with a payload of {len(payload)} bytes")
     checksum = _crc32c(payload)
-    return b"".join((_FRAME.pack(_ARRAY2_UINT32, checksum, _BIN32, len(payload)), payload)), checksum
+    return b"".join((_header(checksum, len(payload)), payload)), checksum
+
+
+def _frame_slices(slices: list[bytes]) -> tuple[bytes, int]:
+    checksum = reduce(google_crc32c.extend, slices, 0)
+    return b"".join([_header(checksum, sum(map(len, slices))), *slices]), checksum
+
+
+def _header(checksum: int, length: int) -> bytes:
+    if not 0 < length <= PAYLOAD_BYTES_MAX:
+        raise InvariantError(f"cannot write a record with a payload of {length} bytes")
+    return _FRAME.pack(_ARRAY2_UINT32, checksum, _BIN32, length)
 
 
 def unframe(data: bytes, offset: int = 0) -> tuple[int, bytes]:
@@ -159,6 +169,13 @@ def unframe(data: bytes, offset: int = 0) -> tuple[int, bytes]:
 
     A corrupt length field cannot cause an allocation larger than `data`.
     """
+    checksum, length, payload = _verify(data, offset)
+    start = offset + HEADER_BYTES
+    return checksum, payload if len(payload) == length else copy_in_slices(data, start, start + length)
+
+
+def _verify(data: bytes, offset: int) -> tuple[int, int, bytes]:
+    """Return a frame's checksum, length and payload. Of a large payload, only the first slice is returned."""
     start = offset + HEADER_BYTES
     if start > len(data):
         if FRAME_START.startswith(data[offset : offset + 2]):
@@ -170,12 +187,18 @@ def unframe(data: bytes, offset: int = 0) -> tuple[int, bytes]:
         raise BadRecord("invalid record header", offset)
     if not 0 < length <= PAYLOAD_BYTES_MAX:
         raise BadRecord(f"invalid record length {length}", offset)
-    payload = data[start : start + length]
-    if len(payload) < length:
+    end = start + length
+    if end > len(data):
         raise BadRecord(f"truncated record (expected {HEADER_BYTES + length} bytes)", offset, is_short=True)
-    if _crc32c(payload) != checksum:
+    at = end if length <= LARGE_RECORD_BYTES else start + SLICE_BYTES
+    payload = data[start:at]
+    found: int = _crc32c(payload)
+    while at < end:
+        found = google_crc32c.extend(found, data[at : min(at + SLICE_BYTES, end)])
+        at += SLICE_BYTES
+    if found != checksum:
         raise BadRecord("checksum mismatch", offset)
-    return checksum, payload
+    return checksum, length, payload
 
 
 def encode(
@@ -196,8 +219,8 @@ def encode(
     fields: list[Any] = [prev_checksum, first_seq, term, time_ms, commit_seq, entries, None]
     if outcomes is not None:
         fields.append(outcomes)
-    payload = pack_in_slices(fields) if expected_bytes > LARGE_RECORD_BYTES else _packing.pack(fields)
-    raw, checksum = frame(payload)
+    is_large = expected_bytes > LARGE_RECORD_BYTES
+    raw, checksum = _frame_slices(pack_in_slices(fields)) if is_large else frame(_packing.pack(fields))
     return Record(raw, checksum, prev_checksum, first_seq, term, time_ms, commit_seq, entries, outcomes)
 
 
@@ -211,8 +234,7 @@ def decode(raw: bytes) -> Record:
 
 def decode_at(data: bytes, offset: int) -> Record:
     """Decode the record at `offset`, checking its framing, checksum, field types and ranges. Raises BadRecord."""
-    checksum, payload = unframe(data, offset)
-    fields = _fields(payload, offset)
+    checksum, size, fields = _read_fields(data, offset)
     if len(fields) < 7:
         raise BadRecord("a record field is missing", offset, may_be_torn=False)
     for i in range(5):
@@ -232,8 +254,12 @@ def decode_at(data: bytes, offset: int) -> Record:
     is_high = prev_checksum >> 32 or end_seq >> 63 or term >> 63 or time_ms >> 63
     if is_high or term == 0 or not 0 <= commit_seq < first_seq:
         raise BadRecord("a record field is out of range", offset, may_be_torn=False)
-    size = HEADER_BYTES + len(payload)
-    raw = data if size == len(data) else data[offset : offset + size]
+    if size == len(data):
+        raw = data
+    elif size > LARGE_RECORD_BYTES:
+        raw = copy_in_slices(data, offset, offset + size)
+    else:
+        raw = data[offset : offset + size]
     outcomes = fields[7] if len(fields) > 7 and type(fields[7]) is bytes else None
     return Record(raw, checksum, prev_checksum, first_seq, term, time_ms, commit_seq, entries, outcomes)
 
@@ -245,7 +271,7 @@ def decode_head(data: bytes, offset: int) -> RecordHead:
 
 def decode_timed_head(data: bytes, offset: int) -> tuple[RecordHead, int]:
     """Like `decode_head`, but also return the record's `time_ms`."""
-    checksum, payload = unframe(data, offset)
+    checksum, length, payload = _verify(data, offset)
     unpacker = msgpack.Unpacker()
     unpacker.feed(payload[:_HEAD_BYTES_MAX])
     try:
@@ -254,7 +280,7 @@ def decode_timed_head(data: bytes, offset: int) -> tuple[RecordHead, int]:
         last_seq = first_seq + unpacker.read_array_header() - 1
     except (ValueError, TypeError, msgpack.OutOfData):
         raise BadRecord("the payload is not a valid record", offset, may_be_torn=False) from None
-    return RecordHead(first_seq, last_seq, term, checksum, prev_checksum, HEADER_BYTES + len(payload)), time_ms
+    return RecordHead(first_seq, last_seq, term, checksum, prev_checksum, HEADER_BYTES + length), time_ms
 
 
 def split(data: bytes | memoryview) -> list[Record]:
@@ -280,13 +306,13 @@ def check_chain(data: bytes) -> None:
     """Verify the checksums of consecutive records and their chain, without decoding entries. Raises BadRecord."""
     offset = previous = 0
     while offset < len(data):
-        checksum, payload = unframe(data, offset)
+        checksum, length, payload = _verify(data, offset)
         # Nearly every `prev_checksum` is a uint32 after a one-byte array header, which is quick to compare.
         is_linked = not offset or payload[1:6] == _UINT32.pack(0xCE, previous)
         if not is_linked and decode_head(data, offset).prev_checksum != previous:
             raise BadRecord("checksum chain mismatch", offset, may_be_torn=False)
         previous = checksum
-        offset += HEADER_BYTES + len(payload)
+        offset += HEADER_BYTES + length
 
 
 def why_not_after(previous: Record, record: Record) -> str | None:
@@ -321,8 +347,7 @@ def encode_header(header: SegmentHeader) -> bytes:
 
 def decode_header(data: bytes) -> tuple[SegmentHeader, int]:
     """Decode the header at the start of a segment and return it with its size. Raises BadRecord."""
-    _, payload = unframe(data)
-    fields = _fields(payload, 0)
+    _, size, fields = _read_fields(data, 0)
     if not fields or fields[0] != MAGIC:
         raise BadRecord("not a kvnode segment header", may_be_torn=False)
     if len(fields) < 7 or [type(field) for field in fields[1:7]] != [int, str, str, int, int, int]:
@@ -331,18 +356,20 @@ def decode_header(data: bytes) -> tuple[SegmentHeader, int]:
     if not (0 < first_seq <= SEQ_MAX and 0 <= prev_checksum < 2**32 and 0 <= prev_term <= SEQ_MAX):
         raise BadRecord("a segment header field is out of range", may_be_torn=False)
     header = SegmentHeader(cluster_id, node_id, first_seq, prev_checksum, prev_term, version)
-    return header, HEADER_BYTES + len(payload)
+    return header, size
 
 
-def _fields(payload: bytes, offset: int) -> tuple[Any, ...]:
-    """Unpack a payload's array. The checksum has already matched, so an error here cannot be a torn write.
+def _read_fields(data: bytes, offset: int) -> tuple[int, int, tuple[Any, ...]]:
+    """Return a frame's checksum, size and array. Once the checksum has matched, an error cannot be a torn write.
 
     Arrays are decoded as tuples, which take about 33% less time to create than lists. The garbage collector also stops
     tracking tuples that contain only bytes.
     """
+    checksum, length, payload = _verify(data, offset)
+    size = HEADER_BYTES + length
     try:
-        if len(payload) > LARGE_RECORD_BYTES:
-            fields = unpack_in_slices(payload)
+        if length > LARGE_RECORD_BYTES:
+            fields = unpack_in_slices(data, offset + HEADER_BYTES, offset + size, use_list=False)
         else:
             fields = _unpack(payload, use_list=False, raw=False, strict_map_key=True)
     except (ValueError, TypeError, OverflowError) as error:
@@ -350,4 +377,4 @@ def _fields(payload: bytes, offset: int) -> tuple[Any, ...]:
         raise BadRecord(reason, offset, may_be_torn=False) from None
     if type(fields) is not tuple:
         raise BadRecord("the record's payload is not an array", offset, may_be_torn=False)
-    return fields
+    return checksum, size, fields

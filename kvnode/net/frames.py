@@ -21,7 +21,7 @@ from typing import Any, Final
 
 import msgpack
 
-from kvnode.packing import Packing
+from kvnode.packing import COPY_BYTES, Packing, pack_in_slices, unpack_in_slices
 
 HELLO_BYTES_MAX: Final = 1024
 LARGE_FRAME_BYTES: Final = 1024 * 1024
@@ -122,11 +122,13 @@ class Frames:
         return bodies
 
 
-def frame(message: Sequence[Any]) -> bytes:
-    """Encode a message as a frame."""
+def frame(message: Sequence[Any], expected_bytes: int = 0) -> bytes:
+    """Encode a message as a frame. Pass its approximate size if it may be large."""
+    if expected_bytes > COPY_BYTES:
+        slices = pack_in_slices(message)
+        return b"".join([_pack_length(sum(map(len, slices))), *slices])
     body = _packing.pack(message)
-    length = _pack_length(len(body))
-    return length + body if len(body) <= LARGE_FRAME_BYTES else b"".join((length, body))  # `join` releases the GIL.
+    return _pack_length(len(body)) + body
 
 
 def frame_head(message: Sequence[Any], size: int) -> bytes:
@@ -143,8 +145,10 @@ def unpack(body: bytes) -> list[Any]:
         except IndexError:
             raise FrameError("not a msgpack message: the data is truncated") from None
     try:
-        # No length limits are needed, because by default msgpack rejects lengths that exceed the size of the body.
-        message = _unpack(body, max_ext_len=0, ext_hook=_no_extension)
+        if len(body) > COPY_BYTES:
+            message = unpack_in_slices(body, 0, len(body), use_list=True)
+        else:  # No length limits are needed, because by default msgpack rejects lengths that exceed the body's size.
+            message = _unpack(body, max_ext_len=0, ext_hook=_no_extension)
     except Exception as error:  # msgpack raises many exception types, including ValueError and RecursionError.
         raise FrameError(f"not a msgpack message: {type(error).__name__}: {error}") from error
     if type(message) is not list:

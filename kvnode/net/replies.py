@@ -52,6 +52,8 @@ def encode(reply: Reply, protocol: int) -> bytes:
         return OK_BYTES
     if isinstance(reply, bytes):
         size = len(reply)
+        if size >= LONG_BYTES:
+            return b"".join((b"$%d\r\n" % size, reply, b"\r\n"))  # `join` lets the pulse thread run.
         return SMALL_BULKS[size] + reply + b"\r\n" if size < len(SMALL_BULKS) else b"$%d\r\n%b\r\n" % (size, reply)
     if reply is None:
         return NULL_BYTES[protocol]

@@ -25,6 +25,7 @@ Source: https://redis.io/docs/latest/develop/reference/protocol-spec/ and Redis 
 from __future__ import annotations
 
 import re
+from io import BytesIO
 from typing import TYPE_CHECKING, Final
 
 from kvnode.net.refused import Refused
@@ -38,6 +39,8 @@ ARRAY_LENGTH_MAX: Final = 2**31 - 1
 ARGUMENTS_MAX: Final = 1024 * 1024  # the highest value of the setting `arguments_max`
 BULK_BYTES_MAX: Final = 512 * 1024 * 1024
 REQUEST_BYTES_MAX: Final = 64 * 1024 * 1024
+LARGE_BULK_BYTES: Final = 64 * 1024
+"""A larger bulk string that arrives in pieces gets a buffer of its own, which becomes the argument without a copy."""
 
 NO_BULK: Final = -2
 """The value of `_bulk_size` when no bulk string is pending. Adding 2 for the trailing CRLF gives 0 bytes."""
@@ -87,7 +90,8 @@ class Requests:
         self._arguments: list[bytes] | None = None  # the arguments read so far of the current array
         self._arguments_missing = 0
         self._request_bytes = 0  # the encoded size of that array, up to the end of the last declared bulk string
-        self._bulk_size = NO_BULK  # the size of that bulk string until it has been read
+        self._bulk_size = NO_BULK  # the size of that bulk string until it has been read, less what `_large` has
+        self._large: BytesIO | None = None
         self.set_limits(request_bytes_max, arguments_max)
 
     def set_limits(self, request_bytes_max: int, arguments_max: int) -> None:
@@ -120,7 +124,7 @@ class Requests:
         """Set `fault`, drop the buffered input, and ignore all later input."""
         self.fault = fault
         self._is_between = False
-        self._held, self._arguments = bytearray(), None  # These may be large.
+        self._held, self._arguments, self._large = bytearray(), None, None  # These may be large.
 
     def feed(self, data: bytes) -> list[list[bytes]]:
         """Consume received bytes, and return the commands that they complete, each as a list of name and arguments.
@@ -202,12 +206,20 @@ class Requests:
             passed = min(self._bulk_size, len(data) - position)
             self._bulk_size -= passed
             position += passed
+        elif self._large is not None or self._bulk_size > max(LARGE_BULK_BYTES, len(data) - position):
+            self._large = self._large or BytesIO()
+            passed = self._large.write(data[position : position + self._bulk_size])
+            self._bulk_size -= passed
+            position += passed
         end = position + self._bulk_size + 2
         if end > len(data):
             return self._hold(data, position, self._bulk_size + 2)
         if data[end - 2] != _CR or data[end - 1] != _LF:
             raise _FaultError("expected CRLF after a bulk")
-        if not isinstance(arguments, Refused):
+        if self._large is not None:
+            arguments.append(self._large.getvalue())
+            self._large = None
+        elif not isinstance(arguments, Refused):
             arguments.append(data[position : end - 2])
         self._arguments_missing -= 1
         self._bulk_size = NO_BULK

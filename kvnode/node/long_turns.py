@@ -1,7 +1,8 @@
 """Keeps the cluster stable when a script or a large record blocks the event loop for longer than a heartbeat interval.
 
 During such a long turn, `pulse` resends the node's last heartbeats, or a follower's last heartbeat reply. The script
-calls `pulse`, and so does a thread of the runtime. A frozen process sends nothing and is replaced as usual.
+calls `pulse`, and so does a thread of the runtime. A frozen process sends nothing and is replaced as usual. For a
+few seconds, the thread also resends them in a turn that did not expect to be long, such as one that copies a value.
 
 A long turn also delays its own records, messages and replies until it ends. The leader therefore follows it with a
 cooldown, in which it runs no commands and times nothing out. The cooldown ends when that work is durable, committed and
@@ -31,6 +32,8 @@ from kvnode.scripting.clock import elapsed_limit_ms
 
 SCRIPT_PHASES: Final = 4
 """A turn may compile a script, pass its arguments, run it and roll it back. Each phase gets the script's time limit."""
+UNANNOUNCED_MS_MAX: Final = 3000.0
+"""How long heartbeats are resent in a turn that does not call `pulse`."""
 BUSY_MS: Final = 2000.0
 """The leader counts as busy for this long after it has said so."""
 
@@ -73,7 +76,7 @@ class LongTurns:
         now_s, config = self._turn.stopwatch(), self._node.config
         if self._timed_turn != self._turn.number:
             self._began_s, self._began_ms, self._told_ms = now_s, self._turn.now_ms, 0
-            self._heartbeats = self._peers.sent_heartbeats.copy()  # `end_turn` adds some that are not sent yet.
+            self._heartbeats = self._peers.sent_heartbeats.copy()
             self._due_s = now_s + config.heartbeat_ms / 2000  # The last heartbeat is half an interval old on average.
             self._timed_turn = self._turn.number  # This comes last, because it lets the other thread in.
         elif now_s >= self._due_s:
@@ -85,6 +88,15 @@ class LongTurns:
                 self._told_ms = elapsed_ms
                 listeners = self._waiting_links()
                 self._resend({id: data + busy if id in listeners else data for id, data in self._heartbeats.items()})
+
+    def pulse_from_thread(self, now_ms: float) -> None:
+        """Keep the heartbeats going while another thread takes a turn.
+
+        Safety: a turn that has not called `pulse` may be stuck, so it keeps a leader in place only briefly."""
+        if self._timed_turn == self._turn.number:
+            self.pulse()
+        elif self._node.config.heartbeat_ms / 2 <= now_ms - self._turn.now_ms <= UNANNOUNCED_MS_MAX:
+            self._resend(self._peers.sent_heartbeats.copy())
 
     def _waiting_links(self) -> list[int]:
         """Return the control links to the members that wait for this one and understand `Busy`."""
@@ -102,6 +114,7 @@ class LongTurns:
 
     def begin_turn(self) -> None:
         """Extend the deadlines if the last turn was long. Call this before anything can time out."""
+        self._peers.begin_turn()
         if self._long_turn == self._turn.number - 1:
             self._extend_deadlines(self._began_ms, self._told_ms)
 
@@ -133,11 +146,6 @@ class LongTurns:
         return self._turn.now_ms - self._leader_busy_ms < BUSY_MS
 
     @property
-    def has_pulsed(self) -> bool:
-        """Whether `pulse` has been called in this turn. Only then may another thread call it."""
-        return self._timed_turn == self._turn.number
-
-    @property
     def is_cooling_down(self) -> bool:
         return self._leader is not None
 
@@ -145,7 +153,6 @@ class LongTurns:
         """Start or end the cooldown. `batch_due_ms` is when the open batch will be proposed, or infinity.
 
         The cooldown ends only here, so that the replies of this turn are sent before the next script starts."""
-        self._peers.end_turn()
         turn, raft, leader = self._turn, self._raft, self._leader
         if leader is None:
             if self._long_turn == turn.number and raft.leading is not None:

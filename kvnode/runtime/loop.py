@@ -11,7 +11,7 @@ import asyncio
 import socket
 import time
 from collections import deque
-from math import ceil
+from math import ceil, inf
 from typing import Any, Final
 
 from kvnode import log_events
@@ -90,6 +90,7 @@ class Runtime:
         self._log: WriteAheadLog | DamagedLog
         self._timer: asyncio.TimerHandle | None = None
         self._timer_ms = self._deadline_ms = 0.0
+        self._last_turn_ms = inf  # when it began, or infinity if the next turn need not wait for the links
         self._is_draining = False
         self._stop_deadline_s = 0.0
 
@@ -104,6 +105,7 @@ class Runtime:
             BASELINE.on_log_reopened()
         self.over = self.loop.create_future()
         self._log = log
+        self._last_turn_ms = inf
         writer = LogWriter(log, self._post_from_thread, stop_checkpoints=self._stop_checkpoints)
         self._writer = Worker("log writer", writer, self._fail_from_thread)
         self._reader = Worker("log reader", LogReader(log, self._post_from_thread), self._fail_from_thread)
@@ -194,11 +196,15 @@ class Runtime:
         machine = hub.machine
         if self.stopped.done() or self.over.done() or machine is None:
             return
+        now_ms = _monotonic() * 1000
+        if now_ms - self._last_turn_ms >= self.config.heartbeat_ms:
+            self._poll_before_next_turn()
+            return
+        self._last_turn_ms = now_ms
         events, hub.events = hub.events, []
         if hub.node is not None:
             hub.input_bytes = 0
         try:
-            now_ms = _monotonic() * 1000
             self._links_lock.release()
             try:
                 outputs = machine.turn(now_ms, _wall() * 1000, events)
@@ -207,8 +213,6 @@ class Runtime:
             if self._poller is not None:
                 self._poller.close()
                 self._poller = None
-                self._poll_before_next_turn()
-            elif _monotonic() * 1000 - now_ms >= self.config.heartbeat_ms:
                 self._poll_before_next_turn()
             self._perform_outputs(outputs)
         except BaseException as error:
@@ -224,10 +228,11 @@ class Runtime:
             self._stop()
 
     def _poll_before_next_turn(self) -> None:
-        """Read the links after a long turn. Otherwise Raft would take its own delay for the silence of its peers.
+        """Read the links after a delay in or between turns. Otherwise Raft would take it for the silence of its peers.
 
         The event loop polls its sockets between two rounds of callbacks, so the turn is scheduled by a callback."""
         self.hub.is_turn_due = True
+        self._last_turn_ms = inf
         self.loop.call_soon(self.hub.want_turn)
 
     def resend(self, heartbeats: dict[int, bytes]) -> None:

@@ -1,9 +1,9 @@
-"""A thread that keeps the heartbeats going while a script is busy inside Lua and cannot check its clock.
+"""A thread that keeps the heartbeats going while a turn is busy with a step that cannot check its clock.
 
 One Lua instruction can be slow: comparing two strings takes a C call for each NUL byte. lupa releases the GIL while
 Lua runs, so this thread can call the node's pulse (node/long_turns.py) meanwhile. It also covers a large
-record: kvnode/packing.py releases the GIL while it encodes or decodes one. Checking or applying it is slow only in the
-pure-Python build, where threads take turns.
+record or value: kvnode/packing.py releases the GIL while it encodes, decodes or copies one. Checking or applying a
+record is slow only in the pure-Python build, where threads take turns.
 """
 
 from __future__ import annotations
@@ -45,5 +45,5 @@ class PulseThread:
 
     def _pulse(self) -> None:
         node = self._get_node()
-        if node is not None and node.long_turns.has_pulsed:
-            node.long_turns.pulse()
+        if node is not None:
+            node.long_turns.pulse_from_thread(time.monotonic() * 1000)

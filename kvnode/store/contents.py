@@ -16,6 +16,7 @@ from dataclasses import replace
 from random import Random
 from typing import Any, Final
 
+from kvnode.packing import COPY_BYTES, splice_in_slices
 from kvnode.store import events
 from kvnode.store.database import DATABASE_BYTES, MERGE_SLICE, Database
 from kvnode.store.expiries import Expiries
@@ -237,8 +238,11 @@ class Contents:
             elements = sequence.splice(at, count, items)
             self.db.size += sequence.footprint() - before
             return elements
-        removed = bytes(sequence[at : at + count])
-        sequence[at : at + count] = items
+        if count > COPY_BYTES:
+            removed = splice_in_slices(sequence, at, count, items)
+        else:
+            removed = bytes(sequence[at : at + count])
+            sequence[at : at + count] = items
         self.db.size += len(items) - len(removed)
         return removed
 

@@ -123,9 +123,9 @@ class Checks:
         self._current[host.id] = node
         send = node.peers.send
 
-        def checked(peer: str, message: Any) -> None:
+        def checked(peer: str, message: Any, expected_bytes: int = 0) -> None:
             self._on_send(host, node, peer, message)
-            send(peer, message)
+            send(peer, message, expected_bytes)
 
         with suppress(AttributeError):  # A compiled node cannot be patched (see test_compiled.py).
             node.peers.send = checked  # type: ignore[method-assign]

@@ -172,7 +172,7 @@ class ForwardSender:
                 self._peers.send(self._raft.leader, StampsWanted(self._stamps_wanted))
                 self._stamps_wanted = []
             kind = LoggedForward if self._are_unsent_logged else Forward
-            self._peers.send(self._raft.leader, kind(self._raft.term, self._unsent))
+            self._peers.send(self._raft.leader, kind(self._raft.term, self._unsent), self._unsent_bytes)
         self._unsent = []
         self._unsent_bytes = 0
 

@@ -206,7 +206,8 @@ class Links:
         link = self._links.get(link_id)
         if link is not None:
             link.replies_pending -= 1
-            self.send(link, answer)
+            size = len(answer.records) if isinstance(answer, Fetched) else 0
+            self._turn.outputs.link_writes.append((link.id, wire.encode(answer, size)))
 
     def hold(self, peer: str, channel: str, message: wire.Message) -> None:
         """Keep a message for a dialed link that is waiting for its welcome. Without such a link, drop it."""

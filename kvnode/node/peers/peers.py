@@ -21,6 +21,7 @@ from kvnode.node.peers.links import Link, Links
 from kvnode.node.peers.tail import Tail
 from kvnode.node.peers.wire import CONTROL, DATA, RECORDS
 from kvnode.node.protocol.forwarding import ForwardReplies, ForwardScripts, ReplyPart
+from kvnode.packing import copy_in_slices
 from kvnode.raft import messages as m
 
 SENDING: Final = (CONTROL, DATA)
@@ -108,7 +109,7 @@ class Peers:
 
     # Sending
 
-    def send(self, peer: str, message: wire.Message) -> None:
+    def send(self, peer: str, message: wire.Message, expected_bytes: int = 0) -> None:
         """Send a message, or drop it if the channel is down. Senders never assume delivery without a reply."""
         link = self.links.dialed.get((peer, wire.channel_of(message)))
         if link is None:
@@ -122,13 +123,13 @@ class Peers:
         elif isinstance(message, ForwardReplies):
             self._send_replies(link, message)
         else:
-            data = wire.encode(message)
+            data = wire.encode(message, expected_bytes)
             self._turn.outputs.link_writes.append((link.id, data))
             if isinstance(message, (m.Heartbeat, m.HeartbeatReply)):
                 self._queued_heartbeats[link.id] = data
 
-    def end_turn(self) -> None:
-        """Make this turn's heartbeats available for resending.
+    def begin_turn(self) -> None:
+        """Make the previous turn's heartbeats available for resending.
 
         Safety: an earlier copy would overtake the messages queued before it, such as the cluster's origin."""
         if self._queued_heartbeats:
@@ -149,14 +150,15 @@ class Peers:
         elif not half and size > REPLY_PART_BYTES and link.info.supported >= versions.LONG_WORK_MESSAGES:
             self._send_in_parts(link, replies.outcomes[0])
         else:
-            self._turn.outputs.link_writes.append((link.id, wire.encode(replies)))
+            self._turn.outputs.link_writes.append((link.id, wire.encode(replies, size)))
 
     def _send_in_parts(self, link: Link, outcome: list[Any]) -> None:
         request_id, done, data, last_write_seq = outcome
         writes = self._turn.outputs.link_writes
         for at in range(0, len(data), REPLY_PART_BYTES):
             self.links.on_large_frame()
-            writes.append((link.id, wire.encode(ReplyPart(request_id, data[at : at + REPLY_PART_BYTES]))))
+            part = copy_in_slices(data, at, min(at + REPLY_PART_BYTES, len(data)))
+            writes.append((link.id, wire.encode(ReplyPart(request_id, part), len(part))))
         writes.append((link.id, wire.encode(ForwardReplies([[request_id, done, b"", last_write_seq]]))))
 
     def _send_append(self, peer: str, link: Link, append: m.Append) -> None:
@@ -220,7 +222,7 @@ class Peers:
             queue.clear()
             self.raft.lost_append(peer)
             return waiting.append.prev_seq
-        waiting.raw = data + waiting.rest if waiting.rest else data
+        waiting.raw = b"".join((data, waiting.rest)) if waiting.rest else data
         while queue and (raw := queue[0].raw) is not None:
             self._write_append(link, queue.popleft().append, raw)
         return None

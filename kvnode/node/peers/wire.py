@@ -239,10 +239,10 @@ def channel_of(message: Message) -> str:
     return _CHANNELS[type(message)]
 
 
-def encode(message: Message) -> bytes:
+def encode(message: Message, expected_bytes: int = 0) -> bytes:
     """Encode any message except an Append as a frame."""
     kind = type(message)
-    return frame([_CODES[kind], *[getattr(message, name) for name in _FIELDS[kind]]])
+    return frame([_CODES[kind], *[getattr(message, name) for name in _FIELDS[kind]]], expected_bytes)
 
 
 def encode_append(append: m.Append, raw: bytes) -> bytes:

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from kvnode import versions
+from kvnode.packing import COPY_BYTES, copy_in_slices
 from kvnode.reply import CommandError
 from kvnode.store.contents import Contents
 from kvnode.store.effects import Effect, Entry, existing
@@ -23,7 +24,7 @@ def string_of(value: Any) -> bytes | None:
     if value is None or type(value) is bytes:
         return value
     if type(value) is bytearray:
-        return bytes(value)
+        return bytes(value) if len(value) <= COPY_BYTES else copy_in_slices(value, 0, len(value))
     raise CommandError(WRONG_TYPE)
 
 
@@ -53,17 +54,16 @@ def _setrange(contents: Contents, entry: Entry) -> None:
 def _write(contents: Contents, key: bytes, value: Any, offset: int, data: bytes) -> None:
     """Write `data` at `offset`, padding the string with zeros if it ends earlier."""
     if type(value) is bytes and offset > len(value) + IN_PLACE_BYTES:  # This writes long padding only once.
-        padded = bytearray(offset + len(data))
-        padded[: len(value)], padded[offset:] = value, data
+        padded = bytearray().join([value, bytes(offset - len(value)), data])
         contents.put(key, padded)
         return
     if offset > len(value):
-        offset, data = len(value), data.rjust(offset - len(value) + len(data), b"\0")
+        offset, data = len(value), b"".join((bytes(offset - len(value)), data))
     if type(value) is bytes:
         if max(len(value), offset + len(data)) < IN_PLACE_BYTES:
             contents.put(key, value[:offset] + data + value[offset + len(data) :])
             return
-        value = bytearray(value)
+        value = bytearray().join([value])  # `join` lets the pulse thread run.
         contents.put(key, value)
     elif type(value) is not bytearray:
         raise TypeError("the value is not a string")

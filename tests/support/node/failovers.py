@@ -43,8 +43,8 @@ def drop_timeout_now(cluster):
     """Make A's leader transfers fail by dropping the message that starts the successor's election."""
     send = cluster["A"].peers.send
 
-    def lossy(peer, message):
+    def lossy(peer, message, expected_bytes=0):
         if not isinstance(message, TimeoutNow):
-            send(peer, message)
+            send(peer, message, expected_bytes)
 
     cluster["A"].peers.send = lossy

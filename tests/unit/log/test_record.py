@@ -235,7 +235,7 @@ def test_a_large_record_has_the_same_encoding_and_lets_other_threads_run(kind, o
     assert len(pauses) >= LARGE_RECORD_BYTES // packing.SLICE_BYTES
     pauses.clear()
     record = decode(raw)
-    assert len(pauses) >= len(raw) // packing.SLICE_BYTES
+    assert len(pauses) >= (len(raw) - len(outcomes or b"")) // packing.SLICE_BYTES
     assert record.entries == msgpack.unpackb(raw[HEADER_BYTES:], use_list=False)[5]
     assert record.outcomes == outcomes
 
@@ -249,3 +249,11 @@ def test_a_large_payload_with_an_invalid_end_is_rejected(end):
     payload = encode(0, 1, 1, 0, 0, [("SET", b"k", bytes(LARGE_RECORD_BYTES))]).raw[HEADER_BYTES:]
     with pytest.raises(BadRecord, match="not valid msgpack"):
         decode(frame(payload[:-1] + end)[0])
+
+
+@pytest.mark.parametrize("position", [HEADER_BYTES, packing.SLICE_BYTES + HEADER_BYTES, LARGE_RECORD_BYTES, -2])
+def test_the_checksum_covers_every_slice_of_a_large_record(position):
+    raw = bytearray(encode(0, 1, 1, 0, 0, [("SET", b"k", bytes(LARGE_RECORD_BYTES))]).raw)
+    raw[position] ^= 1
+    with pytest.raises(BadRecord, match="checksum mismatch"):
+        decode(bytes(raw))

@@ -100,9 +100,31 @@ def test_a_follower_resends_its_last_reply(cluster: Cluster) -> None:
     cluster.hold("B>A")
     cluster.run(100)
     last = cluster.messages("B>A", m.HeartbeatReply)[-1]
+    cluster.hosts["B"].turn()
     before = len(cluster.messages("B>A", m.HeartbeatReply))
     pulse(cluster, "B", 300)
     assert cluster.messages("B>A", m.HeartbeatReply)[before:] == [last] * 3
+
+
+@pytest.mark.parametrize(("pair", "kind"), [("A>B", m.Heartbeat), ("B>A", m.HeartbeatReply)])
+@pytest.mark.parametrize(("turn_ms", "count"), [(10, 0), (60, 1), (2_900, 1), (3_100, 0)])
+def test_the_thread_briefly_covers_a_turn_that_calls_no_pulse(
+    cluster: Cluster, pair: str, kind: type, turn_ms: int, count: int
+) -> None:
+    cluster.hold(pair)
+    node = cluster[pair[0]]
+    node.long_turns.pulse_from_thread(node.current_turn.now_ms + turn_ms)
+    assert len(cluster.messages(pair, kind)) == count
+
+
+def test_the_thread_does_not_resend_a_heartbeat_of_the_turn_that_is_ending(cluster: Cluster) -> None:
+    cluster.hold("A>B")
+    cluster.client("A").send("GET k")
+    cluster.now_ms += 100
+    cluster.hosts["A"].turn()
+    cluster["A"].long_turns.pulse_from_thread(cluster["A"].current_turn.now_ms + 100)
+    *_, own, resent = cluster.messages("A>B", m.Heartbeat)
+    assert resent.round < own.round
 
 
 def test_a_leader_that_has_stepped_down_resends_no_heartbeat(cluster: Cluster) -> None:

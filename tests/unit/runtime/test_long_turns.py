@@ -59,15 +59,19 @@ def test_a_heartbeat_is_sent_in_order_without_returning_to_the_event_loop() -> N
 
 
 @pytest.mark.system
-def test_the_links_are_read_before_the_turn_that_follows_a_long_one() -> None:
+@pytest.mark.parametrize("is_in_turn", [True, False], ids=["in a turn", "between turns"])
+def test_the_links_are_read_before_the_turn_that_follows_a_delay(is_in_turn: bool) -> None:
     turns: list[list[ev.Event]] = []
+
+    def delay() -> None:
+        theirs.send(b"reply")
+        time.sleep(2 * HEARTBEAT_MS / 1000)
 
     class Machine:
         def turn(self, now_ms: float, wall_ms: float, events: list[ev.Event]) -> Outputs:
             turns.append(events)
-            if len(turns) == 1:
-                theirs.send(b"reply")
-                time.sleep(2 * HEARTBEAT_MS / 1000)
+            if is_in_turn and len(turns) == 1:
+                delay()
             outputs = Outputs()
             outputs.deadline_ms = now_ms + 60_000
             return outputs
@@ -75,8 +79,10 @@ def test_the_links_are_read_before_the_turn_that_follows_a_long_one() -> None:
     async def run() -> None:
         async with connected_runtime(ours) as (runtime, link):
             runtime.hub.machine = Machine()  # type: ignore[assignment]
-            for _ in range(2):  # Two disk completions in one round of callbacks.
-                runtime.loop.call_soon(runtime._post_all, [])
+            runtime.loop.call_soon(runtime._post_all, [])  # Two disk completions in one round of callbacks.
+            if not is_in_turn:
+                runtime.loop.call_soon(delay)
+            runtime.loop.call_soon(runtime._post_all, [])
             while len(turns) < 2:  # noqa: ASYNC110 - there is no event to wait for
                 await asyncio.sleep(0)
             assert turns[1] == [ev.LINK_BYTES(link.id, b"reply")]

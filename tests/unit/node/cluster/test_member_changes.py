@@ -308,7 +308,7 @@ def test_first_change_logs_the_current_addresses_and_ends_config_set_cluster():
 
 def test_nothing_new_is_sent_or_stored_below_version_3(monkeypatch):
     sent, encode = set(), wire.encode
-    monkeypatch.setattr(wire, "encode", lambda message: sent.add(type(message)) or encode(message))
+    monkeypatch.setattr(wire, "encode", lambda message, *size: sent.add(type(message)) or encode(message, *size))
     cluster = led_by("A", cluster_version_max=2)
     for at in "AB":
         for request in ("MEMBER ADD D=host:4000", "MEMBER REMOVE C"):
