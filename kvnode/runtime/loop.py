@@ -34,7 +34,6 @@ from kvnode.runtime.loading import BASELINE, PROGRESS, SET_ASIDE
 from kvnode.runtime.pulse import PulseThread
 from kvnode.runtime.script_kill.poller import Poller
 from kvnode.runtime.server_log import TimelineLogger
-from kvnode.runtime.tuning.garbage import collect_garbage
 from kvnode.runtime.watchdog import Watchdog
 
 # The same clock as the event loop's, without its rounding to milliseconds.
@@ -309,7 +308,6 @@ class Runtime:
         self.hub.check_tls()
         for client in list(self.hub.loading.values()):
             client.close_if_overdue()
-        collect_garbage()
         for link in self.hub.links.values():
             link.update_timeout()
         if self.hub.node is not None and isinstance(self._log, WriteAheadLog) and self._log.counters.slow_fsyncs:

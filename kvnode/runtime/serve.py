@@ -34,7 +34,7 @@ from kvnode.runtime.loop import Runtime
 from kvnode.runtime.peers.address_book import AddressBook
 from kvnode.runtime.peers.dialing import Wakeup
 from kvnode.runtime.server_log import follow_level, make_logger
-from kvnode.runtime.tuning.garbage import release_memory
+from kvnode.runtime.tuning.garbage import collect_regularly, release_memory
 from kvnode.runtime.tuning.huge_pages import HugePages
 from kvnode.scripting import interning
 
@@ -124,6 +124,7 @@ async def _serve(
     access_files.attach(runtime.hub, logger)
     loop.set_exception_handler(lambda _, context: runtime.on_loop_error(context))
     runtime.every_second()
+    collect_regularly(loop)
     runtime.pulse_thread.start()
     if google_crc32c.implementation == "c":
         runtime.watchdog.start()

@@ -6,6 +6,7 @@ before a read that needs it, and when deleted keys take too much memory.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from typing import Any, Final
 
 from sortedcontainers import SortedList, SortedSet
@@ -64,6 +65,13 @@ class Database(Table):
     def __del__(self) -> None:
         self.garbage += (self._unmerged, self.index)
         super().__del__()
+
+    def _new_dict(self) -> dict[bytes, Any]:
+        """Return a subclass of dict, which the garbage collector always tracks and can therefore freeze.
+
+        Before Python 3.14, a plain dict of strings is untracked. Its first stream would turn it into a new object, and
+        the next automatic collection would visit all its keys."""
+        return defaultdict()
 
     @property
     def memory(self) -> int:

@@ -213,8 +213,11 @@ class Table(Map):
         elif self._mask and self.count < SPREAD_MIN // 2:
             self._spread(1)
 
+    def _new_dict(self) -> dict[bytes, Any]:
+        return {}
+
     def _spread(self, partitions: int) -> None:
-        old, self.dicts = self.dicts, [{} for _ in range(partitions)]
+        old, self.dicts = self.dicts, [self._new_dict() for _ in range(partitions)]
         self._mask = partitions - 1
         self._candidates = None
         for dict_ in old:
@@ -339,14 +342,14 @@ def free_some(garbage: Garbage, budget: int = FREE_SLICE) -> bool:
             continue
         container = garbage.pop()
         while container and budget > 0:
-            freed = container.popitem()[1] if type(container) is dict else container.pop()
+            freed = container.popitem()[1] if isinstance(container, dict) else container.pop()
             if type(freed) is tuple and len(freed) == 3 and freed[0] == "IN":  # An effect outside database 0.
                 freed = freed[2]
             if type(freed) is list or (type(freed) is tuple and len(freed) > 8):  # An effect may have many fields.
                 budget -= len(freed)
             elif not isinstance(freed, Collection):
                 budget -= memory_of(freed) >> FREE_BYTES_SHIFT
-            elif type(container) is dict:  # A list of journal steps mostly refers to tables that live on.
+            elif isinstance(container, dict):  # A list of journal steps mostly refers to tables that live on.
                 budget -= min(freed.count, SPREAD_MIN)
             budget -= 1
         if container:

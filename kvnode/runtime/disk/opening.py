@@ -148,7 +148,7 @@ async def _open_node(
 
     reading = partial(open_log, config.data, begin_state=applier.begin_state, on_record=applier.recover, **about)
     recovered = await _read_with_progress(reading, config, logger)
-    gc.collect()
+    garbage.collect_garbage()
     gc.freeze()  # The loaded data is long-lived, so exclude it from later collections.
     _report_opened(recovered, process.incidents, logger)
     logger.info(

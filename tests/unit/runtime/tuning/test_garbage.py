@@ -20,7 +20,9 @@ from kvnode.node import events as ev
 from kvnode.runtime.disk.opening import open_machine
 from kvnode.runtime.loop import Runtime
 from kvnode.runtime.peers.dialing import Wakeup
-from kvnode.runtime.tuning.garbage import collect_garbage
+from kvnode.runtime.tuning.garbage import VISITED_MAX, collect_garbage
+from kvnode.store.database import Database
+from kvnode.store.table import Table
 
 serve = importlib.import_module("kvnode.runtime.serve")
 
@@ -43,13 +45,55 @@ def test_collections_do_not_visit_data_that_has_grown() -> None:
         assert len(gc.get_objects()) < 10_000
 
 
-def test_garbage_is_collected_rather_than_frozen() -> None:
+def elements_to_visit() -> int:
+    return len(gc.get_referents(*gc.get_objects()))
+
+
+def test_the_first_containers_among_strings_do_not_expose_all_keys() -> None:
+    db = Database([])
+    for number in range(VISITED_MAX):
+        db.put(b"%d" % number, b"value")
+    collect_garbage()
+    gc.freeze()
+    for number in range(500):
+        db.put(b"%d" % number, Table([]))
+    assert elements_to_visit() < VISITED_MAX / 2
+
+
+@pytest.mark.parametrize("build", [list, set, lambda names: {name: (name, 0) for name in names}])
+def test_large_new_containers_are_frozen_without_a_visit(build: Any) -> None:
+    gc.freeze()
+    gc.set_threshold(0)
+    parts = [build(range(VISITED_MAX // 100)) for _ in range(128)]
+    visited: list[bool] = []
+    gc.callbacks.append(lambda *_: visited.append(any(map(gc.is_tracked, parts))))
+    try:
+        collect_garbage()
+    finally:
+        gc.callbacks.pop()
+    assert visited == [False, False]
+    assert all(map(gc.is_tracked, parts)), "a cycle through an untracked container would outlive a restart"
+    assert elements_to_visit() < VISITED_MAX / 2
+
+
+@pytest.mark.parametrize("count", [0, 2 * VISITED_MAX])
+def test_garbage_is_collected_rather_than_frozen(count: int) -> None:
+    _data = [None] * count
     cycle: Any = lambda: None  # noqa: E731
     cycle.itself = cycle
     garbage = weakref.ref(cycle)
     del cycle
     collect_garbage()
     assert garbage() is None
+
+
+def test_a_collection_freezes_no_cycle_of_its_own() -> None:
+    gc.freeze()
+    lists = [[set()] * 1_000 for _ in range(VISITED_MAX // 100)]
+    element = weakref.ref(lists[0][0])
+    collect_garbage()
+    del lists
+    assert element() is None
 
 
 @pytest.mark.system
