@@ -42,7 +42,8 @@ class Packing:
 
 
 def copy_in_slices(data: Any, start: int, end: int) -> bytes:
-    """Return `bytes(data[start:end])` of bytes or a bytearray. The range must exist."""
+    """Return `bytes(data[start:end])` of bytes or a bytearray."""
+    end = min(end, len(data))
     with memoryview(data) as view:
         if end - start <= COPY_BYTES:
             return bytes(view[start:end])
@@ -77,7 +78,7 @@ def pack_in_slices(array: Any) -> list[bytes]:
 def _pack_array(packer: Any, array: Any, slices: list[bytes]) -> None:
     packer.pack_array_header(len(array))
     for value in array:
-        if type(value) is list or (type(value) is tuple and _is_large(value)):
+        if type(value) is list or (type(value) is tuple and is_large(value)):
             _pack_array(packer, value, slices)
         elif type(value) is bytes and len(value) >= SLICE_BYTES:
             slices += packer.bytes(), _BIN32 + len(value).to_bytes(4, "big"), value
@@ -90,13 +91,13 @@ def _pack_array(packer: Any, array: Any, slices: list[bytes]) -> None:
                 _release_gil()
 
 
-def _is_large(fields: tuple[Any, ...]) -> bool:
+def is_large(fields: tuple[Any, ...]) -> bool:
     """Whether a tuple may exceed a slice."""
     size = len(fields)
     for field in fields:
         if type(field) is bytes:
             size += len(field)
-        elif type(field) is list or (type(field) is tuple and _is_large(field)):
+        elif type(field) is list or (type(field) is tuple and is_large(field)):
             return True
         if size >= SLICE_BYTES:
             return True

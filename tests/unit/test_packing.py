@@ -13,6 +13,8 @@ from kvnode import packing
 from kvnode.log import record
 from kvnode.net.frames import frame, unpack
 from kvnode.net.requests import LARGE_BULK_BYTES, Requests
+from kvnode.store.commands.keys.dumps import decode_payload, encode_payload
+from kvnode.store.types.stream_value import pack_fields, unpack_fields
 
 LARGE = Random(0).randbytes(8 * 1024 * 1024 + 1)
 BINARIES = st.sampled_from([0, 300, 100_000, packing.SLICE_BYTES - 5, packing.SLICE_BYTES]).map(lambda n: LARGE[:n])
@@ -70,6 +72,11 @@ def test_a_frame_copies_a_large_value_once_each_way():
     data = with_one_copy(frame, message, len(LARGE))
     assert data == frame(message)
     assert with_one_copy(unpack, data[4:]) == message
+
+
+def test_a_stream_entry_and_a_dump_copy_a_large_value_once():
+    assert with_one_copy(unpack_fields, with_one_copy(pack_fields, (b"f", LARGE))) == [b"f", LARGE]
+    assert decode_payload(with_one_copy(encode_payload, "string", [LARGE]), 1) == ("string", [LARGE])
 
 
 def parse(data, step):

@@ -157,7 +157,7 @@ class Peers:
         writes = self._turn.outputs.link_writes
         for at in range(0, len(data), REPLY_PART_BYTES):
             self.links.on_large_frame()
-            part = copy_in_slices(data, at, min(at + REPLY_PART_BYTES, len(data)))
+            part = copy_in_slices(data, at, at + REPLY_PART_BYTES)
             writes.append((link.id, wire.encode(ReplyPart(request_id, part), len(part))))
         writes.append((link.id, wire.encode(ForwardReplies([[request_id, done, b"", last_write_seq]]))))
 

@@ -72,7 +72,7 @@ def _write(contents: Contents, key: bytes, value: Any, offset: int, data: bytes)
 
 class StringType(ValueType):
     def dump(self, value: Any) -> Iterator[list[bytes]]:
-        yield [bytes(value)]
+        yield [string_of(value) or b""]
 
     def load(self, key: bytes, items: Iterable[bytes]) -> Iterator[Entry]:
         (value,) = items

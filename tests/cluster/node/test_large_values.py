@@ -22,6 +22,8 @@ def test_the_largest_writes_cause_no_election(make_cluster, is_timed, role):
         assert all(pool.map(lambda each: each.set("k", value), [cluster.client(id) for _ in range(3)]))
     assert client.lpush("l", value) == 1
     assert crc32(client.rpop("l")) == crc32(value)
+    assert client.xadd("s", {"f": value[MIB:]})
+    assert crc32(client.xrange("s")[0][1][b"f"]) == crc32(value[MIB:])
     assert client.mset(dict.fromkeys(range(63), value[:MIB]))
     assert client.append(0, value[MIB:]) == len(value)
     assert [crc32(cluster.client(each).get(0)) for each in cluster.ids] == [crc32(value)] * 3

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import reduce
 from itertools import chain
 from typing import Any, Final
 
@@ -14,6 +15,7 @@ import google_crc32c
 import msgpack
 
 from kvnode import versions
+from kvnode.packing import copy_in_slices, pack_in_slices
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store import events
 from kvnode.store.commands.keys.expiry import parse_expiry
@@ -73,12 +75,12 @@ def dump(view: View, args: list[bytes]) -> Reply:
 
 
 def encode_payload(type_: str, items: Iterable[bytes]) -> bytes:
-    data: bytes = HEAD + msgpack.packb([type_, *items])
-    return data + _crc(data)
+    slices = [HEAD, *pack_in_slices([type_, *items])]
+    return b"".join([*slices, _crc(*slices)])
 
 
-def _crc(data: bytes) -> bytes:
-    crc: int = google_crc32c.value(data)
+def _crc(*slices: bytes) -> bytes:
+    crc: int = reduce(google_crc32c.extend, slices, 0)
     return crc.to_bytes(CRC_BYTES, "big")
 
 
@@ -139,17 +141,18 @@ def _load(limits: Limits, key: bytes, data: bytes) -> list[Entry]:
 
 def decode_payload(data: bytes, items_max: int) -> tuple[str, list[bytes]]:
     """Return the type and the items, or raise CommandError. A valid checksum does not make `data` trustworthy."""
+    packed = copy_in_slices(data, len(HEAD), len(data) - CRC_BYTES)
     try:
-        if data[: len(HEAD)] != HEAD or data[-CRC_BYTES:] != _crc(data[:-CRC_BYTES]):
+        if data[: len(HEAD)] != HEAD or data[-CRC_BYTES:] != _crc(HEAD, packed):
             raise ValueError
         # Nested containers are refused, because `unpackb` would allocate them before they could be checked.
         unpacker = msgpack.Unpacker(max_buffer_size=len(data), max_array_len=0, max_map_len=0, max_ext_len=0)
-        unpacker.feed(data[len(HEAD) : -CRC_BYTES])
+        unpacker.feed(packed)
         count: int = unpacker.read_array_header()
         if not 1 <= count <= 1 + items_max:
             raise ValueError
         type_, *items = [unpacker.unpack() for _ in range(count)]
-        is_whole = unpacker.tell() == len(data) - len(HEAD) - CRC_BYTES
+        is_whole = unpacker.tell() == len(packed)
         if is_whole and set(map(type, items)) <= {bytes} and type(type_) is str:
             return type_, items
     except (ValueError, msgpack.exceptions.UnpackException):

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator
 from typing import Any, Final
 
+from kvnode.packing import COPY_BYTES, copy_in_slices
 from kvnode.reply import CommandError, Reply
 from kvnode.store import events
 from kvnode.store.evaluation import EFFECT_BYTES, Evaluation
@@ -32,7 +33,9 @@ def size_of(value: Any) -> int:
 
 def read(value: Any, start: int, end: int) -> bytes:
     """Return the bytes in [start, end) that exist."""
-    return b"" if value is None or start >= end else bytes(value[start:end])
+    if value is None or start >= end:
+        return b""
+    return bytes(value[start:end]) if end - start <= COPY_BYTES else copy_in_slices(value, start, end)
 
 
 def write(store: Evaluation, key: bytes, offset: int, data: bytes) -> None:

@@ -13,6 +13,7 @@ from kvnode.store.execution.arguments import INT64_MAX, INT64_MIN, OPTIONS_MAX, 
 from kvnode.store.execution.floats import add_floats, format_float, parse_float
 from kvnode.store.execution.slicing import LongCommand
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, command
+from kvnode.store.types.strings import string_of
 from kvnode.store.view import View
 
 _TIMES: Final = "EX seconds:int|PX milliseconds:int|EXAT unix-time-seconds:time|PXAT unix-time-milliseconds:time"
@@ -224,7 +225,7 @@ def mget(view: View, args: list[bytes]) -> Reply:
         value = view.lookup(key)
         if value is not None and type(value) is not bytes:
             view.limits.check_reply_bytes(size)  # Check before copying another value.
-            value = bytes(value) if type(value) is bytearray else None
+            value = string_of(value) if type(value) is bytearray else None
         if value is not None:
             size += len(value)
         values.append(value)
