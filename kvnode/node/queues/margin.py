@@ -12,7 +12,7 @@ from typing import Final
 from kvnode import versions
 from kvnode.node.context import NodeContext
 from kvnode.node.queues.queues import Queues
-from kvnode.node.queues.workers import OUTSIDER, WORKER, Workers, is_bookkeeping, is_fetching_script
+from kvnode.node.queues.workers import OUTSIDER, WORKER, Workers, is_bookkeeping, is_fetching_script, may_be_retry
 from kvnode.node.sessions.session import RemoteSession, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import CommandError
@@ -35,11 +35,15 @@ RELAXED_SHARE: Final = 0.9
 """Below this share of `maxmemory`, the leader forgets which neighbors are producers."""
 
 PLAIN_POPS: Final = ("LPOP", "RPOP", "LMPOP", "ZPOPMIN", "ZPOPMAX", "ZMPOP", "LMOVE", "RPOPLPUSH")
-RETRY_WRITES: Final = ("HSET", "LPUSH", "RPUSH", "SADD", "ZADD")
-"""The commands with which Sidekiq and huey put back a job, of which they keep no other copy."""
+NEIGHBOR_RETRIES_MAX: Final = 16
+"""The writes of one neighbor while the disks are full. A producer must not take the space of all retries."""
 
 Neighbor = tuple[str, int]
 """A member, or "" for the leader itself, and a tag."""
+
+
+def _neighbor(session: Session, tag: int) -> Neighbor:
+    return (session.peer if isinstance(session, RemoteSession) else ""), tag
 
 
 class WorkerMargin:
@@ -58,6 +62,7 @@ class WorkerMargin:
         self._break_end_ms: float | None = None
         self._written: dict[Neighbor, int] = {}  # the bytes that each neighbor is charged in this break
         self._producers: set[Neighbor] = set()
+        self._retries: dict[Neighbor, int] = {}  # since the disks filled
 
     def _pops_job(self, spec: CommandSpec, command: Command) -> bool:
         if spec.blocks is not None:
@@ -75,7 +80,12 @@ class WorkerMargin:
             return spec.frees
         if spec.frees:
             return not self._pops_job(spec, command) and command[:2] != [b"HDEL", RECEIPTS]
-        return spec.name in RETRY_WRITES and self._workers.tag_of(session) == WORKER
+        tag = self._workers.tag_of(session)
+        if tag == OUTSIDER or not may_be_retry(spec, command) or len(self._retries) >= NEIGHBORS_MAX:
+            return False
+        neighbor = _neighbor(session, tag)
+        self._retries[neighbor] = self._retries.get(neighbor, 0) + 1
+        return tag == WORKER or self._retries[neighbor] <= NEIGHBOR_RETRIES_MAX
 
     # maxmemory
 
@@ -88,7 +98,7 @@ class WorkerMargin:
         session = self._sessions.caller
         tag, used, step = self._workers.tag_of(session), self._limit.used_margin(), self._step
         self._resumed_bytes = min(self._resumed_bytes, used)
-        neighbor = (session.peer if isinstance(session, RemoteSession) else ""), tag
+        neighbor = _neighbor(session, tag)
         is_outsider = tag == OUTSIDER or neighbor in self._producers
         is_script = is_fetching_script(spec, command)
         if is_script or self._pops_job(spec, command):
@@ -139,6 +149,8 @@ class WorkerMargin:
 
     def sweep(self) -> None:
         """Followers track the margin too, so that an election does not add another one."""
+        if self._node.disk.refusal is None:
+            self._retries.clear()
         if not self._node.applier.is_halfway and not self._limit.used_margin():
             self._end_break(0)
             if not self._limit.is_exceeded_by(int(self._node.keyspace.memory / RELAXED_SHARE)):

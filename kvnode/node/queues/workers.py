@@ -21,6 +21,8 @@ PRODUCER_REFUSALS: Final = 3
 BULLMQ_MARKER: Final = b":marker"
 BOOKKEEPING: Final = (b"_kombu.binding.", b"unacked", b"rq:worker:", b"rq:clean_registries:", b"rq:scheduler")
 """Parts of the keys that Celery and RQ must write before their first pop, or to record a job."""
+RETRY_WRITES: Final = ("HSET", "LPUSH", "RPUSH", "SADD", "ZADD")
+CELERY_RETRY_KEYS: Final = (b"_kombu.binding.", b"celery-task-meta-")
 EXAMINED_MAX: Final = 20
 """The libraries' own transactions and scripts are recognized by this many commands or keys."""
 
@@ -36,8 +38,17 @@ def is_fetching_script(spec: CommandSpec, command: Command) -> bool:
 
 
 def is_bookkeeping(spec: CommandSpec, command: Command) -> bool:
+    return not spec.runs_script and _names_key(spec, command, BOOKKEEPING)
+
+
+def may_be_retry(spec: CommandSpec, command: Command) -> bool:
+    """Whether Celery, Sidekiq or huey may need this write to put back a failed job, of which it has no other copy."""
+    return spec.name in RETRY_WRITES or (spec.name == "EXEC" and _names_key(spec, command, CELERY_RETRY_KEYS))
+
+
+def _names_key(spec: CommandSpec, command: Command, parts: tuple[bytes, ...]) -> bool:
     commands = first_commands_in(command, EXAMINED_MAX) if spec.name == "EXEC" else [command]
-    return not spec.runs_script and any(part in each[1] for each in commands if len(each) > 1 for part in BOOKKEEPING)
+    return any(part in each[1] for each in commands if len(each) > 1 for part in parts)
 
 
 def _host_of(session: Session) -> str:

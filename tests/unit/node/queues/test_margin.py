@@ -6,7 +6,7 @@ import pytest
 
 from kvclient.requests import parse_info
 from kvnode.diagnosis.jobs import job_warnings
-from kvnode.node.queues.margin import FIRST_BREAK_MS, STEPS
+from kvnode.node.queues.margin import FIRST_BREAK_MS, NEIGHBOR_RETRIES_MAX, STEPS
 from kvnode.node.queues.receipts import SCAN_MS
 from kvnode.node.queues.workers import PRODUCER_REFUSALS
 from tests.support.node.space import LOW_DISK, exceed_maxmemory, fill_disks, free_disks
@@ -95,11 +95,23 @@ def test_a_worker_can_write_some_retries_on_a_completely_full_disk(node):
     cluster = with_jobs()
     worker = busy_worker(cluster, node)
     fill_disks(cluster, replace(LOW_DISK, free=0))
-    assert cluster.client(node).ask("ZADD retry 1 other").startswith("-MISCONF")
+    assert ask(cluster, "ZADD retry 1 other", node).startswith("-MISCONF")
     replies = [worker.ask(f"ZADD retry 1 {JOB}{number}") for number in range(17)]
     assert replies[:15] == [1] * 15
     assert replies[-1].startswith("-MISCONF")
     assert ask(cluster, "DEL retry") == 1
+
+
+@any_node
+def test_celery_can_retry_a_job_on_a_full_disk_but_not_acknowledge_it(node):
+    cluster = with_jobs()
+    busy_worker(cluster, node)
+    fill_disks(cluster)
+    producer, job = cluster.client(node), cluster.client(node)
+    assert sum(type(producer.ask("LPUSH celery new")) is int for _ in range(20)) == NEIGHBOR_RETRIES_MAX
+    assert job.ask("LPUSH celery retry") == NEIGHBOR_RETRIES_MAX + 1
+    assert [*map(job.ask, ["MULTI", "SET celery-task-meta-1 RETRY", "EXEC"])][-1] == [b"OK"]
+    assert [*map(job.ask, ["MULTI", "HDEL unacked 1", "EXEC"])][-1].startswith("-MISCONF")
 
 
 # maxmemory
