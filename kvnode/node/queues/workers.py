@@ -19,10 +19,10 @@ WORKER: Final = 1
 PRODUCER_REFUSALS: Final = 3
 """An outsider that has lacked space this often stays one. A worker that starts may be refused before its first pop."""
 BULLMQ_MARKER: Final = b":marker"
-BOOKKEEPING: Final = (b"_kombu.binding.", b"unacked", b"rq:worker:", b"rq:clean_registries:", b"rq:scheduler")
+BOOKKEEPING: Final = (b"_kombu.binding", b"unacked", b"rq:worker", b"rq:clean_", b"rq:scheduler")
 """Parts of the keys that Celery and RQ must write before their first pop, or to record a job."""
 RETRY_WRITES: Final = ("HSET", "LPUSH", "RPUSH", "SADD", "ZADD")
-CELERY_RETRY_KEYS: Final = (b"_kombu.binding.", b"celery-task-meta-")
+CELERY_RETRY_KEYS: Final = (b"_kombu.binding", b"celery-task-meta-")
 EXAMINED_MAX: Final = 20
 """The libraries' own transactions and scripts are recognized by this many commands or keys."""
 
@@ -38,17 +38,23 @@ def is_fetching_script(spec: CommandSpec, command: Command) -> bool:
 
 
 def is_bookkeeping(spec: CommandSpec, command: Command) -> bool:
-    return not spec.runs_script and _names_key(spec, command, BOOKKEEPING)
+    return _names_key(spec, command, BOOKKEEPING)
 
 
 def may_be_retry(spec: CommandSpec, command: Command) -> bool:
     """Whether Celery, Sidekiq or huey may need this write to put back a failed job, of which it has no other copy."""
-    return spec.name in RETRY_WRITES or (spec.name == "EXEC" and _names_key(spec, command, CELERY_RETRY_KEYS))
+    if spec.name == "EXEC" or spec.runs_script:
+        return _names_key(spec, command, CELERY_RETRY_KEYS)
+    return spec.name in RETRY_WRITES
 
 
 def _names_key(spec: CommandSpec, command: Command, parts: tuple[bytes, ...]) -> bool:
-    commands = first_commands_in(command, EXAMINED_MAX) if spec.name == "EXEC" else [command]
-    return any(part in each[1] for each in commands if len(each) > 1 for part in parts)
+    """Whether the first key of a command or script, or of a command in a transaction, contains one of `parts`."""
+    if spec.name == "EXEC":
+        keys = [each[1] for each in first_commands_in(command, EXAMINED_MAX) if len(each) > 1]
+    else:
+        keys = counted_keys(2, command)[:1] if spec.runs_script else command[1:2]
+    return any(part in key for key in keys for part in parts)
 
 
 def _host_of(session: Session) -> str:

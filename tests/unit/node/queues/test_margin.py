@@ -223,6 +223,7 @@ def test_a_worker_can_start_above_maxmemory(registration):
     cluster = with_jobs()
     exceed_maxmemory(cluster)
     assert [*map(cluster.client("B").ask, ["MULTI", registration, "EXEC"])][-1] == [1]
+    assert ask(cluster, "EVAL return(redis.call('INCR',KEYS[1])) 1 rq:scheduler-lock:default", "B") == 1
 
 
 @any_node
