@@ -78,8 +78,8 @@ def test_slips_change_nothing_and_the_smallest_limits_can_be_undone(make_cluster
 def test_a_tunnel_to_a_follower_is_enough(tmp_path):
     with closing(FarCluster(tmp_path)) as cluster, tunnel(cluster.address(started(cluster).followers()[0])) as node:
         assert "maxmemory cluster all 4GiB" in run(cluster, "config set maxmemory 4GiB", node=node)
-        assert "held at 4" in run(cluster, "upgrade begin", node=node)
-        assert "already 4" in run(cluster, "upgrade finish", node=node)
+        assert f"held at {SUPPORTED}" in run(cluster, "upgrade begin", node=node)
+        assert f"already {SUPPORTED}" in run(cluster, "upgrade finish", node=node)
 
 
 def test_an_upgrade_without_folders_and_then_with_a_logged_hold(make_cluster, monkeypatch):
@@ -93,8 +93,8 @@ def test_an_upgrade_without_folders_and_then_with_a_logged_hold(make_cluster, mo
     cluster.start("C")
     assert f"risen from 3 to {SUPPORTED}" in run(cluster, "upgrade finish")
     for _ in range(2):
-        assert "held at 4" in run(cluster, "upgrade begin")
+        assert f"held at {SUPPORTED}" in run(cluster, "upgrade begin")
     assert f"cluster_version_max cluster all {SUPPORTED}" in run(cluster, "config list")
     for _ in range(2):
-        assert "already 4" in run(cluster, "upgrade finish")
+        assert f"already {SUPPORTED}" in run(cluster, "upgrade finish")
     assert "kvnode upgrade" not in run(cluster, "status --timeout 10")

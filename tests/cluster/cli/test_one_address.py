@@ -14,6 +14,7 @@ from kvnode.admin import live_cluster
 from kvnode.admin.backup import client_port, create, download
 from kvnode.admin.connector import Connector
 from kvnode.admin.current_members import current_members
+from kvnode.versions import SUPPORTED
 from tests.support.certificates import Authority
 from tests.support.cli.running import output_of
 from tests.support.cluster.fixtures import started
@@ -249,9 +250,9 @@ def test_an_upgrade_through_a_follower_names_the_command_that_helps(far, monkeyp
         monkeypatch.setenv("KVCLIENT_NODES", address)
         assert f"`kvnode transfer-leader {near}`" in output_of("upgrade", "finish", code=1)
         output_of("transfer-leader", near)
-        assert "from 3 to 4" in output_of("upgrade", "finish")
+        assert f"from 3 to {SUPPORTED}" in output_of("upgrade", "finish")
         output_of("transfer-leader")
-        assert "held at 4" in output_of("upgrade", "begin")
+        assert f"held at {SUPPORTED}" in output_of("upgrade", "begin")
         assert "not held" in output_of("upgrade", "finish")
 
 
