@@ -261,7 +261,7 @@ class Contents:
         self.created_bytes += DATABASE_BYTES * (len(self.databases) - len(kept))
         for number, key in list(self.watches.of):
             if number not in kept and self.lookup_in(number, key) is not None:
-                self.watches.changed_in(number, key)
+                self._mark_watches(number, key)
         self._record(self, "databases", self.databases)
         self._set_databases(kept)
 
@@ -314,9 +314,15 @@ class Contents:
         if batch is not None:
             batch.changed.add(key)
             if self.watches.of:
-                self.watches.changed(key)
+                self._mark_watches(self.number, key)
         if self.db.snapshots:
             self.db.save(key)
+
+    def _mark_watches(self, number: int, key: bytes) -> None:
+        watching = self.watches.of.get((number, key))
+        if watching is not None:
+            self._record(self.watches, (number, key), watching)
+            self.watches.changed_in(number, key)
 
     def _record(self, target: Any, where: Any, old: Any) -> None:
         """Safety: a step outside database 0 names its database, whose size changes when the step is undone."""
@@ -339,6 +345,8 @@ class Contents:
                 self._set_databases(old)
             elif target is self:
                 setattr(self, where, old)
+            elif target is self.watches:
+                self.watches.undo_change(where, old)
             elif target is self.libraries:
                 self._put_library(where, old)
             elif not isinstance(target, Map):

@@ -20,9 +20,10 @@ Place = tuple[int, bytes]
 
 
 class Watch:
-    def __init__(self) -> None:
+    def __init__(self, name: bytes) -> None:
+        self.name = name
         self.keys: list[Place] = []
-        self.has_changed = False
+        self.changes = 0
 
 
 class Watches:
@@ -41,8 +42,8 @@ class Watches:
         watch = self._by_name.get(name)
         if is_first or watch is None:
             self.take(name)
-            watch = self._by_name[name] = Watch()
-            watch.has_changed = not is_first
+            watch = self._by_name[name] = Watch(name)
+            watch.changes = int(not is_first)
         for key in keys:
             watch.keys.append(key)
             self.of.setdefault(key, set()).add(watch)
@@ -71,7 +72,7 @@ class Watches:
                 if not watching:
                     del self.of[key]
         self._count -= len(watch.keys)
-        return not watch.has_changed
+        return not watch.changes
 
     def changed(self, key: bytes) -> None:
         if self.of:
@@ -79,7 +80,14 @@ class Watches:
 
     def changed_in(self, number: int, key: bytes) -> None:
         for watch in self.of.pop((number, key), ()):
-            watch.has_changed = True
+            watch.changes += 1
+
+    def undo_change(self, place: Place, watching: set[Watch]) -> None:
+        """Safety: The watches must still know of their other changes, and notice the next change of this key."""
+        for watch in watching:
+            watch.changes -= 1
+            if self._by_name.get(watch.name) is watch:
+                self.of.setdefault(place, set()).add(watch)
 
     def clear(self) -> None:
         """Drop all watches, which makes their transactions abort."""

@@ -1,7 +1,7 @@
 """Simulated clients that transfer money between two accounts with WATCH, MGET, MULTI, SET, SET and EXEC.
 
-An atomic read of all accounts must always sum to 0 (history_checks.py). EXEC may return null only if one of the two
-accounts changed after WATCH, or if the leader that tracked the watch lost leadership.
+An atomic read of all accounts must always sum to 0 (history_checks.py). EXEC may return null only if a change to one
+of the two accounts was committed after WATCH, or if the leader that tracked the watch lost leadership.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class BankClient(Client):
             self._has_failed = True
         elif name == b"EXEC":
             if request.reply is None and self._must_have_changed():
-                request.changed_within = self._since[1], self._last_seq()
+                request.changed_within = self._since[1], self.checks.committed_seq
             self._has_failed = False
 
     def _must_have_changed(self) -> bool:
@@ -75,11 +75,6 @@ class BankClient(Client):
             return False
         is_same_term = self.checks.latest_leader_term == self._since[0]
         return is_same_term and not self._has_failed and self.world.options.fill_every_ms == NEVER
-
-    def _last_seq(self) -> int:
-        """Return the highest seq that any node has executed."""
-        nodes = [host.node for host in self.hosts if host.node is not None]
-        return max(node.raft.index.last_seq + len(node.applier.evaluation.effects) for node in nodes)
 
     def _on_disconnect(self) -> None:
         self._balances = None

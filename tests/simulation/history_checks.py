@@ -12,7 +12,6 @@ from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from heapq import heappop, heappush
-from itertools import chain
 from typing import Any
 
 import hiredis
@@ -47,7 +46,6 @@ class History:
         self.sets: dict[tuple[bytes, bytes], list[int]] = defaultdict(list)
         self.deletions: dict[bytes, list[int]] = defaultdict(list)
         self.flushes: list[int] = []
-        self._terms: list[int] = []  # the first seq of each term
         self.last_seq = 0
         for record in records:
             for entry in record.entries:
@@ -78,9 +76,8 @@ class History:
         return values[bisect_right(seqs, seq) - 1]
 
     def changes(self, keys: Iterable[bytes], after_seq: int, to_seq: int) -> bool:
-        """Whether one of the keys changed between these seqs, or a leader change may have discarded such a change."""
-        seqs = chain(self._terms, *(self._values[key][0] for key in keys))
-        return any(after_seq < seq <= to_seq + 1 for seq in seqs)
+        """Whether one of the keys changed between these seqs."""
+        return any(after_seq < seq <= to_seq for key in keys for seq in self._values[key][0])
 
     def first(self, conditions: Iterable[tuple[bytes, Predicate]], from_seq: int) -> int | None:
         """Return the first seq, from `from_seq` on, at which all conditions hold."""
@@ -143,8 +140,6 @@ class History:
             for key in list(self._now):
                 self._put(seq, key, None)
             self.flushes.append(seq)
-        elif verb == "NOOP":
-            self._terms.append(seq)
 
 
 def _first(seqs: list[int], values: list[Any], from_seq: int, holds: Predicate) -> int | None:

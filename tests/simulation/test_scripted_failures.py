@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import pytest
+
+from tests.support.node.members import begin, hold_records
 from tests.support.small_cluster import Cluster, led_by
 
 
@@ -63,3 +66,25 @@ def test_a_pause_follows_cluster_time_when_all_clocks_jump() -> None:
     cluster.hosts["A"].wall_offset_ms = 7_200_000
     cluster.run(1000)
     assert client.take() == [b"OK"]
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+@pytest.mark.parametrize("write", ["SET watched new", "FLUSHALL"])
+def test_exec_does_not_report_a_change_before_it_is_committed(write: str, is_lost: bool) -> None:
+    cluster = led_by("A")
+    client = cluster.client("A")
+    client.ask("SET watched old")
+    client.ask("WATCH watched")
+    client.ask("SELECT 1")
+    hold_records(cluster, "A", "BC")
+    begin(cluster, "A", write).close()
+    client.send("MULTI", "SET other value", "EXEC")
+    cluster.run(100)
+    assert cluster.client("C").ask("GET watched") == b"old"
+    assert None not in client.replies
+    if is_lost:
+        cluster.partition("A")
+        cluster.elect("B")  # The next leader lacks the watch, which also aborts the transaction.
+    cluster.heal()
+    cluster.run_until(lambda: client.replies == [b"OK", b"QUEUED", None])
+    assert (cluster.client("C").wait_for("GET watched") == b"old") == is_lost

@@ -41,7 +41,7 @@ def committed_content(evaluation: Evaluation) -> Content:
             if id(target) not in copies:
                 copies[id(target)] = _items(target, {})
             copies[id(target)][where] = old
-        elif target is not evaluation.keyspace.libraries:
+        elif target is not evaluation.keyspace.libraries and target is not evaluation.watches:
             copies.setdefault(id(target), target.copy())[where[0] : where[0] + where[1]] = old
     found = _content(databases, copies)
     for step in reversed(redo):

@@ -120,6 +120,7 @@ def _may_execute(store: Evaluation, args: list[bytes]) -> bool:
     """Return False if a watched key has changed. Raises CommandError if the transaction exceeds `maxmemory`."""
     if args[1]:
         for number, key in store.watches.keys_of(args[1]):
+            store.lookup(key)  # Safety: A null reply reveals a change, so it waits for its commit, in any database.
             store.expire_in(number, [key])  # Expiry counts as a change.
             if store.keyspace.database(number).field_expiries.any_expired([key], store.now_ms):
                 store.watches.changed_in(number, key)

@@ -11,6 +11,7 @@ from kvnode.node import events as ev
 from kvnode.store import evaluation
 from kvnode.store.commands.transactions import ANSWERED, pack
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE
+from tests.support.leader import Leader
 from tests.support.small_cluster import Client, led_by
 
 
@@ -38,6 +39,31 @@ def test_exec_aborts_if_a_watched_key_has_changed(at: str) -> None:
     cluster.client("C").ask("SET a other")
     assert execute(client, "SET a mine") is None
     assert cluster.client("A").ask("GET a") == b"other"
+
+
+@pytest.mark.parametrize("write", ["SET a undone", "FLUSHALL"])
+@pytest.mark.parametrize(("before", "after"), ["xx", "ax", "bx", "xa"])
+def test_only_a_change_that_is_not_rolled_back_aborts_exec(write: str, before: str, after: str) -> None:
+    cluster = led_by("A", transaction_bytes_max=1 << 20)
+    client, other = cluster.client("B"), cluster.client("A")
+    for each in client, other:
+        each.ask("SELECT 1")
+    client.ask("SET a old")
+    client.ask("WATCH a b")
+    other.ask(f"SET {before} new")
+    assert "too much data" in execute(other, write, "SETRANGE large 30000000 x")
+    other.ask(f"SET {after} new")
+    assert execute(client, "GET a") == ([b"old"] if before == after else None)
+
+
+def test_a_rollback_does_not_bring_back_a_watch_that_has_ended() -> None:
+    leader = Leader()
+    watches = leader.evaluation.watches
+    watches.add(b"name", [(0, b"a")], is_first=True)
+    leader.evaluation.apply(("SET", b"a", b"undone"))
+    watches.take(b"name")
+    leader.evaluation.roll_back()
+    assert not watches.of
 
 
 def test_watch_from_an_earlier_term_aborts_exec() -> None:
