@@ -18,6 +18,7 @@ from tests.simulation.clients import ANSWER_MS_MAX, after_timeout, pick_node
 from tests.simulation.fault_model import FaultModel
 from tests.simulation.host import Host
 from tests.simulation.network import Connection, Network
+from tests.simulation.options import NEVER
 from tests.simulation.world import Violation, World
 
 IDS = "ABCDEFGHIJKLMNOPQRSTUVWXYZ"
@@ -54,7 +55,7 @@ class Operator:
         self._members = model.members
         self._make_host = make_host
         self._cluster_id = hosts[0].cluster_id
-        self._wanted_voters = max(len(hosts), 3 if world.options.cluster_name else 1)  # See stale_founders.py.
+        self._wanted_voters = max(len(hosts), 1 if world.options.stale_every_ms == NEVER else 3)  # stale_founders.py
         self._newcomers: list[Host] = []
         self._pending: dict[Connection, Change] = {}
         self._unrefused: Counter[Change] = Counter()

@@ -164,7 +164,8 @@ class Options:
     script_every_ms: float = NEVER
     close_when_unavailable: bool = False
     stale_every_ms: float = NEVER
-    """A founder restarts with its first settings."""
+    """A founder restarts with its first settings or its first disk."""
+    is_named: bool = False
     calm_ms: float = 1500.0
     """The time under load before the first planned fault."""
     variant: int = 0
@@ -180,7 +181,7 @@ class Options:
     @property
     def cluster_name(self) -> str:
         """Only a name in the form that `kvnode init` generates protects a node with stale settings."""
-        return "" if self.stale_every_ms == NEVER else "kvnode-0123456789ab"
+        return "kvnode-0123456789ab" if self.is_named else ""
 
     @property
     def begin_ms(self) -> float:
@@ -391,9 +392,9 @@ def _with_jobs(options: Options) -> Options:
 def _with_stale_settings(options: Options) -> Options:
     """A sole founder is most at risk. A quarter of the seeds stay without a name, because they recover sooner."""
     random = Random(f"stale {options.seed}")
-    if not options.changes_members or random.random() < 0.25:
+    if not options.changes_members:
         return options
-    options = replace(options, stale_every_ms=random.choice((2000, 5000)))
+    options = replace(options, is_named=random.random() >= 0.25, stale_every_ms=random.choice((2000, 5000)))
     if random.random() < 0.5:
         return options
     return replace(  # The sole founder needs time to gain two voters, and its disk is the one that may be lost.

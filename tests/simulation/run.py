@@ -95,7 +95,8 @@ class Simulation:
         self.users = Users(self.checks) if options.users else None
         self.settings = SettingsAdmin(self.checks) if options.changes_settings else None
         self.archiver = Archiver(self.checks) if options.archives else None
-        self.stale_founders = StaleFounders(self.operator, model) if self.operator and options.cluster_name else None
+        has_stale_founders = options.stale_every_ms != NEVER
+        self.stale_founders = StaleFounders(self.operator, model) if self.operator and has_stale_founders else None
 
     def _make_host(self) -> Host:
         founders = tuple(map(member_at, range(self.options.members)))

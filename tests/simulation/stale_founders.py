@@ -1,10 +1,13 @@
 """Restarts founders with their first member list and without `join`, on their own disk, an empty one or an old copy.
 
+An old copy may get the current settings instead. That is the only case in a cluster without a name.
+
 A sole founder *strays* if it founds the cluster again while the members cannot reach it, or runs on a copy from before
 the cluster grew. It then gets no clients, and counts as a dead machine for the other checks.
 
 S31: A stray leads only after it has listened for three seconds and met no member. It stops once it meets one, and
-rejoins when the operator follows its advice. No other node stops as a second cluster.
+rejoins when the operator follows its advice. No other node stops as a second cluster. With the current settings, a
+stray never leads.
 """
 
 from __future__ import annotations
@@ -55,23 +58,29 @@ class StaleFounders:
             may_lose = world.options.set_back_every_ms == NEVER and model.may_lose_data(host) and model.may_skew(host)
             if random.random() < (0.5 if may_lose and may_vote(host) else 0.005):
                 disks = ("own", "empty", "empty", "empty", *["old"] * 2 * (self._old_disk is not None))
-                self._restart(host, random.choice(disks) if may_lose else "own")
+                if may_lose and self._old_disk is not None and (not world.options.is_named or random.random() < 0.2):
+                    self._restart(host, "old", "current")
+                elif world.options.is_named:
+                    self._restart(host, random.choice(disks) if may_lose else "own", "stale")
                 wait_ms = world.options.stale_every_ms * random.uniform(0.1, 2)
         world.after(wait_ms, self.start)
 
-    def _restart(self, host: Host, disk: str) -> None:
+    def _restart(self, host: Host, disk: str, settings: str) -> None:
         world, random = self.world, self.random
         host.crash(loses_power=random.random() < 0.3)
-        world.log(f"{host.id} gets its first settings and its {disk} disk")
-        world.count(f"stale settings with the {disk} disk")
-        host.join, host.members = "", tuple(each.member for each in self._founders)
+        world.log(f"{host.id} gets {settings} settings and its {disk} disk")
+        world.count(f"{settings} settings with the {disk} disk")
+        if settings == "current":
+            self._operator.configure(host)
+        else:
+            host.join, host.members = "", tuple(each.member for each in self._founders)
         if disk != "own":
             host.wipe()
         if disk == "old":
             host.disk = self._old_disk.copy()
             self._set_apart(host)
         if disk != "own" and random.random() < 0.5:
-            pairs = {(id, host.id) for id in self.network.hosts}
+            pairs = {pair for id in self.network.hosts for pair in ((id, host.id), (host.id, id))}
             self.network.block(pairs)
             world.after(random.choice((0.5, 0.9, 1.3, 1.5)) * LISTEN_MS, self.network.unblock, pairs)
         world.after(random.choice((1, 300)), host.start)
@@ -133,6 +142,8 @@ class StaleFounders:
         if host is not self._stray:
             self._watch(host)
         elif raft and raft.leading:
+            if len(host.members) > 1:
+                raise Violation(f"S31 leads a second cluster although its settings list other members [{host!r}]")
             if self._met_in_life == host.life:
                 raise Violation(f"S31 leads a second cluster after it has met a member [{host!r}]")
             if (self.world.now_ms - host.started_ms) * (1 + self.world.options.clock_drift) < LISTEN_MS:

@@ -36,7 +36,8 @@ PAUSES = {"client_pause_every_ms": 1000}
 USERS = {"job_workers": 0, "members": 3, "users": 3, "safety_ms": 3000}
 SETTINGS = USERS | {"users": 0, "changes_settings": True}
 ARCHIVE = SETTINGS | {"archives": True, "network_ms": 10}
-STALE = {"job_workers": 0, "change_every_ms": 300, "stale_every_ms": 2000, "safety_ms": 10_000}
+STALE = {"job_workers": 0, "change_every_ms": 300, "stale_every_ms": 2000, "safety_ms": 10_000, "is_named": True}
+UNNAMED = STALE | {"is_named": False}
 
 
 def run_calm_seeds(changed: dict[str, int], count: int = 20) -> set[str]:
@@ -105,6 +106,12 @@ def test_the_checks_detect_a_second_cluster(monkeypatch, owner, name, bug, viola
         run_calm_seeds(STALE)
 
 
+def test_the_checks_detect_a_founder_that_does_not_wait_for_its_listed_members(monkeypatch) -> None:
+    monkeypatch.setattr(SplitGuard, "is_listening", property(lambda self: self._listen_ms > 0))
+    with pytest.raises(Violation, match=r"S31 .* its settings list other members"):
+        run_calm_seeds(UNNAMED)
+
+
 @pytest.mark.parametrize(
     ("changed", "expected"),
     [
@@ -113,6 +120,7 @@ def test_the_checks_detect_a_second_cluster(monkeypatch, owner, name, bug, viola
         *size([], [(SETTINGS, {"cluster settings changed", "cluster settings checked"})]),
         *size([], [({"script_every_ms": 500}, {"scripts killed"})]),
         *size([], [(STALE, {"second clusters founded", "stale settings with the old disk", "strays stopped"})]),
+        *size([], [(UNNAMED, {"current settings with the old disk", "strays stopped"})]),
     ],
 )
 def test_the_workloads_reach_their_checks(changed: dict[str, int], expected: set[str]) -> None:

@@ -4,7 +4,7 @@ Such a node cannot know that the cluster has gained members, but those members k
 the cluster identity and the seq of their last committed change of members (node/peers/links.py).
 
 Safety: a node that may be outdated *listens* for those handshakes before it founds a cluster or campaigns. A sole
-voter of a named cluster also waits for an answer from each member that only its settings list.
+voter also waits for an answer from each member that only its settings list.
 
 Safety: a node does not lead while a peer reports a committed change of members that its log lacks. Only voters that
 have all lost that entry could elect it.
@@ -57,7 +57,7 @@ class SplitGuard:
         if config.is_single and not self._raft.may_vote:
             self._listen_ms = self._listen_ms or LOOPBACK_LISTEN_MS
         membership = self._raft.membership
-        listed = set(config.member_ids) if config.cluster_name and self._is_sole_voter() else set()
+        listed = set(config.member_ids) if self._is_sole_voter() else set()
         self._unanswered = listed - {*membership.ids, *membership.removed}
         self._raft.may_be_outdated = self.is_listening
 

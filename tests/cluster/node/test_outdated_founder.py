@@ -1,7 +1,11 @@
-"""A cluster from `kvnode init` grows from one node to three, and its founder returns with its first files."""
+"""A cluster grows from one node to three, and its founder returns with its first files."""
 
 import shutil
 
+import pytest
+import redis
+
+from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import Cluster, program
 from tests.support.cluster.restoring import kvnode, kvnode_output
 
@@ -79,3 +83,29 @@ def test_founder_with_its_first_files_rejoins_or_stops(tmp_path, clusters):
     assert "belongs to an earlier cluster" in cluster.output("A").read_text()
     assert "stray" in kvnode_output("inspect-log", cluster.data("A"))
     cluster.check_rejoins_empty()
+
+
+def test_unnamed_founder_on_its_first_disk_waits_for_the_members_in_its_settings(make_cluster, tmp_path):
+    cluster = started(make_cluster("A"))
+    cluster.client("A").set("key", "old")
+    old_disk = shutil.copytree(cluster.data("A"), tmp_path / "old")
+    cluster.let_grow()
+    for id in "BC":
+        cluster.add_member(id)
+    cluster.client("A").set("key", "new")
+    cluster.wait_until_equal()
+    cluster.kill("A", "B", "C")
+    cluster.wipe("A")
+    shutil.copytree(old_disk, cluster.data("A"), dirs_exist_ok=True)
+    cluster.own_options["A"]["cluster"] = cluster.spec
+    cluster.start("A", request_timeout_ms=5000)  # A request outlasts the time for which A listens.
+    for request in "GET key", "SET key stray":
+        with pytest.raises(redis.ResponseError, match="no leader"):
+            cluster.client("A").execute_command(*request.split())
+    cluster.wait_for_log("A", "may be an old copy")
+    cluster.start("B", "C")
+    assert cluster.wait_for_exit("A") == 2
+    cluster.wipe("A")
+    cluster.start("A")
+    cluster.wait_until_all_vote()
+    assert cluster.client("A").get("key") == b"new"

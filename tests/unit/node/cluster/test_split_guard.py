@@ -193,8 +193,9 @@ def test_three_outdated_founders_of_five_elect_a_current_member(name):
     check_rejoins(cluster, "A")
 
 
-def test_founder_on_an_old_disk_waits_for_the_members_in_its_settings():
-    cluster, disks = grown("A", "BC")
+@pytest.mark.parametrize("name", [NAME, ""], ids=["named", "unnamed"])
+def test_founder_on_an_old_disk_waits_for_the_members_in_its_settings(name):
+    cluster, disks = grown("A", "BC", name)
     cluster.hosts["A"].disk = disks["A"]
     restart(cluster, "A", knows="ABC", join=cluster.cluster_id)
     cluster.run(2 * LISTEN_MS)
@@ -203,10 +204,41 @@ def test_founder_on_an_old_disk_waits_for_the_members_in_its_settings():
     assert "is an old copy" in cluster.hosts["A"].why_stopped
 
 
-@pytest.mark.parametrize("is_started", [True, False])
-def test_founder_leads_once_a_future_member_is_started_or_no_longer_listed(is_started):
+@pytest.mark.parametrize("copied", ["with join", "with a learner", "after a removal"])
+def test_later_copy_waits_without_join_and_although_an_empty_member_answers(copied):
     cluster = led_by("A", "A")
-    cluster.settings["cluster_name"] = NAME
+    restart(cluster, "A", join=cluster.cluster_id)
+    cluster.run_until(lambda: cluster.leaders)
+    if copied != "with join":
+        assert cluster.ask_to_add("B" if copied == "with a learner" else "D") == b"OK"
+    if copied == "after a removal":
+        assert cluster.client("A").wait_for("MEMBER REMOVE D") == b"OK"
+    _, disks = grown("A", "BC", "", cluster)
+    cluster.crash("C")
+    restart(cluster, "B", wiped=True)
+    cluster.heal()
+    cluster.hosts["A"].disk = disks["A"]
+    restart(cluster, "A", knows="ABC")
+    cluster.run(2 * LISTEN_MS)
+    assert not cluster.leaders
+    assert "only its cluster setting lists C:" in cluster["A"].status.why_no_leader()
+
+
+def test_last_voter_does_not_wait_for_removed_members_or_its_learner():
+    cluster = led_by("A")
+    for id in "BC":
+        cluster.remove_member(id)
+    assert cluster.ask_to_add("D") == b"OK"
+    restart(cluster, "A", knows="ABCD", join=cluster.cluster_id)
+    cluster.run(LISTEN_MS + 200)
+    assert cluster.leaders == ["A"]
+
+
+@pytest.mark.parametrize("name", [NAME, ""], ids=["named", "unnamed"])
+@pytest.mark.parametrize("is_started", [True, False])
+def test_founder_leads_once_a_future_member_is_started_or_no_longer_listed(is_started, name):
+    cluster = led_by("A", "A")
+    cluster.settings["cluster_name"] = name
     restart(cluster, "A", knows="AB", join=cluster.cluster_id)
     cluster.start_joiner("B", knows="A") if is_started else restart(cluster, "A", knows="A")
     cluster.run_until(lambda: cluster.leaders, LISTEN_MS + 200)
