@@ -5,6 +5,10 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Sequence
 from itertools import accumulate
+from typing import Final
+
+CATCH_UP_MAX: Final = 10_000
+"""A read that updates an order of keys adds up to this many to a slice, for those that changed during its pause."""
 
 
 def count_within(keys: Sequence[bytes], bytes_max: int) -> int:

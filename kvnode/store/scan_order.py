@@ -15,7 +15,7 @@ from collections.abc import Callable
 from hashlib import blake2b
 from typing import Any, Final
 
-from kvnode.store.key_batches import count_within, take_last
+from kvnode.store.key_batches import CATCH_UP_MAX, count_within, take_last
 
 PLACES: Final = 1 << 48
 LEAF_NAMES_MAX: Final = 256
@@ -40,23 +40,29 @@ class ScanOrder:
         self._unlisted = list(dicts)  # dicts whose names have yet to be added to `_pending`
         self._pending: list[bytes] = []  # names that may have to be added or removed
         self._touched_bytes = 0
+        self._left = -1  # the length of `_pending` after the last slice, or -1 if that completed the order
         self._starts = [0]
         self._leaves: list[tuple[Any, list[bytes]]] = [(array("Q"), [])]
 
     def touch(self, name: bytes) -> int:
-        """Note that a name was added or removed. Return the memory of such names that are pending."""
+        """Note that a name was added or removed. Return the memory of such names that are pending.
+
+        That counts as 0 while a scan is catching up, which would start over if the table dropped the order."""
         self._pending.append(name)
         self._touched_bytes += PENDING_BYTES + len(name)
-        return self._touched_bytes
+        is_catching_up = self._left >= 0 and self._touched_bytes <= UPDATE_SLICE_BYTES
+        return 0 if is_catching_up else self._touched_bytes
 
     def update_some(self, get: Callable[[bytes], Any]) -> bool:
         """Check a slice of the pending names against the table's `get`. Return whether more remain."""
-        while self._unlisted and len(self._pending) < UPDATE_SLICE:
+        count = UPDATE_SLICE if self._left < 0 else UPDATE_SLICE + min(len(self._pending) - self._left, CATCH_UP_MAX)
+        while self._unlisted and len(self._pending) < count:
             self._pending += self._unlisted.pop()
-        for name in take_last(self._pending, UPDATE_SLICE, UPDATE_SLICE_BYTES):
+        for name in take_last(self._pending, count, UPDATE_SLICE_BYTES):
             self._update(name, get(name) is not None)
             self._touched_bytes = max(0, self._touched_bytes - PENDING_BYTES - len(name))
-        return bool(self._pending or self._unlisted)
+        self._left = len(self._pending) if self._pending or self._unlisted else -1
+        return self._left >= 0
 
     def _update(self, name: bytes, exists: bool) -> None:
         place = place_of(name)

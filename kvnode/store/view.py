@@ -10,7 +10,8 @@ from itertools import islice
 from typing import Any, Final
 
 from kvnode.store.contents import LIBRARIES, SCRIPTS, SETTINGS
-from kvnode.store.database import Database, Saved
+from kvnode.store.database import MERGE_SLICE, Database, Saved
+from kvnode.store.key_batches import CATCH_UP_MAX
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.libraries import Library
 from kvnode.store.table import Collection, Table
@@ -156,7 +157,12 @@ class Snapshot(View):
 
 
 def indexed(view: View, *, copied: tuple[type, ...] = MUTABLE) -> Generator[None, None, Snapshot]:
-    """Bring the index up to date in slices, and return a snapshot that can list its keys."""
-    while view.keyspace.db.merge_some():
+    """Bring the index up to date in slices, and return a snapshot that can list its keys.
+
+    Each slice also covers as many keys as have changed since the last one, so that writers cannot outrun it."""
+    added = 0
+    while view.keyspace.db.merge_some(MERGE_SLICE + min(added, CATCH_UP_MAX)):
+        left = view.keyspace.db.unmerged
         yield
+        added = max(0, view.keyspace.db.unmerged - left)
     return Snapshot(view, copied=copied)

@@ -247,3 +247,14 @@ def test_ordering_long_keys_takes_more_slices() -> None:
     while keyspace.db.page(0, 1, 1) is None:
         slices += 1
     assert slices >= 100 * 100_000 // scan_order.UPDATE_SLICE_BYTES
+
+
+@pytest.mark.parametrize("command", [b"SCAN 0", b"KEYS 00000?", b"RANGE - + LIMIT 1"])
+@pytest.mark.parametrize("live", [UPDATE_SLICE + 100, len(MANY)])
+def test_a_listing_finishes_although_more_than_a_slice_of_keys_changes_in_each_turn(command: bytes, live: int) -> None:
+    view = view_of(*MANY[:live])
+    long_read = begin(view, *command.split())
+    for turn, _ in enumerate(long_read):
+        assert turn < 12
+        keys = [b"-%d:%d" % (turn, number) for number in range(UPDATE_SLICE * 3 // 4)]
+        view.keyspace.apply_unchecked([entry for key in keys for entry in (("SET", key, b""), ("DEL", key))])
