@@ -22,7 +22,7 @@ UNIT_S: Final = 4e-6
 CREDIT_RATIO: Final = 3
 """Expiry may work this many times as long as commands. Deleting data costs about as much as writing it."""
 CREDIT_MAX: Final = 125_000
-"""After a long script or transaction, other commands wait for expiry for at most half a second."""
+"""After a long script or transaction, other commands wait for expiry for at most half of this, or 250 ms."""
 EARNING_MS: Final = 1_000.0
 """Commands are measured only for this long after a backlog, which keeps that cost off the hot path."""
 
@@ -52,7 +52,7 @@ class ActiveExpiry:
         if has_work and self._node.raft.leading is not None and self._can_evaluate():
             was_behind, keyspace.is_expiry_behind = keyspace.is_expiry_behind, self._expire()
             if was_behind and not keyspace.is_expiry_behind:
-                self._sessions.retry_waiting()  # By the next turn, more may have expired.
+                self._sessions.retry_after_expiry()
         if self.is_earning:
             if not keyspace.is_expiry_behind:
                 self._credit = min(self._credit, max(0, turn.budget))  # Savings would stall clients later.
@@ -75,17 +75,18 @@ class ActiveExpiry:
         if not (self._delete_slice() if self._has_room() else self._keyspace.may_have_expired()):
             return False
         self.is_earning, self._backlog_ms = True, turn.now_ms
-        while self._credit >= EXPIRED_KEYS_MAX and turn.budget > 0 and batches.below_uncommitted_limit:
+        # Short commands run in every turn. None runs while the credit piles up, because it may be another long script.
+        reserve = EXPIRED_KEYS_MAX if self._credit < CREDIT_MAX // 2 else 0
+        while self._credit >= EXPIRED_KEYS_MAX and turn.budget > reserve and batches.below_uncommitted_limit:
             if not self._has_room():
                 batches.propose()  # Writers do not wait for the previous record either.
                 continue
             began_s = turn.stopwatch()
-            has_more = self._delete_slice()
+            if not self._delete_slice():
+                return False
             work = self._work_since(began_s, EXPIRED_KEYS_MAX)
             self._credit -= work
-            turn.budget -= work
-            if not has_more:
-                return False
+            turn.budget = max(turn.budget - work, reserve)
         return True
 
     def _has_room(self) -> bool:

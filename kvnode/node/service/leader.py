@@ -111,8 +111,11 @@ class LeaderService:
             if batch.deadline_ms <= self._turn.now_ms and sessions.refuse_expired(session, batch):
                 continue
             stop = self._run_data_commands(session, batch)
-            if stop is Stop.STUCK or stop is Stop.EXPIRING:
-                if session.batches and (stop is Stop.EXPIRING or sessions.memory.delays(session)):
+            if stop is Stop.EXPIRING:
+                sessions.wait_for_expiry(session)
+                return
+            if stop is Stop.STUCK:
+                if session.batches and sessions.memory.delays(session):
                     sessions.deadlines.wait_for_commits(session)
                 sessions.wait(session)
                 return

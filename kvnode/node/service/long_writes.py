@@ -110,15 +110,13 @@ class LongWrites:
 
     def _wait_for_expiry(self, pending: PendingReply) -> None:
         """Safety: The write is rolled back before it returns to its session, so that it is not applied twice."""
-        session, sessions = pending.session, self._sessions
         self._node.evaluation.roll_back()
         del self.queue[0]
         self.running, self._ended_turn = None, self._node.turn.number
         self._node.evaluation.nested.clear()
-        if not session.is_gone:
+        if not pending.session.is_gone:
             pending.cancel()
-            sessions.deadlines.wait_for_commits(session)
-            sessions.wait(session)
+            self._sessions.wait_for_expiry(pending.session)
 
     def expire(self) -> None:
         """If the oldest write times out before starting, requeue all. Each is then refused or retried."""

@@ -93,6 +93,7 @@ class Sessions:
         self._attempts: dict[Session, Attempt] = {}
         self._remote: dict[int, RemoteSession] = {}
         self.waiting: dict[int, Session] = {}
+        self._expiring: set[Session] = set()  # those that have waited for the current backlog of expiry
         self._next_turn: list[Session] = []
         self._not_reached: list[Session] = []
         self._deferred_ms = 0.0  # the time of the turn that left them over
@@ -179,6 +180,20 @@ class Sessions:
         waiting, self.waiting = self.waiting, {}
         for session in waiting.values():
             self.enqueue(session)
+
+    def wait_for_expiry(self, session: Session) -> None:
+        if session.batches:
+            self._expiring.add(session)
+            self.deadlines.wait_for_commits(session)
+        self.wait(session)
+
+    def retry_after_expiry(self) -> None:
+        """Run the sessions that waited for expiry first, because the next turn may have a backlog again."""
+        if self._expiring:
+            self.retry_waiting()
+            self.runnable.sort(key=lambda session: session not in self._expiring)
+            self._expiring.clear()
+            self._turn.follows_full_turn = False  # The scheduler then keeps this order.
 
     @property
     def are_paused(self) -> bool:
@@ -437,6 +452,7 @@ class Sessions:
             session.is_gone = True
             session.end_input()
             self.waiting.pop(id(session), None)
+            self._expiring.discard(session)
             self.monitors.stop(session)
             self.listeners.on_input_end(session)
             session.free()
@@ -529,6 +545,7 @@ class Sessions:
         remote = self._remote.pop(id(session), None)
         if remote is not None:
             remote.batches.clear()
+            self._expiring.discard(remote)
             if remote.scripts.was_cleared:
                 self.script_flushes.append(remote)
             self.outcome(

@@ -68,14 +68,30 @@ def test_a_mass_expiry_shares_the_turns_with_clients_and_keeps_them_short(monkey
     cluster = with_a_live_field()
     cluster.client("A").send(*[f"SET {number} v PX 10" for number in range(40 * TURN_COMMANDS)])
     cluster.settle()
-    writer, deleted = cluster.client("A"), []
-    for _ in range(30):
+    writer, other, deleted = cluster.client("A"), cluster.client("A"), []
+    for number in range(30):
+        assert len(other.send("PING").replies) >= number - 1
         before = held(cluster)
         run_full_turns(cluster, writer, ("SET k v" for _ in count()), 1)
         deleted.append(before - held(cluster))
     assert max(deleted) <= TURN_COMMANDS + 3 * SLICE
     assert sum(deleted) > 20 * TURN_COMMANDS
     assert len(writer.take()) > 5 * TURN_COMMANDS
+
+
+def test_a_command_that_waits_for_expiry_runs_before_writers_cause_the_next_backlog(monkeypatch):
+    monkeypatch.setattr(turn, "COMMANDS_PER_TURN", TURN_COMMANDS)
+    cluster = with_a_live_field()
+    cluster.client("A").send(*[f"SET {number} v PX 1" for number in range(4 * TURN_COMMANDS)])
+    cluster.settle()
+    reader = cluster.client("A").send([b"EVAL", b"return redis.call('KEYS', '*')", b"0"])
+    writers = [cluster.client("A") for _ in range(TURN_COMMANDS // 2)]
+    for number in range(30):
+        for writer in writers:
+            writer.send(*[f"SET {number}:{writer.id}:{each} v PX 1" for each in range(4)])
+        cluster.now_ms += 2
+        cluster._step()
+    assert reader.take() == [[b"h"]]
 
 
 def with_a_backlog(kind="keys", database=0):
