@@ -60,3 +60,9 @@ volumeMounts:
   - {name: data, mountPath: /var/lib/kvnode}
   - {name: tmp, mountPath: /tmp}
 {{- end }}
+
+{{/* A Job runs once and cannot change. Under `helm template` the revision is always 1, so the name also has a hash. */}}
+{{- define "kvnode.updateJob" -}}
+{{- $pods := include (print .Template.BasePath "/statefulset.yaml") . -}}
+kvnode-update-{{ .Release.Revision }}-{{ print $pods (include "kvnode.updateSpec" .) | sha256sum | trunc 10 }}
+{{- end }}

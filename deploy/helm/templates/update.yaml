@@ -3,10 +3,13 @@
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: kvnode-update-{{ .Release.Revision }}
+  name: {{ include "kvnode.updateJob" . }}
   labels:
     app.kubernetes.io/name: kvnode-update
+  annotations:
+    argocd.argoproj.io/sync-options: Force=true,Replace=true # After a rollback, a finished Job may have this name.
 spec:
+{{- block "kvnode.updateSpec" . }}
   podFailurePolicy:
     rules:
       - {action: FailJob, onExitCodes: {operator: In, values: [2]}} # A setting is invalid.
@@ -34,6 +37,7 @@ spec:
           resources:
             requests: {cpu: 10m, memory: 128Mi}
             limits: {memory: 128Mi}
+{{- end }}
 ---
 apiVersion: v1
 kind: ServiceAccount

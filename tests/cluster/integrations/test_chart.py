@@ -119,6 +119,17 @@ def test_three_five_three_and_five_members_and_a_lost_volume(pods: Kubernetes) -
     pods.check("kvnode status  # prints 5 of 5 members up")
 
 
+def test_applying_the_output_of_helm_template_updates_the_pods(pods: Kubernetes) -> None:
+    template = START_UPGRADE.replace("upgrade", "template")
+    for change in ("memory=4Gi", "image=kvnode:new"):
+        before, since = pods.uids(), len(pods.log_text("update"))
+        pods.check(f"{template} --set minReadySeconds=0,{change} | kubectl -n kvnode apply -f -")
+        pods.check("kubectl -n kvnode wait job --all --for condition=complete --timeout 120s")
+        pods.wait_for_log("update", "All pods are up to date", since)
+        assert_serves(pods, 3)
+        assert not before.items() & pods.uids().items()
+
+
 def test_an_update_waits_while_a_member_is_down_and_can_repair_it(pods: Kubernetes) -> None:
     def upgrade(options: str, line: str) -> None:
         since = len(pods.log_text("update"))

@@ -93,6 +93,16 @@ def test_the_archiver_is_optional_and_reaches_only_the_client_port(root: Path) -
     assert rule in objects["NetworkPolicy", "kvnode"]["spec"]["ingress"]
 
 
+def test_the_job_gets_a_new_name_exactly_when_the_pods_change(root: Path) -> None:
+    def job(options: str = "") -> str:
+        (name,) = [name for kind, name in render(root, options) if kind == "Job"]
+        return name
+
+    changes = "image=new", "memory=4Gi", "settings.timeout=9", "podAnnotations.a=b"
+    assert len({job(), *(job(f"--set {each}") for each in changes)}) == 1 + len(changes)
+    assert job() == job("--set archive.replicas=1")
+
+
 def test_optional_values(root: Path) -> None:
     values = "networkPolicy=false,onePodPerWorker=false,storageClass=ssd,settings.tls_client_certificates=required"
     objects = render(root, f"--set {values}")
