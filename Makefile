@@ -1,6 +1,6 @@
 # Start with `make run` or `make test`. Both create the virtual environment, and need only python3 and make.
 # This file must work with GNU make 3.81 and the BSD tools, as on macOS, whose own python3 is too old for kvnode.
-PYTHON ?= $(shell for each in python3 python3.14 python3.13 python3.12 python3.11; do \
+PYTHON ?= $(shell for each in python3 python3.15 python3.14 python3.13 python3.12 python3.11; do \
   $$each -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo $$each && exit; done; echo python3)
 VENV := .venv
 BIN := $(VENV)/bin
