@@ -113,7 +113,6 @@ class Waiters:
         self._waiters[session.id] = waiter
         waiter.pending.is_waiter = True
         self.count += 1
-        self._node.stats.of(resolve(wait.attempt).name).calls += 1
         if session.tracker is not None and not may_write(wait.attempt):
             self._tracked_reads.add(session.id)
         session.registered_bytes += waiter.memory
@@ -296,7 +295,7 @@ class Waiters:
                 self._receipts.on_delivered(session, waiter.receipt_id, attempt.started_ms)
             if reply.startswith(b"-"):
                 self._node.stats.of(resolve(waiter.wait.attempt).name).failed += 1
-            self._end(waiter, attempt.reply)
+            self._end(waiter, attempt.reply, is_counted=not reply.startswith(b"-") and may_write(waiter.wait.attempt))
         elif waiter.last_reply is not None:
             self._end(waiter, waiter.last_reply)
         else:
@@ -334,7 +333,9 @@ class Waiters:
             attempt.is_canceled = True
             self._sessions.enqueue(attempt)
 
-    def _end(self, waiter: Waiter, reply: bytes) -> None:
+    def _end(self, waiter: Waiter, reply: bytes, is_counted: bool = False) -> None:
+        if not is_counted:
+            self._node.stats.of(resolve(waiter.wait.attempt).name).calls += 1
         session, pending = waiter.session, waiter.pending
         waiter.is_over = True
         del self._waiters[session.id]

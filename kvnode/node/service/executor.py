@@ -255,12 +255,12 @@ class Executor:
             invariant(len(evaluation.effects) == first, "a command was refused after it had taken effect")
             raise
         if savepoint is not None:
-            self._check_write(spec, reply, savepoint)
+            self._check_write(spec, command, reply, savepoint)
         if evaluation.finish(first):
             self.wrote = self._has_written = True
         return reply  # type: ignore[no-any-return]
 
-    def _check_write(self, spec: CommandSpec, reply: Any, savepoint: Savepoint) -> None:
+    def _check_write(self, spec: CommandSpec, command: Command, reply: Any, savepoint: Savepoint) -> None:
         """Finish a write other than SET, which may turn out to be long or too large."""
         evaluation = self._evaluation
         if evaluation.nested.calls:
@@ -274,6 +274,7 @@ class Executor:
         except CommandError:
             evaluation.roll_back_to(savepoint)
             raise
+        self._stats.on_write(spec, command, reply)
 
     def _spend(self, size: int) -> None:
         if size > self.bytes_left:

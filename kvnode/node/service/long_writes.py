@@ -12,6 +12,7 @@ from kvnode.node.sessions.session import Attempt, PendingReply, RemoteSession
 from kvnode.node.sessions.sessions import Sessions, may_write
 from kvnode.node.turn import SLICE_COST
 from kvnode.reply import CommandError, Encoded, Reply
+from kvnode.store.command_table import resolve
 from kvnode.store.commands.transactions import remember_scripts
 from kvnode.store.execution.databases import in_database
 from kvnode.store.execution.slicing import LongCommand
@@ -90,6 +91,7 @@ class LongWrites:
     def _slices_of(self, pending: PendingReply) -> LongCommand:
         slices = run_in_slices(self._node.evaluation, pending.commands[0])
         reply = yield from in_database(self._node.keyspace, pending.session.database, slices)
+        self._node.stats.on_write(resolve(pending.commands[0]), pending.commands[0], reply)
         return Encoded((yield from encode_in_slices(reply, pending.session.protocol)))
 
     def _finish(self, pending: PendingReply, reply: Reply) -> None:

@@ -110,9 +110,7 @@ class Reads:
     def restart(self) -> None:
         """Retry the deferred reads, because writes that they have seen, or that precede them, are being rolled back.
 
-        A long read of a committed snapshot continues. Otherwise repeated rollbacks on a full disk could starve it.
-
-        Return False if SCAN should reply without keys instead, so that its client does not time out."""
+        A long read of a committed snapshot continues. Otherwise repeated rollbacks on a full disk could starve it."""
         for session in self._sessions.all():
             if session.is_blocked and (last := session.pending_replies[-1]).is_deferred and last.is_waiting:
                 is_unaffected = last.is_detached and last.read_seq <= self._node.raft.commit_seq

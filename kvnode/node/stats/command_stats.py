@@ -4,7 +4,7 @@ Every call is counted, but timing is sampled. A run is the commands that one ses
 wait for the same event. One run in RUNS_PER_SAMPLE is timed, and its average time per command is used for all calls of
 those commands since their last sample. Potentially slow commands are timed on every call.
 
-A blocking command is counted by its waiter, because it may run any number of attempts, and on several leaders.
+A blocking command may run any number of attempts. The leader counts the one that pops. If none does, the waiter counts.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from contextlib import suppress
 from typing import Any, Final
 
 from kvnode.node.stats.error_stats import ErrorStats
-from kvnode.reply import CommandError, Reply
+from kvnode.reply import CommandError, NullArray, Reply
 from kvnode.store.command_table import find, resolve
-from kvnode.store.execution.spec import Command, CommandSpec
+from kvnode.store.execution.spec import WRITE, Command, CommandSpec
 from kvnode.store.nested_calls import NestedCalls
 
 RUNS_PER_SAMPLE: Final = 256
@@ -42,7 +42,7 @@ class CommandStats:
         self.errors = ErrorStats()
         self.times_all = False  # If set, whatever runs a command must time it and call `SlowLog.note`.
         self.misses = 0
-        self.uncounted = Calls()  # for attempts and placeholders, whose commands the client's node has counted
+        self.uncounted = Calls()  # for attempts and placeholders, whose commands are counted elsewhere
         self._mget_keys = 0
         self._calls: defaultdict[str, Calls] = defaultdict(Calls)
         self._sampled_seconds = 0.0
@@ -66,6 +66,13 @@ class CommandStats:
         if spec.blocks is not None and (spec.internal_name or spec.wait_of(command) is not None):
             return self.uncounted
         return self._calls[spec.name]
+
+    def on_write(self, spec: CommandSpec, command: Command, reply: Reply) -> None:
+        """Count a write if it is an attempt that has found something."""
+        if spec.blocks is None or spec.kind is not WRITE or reply is None or isinstance(reply, NullArray):
+            return
+        if self.of_executed(spec, command) is self.uncounted:
+            self._calls[spec.name].calls += 1
 
     def counts(self) -> list[tuple[str, Calls]]:
         """Return the name and the counters of each command that has been used."""

@@ -72,7 +72,7 @@ def test_command_is_counted_on_the_node_that_executes_it() -> None:
         ("XREADGROUP GROUP g c BLOCK 1000 STREAMS stream >", "XADD stream * f v"),
     ],
 )
-def test_a_blocking_command_is_counted_once_at_its_clients_node(at: str, blocking: str, supply: str) -> None:
+def test_a_blocking_command_is_counted_once(at: str, blocking: str, supply: str) -> None:
     cluster = led_by("A")
     producer, worker, name = cluster.client("A"), cluster.client(at), blocking.split(maxsplit=1)[0].lower()
     producer.ask("XGROUP CREATE stream g $ MKSTREAM")
@@ -83,7 +83,8 @@ def test_a_blocking_command_is_counted_once_at_its_clients_node(at: str, blockin
     worker.send(blocking)
     cluster.run(1500)
     assert [reply is None for reply in worker.take()] == [False, True]
-    assert [calls(cluster, id, name) for id in "AB"] == [[2 * (id == at)] for id in "AB"]
+    served_at = at if name == "xread" else "A"
+    assert [calls(cluster, id, name) for id in "AB"] == [[(id == served_at) + (id == at)] for id in "AB"]
 
 
 def test_a_blocking_command_that_fails_or_cannot_block_is_counted_once() -> None:
