@@ -267,7 +267,7 @@ def test_deletions_are_accepted_on_full_disks_and_free_space(small_disks: SmallD
 
 
 @pytest.mark.slow
-def test_workers_empty_a_queue_that_has_filled_the_disks(small_disks: SmallDisks) -> None:
+def test_a_setting_lets_workers_empty_a_queue_that_has_filled_the_disks(small_disks: SmallDisks) -> None:
     """Each pop logs a copy of its job as a receipt, so the checkpoints must keep up."""
     cluster, pushed, taken = small_disks, 0, set()
     client = cluster.client(cluster.followers()[0])
@@ -288,5 +288,9 @@ def test_workers_empty_a_queue_that_has_filled_the_disks(small_disks: SmallDisks
         return taken >= set(range(pushed))
 
     eventually(fill, "the disks are full")
+    eventually(
+        lambda: cluster.ask(cluster.wait_for_leader(), "CONFIG", "CLUSTERSET", "drain_when_full", "1") == b"OK",
+        "the full cluster accepts the setting",
+    )
     eventually(work, "the workers have taken every job", 120)
     wait_for_free_space(cluster, *cluster.ids)
