@@ -42,6 +42,7 @@ Other modules check the remaining invariants:
     S35  An archiver takes only committed records, and no node overstates its progress (archive.py).
     S36  Hash fields expire as an independent model says (fields.py).
     S37  Every node describes one shard to Redis Cluster clients (topology.py).
+    S38  Above maxmemory, the data stays within the margin and the queues drain (full_memory.py).
 """
 
 from __future__ import annotations

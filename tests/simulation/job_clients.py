@@ -24,6 +24,7 @@ POPS = (
     f"BRPOP {LIST} {{seconds}}",
     f"BLPOP jobs:none {LIST} {{seconds}}",
     f"BLMPOP {{seconds}} 1 {LIST} LEFT COUNT 2",
+    f"BRPOPLPUSH {LIST} jobs:moved {{seconds}}",
     "BZPOPMIN {{app}}:queue:sorted {seconds}",
 )
 SOCKET_TIMEOUT_MS = 5000.0
@@ -46,6 +47,7 @@ class SynchronousClient:
         self.checks = checks
         self.random = self.world.random(id)
         self.is_busy = False
+        self.works_overtime = False  # whether it goes on after the faults have stopped
         self._think_ms = think_ms
         self._host: Host
         self._life = 0
@@ -57,10 +59,14 @@ class SynchronousClient:
         self.is_busy = False
         self.world.after(self.random.expovariate(1 / self._think_ms), self._step)
 
+    def work_overtime(self) -> None:
+        self.works_overtime, self._think_ms = True, 5
+        self._step()
+
     def _step(self) -> None:
         if self.is_busy:
             return
-        if not self.world.is_faulty:
+        if not self.world.is_faulty and not self.works_overtime:
             self._leave()
         elif self._find_node():
             self._act()
@@ -86,7 +92,7 @@ class SynchronousClient:
                 return
             self._connections[purpose] = Connection(network, (self, host), (0, host.next_id()), "")
             host.on_client(self._connections[purpose])
-        self.world.log(f"{self.id} at {host.id}: {text}")
+        self.world.log(f"{self.id} at {host.id}: {text:.200}")
         self.is_busy, self._parser = True, hiredis.Reader()
         self._request = self._connections[purpose], on_reply
         network.write(self._connections[purpose], 0, hiredis.pack_command(tuple(text.split())))
@@ -97,7 +103,9 @@ class SynchronousClient:
             return
         self._parser.feed(data)
         if isinstance(reply := self._parser.gets(), hiredis.ReplyError) and not str(reply).startswith(self.denials):
-            if not str(reply).startswith(self.expected_errors):
+            if str(reply).startswith("OOM") and self.world.options.fills_memory:
+                self.world.count("writes refused at maxmemory")
+            elif not str(reply).startswith(self.expected_errors):
                 raise Violation(f"S29 an unexpected error: {self.id}: {reply} [{self._host!r}]")
             self._fail(f"gets {reply!s:.60}")
         elif reply is not False:
@@ -125,10 +133,13 @@ class SynchronousClient:
 
 
 class Producer(SynchronousClient):
-    """`pushed` maps each acknowledged job to the `World.order` at which it was sent."""
+    """`pushed` maps each acknowledged job to the `World.order` at which it was sent.
+
+    An id serves as the client's address, so only a producer with a port in its id is not the workers' neighbor."""
 
     def __init__(self, checks: Checks) -> None:
-        super().__init__("producer", checks, checks.world.options.safety_ms / 25)
+        id = checks.world.random("producer's address").choice(("producer", "producer:1"))
+        super().__init__(id, checks, checks.world.options.safety_ms / 25)
         self.pushed: dict[bytes, int] = {}
 
     def _act(self) -> None:
@@ -158,7 +169,8 @@ class JobWorker(SynchronousClient):
         if reply is None:
             self.rest()
             return
-        self._jobs = [job.decode() for job in (reply[1] if isinstance(reply[1], list) else reply[1:2])]
+        popped = reply if isinstance(reply, bytes) else reply[1]
+        self._jobs = [job.decode() for job in (popped if isinstance(popped, list) else [popped])]
         self.world.log(f"{self.id} gets {self._jobs}")
         record = f"SADD {RECORDED} {' '.join(self._jobs)}"
         self.world.after(self.random.choice((0, 5, 50, 300)), self._ask, record, self._on_recorded, self._purpose)
@@ -166,6 +178,9 @@ class JobWorker(SynchronousClient):
     def _on_recorded(self, added: int) -> None:
         self.world.count("jobs repeated", len(self._jobs) - added)
         self._jobs = []
+        self._run_job()
+
+    def _run_job(self) -> None:
         self.rest()
 
     def _fail(self, how: str) -> None:

@@ -20,12 +20,14 @@ WAIT_MS_MAX = 40_000.0
 
 
 class Jobs:
+    worker_class = JobWorker
+
     def __init__(self, checks: Checks) -> None:
         self.world = checks.world
         self.hosts = checks.hosts
         self._producer, self._pauser = Producer(checks), Pauser(checks)
-        workers = [JobWorker(number, checks) for number in range(self.world.options.job_workers)]
-        self._clients = [self._producer, self._pauser, ScriptKiller(checks), *workers]
+        self._workers = [self.worker_class(number, checks) for number in range(self.world.options.job_workers)]
+        self._clients = [self._producer, self._pauser, ScriptKiller(checks), *self._workers]
 
     def start(self) -> None:
         for client in self._clients:
@@ -51,8 +53,8 @@ class Jobs:
             "S29 a receipt is neither deleted nor returned",
         )
 
-    def _wait_until(self, is_done: Callable[[], bool], failure: str) -> None:
-        end_ms = self.world.now_ms + WAIT_MS_MAX
+    def _wait_until(self, is_done: Callable[[], bool], failure: str, wait_ms: float = WAIT_MS_MAX) -> None:
+        end_ms = self.world.now_ms + wait_ms
         while not is_done():
             if self.world.now_ms > end_ms:
                 raise Violation(f"{failure}: {'; '.join(map(repr, self.hosts))}")

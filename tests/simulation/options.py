@@ -26,6 +26,7 @@ from kvnode.node.tracking import changes as recent_changes
 from kvnode.node.tracking import tracking
 from kvnode.raft import Options as RaftOptions
 from kvnode.store import field_expiry
+from kvnode.store.commands import receipts
 from kvnode.store.commands.keys import keys
 from kvnode.store.types.packed import SMALL
 from tests.support.store.packing import packed_limits
@@ -160,6 +161,7 @@ class Options:
     changes_settings: bool = False
     archives: bool = False
     job_workers: int = 0
+    fills_memory: bool = False
     client_pause_every_ms: float = NEVER
     script_every_ms: float = NEVER
     close_when_unavailable: bool = False
@@ -237,6 +239,7 @@ class Options:
             (tracking, "WAIT_MS_MAX", self.invalidation_wait_ms),
             (recent_changes, "RECENT_BYTES_MAX", self.recent_bytes_max),
             (field_expiry, "FIELDS_PER_SLICE", self.fields_per_slice),
+            (receipts, "MOVED_BYTES_MAX", len("job9") if self.job_workers else receipts.MOVED_BYTES_MAX),
             *packed_limits(self.packed_count),
         )
         before = [(owner, name, getattr(owner, name)) for owner, name, _ in limits]
@@ -257,8 +260,11 @@ def draw(
 ) -> Options:
     """By default, every fifth seed changes the members, every fourth has readers and every seventh has caches.
 
-    A mixed seed has all three by default, and adds users, jobs, pauses and stale settings."""
+    A mixed seed has all three by default, and adds users, jobs, pauses and stale settings. Every fourth one
+    exceeds `maxmemory` instead of having readers and caches."""
     variant, seed = divmod(seed, VARIANT_STEP)
+    if fills_memory := mixed and seed % 4 == 0 and not feed and not caches:
+        feed = caches = False
     packed_count = Random(f"packing {seed}").choice((1, 2, 4, SMALL.count))
     options = replace(_with_queues(_draw(seed)), variant=variant, packed_count=packed_count)
     if changes or (changes is None and (mixed or seed % 5 == 3)):
@@ -271,7 +277,9 @@ def draw(
         options = _with_fields(options)
     if mixed:
         options = _with_stale_settings(_with_jobs(replace(options, users=3, changes_settings=True, archives=True)))
-    if options.members > 1 and seed % 19 == 14:
+    if fills_memory:
+        options = _with_full_memory(options)
+    elif options.members > 1 and seed % 19 == 14:
         options = _with_suspensions(options)
     if options.set_back_every_ms != NEVER:
         return replace(options, wipe_every_ms=NEVER, rot_every_ms=NEVER, forge_every_ms=NEVER)
@@ -386,6 +394,17 @@ def _with_jobs(options: Options) -> Options:
         client_pause_every_ms=pick((NEVER, 1500, 4000, 4000)),
         close_when_unavailable=pick((False, not options.fuzzers)),
         script_every_ms=NEVER if options.fuzzers else pick((NEVER, 1000)),
+    )
+
+
+def _with_full_memory(options: Options) -> Options:
+    """Leave out the clients whose models do not know when a write gets -OOM. Most of these seeds fill disks too."""
+    return replace(
+        options,
+        fills_memory=True,
+        first_version=versions.SUPPORTED,
+        fill_every_ms=Random(f"memory {options.seed}").choice((NEVER, 1000, 2500)),
+        **dict.fromkeys(("clients", "bank_clients", "expiry_clients", "fuzzers", "workers"), 0),
     )
 
 

@@ -26,6 +26,7 @@ from tests.simulation.fault_model import FaultModel
 from tests.simulation.faults import Fault, Faults, FaultsWithChanges, plan
 from tests.simulation.feed import Feed
 from tests.simulation.fields import Fields
+from tests.simulation.full_memory import JobsInFullMemory
 from tests.simulation.fuzzers import Fuzzer
 from tests.simulation.history_checks import History, check_history
 from tests.simulation.host import Host
@@ -91,7 +92,7 @@ class Simulation:
         self.caches = Caches(self.checks) if options.caches else None
         self.fields = Fields(self.checks) if options.field_clients else None
         self.topology = TopologyClient(self.checks) if options.cluster_protocol or options.changes_settings else None
-        self.jobs = Jobs(self.checks) if options.job_workers else None
+        self.jobs = (JobsInFullMemory if options.fills_memory else Jobs)(self.checks) if options.job_workers else None
         self.users = Users(self.checks) if options.users else None
         self.settings = SettingsAdmin(self.checks) if options.changes_settings else None
         self.archiver = Archiver(self.checks) if options.archives else None

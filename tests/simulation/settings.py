@@ -14,23 +14,27 @@ from tests.simulation.world import Violation
 
 LIMITS = {
     "checkpoint_min_bytes": (4096, 100_000),
+    "drain_when_full": (0, 1),
     "retain_bytes": (0, 100_000),
     "tracking_table_max_keys": (0, 5),
 }
 """These change what the nodes do, within the bounds that the other checks allow."""
 MAXMEMORY_MIN = 1 << 40
-"""No run reaches this. Each change adds a unique number to it."""
+"""No run reaches this. Each change adds a unique number to it, or to 0 in a run that fills the memory."""
 
 
 class SettingsAdmin(SynchronousClient):
     expected_errors = (*TEMPORARY, "TRYAGAIN")
 
     def __init__(self, checks: Checks) -> None:
-        super().__init__("settings admin", checks, checks.world.options.safety_ms / 60)
+        options = checks.world.options
+        # Each new limit renews the margin, which needs time to fill.
+        super().__init__("settings admin", checks, options.safety_ms / (20 if options.fills_memory else 60))
+        self._maxmemory_min = 0 if options.fills_memory else MAXMEMORY_MIN
         self._acknowledged = 0
         self._unknown: list[int] = []
         # If the nodes start with `cluster_protocol`, the checks of READONLY clients rely on it.
-        self._limits = LIMITS if self.world.options.cluster_protocol else LIMITS | {"cluster_protocol": (0, 1, 1)}
+        self._limits = LIMITS if options.cluster_protocol else LIMITS | {"cluster_protocol": (0, 1, 1)}
 
     def start(self) -> None:
         self.rest()
@@ -42,7 +46,7 @@ class SettingsAdmin(SynchronousClient):
             self._ask("EXISTS settings", lambda _: self._ask("CONFIG GET maxmemory", self._check))
         else:
             name = self.random.choice(list(self._limits))
-            value = self.random.choice((0, *[MAXMEMORY_MIN + self.world.tick()] * 3))
+            value = self.random.choice((0, *[self._maxmemory_min + self.world.tick()] * 3))
             change = f"SET maxmemory {value} {name} {self.random.choice(self._limits[name])}"
             self._unknown.append(value)
             request = f"CONFIG CLUSTER{change if value else 'UNSET maxmemory ' + ' '.join(self._limits)}"

@@ -10,6 +10,7 @@ from kvnode.admin.archive.contents import Batch
 from kvnode.node.cluster import split_guard
 from kvnode.node.cluster.split_guard import SplitGuard
 from kvnode.node.commands.host import NodeHost
+from kvnode.node.queues.margin import WorkerMargin
 from kvnode.node.queues.receipts import Receipts
 from kvnode.node.sessions import gate
 from kvnode.node.sessions.client_pause import ClientPause
@@ -31,6 +32,7 @@ CALM = {
     "first_version": SUPPORTED,
     "changes_settings": False,
     "archives": False,
+    "fills_memory": False,
 }
 PAUSES = {"client_pause_every_ms": 1000}
 USERS = {"job_workers": 0, "members": 3, "users": 3, "safety_ms": 3000}
@@ -38,6 +40,7 @@ SETTINGS = USERS | {"users": 0, "changes_settings": True}
 ARCHIVE = SETTINGS | {"archives": True, "network_ms": 10}
 STALE = {"job_workers": 0, "change_every_ms": 300, "stale_every_ms": 2000, "safety_ms": 10_000, "is_named": True}
 UNNAMED = STALE | {"is_named": False}
+MEMORY = {"fills_memory": True, "changes_settings": True, "client_pause_every_ms": NEVER}
 
 
 def run_calm_seeds(changed: dict[str, int], count: int = 20) -> set[str]:
@@ -80,6 +83,15 @@ def test_the_checks_detect_outdated_users(monkeypatch, owner, name) -> None:
         run_calm_seeds(USERS)
 
 
+@pytest.mark.parametrize(
+    ("admits", "violation"), [(True, "the data has grown"), *size([], [(False, "the queues do not drain")])]
+)
+def test_the_checks_detect_an_endless_or_missing_margin(monkeypatch, admits, violation) -> None:
+    monkeypatch.setattr(WorkerMargin, "admits_above_maxmemory", lambda *_: admits)
+    with pytest.raises(Violation, match=f"S38 {violation}"):
+        run_calm_seeds(MEMORY)
+
+
 def test_the_checks_detect_an_outdated_setting(monkeypatch) -> None:
     monkeypatch.setattr(NodeHost, "on_settings_committed", lambda *_: None)
     with pytest.raises(Violation, match="S34"):
@@ -118,6 +130,7 @@ def test_the_checks_detect_a_founder_that_does_not_wait_for_its_listed_members(m
         (PAUSES, {"client pauses", "jobs recorded", "jobs dropped by workers", "receipts returned"}),
         (USERS, {"commands of cluster users allowed", "commands of cluster users denied"}),
         *size([], [(SETTINGS, {"cluster settings changed", "cluster settings checked"})]),
+        *size([], [(MEMORY, {"writes refused at maxmemory", "turns with a full margin"})]),
         *size([], [({"script_every_ms": 500}, {"scripts killed"})]),
         *size([], [(STALE, {"second clusters founded", "stale settings with the old disk", "strays stopped"})]),
         *size([], [(UNNAMED, {"current settings with the old disk", "strays stopped"})]),

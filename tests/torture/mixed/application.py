@@ -77,13 +77,14 @@ class Application:
         return self.pushed - self._kept
 
     @contextmanager
-    def running(self, seed: str) -> Iterator[None]:
-        roles: list[Role] = [self._produce, self._count, self._follow, self._copy]
-        roles += [partial(self._work, pop) for pop in POPS * 2]
+    def running(self, seed: str, *, only_workers: bool = False) -> Iterator[None]:
+        workers: list[Role] = [partial(self._work, pop) for pop in POPS * 2]
+        roles: list[Role] = [self._produce, self._count, self._follow, self._copy, *workers]
         roles += [partial(self._cache, mode) for mode in TRACKING_MODES]
         roles += [
             partial(self._administer, task) for task in (self._admins.grant_and_revoke, self._admins.change_setting)
         ]
+        roles = workers if only_workers else roles
         threads = [Thread(target=self._run, args=(role, Random(f"{seed} {at}"))) for at, role in enumerate(roles)]
         self._is_done.clear()
         for thread in threads:

@@ -11,7 +11,7 @@ import hiredis
 from tests.torture.mixed.cluster import ChangingCluster
 
 POLL_S = 0.05
-TEMPORARY = ("CLUSTERDOWN", "LOADING", "TRYAGAIN", "UNKNOWN")
+TEMPORARY = ("CLUSTERDOWN", "LOADING", "OOM", "TRYAGAIN", "UNKNOWN")
 
 
 class Connection:

@@ -4,6 +4,7 @@ A cluster with TLS serves the string workloads and the application of applicatio
 freezes a node, writes a checkpoint and adds or removes a member, among random faults. Nodes restart with their first
 member list. Once the cluster has recovered, an endless script is killed and one member loses its disk. The traffic
 then stops for the checks. An archiver runs throughout, and each round recovers deleted keys (backups.py).
+In the end, the workers must empty the queues above `maxmemory`.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from kvnode.store.commands.receipts import RECEIPTS
 from tests.support.cluster.harness import HANG_S, PRODUCT_TIMEOUTS, STABLE_TIMEOUTS, eventually
 from tests.torture import checks
 from tests.torture.clients import CLOSED, BalancedClient, Clients, Shared, Spec, all_workloads
-from tests.torture.mixed.application import DATABASE, Application, seq_of
+from tests.torture.mixed.application import DATABASE, LIST, SORTED_SET, Application, seq_of
 from tests.torture.mixed.backups import Backups
 from tests.torture.mixed.checks import check_copies, check_feed, check_jobs, check_pauses
 from tests.torture.mixed.cluster import MACHINES, ChangingCluster
@@ -37,6 +38,7 @@ PLAN_S = 6.0
 OVERTIME_S = 1.0
 """How much longer than the socket timeout a pause or a freeze lasts."""
 CLIENT_PAUSE_MS = 100.0
+BACKLOG = [b"backlog%d" % number for number in range(200)]
 PROGRESS = ("jobs recorded", "invalidations", "changes", "copies", "revocations", "settings")
 
 
@@ -94,11 +96,38 @@ class MixedRounds(Rounds):
 
     def finish(self, totals: Totals) -> None:
         """Until now, a job in a receipt has counted as queued. Each of them must return."""
-        self.faults = ["none, until all receipts are gone"]
+        self.faults = ["maxmemory is exceeded, and the leader is killed"]
+        self._drain_above_maxmemory()
         client = self.cluster.client(self.cluster.wait_for_leader(), db=DATABASE)
-        eventually(lambda: not client.exists(RECEIPTS), "no receipt remains", poll_s=0.2)
         check_jobs(client, self.application.owed, self.application.dropped)
         self.backups.check_restore()
+
+    def _drain_above_maxmemory(self) -> None:
+        """Only the workers run, because the other clients share their address and would get the margin too."""
+        application, nemesis = self.application, self.nemesis
+        self._ask("LPUSH", LIST, *BACKLOG)
+        application.pushed.update(BACKLOG)
+        self._ask("CONFIG", "CLUSTERSET", "maxmemory", 1, "drain_when_full", 1)
+        with application.running(f"drain {self.seed}", only_workers=True):
+            self._wait_for_progress(("jobs recorded",))
+            self._ask("CONFIG", "CLUSTERUNSET", "drain_when_full")
+            nemesis.kill(self.cluster.wait_for_leader(), restart_s=None)
+            nemesis.heal()
+            eventually(lambda: not self._ask("EXISTS", LIST, SORTED_SET, RECEIPTS), "the queues drain", poll_s=0.2)
+        checks.require(not application.faults, f"{application.faults}")
+        self._ask("CONFIG", "CLUSTERUNSET", "maxmemory")
+        checks.converge(self.cluster)
+
+    def _ask(self, *command: str | bytes | int) -> object:
+        """Repeat a command until a leader has answered it."""
+
+        def replies() -> list[object]:
+            with suppress(OSError), closing(Connection(self.cluster, self.cluster.wait_for_leader(), HANG_S)) as leader:
+                leader.ask("SELECT", DATABASE)
+                return [leader.ask(*command)]
+            return []
+
+        return eventually(replies, f"{command[0]!r} succeeds")[0]
 
     @contextmanager
     def _string_clients(self) -> Iterator[None]:
@@ -118,17 +147,17 @@ class MixedRounds(Rounds):
                 cluster.kill(*cluster.running)  # No client may keep waiting for a frozen node.
                 raise
 
-    def _wait_for_progress(self) -> None:
+    def _wait_for_progress(self, names: tuple[str, ...] = PROGRESS) -> None:
         """Wait until each part of the application has done something, so that no check passes for lack of data."""
         counts = self.application.counts
-        before = {name: counts[name] for name in PROGRESS}
+        before = {name: counts[name] for name in names}
 
         def has_grown(name: str) -> bool:
             self.nemesis.check_exits()
             checks.require(not self.shared.faults, f"{self.shared.faults}")
             return counts[name] > before[name]
 
-        for name in PROGRESS:
+        for name in names:
             eventually(partial(has_grown, name), f"more {name}")
 
     def _check(self, new_from: int) -> None:
