@@ -38,7 +38,7 @@ class MemoryLimit:
         self._contents = contents
         self._bytes_before = 0
         self._uses_margin = False
-        self._margin_start = 0  # the least size of the data since it has exceeded the limit, or 0
+        self._margin_start = 0  # the size of the data when it came to exceed the limit, or 0
 
     def set(self, bytes_max: int) -> None:
         if bytes_max != self.bytes_max:
@@ -52,8 +52,8 @@ class MemoryLimit:
     def used_margin(self) -> int:
         """Return how much the data has grown above the limit. A queue that is far above a lowered limit can drain."""
         size = self._contents.memory
-        self._margin_start = min(self._margin_start or size, size) if self.is_exceeded_by(size) else 0
-        return size - self._margin_start if self._margin_start else 0
+        self._margin_start = (self._margin_start or size) if self.is_exceeded_by(size) else 0
+        return max(0, size - self._margin_start) if self._margin_start else 0
 
     def is_exceeded_by(self, size: int) -> bool:
         return 0 < self.bytes_max < size

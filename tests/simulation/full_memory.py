@@ -75,25 +75,26 @@ class JobsInFullMemory(Jobs):
         super().__init__(checks)
         self._cleaner = Cleaner(checks)
         self._clients.append(self._cleaner)
-        self._starts: dict[tuple[str, int, int], tuple[int, int]] = {}  # (host, life, term) -> (limit, least size)
+        self._starts: dict[tuple[str, int], tuple[int, int]] = {}  # (host, life) -> (limit, start of the margin)
         self._watch = self.hosts[0].watch
         for host in self.hosts:
             host.watch = self._after_turn
 
     def _after_turn(self, host: Host) -> None:
-        """The margin starts at the limit, or at the least size that this leader has had above it."""
+        """The margin starts at the limit, or at a size that this node had before it led with that limit."""
         self._watch(host)
-        node = host.node
-        if node is None or not node.services.leader.can_serve():
+        if (node := host.node) is None:
             return
-        leader = host.id, host.life, node.raft.term
         limit, size = node.applier.evaluation.memory_limit.bytes_max, node.applier.keyspace.memory
-        limit_before, least = self._starts.get(leader, (0, 0))
-        least = min(least, size) if limit == limit_before else size
-        self._starts[leader] = limit, least
-        growth = size - max(limit, least) if limit else 0
+        limit_before, start = self._starts.get((host.id, host.life), (0, 0))
+        if limit != limit_before or not node.services.leader.can_serve():
+            start = max(start, size)
+        elif size <= limit or not limit:
+            start = size
+        self._starts[host.id, host.life] = limit, start
+        growth = size - max(limit, start) if limit else 0
         if growth > GROWTH_BYTES_MAX:
-            raise Violation(f"S38 the data has grown from {least} to {size} with maxmemory {limit} [{host!r}]")
+            raise Violation(f"S38 the data has grown from {start} to {size} with maxmemory {limit} [{host!r}]")
         self.world.count("turns in the margin", growth > 0)
         self.world.count("turns with a full margin", growth > VALUE_BYTES_MAX)
 

@@ -129,7 +129,7 @@ class ForwardSender:
             login = session.login
             user = [login.username, b"" if login.permissions is None else login.permissions.text]
             size += len(user[0]) + len(user[1]) + 2 * WORD_BYTES
-        has_tags = len(self._workers.hosts) > 0 and self._keyspace.version >= versions.WORKER_MARGIN
+        has_tags = self._workers.has_any and self._keyspace.version >= versions.WORKER_MARGIN
         if has_tags and (tag := self._workers.tag_of(session)):
             user = [*(user or (b"", b"")), session.login.fingerprint, tag]
         elif session.login.fingerprint:

@@ -42,6 +42,7 @@ from kvnode.node.protocol.peers import (
     IdentityAdopted,
     OriginAdopted,
     UnprotectedQueues,
+    WorkerHosts,
 )
 from kvnode.node.protocol.pubsub import KINDS, SubscriberCounts
 from kvnode.node.protocol.relay import RelayReply, RelayRequest
@@ -132,6 +133,7 @@ Message = (
     | RelayRequest
     | RelayReply
     | ArchiveProgress
+    | WorkerHosts
 )
 RecordsMessage = Fetch | Fetched | FetchCheckpoint | CheckpointPiece
 _RECORDS: Final = (Fetch, FetchCheckpoint, Fetched, CheckpointPiece)
@@ -153,6 +155,7 @@ _DATA: Final[tuple[type[Any], ...]] = (
     RelayRequest,
     RelayReply,
     UnprotectedQueues,
+    WorkerHosts,
 )
 _CHANNELS: Final[dict[type[Any], str]] = {
     kind: DATA if issubclass(kind, _DATA) else RECORDS if issubclass(kind, _RECORDS) else CONTROL for kind in _TYPES
@@ -210,6 +213,7 @@ _BY_NAME: Final[dict[str, Rule]] = {
     "queues": some(row_of(lambda n: type(n) is int and 0 <= n < DATABASES, is_a(bytes), is_a(bool)), most=64),
     "command": some(is_a(bytes), 1),
     "password_hash": lambda value: type(value) is str and value.isascii(),
+    "hosts": some(is_a(str), 1),
     "sources": some(is_a(bytes)),
     "outcomes": some(row_of(is_number, is_number, is_a(bytes), is_number)),
     "request_ids": some(is_number, 1, REQUESTS_MAX),

@@ -54,3 +54,10 @@ class UnprotectedQueues:
     `queues` has rows of [database, key, whether it is a sorted set]."""
 
     queues: list[list[Any]]
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerHosts:
+    """IP addresses from which the sender's clients fetch jobs. It needs cluster version 5."""
+
+    hosts: list[str]

@@ -28,11 +28,12 @@ NEIGHBOR_STEPS: Final = 7
 FIRST_BREAK_MS: Final = 2_000.0
 """The break after the first step. Each further step doubles it, so that slower producers are found too."""
 BREAK_WRITES_MAX: Final = 256
-"""A neighbor that makes more writes in one break, or writes over half a step, is a producer."""
+BREAK_WRITES_MIN: Final = 4
+"""A neighbor is a producer if it writes over half a step in one break, which takes between these numbers of writes."""
 NEIGHBORS_MAX: Final = 50_000
 """Bounds the tables of neighbors, because a producer may open a connection for each write."""
 RELAXED_SHARE: Final = 0.9
-"""Below this share of `maxmemory`, the leader forgets which neighbors are producers."""
+"""Below this share of `maxmemory`, a node forgets which connections are producers."""
 
 PLAIN_POPS: Final = ("LPOP", "RPOP", "LMPOP", "ZPOPMIN", "ZPOPMAX", "ZMPOP", "LMOVE", "RPOPLPUSH")
 NEIGHBOR_RETRIES_MAX: Final = 16
@@ -106,14 +107,15 @@ class WorkerMargin:
             if not self._node.config.drain_when_full and ((is_script and is_outsider) or not self._may_fetch(used)):
                 remember_scripts(self._node.evaluation, session.scripts, command)
                 raise self._limit.refusal(CommandError(OOM))
-            return True
+            return not is_script or used <= STEPS * step
         if tag == WORKER or is_bookkeeping(spec, command):
             return used <= STEPS * step
         may_grow = spec.grows or spec.runs_script or spec.name == "EXEC"
         if is_outsider or not may_grow:
             return False
         size = sum(map(len, command))
-        if used + size > NEIGHBOR_STEPS * step:
+        # A producer of large jobs could otherwise stop all fetching before a break has found it.
+        if used + size > (NEIGHBOR_STEPS if size < step // STEPS else FETCHING_STEPS) * step:
             return False
         return not self._is_break(used + size) or self._charge(neighbor, size)
 
@@ -123,7 +125,8 @@ class WorkerMargin:
 
     def _is_break(self, used: int) -> bool:
         if self._break_end_ms is None and used > min(self._resumed_bytes + self._step, FETCHING_STEPS * self._step):
-            self._break_end_ms = self._node.turn.now_ms + FIRST_BREAK_MS * (1 << self._resumed_bytes // self._step)
+            doublings = min(self._resumed_bytes // self._step, FETCHING_STEPS - 1)
+            self._break_end_ms = self._node.turn.now_ms + FIRST_BREAK_MS * (1 << doublings)
         return self._break_end_ms is not None
 
     def _may_fetch(self, used: int) -> bool:
@@ -142,7 +145,8 @@ class WorkerMargin:
         if len(self._written) + len(self._producers) >= NEIGHBORS_MAX:
             return False
         allowed = self._step // 2
-        written = self._written[neighbor] = self._written.get(neighbor, 0) + max(size, allowed // BREAK_WRITES_MAX)
+        cost = min(max(size, allowed // BREAK_WRITES_MAX), allowed // BREAK_WRITES_MIN)
+        written = self._written[neighbor] = self._written.get(neighbor, 0) + cost
         if written > allowed:
             self._producers.add(neighbor)
         return written <= allowed
@@ -153,8 +157,10 @@ class WorkerMargin:
             self._retries.clear()
         if not self._node.applier.is_halfway and not self._limit.used_margin():
             self._end_break(0)
-            if not self._limit.is_exceeded_by(int(self._node.keyspace.memory / RELAXED_SHARE)):
+            is_tight = self._limit.is_exceeded_by(int(self._node.keyspace.memory / RELAXED_SHARE))
+            if not is_tight and self._node.raft.has_disk_space:
                 self._producers.clear()
+                self._workers.forget_refusals()
 
     def info_fields(self) -> Iterator[tuple[str, object]]:
         node, cause = self._node, ""

@@ -28,7 +28,7 @@ from kvnode.node.peers.commit_notices import CommitNotices
 from kvnode.node.peers.peers import Peers
 from kvnode.node.process import Process
 from kvnode.node.protocol import forwarding
-from kvnode.node.protocol.peers import ClientsDelayed, CommitsWanted, UnprotectedQueues
+from kvnode.node.protocol.peers import ClientsDelayed, CommitsWanted, UnprotectedQueues, WorkerHosts
 from kvnode.node.protocol.pubsub import SubscriberCounts
 from kvnode.node.protocol.tracking import Stamps, StampsWanted
 from kvnode.node.pubsub.counts import ClusterCounts
@@ -83,7 +83,7 @@ class Services:
         self._delays = Delays(node, sessions, peers)
         self.receipts = Receipts(node, sessions, self._delays)
         self.queues = Queues(node, peers)
-        self._workers = Workers()
+        self._workers = Workers(node, peers)
         self._margin = WorkerMargin(node, sessions, self.queues, self._workers)
         self.waiters = Waiters(node, sessions, self.queues, self.receipts, self._workers)
         self._notices = CommitNotices(node, peers)
@@ -146,6 +146,7 @@ class Services:
             forwarding.ForwardScripts: self.sender.on_scripts,
             ClientsDelayed: self._delays.on_report,
             UnprotectedQueues: self.queues.on_report,
+            WorkerHosts: self._workers.on_report,
             CommitsWanted: self._notices.on_wanted,
             StampsWanted: self.receiver.on_stamps_wanted,
             Stamps: self.sender.on_stamps,
@@ -278,6 +279,7 @@ class Services:
         self.waiters.sweep()
         self.readers.sweep()
         self.queues.sweep()
+        self._workers.sweep()
         self._margin.sweep()
         self._delays.sweep()
         self.receipts.sweep()

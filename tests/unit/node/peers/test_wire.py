@@ -40,6 +40,7 @@ LISTS = {
     wire.ForwardScripts: st.lists(st.binary(max_size=8), max_size=3),
     wire.SubscriberCounts: st.lists(st.tuples(st.integers(0, 2), VALUES[bytes], CHECKSUMS).map(list), max_size=3),
     wire.MembersTarget: st.lists(st.sampled_from("ABC"), min_size=1, max_size=3),
+    wire.WorkerHosts: st.lists(VALUES[str], min_size=1, max_size=3),
     wire.UnprotectedQueues: st.lists(st.tuples(st.integers(0, 15), VALUES[bytes], VALUES[bool]).map(list), max_size=3),
     wire.RelayRequest: st.lists(VALUES[bytes], min_size=1, max_size=3),
     wire.AbsentMembers: st.lists(st.sampled_from("ABC"), max_size=3),
@@ -284,7 +285,7 @@ def test_a_malformed_append_is_refused(position: int, junk: Any) -> None:
 def test_every_message_type_uses_the_expected_channel() -> None:
     forwarding = wire.Forward, wire.LoggedForward, wire.ForwardReplies, wire.ForwardScripts, wire.Fence
     channels = dict.fromkeys((m.Append, *forwarding, wire.ReplyPart, wire.SubscriberCounts), "data")
-    channels |= dict.fromkeys((wire.StampsWanted, wire.Stamps, wire.UnprotectedQueues), "data")
+    channels |= dict.fromkeys((wire.StampsWanted, wire.Stamps, wire.UnprotectedQueues, wire.WorkerHosts), "data")
     channels |= dict.fromkeys((wire.RelayRequest, wire.RelayReply), "data")
     channels |= dict.fromkeys((wire.Fetch, wire.Fetched, wire.FetchCheckpoint, wire.CheckpointPiece), "records")
     for kind in wire._TYPES:
@@ -300,6 +301,6 @@ def test_messages_keep_their_codes() -> None:
         ClockRequest ClockReply LoggedForward Fence TransferRequest TransferReply ShuttingDown SubscriberCounts
         StatusQuery StatusReport Busy ReplyPart IdentityAdopted MembersTarget MemberRequest MemberReply CommitsWanted
         StampsWanted Stamps ClientsDelayed UnprotectedQueues AbsentMembers ScriptRunning KillScript ScriptEnded
-        RelayRequest RelayReply ArchiveProgress
+        RelayRequest RelayReply ArchiveProgress WorkerHosts
     """
     assert [kind.__name__ for kind in wire._TYPES] == names.split(), "append a new message to both lists"

@@ -6,9 +6,10 @@ import pytest
 
 from kvclient.requests import parse_info
 from kvnode.diagnosis.jobs import job_warnings
+from kvnode.node.protocol.peers import WorkerHosts
 from kvnode.node.queues.margin import FIRST_BREAK_MS, NEIGHBOR_RETRIES_MAX, STEPS
 from kvnode.node.queues.receipts import SCAN_MS
-from kvnode.node.queues.workers import PRODUCER_REFUSALS
+from kvnode.node.queues.workers import PRODUCER_REFUSALS, REPORT_LASTS_MS
 from tests.support.node.space import LOW_DISK, exceed_maxmemory, fill_disks, free_disks
 from tests.support.small_cluster import led_by
 
@@ -135,6 +136,7 @@ def test_only_a_worker_and_its_neighbors_write_above_maxmemory(node, write):
 @any_node
 def test_nobody_uses_the_margin_below_cluster_version_5(node):
     cluster = with_jobs(cluster_version_max=4)
+    cluster["C"]._message_handlers[WorkerHosts] = lambda *_: pytest.fail("an older release cannot decode this")
     exceed_maxmemory(cluster)
     worker = busy_worker(cluster, node)
     cluster.hold("B>A")
@@ -235,3 +237,56 @@ def test_a_scheduler_takes_a_job_only_if_it_can_enqueue_it(node, schedule):
     scheduler = cluster.client(node)
     assert is_oom(scheduler.ask(f"{TAKE_DUE} {schedule}"))
     assert (scheduler.ask(f"{TAKE_DUE} {schedule}"), scheduler.ask("RPUSH queue:q due")) == (1, 4)
+
+
+def test_a_job_may_write_through_another_node_while_its_worker_is_connected():
+    cluster = with_jobs()
+    exceed_maxmemory(cluster)
+    worker, job = busy_worker(cluster, "B"), cluster.client("C")
+    assert job.ask("INCR n") == 1
+    cluster.run(REPORT_LASTS_MS + 1_100)
+    assert job.ask("INCR n") == 2
+    worker.close()
+    cluster.run(REPORT_LASTS_MS + 1_100)
+    assert is_oom(job.ask("INCR n"))
+
+
+def test_neither_an_earlier_shortage_nor_one_large_result_makes_a_job_a_producer():
+    cluster = with_jobs()
+    job = cluster.client("B")
+    exceed_maxmemory(cluster)
+    assert all(is_oom(job.ask("SET k v")) for _ in range(PRODUCER_REFUSALS))
+    ask(cluster, "CONFIG CLUSTERUNSET maxmemory")
+    cluster.run(100)
+    exceed_maxmemory(cluster)
+    busy_worker(cluster, "B")
+    assert (job.ask(f"SET result {JOB * 20}"), job.ask("RPUSH queue:q child")) == (b"OK", 3)
+
+
+def test_a_large_job_that_is_put_back_can_be_popped_again():
+    cluster = with_jobs()
+    ask(cluster, f"LPUSH queue:q {JOB * 70}")
+    exceed_maxmemory(cluster)
+    worker = cluster.client("B")
+    job = worker.ask("BLPOP queue:q 0")[1]
+    cluster.run(1_200)
+    assert worker.ask([b"LPUSH", b"queue:q", job]) == 4
+    assert worker.ask("BLPOP queue:q 0")[1] == job
+
+
+def test_the_margin_can_shrink_while_it_is_in_use():
+    cluster = with_jobs()
+    exceed_maxmemory(cluster)
+    worker = busy_worker(cluster, "A")
+    worker.ask(f"SET result {JOB * 30}")
+    assert worker.wait_for("BLPOP queue:q 0")[1] == b"b"
+    assert ask(cluster, "CONFIG CLUSTERSET value_bytes_max 100") == b"OK"
+    assert worker.wait_for("BLPOP queue:q 0.1") is None
+
+
+def test_keys_that_resemble_those_of_a_library_cannot_take_unlimited_memory():
+    cluster = with_jobs(drain_when_full=1)
+    exceed_maxmemory(cluster)
+    assert is_oom(ask(cluster, "SET mail:unacked:1 v"))
+    script = f"EVAL return(redis.call('RPUSH',KEYS[1],ARGV[1])) 1 schedule {JOB * 50}"
+    assert [is_oom(ask(cluster, script)) for _ in range(3)] == [False, False, True]
