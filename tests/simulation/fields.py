@@ -111,6 +111,7 @@ class Fields:
     def await_deletions(self) -> None:
         """No client touches the hashes any more."""
         host, world = self.hosts[0], self.world
+        world.run_until(world.now_ms + DELETION_MS_MAX, lambda: host.node is not None)  # It may be restarting.
         now_ms = min(host.node.applier.keyspace.now_ms, EPOCH_MS + world.now_ms)
 
         def are_deleted() -> bool:
