@@ -19,8 +19,6 @@ from functools import partial
 from operator import indexOf
 from typing import Any, Final
 
-import msgpack
-
 from kvnode import versions
 from kvnode.reply import CommandError, NullArray, Reply
 from kvnode.store import events
@@ -35,6 +33,7 @@ from kvnode.store.sequence import ListValue
 from kvnode.store.types.hashes import HASH
 from kvnode.store.types.lists import list_of
 from kvnode.store.types.sorted_sets import SORTED_SET, logged_score
+from kvnode.store.types.stream_value import pack_fields, unpack_fields
 
 RECEIPTS: Final = events.RECEIPTS
 RETURN: Final = b"\0RETURN"
@@ -116,7 +115,7 @@ def _leave_receipt(store: Evaluation, args: list[bytes], reply: Reply) -> Reply:
         elif len(reply) > COPIED_BYTES_MAX:
             receipt = []
     if receipt:
-        store.apply(("HSET", RECEIPTS, args[1], msgpack.packb(receipt)))
+        store.apply(("HSET", RECEIPTS, args[1], pack_fields(receipt)))
     if has_previous:
         store.apply(("HDEL", RECEIPTS, args[2]))
     return reply
@@ -160,7 +159,7 @@ def return_elements(store: Evaluation, args: list[bytes]) -> Reply:
 def _parse(store: Evaluation, stored: bytes) -> tuple[str, bytes, bytes | None, list[bytes]]:
     """Safety: A client can write any bytes into the hash. They must become neither a command nor an invalid effect."""
     try:
-        verb, key, destination, items = msgpack.unpackb(stored)
+        verb, key, destination, items = unpack_fields(stored)
     except (ValueError, TypeError):
         raise CommandError(MALFORMED) from None
     if type(destination) is bytes and type(items) is list and list(map(type, items)) == [int, int]:
