@@ -80,7 +80,8 @@ def parse_number(value: object, minimum: int, maximum: int, units: dict[str, int
         return switch
     match = _NUMBER.fullmatch(text)
     if match is None or match[2].lower() not in units:
-        raise ValueError(f"{value!r} is not a {_EXAMPLES.get(id(units), 'number')}")
+        expected = "number, true or false" if maximum == 1 else _EXAMPLES.get(id(units), "number")
+        raise ValueError(f"{value!r} is not a {expected}")
     number = int(match[1]) * units[match[2].lower()]
     if not minimum <= number <= maximum:
         raise ValueError(f"{value} is out of range ({minimum} to {maximum})")

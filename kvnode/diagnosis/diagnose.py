@@ -29,7 +29,7 @@ def diagnose(members: Sequence[Fields], leader: str | None, users: UsersByMember
         *upgrade_warnings(alive),
         *common_warnings(alive, main_member(alive, leader)),
         *memory_warnings(alive, main_member(alive, leader)),
-        *job_warnings(main_member(alive, leader)),
+        *job_warnings(alive, main_member(alive, leader)),
         *archive_warnings(main_member(alive, leader)),
     ]
 

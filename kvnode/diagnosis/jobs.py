@@ -2,20 +2,28 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from kvnode.diagnosis import Fields
 
+DRAINING = (
+    "With drain_when_full, workers get jobs even while writes are refused, so every job that writes or fails can be "
+    "lost. Once the queues have drained, run `kvnode config set drain_when_full false`."
+)
 REMEDIES = {"disk": "the disks have space again", "memory": "you delete keys or raise maxmemory"}
 
 
-def job_warnings(leader: Fields) -> list[str]:
-    if leader.get("drain_when_full"):
-        return [
-            "Workers get jobs even while writes are refused, so a job that writes or fails can be lost. Once the "
-            "queues have drained, run `kvnode config set drain_when_full false`."
-        ]
+def job_warnings(alive: Sequence[Fields], leader: Fields) -> list[str]:
+    """Only the leader's `drain_when_full` applies, but any member may be elected."""
+    return [*_why_workers_wait(leader), *([DRAINING] if any(each.get("drain_when_full") for each in alive) else [])]
+
+
+def _why_workers_wait(leader: Fields) -> list[str]:
+    if leader.get("jobs_wait_for") == "break":
+        return ["Workers get no jobs for up to about a minute, because the data keeps growing above maxmemory."]
     if remedy := REMEDIES.get(leader.get("jobs_wait_for", "")):
         return [
-            f"Workers get no jobs until {remedy}, because a job that cannot write may be lost. To accept that "
-            "and let them empty the queues, run `kvnode config set drain_when_full true`."
+            f"Workers get no jobs until {remedy}, because a job that cannot write is often lost. If yours never "
+            "write or fail, `kvnode config set drain_when_full true` lets the workers empty the queues."
         ]
     return []

@@ -26,5 +26,6 @@ def memory_warnings(alive: Sequence[Fields], leader: Fields) -> list[str]:
         ]
     return [
         f"The data takes {100 * used // limit}% of maxmemory, and writes stop at 100%. Delete keys, or raise "
-        "the limit with `kvnode config set maxmemory SIZE` if every member has the memory."
+        "the limit with `kvnode config set maxmemory SIZE` if every member has the memory. If waiting jobs fill it, "
+        "start their workers instead, which may exceed the limit by a margin."
     ]

@@ -33,6 +33,8 @@ class MemoryLimit:
         self.bytes_max = 0
         self.was_exceeded = False
         self.refuses_script = False
+        self.hides_jobs = False
+        """Whether the pops in the current script find nothing, because its worker must not fetch a job."""
         self.padding = 0
         """The zeros that the current command has added to strings. The journal holds them even if it deletes those."""
         self._contents = contents
@@ -62,7 +64,7 @@ class MemoryLimit:
         """Begin a client's command, which may be a transaction or script. Raises CommandError if it is refused."""
         self._bytes_before, self.padding = self._contents.memory, 0
         self._contents.created_bytes = 0
-        self.was_exceeded = self._uses_margin = False
+        self.was_exceeded = self._uses_margin = self.hides_jobs = False
         if not 0 < self.bytes_max < self._bytes_before:
             self._margin_start = 0
             return

@@ -87,6 +87,8 @@ def _run(store: Evaluation, spec: CommandSpec, command: list[bytes], is_script: 
         if evaluate is None or (not is_script and spec.name == "SELECT"):
             raise CommandError(f"ERR {spec.name.lower()} is not allowed in a transaction or script")
         if store.memory_limit.bytes_max and is_script and spec.kind is WRITE:
+            if store.memory_limit.hides_jobs and spec.name in ("RPOPLPUSH", "ZPOPMIN"):
+                return [] if spec.name == "ZPOPMIN" else None
             store.memory_limit.admit_script_write(spec.grows)
         if spec.is_wide(command):
             return _all_or_nothing(store, _expire_and_evaluate(store, command))

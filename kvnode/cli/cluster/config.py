@@ -16,6 +16,7 @@ from kvnode.admin.errors import Failure, Refusal
 from kvnode.cli.common import interruptible, warn
 from kvnode.cli.finding import cluster_options, find_cluster
 from kvnode.config.parsing import GIB, KIB, MIB, SIZES, clean, units_of
+from kvnode.diagnosis.jobs import DRAINING
 
 if TYPE_CHECKING:
     from kvnode.admin.cluster_config import Listing, Setting
@@ -122,6 +123,8 @@ def _show(listing: Listing, names: Sequence[str]) -> None:
             table.append([name, setting.source, members, _text(name, setting.value)])
             if setting.conflict:
                 warnings.append(f"the changed {name} is ignored on {', '.join(ids)}: {setting.conflict}")
+        if name == "drain_when_full" and any(setting.value for setting in groups):
+            warnings.append(DRAINING)
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
     for cells in table if len(table) > 1 else ():
         echo("  ".join(map(str.ljust, cells, widths)).rstrip())

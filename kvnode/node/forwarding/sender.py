@@ -115,6 +115,7 @@ class ForwardSender:
         session, commands = pending.session, pending.commands
         listed: list[list[Any]] = []
         if may_run_scripts:
+            self._workers.on_script(session, commands[0])
             commands, listed = self.scripts.attach(session, commands)
         size = words = 0
         for command in commands:

@@ -12,7 +12,15 @@ from typing import Final
 from kvnode import versions
 from kvnode.node.context import NodeContext
 from kvnode.node.queues.queues import Queues
-from kvnode.node.queues.workers import OUTSIDER, WORKER, Workers, is_bookkeeping, is_fetching_script, may_be_retry
+from kvnode.node.queues.workers import (
+    OUTSIDER,
+    WORKER,
+    Workers,
+    is_bookkeeping,
+    is_bullmq_script,
+    is_scheduler_script,
+    may_be_retry,
+)
 from kvnode.node.sessions.session import RemoteSession, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import CommandError
@@ -101,10 +109,14 @@ class WorkerMargin:
         self._resumed_bytes = min(self._resumed_bytes, used)
         neighbor = _neighbor(session, tag)
         is_outsider = tag == OUTSIDER or neighbor in self._producers
-        is_script = is_fetching_script(spec, command)
+        if is_bullmq_script(spec, command) and not is_outsider:
+            # An error would make BullMQ run the finished job again, and then fail it.
+            self._limit.hides_jobs = not self._may_fetch(used)
+            return used <= STEPS * step
+        is_script = is_scheduler_script(spec, command) or is_bullmq_script(spec, command)
         if is_script or self._pops_job(spec, command):
             # Refusing an outsider's script tells its node that the connection is a worker.
-            if not self._node.config.drain_when_full and ((is_script and is_outsider) or not self._may_fetch(used)):
+            if (is_script and is_outsider) or not self._may_fetch(used):
                 remember_scripts(self._node.evaluation, session.scripts, command)
                 raise self._limit.refusal(CommandError(OOM))
             return not is_script or used <= STEPS * step
@@ -114,10 +126,10 @@ class WorkerMargin:
         if is_outsider or not may_grow:
             return False
         size = sum(map(len, command))
-        # A producer of large jobs could otherwise stop all fetching before a break has found it.
-        if used + size > (NEIGHBOR_STEPS if size < step // STEPS else FETCHING_STEPS) * step:
+        # A producer of huge jobs could otherwise stop all fetching before a break has found it.
+        if used + size > (NEIGHBOR_STEPS if size <= step else FETCHING_STEPS) * step:
             return False
-        return not self._is_break(used + size) or self._charge(neighbor, size)
+        return self._node.config.drain_when_full != 0 or not self._is_break(used + size) or self._charge(neighbor, size)
 
     @property
     def _step(self) -> int:
@@ -130,7 +142,7 @@ class WorkerMargin:
         return self._break_end_ms is not None
 
     def _may_fetch(self, used: int) -> bool:
-        if self._is_break(used):
+        if self._is_break(used) and not self._node.config.drain_when_full:
             if used > FETCHING_STEPS * self._step or self._node.turn.now_ms < (self._break_end_ms or 0.0):
                 return False
             self._end_break(used)
@@ -168,5 +180,7 @@ class WorkerMargin:
             cause = "disk"
         elif self._break_end_ms is not None and self._limit.used_margin() > FETCHING_STEPS * self._step:
             cause = "memory"
+        elif self._break_end_ms is not None and node.turn.now_ms < self._break_end_ms:
+            cause = "break"
         yield "drain_when_full", node.config.drain_when_full
         yield "jobs_wait_for", "" if node.config.drain_when_full or node.raft.leading is None else cause

@@ -92,7 +92,7 @@ class Waiters:
         self.count = 0
         self.protection = protection
         self._receipts = receipts
-        self._workers = workers
+        self.workers = workers
         self._node = node
         self._sessions = sessions
         self._turn = node.turn
@@ -251,7 +251,7 @@ class Waiters:
         command = waiter.wait.question or waiter.wait.attempt
         is_protected = self.protection.protects(waiter.database, waiter.wait)
         if is_protected or command[1].endswith(BULLMQ_MARKER):
-            self._workers.add(waiter.session)
+            self.workers.add(waiter.session)
         if is_protected and not self._applier.applied_seq:
             attempt.reply = attempt.encode(CommandError(NO_LEADER), 0)  # The cluster version is not known yet.
             self._on_attempt_done(attempt)

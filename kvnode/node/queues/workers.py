@@ -14,7 +14,7 @@ from kvnode import versions
 from kvnode.node.context import NodeContext
 from kvnode.node.peers.peers import Peers
 from kvnode.node.protocol.peers import WorkerHosts
-from kvnode.node.sessions.session import Attempt, RemoteSession, Session
+from kvnode.node.sessions.session import Attempt, ClientSession, RemoteSession, Session
 from kvnode.store.command_table import try_resolve
 from kvnode.store.commands.transactions import first_commands_in
 from kvnode.store.execution.spec import Command, CommandSpec, counted_keys
@@ -25,6 +25,7 @@ WORKER: Final = 1
 PRODUCER_REFUSALS: Final = 3
 """An outsider that has lacked space this often stays one. A worker that starts may be refused before its first pop."""
 BULLMQ_MARKER: Final = b":marker"
+BULLMQ_KEYS_MIN: Final = 10
 BOOKKEEPING: Final = re.compile(rb"_kombu\.binding|unacked(_index|_mutex)?$|rq:(worker|clean_|scheduler)")
 """Finds the keys that Celery and RQ must write before their first pop, or to record a job."""
 RETRY_WRITES: Final = ("HSET", "LPUSH", "RPUSH", "SADD", "ZADD")
@@ -37,14 +38,20 @@ REPORT_LASTS_MS: Final = 10_000.0
 """A reported address outlives its node for this long, in which the worker can move to another."""
 
 
-def is_fetching_script(spec: CommandSpec, command: Command) -> bool:
-    """Whether a script fetches a job for BullMQ, or removes due jobs from the schedule of Sidekiq or huey."""
-    if not spec.runs_script or spec.name.endswith("_RO"):
-        return False
-    keys = counted_keys(2, command)[:EXAMINED_MAX]
-    if len(keys) == 1:
-        return keys[0] in (b"retry", b"schedule") or b"huey.schedule." in keys[0]
+def is_scheduler_script(spec: CommandSpec, command: Command) -> bool:
+    """Whether a script removes due jobs from the schedule of Sidekiq or huey."""
+    keys = _script_keys(spec, command)
+    return len(keys) == 1 and (keys[0] in (b"retry", b"schedule") or b"huey.schedule." in keys[0])
+
+
+def is_bullmq_script(spec: CommandSpec, command: Command) -> bool:
+    """Whether a script fetches a job for BullMQ. It may first finish the previous job."""
+    keys = _script_keys(spec, command)
     return any(key.endswith(b":limiter") for key in keys) and any(key.endswith(BULLMQ_MARKER) for key in keys)
+
+
+def _script_keys(spec: CommandSpec, command: Command) -> list[bytes]:
+    return counted_keys(2, command)[:EXAMINED_MAX] if spec.runs_script and not spec.name.endswith("_RO") else []
 
 
 def is_bookkeeping(spec: CommandSpec, command: Command) -> bool:
@@ -63,7 +70,7 @@ def _names_key(spec: CommandSpec, command: Command, pattern: re.Pattern[bytes]) 
     if spec.name == "EXEC":
         keys = [each[1] for each in first_commands_in(command, EXAMINED_MAX) if len(each) > 1]
     else:
-        keys = counted_keys(2, command)[:1] if spec.runs_script else command[1:2]
+        keys = _script_keys(spec, command)[:1] if spec.runs_script else command[1:2]
     return any(pattern.search(key, 0, KEY_BYTES_MAX) for key in keys)
 
 
@@ -102,11 +109,20 @@ class Workers:
             if not self._hosts[host]:
                 del self._hosts[host]
 
+    def on_script(self, session: Session, command: Command) -> None:
+        """A BullMQ worker with a backlog never blocks, so only its scripts show what it is."""
+        if len(command) > BULLMQ_KEYS_MIN and isinstance(session, ClientSession) and session not in self._workers:
+            self._add_if_fetching(session, command)
+
+    def _add_if_fetching(self, session: Session, command: Command) -> None:
+        spec = try_resolve(command)
+        if spec is not None and (is_scheduler_script(spec, command) or is_bullmq_script(spec, command)):
+            self.add(session)
+
     def on_no_space(self, session: Session, commands: list[Command]) -> None:
-        """A fetching script is recognized only here, which spares the hot path. Its library sends it again."""
+        """A scheduler is recognized only here, which spares the hot path. It sends its script again."""
         for command in commands:
-            if (spec := try_resolve(command)) is not None and is_fetching_script(spec, command):
-                self.add(session)
+            self._add_if_fetching(session, command)
         if self.tag_of(session) == OUTSIDER and not session.is_gone:
             self._refusals[session] = self._refusals.get(session, 0) + 1
 

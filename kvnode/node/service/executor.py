@@ -11,6 +11,7 @@ from kvnode.net.refused import Refused
 from kvnode.net.replies import encode, encode_in_slices
 from kvnode.node.context import NodeContext
 from kvnode.node.monitoring.slow_log import SlowLog
+from kvnode.node.queues.workers import Workers
 from kvnode.node.read_barriers import ReadBarrier, ReadBarriers
 from kvnode.node.service.batches import Batches
 from kvnode.node.sessions.placeholders import PLACEHOLDER, known_reply
@@ -53,13 +54,20 @@ class Executor:
     `bytes_left` limits the effects of writes other than SET. One that exceeds it is undone, and counts as long."""
 
     def __init__(
-        self, node: NodeContext, sessions: Sessions, batches: Batches, read_barriers: ReadBarriers, slow_log: SlowLog
+        self,
+        node: NodeContext,
+        sessions: Sessions,
+        batches: Batches,
+        read_barriers: ReadBarriers,
+        slow_log: SlowLog,
+        workers: Workers,
     ) -> None:
         self.has_read = self.wrote = False
         self.written = 0
         self.bytes_left = NEVER
         self._node = node
         self._sessions = sessions
+        self._workers = workers
         self._memory = sessions.memory
         self._raft = node.raft
         self._stats = node.stats
@@ -245,6 +253,8 @@ class Executor:
 
     def _write(self, spec: CommandSpec, command: Command) -> Reply:
         evaluation = self._evaluation
+        if spec.runs_script:
+            self._workers.on_script(self._sessions.caller, command)
         if self._memory_limit.bytes_max:
             self._memory_limit.admit(evaluation.host, spec, command)
         first = len(evaluation.effects)

@@ -43,7 +43,9 @@ class LeaderService:
         self._sessions = sessions
         self._turn = node.turn
         self._common = common
-        self._executor = Executor(node, sessions, batches, common.reads.barriers, common.commands.host.slow_log)
+        self._executor = Executor(
+            node, sessions, batches, common.reads.barriers, common.commands.host.slow_log, common.waiters.workers
+        )
         self.long_writes = LongWrites(node, sessions, batches, self._executor, self.can_serve)
         self.expiry = ActiveExpiry(node, sessions, batches, self._can_evaluate)
         self._has_freed = False

@@ -31,6 +31,8 @@ def test_a_limit_is_changed_for_good(make_cluster):
     cluster.client("A").set("k", "v")
     assert "accepts no writes now" in run(cluster, "config set maxmemory 1B")
     assert "no writes" not in run(cluster, "config unset maxmemory")
+    assert "can be lost" in run(cluster, "config set drain_when_full true")
+    assert "can be lost" not in run(cluster, "config unset drain_when_full")
     cluster.kill(*cluster.ids)
     cluster.start("A", "B")
     assert cluster.client(cluster.wait_for_leader()).setrange("k", 17 << 20, "x")

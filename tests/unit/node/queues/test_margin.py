@@ -41,7 +41,8 @@ def is_oom(reply):
 
 
 def warnings(cluster):
-    return " ".join(job_warnings(parse_info(ask(cluster, "INFO raft", cluster.leader))))
+    members = [parse_info(ask(cluster, "INFO raft", id)) for id in "ABC"]
+    return " ".join(job_warnings(members, members["ABC".index(cluster.leader)]))
 
 
 # A full disk
@@ -177,6 +178,15 @@ def test_fetching_stops_while_running_jobs_can_still_write(node, remedy):
     assert worker.take() == [[b"queue:q", b"b"]]
 
 
+def test_fetching_stops_before_the_large_results_of_jobs_are_refused():
+    cluster = with_jobs()
+    exceed_maxmemory(cluster)
+    worker = busy_worker(cluster, "A")
+    worker.ask(f"SET earlier {JOB * 55}")
+    assert cluster.client("A").ask(f"SET result {JOB * 9}") == b"OK"
+    assert worker.wait_for("BLPOP queue:q 2.5") is None
+
+
 def test_the_margin_is_bounded_and_an_election_does_not_renew_it():
     cluster = with_jobs()
     exceed_maxmemory(cluster)
@@ -263,6 +273,14 @@ def test_neither_an_earlier_shortage_nor_one_large_result_makes_a_job_a_producer
     assert (job.ask(f"SET result {JOB * 20}"), job.ask("RPUSH queue:q child")) == (b"OK", 3)
 
 
+@any_node
+def test_a_bullmq_worker_that_never_blocks_is_known_before_the_memory_fills(node):
+    cluster = with_jobs()
+    assert cluster.client(node).ask(f"EVAL return(1) 11 {'k ' * 9} bull:q:limiter bull:q:marker") == 1
+    exceed_maxmemory(cluster)
+    assert cluster.client(node).ask("SET result v") == b"OK"
+
+
 def test_a_large_job_that_is_put_back_can_be_popped_again():
     cluster = with_jobs()
     ask(cluster, f"LPUSH queue:q {JOB * 70}")
@@ -289,4 +307,20 @@ def test_keys_that_resemble_those_of_a_library_cannot_take_unlimited_memory():
     exceed_maxmemory(cluster)
     assert is_oom(ask(cluster, "SET mail:unacked:1 v"))
     script = f"EVAL return(redis.call('RPUSH',KEYS[1],ARGV[1])) 1 schedule {JOB * 50}"
-    assert [is_oom(ask(cluster, script)) for _ in range(3)] == [False, False, True]
+    assert [*map(is_oom, map(cluster.client("B").ask, [script] * 4))] == [True, False, False, True]
+
+
+@any_node
+def test_bullmq_finishes_its_job_in_a_break_but_fetches_no_other(node):
+    cluster = with_jobs()
+    ask(cluster, "ZADD urgent 1 u")
+    exceed_maxmemory(cluster)
+    calls = "redis.call('INCR','finished'),redis.call('ZPOPMIN','urgent'),redis.call('RPOPLPUSH','queue:q','active')"
+    script, worker = f"EVAL return{{{calls}}} 2 bull:q:limiter bull:q:marker", cluster.client(node)
+    assert cluster.client(node).wait_for("BZPOPMIN bull:q:marker 0.01") is None
+    worker.ask(f"SET result {JOB * 11}")
+    assert worker.ask(script) == [1, [], None]
+    assert "for up to about a minute" in warnings(cluster)
+    assert ask(cluster, "EVAL return(redis.call('ZPOPMIN','urgent')) 0") == [b"u", b"1"]
+    cluster.run(FIRST_BREAK_MS)
+    assert worker.ask(script) == [2, [], b"c"]
