@@ -53,6 +53,7 @@ def wait_until_ok(cluster):
 
 def check_checkpoints_match(cluster):
     before = cluster.info("A")["last_seq"]
+    cluster.client("A").dbsize()  # Unlike BGSAVE, a read waits until a node that has just reopened knows the leader.
     cluster.client("A").bgsave()
 
     def infos():
