@@ -30,6 +30,7 @@ BOOKKEEPING: Final = re.compile(rb"_kombu\.binding|unacked(_index|_mutex)?$|rq:(
 """Finds the keys that Celery and RQ must write before their first pop, or to record a job."""
 RETRY_WRITES: Final = ("HSET", "LPUSH", "RPUSH", "SADD", "ZADD")
 CELERY_RETRY_KEYS: Final = re.compile(rb"_kombu\.binding|celery-task-meta-")
+RQ_KEYS: Final = re.compile(rb"rq:|}:job:")
 EXAMINED_MAX: Final = 20
 """The libraries' own transactions and scripts are recognized by this many commands or keys."""
 KEY_BYTES_MAX: Final = 512
@@ -59,10 +60,12 @@ def is_bookkeeping(spec: CommandSpec, command: Command) -> bool:
 
 
 def may_be_retry(spec: CommandSpec, command: Command) -> bool:
-    """Whether Celery, Sidekiq or huey may need this write to put back a failed job, of which it has no other copy."""
+    """Whether Celery, Sidekiq or huey may need this write to put back a failed job, of which it has no other copy.
+
+    Safety: RQ marks a job as scheduled before the transaction that schedules it. The mark alone would lose the job."""
     if spec.name == "EXEC" or spec.runs_script:
         return _names_key(spec, command, CELERY_RETRY_KEYS)
-    return spec.name in RETRY_WRITES
+    return spec.name in RETRY_WRITES and not _names_key(spec, command, RQ_KEYS)
 
 
 def _names_key(spec: CommandSpec, command: Command, pattern: re.Pattern[bytes]) -> bool:

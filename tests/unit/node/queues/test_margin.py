@@ -116,6 +116,15 @@ def test_celery_can_retry_a_job_on_a_full_disk_but_not_acknowledge_it(node):
     assert [*map(job.ask, ["MULTI", "HDEL unacked 1", "EXEC"])][-1].startswith("-MISCONF")
 
 
+@pytest.mark.parametrize("key", ["rq:job:1", "{app}:job:1"])
+def test_a_full_disk_refuses_all_of_a_retry_by_rq(key):
+    cluster = with_jobs()
+    worker = busy_worker(cluster, "B")
+    fill_disks(cluster)
+    assert str(worker.ask(f"HSET {key} status scheduled")).startswith("-MISCONF")
+    assert worker.ask("HSET huey.results.app 1 error") == 1
+
+
 # maxmemory
 
 
