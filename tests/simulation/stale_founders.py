@@ -142,7 +142,7 @@ class StaleFounders:
         if host is not self._stray:
             self._watch(host)
         elif raft and raft.leading:
-            if len(host.members) > 1:
+            if len(host.node.config.members) > 1:  # `host.members` applies to the next start.
                 raise Violation(f"S31 leads a second cluster although its settings list other members [{host!r}]")
             if self._met_in_life == host.life:
                 raise Violation(f"S31 leads a second cluster after it has met a member [{host!r}]")
