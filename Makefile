@@ -32,7 +32,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help run example-celery build wheel lint types types-macos sim torture costs bench lock clean programs libraries
 .PHONY: test test-unit test-smoke test-crash test-compiled test-system test-integrations test-timing coverage docs
 .PHONY: test-tools test-fault-matrix test-programs test-mutants check-mutants test-root test-sample test-costs test-all
-.PHONY: redis-servers soak
+.PHONY: test-long redis-servers soak
 .DEFAULT_GOAL := help
 
 help:            ## list the targets
@@ -188,8 +188,11 @@ test-mutants: $(READY)  ## add each mutant's bug to a copy of the source and che
 check-mutants: $(READY)  ## check that every mutant still applies
 	$(BIN)/python -m tests.mutants --check
 
-test-all: $(READY) $(REDIS_SERVERS)  ## every test; resumes at the same commit; required before a release; options: ALL=--help
+test-all: $(READY) $(REDIS_SERVERS)  ## every scenario; resumes at the same commit; required before a release; options: ALL=--help
 	@$(BIN)/python -m tests.runner $(ALL)
+
+test-long: $(READY) $(REDIS_SERVERS)  ## many repetitions, all mutants and the tests of the test tools; required once per release
+	@$(BIN)/python -m tests.runner --long $(ALL)
 
 COVERAGE ?= $(PARALLEL) $(DETERMINISTIC)
 coverage: $(READY)  ## measure the coverage of the deterministic tests, or of COVERAGE=PATH, and write htmlcov/

@@ -1,4 +1,4 @@
-"""Shared pytest configuration: the options `--suite` and `--full`, and the rules that apply to all tests."""
+"""Shared pytest configuration: the options `--suite`, `--full` and `--long`, and the rules that apply to all tests."""
 
 from __future__ import annotations
 
@@ -36,6 +36,7 @@ ROOT_FIXTURES = {"small_disk", "small_disks", "namespace"}
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--suite", action="append", choices=list(SUITES), help="run only this suite; can be repeated")
     parser.addoption("--full", action="store_true", help="run the full form of exhaustive and randomized tests")
+    parser.addoption("--long", action="store_true", help="run the full form with all repetitions")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -46,7 +47,8 @@ def pytest_configure(config: pytest.Config) -> None:
     # Ctrl-C takes ten seconds to reach a worker in another session, and `make test` does not need one.
     if hasattr(config, "workerinput") and config.getoption("suite") != [DETERMINISTIC]:
         scheduling.start_session()
-    forms.is_full = config.getoption("full")
+    forms.is_long = config.getoption("long")
+    forms.is_full = forms.is_long or config.getoption("full")
     # Hypothesis must not judge a test by its duration, because the machine may be busy.
     untimed = settings(settings.get_profile("default"), deadline=None, suppress_health_check=[HealthCheck.too_slow])
     settings.register_profile("kvnode", untimed, **forms.size({"derandomize": True, "max_examples": 25}, {}))
