@@ -15,7 +15,7 @@ from tests.mutants.patch import Patch, PatchError
 from tests.mutants.tree import ROOT, Children, Finished, copied_tree
 from tests.simulation.options import VARIANT_STEP
 
-PYTEST = ("-m", "pytest", "--full", "--hypothesis-seed=0", "-rfEs", "--tb=no", "--maxfail=1", "-pno:cacheprovider")
+PYTEST = ("-m", "pytest", "--long", "--hypothesis-seed=0", "-rfEs", "--tb=no", "--maxfail=1", "-pno:cacheprovider")
 FULL_MESSAGES = ("-vvv", "-overbosity_assertions=0")
 UNKNOWN_NAME = re.compile(r"(?:NameError|ImportError|ModuleNotFoundError|AttributeError): (?!'NoneType'|'[a-z]+' ).*")
 """A missing attribute of a built-in type does not match, because that is how a test fails on a wrong reply."""

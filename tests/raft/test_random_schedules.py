@@ -18,7 +18,7 @@ from tests.raft.cluster import Cluster, FixedRandom, Member
 from tests.raft.invariants import InvariantViolation
 from tests.support.forms import size
 
-SEEDS = int(os.environ.get("KVNODE_SCHEDULES", size(20, 60)))
+SEEDS = int(os.environ.get("KVNODE_SCHEDULES", size(20, 20, long=60)))
 STEPS = 400
 MESSAGES_MAX = 60
 

@@ -53,7 +53,7 @@ def test_the_workload_reaches_its_checks() -> None:
 
 
 @pytest.mark.system
-@pytest.mark.parametrize("seed", range(size(2, 10)))
+@pytest.mark.parametrize("seed", range(size(2, 3, long=10)))
 def test_seed_with_a_backlog(seed: int) -> None:
     run_busy(seed, 4000, feed=True, caches=True)
 

@@ -54,7 +54,7 @@ def run_calm_seeds(changed: dict[str, int], count: int = 20) -> set[str]:
     return counted
 
 
-@pytest.mark.parametrize("seed", range(1, size(2, 21)))
+@pytest.mark.parametrize("seed", range(1, size(2, 6, long=21)))
 def test_mixed_seed(seed: int) -> None:
     result = run(seed, mixed=True)
     assert result.violation is None, how_to_reproduce(result.options)

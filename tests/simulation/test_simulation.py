@@ -1,4 +1,4 @@
-"""Runs the simulator with 40 fixed seeds, or 200 in the full form, and with the seeds that have found bugs.
+"""Runs the simulator with fixed seeds, of which the long form has 200, and with the seeds that have found bugs.
 
 `make sim SEED=1 RUNS=50000` runs more. A failure prints its seed, which reproduces the run exactly.
 """
@@ -26,7 +26,7 @@ from tests.simulation.subscribers import check_subscribers
 from tests.simulation.world import Violation
 from tests.support.forms import size
 
-SEEDS = int(os.environ.get("KVNODE_TEST_SEEDS", size(24, 200)))
+SEEDS = int(os.environ.get("KVNODE_TEST_SEEDS", size(24, 40, long=200)))
 FIRST_SEED = 1_000_000
 REGRESSION_SEEDS = (16, 40, 67, 4231, 12_031, 17_140, 17_664, 211_263, 1_902_197, 4_004_024, 5_000_312)
 

@@ -142,7 +142,7 @@ def test_the_spelling_of_names_does_not_grow_the_table():
 def test_the_hot_path_never_allows_what_check_denies():
     random = Random(1)
     allowed = 0
-    for _ in range(size(30, 150)):
+    for _ in range(size(30, 30, long=150)):
         permissions = parse_permissions(b" ".join(random_rules(random)))
         for spec in COMMANDS:
             args = random_request(random, spec)
@@ -153,7 +153,7 @@ def test_the_hot_path_never_allows_what_check_denies():
                     continue
                 assert permissions.check(resolved, args) is None, (permissions.text, args)
                 allowed += 1
-    assert allowed > size(200, 1000)
+    assert allowed > size(200, 200, long=1000)
 
 
 def test_a_pattern_set_matches_like_its_globs():

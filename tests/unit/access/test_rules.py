@@ -192,7 +192,7 @@ def test_an_incomplete_command_table_is_an_error():
 PIECES = [*'()~&%*>#"\\|+- ', " ", " ", " (", ") ", " ~", " &", " %R~", " %W~", " +get", " -@all", " on", " reset", "a"]
 
 
-@settings(max_examples=size(100, 400))
+@settings(max_examples=size(100, 100, long=400))
 @given(st.lists(st.sampled_from(PIECES), max_size=8))
 def test_any_line_is_refused_or_round_trips(pieces):
     try:

@@ -108,7 +108,7 @@ def requests_of(spec, dump):
     yield from examples
     start = 1 + spec.name.count("|")
     has_variable_targets = spec.more_keys is not None or spec.name in ("SET", "BITFIELD", "SORT_RO")
-    for _ in range(size(60, 300) if has_variable_targets else size(25, 50)):
+    for _ in range(size(60, 60, long=300) if has_variable_targets else size(25, 25, long=50)):
         args = list(random.choice(examples)) if examples and random.random() < 0.5 else generator.valid(spec)
         args[0] = random.choice((args[0], args[0].lower()))
         for _ in range(random.choice((0, 0, 1, 1, 2))):

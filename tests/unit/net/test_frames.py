@@ -200,7 +200,7 @@ def test_request_with_a_million_arguments_is_accepted() -> None:
 
 
 @given(st.binary(max_size=200))
-@settings(max_examples=size(50, 300))
+@settings(max_examples=size(50, 50, long=300))
 def test_any_body_is_an_array_or_an_error(body: bytes) -> None:
     try:
         message = unpack(body)

@@ -313,7 +313,7 @@ fragments = st.one_of(st.binary(max_size=8), st.sampled_from(FRAGMENTS))
 
 
 @given(wire=st.lists(fragments, max_size=20).map(b"".join), data=st.data())
-@settings(max_examples=size(50, 300))
+@settings(max_examples=size(50, 50, long=300))
 def test_parse_result_does_not_depend_on_chunk_boundaries(wire: bytes, data: st.DataObject) -> None:
     commands, fault = parse(wire, request_bytes_max=150)
     assert parse(*single_bytes(wire), request_bytes_max=150) == (commands, fault)

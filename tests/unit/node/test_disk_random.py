@@ -15,7 +15,7 @@ import pytest
 from tests.support.forms import size
 from tests.support.small_cluster import Client, Host, led_by
 
-SEEDS = int(os.environ.get("KVNODE_DISK_STORIES", size(3, 25)))
+SEEDS = int(os.environ.get("KVNODE_DISK_STORIES", size(3, 5, long=25)))
 STEPS = 120
 COUNTER = "count"
 

@@ -102,7 +102,7 @@ def test_strings_with_different_hashes_may_share_a_bucket() -> None:
     assert sorted(kept) == sorted(strings)
 
 
-@pytest.mark.parametrize("seed", range(size(3, 30)))
+@pytest.mark.parametrize("seed", range(size(3, 5, long=30)))
 def test_a_string_that_is_read_equals_the_one_that_the_script_makes(seed: int) -> None:
     """The script also causes collections, and makes the string table grow and shrink."""
     length = Random(seed).choice([256, 1_024, 3_000])

@@ -9,7 +9,7 @@ from tests.support.scripting.commands import run
 from tests.support.scripting.fuzzing import pattern_differences
 
 
-@pytest.mark.parametrize("seed", range(size(1, 10)))
+@pytest.mark.parametrize("seed", range(size(1, 2, long=10)))
 def test_fuzzed_patterns_match_lua(seed: int) -> None:
     assert list(pattern_differences(seed)) == []
 

@@ -108,7 +108,7 @@ def run_command(random: Random, evaluation: Evaluation) -> None:
     evaluation.finish(first)
 
 
-@pytest.mark.parametrize("seed", range(size(2, 20)))
+@pytest.mark.parametrize("seed", range(size(2, 5, long=20)))
 def test_a_rollback_restores_the_state_of_the_remaining_log(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     random = Random(seed)
     monkeypatch.setattr("kvnode.store.evaluation.UNDO_SLICE", 7)

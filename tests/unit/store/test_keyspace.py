@@ -114,7 +114,7 @@ class KeySpaceMachine(RuleBasedStateMachine):
 
 
 TestKeySpace = KeySpaceMachine.TestCase
-TestKeySpace.settings = settings(TestKeySpace.settings, max_examples=size(10, 100))
+TestKeySpace.settings = settings(TestKeySpace.settings, max_examples=size(10, 20, long=100))
 
 
 @given(

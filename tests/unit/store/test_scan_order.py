@@ -122,7 +122,7 @@ STEPS = st.lists(
 
 
 @pytest.mark.parametrize("place", [place_of, lambda key: zlib.crc32(key) % 4, lambda key: PLACES - 1])
-@settings(max_examples=size(10, 100))
+@settings(max_examples=size(10, 20, long=100))
 @given(steps=STEPS)
 @example(steps=[("SET", 0), ("update order", 40), ("merge", 40), ("SET", 1), ("SET", 3), ("scan", 1)])
 @example(steps=[*(("SET", number) for number in range(40)), ("scan", 3), *(("DEL", number) for number in range(20))])

@@ -177,7 +177,7 @@ def test_the_lines_are_as_documented(path: Path) -> None:
     ]
 
 
-@settings(max_examples=size(20, 50))
+@settings(max_examples=size(20, 20, long=50))
 @given(st.dictionaries(st.binary(max_size=3), st.floats(allow_nan=False), max_size=4))
 def test_scores_are_exact(scores: dict[bytes, float]) -> None:
     flat = [word for member, score in scores.items() for word in (member, repr(score).encode())]

@@ -378,7 +378,7 @@ def corrupt_randomly(disk: MemoryDisk, random: Random) -> None:
             disk.put(path, data[:at] + random.randbytes(random.randrange(60)) + data[at:])
 
 
-@pytest.mark.parametrize("seeds", range(size(8, 40)))
+@pytest.mark.parametrize("seeds", range(size(8, 8, long=40)))
 def test_random_corruption_yields_only_valid_records_and_reports_every_loss(seeds: int) -> None:
     base = make_log(RECORDS)
     for seed in range(25 * seeds, 25 * seeds + 25):

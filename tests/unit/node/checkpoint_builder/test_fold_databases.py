@@ -42,7 +42,7 @@ def random_entry(random: Random, databases: dict[int, KeySpace]) -> tuple:
 
 @pytest.mark.parametrize("first_seed", [0, 30])
 def test_each_database_folds_to_its_replayed_state(first_seed, monkeypatch):
-    for seed in range(first_seed, first_seed + size(5, 30)):
+    for seed in range(first_seed, first_seed + size(5, 5, long=30)):
         random, disk, before = Random(seed), MemoryDisk(), None
         databases = {number: KeySpace() for number in NUMBERS}
         pick = random.choice

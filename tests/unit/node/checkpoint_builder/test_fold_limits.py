@@ -26,7 +26,7 @@ from tests.support.node.folds import KIB, MIB, NAMES, folded, random_effect, set
 
 @pytest.mark.parametrize("first_seed", range(0, 200, 50))
 def test_renames_fold_to_the_replayed_state(first_seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    for seed in range(first_seed, first_seed + size(8, 50)):
+    for seed in range(first_seed, first_seed + size(8, 8, long=50)):
         random, keyspace, disk = Random(seed), KeySpace(), MemoryDisk()
         pick = random.choice
         set_limits(monkeypatch, pick((1, 900, 3000, MIB)), pick((4 * KIB, MIB)), pick((100, 64 * KIB)), pick((2, 99)))

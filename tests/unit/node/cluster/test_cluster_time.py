@@ -169,7 +169,7 @@ def test_time_decreases_only_once_the_cluster_reaches_version_2(monkeypatch: pyt
     assert error_ms(cluster) == 0
 
 
-@settings(max_examples=size(5, 20))
+@settings(max_examples=size(5, 5, long=20))
 @given(st.lists(st.tuples(st.sampled_from("ABC"), st.integers(-HOUR_MS, HOUR_MS)), min_size=1, max_size=6))
 def test_timestamps_never_decrease_at_version_1(steps: list[tuple[str, int]]) -> None:
     cluster = led_by("A", cluster_version_max=1)

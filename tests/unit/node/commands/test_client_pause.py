@@ -160,7 +160,7 @@ def test_a_pause_needs_cluster_version_3():
     assert "needs cluster version 3" in ask(led_by("A", cluster_version_max=2), "CLIENT PAUSE 100", "B")
 
 
-@pytest.mark.parametrize("seed", range(size(2, 40)))
+@pytest.mark.parametrize("seed", range(size(2, 5, long=40)))
 def test_each_write_runs_once_and_none_during_a_pause_while_leaders_change(seed):
     random, cluster = Random(seed), led_by("A")
     cluster.slow_disk(2, *"ABC")

@@ -126,7 +126,7 @@ def test_long_read_reports_the_seq_of_its_snapshot(at: str) -> None:
 REQUESTS = st.sampled_from(["INCR a", "GET a", "INCR b", "GET b", "UPD c 1", "DBSIZE", "PING"])
 
 
-@settings(max_examples=size(15, 60))
+@settings(max_examples=size(15, 15, long=60))
 @given(
     steps=st.lists(st.tuples(st.integers(0, 2), st.lists(REQUESTS, min_size=1, max_size=3), st.booleans()), max_size=8)
 )

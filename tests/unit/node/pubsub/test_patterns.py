@@ -13,7 +13,7 @@ from tests.support.small_cluster import led_by
 PIECES = [b"a", b"b", b"ab", b"bab", b"aabba" * 4, b"*", b"*", b"?", b"[ab]", b"[^a]", b"[a-]", b"\\a", b"\\*", b"["]
 
 
-@pytest.mark.parametrize("seed", range(size(3, 30)))
+@pytest.mark.parametrize("seed", range(size(3, 5, long=30)))
 def test_the_index_finds_what_matching_every_pattern_finds(seed):
     random, index, model = Random(seed), Patterns(lambda: None), {}
     for _ in range(400):

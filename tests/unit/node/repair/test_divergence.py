@@ -825,7 +825,7 @@ def test_false_divergence_at_seq_0_is_cleared_with_a_small_request() -> None:
 # Random scenarios
 
 
-@pytest.mark.parametrize("seed", range(size(4, 25)))
+@pytest.mark.parametrize("seed", range(size(4, 5, long=25)))
 def test_randomly_diverged_minorities_converge_without_data_loss(seed: int) -> None:
     random = Random(seed)
     ids = random.choice(["ABC", "ABC", "ABCDE"])

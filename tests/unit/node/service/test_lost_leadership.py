@@ -314,7 +314,7 @@ REQUESTS = st.sampled_from(
 )
 
 
-@settings(max_examples=size(15, 60))
+@settings(max_examples=size(15, 15, long=60))
 @given(
     pipeline=st.lists(st.lists(REQUESTS, min_size=1, max_size=3), min_size=1, max_size=5),
     change_leader=st.sampled_from(LEADER_CHANGES),

@@ -128,7 +128,7 @@ PIECES = [
 
 
 @at_each_role
-@pytest.mark.parametrize("seed", range(size(1, 30)))
+@pytest.mark.parametrize("seed", range(size(1, 5, long=30)))
 def test_a_pipeline_gets_the_replies_of_its_single_commands(at, seed):
     random = Random(seed)
     requests = [f"EVAL {SCRIPT} 1 n", *[request for piece in random.choices(PIECES, k=80) for request in piece]]

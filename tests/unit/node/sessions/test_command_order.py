@@ -23,7 +23,7 @@ def test_each_command_of_a_mixed_pipeline_sees_the_earlier_ones_and_is_answered_
     model: dict[bytes, bytes] = {}
     sent: list[bytes] = []
     expected: list[bytes] = []
-    for number in range(size(250, 1000)):
+    for number in range(size(250, 250, long=1000)):
         key, value = b"key%d" % rng.randrange(20), b"value%d" % number
         match rng.randrange(8):
             case 0 | 1:
@@ -77,7 +77,7 @@ def test_an_acknowledged_write_is_read_on_every_other_node() -> None:
     rng = random.Random(3)
     cluster = led_by("A")
     clients = {id: cluster.client(id) for id in "ABC"}
-    for number in range(size(30, 300)):
+    for number in range(size(30, 30, long=300)):
         writer, reader = rng.sample("ABC", 2)
         cluster.hold(f"A>{reader}")
         assert clients[writer].ask(f"SET key {number}") == b"OK"
@@ -98,7 +98,7 @@ def test_no_read_returns_less_than_an_earlier_reply_on_any_node() -> None:
     rng = random.Random(4)
     cluster = led_by("A")
     writer = cluster.client("B")
-    highest, last = writer.ask("INCR counter"), size(40, 500)
+    highest, last = writer.ask("INCR counter"), size(40, 40, long=500)
     writer.send("INCR counter")
     floors = {cluster.client(id).send("GET counter"): highest for id in "ABC" * 2}
     while highest < last:
@@ -143,7 +143,7 @@ def test_replyseq_of_concurrent_writes_is_their_position_in_the_log() -> None:
     rng = random.Random(5)
     cluster = led_by("A")
     clients = {id: cluster.client(id) for id in "ABC"}
-    count = size(20, 200)
+    count = size(20, 20, long=200)
     for client in clients.values():
         client.ask("CLIENT REPLYSEQ ON")
     for number in range(count):

@@ -400,7 +400,7 @@ def test_durable_marker_write_is_retried_after_running_out_of_space() -> None:
     assert decode_mark(rig.disk.file(DIRECTORY / "mark").synced).seq == records[1].last_seq
 
 
-@pytest.mark.parametrize("seed", range(size(5, 40)))
+@pytest.mark.parametrize("seed", range(size(5, 5, long=40)))
 def test_random_operations_match_a_model_while_free_space_varies(seed: int) -> None:
     """The final log must equal that on a disk that was never full, and no operation may be reported early."""
     random = Random(seed)

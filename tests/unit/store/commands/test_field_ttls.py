@@ -131,7 +131,7 @@ CHANGES = [
 ]
 
 
-@pytest.mark.parametrize("seed", range(size(2, 40)))
+@pytest.mark.parametrize("seed", range(size(2, 5, long=40)))
 def test_rollbacks_and_replay_keep_the_times_their_index_and_the_memory_count(seed, monkeypatch):
     monkeypatch.setattr(keys, "RENAME_COPIES_BYTES_MAX", 1 << 20 if seed % 2 else 0)
     random, leader = Random(seed), with_a_hash()

@@ -138,7 +138,7 @@ def near(random, center, degrees):
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_random_searches_at_every_scale_answer_as_redis(live_redis, protocol):
     both, random = Comparison(live_redis, protocol), Random(protocol)
-    for _ in range(size(40, 600)):
+    for _ in range(size(40, 100, long=600)):
         longitude = random.choice((0, 180, -180, random.uniform(-180, 180)))
         center = longitude, random.choice((0, 66, -80, LATITUDE_MAX, -LATITUDE_MAX, random.uniform(-85, 85)))
         degrees = 10 ** random.choice((random.uniform(-6, 1), random.uniform(1, 2.5)))

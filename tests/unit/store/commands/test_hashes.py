@@ -167,7 +167,7 @@ REQUEST = st.one_of(
 STEPS = st.lists(st.one_of(REQUEST, REQUEST, REQUEST, st.sampled_from(["log", "apply one", "lose"])), max_size=30)
 
 
-@settings(max_examples=forms.size(10, 100))
+@settings(max_examples=forms.size(10, 20, long=100))
 @given(STEPS)
 def test_replies_and_committed_state_match_the_model(steps: list) -> None:
     node, model = Node(), Model()
@@ -303,7 +303,7 @@ def test_replies_have_a_size_limit(name: bytes, fields: dict[bytes, bytes]) -> N
 # HSCAN
 
 
-@settings(max_examples=forms.size(2, 20))
+@settings(max_examples=forms.size(2, 5, long=20))
 @given(st.sets(st.sampled_from(list(MANY)), max_size=20), st.integers(300, 3_000), st.booleans())
 def test_a_scan_returns_every_field_that_exists_throughout(gone: set[bytes], count: int, moves: bool) -> None:
     """Uncommitted writes add and delete thousands of other fields meanwhile, and the scan moves to another node."""

@@ -191,7 +191,12 @@ def forged(random):
 
 def test_a_corrupt_counter_gets_an_error_and_is_not_changed():
     random, leader, errors = Random(1), leader_with(), set()
-    for value in (SPARSE, SPARSE + b"\x7f", SPARSE + b"\x7f" * 10**6, *(forged(random) for _ in range(size(30, 600)))):
+    for value in (
+        SPARSE,
+        SPARSE + b"\x7f",
+        SPARSE + b"\x7f" * 10**6,
+        *(forged(random) for _ in range(size(30, 100, long=600))),
+    ):
         leader.ask("FLUSHALL")
         leader.ask("SET", "k", value)
         for request in ("PFCOUNT k", "PFCOUNT k k", "PFADD k a b c d", "PFMERGE new k", "PFMERGE k new"):
@@ -205,7 +210,7 @@ def test_a_corrupt_counter_gets_an_error_and_is_not_changed():
 @pytest.mark.system
 def test_forged_counters_behave_as_in_redis(live_redis):
     both, random = Comparison(live_redis), Random(2)
-    for _ in range(size(100, 1_500)):
+    for _ in range(size(100, 300, long=1_500)):
         both.compare("MSET", "a", forged(random), "b", forged(random))
         for _ in range(5):
             request = "PFADD", "a", random.random()
@@ -228,7 +233,7 @@ def test_random_counters_have_the_bytes_of_redis(live_redis):
         requests = [("PFADD", key, *elements), ("GET", key), ("PFCOUNT", key, other), ("PFMERGE", key, other)]
         return random.choices([*requests, ("DEL", key, other)], (8, 6, 3, 1, 1))[0]
 
-    Comparison(live_redis).compare_random(request, size(400, 4_000))
+    Comparison(live_redis).compare_random(request, size(400, 800, long=4_000))
 
 
 @pytest.fixture

@@ -149,7 +149,7 @@ def test_a_range_that_does_not_exist_stops_the_node(fill, entry):
         leader_at(versions.RANGE_REMOVALS, fill).follower.apply([entry])
 
 
-@pytest.mark.parametrize("seed", range(size(2, 22)))
+@pytest.mark.parametrize("seed", range(size(2, 5, long=22)))
 @pytest.mark.usefixtures("both_forms")
 def test_random_ranges_leave_a_sorted_set_and_its_copies_intact(seed):
     random, count = Random(seed), 9_000

@@ -109,7 +109,7 @@ def test_copies_change_and_are_freed_independently():
     pairs = [(SortedSet(garbage), model)]
     for name, score in model.items():
         pairs[0][0].put(name, score)
-    for round_ in range(size(8, 30)):
+    for round_ in range(size(8, 8, long=30)):
         zset, model = random.choice(pairs)
         pairs.append((zset.copy(), model.copy()))
         zset, model = random.choice(pairs)

@@ -69,7 +69,7 @@ def history(kind, seed):
 
 @pytest.mark.parametrize("kind", REQUESTS)
 def test_no_reply_dump_or_digest_depends_on_the_form(monkeypatch, kind):
-    for seed in range(size(2, 40)):
+    for seed in range(size(2, 5, long=40)):
         histories = []
         for count in (0, 5, 128):
             pack_up_to(monkeypatch, count)

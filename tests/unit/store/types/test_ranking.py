@@ -10,7 +10,7 @@ from kvnode.store.types.ranking import Ranking
 from tests.support.forms import size
 
 
-@pytest.mark.parametrize("seed", range(size(2, 40)))
+@pytest.mark.parametrize("seed", range(size(2, 5, long=40)))
 def test_a_ranking_grows_and_empties_like_a_sorted_list(monkeypatch, seed):
     monkeypatch.setattr(ranking, "LIST_MAX", 3 + 5 * (seed % 4))
     random, order, model = Random(seed), Ranking(), []

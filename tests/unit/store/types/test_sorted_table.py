@@ -22,7 +22,7 @@ def check(table, model, random):
     assert table.get(start) == model.get(start)
 
 
-@pytest.mark.parametrize("seed", range(size(1, 3)))
+@pytest.mark.parametrize("seed", range(size(1, 1, long=3)))
 def test_a_table_and_its_copies_change_independently(monkeypatch, seed):
     monkeypatch.setattr(sorted_table, "CHUNK_MAX", 6)
     monkeypatch.setattr(sorted_table, "FREED_AT_ONCE_MAX", 0)

@@ -29,7 +29,7 @@ def check(entries, model, random, top):
     assert not model or (entries.first(), entries.last()) == (min(model), max(model))
 
 
-@pytest.mark.parametrize("seed", range(size(3, 60)))
+@pytest.mark.parametrize("seed", range(size(3, 6, long=60)))
 def test_entries_and_their_copies_change_independently(monkeypatch, seed):
     monkeypatch.setattr(sorted_table, "CHUNK_MAX", 4)
     monkeypatch.setattr(sorted_table, "FREED_AT_ONCE_MAX", 0)
