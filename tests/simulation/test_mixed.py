@@ -76,7 +76,7 @@ def test_the_checks_detect_a_write_during_a_pause(monkeypatch) -> None:
 @pytest.mark.parametrize(("owner", "name"), [(Gate, "recheck"), (Gate, "is_cluster_login"), (gate, "is_privileged")])
 def test_the_checks_detect_outdated_users(monkeypatch, owner, name) -> None:
     def skip_recheck(self, session, now_ms):
-        session.input.must_recheck = False
+        session.clearance.end_recheck()
 
     monkeypatch.setattr(owner, name, skip_recheck if name == "recheck" else lambda *_: False)
     with pytest.raises(Violation, match="S33"):

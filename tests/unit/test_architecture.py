@@ -52,6 +52,7 @@ def test_the_state_machine_has_no_randomness_of_its_own() -> None:
         (r"raft\.read\(", "read_barriers.py"),
         (r"(?<!self)(?<!outputs)(?<!waiters)\.deadline_ms [+-]?= ", "sessions/deadlines.py"),
         (r"\._conditions|pending\._state", "sessions/session.py"),
+        (r"\.(is_held|awaits_users|must_recheck|is_revoked)(, [\w.]+)* [|&]?= ", "sessions/clearance.py"),
     ],
 )
 def test_one_module_owns_each_part_of_a_requests_state(pattern: str, owner: str) -> None:

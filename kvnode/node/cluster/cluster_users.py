@@ -128,7 +128,7 @@ class ClusterUsers:
         if session.input.unchecked:
             for batch in session.input.unchecked[:count]:
                 batch.has_current_users = True
-            session.input.awaits_users = False
+            session.clearance.end_wait()
             self._sessions.listeners.on_held_done(session)
             self._sessions.enqueue(session)
 

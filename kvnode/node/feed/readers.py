@@ -267,7 +267,7 @@ class Readers:
     def disconnect(self, session: Session) -> None:
         """End the call of a client that has left. After a half-close, a call without BLOCK still gets its reply."""
         reader = self._readers.get(session.id)
-        if reader is not None and (session.is_gone or session.login.is_revoked or reader.request.block_ms):
+        if reader is not None and (session.is_gone or session.clearance.is_revoked or reader.request.block_ms):
             self._end(reader)
             session.end_input()
             self._sessions.answer_encoded(reader.pending, b"")

@@ -142,7 +142,7 @@ def _waits_for_cluster(session: Session) -> bool:
     elif session.batches:
         command = session.batches[0].commands[session.batches[0].position]
     else:
-        return session.input.unparsed is not None or session.input.awaits_users
+        return session.input.unparsed is not None or session.clearance.awaits_users
     if (spec := try_resolve(command)) is None:
         return False
     is_other = spec.is_local or spec.whole or spec.waits_for_replicas or spec.blocks is not None

@@ -38,7 +38,7 @@ class CommonSteps:
                 not may_overlap or session.is_blocked or session.output.pending_bytes > REPLY_BYTES_MAX
             ):
                 return None
-            if session.input.must_recheck and not sessions.recheck(session):
+            if session.clearance.must_recheck and not sessions.recheck(session):
                 return None
             if sessions.should_yield(session):
                 sessions.run_next_turn(session)

@@ -265,7 +265,7 @@ class Reads:
         session = pending.session
         if not pending.is_wanted:
             return
-        if (self._keyspace.settings or session.input.must_recheck) and self._sessions.requeue_if_held(pending):
+        if (self._keyspace.settings or session.clearance.must_recheck) and self._sessions.requeue_if_held(pending):
             return
         if self._stats.is_due():
             self._stats.sample(self._evaluate, pending)

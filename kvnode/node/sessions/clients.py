@@ -158,7 +158,7 @@ class Clients:
             size, session.input.partial_bytes = len(data) + session.input.partial_bytes, 0
             batch = RequestBatch(commands, self._sessions.deadlines.for_input(session), size)
             session.input.queued_bytes += size
-            if not session.input.is_held and need_no_check(session, commands):
+            if not session.clearance.is_held and need_no_check(session, commands):
                 if self._watching:
                     self._monitors.add(session, batch)
                 session.batches.append(batch)
@@ -235,15 +235,15 @@ class Clients:
     def _check_input(self, session: Session) -> None:
         """Move the session's unchecked commands to its queue, until one of them requires the rest to be held."""
         now_ms, denials = self._turn.now_ms, 0
-        while session.input.unchecked and not session.input.is_held:
+        while session.input.unchecked and not session.clearance.is_held:
             batch = session.input.unchecked[0]
             checked: list[Command] = []
             closes = False
-            while batch.position < len(batch.commands) and not session.input.is_held:
+            while batch.position < len(batch.commands) and not session.clearance.is_held:
                 command = batch.commands[batch.position]
                 result = self._gate.check(session, command, now_ms, not batch.has_current_users)
                 if result is UNDECIDED:
-                    session.input.is_held = session.input.awaits_users = True
+                    session.clearance.await_users()
                     self._gate.new_waiters.append(session)
                     break
                 batch.position += 1
@@ -252,7 +252,8 @@ class Clients:
                     self._node.stats.denied(command)
                     denials += 1
                     closes = isinstance(result, Refused) and result.closes
-                session.input.is_held = closes or denials >= DENIALS_AT_ONCE or changes_user(result[0])
+                if closes or denials >= DENIALS_AT_ONCE or changes_user(result[0]):
+                    session.clearance.hold()
             if not checked:
                 return
             if batch.position == len(batch.commands):
@@ -270,14 +271,14 @@ class Clients:
                 session.input.unchecked.clear()
 
     def on_held_done(self, session: Session) -> None:
-        session.input.is_held = session.input.awaits_users
+        session.clearance.release()
         self._check_input(session)
         if session.login.permissions is None and not session.is_ending:
             self._limit_unauthenticated(session)
 
     def _limit_unauthenticated(self, session: Session) -> None:
         """A pipeline that starts with AUTH is paused at the limit instead of being cut."""
-        if not session.input.is_held:
+        if not session.clearance.is_held:
             if not session.is_ending and session.input.requests.buffered_bytes > UNAUTHENTICATED_BYTES_MAX:
                 self._end_partial(session, TOO_MUCH_INPUT)
         elif session.input.queued_bytes + session.input.requests.buffered_bytes > UNAUTHENTICATED_BYTES_MAX:

@@ -3,7 +3,7 @@
 Safety: Every command of a client passes the gate once, after parsing and at the client's own node. A denied command is
 replaced by a `Refused`, so no later stage (MULTI, local reads, forwarding, loading) needs a check of its own. The only
 exception is the calls of a script, which the leader checks as they happen. If a user loses a right, the commands that
-have not started pass again.
+have not started pass again. clearance.py has the states that a session goes through.
 """
 
 from __future__ import annotations
@@ -167,26 +167,28 @@ class Gate:
 
         Safety: That is so if its credentials are no longer valid, or if it is in the middle of something that is now
         denied, such as a blocking command, a subscription or MONITOR."""
-        login = session.login
+        login, clearance = session.login, session.clearance
         before = login.permissions
         user = self.access.find(login.username, login.password_hash)
         if user is None and _is_about_to_authenticate(session):
             before = login.permissions = None
         if user is None:
-            login.is_revoked |= before is not None
-        elif not login.is_revoked:
+            if before is not None:
+                clearance.revoke()
+        elif not clearance.is_revoked:
             login.permissions = user.permissions
             if before is None or before.text != user.permissions.text:
-                login.is_revoked = _first_denied(session, _ongoing(session)) is not None
-                session.input.must_recheck |= _first_denied(session, _unfinished(session)) is not None
-            if not login.is_revoked:
+                if _first_denied(session, _ongoing(session)) is not None:
+                    clearance.revoke()
+                elif _first_denied(session, _unfinished(session)) is not None:
+                    clearance.require_recheck()
+            if not clearance.is_revoked:
                 login.fingerprint = user.fingerprint
-        session.input.must_recheck |= login.is_revoked
-        return not login.is_revoked
+        return not clearance.is_revoked
 
     def recheck(self, session: Session, now_ms: float) -> None:
         """Refuse the queued commands that are now denied. None may be in flight, because it could be requeued later."""
-        session.input.must_recheck = False
+        session.clearance.end_recheck()
         for batch in session.batches:
             for at in range(batch.position, len(batch.commands)):
                 if (denied := _first_denied(session, _as_sent(batch.commands[at]))) is not None:

@@ -112,7 +112,7 @@ class Intake:
         return not memory.is_tight and unparsed.size < memory.limit // 4
 
     def _can_use(self, session: Session) -> bool:
-        if session.output.is_backed_up or (session.input.is_held and session.login.permissions is None):
+        if session.output.is_backed_up or (session.clearance.is_held and session.login.permissions is None):
             return False
         return session.input.queued_bytes <= (SHORT_BYTES if self._memory.is_tight else self._sessions.queue_bytes_max)
 

@@ -1,4 +1,5 @@
-"""The parts of a session's state. Each class names the module that has its rules.
+"""The parts of a session's state. Each class names the module that has its rules. The permission state is in
+clearance.py.
 
 A new feature gets its own object: one in its own table by session, as in queues/receipts.py, or one here if the hot
 path or the gate must see it. It counts its memory in `ClientMemory.shared`, and cleans up in `Services.on_input_end`,
@@ -34,7 +35,6 @@ class Login:
         self.password_hash = ""  # empty if the client gave no password
         self.permissions: Permissions | None = None  # None until the client has authenticated
         self.fingerprint = b""  # that of a cluster user, as of the last check
-        self.is_revoked = False  # nothing more may start, and the connection closes
         self.authenticate_by_ms = 0.0
         self.unauthenticated_bytes = 0
 
@@ -49,9 +49,6 @@ class Input:
         self.partial_bytes = 0  # the input that was parsed since a command was last completed
         self.queued_bytes = 0  # the input of the commands that have not run
         self.unchecked: list[RequestBatch] = []  # the commands that have not passed the gate yet
-        self.is_held = False  # input stays unchecked until all checked commands are answered
-        self.awaits_users = False  # it also stays unchecked until the cluster users are current
-        self.must_recheck = False  # a command that has passed the gate is now denied
         self.is_paused = False  # the node is not reading from the client
         self.pipelines = False  # the client has sent commands before earlier ones were answered
 

@@ -30,6 +30,7 @@ from typing import Any, Final
 from kvnode.invariant import invariant
 from kvnode.net.replies import RESP2, encode
 from kvnode.net.requests import Requests
+from kvnode.node.sessions.clearance import Clearance
 from kvnode.node.sessions.parts import ClientInfo, Input, Login, Output, Subscriber, Timeouts
 from kvnode.node.sessions.requests import WORD_BYTES, RequestBatch, Transaction, memory_of
 from kvnode.node.sessions.unavailable import OWN_LIBRARY
@@ -240,6 +241,7 @@ class Session:
         self.id = session_id
         self.info = info
         self.login = Login()
+        self.clearance = Clearance()
         self.input = Input(requests, now_ms)
         self.output = Output()
         self.timeouts = Timeouts(now_ms)

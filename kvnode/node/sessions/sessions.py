@@ -225,7 +225,7 @@ class Sessions:
     def requeue_if_held(self, pending: PendingReply) -> bool:
         """Requeue reads or a long write if a pause or a revocation came while they waited. Return whether it did."""
         session = pending.session
-        is_held = session.input.must_recheck or (
+        is_held = session.clearance.must_recheck or (
             self.are_paused and self.client_pause.holds(session, pending.commands[0])
         )
         if is_held:
@@ -236,7 +236,7 @@ class Sessions:
         """Apply a revocation to the queued commands, once none is in flight. Return whether the session may go on."""
         if session.pending_replies:
             return False
-        if session.login.is_revoked:
+        if session.clearance.is_revoked:
             self.close_when_answered(session)
             return False
         self.gate.recheck(session, self._turn.now_ms)
@@ -245,11 +245,12 @@ class Sessions:
     def withdraw_revoked(self, fingerprints: set[bytes]) -> None:
         """Stop the attempts of revoked clients, and return the forwarded requests of changed users to their nodes."""
         for attempt in self._attempts.values():
-            if attempt.login.is_revoked:
-                attempt.input.must_recheck = attempt.is_canceled = True
+            if attempt.client is not None and attempt.client.clearance.is_revoked:
+                attempt.clearance.revoke()
+                attempt.is_canceled = True
         for remote in list(self._remote.values()):
             if remote.login.fingerprint and remote.login.fingerprint not in fingerprints:
-                remote.input.must_recheck = True
+                remote.clearance.require_recheck()
                 self.cut_short(remote)
 
     def should_yield(self, session: Session) -> bool:
@@ -315,7 +316,7 @@ class Sessions:
                 self._turn.outputs.client_closes.append(session.id)
                 self.forget_client(session.id)
             return
-        if session.input.is_held and not session.batches and not session.pending_replies:
+        if session.clearance.is_held and not session.batches and not session.pending_replies:
             self.listeners.on_held_done(session)
         if session.batches and (replies or isinstance(session, RemoteSession)):
             self.deadlines.on_progress(session)
@@ -488,7 +489,7 @@ class Sessions:
         if session.input.unparsed is not None:
             self.listeners.on_unparsed_ready(session)
         elif session.input.queued_bytes < self.queue_bytes_max and not (
-            session.input.is_held and session.login.permissions is None
+            session.clearance.is_held and session.login.permissions is None
         ):
             self.resume(session)
 
