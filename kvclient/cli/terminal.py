@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Container, Iterable, Sequence
 from typing import Any
 
 import click
@@ -40,6 +40,22 @@ def styled(text: str, rest: str = "", **style: Any) -> Escaped:
 def joined(lines: Iterable[str]) -> Escaped:
     """Join lines, and keep the colors of those that come from `styled`."""
     return Escaped("\n".join(map(escaped, lines)))
+
+
+def aligned(rows: Sequence[Sequence[str]], right: Container[int] = ()) -> list[str]:
+    """Return the lines of a table. The columns with an index in `right` are right-aligned.
+
+    A row with fewer cells than the others ends with a note, such as an error, which does not widen its column.
+    """
+    widths = [0] * max(map(len, rows), default=0)
+    for row in rows:
+        for at, cell in enumerate(row if len(row) == len(widths) else row[:-1]):
+            widths[at] = max(widths[at], len(cell))
+    lines = (
+        "  ".join(cell.rjust(widths[at]) if at in right else cell.ljust(widths[at]) for at, cell in enumerate(row))
+        for row in rows
+    )
+    return [line.rstrip() for line in lines]
 
 
 def echo(text: str = "", **options: Any) -> None:
