@@ -68,6 +68,21 @@ def reason_of(failure: Exception) -> str:
     return (getattr(failure, "strerror", None) or str(failure)).lower()
 
 
+def dial(node: Node, timeout_s: float) -> socket.socket:
+    """Open a TCP connection with keepalive and without Nagle's delay. Raises one of FAILURES."""
+    opened = socket.create_connection((node.host, node.port), timeout_s)
+    try:
+        opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        opened.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for option, value in _KEEPALIVE.items():
+            if hasattr(socket, option):
+                opened.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
+    except BaseException:
+        opened.close()
+        raise
+    return opened
+
+
 def in_background(work: Callable[[], T]) -> Future[T]:
     """Run `work` in a daemon thread, so that neither the caller nor process exit has to wait for it.
 
@@ -191,12 +206,7 @@ class Link:
     def _open(self) -> str:
         self.why_late = "timed out"
         try:
-            self._socket = socket.create_connection((self.node.host, self.node.port), self._timeouts.connect_s)
-            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            for option, value in _KEEPALIVE.items():
-                if hasattr(socket, option):
-                    self._socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
+            self._socket = dial(self.node, self._timeouts.connect_s)
             route = Route(self.node, Node(*self._socket.getsockname()[:2]), Node(*self._socket.getpeername()[:2]))
             self._reader = Reader(partial(self.discovery.learn, route) if self.discovery else None)
             self.db = 0

@@ -20,7 +20,7 @@ from kvclient.credentials import ANONYMOUS, Credentials
 from kvclient.nodes import Node
 from kvclient.replies import INCOMPLETE, ErrorReply
 from kvclient.tls import Cipher
-from kvclient.wire import Timeouts
+from kvclient.wire import Timeouts, dial
 
 _HiredisReader: Any = hiredis.Reader
 RECEIVED_MAX = 256 * 1024
@@ -70,15 +70,13 @@ class Connection:
         if isinstance(address, str):
             self._socket = socket.socket(socket.AF_UNIX)
         else:
-            self._socket = socket.create_connection((address.host, address.port), endpoint.timeouts.node_s)
+            self._socket = dial(address, endpoint.timeouts.node_s)
         try:
             if isinstance(address, str):
                 self._socket.connect(address)
-            else:
-                self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                if endpoint.tls is not None:
-                    self._cipher = Cipher(endpoint.tls, address.host)
-                    self._cipher.shake_hands(self._socket)
+            elif endpoint.tls is not None:
+                self._cipher = Cipher(endpoint.tls, address.host)
+                self._cipher.shake_hands(self._socket)
         except BaseException:
             self._socket.close()
             raise
