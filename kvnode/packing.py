@@ -25,6 +25,9 @@ DEPTH_MAX: Final = 8
 """Arrays that are nested more deeply are decoded in one step. No record or message has them."""
 _BIN32: Final = b"\xc6"
 
+_pack: Final = msgpack.Packer().pack
+_unpack: Final = msgpack.unpackb
+
 
 class Packing:
     """A reusable packer. `msgpack.packb` creates a packer per call, which costs more than packing a record.
@@ -39,6 +42,15 @@ class Packing:
         if len(data) > KEPT_BYTES_MAX:
             self._packer = msgpack.Packer()
         return data
+
+
+def pack_fields(fields: Any) -> Any:
+    """Pack an array of any size that is stored as one value, such as a stream entry or a receipt."""
+    return b"".join(pack_in_slices(fields)) if is_large(tuple(fields)) else _pack(fields)
+
+
+def unpack_fields(data: bytes) -> Any:
+    return unpack_in_slices(data, 0, len(data), use_list=True) if len(data) > COPY_BYTES else _unpack(data)
 
 
 def copy_in_slices(data: Any, start: int, end: int) -> bytes:

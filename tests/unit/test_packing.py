@@ -13,8 +13,8 @@ from kvnode import packing
 from kvnode.log import record
 from kvnode.net.frames import frame, unpack
 from kvnode.net.requests import LARGE_BULK_BYTES, Requests
+from kvnode.packing import pack_fields, unpack_fields
 from kvnode.store.commands.keys.dumps import decode_payload, encode_payload
-from kvnode.store.types.stream_value import pack_fields, unpack_fields
 
 LARGE = Random(0).randbytes(8 * 1024 * 1024 + 1)
 BINARIES = st.sampled_from([0, 300, 100_000, packing.SLICE_BYTES - 5, packing.SLICE_BYTES]).map(lambda n: LARGE[:n])

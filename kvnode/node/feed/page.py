@@ -8,9 +8,10 @@ from typing import Final
 from kvnode.net.replies import NULL_BYTES, encode
 from kvnode.node.feed.request import Cursor, Request
 from kvnode.node.feed.scope import Scope
+from kvnode.packing import unpack_fields
 from kvnode.store.effects import Entry
 from kvnode.store.keyspace import KEY_EFFECTS
-from kvnode.store.types.stream_value import DELIVERY, DELIVERY_BYTES, GROUP, ID_BYTES, SEEN, format_id, unpack_fields
+from kvnode.store.types.stream_value import DELIVERY, DELIVERY_BYTES, GROUP, ID_BYTES, SEEN, format_id
 
 PAGE_BYTES = 1024 * 1024
 """A page ends once it has this size, or once this much was examined for it. Tests lower it."""

@@ -20,6 +20,7 @@ from operator import indexOf
 from typing import Any, Final
 
 from kvnode import versions
+from kvnode.packing import pack_fields, unpack_fields
 from kvnode.reply import CommandError, NullArray, Reply
 from kvnode.store import events
 from kvnode.store.commands import lists
@@ -33,7 +34,6 @@ from kvnode.store.sequence import ListValue
 from kvnode.store.types.hashes import HASH
 from kvnode.store.types.lists import list_of
 from kvnode.store.types.sorted_sets import SORTED_SET, logged_score
-from kvnode.store.types.stream_value import pack_fields, unpack_fields
 
 RECEIPTS: Final = events.RECEIPTS
 RETURN: Final = b"\0RETURN"

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import msgpack
 
+from kvnode.packing import pack_fields
 from kvnode.store.effects import Entry, split
 from kvnode.store.types.stream_value import (
     DELIVERY,
@@ -24,7 +25,6 @@ from kvnode.store.types.stream_value import (
     ZERO_ID,
     Stream,
     format_id,
-    pack_fields,
     scope,
 )
 

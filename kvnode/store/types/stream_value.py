@@ -16,9 +16,7 @@ from __future__ import annotations
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final
 
-import msgpack
-
-from kvnode.packing import COPY_BYTES, is_large, pack_in_slices, unpack_in_slices
+from kvnode.packing import unpack_fields as unpack_fields
 from kvnode.store.digits import short_number
 from kvnode.store.table import Garbage, Table
 from kvnode.store.types.sorted_table import SortedTable
@@ -52,17 +50,6 @@ DELIVERY_BYTES: Final = 16
 HEADER_PART: Final = b"header"
 ENTRIES_PART: Final = b"entries"
 STREAM_BYTES: Final = 400
-
-_pack: Final = msgpack.Packer().pack
-_unpack: Final = msgpack.unpackb
-
-
-def pack_fields(fields: Any) -> Any:
-    return b"".join(pack_in_slices(fields)) if is_large(tuple(fields)) else _pack(fields)
-
-
-def unpack_fields(data: bytes) -> Any:
-    return unpack_in_slices(data, 0, len(data), use_list=True) if len(data) > COPY_BYTES else _unpack(data)
 
 
 def pack_id(ms: int, seq: int) -> bytes:

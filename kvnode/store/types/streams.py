@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 from kvnode import versions
+from kvnode.packing import pack_fields
 from kvnode.store.contents import Contents
 from kvnode.store.effects import Effect, Entry, existing
 from kvnode.store.types.interface import ValueType
@@ -22,7 +23,6 @@ from kvnode.store.types.stream_value import (
     Header,
     Stream,
     owned_name,
-    pack_fields,
     pack_id,
     scope,
     short_id,

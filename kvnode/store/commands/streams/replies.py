@@ -6,9 +6,10 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from math import inf
 from typing import Any, Final
 
+from kvnode.packing import unpack_fields
 from kvnode.reply import NullArray, Reply, Rows
 from kvnode.store.execution.slicing import LongList
-from kvnode.store.types.stream_value import format_id, unpack_fields
+from kvnode.store.types.stream_value import format_id
 from kvnode.store.view import View
 
 SLICE_ROWS = 1_500

@@ -11,13 +11,14 @@ import msgpack
 import pytest
 
 from kvnode.net.replies import RESP2, encode
+from kvnode.packing import pack_fields
 from kvnode.store.command_table import resolve
 from kvnode.store.commands.keys import dumps
 from kvnode.store.commands.streams.groups import SEEN_STEP_MS
 from kvnode.store.execution.blocking import EVERYONE
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
-from kvnode.store.types.stream_value import FIELDS_MAX, NAME_BYTES_MAX, pack_fields
+from kvnode.store.types.stream_value import FIELDS_MAX, NAME_BYTES_MAX
 from kvnode.store.types.streams import STREAM
 from kvnode.store.view import DETACHED
 from tests.support.forms import size

@@ -7,10 +7,11 @@ from sys import getsizeof
 
 import pytest
 
+from kvnode.packing import pack_fields
 from kvnode.store.table import free_some, memory_to_read
 from kvnode.store.types import sorted_table, stream_blocks
 from kvnode.store.types.stream_entries import Entries
-from kvnode.store.types.stream_value import END, Stream, format_id, pack_fields, pack_id, short_id
+from kvnode.store.types.stream_value import END, Stream, format_id, pack_id, short_id
 from tests.support.forms import size
 from tests.support.leader import Leader
 
