@@ -113,7 +113,7 @@ class BaseFeed:
         self._options: list[Argument] = ["PREFIX", encode(prefix), *as_options(count=count, keysonly=bool(keys_only))]
         self._retry_s = retry_s
         self._end_seq = inf
-        self._patience = 1
+        self._patience = 1  # the factor on each node's timeout, which doubles after a round with a timeout
         self._has_found_cluster = self._is_reading = self._is_over = False
 
     @property

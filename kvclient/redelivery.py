@@ -34,6 +34,8 @@ def named(patterns: Sequence[str]) -> str:
 
 
 class Rules:
+    """A cluster's rules for which blocking pops get a receipt."""
+
     def __init__(self, info: Mapping[str, object]) -> None:
         """`info` is a node's INFO. This release's defaults stand in for missing fields."""
         keys, extra, exempt = (str(info.get(name, default)) for name, default in DEFAULTS.items())

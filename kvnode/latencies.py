@@ -9,7 +9,7 @@ BOUNDS_US: Final[tuple[int, ...]] = tuple(step * 10**power for power in range(1,
 
 
 class Latencies:
-    """`buckets` holds the number of durations in each bucket and their sum in microseconds.
+    """A histogram of durations. `buckets` holds the number of durations in each bucket and their sum in microseconds.
 
     A single assignment updates both, so a copy of the list is consistent even if another thread is adding to it."""
 

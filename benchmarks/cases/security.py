@@ -29,7 +29,9 @@ AS_APP = ("--user", "app", "-a", "password")
 
 
 class TlsKvnode(Kvnode):
-    """Members require mutual TLS. Plain clients are still accepted, for the benchmark's own queries."""
+    """A kvnode cluster with TLS.
+
+    Members require mutual TLS. Plain clients are still accepted, for the benchmark's own queries."""
 
     @property
     def ca_file(self) -> Path:

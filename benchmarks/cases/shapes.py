@@ -26,7 +26,9 @@ MEMBER = f"{ID} user:{ID}"
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """`share` is the fraction of `Bench.keys` that is created. load/main.c explains the notation of the commands."""
+    """A kind of small collection, with the commands that fill, read and write it.
+
+    `share` is the fraction of `Bench.keys` that is created. load/main.c explains the notation of the commands."""
 
     share: float
     fill: Sequence[str]

@@ -38,7 +38,9 @@ return reply
 
 
 class Leader:
-    """The three `run` methods leave their changes in the open batch, and return the last reply or error."""
+    """A leader's store without the node around it.
+
+    The three `run` methods leave their changes in the open batch, and return the last reply or error."""
 
     def __init__(self) -> None:
         self.keyspace = KeySpace()

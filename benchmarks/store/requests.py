@@ -118,7 +118,9 @@ def _collection_entries(type_: str, size: int, is_unread: bool) -> list[Entry]:
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """`size` is the number of elements in each value, and `width` the number of times that an argument repeats.
+    """The dimensions of a workload.
+
+    `size` is the number of elements in each value, and `width` the number of times that an argument repeats.
 
     There are `repeats` requests. If `shares_keys` is set, they all use the same keys, but different fields."""
 
@@ -129,7 +131,9 @@ class Shape:
 
 
 class Workload:
-    """`requests` are valid in a store that has applied `entries`. `keys` lists the keys that those create."""
+    """The requests for one command, with the data that they need.
+
+    `requests` are valid in a store that has applied `entries`. `keys` lists the keys that those create."""
 
     def __init__(self, spec: CommandSpec, type_: str, shape: Shape) -> None:
         self._spec, self._type, self._shape = spec, type_, shape

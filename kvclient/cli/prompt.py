@@ -78,6 +78,8 @@ def hint_after(table: Table, text: str) -> str:
 
 
 class _WithoutSecrets(History):
+    """A history that leaves out the lines with secrets."""
+
     def append_string(self, string: str) -> None:
         if not is_secret(string):  # Safety: a password is neither saved nor recalled.
             super().append_string(string)

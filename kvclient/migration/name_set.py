@@ -13,7 +13,7 @@ _LOOKED_UP_MAX = 500
 
 
 class NameSet:
-    """Holds a digest of each name. Equal names in different databases are distinct."""
+    """A set of names that holds only a digest of each. Equal names in different databases are distinct."""
 
     def __init__(self, table: sqlite3.Connection) -> None:
         self._table = table

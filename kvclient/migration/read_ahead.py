@@ -16,7 +16,7 @@ _END = object()
 
 
 class _Stopped(Exception):
-    pass
+    """Ends the reading thread once its consumer has stopped."""
 
 
 @contextmanager

@@ -20,7 +20,9 @@ GROUPING_MS: Final = 60_000.0
 
 @dataclass(frozen=True, slots=True)
 class Denial:
-    """`reason` is one of the four constants. `name` is the command in lower case, the key or the channel.
+    """What a user was denied, and why.
+
+    `reason` is one of the four constants. `name` is the command in lower case, the key or the channel.
 
     A command that needs access to all keys is denied for the key `*`."""
 
@@ -48,7 +50,9 @@ class Denial:
 
 @dataclass(slots=True)
 class Entry:
-    """`context` is toplevel, multi or lua. `client` is the CLIENT INFO line of the first connection that was denied."""
+    """One entry of ACL LOG, which counts the repetitions of a denial.
+
+    `context` is toplevel, multi or lua. `client` is the CLIENT INFO line of the first connection that was denied."""
 
     denial: Denial
     context: str
@@ -61,7 +65,9 @@ class Entry:
 
 
 class DenialLog:
-    """`entries` holds the most recent entry last. `totals` counts the denials by reason since the process started."""
+    """The recent denials, as ACL LOG returns them.
+
+    `entries` holds the most recent entry last. `totals` counts the denials by reason since the process started."""
 
     def __init__(self) -> None:
         self.entries: dict[tuple[Denial, str, bytes], Entry] = {}

@@ -162,7 +162,9 @@ class Selector:
 
 
 class _Shortcut:
-    """A request with this name is allowed if argument 1 matches `keys`, and if `is_variadic`, no more keys follow."""
+    """A quick permission check for one command name.
+
+    A request with this name is allowed if argument 1 matches `keys`, and if `is_variadic`, no more keys follow."""
 
     def __init__(self, name: bytes, keys: PatternSet, is_variadic: bool) -> None:
         self.name = name
@@ -182,7 +184,9 @@ def _bucket(name: bytes) -> i64:
 
 
 class Permissions:
-    """`selectors` starts with the root selector, which holds the rules outside parentheses.
+    """The commands, keys and channels that a user may use.
+
+    `selectors` starts with the root selector, which holds the rules outside parentheses.
 
     `text` is the canonical form of the rules, without the user's name, state and passwords."""
 

@@ -18,7 +18,9 @@ class Throttled(CommandError):
 
 
 class Access:
-    """The runtime replaces the local `users` when a file changes, and then posts USERS_CHANGED to the node.
+    """The users of a process, with its recent denials and failed logins.
+
+    The runtime replaces the local `users` when a file changes, and then posts USERS_CHANGED to the node.
 
     The node replaces `cluster_users`, which is None while it does not know them (node/cluster/cluster_users.py)."""
 

@@ -14,7 +14,9 @@ Source = tuple[str, bytes]
 
 
 class Throttle:
-    """Repeating a wrong password is no guess. Clients with an old password thus do not slow down their neighbors."""
+    """Limits the rate of wrong passwords.
+
+    Repeating a wrong password is no guess. Clients with an old password thus do not slow down their neighbors."""
 
     def __init__(self) -> None:
         self.last_source: Source = ("", b"")

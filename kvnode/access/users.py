@@ -19,7 +19,9 @@ def hash_password(password: bytes) -> str:
 
 @dataclass(frozen=True, slots=True)
 class User:
-    """A *local user* comes from a node's files, and a *cluster user* from the log.
+    """A user's name, passwords and permissions.
+
+    A *local user* comes from a node's files, and a *cluster user* from the log.
 
     `fingerprint` is empty for a local user. Otherwise it changes with the user's passwords and rules."""
 

@@ -43,6 +43,8 @@ class Operations:
 
 
 class Operation:
+    """The context manager that `Operations` returns for one operation."""
+
     def __init__(self, operations: Operations, what: str) -> None:
         self._operations = operations
         self._what = what

@@ -146,7 +146,9 @@ def encode_in_slices(reply: Reply, protocol: int) -> Generator[None, None, bytes
 
 
 class _SlicedEncoder:
-    """`parts` is the output of the current slice, and `done` is that of the earlier ones."""
+    """Encodes one large reply in slices.
+
+    `parts` is the output of the current slice, and `done` is that of the earlier ones."""
 
     def __init__(self, protocol: int) -> None:
         self.parts: list[bytes] = []

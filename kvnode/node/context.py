@@ -13,7 +13,9 @@ from kvnode.raft import Raft
 
 
 class NodeContext:
-    """None of these parts knows about clients or peer connections, and none is replaced while the node runs."""
+    """The parts of a node that nearly all others use.
+
+    None of these parts knows about clients or peer connections, and none is replaced while the node runs."""
 
     def __init__(
         self, config: Config, turn: Turn, raft: Raft, applier: Applier, stats: CommandStats, nonces: Nonces

@@ -56,7 +56,7 @@ class DiskHealth:
         """How much more disk space this node needs, or 0 if it needs none or the amount is unknown."""
         self.copied_bytes = 0
         """What receipts, returns and retries have logged since the disk filled, or since the newest checkpoint."""
-        self._event_bytes = 0
+        self._event_bytes = 0  # the keyspace notifications since the node began to refuse writes
         self._space = UNLIMITED
         self._needs_rollback = False
         self._full_since_ms = turn.now_ms
@@ -65,9 +65,9 @@ class DiskHealth:
         self.changed_ms = turn.now_ms  # when the term or the leader last changed
         self._refusal: str | None = None
         self._successor: str | None = None
-        self._pause_until_ms = -inf
+        self._pause_until_ms = -inf  # after a failed leadership transfer, the earliest time of the next one
         self._committed_seq = 0
-        self._committed_ms = turn.now_ms
+        self._committed_ms = turn.now_ms  # when the commit seq last advanced, or nothing was uncommitted
 
     # Disk events
 

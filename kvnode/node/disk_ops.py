@@ -69,6 +69,8 @@ class SaveHardState:
 
 @dataclass(frozen=True, slots=True)
 class SaveOrigin:
+    """Record the origin and the cluster identity in the node metadata."""
+
     origin: str
     cluster_identity: str
 
@@ -90,6 +92,8 @@ class SaveJoined:
 
 @dataclass(frozen=True, slots=True)
 class SaveVoter:
+    """Record in the node metadata that this node may vote."""
+
     def perform(self, log: WriteAheadLog) -> ev.Event:
         log.save_identity(replace(log.identity, may_vote=True, set_aside=""))
         return ev.VOTER_SAVED()
@@ -340,6 +344,8 @@ class ReadFeedFrame:
 
 @dataclass(frozen=True, slots=True)
 class FindPart:
+    """Look for a partly downloaded checkpoint."""
+
     def perform(self, log: WriteAheadLog | DamagedLog) -> ev.Event:
         return ev.PART_FOUND(*find_part(log.files, log.directory))
 

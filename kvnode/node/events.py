@@ -24,6 +24,8 @@ Route = tuple["Kind[*tuple[Any, ...]]", Callable[..., object]]
 
 
 class Kind(Generic[*Arguments]):
+    """A kind of event, with the types of its arguments."""
+
     def __call__(self, *arguments: *Arguments) -> Event:
         return self, arguments
 

@@ -134,7 +134,7 @@ class Node:
         self.restart = Restart(node, sessions, repair.checkpoint_receiver, self.services.scheduler, self._stop_serving)
 
         self._followed_term, self._followed_leader = raft.term, raft.leader
-        self._led_term = 0
+        self._led_term = 0  # the term in which this node leads, or 0
         self._notified_commit_seq = raft.commit_seq  # the commit seq last reported to `batches`
         self._logged_identity = ""  # the applied cluster identity last reported to `admission`
         self._sweep_due_ms = now_ms

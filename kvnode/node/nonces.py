@@ -6,7 +6,9 @@ from random import Random
 
 
 class Nonces:
-    """Counters start at these values, so that a late reply from before a restart cannot match a new request."""
+    """The random numbers that a node draws when it starts.
+
+    Counters start at these values, so that a late reply from before a restart cannot match a new request."""
 
     def __init__(self, random: Random) -> None:
         self.request = random.getrandbits(50)

@@ -16,6 +16,8 @@ from kvnode.node.stats.incidents import Incidents
 
 @dataclass(frozen=True, slots=True)
 class Process:
+    """The state and services that a node gets from its process."""
+
     access: Access
     timeline: Timeline  # It also has the run id.
     incidents: Incidents

@@ -27,7 +27,9 @@ UNKNOWN: Final = -1
 
 
 class ReadBarrier:
-    """`ticket` is Raft's number for it. `seq` is valid once it `is_confirmed`."""
+    """The point in the log that a node must reach before it serves a linearizable read.
+
+    `ticket` is Raft's number for it. `seq` is valid once it `is_confirmed`."""
 
     def __init__(self, ticket: int) -> None:
         self.ticket = ticket

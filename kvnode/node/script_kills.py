@@ -37,7 +37,9 @@ def _killable(script: ScriptRunning | None, is_function: bool) -> ScriptRunning:
 
 
 class ScriptKills:
-    """`poll` may call `kill_own` and `on_kill` in the middle of a turn."""
+    """Tracks the script that can be killed, and the requests to kill it.
+
+    `poll` may call `kill_own` and `on_kill` in the middle of a turn."""
 
     def __init__(
         self, node: NodeContext, sessions: Sessions, peers: Peers, poll: Callable[[], None], send_now: Resend

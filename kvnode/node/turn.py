@@ -68,13 +68,13 @@ class Turn:
         self, incidents: Incidents, now_ms: float, wall_ms: float = 0.0, stopwatch: Callable[[], float] = float
     ) -> None:
         self.stopwatch = stopwatch
-        self._timed_number = -1
+        self._timed_number = -1  # the last turn that ran timed work, which began at `_timed_since_s`
         self._timed_since_s = 0.0
         self.now_ms = now_ms
         self.wall_ms = wall_ms
         self.number = 0
         self.budget = self.allocated = 0
-        self.follows_full_turn = False
+        self.follows_full_turn = False  # the previous turn used up its budget
         self.outputs = Outputs()
         self.incidents = incidents
 

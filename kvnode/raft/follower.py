@@ -33,7 +33,7 @@ class Follower:
         self.raft = raft
         self.leader = role.leader
         self.matched_seq = 0
-        self._answered_seq = 0
+        self._answered_seq = 0  # the seq in the last ReadIndexReply, which is known to be committed
         self._acknowledged_seq = -1
         self._round_seen = -1
         self._hints_below_commit = 0

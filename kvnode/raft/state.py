@@ -26,6 +26,8 @@ rejected as a bug, because no election would be possible once the term reached i
 
 @dataclass(frozen=True, slots=True)
 class Options:
+    """Raft's timeouts and its limits on replication."""
+
     heartbeat_ms: float = 100
     election_timeout_ms: float = 500
     election_timeout_max_ms: float = 1000

@@ -73,7 +73,9 @@ class Exposure:
 
 
 class AccessFiles:
-    """`access` and `tls` are in effect. `errors` maps each part whose last reload failed to the reason."""
+    """Loads and reloads the password, the users and the certificates.
+
+    `access` and `tls` are in effect. `errors` maps each part whose last reload failed to the reason."""
 
     def __init__(self, config: Config, origin: Origin) -> None:
         """Raises StartError."""

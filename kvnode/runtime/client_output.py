@@ -30,7 +30,9 @@ SMALL_BYTES: Final = 4 * 1024
 
 
 class Backlog:
-    """`size` is the total of `chunks`, and `offset` bytes of the first one have been written.
+    """The output that one client has not taken yet.
+
+    `size` is the total of `chunks`, and `offset` bytes of the first one have been written.
 
     `is_full`: the socket has no room. `read_s` is when the client last made room."""
 
@@ -49,7 +51,9 @@ class Backlog:
 
 
 class ClientOutput:
-    """`on_backed_up(client id, bool)` is called when a backlog begins or ends."""
+    """Keeps the backlogs of all clients, and writes them as the sockets have room.
+
+    `on_backed_up(client id, bool)` is called when a backlog begins or ends."""
 
     def __init__(
         self, config: Config, loop: asyncio.AbstractEventLoop, logger: Any, on_backed_up: Callable[[int, bool], None]

@@ -16,7 +16,9 @@ from kvnode.node.node import Node
 
 
 class PulseThread:
-    """Safety: `links_lock` guards the transports and their SSL objects. The event loop's thread creates this object,
+    """The thread that resends heartbeats during a long turn.
+
+    Safety: `links_lock` guards the transports and their SSL objects. The event loop's thread creates this object,
     and releases the lock only during a turn, when it uses no transport. The turn cannot send its outputs until the
     pulse has ended."""
 

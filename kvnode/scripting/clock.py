@@ -19,7 +19,9 @@ def elapsed_limit_ms(cpu_limit_ms: float) -> float:
 
 
 class ScriptClock:
-    """Measures CPU time, so that a busy machine does not abort a script that fits its limit on an idle one.
+    """The clock that limits how long a script runs.
+
+    It measures CPU time, so that a busy machine does not abort a script that fits its limit on an idle one.
 
     Elapsed time is capped as well, because every other client waits for the script. `cpu_time` and `stopwatch` return
     seconds. Reading the CPU time takes a system call, so a reading is reused for READING_AGE_MAX_S. `start` and each

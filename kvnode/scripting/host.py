@@ -6,7 +6,9 @@ from kvnode.reply import CommandError
 
 
 class ScriptHost:
-    """The node overrides these methods. Safety: This base permits nothing."""
+    """The sandbox's interface to its node, which overrides these methods.
+
+    Safety: This base permits nothing."""
 
     def may_call(self, command: list[bytes]) -> bool:
         """Whether the calling user may run a command. Raises CommandError for an unknown one."""

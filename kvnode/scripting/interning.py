@@ -33,7 +33,7 @@ _OBJECT_HEADER: Final = (("next", c_size_t), ("type", c_ubyte), ("marked", c_uby
 
 
 class _String(ctypes.Structure):
-    """TString. The string's bytes follow it."""
+    """The header of a Lua string (TString). The string's bytes follow it."""
 
     _fields_ = (*_OBJECT_HEADER, ("reserved", c_ubyte), ("hash", c_uint), ("size", c_size_t))
 
@@ -114,7 +114,9 @@ class _Chain:
 
 
 class Interner:
-    """Create it before the sandbox removes Lua's globals. `searches_saved` counts the strings that it has placed."""
+    """Places strings in Lua's string table, so that Lua need not search it for each.
+
+    Create it before the sandbox removes Lua's globals. `searches_saved` counts the strings that it has placed."""
 
     def __init__(self, lua: Any) -> None:
         self.searches_saved = 0

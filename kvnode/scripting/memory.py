@@ -13,7 +13,9 @@ SAMPLED_STRINGS_MAX: Final = 256  # A script that reads more such strings gets t
 
 
 class LuaMemory:
-    """Sets the allocator's hard limit: twice `limit`, plus the baseline that no script is charged for.
+    """Measures and limits the memory of one Lua runtime.
+
+    It sets the allocator's hard limit: twice `limit`, plus the baseline that no script is charged for.
 
     Safety: lupa allocates outside Lua's protected calls, where a failure would exit the process or deadlock it.
     Check `has_space` before passing any string or table to Lua.

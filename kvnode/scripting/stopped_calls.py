@@ -24,13 +24,17 @@ class ScriptStopped(CommandAborted):
 
 @dataclass(slots=True)
 class _Refusal:
+    """A stopped call, whose retries are refused until `until_ms`."""
+
     name: bytes
     limit_ms: float
     until_ms: float = inf  # The next sweep sets it, because the node's time stands still during a script.
 
 
 class StoppedCalls:
-    """`names` holds their SHA1s and function names. Calls of other scripts need no check."""
+    """The calls of scripts that were recently killed or ran out of time.
+
+    `names` holds their SHA1s and function names. Calls of other scripts need no check."""
 
     def __init__(self) -> None:
         self.names: set[bytes] = set()

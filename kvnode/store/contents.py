@@ -39,7 +39,9 @@ BACKLOG_SLICES_MAX: Final = 16
 
 
 class Contents:
-    """`databases` has those that were used, by number. `db` is the selected one, and `number` is its number.
+    """The replicated data, with the primitives that change it.
+
+    `databases` has those that were used, by number. `db` is the selected one, and `number` is its number.
 
     `scripts` maps SHA1 to source for SCRIPT LOAD. `now_ms` is this turn's cluster time."""
 

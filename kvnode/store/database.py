@@ -59,7 +59,7 @@ class Database(Table):
         self.index: Any = SortedList()
         self.snapshots: list[Saved] = []
         self._unmerged: list[bytes] = []
-        self._unmerged_before = 0
+        self._unmerged_before = 0  # the size of `_unmerged` after the last proportional merge
         self._removed_bytes = 0  # If it is 0, the unmerged keys are distinct, and none is in the index.
 
     def __del__(self) -> None:

@@ -45,7 +45,9 @@ class NotYet(CommandAborted):
 
 
 class Evaluation(View):
-    """`effects` holds the log entries of the open batch, and `bytes` is their approximate size."""
+    """The leader's writable view of the keyspace, in which commands run.
+
+    `effects` holds the log entries of the open batch, and `bytes` is their approximate size."""
 
     effects: list[Entry]
 

@@ -11,7 +11,9 @@ from kvnode.invariant import InvariantError
 
 @dataclass
 class EvaluationHost:
-    """Safety: No field has a default, so that no check can be left out by accident."""
+    """The functions and objects that the node supplies to running commands.
+
+    Safety: No field has a default, so that no check can be left out by accident."""
 
     why_not_version: Callable[[int], str]  # why entries of this cluster version cannot be logged yet, or ""
     why_not_settings: Callable[[dict[str, str], dict[str, str]], str]  # gets the old and the new cluster settings

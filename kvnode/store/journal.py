@@ -40,7 +40,9 @@ class Batch:
 
 
 class Journal:
-    """`batches` is ordered oldest first. `open` is its last element while that is not logged, and None otherwise."""
+    """The inverses of the leader's uncommitted changes.
+
+    `batches` is ordered oldest first. `open` is its last element while that is not logged, and None otherwise."""
 
     def __init__(self, garbage: Garbage) -> None:
         self.batches: list[Batch] = []

@@ -22,7 +22,9 @@ from kvnode.store.types.registry import TYPES
 
 
 class KeySpace(Contents):
-    """`version` is the cluster version. `identity` is the cluster identity, or "" if none has been logged."""
+    """The state that results from applying the log.
+
+    `version` is the cluster version. `identity` is the cluster identity, or "" if none has been logged."""
 
     def __init__(self, limits: Limits = DEFAULT_LIMITS) -> None:
         super().__init__(limits)

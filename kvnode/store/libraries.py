@@ -12,6 +12,8 @@ FIELD_BYTES: Final = 16
 
 
 class Function:
+    """One function that a library has registered."""
+
     def __init__(self, library: bytes, name: bytes, flags: bytes, description: bytes) -> None:
         self.library = library
         self.name = name
@@ -20,7 +22,9 @@ class Function:
 
 
 class Library:
-    """`entry` is ("FUNCTIONLOAD", name, source, function, flags, description, ...)."""
+    """A loaded library of Lua functions.
+
+    `entry` is ("FUNCTIONLOAD", name, source, function, flags, description, ...)."""
 
     def __init__(self, entry: tuple[Any, ...]) -> None:
         self.entry = entry

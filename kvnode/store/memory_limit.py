@@ -24,7 +24,9 @@ OVERSHOOT_VALUE_BYTES: Final = 16 * 1024 * 1024
 
 
 class MemoryLimit:
-    """`bytes_max` is the limit, or 0 for none. Callers on the hot path test it before they call any method.
+    """Decides whether a command may add data under `maxmemory`.
+
+    `bytes_max` is the limit, or 0 for none. Callers on the hot path test it before they call any method.
 
     `was_exceeded`: the limit was exceeded when the client's current command began, and it may not use the margin.
     `refuses_script`: that also applies to the running script, which has neither written nor declared `allow-oom`."""

@@ -6,7 +6,9 @@ from kvnode.reply import CommandError
 
 
 class NestedCalls:
-    """`calls` and `failed` map command names to counts. `misses` counts the keys that GET and MGET did not find.
+    """The counts of the commands inside the running transaction or script.
+
+    `calls` and `failed` map command names to counts. `misses` counts the keys that GET and MGET did not find.
 
     The node takes the counts when the outer command has its reply, and clears them if that command is restarted."""
 

@@ -154,6 +154,8 @@ class _Candidates:
 
 
 class Table(Map):
+    """A Map that spreads its items over several dicts as it grows, so that no resize pauses the node."""
+
     def __init__(self, garbage: Garbage, items: dict[bytes, Any] | None = None) -> None:
         """`items` makes a read-only table, whose `size` is not computed."""
         self.garbage = garbage

@@ -27,7 +27,9 @@ DETACHED: Final = "detached"
 
 
 class View:
-    """`seen` is the last seq of the newest uncommitted batch that was read: OPEN for the open one, or 0 for none. The
+    """A command's read access to the keyspace.
+
+    `seen` is the last seq of the newest uncommitted batch that was read: OPEN for the open one, or 0 for none. The
     caller resets it. Only READONLY reads set `hides_expired`, to hide expired keys and fields that are not deleted."""
 
     def __init__(self, keyspace: KeySpace, *, hides_expired: bool = False) -> None:

@@ -20,6 +20,8 @@ Place = tuple[int, bytes]
 
 
 class Watch:
+    """The keys that one connection watches, and a count of their changes."""
+
     def __init__(self, name: bytes) -> None:
         self.name = name
         self.keys: list[Place] = []

@@ -21,7 +21,7 @@ from tests.simulation.world import Violation
 
 
 class Unanswered(Exception):
-    """Its argument is the next request."""
+    """A Replay has run out of replies. Its argument is the next request."""
 
 
 class Replay:

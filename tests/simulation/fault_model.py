@@ -14,7 +14,9 @@ from tests.simulation.member_checks import MemberChecks, Members
 
 
 class FaultModel:
-    """`removals` has an id for each MEMBER REMOVE that may still take effect. `dead` hosts never run again."""
+    """Decides which faults a cluster with changing members must survive.
+
+    `removals` has an id for each MEMBER REMOVE that may still take effect. `dead` hosts never run again."""
 
     def __init__(self, hosts: dict[str, Host], members: MemberChecks) -> None:
         self.members = members

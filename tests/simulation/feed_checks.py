@@ -56,7 +56,10 @@ class Facts(NamedTuple):
 
 @dataclass(slots=True)
 class Call:
-    """`before` holds the facts when the reader sent it, and `after` those when the node sent its reply."""
+    """One call of CHANGES.
+
+    `before` holds the facts when the reader sent it, and `after` those when the node sent its reply.
+    """
 
     position: Position
     count: int
@@ -65,7 +68,10 @@ class Call:
 
 
 class Log:
-    """For each seq, `records` has its record, and `settings` the value of notify-keyspace-events after it."""
+    """The committed log, from which the expected replies are derived.
+
+    For each seq, `records` has its record, and `settings` the value of notify-keyspace-events after it.
+    """
 
     def __init__(self, world: World) -> None:
         self._world = world

@@ -25,7 +25,7 @@ DRAIN_MS_MAX = 120_000.0
 
 
 class WritingWorker(JobWorker):
-    """Its jobs write results until the faults stop. Every second worker logs in as a restricted user."""
+    """A worker whose jobs write results until the faults stop. Every second worker logs in as a restricted user."""
 
     expected_errors = (*JobWorker.expected_errors, "WRONGPASS")  # A disk rollback can delete the user.
 

@@ -133,7 +133,7 @@ class SynchronousClient:
 
 
 class Producer(SynchronousClient):
-    """`pushed` maps each acknowledged job to the `World.order` at which it was sent.
+    """A client that pushes jobs. `pushed` maps each acknowledged job to the `World.order` at which it was sent.
 
     An id serves as the client's address, so only a producer with a port in its id is not the workers' neighbor."""
 

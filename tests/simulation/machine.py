@@ -46,7 +46,9 @@ EPOCH_MS = 1_700_000_000_000
 
 
 class Machine:
-    """`machine` runs the turns, and is None while no process runs. `life` counts its starts.
+    """A simulated machine with its disk.
+
+    `machine` runs the turns, and is None while no process runs. `life` counts its starts.
 
     `connections` holds the peer connections and `clients` the client connections, by their local IDs.
     """

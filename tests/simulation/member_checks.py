@@ -40,7 +40,9 @@ class Members:
 
 
 class MemberChecks:
-    """`history` has the committed memberships in order, and `open` the logged ones that may still be committed."""
+    """Checks the logged changes of members (S24).
+
+    `history` has the committed memberships in order, and `open` the logged ones that may still be committed."""
 
     def __init__(self, world: World, founders: Iterable[str]) -> None:
         self.world = world

@@ -34,7 +34,9 @@ class Message(NamedTuple):
 
 @dataclass(frozen=True)
 class Stream:
-    """`groups` maps a group to its last delivered id, and `pending` maps a group and an id to the consumer."""
+    """The model of a stream.
+
+    `groups` maps a group to its last delivered id, and `pending` maps a group and an id to the consumer."""
 
     entries: tuple[tuple[Id, tuple[bytes, ...]], ...] = ()
     last_id: Id = (0, 0)
@@ -68,7 +70,9 @@ def effects_of(entry: Any, database: int = 0) -> Iterator[tuple[int, Any]]:
 
 
 class Model:
-    """`values` is the current state, and `changes[seq]` is what the entry at `seq` did."""
+    """The data that the log's entries produce.
+
+    `values` is the current state, and `changes[seq]` is what the entry at `seq` did."""
 
     def __init__(self) -> None:
         self.values: dict[Key, Any] = {}

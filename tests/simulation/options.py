@@ -42,7 +42,9 @@ VARIANT_STEP = 10**10
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """Times in virtual milliseconds; `…_every_ms` is the mean time between two faults of a kind."""
+    """The options of one run.
+
+    Times are in virtual milliseconds, and `…_every_ms` is the mean time between two faults of a kind."""
 
     seed: int
     """The remainder of `full_seed` after division by VARIANT_STEP."""

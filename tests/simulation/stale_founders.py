@@ -26,7 +26,9 @@ STOP_MS_MAX = 20_000.0
 
 
 class StaleFounders:
-    """Create this after the other workloads, because it hides a stray from their checks."""
+    """Restarts founders with outdated member lists and disks.
+
+    Create this after the other workloads, because it hides a stray from their checks."""
 
     def __init__(self, operator: Operator, model: FaultModel) -> None:
         self.world = operator.world

@@ -23,7 +23,10 @@ from tests.simulation.world import Violation, World
 
 
 class Topic(NamedTuple):
-    """`prefix` is that of the command: none for a channel, p for a pattern and s for a shard channel."""
+    """A channel or pattern to subscribe to.
+
+    `prefix` is that of the command: none for a channel, p for a pattern and s for a shard channel.
+    """
 
     prefix: bytes
     name: bytes
@@ -38,7 +41,7 @@ TOPICS = (*(Topic(b"", channel) for channel in CHANNELS), Topic(b"p", b"ch:*"), 
 
 @dataclass(slots=True)
 class Subscription:
-    """`confirmed` is a `World.order` value.
+    """One confirmed subscription, with the messages that it has received. `confirmed` is a `World.order` value.
 
     `delivered` holds all messages of the connection, each with the commit seq on its arrival. `delivered_count` is
     their number when UNSUBSCRIBE was confirmed, and `left_seq` is the commit seq when it was sent.

@@ -21,7 +21,9 @@ REQUESTS = ("SADD users:set x", "SCARD users:set", "BLPOP users:none 0.01", "CON
 
 @dataclass
 class User:
-    """Each stage begins with an acknowledgment, except REVOKING, which begins when the revocation is sent."""
+    """A cluster user, and the stage that it has reached.
+
+    Each stage begins with an acknowledgment, except REVOKING, which begins when the revocation is sent."""
 
     name: str
     stage: int = CREATED
@@ -38,7 +40,9 @@ class Users:
 
 
 class Admin(SynchronousClient):
-    """It gives a user up after a change with an unknown outcome, which could still take effect at any time."""
+    """A client that creates users, grants them rights and revokes them.
+
+    It gives a user up after a change with an unknown outcome, which could still take effect at any time."""
 
     version = versions.CLUSTER_USERS
 

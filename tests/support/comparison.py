@@ -13,7 +13,9 @@ NOW_MS = 1_700_000_000_000
 
 
 class Comparison:
-    """`redis` is the fixture `redis` or `live_redis`. The commands in `unordered` may list elements in any order."""
+    """Compares the replies of a leader's store with those of Redis.
+
+    `redis` is the fixture `redis` or `live_redis`. The commands in `unordered` may list elements in any order."""
 
     def __init__(self, redis, protocol=RESP2, unordered=()):
         self.leader = Leader(version=SUPPORTED)

@@ -13,7 +13,7 @@ real_getaddrinfo = socket.getaddrinfo
 
 
 class FakeResolver:
-    """A lookup blocks until the test provides the host's addresses or an error."""
+    """A replacement for getaddrinfo. A lookup blocks until the test provides the host's addresses or an error."""
 
     def __init__(self) -> None:
         self.asked: list[str] = []

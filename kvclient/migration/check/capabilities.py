@@ -25,7 +25,9 @@ DEFAULTS = {"key_bytes_max": 64 * 1024, "value_bytes_max": 60 * 1024 * 1024, "cl
 
 
 class Capabilities(NamedTuple):
-    """`commands` has names such as "GET" and "CLIENT LIST", and `settings` has those of DEFAULTS."""
+    """The commands and limits of an import's target.
+
+    `commands` has names such as "GET" and "CLIENT LIST", and `settings` has those of DEFAULTS."""
 
     commands: frozenset[str]
     settings: dict[str, int]

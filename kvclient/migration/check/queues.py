@@ -28,7 +28,9 @@ _ARGUMENT = re.compile(rb'"((?:\\.|[^"\\])*)"')
 
 
 class QueueFinder:
-    """`popped` has patterns for the unprotected keys that clients were seen to pop, and `possible` for candidates."""
+    """Finds the job queues of a source that a cluster would not protect.
+
+    `popped` has patterns for the unprotected keys that clients were seen to pop, and `possible` for candidates."""
 
     def __init__(self, cluster_info: Mapping[str, object]) -> None:
         self.popped: set[str] = set()

@@ -87,7 +87,9 @@ def size_text(size: int) -> str:
 
 
 class Readiness:
-    """The findings. Pass `report` to the source. Without a cluster, this release's defaults apply."""
+    """Examines a source for --check, and holds the findings.
+
+    Pass `report` to the source. Without a cluster, this release's defaults apply."""
 
     def __init__(self, cluster: Server | None, plan: Plan | None = None) -> None:
         self._cluster, self._plan = cluster, plan or Plan()

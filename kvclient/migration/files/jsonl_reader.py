@@ -79,7 +79,7 @@ def is_pipe(path: str | Path) -> bool:
 
 
 class JsonLinesSource:
-    """A Source. The path "-" means standard input."""
+    """A Source that reads JSON Lines. The path "-" means standard input."""
 
     def __init__(self, path: str | Path) -> None:
         self._path = path

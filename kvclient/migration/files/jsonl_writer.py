@@ -65,7 +65,9 @@ def is_stream(path: str | Path) -> bool:
 
 
 class JsonLinesTarget:
-    """A Target and a context manager. Leaving the context without `finish` removes the partial file."""
+    """A Target that writes JSON Lines.
+
+    It is a context manager. Leaving the context without `finish` removes the partial file."""
 
     def __init__(self, path: str | Path, *, replace: bool = False) -> None:
         self._path = Path(path)

@@ -43,7 +43,10 @@ EXAMPLES = 5
 
 
 class Round(NamedTuple):
-    """`last_round_seconds` is an estimate, and `failed` counts the keys and libraries that cannot be copied."""
+    """The result of one round of copying changed keys.
+
+    `last_round_seconds` is an estimate, and `failed` counts the keys and libraries that cannot be copied.
+    """
 
     number: int
     keys: int
@@ -71,7 +74,9 @@ def _expiring_hashes(keyspace: str) -> int:
 
 
 class Follower:
-    """One run. `tracker` must have started before the first key is read. All methods raise MigrationError.
+    """One run of `kvclient import --follow`.
+
+    `tracker` must have started before the first key is read. All methods raise MigrationError.
 
     Pass the items of `source.read(databases, follower.attempts)` to `copy`, call `round` until the writers have
     stopped, and then `last_round`. If `writes` returns None after that, `finish` ends the run.

@@ -74,7 +74,9 @@ def check_libraries(source: Source, target: Server, *, allows_extra: bool) -> No
 
 
 class Mirror(ServerTarget):
-    """Creating it raises MigrationError unless the target is empty. `used` holds the databases that it has written."""
+    """A Target whose keys are overwritten and deleted as the source changes.
+
+    Creating it raises MigrationError unless the target is empty. `used` holds the databases that it has written."""
 
     def __init__(self, server: Server, others: OtherWriters, databases: Collection[int] | None, report: Report) -> None:
         super().__init__(server, databases, report, replace=True)

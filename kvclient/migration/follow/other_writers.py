@@ -44,7 +44,9 @@ def seq_of(cursor: bytes) -> int:
 
 
 class OtherWriters:
-    """No other client has written up to `cursor`, which is empty until the run starts.
+    """Detects the writes of other clients to the target.
+
+    No other client has written up to `cursor`, which is empty until the run starts.
 
     `own_entries` counts the import's acknowledged transactions after it. Each has logged one entry.
     `shrinking` holds the hashes in which the latest check has seen a field expire.

@@ -17,7 +17,9 @@ POLL_S = 0.05
 
 
 class Tracker:
-    """A context manager for all primaries of a source. Its methods raise MigrationError once a change may be missed."""
+    """A context manager that collects the names of the changed keys from all primaries of a source.
+
+    Its methods raise MigrationError once a change may be missed."""
 
     def __init__(self, *servers: Server) -> None:
         self._trackers = [*map(_ServerTracker, servers)]
@@ -42,7 +44,7 @@ class Tracker:
 
 
 class _ServerTracker:
-    """Has its own connection to one server."""
+    """Collects the names of the changed keys from one server, on a connection of its own."""
 
     def __init__(self, server: Server) -> None:
         self._server = server

@@ -27,6 +27,8 @@ def is_race(reason: str) -> bool:
 
 
 class _Watch(Enum):
+    """The outcome of a WATCH on a value that was being read."""
+
     UNCHANGED = auto()
     ABORTED = auto()
     """The key has changed, or kvnode has a new leader."""

@@ -13,7 +13,7 @@ from kvclient.migration.servers.server import Server
 
 
 class ClusterSource(ServerSource):
-    """`server` is the first primary."""
+    """A Source that is a Redis Cluster. `server` is the first primary."""
 
     def __init__(self, cluster: RedisCluster, exclusion: Exclusion | None = None) -> None:
         self._cluster = cluster

@@ -18,7 +18,7 @@ _GONE = -2
 
 
 class FieldExpiry:
-    """Asks one server with the first of COMMANDS that it accepts."""
+    """Asks one server for the expiry times of hash fields, with the first of COMMANDS that it accepts."""
 
     def __init__(self, server: Server) -> None:
         self._server = server

@@ -77,7 +77,7 @@ class ServerSource:
         self.has_skipped = False
         """Whether `read` has left out temporary keys."""
         self._field_expiry = FieldExpiry(server)
-        self.uses_idmp = False
+        self.uses_idmp = False  # a stream has entries from idempotent producers (XADD IDMP)
 
     def check(self) -> None:
         """Raise MigrationError if keys may have moved between `servers`."""

@@ -43,7 +43,9 @@ def active_clients(server: Server, seconds: float) -> list[str]:
 
 @dataclass(frozen=True, slots=True)
 class WriteCount:
-    """`writes` counts changes to keys, consumer groups and libraries, but not expiry. Saving an RDB file lowers it."""
+    """A reading of a source's write counters.
+
+    `writes` counts changes to keys, consumer groups and libraries, but not expiry. Saving an RDB file lowers it."""
 
     writes: tuple[int, ...]
     saves: tuple[object, ...]

@@ -54,7 +54,7 @@ def _without_pushes(replies: Iterator[Any], on_invalidation: Callable[[Any], Non
 
 
 class Connection:
-    """One socket. Its methods raise one of wire.FAILURES, after which it is unusable.
+    """A blocking connection to one server. Its methods raise one of wire.FAILURES, after which it is unusable.
 
     `errors` holds the error replies of the last exchange, including those inside arrays. On a connection that
     was switched to RESP3 for CLIENT TRACKING, `on_invalidation` gets the pushed names.

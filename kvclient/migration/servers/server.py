@@ -110,7 +110,7 @@ class Server:
         self._discovery: Discovery | None = None
         self._member_link: Link | None = None  # receives the member lists, which RESP2 cannot carry
         self._window = WINDOW_MAX
-        self._hides_restarts = False
+        self._hides_restarts = False  # a remote server gives no INFO, so a restart would go unnoticed
         try:
             self._connect()
         except Interrupted as error:

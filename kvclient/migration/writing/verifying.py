@@ -24,7 +24,9 @@ from kvclient.migration.writing.comparing import MISSING, Difference, compare_la
 
 
 class Verification:
-    """One comparison. `is_reversed` says that the server is the source of the copy, as in an export to a file."""
+    """One comparison of a source with a server.
+
+    `is_reversed` says that the server is the source of the copy, as in an export to a file."""
 
     def __init__(self, other: ServerSource, report: Report, *, is_reversed: bool = False) -> None:
         self._other, self._report, self._is_reversed = other, report, is_reversed

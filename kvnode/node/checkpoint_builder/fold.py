@@ -88,6 +88,8 @@ def _from_newest_intact(files: Files, directory: Path, to_seq: int, rest: Rest, 
 
 
 class _Fold:
+    """The build of one checkpoint."""
+
     def __init__(self, files: Files, directory: Path, to_seq: int, rest: Rest) -> None:
         self._files = files
         self._directory = directory

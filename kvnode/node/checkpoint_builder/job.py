@@ -24,7 +24,9 @@ OTHER: Final = "other"
 
 
 class DoesNotFitError(LogError):
-    """`size` is the size of the checkpoint, or 0 if there was too little space even to compute it."""
+    """The disk has no space for a checkpoint.
+
+    `size` is the size of the checkpoint, or 0 if there was too little space even to compute it."""
 
     def __init__(self, size: int) -> None:
         super().__init__("there is not enough disk space for the checkpoint" + (f" of {size:,} bytes" if size else ""))

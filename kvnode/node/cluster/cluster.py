@@ -16,6 +16,8 @@ from kvnode.node.sessions.sessions import Sessions
 
 
 class Cluster:
+    """The parts of a node that track its cluster's members, time and version."""
+
     def __init__(
         self, node: NodeContext, sessions: Sessions, reads: ReadBarriers, peers: Peers, recovered: Recovered
     ) -> None:

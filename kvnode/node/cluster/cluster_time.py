@@ -46,7 +46,7 @@ class Round:
 
 
 class ClusterTime:
-    """Keeps `keyspace.now_ms` current.
+    """This node's estimate of the cluster time, with which it keeps `keyspace.now_ms` current.
 
     `is_confirmed` means that a quorum or the leader has confirmed the time in this term."""
 

@@ -23,7 +23,9 @@ from kvnode.store.setting_names import USER
 
 
 class Wait:
-    """`count` is the number of the session's unchecked batches that had arrived when its barrier was requested."""
+    """A session whose input waits until the cluster users are current.
+
+    `count` is the number of the session's unchecked batches that had arrived when its barrier was requested."""
 
     def __init__(self, session: Session, since_ms: float) -> None:
         self.session = session
@@ -36,7 +38,10 @@ class Wait:
 
 
 class ClusterUsers:
-    """`fingerprints` has that of each user."""
+    """This node's copy of the cluster users, and the sessions that wait for it.
+
+    `fingerprints` has the current `User.fingerprint` of each user, so a forwarded request with another one was checked
+    against different rules."""
 
     def __init__(self, node: NodeContext, sessions: Sessions, read_barriers: ReadBarriers) -> None:
         self.fingerprints: set[bytes] = set()

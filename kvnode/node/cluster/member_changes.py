@@ -23,7 +23,9 @@ from kvnode.store.effects import Entry
 
 
 class MemberChanges:
-    """`propose` logs an entry in a record of its own. It may be called only while `can_propose` returns True."""
+    """The leader's side of adding, promoting and removing members.
+
+    `propose` logs an entry in a record of its own. It may be called only while `can_propose` returns True."""
 
     def __init__(
         self, node: NodeContext, peers: Peers, propose: Callable[[Entry], None], can_propose: Callable[[], bool]

@@ -47,7 +47,9 @@ class SecondCluster(Exception):
 
 
 class SplitGuard:
-    """`was_found` is set once a member of an existing cluster has dialed this new node."""
+    """Keeps this node from leading a second cluster.
+
+    `was_found` is set once a member of an existing cluster has dialed this new node."""
 
     def __init__(self, config: Config, turn: Turn, peers: Peers) -> None:
         self.was_found = False

@@ -35,6 +35,8 @@ SHOW_HINT: Final = (b"ioredis", b"node-redis")
 
 @dataclass(frozen=True, slots=True)
 class ShardNode:
+    """A member, as Redis Cluster's topology commands describe it."""
+
     member: Member
     id: str
     address: Address

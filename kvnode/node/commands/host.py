@@ -42,7 +42,9 @@ WORDS_MAX: Final = 256
 
 @dataclass(frozen=True, slots=True)
 class CommandContext:
-    """`now_ms` is monotonic time, and `wall_ms` is wall-clock time."""
+    """The settings, time and role that a session command sees.
+
+    `now_ms` is monotonic time, and `wall_ms` is wall-clock time."""
 
     config: Config
     now_ms: float
@@ -51,7 +53,9 @@ class CommandContext:
 
 
 class Host(ABC):
-    """What is available in every phase of the process. Commands that are declared with `loading` need no more.
+    """What the handlers of session commands may use in every phase of the process.
+
+    Commands that are declared with `loading` need no more.
 
     runtime/loading.py implements it for the time in which there is no node."""
 
@@ -149,7 +153,7 @@ class Host(ABC):
 
 
 class NodeHost(Host):
-    """A running node."""
+    """The Host of a running node, which gives handlers access to the node's parts."""
 
     def __init__(
         self,

@@ -34,6 +34,8 @@ class ErrorCodes:
 
 @dataclass(frozen=True, slots=True)
 class _Request:
+    """A client that waits for a leadership transfer."""
+
     pending: PendingReply
     codes: ErrorCodes
     leader: str

@@ -22,6 +22,8 @@ from kvnode.reply import OK, CommandError, Reply
 
 @dataclass(slots=True)
 class _Request:
+    """A client that waits for a change of members."""
+
     pending: PendingReply
     member: str
     is_removal: bool

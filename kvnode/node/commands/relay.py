@@ -39,6 +39,8 @@ _BUSY: Final = "TRYAGAIN too many relayed commands are in flight"
 
 @dataclass(frozen=True, slots=True)
 class _Sent:
+    """A relayed command that waits for another member's reply."""
+
     member: str
     on_reply: Callable[[bytes], None]
     deadline_ms: float
@@ -46,7 +48,7 @@ class _Sent:
 
 @dataclass(frozen=True, slots=True)
 class _Received:
-    """It starts once `seq` is applied, or at `latest_ms`."""
+    """A command that a peer has relayed to this node. It starts once `seq` is applied, or at `latest_ms`."""
 
     peer: str
     request_id: int

@@ -19,7 +19,9 @@ ASK_AGAIN_MS: Final = 1_000.0
 
 @dataclass(slots=True)
 class _Save:
-    """`seq` is what the checkpoint must cover, once that is known. `failures` counts the earlier failed checkpoints."""
+    """A client that waits in SAVE.
+
+    `seq` is what the checkpoint must cover, once that is known. `failures` counts the earlier failed checkpoints."""
 
     pending: PendingReply
     failures: int

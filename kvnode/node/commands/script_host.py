@@ -20,7 +20,7 @@ LINES_PER_SECOND: Final = 100
 class NodeScriptHost(ScriptHost):
     def __init__(self, host: NodeHost) -> None:
         self._host = host
-        self._second = 0
+        self._second = 0  # the second in which `_lines` were counted
         self._lines = 0  # in that second
 
     def may_call(self, command: list[bytes]) -> bool:

@@ -17,7 +17,9 @@ SEARCHED_BYTES_MAX: Final = 8 * 1024 * 1024
 
 
 class BlockedReaders:
-    """`prefixes` maps the session id of each blocked reader to the prefixes that it waits for."""
+    """An index of the blocked readers by key prefix.
+
+    `prefixes` maps the session id of each blocked reader to the prefixes that it waits for."""
 
     def __init__(self) -> None:
         self.prefixes: dict[int, list[bytes]] = {}

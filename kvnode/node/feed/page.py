@@ -25,7 +25,9 @@ _VERBS: Final = {verb: encode(verb, 2) for verb in (*KEY_EFFECTS, *FLUSHES, "REN
 
 
 class Page:
-    """`rows` holds the encoded changes up to `cursor`, followed by those of the entry that is being added."""
+    """The changes that one reply to CHANGES returns.
+
+    `rows` holds the encoded changes up to `cursor`, followed by those of the entry that is being added."""
 
     def __init__(self, request: Request, scope: Scope, protocol: int, bytes_max: int) -> None:
         self.cursor: Cursor = request.cursor
@@ -37,7 +39,8 @@ class Page:
         self._is_keys_only = request.is_keys_only
         self._protocol = protocol
         self._page_bytes: int = PAGE_BYTES
-        self._effects = self._paused_work = 0
+        self._effects = 0
+        self._paused_work = 0  # the value of `work` at the end of the last slice
 
     @property
     def is_full(self) -> bool:

@@ -36,7 +36,7 @@ UNKNOWN: Final = -1
 
 
 class Reader:
-    """One call. `request.cursor` advances while it is blocked, which it may be until `end_ms`.
+    """One call of CHANGES. `request.cursor` advances while it is blocked, which it may be until `end_ms`.
 
     `blocked_seq` is the seq at which it first found nothing."""
 
@@ -70,7 +70,9 @@ class _Queue:
 
 
 class Readers:
-    """`count` is the number of calls in progress. While it is 0, the node calls neither `run` nor `on_applied`."""
+    """The calls of CHANGES that this node is serving.
+
+    `count` is the number of calls in progress. While it is 0, the node calls neither `run` nor `on_applied`."""
 
     def __init__(
         self, node: NodeContext, sessions: Sessions, read_barriers: ReadBarriers, notices: CommitNotices, source: Source

@@ -59,7 +59,9 @@ def _parse_cursor(text: bytes) -> Cursor:
 
 
 class Request:
-    """`block_ms` is 0 without BLOCK, and infinite for BLOCK 0. Invalid arguments raise CommandError."""
+    """The parsed arguments of CHANGES.
+
+    `block_ms` is 0 without BLOCK, and infinite for BLOCK 0. Invalid arguments raise CommandError."""
 
     def __init__(self, args: list[bytes]) -> None:
         self.cursor = _parse_cursor(args[1])

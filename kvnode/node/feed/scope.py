@@ -11,7 +11,9 @@ from kvnode.store.commands.receipts import RECEIPTS
 
 
 class Scope:
-    """`steps` estimates the work that matching patterns has taken so far."""
+    """The keys that one reader of the change feed sees.
+
+    `steps` estimates the work that matching patterns has taken so far."""
 
     def __init__(self, prefix: bytes, permissions: Permissions | None, command: list[bytes]) -> None:
         self._selectors = [] if permissions is None else permissions.selectors_for(resolve(command), command)

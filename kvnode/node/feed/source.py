@@ -50,6 +50,8 @@ class _Snapshot:
 
 
 class Source:
+    """Fills the pages of the change feed from this node's log and checkpoints."""
+
     def __init__(self, peers: Peers, applier: Applier, checkpoints: Checkpoints, repair: Repair) -> None:
         self._index = peers.raft.index
         self._tail = peers.tail

@@ -82,7 +82,7 @@ class ForwardSender:
         self._requests: dict[int, Request] = {}  # the unresolved requests by id, oldest first
         self._unsent: list[list[Any]] = []  # the requests of this turn, as they are sent
         self._unsent_bytes = 0
-        self._are_unsent_logged = False
+        self._are_unsent_logged = False  # the unsent requests will go in a LoggedForward
         self._stamps_wanted: list[int] = []  # the ids of those that come from tracking connections
         # The outcomes of applied records, as (newest request id at the time, last seq, outcomes). They are decoded only
         # if a request must be settled.

@@ -33,7 +33,7 @@ class ArchiveTracker:
         self._turn, self._raft = node.turn, node.raft
         self._seq = 0  # the highest seq that any archiver has reported
         self._unarchived: deque[tuple[int, float]] = deque()  # ranges of entries: (last seq, time of the first commit)
-        self._unsent_pin = 0
+        self._unsent_pin = 0  # the lowest pinned seq that the peers have not been sent yet, or 0
         self._reported_ms = self._sent_ms = -inf
 
     def on_report(self, seq: int) -> None:

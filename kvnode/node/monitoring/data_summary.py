@@ -9,7 +9,7 @@ from kvnode.store.types.hashes import HASH
 
 
 class DataSummary:
-    """A copy, which later writes do not change.
+    """A copy of the keyspace's counts and sizes, which later writes do not change.
 
     `databases` counts the keys, the keys with a TTL and the hashes with field TTLs of each one in use."""
 

@@ -14,7 +14,7 @@ class CatchUp:
         self._turn = turn
         self.entries_received = 0
         self.bytes_received = 0
-        self._to = 0
+        self._to = 0  # the seq at which the current catch-up ends, or 0 if there is none
         self._first_seq = self._last_seq = 0  # the range that has arrived in this catch-up
         self._leader = ""
         self._senders: set[str] = set()

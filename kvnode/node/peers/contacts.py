@@ -24,7 +24,9 @@ def logged_members(membership: Membership) -> dict[str, Member]:
 
 
 class Contacts:
-    """`peers` has the ids of the other nodes, sorted. `removed` has the ids whose removal is known to be committed."""
+    """The nodes that this one connects to, and their addresses.
+
+    `peers` has the ids of the other nodes, sorted. `removed` has the ids whose removal is known to be committed."""
 
     def __init__(self, config: Config) -> None:
         self.peers: tuple[str, ...] = ()

@@ -69,7 +69,9 @@ class TransferRequest:
 
 @dataclass(frozen=True, slots=True)
 class TransferReply:
-    """`reason` says why a transfer was refused, or is empty. `is_in_progress`: the leader is changing already."""
+    """The leader's answer to a TransferRequest.
+
+    `reason` says why a transfer was refused, or is empty. `is_in_progress`: the leader is changing already."""
 
     request_id: int
     reason: str
@@ -106,7 +108,9 @@ class MemberRequest:
 
 @dataclass(frozen=True, slots=True)
 class MemberReply:
-    """`reason` is the error for a refused change. A request that is neither committed nor refused must be repeated."""
+    """The leader's answer to a MemberRequest.
+
+    `reason` is the error for a refused change. A request that is neither committed nor refused must be repeated."""
 
     term: int
     request_id: int

@@ -18,7 +18,7 @@ class RelayRequest:
 
 @dataclass(frozen=True, slots=True)
 class RelayReply:
-    """`data` is in the RESP version of the request."""
+    """The answer to a RelayRequest. `data` is in the RESP version of the request."""
 
     request_id: int
     data: bytes

@@ -22,5 +22,7 @@ class KillScript:
 
 @dataclass(frozen=True, slots=True)
 class ScriptEnded:
+    """The leader reports that a run is over, and whether it was killed."""
+
     run: int
     was_killed: bool

@@ -15,7 +15,9 @@ class StampsWanted:
 
 @dataclass(frozen=True, slots=True)
 class Stamps:
-    """Precedes a request's replies. `first` is the number of rows that earlier messages had for this request.
+    """The stamps of a forwarded request, which precede its replies.
+
+    `first` is the number of rows that earlier messages had for this request.
 
     Each row is [length of the reply, seq, wrote, whether the script keys are known, those keys] for one command."""
 

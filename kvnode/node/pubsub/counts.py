@@ -23,7 +23,9 @@ Counts = dict[tuple[int, bytes], int]
 
 
 class ClusterCounts:
-    """`totals[kind]` maps each name that has subscribers on any member to their number."""
+    """The subscriber counts of all members.
+
+    `totals[kind]` maps each name that has subscribers on any member to their number."""
 
     def __init__(self, peers: Peers, evaluation: Evaluation) -> None:
         self.totals: list[dict[bytes, int]] = [{} for _ in KINDS]

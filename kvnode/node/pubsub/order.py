@@ -24,6 +24,8 @@ NO_LIMIT: Final = 1 << 60
 
 
 class Place:
+    """A position among the published messages, at which the waiting commands of `sessions` run."""
+
     def __init__(self, number: int, seq_min: int) -> None:
         self.number = number
         self.barrier = NO_BARRIER
@@ -40,7 +42,9 @@ class Place:
 
 
 class MessageOrder:
-    """`queue` holds the places that still hold back commands or messages, oldest first."""
+    """Orders the commands of subscribed connections among their messages.
+
+    `queue` holds the places that still hold back commands or messages, oldest first."""
 
     def __init__(self, node: NodeContext, sessions: Sessions, read_barriers: ReadBarriers) -> None:
         self.queue: deque[Place] = deque()

@@ -48,9 +48,9 @@ class Patterns:
         self._pulse = pulse
         self._all: dict[bytes, Filed] = {}
         self._by_length: dict[int, dict[bytes, dict[Filed, None]]] = {}  # by the fragment's length and the fragment
-        self._added = 0
+        self._added = 0  # the number of patterns ever added
         self._cache: dict[bytes, list[bytes]] = {}
-        self._cached = 0
+        self._cached = 0  # the number of channels and matches in the cache
 
     def add(self, pattern: bytes) -> None:
         self._added += 1

@@ -62,7 +62,9 @@ def _may_match_events(pattern: bytes) -> bool:
 
 
 class Subscriptions:
-    """`count` is the number of subscribed connections, and `backlog` holds the entries that they have yet to receive.
+    """Tracks this node's subscribers, and delivers messages to them.
+
+    `count` is the number of subscribed connections, and `backlog` holds the entries that they have yet to receive.
 
     `is_current`: this node has caught up with a leader since it started or was cut off. Until then, it starts no
     subscription, because the subscriber would receive old messages."""

@@ -38,7 +38,9 @@ class Request:
 
 
 class Delays:
-    """`failed_ms` is the arrival of the newest delayed request that has failed, or whose client has left."""
+    """Tracks when the delayed requests of all members arrived.
+
+    `failed_ms` is the arrival of the newest delayed request that has failed, or whose client has left."""
 
     def __init__(self, node: NodeContext, sessions: Sessions, peers: Peers) -> None:
         self.failed_ms = -inf

@@ -63,6 +63,8 @@ def pattern_of(key: bytes) -> str:
 
 
 class Queues:
+    """Decides which keys are protected job queues, and lists the unprotected ones."""
+
     def __init__(self, node: NodeContext, peers: Peers) -> None:
         self._node = node
         self._config = node.config

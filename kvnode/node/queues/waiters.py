@@ -84,7 +84,9 @@ class WaitQueue:
 
 
 class Waiters:
-    """`count` is the number of waiters. While it is 0, the node need not call `run` or report changes."""
+    """The clients of this node that are in a blocking command.
+
+    `count` is the number of waiters. While it is 0, the node need not call `run` or report changes."""
 
     def __init__(
         self, node: NodeContext, sessions: Sessions, protection: Queues, receipts: Receipts, workers: Workers

@@ -57,14 +57,15 @@ class Scrubber:
         self._due_ms = node.turn.now_ms + node.config.scrub_pause_ms if self._bytes_per_ms else inf
         self.at_seq = 0  # progress of the current pass, or 0 between passes
         # A pass stops at the seq that was durable when it started. Otherwise it might never finish under load.
-        self._pass_to_seq = self._found_before = 0
+        self._pass_to_seq = 0
+        self._found_before = 0  # the value of `found` when this pass began
         self._is_reading = self._is_in_pass = False
         self._suspects: deque[int] = deque()  # the records after these seqs are checked first
         self._bad: deque[_Bad] = deque()  # corrupt ranges awaiting repair, starting with the current one
         self._only_here: _Bad | None = None  # a corrupt range that none of the answering peers has
         self._is_healing = False
         self._healing_parts: list[bytes] = []
-        self._healed_to = 0
+        self._healed_to = 0  # the last seq of the corrupt range that has been fetched so far
         self._heal_due_ms = self._look_due_ms = self._noted_ms = -inf
         self.passes = self.bytes_read = self.found = self.healed = 0
         self.fetcher = RecordFetcher(self, node.turn, peers.links, node.nonces.record_fetch)

@@ -28,7 +28,9 @@ EARNING_MS: Final = 1_000.0
 
 
 class ActiveExpiry:
-    """Keeps `keyspace.is_expiry_behind` current. `has_freed` is set when data is deleted on a full disk."""
+    """Deletes expired keys and hash fields on the leader.
+
+    It keeps `keyspace.is_expiry_behind` current. `has_freed` is set when data is deleted on a full disk."""
 
     def __init__(
         self, node: NodeContext, sessions: Sessions, batches: Batches, can_evaluate: Callable[[], bool]
@@ -41,7 +43,8 @@ class ActiveExpiry:
         self._sessions = sessions
         self._batches = batches
         self._can_evaluate = can_evaluate
-        self._slices = self._credit = 0
+        self._slices = 0  # a counter that rotates the database with which a slice starts
+        self._credit = 0  # the work that expiry may still do, earned in proportion to the clients' work
         self._backlog_ms = 0.0  # when a turn's first slice last left a backlog
         self._budget_before, self._began_s = 0, 0.0  # as of the end of `run`
 

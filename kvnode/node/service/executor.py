@@ -46,10 +46,11 @@ class Stop(Enum):
 
 
 class Executor:
-    """After `run`, the following describe the commands that ran.
+    """Executes a session's consecutive reads and writes on the leader.
 
-    `has_read`: they accessed the keyspace, which even an error reply can reveal. `wrote`: they added to the open
-    batch. `written`: the number of commands up to the last one that wrote, if their outcome is logged.
+    After `run`, three fields describe the commands that ran. `has_read`: they accessed the keyspace, which even an
+    error reply can reveal. `wrote`: they added to the open batch. `written`: the number of commands up to the last one
+    that wrote, if their outcome is logged.
 
     `bytes_left` limits the effects of writes other than SET. One that exceeds it is undone, and counts as long."""
 

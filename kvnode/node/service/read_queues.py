@@ -24,7 +24,9 @@ reads that take their place may belong to the same crowd."""
 
 
 class ReadQueue:
-    """`size` is the memory that one of its reads needs. `running` is the one that was admitted last."""
+    """A queue of large reads, which are admitted one at a time.
+
+    `size` is the memory that one of its reads needs. `running` is the one that was admitted last."""
 
     def __init__(self, size: int) -> None:
         self.size = size

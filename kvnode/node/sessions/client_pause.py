@@ -23,7 +23,9 @@ CHECKED_AT_ONCE: Final = 128
 
 
 class ClientPause:
-    """The attributes and the other methods are valid once `is_active` has returned True."""
+    """The CLIENT PAUSE that is in effect, if any.
+
+    The attributes and the other methods are valid once `is_active` has returned True."""
 
     def __init__(self, keyspace: KeySpace) -> None:
         self.end_ms = 0

@@ -50,7 +50,9 @@ def _backlog(session: Session) -> int:
 
 
 class Intake:
-    """`short_left` is the short input that this turn may still parse on arrival.
+    """Schedules the parsing of clients' input.
+
+    `short_left` is the short input that this turn may still parse on arrival.
 
     `is_log_behind` returns whether more writes would only wait for the earlier ones."""
 
@@ -76,7 +78,7 @@ class Intake:
         self._favored_max = 1
         self._favored_until_ms = 0.0
         self._earlier_favored: set[Session] = set()  # those that may still have a backlog
-        self._backlogged_turn = -1
+        self._backlogged_turn = -1  # the last turn in which `_is_backlogged` was true
         self._leader_ms = self._turn.now_ms  # when the node last knew a leader
 
     def add(self, session: Session, data: bytes) -> None:

@@ -39,7 +39,9 @@ class Unsent:
 
 
 class ClientMemory:
-    """`used` and `unsent` are the last measurement, for which the runtime provides `get_unsent`.
+    """Measures the memory that clients use, and enforces its limit.
+
+    `used` and `unsent` are the last measurement, for which the runtime provides `get_unsent`.
 
     `is_congested`: so much waits for a commit that the leader evaluates nothing more. `slow_members` are those beyond
     LINK_BYTES_MAX. Each function in `shared` returns memory that is held for clients, but belongs to none of them."""
@@ -54,7 +56,8 @@ class ClientMemory:
     ) -> None:
         self.limit = node.config.client_memory_limit
         self.used = self.evicted = 0
-        self.is_tight = self.is_congested = False
+        self.is_tight = False  # more than half of the limit is used
+        self.is_congested = False
         self.slow_members: set[str] = set()
         self.unsent = Unsent()
         self.get_unsent = get_unsent

@@ -70,7 +70,9 @@ class _Arrival:
 
 
 class Monitors:
-    """`watching` maps each monitor to the number of the first arrival that it receives."""
+    """The connections in MONITOR mode, and the commands that they have yet to receive.
+
+    `watching` maps each monitor to the number of the first arrival that it receives."""
 
     def __init__(self, turn: Turn, close: Callable[[Session], None]) -> None:
         self.watching: dict[Session, int] = {}

@@ -28,7 +28,7 @@ class ClientInfo:
 
 
 class Login:
-    """The user (gate.py). An attempt shares that of its client."""
+    """The user that a session is logged in as (gate.py). An attempt shares that of its client."""
 
     def __init__(self) -> None:
         self.username = DEFAULT
@@ -79,7 +79,9 @@ class Timeouts:
 
 
 class Subscriber:
-    """The subscriptions (pubsub/). `names` has the channels, the patterns and the shard channels, oldest first."""
+    """A session's subscriptions (pubsub/).
+
+    `names` has the channels, the patterns and the shard channels, oldest first."""
 
     def __init__(self) -> None:
         self.names: list[dict[bytes, None]] = [{}, {}, {}]

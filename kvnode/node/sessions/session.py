@@ -75,7 +75,9 @@ def take_first(waiting: list[Any]) -> Any:
 
 
 class Stamp:
-    """The reply reflects all changes up to `seq`, which is committed by the time that the reply is ready.
+    """A reply's position in the log, for CLIENT TRACKING.
+
+    The reply reflects all changes up to `seq`, which is committed by the time that the reply is ready.
 
     `wrote`: the entry at `seq` is this command's. `script_keys` are those that its scripts read, or None if unknown."""
 
@@ -233,7 +235,9 @@ class ReplyTracker:
 
 
 class Session:
-    """A ClientSession, an Attempt or a RemoteSession. `isinstance` tells them apart.
+    """A queue of commands that run in order, with their pending replies and the modes that apply to them.
+
+    It is a ClientSession, an Attempt or a RemoteSession. `isinstance` tells them apart.
 
     `protocol` is the RESP version, 2 or 3. READONLY sets `is_readonly`, and CLIENT REPLYSEQ ON sets `tells_seq`."""
 

@@ -45,7 +45,9 @@ _VERBATIM: Final = 0x3D  # =
 
 
 class ErrorStats:
-    """`counts` maps the first word of an error, its code, to the number of such replies.
+    """The counts of this node's error replies.
+
+    `counts` maps the first word of an error, its code, to the number of such replies.
 
     `limits` maps each setting in WORK_LIMITS to the number of errors that it has caused. `unlogged` has the latest such
     error of each setting, until the node writes it to the server log.

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 
 class Incidents:
-    """Corruption is counted each time that it is found, so a checkpoint that stays corrupt is counted repeatedly.
+    """The counts of corruption, divergence and checkpoint events.
+
+    Corruption is counted each time that it is found, so a checkpoint that stays corrupt is counted repeatedly.
 
     The kinds of corruption are `log` (a range of records), `checkpoint`, and `directory` (a metadata file or the end of
     the log was lost). The last kind has no repair of its own: the node catches up as a non-voter."""

@@ -19,7 +19,9 @@ FORGOTTEN: Final = 0
 
 
 class Changes:
-    """All entries up to `seq` are scanned. `backlog` holds the later records, each with the time when it was applied.
+    """The keys that recently applied records have changed.
+
+    All entries up to `seq` are scanned. `backlog` holds the later records, each with the time when it was applied.
 
     `on_change(seq, database, key)` returns the work that it has done. The key None stands for all keys."""
 

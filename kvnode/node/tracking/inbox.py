@@ -16,7 +16,9 @@ _MESSAGE: Final = b"*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n"
 
 
 class Inbox:
-    """The key None stands for all keys. `taken_seq` is the highest seq that has left the inbox."""
+    """The invalidations that one connection has yet to be sent.
+
+    The key None stands for all keys. `taken_seq` is the highest seq that has left the inbox."""
 
     def __init__(self) -> None:
         self.memory = self.taken_seq = 0

@@ -16,7 +16,9 @@ INTERVAL_MS: Final = 250.0
 
 
 class Probes:
-    """One probe is in flight at a time. `passed` is the number of the last one that has passed."""
+    """Runs the periodic read barriers of CLIENT TRACKING.
+
+    One probe is in flight at a time. `passed` is the number of the last one that has passed."""
 
     def __init__(self, node: NodeContext, deadlines: Deadlines, read_barriers: ReadBarriers) -> None:
         self.passed = self._started = 0

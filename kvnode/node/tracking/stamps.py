@@ -15,6 +15,8 @@ KEY_BYTES: Final = 48
 
 
 class Stamper(ReplyTracker):
+    """Gives each reply of a session its `Stamp`, with the keys that its scripts have read."""
+
     def __init__(self) -> None:
         self._script_keys: dict[bytes, None] = {}
         self._script_bytes = self._stamped_bytes = 0

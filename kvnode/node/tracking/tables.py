@@ -22,7 +22,9 @@ class ReadSet:
 
 
 class KeyTable:
-    """`readers` starts with the key that has not been read for longest. `items` counts pairs of a key and a reader."""
+    """Maps each tracked key to the connections that have read it.
+
+    `readers` starts with the key that has not been read for longest. `items` counts pairs of a key and a reader."""
 
     def __init__(self) -> None:
         self.readers: OrderedDict[bytes, list[ReadSet]] = OrderedDict()
@@ -74,7 +76,9 @@ class KeyTable:
 
 
 class PrefixTable:
-    """`followers` maps each prefix to the number of connections that follow it."""
+    """The prefixes that connections track in BCAST mode.
+
+    `followers` maps each prefix to the number of connections that follow it."""
 
     def __init__(self) -> None:
         self.followers: dict[bytes, int] = {}

@@ -59,7 +59,9 @@ class Shared:
 
 
 class Tracker(Stamper):
-    """`redirect` is the id of the connection that gets the invalidations, or 0. Only BCAST has `prefixes`.
+    """The CLIENT TRACKING state of one connection.
+
+    `redirect` is the id of the connection that gets the invalidations, or 0. Only BCAST has `prefixes`.
 
     `caching_word` is the argument that CLIENT CACHING may have: YES with OPTIN, and NO with OPTOUT. `is_excepted` is
     set from that command's reply to the next command's. `is_new` lasts until CLIENT TRACKING is answered."""

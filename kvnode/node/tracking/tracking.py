@@ -33,7 +33,9 @@ PREFIX_BYTES: Final = 512
 
 
 class Tracking:
-    """`trackers` is keyed by session id. Unless `is_active`, the node calls none of the methods of a turn."""
+    """Delivers invalidations to this node's tracking connections.
+
+    `trackers` is keyed by session id. Unless `is_active`, the node calls none of the methods of a turn."""
 
     def __init__(
         self, node: NodeContext, sessions: Sessions, read_barriers: ReadBarriers, want_commits: Callable[[], None]

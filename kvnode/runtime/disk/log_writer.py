@@ -115,7 +115,7 @@ class LogWriter:
         self._unmarked_since_s: float | None = None  # When the durable marker fell behind the log.
         self._is_full = self._is_low = False
         self._retry_at_s = self._look_at_s = 0.0
-        self._look_at_bytes = 0
+        self._look_at_bytes = 0  # free space is measured again once the log has written this much, or at `_look_at_s`
         self._space = UNLIMITED
         self._throttle_s_per_byte = 0.0
         self._throttled_bytes = 0

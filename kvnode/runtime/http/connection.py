@@ -49,6 +49,8 @@ _PATH: Final = re.compile(r"(?:https?://[^/?]*)?([^?]*)", re.IGNORECASE)
 
 
 class Server(Protocol):
+    """What a connection needs from the HttpServer."""
+
     respond: Callable[[Request], Response | Deferred]
 
     def add(self, connection: HttpConnection) -> None: ...
@@ -57,7 +59,9 @@ class Server(Protocol):
 
 
 class HttpConnection:
-    """`active_s` is the time at which the connection was opened or last got a response."""
+    """One connection to the HTTP port.
+
+    `active_s` is the time at which the connection was opened or last got a response."""
 
     def __init__(self, server: Server, guard: TlsGuard) -> None:
         self.stream = Stream(guard, self, _TLS_REQUIRED)

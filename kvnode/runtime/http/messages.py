@@ -19,7 +19,9 @@ COMMON_HEADERS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """`path` has no query. The names in `headers` are in lower case. `client` and `local` are the two addresses."""
+    """A parsed HTTP request.
+
+    `path` has no query. The names in `headers` are in lower case. `client` and `local` are the two addresses."""
 
     path: str
     headers: dict[bytes, bytes]

@@ -9,7 +9,9 @@ from typing import Final, NamedTuple
 
 
 class Definition(NamedTuple):
-    """`field` is the INFO field that supplies the value, if one does. Fields in milliseconds become seconds."""
+    """The definition of one metric.
+
+    `field` is the INFO field that supplies the value, if one does. Fields in milliseconds become seconds."""
 
     help: str
     field: str = ""

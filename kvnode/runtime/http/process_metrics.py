@@ -17,7 +17,7 @@ from kvnode import portability
 
 
 class ProcessMetrics(Collector):
-    """A value is left out if the system does not report it."""
+    """Collects the `process_*` metrics. A value is left out if the system does not report it."""
 
     def __init__(self) -> None:
         self._started_s: float | None = None

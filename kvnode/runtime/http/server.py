@@ -26,7 +26,9 @@ SWEEP_S: Final = 1.0
 
 
 class HttpServer:
-    """Each iteration of the event loop gives one step to one connection, in round-robin order."""
+    """Accepts and schedules the connections of the HTTP port.
+
+    Each iteration of the event loop gives one step to one connection, in round-robin order."""
 
     def __init__(self, hub: Hub, status: ClusterStatus, logger: Any, connections_max: int) -> None:
         self.respond: Callable[[Request], Response | Deferred] = Routes(hub, status, logger).respond

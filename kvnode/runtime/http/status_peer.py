@@ -15,7 +15,9 @@ QUERIES_PER_ROUND_MAX: Final = 12
 
 
 class PeerStatus:
-    """`report` is the latest report, and `events` includes those of the peer's earlier processes.
+    """What this node knows about one peer from its status reports.
+
+    `report` is the latest report, and `events` includes those of the peer's earlier processes.
 
     `match_seq` is the seq that a leader has last named for the peer since that report, or 0."""
 

@@ -13,7 +13,9 @@ from kvnode.runtime.tls.guard import CLIENT, TlsGuard
 
 
 class Stream(Connection):
-    """`owner` is an HttpConnection. `plain_refusal` is sent to a plain client if the port requires TLS."""
+    """The plaintext byte stream of one HTTP connection.
+
+    `owner` is an HttpConnection. `plain_refusal` is sent to a plain client if the port requires TLS."""
 
     def __init__(self, guard: TlsGuard, owner: Any, plain_refusal: bytes) -> None:
         super().__init__(guard, CLIENT, "")

@@ -41,7 +41,9 @@ RESOURCES: Final = (
 
 
 class Answer:
-    """Safety: A reply arrives during a turn but is decoded for a request, so a bad one cannot stop the node."""
+    """A member's reply to one question of the survey.
+
+    Safety: A reply arrives during a turn but is decoded for a request, so a bad one cannot stop the node."""
 
     def __init__(self, encoded: bytes, expires_ms: float) -> None:
         self._encoded = encoded
@@ -65,7 +67,9 @@ def login_for_users(viewer: User) -> Login:
 
 
 class Survey:
-    """`pending` has the unanswered questions of the last `refresh`, each with its member."""
+    """Asks the members about their state, and keeps their answers.
+
+    `pending` has the unanswered questions of the last `refresh`, each with its member."""
 
     def __init__(self, hub: Hub, now_ms: Callable[[], float], on_answer: Callable[[], None]) -> None:
         self.pending: set[tuple[str, Question]] = set()

@@ -36,7 +36,7 @@ _hand_overs: Final[set[asyncio.Task[None]]] = set()  # The event loop refers to 
 
 
 class Poller:
-    """Lasts from a script's first poll to the end of its turn.
+    """Polls the sockets for a kill while a script runs. It lasts from a script's first poll to the end of its turn.
 
     Each socket has a handler, which returns whether to keep polling it."""
 

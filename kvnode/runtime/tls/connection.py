@@ -20,7 +20,9 @@ NO_CERTIFICATE: Final = b"-ERR this node has no TLS certificate; connect without
 
 
 class Connection:
-    """`raw` is the socket's transport. `transport` is the same object, or `secure` if the connection uses TLS.
+    """The base of the connections that may use TLS.
+
+    `raw` is the socket's transport. `transport` is the same object, or `secure` if the connection uses TLS.
 
     `write` caches the method of `transport`, because it is called for every reply. An accepted connection `is_new`
     until its first byte tells whether it uses TLS."""

@@ -40,6 +40,8 @@ def is_common_reply(reply: object) -> bool:
 
 
 class Kind(Enum):
+    """Whether a command reads the keyspace, writes it or concerns only the session or the node."""
+
     SESSION = "session"  # answered by the node, without the keyspace
     READ = "read"
     WRITE = "write"

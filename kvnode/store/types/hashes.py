@@ -68,7 +68,7 @@ class Hash(Table):
 
 @mypyc_attr(acyclic=True)
 class PackedHash(PackedMap):
-    """Each element of `data` is a field, EQUALS and a value."""
+    """A small hash in its packed form. Each element of `data` is a field, EQUALS and a value."""
 
     __slots__ = ()
 
@@ -281,7 +281,9 @@ def _digest(mark: bytes, table: Map) -> Iterator[DigestPiece]:
 
 
 class HashType(TableType):
-    """A dump has the fields with their values. Any that have a TTL follow with their times, and then their number.
+    """The ValueType of hashes.
+
+    A dump has the fields with their values. Any that have a TTL follow with their times, and then their number.
 
     Safety: such a dump has an odd number of items, which earlier releases refuse."""
 

@@ -23,7 +23,9 @@ def length_of(data: bytes) -> bytes:
 
 
 class ValueType:
-    """`name` is the reply to TYPE, and `classes` are the Python classes of the type's values.
+    """The interface of a data type, such as lists or hashes.
+
+    `name` is the reply to TYPE, and `classes` are the Python classes of the type's values.
 
     A value is either immutable bytes, a bytearray or a `Collection`. `effects` are the log entries that change it,
     through the primitives of `Contents`."""

@@ -17,7 +17,9 @@ _search: Final[Any] = bisect_left
 
 
 class Ranking:
-    """`lists` holds the tuples in order, and `maxes` has the last tuple of each list. No list is empty.
+    """The tuples of score and member of a sorted set, in order.
+
+    `lists` holds the tuples in order, and `maxes` has the last tuple of each list. No list is empty.
 
     `_sums` is a Fenwick tree of the lists' lengths. It is built on demand, and dropped when lists come or go."""
 

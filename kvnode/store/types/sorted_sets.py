@@ -222,7 +222,9 @@ class SortedSet(Table):
 
 @mypyc_attr(acyclic=True)
 class PackedSortedSet(PackedMap):
-    """`data` has the packed members in order, and then their scores as doubles. The methods are those of SortedSet."""
+    """A small sorted set in its packed form.
+
+    `data` has the packed members in order, and then their scores as doubles. The methods are those of SortedSet."""
 
     __slots__ = ()
 

@@ -70,7 +70,9 @@ def _require(is_valid: bool) -> None:
 
 
 class _Checker:
-    """Safety: a dump is accepted only if commands could have produced its rows, because commands rely on them."""
+    """Validates the rows of a stream's dump.
+
+    Safety: a dump is accepted only if commands could have produced its rows, because commands rely on them."""
 
     def __init__(self, last_id: bytes) -> None:
         self._last_id = last_id

@@ -97,7 +97,9 @@ def owned_name(pending_name: bytes, delivery: bytes) -> bytes:
 
 
 class Header:
-    """It is replaced and never changed, because the journal and the copies of a stream share it."""
+    """A stream's last id, highest deleted id and number of entries ever added.
+
+    It is replaced and never changed, because the journal and the copies of a stream share it."""
 
     def __init__(self, last_id: bytes, deleted_id: bytes, added: int) -> None:
         self.last_id = last_id
@@ -109,7 +111,9 @@ EMPTY_HEADER: Final = Header(ZERO_ID, ZERO_ID, 0)
 
 
 class Stream(Table):
-    """The stream is a Table only so that `Contents.put_element` can replace its header, or all its entries at once."""
+    """A stream with its entries and consumer groups.
+
+    The stream is a Table only so that `Contents.put_element` can replace its header, or all its entries at once."""
 
     def __init__(self, garbage: Garbage) -> None:
         super().__init__(garbage)

@@ -30,6 +30,8 @@ _last_search: Final[list[tuple[bytes, bytes, int]]] = [(b"", b"", -1)]
 
 @mypyc_attr(acyclic=True)
 class PackedMap(Map):
+    """The base of small hashes, sets and sorted sets, which keep all their elements in `data`."""
+
     __slots__ = ("data",)
 
     def __init__(self, data: bytes = SEPARATOR, count: int = 0, size: int = 0) -> None:
@@ -83,7 +85,9 @@ class PackedMap(Map):
 
 
 class TableType(ValueType):
-    """`table_class` is the class of the type's large values, and `packed_classes` are the others. No value is empty.
+    """The base of the ValueTypes of hashes, sets and sorted sets.
+
+    `table_class` is the class of the type's large values, and `packed_classes` are the others. No value is empty.
 
     A change of form puts a new object under the key, so the journal and long reads keep the old one."""
 

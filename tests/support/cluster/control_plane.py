@@ -24,7 +24,9 @@ needs_kubernetes = pytest.mark.skipif(not all(map(shutil.which, PROGRAMS)), reas
 
 
 class ControlPlane:
-    """`environment` points kubectl and Helm at this server, and away from the user's own."""
+    """A Kubernetes API server with its etcd and controllers.
+
+    `environment` points kubectl and Helm at this server, and away from the user's own."""
 
     def __init__(self, directory: Path, stack: ExitStack) -> None:
         directory.mkdir()

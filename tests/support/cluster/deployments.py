@@ -79,7 +79,9 @@ def assert_unit_allows(unit: Path, trace: str) -> set[str]:
 
 
 class Deployment(Cluster):
-    """`follow` runs the commands of the manual's section `heading`. `perform` emulates those that need the platform."""
+    """A cluster that is set up by following a page of the manual.
+
+    `follow` runs the commands of the manual's section `heading`. `perform` emulates those that need the platform."""
 
     page = "DEPLOYMENT.md"
     heading = ""

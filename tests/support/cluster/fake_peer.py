@@ -26,7 +26,9 @@ FRAME_BYTES_MAX = 2**30
 
 
 class FakePeer:
-    """`received` lists each message with its sender. The order is preserved within each connection."""
+    """A stand-in for one member, which exchanges peer messages with real nodes.
+
+    `received` lists each message with its sender. The order is preserved within each connection."""
 
     def __init__(self, cluster: Cluster, id: str) -> None:
         self.cluster = cluster

@@ -39,7 +39,9 @@ def await_event(process, name):
 
 
 class Move:
-    """`old` and `new` run a command in the source and in the target."""
+    """One migration with --follow, from a Redis server to a cluster.
+
+    `old` and `new` run a command in the source and in the target."""
 
     def __init__(self, redis, address, stack):
         self.redis, self._address, self._stack = redis, address, stack

@@ -38,7 +38,9 @@ exec {kubectl} "$@"
 
 @dataclass
 class Pod:
-    """`containers` has those that have not finished, and `process` runs the first of them."""
+    """A pod whose containers run as local processes.
+
+    `containers` has those that have not finished, and `process` runs the first of them."""
 
     name: str
     spec: dict[str, Any]
@@ -51,7 +53,9 @@ class Pod:
 
 
 class Kubernetes(Containers):
-    """The harness's ids are the names of pods. Those in `broken` have no running container."""
+    """A cluster whose nodes are the pods of a real control plane.
+
+    The harness's ids are the names of pods. Those in `broken` have no running container."""
 
     heading = "Kubernetes"
 

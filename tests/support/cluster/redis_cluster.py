@@ -10,7 +10,9 @@ from tests.support.cluster.migration import redis_server, snapshot
 
 
 class Shards:
-    """`servers` starts with the primaries, which own equal ranges of slots. `do[N]` runs a command at server N."""
+    """A Redis Cluster of real servers.
+
+    `servers` starts with the primaries, which own equal ranges of slots. `do[N]` runs a command at server N."""
 
     def __init__(self, servers, primaries):
         self.servers, self.url, self._primaries = servers, servers[-1].url, primaries

@@ -9,7 +9,9 @@ from tests.support.cluster.s3_server import SECRET
 
 
 class S3Archive:
-    """The end of its `with` block kills the archivers, and prints their output for the report of a failed test."""
+    """A cluster's archive in an S3Server, with the archivers that write it.
+
+    The end of its `with` block kills the archivers, and prints their output for the report of a failed test."""
 
     def __init__(self, s3, cluster):
         self.archivers = []

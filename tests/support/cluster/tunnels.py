@@ -13,7 +13,7 @@ LISTED_HOST = "127.0.0.2"
 
 
 class FarCluster(Cluster):
-    """It lists its client ports at LISTED_HOST, where nothing listens. `address` returns the real ones."""
+    """A cluster that lists its client ports at LISTED_HOST, where nothing listens. `address` returns the real ones."""
 
     def __init__(self, directory, ids="ABC", options=None):
         super().__init__(directory, ids, {"listen": HOST, **(options or {})})

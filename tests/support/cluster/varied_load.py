@@ -42,7 +42,9 @@ CONSUMERS = {
 
 
 class VariedLoad:
-    """Each member has one writer, one subscriber and one of each consumer. They use database 1."""
+    """Background clients that use every data type.
+
+    Each member has one writer, one subscriber and one of each consumer. They use database 1."""
 
     def __init__(self, cluster, more_steps=()):
         self._cluster = cluster

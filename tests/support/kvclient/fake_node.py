@@ -15,7 +15,9 @@ Answer = Callable[[list[bytes]], bytes | None]
 
 
 class FakeNode:
-    """`received` lists the commands in order, except the greeting. `greeting` is the reply to HELLO."""
+    """A server whose replies the test supplies.
+
+    `received` lists the commands in order, except the greeting. `greeting` is the reply to HELLO."""
 
     def __init__(self, answer: Answer, greeting: bytes | None = HELLO) -> None:
         self.received: list[list[bytes]] = []

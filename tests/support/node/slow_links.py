@@ -13,7 +13,9 @@ PACKET_BYTES = 1000
 
 
 class SlowLinks:
-    """From now on, only `step` delivers what the nodes send. Each direction of a link has its own bandwidth."""
+    """Adds a delay and a bandwidth to the links of a small cluster.
+
+    Once it exists, only `step` delivers what the nodes send. Each direction of a link has its own bandwidth."""
 
     def __init__(self, cluster: Cluster, round_trip_ms: float, bytes_per_ms: float = inf) -> None:
         self.cluster = cluster

@@ -24,7 +24,9 @@ ROLE_EVENTS: Final = (log_events.LEADERSHIP_WON, log_events.LEADERSHIP_LOST, log
 
 @dataclass(frozen=True, slots=True)
 class TimelineEvent:
-    """`number` counts the events of the process `run_id` from 1. `at_ms` is on this process's monotonic clock.
+    """One event in a member's timeline, such as an election.
+
+    `number` counts the events of the process `run_id` from 1. `at_ms` is on this process's monotonic clock.
 
     `from_seq` and `to_seq` are 0 if they do not apply. `tag` is one of TAGS, or empty."""
 

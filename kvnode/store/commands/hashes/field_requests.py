@@ -12,7 +12,7 @@ from kvnode.store.types.hashes import EXPIRES_MS_MAX
 
 
 class FieldRequest:
-    """The fields, with their values in HSETEX, are `args[start:end]`.
+    """A parsed request that lists hash fields. The fields, with their values in HSETEX, are `args[start:end]`.
 
     `ttl_option` is b"", PERSIST, KEEPTTL or a unit such as EX. With a unit, `expires_ms` is the new expiry time."""
 

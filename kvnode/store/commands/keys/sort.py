@@ -50,7 +50,7 @@ class KeyPattern:
 
 
 class Options:
-    """A parsed request. `count` is negative if there is no limit."""
+    """The parsed arguments of SORT or SORT_RO. `count` is negative if there is no limit."""
 
     def __init__(self, args: list[bytes]) -> None:
         if len(args) > ARGUMENTS_PER_SLICE:

@@ -60,7 +60,9 @@ def _tables(view: View, keys: list[bytes]) -> list[Map]:
 
 
 class Operation:
-    """A parsed request. `at` is the position of `numkeys`, and `extra` is WITHSCORES or LIMIT if the command has it."""
+    """A parsed request for a union, an intersection or a difference.
+
+    `at` is the position of `numkeys`, and `extra` is WITHSCORES or LIMIT if the command has it."""
 
     def __init__(self, view: View, args: list[bytes], at: int, extra: bytes = b"") -> None:
         count = parse_int64(args[at])

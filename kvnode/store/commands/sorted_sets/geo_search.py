@@ -70,7 +70,9 @@ def _target_keys(args: list[bytes]) -> list[bytes]:
 
 
 class Search:
-    """A parsed request. As in Redis, a wrong type is reported first, and other errors from left to right."""
+    """A parsed request for the members in an area.
+
+    As in Redis, a wrong type is reported first, and other errors from left to right."""
 
     def __init__(self, view: View, args: list[bytes]) -> None:
         name = keyword(args[0])

@@ -147,7 +147,9 @@ class NewerEntry(Demand):
 
 
 class ReadWait(Wait):
-    """Safety: `$` is resolved once. Resolving it at each attempt would skip the entry that woke the waiter."""
+    """The wait of a blocking XREAD.
+
+    Safety: `$` is resolved once. Resolving it at each attempt would skip the entry that woke the waiter."""
 
     def __init__(self, args: list[bytes], request: Request) -> None:
         super().__init__(args, [], request.timeout_ms)

@@ -204,6 +204,8 @@ def _combine(store: Evaluation, args: list[bytes]) -> LongCommand:
 
 
 class Operation(NamedTuple):
+    """One GET, SET or INCRBY of a BITFIELD command."""
+
     name: bytes
     is_signed: bool
     width: int  # in bits
