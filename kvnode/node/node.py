@@ -24,7 +24,7 @@ from kvnode.node.checkpoints import Checkpoints
 from kvnode.node.cluster.cluster import Cluster
 from kvnode.node.context import NodeContext
 from kvnode.node.disk_ops import SaveVoter
-from kvnode.node.feed.source import Source
+from kvnode.node.feed.source import FeedSource
 from kvnode.node.long_turns import LongTurns
 from kvnode.node.monitoring.reports.reporter import Reporter
 from kvnode.node.monitoring.status import NodeStatus
@@ -129,7 +129,7 @@ class Node:
         )
         self.reporter = Reporter(peers, status, process.timeline, process.on_report)
         self._status_queries = self.reporter.queries  # Compiled code reads its own attributes faster.
-        feed = Source(peers, applier, self.checkpoints, repair)
+        feed = FeedSource(peers, applier, self.checkpoints, repair)
         self.services = Services(node, sessions, reads, peers, cluster, status, feed, process, self.long_turns.pulse)
         self.restart = Restart(node, sessions, repair.checkpoint_receiver, self.services.scheduler, self._stop_serving)
 

@@ -39,7 +39,7 @@ from kvnode.access.users import DEFAULT
 from kvnode.net.refused import Refused
 from kvnode.net.replies import RESP2, RESP3, encode
 from kvnode.net.requests import Requests
-from kvnode.node.feed.request import Request
+from kvnode.node.feed.request import FeedRequest
 from kvnode.node.sessions.logins import credentials_in
 from kvnode.node.sessions.requests import ABORTED, QUEUED
 from kvnode.reply import OK, CommandError
@@ -212,7 +212,7 @@ class Conversation:
             if row.name == "FAILOVER":
                 return len(command) > 1  # It names no member then. Leader changes belong to the fault schedule.
             if row.name == "CHANGES":
-                return Request(command).block_ms <= BLOCK_MS_MAX
+                return FeedRequest(command).block_ms <= BLOCK_MS_MAX
             if row.name in ("MONITOR", "CLIENT|PAUSE", "CLIENT|UNPAUSE", "CLIENT|TRACKING", "UPGRADE"):
                 return False
             if row.name in ("FUNCTION|DUMP", "FUNCTION|FLUSH", "FUNCTION|LIST", "FUNCTION|STATS"):
@@ -367,7 +367,7 @@ class Conversation:
         try:
             row = resolve(command)
             if row.name == "CHANGES":
-                Request(command)
+                FeedRequest(command)
                 return ANY_PAGE
         except CommandError as error:
             return error
@@ -392,7 +392,7 @@ class Conversation:
 def _blocks(command: list[bytes]) -> bool:
     try:
         row = resolve(command)
-        return Request(command).block_ms > 0 if row.name == "CHANGES" else row.wait_of(command) is not None
+        return FeedRequest(command).block_ms > 0 if row.name == "CHANGES" else row.wait_of(command) is not None
     except CommandError:
         return False
 

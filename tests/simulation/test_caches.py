@@ -2,13 +2,13 @@
 
 import pytest
 
-from kvnode.node.tracking.changes import UNCHANGED, Changes
+from kvnode.node.tracking.changes import UNCHANGED, RecentChanges
 from kvnode.node.tracking.tracker import Tracker
 from tests.simulation.run import run
 from tests.support.forms import size
 
 BUGS = {
-    "no recent changes": (Changes, "first_after", lambda *_: UNCHANGED),
+    "no recent changes": (RecentChanges, "first_after", lambda *_: UNCHANGED),
     "no held replies": (Tracker, "may_reply", True),
 }
 

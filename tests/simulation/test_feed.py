@@ -13,7 +13,7 @@ from kvnode.node.feed.page import Page
 from kvnode.node.feed.readers import Readers
 from kvnode.node.feed.request import UNCHECKED, Cursor
 from kvnode.node.feed.scope import Scope
-from kvnode.node.feed.source import Source
+from kvnode.node.feed.source import FeedSource
 from kvnode.node.read_barriers import ReadBarrier
 from kvnode.reply import CommandError
 from kvnode.versions import SUPPORTED
@@ -81,9 +81,9 @@ BUGS = {
     "no count": (Page, "is_full", None, "after COUNT"),
     "repeated entries": (source, "_decode", lambda real, payload, _: real(payload, 0), "the log has|not committed"),
     "stale reads": (Readers, "_confirm", _skip_confirmation, "is stale|DIVERGED, but"),
-    "unchecked cursor": (Source, "_locate", _ignore_checksum, "another history"),
-    "false COMPACTED": (Source, "_locate", _refuse_with("COMPACTED"), "COMPACTED, but"),
-    "false DIVERGED": (Source, "_locate", _refuse_with("DIVERGED"), "DIVERGED, but"),
+    "unchecked cursor": (FeedSource, "_locate", _ignore_checksum, "another history"),
+    "false COMPACTED": (FeedSource, "_locate", _refuse_with("COMPACTED"), "COMPACTED, but"),
+    "false DIVERGED": (FeedSource, "_locate", _refuse_with("DIVERGED"), "DIVERGED, but"),
     "repeat in a snapshot": (Cursor, "encode", _restart_frame, "snapshot repeats|does not advance"),
     "gap in a snapshot": (Cursor, "encode", _skip_frame, "snapshot differs"),
     "lost setting": (Preamble, "add", lambda real, self, entry: entry[0] == "SETTING" or real(self, entry), "S27"),

@@ -106,7 +106,7 @@ class Preamble:
         return preamble, keys
 
 
-class Changes:
+class LogChanges:
     """The changes that consecutive entries make, by database. `flushed` has the databases that they emptied."""
 
     def __init__(self, preamble: Preamble) -> None:

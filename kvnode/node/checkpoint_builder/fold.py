@@ -37,7 +37,7 @@ from kvnode.log.record import BadRecord
 from kvnode.log.viewing.large_record import LargeEntries
 from kvnode.log.viewing.listing import Listing, list_log
 from kvnode.log.viewing.reader import Found, Reader
-from kvnode.node.checkpoint_builder.changes import Changes, Preamble, Run, fold, merge_runs
+from kvnode.node.checkpoint_builder.changes import LogChanges, Preamble, Run, fold, merge_runs
 from kvnode.node.checkpoint_builder.renames import Renames
 from kvnode.node.checkpoint_builder.runs import Extent, Spool, read_run, write_run
 from kvnode.store.database import DATABASES
@@ -149,7 +149,7 @@ class Folding:
         self._spool = self._new_spool()
         self._runs: list[StoredRun] = []
         self._preamble = Preamble()
-        self._changes = Changes(self._preamble)
+        self._changes = LogChanges(self._preamble)
         self._size = 0
         self._flushed: set[int] = set()
         self._has_renamed = False
@@ -218,7 +218,7 @@ class Folding:
                 run[number] = extent
             self._has_renamed = self._has_renamed or changes.has_renamed
         self._runs.append(run)
-        self._changes, self._size = Changes(self._preamble), 0
+        self._changes, self._size = LogChanges(self._preamble), 0
 
     def _resolve_renames(self) -> dict[int, Renames]:
         self._end_run()

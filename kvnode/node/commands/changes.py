@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode.node.commands.connection import LATER
 from kvnode.node.commands.host import NodeHost
-from kvnode.node.feed.request import Request
+from kvnode.node.feed.request import FeedRequest
 from kvnode.node.sessions.session import Session
 from kvnode.reply import Reply
 from kvnode.store.execution.spec import Command, command
@@ -17,5 +17,5 @@ from kvnode.store.execution.spec import Command, command
     complexity="O(N) for N examined changes",
 )
 def changes(host: NodeHost, session: Session, args: Command) -> Reply:
-    host.readers.start(session.pending_replies[-1], Request(args))
+    host.readers.start(session.pending_replies[-1], FeedRequest(args))
     return LATER

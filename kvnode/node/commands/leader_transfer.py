@@ -33,7 +33,7 @@ class ErrorCodes:
 
 
 @dataclass(frozen=True, slots=True)
-class _Request:
+class _PendingTransfer:
     """A client that waits for a leadership transfer."""
 
     pending: PendingReply
@@ -50,7 +50,7 @@ class LeaderTransfer:
         self._peers = peers
         self._status = status
         self._last_id = node.nonces.request
-        self._requests: dict[int, _Request] = {}  # by id; at most one per client, because it blocks the session
+        self._requests: dict[int, _PendingTransfer] = {}  # by id; at most one per client, because it blocks the session
 
     def message_handlers(self) -> dict[type, Callable[..., object]]:
         return {
@@ -76,7 +76,7 @@ class LeaderTransfer:
         else:
             self._last_id += 1
             deadline_ms = self._turn.now_ms + raft.options.election_timeout_max_ms
-            self._requests[self._last_id] = _Request(pending, codes, leader, deadline_ms)
+            self._requests[self._last_id] = _PendingTransfer(pending, codes, leader, deadline_ms)
             self._peers.send(leader, TransferRequest(raft.term, self._last_id, member))
             return
         self._sessions.answer(pending, codes.reply(reason, is_in_progress))

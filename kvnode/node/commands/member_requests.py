@@ -21,7 +21,7 @@ from kvnode.reply import OK, CommandError, Reply
 
 
 @dataclass(slots=True)
-class _Request:
+class _PendingChange:
     """A client that waits for a change of members."""
 
     pending: PendingReply
@@ -42,7 +42,7 @@ class MemberRequests:
         self._status = status
         self._changes = changes
         self._last_id = node.nonces.request
-        self._requests: dict[int, _Request] = {}  # by id; at most one per client, because it blocks the session
+        self._requests: dict[int, _PendingChange] = {}  # by id; at most one per client, because it blocks the session
         self._received: list[tuple[str, MemberRequest]] = []
 
     def message_handlers(self) -> dict[type, Callable[..., object]]:
@@ -51,7 +51,7 @@ class MemberRequests:
     def request(self, pending: PendingReply, member: str, *, is_removal: bool) -> None:
         """Answer `pending` with OK once `ID=address` is added as a learner, or once `ID` is removed."""
         self._last_id += 1
-        self._requests[self._last_id] = _Request(pending, member, is_removal)
+        self._requests[self._last_id] = _PendingChange(pending, member, is_removal)
 
     def sweep(self) -> None:
         """Send and decide requests. This happens between commands, because a change ends the open batch."""
@@ -75,7 +75,7 @@ class MemberRequests:
         for request_id, request in list(self._requests.items()):
             self._answer(request_id, self._error(request, "this node is reopening its log"))
 
-    def _send(self, leader: str, request_id: int, request: _Request) -> None:
+    def _send(self, leader: str, request_id: int, request: _PendingChange) -> None:
         """`is_logged` keeps a leader that steps down from retrying the command as if it had had no effect."""
         message = MemberRequest(self._raft.term, request_id, request.member, request.is_removal)
         if leader == self._raft.id:
@@ -102,7 +102,7 @@ class MemberRequests:
         if reply.is_committed or reply.reason:
             self._answer(reply.request_id, OK if reply.is_committed else CommandError(reply.reason))
 
-    def _error(self, request: _Request, reason: str) -> CommandError:
+    def _error(self, request: _PendingChange, reason: str) -> CommandError:
         if request.pending.is_logged:
             return CommandError(f"UNKNOWN {reason}; the change may still take effect, and is safe to repeat")
         return CommandError(f"CLUSTERDOWN {reason}; the command was not applied")

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from kvnode.net.replies import NULL_BYTES, encode
-from kvnode.node.feed.request import Cursor, Request
+from kvnode.node.feed.request import Cursor, FeedRequest
 from kvnode.node.feed.scope import Scope
 from kvnode.packing import unpack_fields
 from kvnode.store.effects import Entry
@@ -29,7 +29,7 @@ class Page:
 
     `rows` holds the encoded changes up to `cursor`, followed by those of the entry that is being added."""
 
-    def __init__(self, request: Request, scope: Scope, protocol: int, bytes_max: int) -> None:
+    def __init__(self, request: FeedRequest, scope: Scope, protocol: int, bytes_max: int) -> None:
         self.cursor: Cursor = request.cursor
         self.scope = scope
         self.count_max = request.count

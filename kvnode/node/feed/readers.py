@@ -18,9 +18,9 @@ from kvnode.log.record import Record
 from kvnode.node.context import NodeContext
 from kvnode.node.feed.blocked import BlockedReaders
 from kvnode.node.feed.page import Page
-from kvnode.node.feed.request import Cursor, Request
+from kvnode.node.feed.request import Cursor, FeedRequest
 from kvnode.node.feed.scope import Scope
-from kvnode.node.feed.source import Filling, NotReady, Source
+from kvnode.node.feed.source import FeedSource, Filling, NotReady
 from kvnode.node.peers.commit_notices import CommitNotices
 from kvnode.node.read_barriers import NO_BARRIER, ReadBarriers
 from kvnode.node.sessions.session import PendingReply, Session
@@ -40,7 +40,7 @@ class Reader:
 
     `blocked_seq` is the seq at which it first found nothing."""
 
-    def __init__(self, pending: PendingReply, request: Request, now_ms: float) -> None:
+    def __init__(self, pending: PendingReply, request: FeedRequest, now_ms: float) -> None:
         self.pending = pending
         self.session = pending.session
         self.request = request
@@ -75,7 +75,12 @@ class Readers:
     `count` is the number of calls in progress. While it is 0, the node calls neither `run` nor `on_applied`."""
 
     def __init__(
-        self, node: NodeContext, sessions: Sessions, read_barriers: ReadBarriers, notices: CommitNotices, source: Source
+        self,
+        node: NodeContext,
+        sessions: Sessions,
+        read_barriers: ReadBarriers,
+        notices: CommitNotices,
+        source: FeedSource,
     ) -> None:
         self.count = 0
         self._node = node
@@ -92,7 +97,7 @@ class Readers:
         self._blocked = BlockedReaders()
         self._turn_number = 0
 
-    def start(self, pending: PendingReply, request: Request) -> None:
+    def start(self, pending: PendingReply, request: FeedRequest) -> None:
         pending.is_waiter = True
         self._readers[pending.session.id] = reader = Reader(pending, request, self._turn.now_ms)
         self.count += 1

@@ -58,7 +58,7 @@ def _parse_cursor(text: bytes) -> Cursor:
     raise invalid_cursor(text)
 
 
-class Request:
+class FeedRequest:
     """The parsed arguments of CHANGES.
 
     `block_ms` is 0 without BLOCK, and infinite for BLOCK 0. Invalid arguments raise CommandError."""

@@ -49,7 +49,7 @@ class _Snapshot:
         self.header_checksum = 0
 
 
-class Source:
+class FeedSource:
     """Fills the pages of the change feed from this node's log and checkpoints."""
 
     def __init__(self, peers: Peers, applier: Applier, checkpoints: Checkpoints, repair: Repair) -> None:

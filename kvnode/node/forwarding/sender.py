@@ -48,7 +48,7 @@ WORD_BYTES: Final = 5
 """Maximum msgpack overhead per argument."""
 
 
-class Request:
+class ForwardedRequest:
     """A request that was forwarded to the leader of `term`. `is_logged`: that leader logs its outcome."""
 
     def __init__(self, pending: PendingReply, leader: str, term: int, is_logged: bool, memory: int) -> None:
@@ -79,7 +79,7 @@ class ForwardSender:
         self._peers = peers
         # Ids start at a random number so that an outcome meant for an earlier run cannot match a request from this one.
         self._request_id = node.nonces.request
-        self._requests: dict[int, Request] = {}  # the unresolved requests by id, oldest first
+        self._requests: dict[int, ForwardedRequest] = {}  # the unresolved requests by id, oldest first
         self._unsent: list[list[Any]] = []  # the requests of this turn, as they are sent
         self._unsent_bytes = 0
         self._are_unsent_logged = False  # the unsent requests will go in a LoggedForward
@@ -146,7 +146,9 @@ class ForwardSender:
         pending.is_logged = True
         self._request_id += 1
         memory = size + PARSED_WORD_BYTES * words
-        self._requests[self._request_id] = Request(pending, leader, self._raft.term, self._are_unsent_logged, memory)
+        self._requests[self._request_id] = ForwardedRequest(
+            pending, leader, self._raft.term, self._are_unsent_logged, memory
+        )
         if session.tracker is not None:
             pending.read_seq = self._node.applier.applied_seq
             if self._keyspace.version >= versions.STAMPS:
@@ -348,7 +350,7 @@ class ForwardSender:
         applied = sum(request_id in logged for request_id in final)
         self._turn.log_event("info", log_events.FORWARDS_SETTLED, applied=applied, retried=len(final) - applied)
 
-    def _is_final(self, request_id: int, request: Request) -> bool:
+    def _is_final(self, request_id: int, request: ForwardedRequest) -> bool:
         fence = self._applied_fence
         is_fenced = fence is not None and fence.term == request.term and request_id <= fence.request_id
         return request.is_logged and (request.term < self._applied_term or is_fenced)

@@ -27,7 +27,7 @@ AGE_MS_MAX: Final = 2.0**40
 """The age that a report gives for a request that does not exist."""
 
 
-class Request:
+class UnansweredRequest:
     """The first unanswered request of a session. `follows_delay`: the one before it was delayed."""
 
     def __init__(self, session: Session, since_ms: float, follows_delay: bool) -> None:
@@ -48,7 +48,7 @@ class Delays:
         self._sessions = sessions
         self._peers = peers
         self._turn = node.turn
-        self._requests: dict[Session, Request] = {}
+        self._requests: dict[Session, UnansweredRequest] = {}
         self._spans: dict[str, tuple[float, float]] = {}  # each member's oldest and newest delayed arrival
         self._own_failed_ms = -inf
         self._checked_ms = self._turn.now_ms
@@ -94,7 +94,7 @@ class Delays:
             if not _waits_for_cluster(session) and not (follows_delay and session.input.requests.is_partial):
                 continue
             if request is None or request.number != session.done:
-                request = Request(session, max(session.input.heard_ms, self._checked_ms), follows_delay)
+                request = UnansweredRequest(session, max(session.input.heard_ms, self._checked_ms), follows_delay)
             self._requests[session] = request
             if request.follows_delay or now_ms - request.since_ms >= DELAYED_MS:
                 arrivals += request.since_ms, session.input.heard_ms

@@ -19,7 +19,7 @@ from kvnode.node.commands.script_host import NodeScriptHost
 from kvnode.node.commands.table import answer
 from kvnode.node.context import NodeContext
 from kvnode.node.feed.readers import Readers
-from kvnode.node.feed.source import Source
+from kvnode.node.feed.source import FeedSource
 from kvnode.node.forwarding.scripts import ForwardedScripts
 from kvnode.node.forwarding.sender import WINDOW_BYTES, ForwardSender
 from kvnode.node.monitoring.slow_log import SlowLog
@@ -68,7 +68,7 @@ class Services:
         peers: Peers,
         cluster: Cluster,
         status: NodeStatus,
-        feed: Source,
+        feed: FeedSource,
         process: Process,
         pulse: Callable[[], None],
     ) -> None:

@@ -36,7 +36,7 @@ _NAMED: Final = {"\\": "\\\\", '"': '\\"', "\n": "\\n", "\r": "\\r", "\t": "\\t"
 _ESCAPES: Final = [_NAMED.get(chr(n), chr(n) if 0x20 <= n < 0x7F else f"\\x{n:02x}") for n in range(256)]
 
 
-class _Source:
+class _MonitoredClient:
     """A client's address, and the database that it will be in once the commands shown so far have run."""
 
     def __init__(self, session: Session) -> None:
@@ -61,7 +61,7 @@ class _Source:
 class _Arrival:
     """Commands that passed the gate together. `number` counts arrivals."""
 
-    def __init__(self, number: int, source: _Source, batch: RequestBatch, wall_ms: float) -> None:
+    def __init__(self, number: int, source: _MonitoredClient, batch: RequestBatch, wall_ms: float) -> None:
         self.number = number
         self.source = source
         self.commands = deque(batch.commands)  # A copy, because the batch's commands may be replaced by internal ones.
@@ -79,7 +79,7 @@ class Monitors:
         self.backlog: deque[_Arrival] = deque()
         self._turn = turn
         self._close = close
-        self._sources: dict[Session, _Source] = {}
+        self._sources: dict[Session, _MonitoredClient] = {}
         self._arrivals = self.backlog_bytes = 0
         self._delivered_turn = -1
 
@@ -104,7 +104,7 @@ class Monitors:
             return
         source = self._sources.get(session)
         if source is None or not session.batches:
-            source = self._sources[session] = _Source(session)
+            source = self._sources[session] = _MonitoredClient(session)
         self.backlog.append(_Arrival(self._arrivals, source, batch, self._turn.wall_ms))
         self._arrivals += 1
         self.backlog_bytes += self.backlog[-1].size

@@ -18,7 +18,7 @@ UNCHANGED: Final = 1 << 60
 FORGOTTEN: Final = 0
 
 
-class Changes:
+class RecentChanges:
     """The keys that recently applied records have changed.
 
     All entries up to `seq` are scanned. `backlog` holds the later records, each with the time when it was applied.

@@ -20,7 +20,7 @@ from kvnode.node.context import NodeContext
 from kvnode.node.read_barriers import ReadBarriers
 from kvnode.node.sessions.session import PendingReply, Session, Stamp
 from kvnode.node.sessions.sessions import Sessions
-from kvnode.node.tracking.changes import FORGOTTEN, UNCHANGED, Changes
+from kvnode.node.tracking.changes import FORGOTTEN, UNCHANGED, RecentChanges
 from kvnode.node.tracking.inbox import AT_ONCE, Inbox, encode_invalidations
 from kvnode.node.tracking.probes import Probes
 from kvnode.node.tracking.stamps import Stamper
@@ -41,7 +41,9 @@ class Shared:
 
     `holding` are those that hold a reply back. `unsent` maps those with invalidations to the time of their first."""
 
-    def __init__(self, node: NodeContext, sessions: Sessions, read_barriers: ReadBarriers, changes: Changes) -> None:
+    def __init__(
+        self, node: NodeContext, sessions: Sessions, read_barriers: ReadBarriers, changes: RecentChanges
+    ) -> None:
         self.node = node
         self.sessions = sessions
         self.changes = changes

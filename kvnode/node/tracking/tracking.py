@@ -17,7 +17,7 @@ from kvnode.node.pubsub.subscriptions import push
 from kvnode.node.read_barriers import ReadBarriers
 from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import Sessions
-from kvnode.node.tracking.changes import UNCHANGED, Changes
+from kvnode.node.tracking.changes import UNCHANGED, RecentChanges
 from kvnode.node.tracking.inbox import AT_ONCE
 from kvnode.node.tracking.tables import PrefixTable
 from kvnode.node.tracking.tracker import Shared, Tracker
@@ -46,7 +46,7 @@ class Tracking:
         self._sessions = sessions
         self._turn = node.turn
         self._want_commits = want_commits
-        self._changes = Changes(self._on_change)
+        self._changes = RecentChanges(self._on_change)
         self._shared = Shared(node, sessions, read_barriers, self._changes)
         self.keys = self._shared.keys
         self.probes = self._shared.probes

@@ -16,7 +16,7 @@ from typing import Final, Protocol
 import h11
 
 from kvnode.config.members import Address
-from kvnode.runtime.http.messages import Deferred, Request, Response, error_response
+from kvnode.runtime.http.messages import Deferred, HttpRequest, HttpResponse, error_response
 from kvnode.runtime.http.stream import Stream
 from kvnode.runtime.tls.guard import TlsGuard
 
@@ -51,7 +51,7 @@ _PATH: Final = re.compile(r"(?:https?://[^/?]*)?([^?]*)", re.IGNORECASE)
 class Server(Protocol):
     """What a connection needs from the HttpServer."""
 
-    respond: Callable[[Request], Response | Deferred]
+    respond: Callable[[HttpRequest], HttpResponse | Deferred]
 
     def add(self, connection: HttpConnection) -> None: ...
     def remove(self, connection: HttpConnection) -> None: ...
@@ -180,7 +180,7 @@ class HttpConnection:
         else:
             parser.next_event()  # This is the end of the request.
             path = _PATH.findall(request.target.decode("latin-1"))[0] or "/"
-            answer = self._server.respond(Request(path, headers, self.stream.address, self._local))
+            answer = self._server.respond(HttpRequest(path, headers, self.stream.address, self._local))
             if isinstance(answer, Deferred):
                 self._deferred = (request, answer)
                 self._begin_deadline()
@@ -189,7 +189,7 @@ class HttpConnection:
             response = answer
         self._send(request, response)
 
-    def _send(self, request: h11.Request, response: Response) -> None:
+    def _send(self, request: h11.Request, response: HttpResponse) -> None:
         parser, status = self._parser, response.status
         closes = parser.their_state is h11.SEND_BODY
         data = parser.send(h11.Response(status_code=status, reason=status.phrase, headers=response.headers(closes)))

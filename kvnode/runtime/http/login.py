@@ -16,7 +16,7 @@ from kvnode.access.denials import AUTH, Denial
 from kvnode.access.state import TOO_MANY_GUESSES, Access, Throttled
 from kvnode.access.users import DEFAULT, User, hash_password
 from kvnode.config.config import Config
-from kvnode.runtime.http.messages import Request, Response, error_response
+from kvnode.runtime.http.messages import HttpRequest, HttpResponse, error_response
 from kvnode.store.command_table import resolve
 
 _CHALLENGE: Final = ("WWW-Authenticate", 'Basic realm="kvnode", charset="UTF-8"')
@@ -42,12 +42,12 @@ FOREIGN_HOST: Final = error_response(
 )
 
 
-def admit(request: Request, access: Access, config: Config, *, is_cut_off: bool) -> User | Response:
+def admit(request: HttpRequest, access: Access, config: Config, *, is_cut_off: bool) -> User | HttpResponse:
     """Return the user of an allowed request, or the response that refuses it."""
     scheme, _, encoded = request.headers.get(b"authorization", b"").partition(b" ")
     if scheme.lower() == b"basic":
         user = _log_in(request, access, encoded.strip())
-        if isinstance(user, Response):
+        if isinstance(user, HttpResponse):
             return user
         if is_cut_off and user.fingerprint:  # Safety: A node without a leader hears of no revocation.
             return USERS_UNKNOWN
@@ -62,7 +62,7 @@ def admit(request: Request, access: Access, config: Config, *, is_cut_off: bool)
     return FOREIGN_HOST if not user.needs_password and _may_be_rebound(request, config) else user
 
 
-def _log_in(request: Request, access: Access, encoded: bytes) -> User | Response:
+def _log_in(request: HttpRequest, access: Access, encoded: bytes) -> User | HttpResponse:
     try:
         name, password = base64.b64decode(encoded, validate=True).split(b":", 1)
     except ValueError:
@@ -85,7 +85,7 @@ def _check_info(user: User) -> Denial | None:
     return user.permissions.check(resolve(command), command)
 
 
-def _record(request: Request, access: Access, denial: Denial, name: bytes) -> None:
+def _record(request: HttpRequest, access: Access, denial: Denial, name: bytes) -> None:
     """Add an entry to ACL LOG. Clients parse its description as a line of CLIENT LIST, and expect the numbers."""
     description = (
         f"id=0 addr={request.client} laddr={request.local} name=http age=0 idle=0 flags=N db=0 sub=0 psub=0 ssub=0 "
@@ -94,7 +94,7 @@ def _record(request: Request, access: Access, denial: Denial, name: bytes) -> No
     access.denials.add(denial, "toplevel", name, time.monotonic() * 1000, lambda: description)
 
 
-def _may_be_rebound(request: Request, config: Config) -> bool:
+def _may_be_rebound(request: HttpRequest, config: Config) -> bool:
     """Whether a request on loopback names a foreign host.
 
     Safety: A web site can make its own name resolve to 127.0.0.1 (DNS rebinding). A browser on this machine would then

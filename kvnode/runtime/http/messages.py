@@ -18,7 +18,7 @@ COMMON_HEADERS: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class HttpRequest:
     """A parsed HTTP request.
 
     `path` has no query. The names in `headers` are in lower case. `client` and `local` are the two addresses."""
@@ -30,7 +30,7 @@ class Request:
 
 
 @dataclass(frozen=True, slots=True)
-class Response:
+class HttpResponse:
     status: HTTPStatus
     body: bytes
     content_type: str
@@ -57,12 +57,12 @@ class Deferred:
     """A response that `render` returns once `ready` is done."""
 
     ready: asyncio.Future[None]
-    render: Callable[[], Response]
+    render: Callable[[], HttpResponse]
 
 
-def json_response(status: HTTPStatus, document: object, *headers: tuple[str, str]) -> Response:
-    return Response(status, json.dumps(document, allow_nan=False).encode() + b"\n", "application/json", headers)
+def json_response(status: HTTPStatus, document: object, *headers: tuple[str, str]) -> HttpResponse:
+    return HttpResponse(status, json.dumps(document, allow_nan=False).encode() + b"\n", "application/json", headers)
 
 
-def error_response(status: HTTPStatus, reason: str, *headers: tuple[str, str]) -> Response:
+def error_response(status: HTTPStatus, reason: str, *headers: tuple[str, str]) -> HttpResponse:
     return json_response(status, {"error": reason}, *headers)

@@ -14,7 +14,7 @@ from kvnode.access.users import User
 from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.http.login import admit
-from kvnode.runtime.http.messages import Deferred, Request, Response, error_response, json_response
+from kvnode.runtime.http.messages import Deferred, HttpRequest, HttpResponse, error_response, json_response
 from kvnode.runtime.http.metrics import Metrics
 from kvnode.runtime.http.status import ClusterStatus
 from kvnode.runtime.http.survey import login_for_users
@@ -31,21 +31,21 @@ CONTENT_TYPES: Final = {".html": "text/html", ".js": "text/javascript", ".css": 
 NOT_FOUND: Final = error_response(HTTPStatus.NOT_FOUND, "not found; try /, /status, /metrics, /healthz or /readyz")
 FAILED: Final = error_response(HTTPStatus.INTERNAL_SERVER_ERROR, "internal error; see the server log")
 
-Handler = Callable[[Request], Response | Deferred]
+Handler = Callable[[HttpRequest], HttpResponse | Deferred]
 
 
 class Routes:
     def __init__(self, hub: Hub, status: ClusterStatus, logger: Any) -> None:
         self._hub = hub
         self._logger = logger
-        self._reused: dict[tuple[str, str], tuple[float, Response]] = {}
+        self._reused: dict[tuple[str, str], tuple[float, HttpResponse]] = {}
         self._next_error_s: dict[str, float] = {}
         self._probes: dict[str, Handler] = {"/healthz": self._health, "/readyz": self._readiness}
         self._pages: dict[str, Handler] = {"/metrics": self._get_metrics, **_read_files()}
         self._metrics = Metrics(hub)
         self._status = status
 
-    def respond(self, request: Request) -> Response | Deferred:
+    def respond(self, request: HttpRequest) -> HttpResponse | Deferred:
         path = request.path
         try:
             if path in self._probes:
@@ -55,19 +55,19 @@ class Routes:
             node = self._hub.running_node()
             is_cut_off = node is not None and node.sessions.deadlines.is_cut_off
             user = admit(request, self._hub.access, self._hub.config, is_cut_off=is_cut_off)
-            if isinstance(user, Response):
+            if isinstance(user, HttpResponse):
                 return user
             return self._get_status(user) if path == "/status" else self._pages[path](request)
         except Exception as error:  # A handler only reads the node's state, so the node can go on.
             return self._failed(path, error)
 
-    def _failed(self, path: str, error: Exception) -> Response:
+    def _failed(self, path: str, error: Exception) -> HttpResponse:
         if time.monotonic() >= self._next_error_s.get(path, 0.0):
             self._next_error_s[path] = time.monotonic() + ERROR_INTERVAL_S
             self._logger.error(log_events.HTTP_REQUEST_FAILED, path=path, reason=repr(error))
         return FAILED
 
-    def _reuse(self, path: str, variant: str, render: Callable[[], Response]) -> Response:
+    def _reuse(self, path: str, variant: str, render: Callable[[], HttpResponse]) -> HttpResponse:
         expires_s, response = self._reused.get((path, variant), (0.0, None))
         if response is None or time.monotonic() >= expires_s:
             response = render()
@@ -76,15 +76,15 @@ class Routes:
             self._reused[path, variant] = (time.monotonic() + REUSE_S, response)
         return response
 
-    def _get_metrics(self, request: Request) -> Response:
+    def _get_metrics(self, request: HttpRequest) -> HttpResponse:
         accept = request.headers.get(b"accept", b"").decode("latin-1")
-        return self._reuse(request.path, accept, lambda: Response(HTTPStatus.OK, *self._metrics.render(accept)))
+        return self._reuse(request.path, accept, lambda: HttpResponse(HTTPStatus.OK, *self._metrics.render(accept)))
 
-    def _get_status(self, user: User) -> Response | Deferred:
+    def _get_status(self, user: User) -> HttpResponse | Deferred:
         answered = self._status.refresh(login_for_users(user))
         return self._render_status(user) if answered is None else Deferred(answered, partial(self._render_status, user))
 
-    def _render_status(self, user: User) -> Response:
+    def _render_status(self, user: User) -> HttpResponse:
         """Safety: A body is reused only for users who may see the same keys and users."""
         try:
             node = self._hub.running_node()
@@ -94,10 +94,10 @@ class Routes:
         except Exception as error:  # A deferred response is rendered outside `respond`.
             return self._failed("/status", error)
 
-    def _health(self, request: Request) -> Response:
+    def _health(self, request: HttpRequest) -> HttpResponse:
         return json_response(HTTPStatus.OK, {"alive": True})
 
-    def _readiness(self, request: Request) -> Response:
+    def _readiness(self, request: HttpRequest) -> HttpResponse:
         if reason := why_not_ready(self._hub):
             return json_response(HTTPStatus.SERVICE_UNAVAILABLE, {"ready": False, "reason": reason})
         return json_response(HTTPStatus.OK, {"ready": True})
@@ -108,12 +108,12 @@ def _read_files() -> dict[str, Handler]:
     handlers = {}
     for file in Path(__file__).with_name("static").iterdir():
         if file.suffix in CONTENT_TYPES:
-            response = Response(HTTPStatus.OK, file.read_bytes(), f"{CONTENT_TYPES[file.suffix]}; charset=utf-8")
+            response = HttpResponse(HTTPStatus.OK, file.read_bytes(), f"{CONTENT_TYPES[file.suffix]}; charset=utf-8")
             handlers["/" + file.name.removesuffix("index.html")] = _constant(response)
     return handlers
 
 
-def _constant(response: Response) -> Handler:
+def _constant(response: HttpResponse) -> Handler:
     return lambda request: response
 
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 from kvnode import log_events
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.http.connection import HttpConnection
-from kvnode.runtime.http.messages import Deferred, Request, Response
+from kvnode.runtime.http.messages import Deferred, HttpRequest, HttpResponse
 from kvnode.runtime.http.routes import Routes
 from kvnode.runtime.http.status import ClusterStatus
 from kvnode.runtime.http.stream import Stream
@@ -31,7 +31,7 @@ class HttpServer:
     Each iteration of the event loop gives one step to one connection, in round-robin order."""
 
     def __init__(self, hub: Hub, status: ClusterStatus, logger: Any, connections_max: int) -> None:
-        self.respond: Callable[[Request], Response | Deferred] = Routes(hub, status, logger).respond
+        self.respond: Callable[[HttpRequest], HttpResponse | Deferred] = Routes(hub, status, logger).respond
         self._hub = hub
         self._loop = asyncio.get_running_loop()
         self._logger = logger

@@ -47,7 +47,7 @@ PagesOf = Callable[[Stream, bytes, int], Iterator[list[bytes]]]
 """Returns pages of alternating ids and fields, for a stream, the id after which to read, and a count."""
 
 
-class Request:
+class StreamReadRequest:
     """The arguments of XREAD or XREADGROUP. `ids` are not parsed yet, and `timeout_ms` is -1 without BLOCK."""
 
     def __init__(self, args: list[bytes]) -> None:
@@ -98,13 +98,13 @@ class Request:
 
 def _keys(args: list[bytes]) -> list[bytes]:
     with suppress(CommandError):
-        return Request(args).keys
+        return StreamReadRequest(args).keys
     return []
 
 
 def asks_for_last_entry(args: list[bytes]) -> bool:
     with suppress(CommandError):
-        return b"+" in Request(args).ids
+        return b"+" in StreamReadRequest(args).ids
     return False
 
 
@@ -151,7 +151,7 @@ class ReadWait(Wait):
 
     Safety: `$` is resolved once. Resolving it at each attempt would skip the entry that woke the waiter."""
 
-    def __init__(self, args: list[bytes], request: Request) -> None:
+    def __init__(self, args: list[bytes], request: StreamReadRequest) -> None:
         super().__init__(args, [], request.timeout_ms)
         self._request = request
         self._demand(request.ids)
@@ -169,7 +169,7 @@ class ReadWait(Wait):
 
 
 def _wait_for_entries(args: list[bytes]) -> Wait | None:
-    request = Request(args)
+    request = StreamReadRequest(args)
     return None if request.timeout_ms < 0 else ReadWait(args, request)
 
 
@@ -193,7 +193,7 @@ def last_ids(view: View, args: list[bytes]) -> Reply:
     complexity="O(N) for N streams and entries returned",
 )
 def xread(view: View, args: list[bytes]) -> Reply | LongCommand:
-    request = Request(args)
+    request = StreamReadRequest(args)
     return run_read(view, request, _read, COPIES, request.keys)
 
 
@@ -205,7 +205,7 @@ def _id_to_read_after(stream: Stream | None, text: bytes) -> bytes:
     return MAX_ID if text in (b"$", b"+") else parse_id(text)
 
 
-def _read(view: View, request: Request) -> LongCommand:
+def _read(view: View, request: StreamReadRequest) -> LongCommand:
     ready: list[Source] = []
     for key, text in zip(request.keys, request.ids, strict=True):
         stream = stream_of(view.lookup(key))
@@ -241,7 +241,7 @@ class UndeliveredEntry(Demand):
 
 
 def _wait_for_delivery(args: list[bytes]) -> Wait | None:
-    request = Request(args)
+    request = StreamReadRequest(args)
     if request.timeout_ms < 0 or set(request.ids) != {b">"}:
         return None
     return Wait(args, [UndeliveredEntry(key, request.group) for key in request.keys], request.timeout_ms)
@@ -261,7 +261,7 @@ def xreadgroup(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
 
 
 def _read_group(store: Evaluation, args: list[bytes]) -> LongCommand:
-    request = Request(args)
+    request = StreamReadRequest(args)
     sources: list[Source] = []
     for key, text in zip(request.keys, request.ids, strict=True):
         stream = stream_with_group(store.lookup(key), key, request.group, " in XREADGROUP with GROUP option")
@@ -286,7 +286,7 @@ def _read_group(store: Evaluation, args: list[bytes]) -> LongCommand:
     return _reply(found)
 
 
-def _group_entries(request: Request, stream: Stream, last_id: bytes, count: int) -> Iterator[list[bytes]]:
+def _group_entries(request: StreamReadRequest, stream: Stream, last_id: bytes, count: int) -> Iterator[list[bytes]]:
     """Yield the consumer's pending entries after `last_id`. As in Redis, the highest id means the same as `>`."""
     if last_id == MAX_ID:
         yield from _new_entries(stream, stream.group(request.group)[0], count)
@@ -301,7 +301,12 @@ def _group_entries(request: Request, stream: Stream, last_id: bytes, count: int)
 
 
 def _deliver(
-    store: Evaluation, meter: Portion, request: Request, key: bytes, stream: Stream, pages: Iterable[list[bytes]]
+    store: Evaluation,
+    meter: Portion,
+    request: StreamReadRequest,
+    key: bytes,
+    stream: Stream,
+    pages: Iterable[list[bytes]],
 ) -> Generator[Any, None, Rows]:
     """Safety: the group moves past the delivered entries, so that no other consumer receives them."""
     rows = Rows([], entry_reply)
@@ -322,7 +327,12 @@ def _deliver(
 
 
 def _deliver_again(
-    store: Evaluation, meter: Portion, request: Request, key: bytes, stream: Stream, pages: Iterable[list[bytes]]
+    store: Evaluation,
+    meter: Portion,
+    request: StreamReadRequest,
+    key: bytes,
+    stream: Stream,
+    pages: Iterable[list[bytes]],
 ) -> Generator[Any, None, Rows]:
     """Return pending entries. Those that still exist count as delivered again."""
     rows = Rows([], entry_reply)

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvnode.invariant import InvariantError
-from kvnode.node.checkpoint_builder.changes import Changes, Preamble, fold
+from kvnode.node.checkpoint_builder.changes import LogChanges, Preamble, fold
 from kvnode.store.digest import digest, digest_of_log
 from kvnode.store.effects import Entry
 from kvnode.store.keyspace import KeySpace
@@ -70,7 +70,7 @@ def entry_of(keyspace: KeySpace, verb: str, key: bytes, value: bytes) -> Entry:
 
 def folded(shortest: list[Entry], entries: list[Entry]) -> list[Entry]:
     """Fold `entries` in two runs, as when their changes do not fit in memory."""
-    first, second = Changes(Preamble()), Changes(Preamble())
+    first, second = LogChanges(Preamble()), LogChanges(Preamble())
     first.add(entries[: len(entries) // 2])
     second.add(entries[len(entries) // 2 :])
     runs = [changes.databases[0].in_order() for changes in ([second] if second.flushed else [first, second])]
