@@ -17,9 +17,9 @@ from kvnode import versions
 from kvnode.store.types.hashes import HASH
 from kvnode.store.types.strings import string_of
 from tests.simulation.checks import Checks
+from tests.simulation.client_connection import ClientConnection
 from tests.simulation.clients import pick_node
 from tests.simulation.history_checks import CACHED_HASH, History
-from tests.simulation.network import Connection
 from tests.simulation.world import Violation
 
 KEYS = ("cache:a", "cache:b", "cache:c", "cache:d")
@@ -64,7 +64,6 @@ class Cache:
         self.listener: Any = None
         self.values: dict[bytes, Any] = {}
         self.sent: deque[tuple[list[bytes], int, int]] = deque()  # with the commit seq and `World.order` at the time
-        self._parsers: dict[Connection, hiredis.Reader] = {}
         self._queued: list[list[bytes]] = []
         self._invalidated: dict[bytes | None, int] = {}
         self._mode, self._is_noloop = self.random.choice(MODES), self.random.random() < 0.3
@@ -83,7 +82,7 @@ class Cache:
             self._connect()
         elif len(self.sent) < 20:
             texts = [random.choice(random.choice((READS, READS, WRITES, ("PING",)))) for _ in range(5)]
-            node = self.connection.ends[1].node
+            node = self.connection.host.node
             if node and node.applier.keyspace.version >= versions.FIELD_EXPIRY:
                 texts.insert(random.randrange(3), random.choice(FIELD_COMMANDS))
             self._send(self.connection, "; ".join(map(self._fill, texts[: random.randint(1, 5)])))
@@ -97,39 +96,30 @@ class Cache:
         host = pick_node(self.checks.hosts, self.random)
         if host is None or host.node is None or host.node.applier.keyspace.version < versions.HASHES_AND_EXPIRY:
             return
-        self.connection, options = self._open(host), self._mode + " NOLOOP" * self._is_noloop
+        self.connection, options = ClientConnection(self, host), self._mode + " NOLOOP" * self._is_noloop
         if self.random.random() < 0.25:
-            self.listener = self._open(host)
+            self.listener = ClientConnection(self, host)
             self._send(self.listener, "SUBSCRIBE __redis__:invalidate")
             options += f" REDIRECT {self.listener.ids[1]}"
         self._send(self.connection, f"HELLO 3; CLIENT TRACKING ON {options}" + "; READONLY" * self._is_readonly)
 
-    def _open(self, host: Any) -> Connection:
-        connection = Connection(self.checks.network, (self, host), (0, host.next_id()), "")
-        self._parsers[connection] = hiredis.Reader()
-        host.on_client(connection)
-        return connection
-
-    def _send(self, connection: Connection, text: str) -> None:
+    def _send(self, connection: ClientConnection, text: str) -> None:
         commands = [part.split() for part in text.encode().split(b";")]
         if connection is self.connection:
             self.sent += [(command, self.checks.committed_seq, self.world.tick()) for command in commands]
-        self.checks.network.write(connection, 0, b"".join(hiredis.pack_command(tuple(each)) for each in commands))
+        connection.send(*commands)
 
     def leave(self) -> None:
-        for connection in self._parsers:
-            self.checks.network.close(connection, 0)
+        for connection in filter(None, (self.connection, self.listener)):
+            connection.close()
         self._reset()
 
-    def on_closed(self, connection: Connection) -> None:
-        if self._parsers.pop(connection, None) is not None:
-            self.world.count("cache connections closed")
-            self.leave()
+    def on_closed(self, connection: ClientConnection) -> None:
+        self.world.count("cache connections closed")
+        self.leave()
 
-    def on_data(self, connection: Connection, data: bytes) -> None:
-        if connection in self._parsers:
-            self._parsers[connection].feed(data)
-        while connection in self._parsers and (reply := self._parsers[connection].gets()) is not False:
+    def on_data(self, connection: ClientConnection, data: bytes) -> None:
+        for reply in connection.replies(data):
             kind = reply[0] if isinstance(reply, list) and reply else None
             if kind in (b"invalidate", b"message"):
                 self._invalidate(reply[-1])
@@ -183,7 +173,7 @@ class Caches:
         """The cluster has converged, and the other clients are done."""
         for _ in range(3):
             for client in self.clients:
-                if client.connection and not client.connection.ends[1].must_serve(client.connection):
+                if client.connection and not client.connection.host.must_serve(client.connection):
                     client.leave()  # Its machine has lost power, which only a request or a keepalive would reveal.
             self._wait_until(lambda: not any(client.sent for client in self.clients), "a request hangs")
             self._wait_until(lambda: has_converged() and all(map(self._is_current, self.clients)), "a cache is stale")

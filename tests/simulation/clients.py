@@ -15,8 +15,8 @@ import hiredis
 from kvnode import versions
 from tests.checker.models import words
 from tests.simulation.checks import Checks
+from tests.simulation.client_connection import ClientConnection
 from tests.simulation.host import Host
-from tests.simulation.network import Connection, Network
 from tests.simulation.world import Violation, World
 
 REGISTERS = (b"r0", b"r1", b"r2", b"r3")
@@ -84,11 +84,11 @@ def answer_ms(commands: Iterable[list[bytes]]) -> float:
     return ANSWER_MS_MAX * (1 + any(command[0][:4].upper() == b"WAIT" for command in commands))
 
 
-def after_timeout(connection: Connection, ms: float, check: Callable[..., None], *arguments: object) -> None:
+def after_timeout(connection: ClientConnection, ms: float, check: Callable[..., None], *arguments: object) -> None:
     """Call `check` after `ms`, plus the time by which the connection's node extends its deadlines while it works.
 
     The time starts again after a CLIENT PAUSE. Nothing times out in the cooldown that follows a long turn."""
-    host: Host = connection.ends[1]
+    host = connection.host
     node = host.node
 
     def extended_ms() -> float:
@@ -128,14 +128,12 @@ class Client:
     def __init__(
         self,
         world: World,
-        network: Network,
         hosts: Sequence[Host],
         number: int,
         checks: Checks,
         history: list[Request],
     ) -> None:
         self.world = world
-        self.network = network
         self.hosts = hosts
         self.number = number
         self.checks = checks
@@ -144,12 +142,11 @@ class Client:
         self._bursts = world.random(f"bursts {number}")
         self.pending: list[Request] = []
         self.is_done = False
-        self._connection: Connection | None = None
+        self._connection: ClientConnection | None = None
         self._connections = 0
         self._requests_left = world.options.requests_max
         self._only_reads = self.random.random() < 0.3
         self._depth = self.random.choice((1, 1, 2, 3))
-        self._reader = hiredis.Reader()
         self._reports_seq = self._reads_locally = False
         self._value_count = 0
 
@@ -164,10 +161,8 @@ class Client:
         if host is None:
             self.world.after(self.retry_ms, self.connect)
             return
-        connection = self._connection = Connection(self.network, (self, host), (0, host.next_id()), "")
+        self._connection = ClientConnection(self, host)
         self._connections += 1
-        self._reader = hiredis.Reader()
-        host.on_client(connection)
         self._reports_seq = self.random.random() < 0.5
         self._reads_locally = self.random.random() < self.reads_locally_chance
         modes = [[b"HELLO", b"3"]] if self.random.random() < 0.3 else []
@@ -199,9 +194,9 @@ class Client:
         if self.world.is_faulty and self.random.random() < 0.03:
             self.world.after(self.random.random() * 1000, self._leave, self._connection)
 
-    def _leave(self, connection: Connection) -> None:
+    def _leave(self, connection: ClientConnection) -> None:
         if connection is self._connection:
-            self.network.close(connection, 0)
+            connection.close()
             self._on_disconnect()
 
     def _next(self) -> list[Planned]:
@@ -252,7 +247,7 @@ class Client:
         connection = self._connection
         if connection is None or not planned:
             return
-        data, node = b"", connection.ends[1].node
+        node = connection.host.node
         logs_outcomes = node is not None and node.applier.keyspace.version >= versions.LOGGED_OUTCOMES
         for command, token, is_control, transaction in planned:
             request = Request(
@@ -260,7 +255,7 @@ class Client:
                 token,
                 self.number,
                 self._connections,
-                connection.ends[1].id,
+                connection.host.id,
                 self._reads_locally and not self.world.options.cluster_protocol,  # READONLY then has no effect.
                 is_control,
                 transaction,
@@ -269,22 +264,18 @@ class Client:
             )
             self.pending.append(request)
             self.history.append(request)
-            data += hiredis.pack_command(tuple(command))
-        self.network.write(connection, 0, data)
+        connection.send(*(each.command for each in planned))
         answer_ms_max = answer_ms(request.command for request in self.pending)
         after_timeout(connection, answer_ms_max, self._check_answered, connection, self.pending[-1])
 
-    def _check_answered(self, connection: Connection, request: Request) -> None:
+    def _check_answered(self, connection: ClientConnection, request: Request) -> None:
         """Check that a running node has replied in time, if only with an error."""
-        host: Host = connection.ends[1]
+        host = connection.host
         if request.returned is None and connection is self._connection and host.must_answer(connection):
             raise Violation(f"a command hangs: {request} [{host!r}]")
 
-    def on_data(self, connection: Connection, data: bytes) -> None:
-        if connection is not self._connection:
-            return
-        self._reader.feed(data)
-        while (reply := self._reader.gets()) is not False:
+    def on_data(self, connection: ClientConnection, data: bytes) -> None:
+        for reply in connection.replies(data):
             if not self.pending:
                 if isinstance(reply, hiredis.ReplyError):
                     continue  # too many clients, or shutting down
@@ -312,14 +303,13 @@ class Client:
         """S20: A lost leader or link causes no -UNKNOWN. S9 checks that the command was applied once."""
         if isinstance(request.reply, hiredis.ReplyError) and str(request.reply).startswith("UNKNOWN"):
             assert self._connection is not None
-            host: Host = self._connection.ends[1]
+            host = self._connection.host
             has_restarted = host.node is None or host.node.restart.is_over or host.life != self._connection.lives[1]
             if self.world.now_ms < request.exactly_once_until_ms and not has_restarted:
                 raise Violation(f"S20 the outcome is unknown before the timeout: {request}")
 
-    def on_closed(self, connection: Connection) -> None:
-        if connection is self._connection:
-            self._on_disconnect()
+    def on_closed(self, connection: ClientConnection) -> None:
+        self._on_disconnect()
 
     def _on_disconnect(self) -> None:
         """Reconnect later. The outcomes of pending requests remain unknown."""

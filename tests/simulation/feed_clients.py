@@ -11,11 +11,11 @@ import hiredis
 from kvnode import versions
 from kvnode.log.checkpoint import WHOLE
 from tests.simulation.checks import Checks
+from tests.simulation.client_connection import ClientConnection
 from tests.simulation.clients import ANSWER_MS_MAX, after_timeout, pick_node
 from tests.simulation.corruption import intact_restore_points
 from tests.simulation.feed_checks import FOREIGN, NOW, SETTING, START, Call, End, Facts, FeedChecks, Position
 from tests.simulation.host import Host
-from tests.simulation.network import Connection
 from tests.simulation.world import Violation
 
 PREFIXES = (b"", b"", b"", b"r", b"r1", b"m", b"d", b"q:", b"w:", b"w:a", b"w:a", b"w:b", b"quiet")
@@ -61,38 +61,33 @@ class _Caller:
         self.random = self.world.random(id)
         self.connection: Any = None
         self.command: list[bytes] | None = None
-        self._parser = hiredis.Reader()
         self._replies_due = 0
 
     def _connect(self) -> Host | None:
         """Return the host of the connection, if its node is running."""
         if self.connection is None and (host := pick_node(self.checks.hosts, self.random)) is not None:
-            self.connection = Connection(self.checks.network, (self, host), (0, host.next_id()), "")
-            self._parser, self._replies_due = hiredis.Reader(), 0
-            host.on_client(self.connection)
+            self.connection = ClientConnection(self, host)
+            self._replies_due = 0
             if self.random.random() < 0.3:
                 self._send([b"HELLO", b"3"])
                 self.command = None
-        return self.connection.ends[1] if self.connection and self.connection.ends[1].node else None
+        return self.connection.host if self.connection and self.connection.host.node else None
 
     def _send(self, *commands: list[bytes]) -> None:
         self.command = commands[-1]
         self._replies_due += len(commands)
-        self.checks.network.write(self.connection, 0, b"".join(hiredis.pack_command(tuple(each)) for each in commands))
+        self.connection.send(*commands)
 
     def leave(self) -> None:
         if self.connection is not None:
-            self.checks.network.close(self.connection, 0)
+            self.connection.close()
             self.on_closed(self.connection)
 
-    def on_closed(self, connection: Connection) -> None:
-        if connection is self.connection:
-            self.connection = self.command = None
+    def on_closed(self, connection: ClientConnection) -> None:
+        self.connection = self.command = None
 
-    def on_data(self, connection: Connection, data: bytes) -> None:
-        if connection is self.connection:
-            self._parser.feed(data)
-        while connection is self.connection and (reply := self._parser.gets()) is not False:
+    def on_data(self, connection: ClientConnection, data: bytes) -> None:
+        for reply in connection.replies(data):
             self._replies_due -= 1
             if self._replies_due < 0:
                 if not str(reply).startswith(UNAVAILABLE):  # The node is shutting down.
@@ -100,12 +95,12 @@ class _Caller:
                 self.leave()
             elif not self._replies_due and (command := self.command):
                 self.command = None
-                text = f"{self.id} at {connection.ends[1].id}: {b' '.join(command).decode()} -> {reply!r:.120}"
+                text = f"{self.id} at {connection.host.id}: {b' '.join(command).decode()} -> {reply!r:.120}"
                 self.world.log(text)
                 try:
                     self._on_reply(command, reply)
                 except Violation as violation:
-                    raise Violation(f"{violation}: {text} [{connection.ends[1]!r}]") from None
+                    raise Violation(f"{violation}: {text} [{connection.host!r}]") from None
 
     def _on_reply(self, command: list[bytes], reply: Any) -> None:
         raise NotImplementedError
@@ -185,10 +180,10 @@ class Reader(_Caller):
                 checkpoints &= intact_restore_points(host.disk, host.directory)
         return Facts(committed_end(self.checks, host), base_seq, checkpoints)
 
-    def on_replying(self, connection: Connection) -> None:
+    def on_replying(self, connection: ClientConnection) -> None:
         """Note the facts now, because they may change before the reply arrives."""
         if connection is self.connection and self.command:
-            self._call.after = self._facts(connection.ends[1])
+            self._call.after = self._facts(connection.host)
 
     def _give_up(self, command: list[bytes]) -> None:
         if command is self.command:
@@ -197,12 +192,12 @@ class Reader(_Caller):
     def _check_answered(self, command: list[bytes]) -> None:
         """One timeout is for the leader's confirmation, and one for the disk."""
         if command is self.command:
-            host = self.connection.ends[1]
+            host = self.connection.host
             if host.must_answer(self.connection) and host.stalls_until_ms < self.world.now_ms - ANSWER_MS_MAX:
                 raise Violation(f"S26 a call hangs: {self!r} [{host!r}]")
 
-    def on_closed(self, connection: Connection) -> None:
-        if connection is self.connection and self.command:
+    def on_closed(self, connection: ClientConnection) -> None:
+        if self.command:
             self.world.after(20, self.step)
         super().on_closed(connection)
 
@@ -218,7 +213,7 @@ class Reader(_Caller):
         world.after(2 * pause_ms * self.random.random(), self.step)
 
     def _on_page(self, cursor: bytes, rows: list[Any]) -> None:
-        world, before, host = self.world, self.position, self.connection.ends[1]
+        world, before, host = self.world, self.position, self.connection.host
         self.position = self.feed_checks.check_page(self._call, cursor, rows)
         self._earlier.append(self.position)
         if cursor == before.cursor and world.now_ms < self._blocks_until_ms and not world.options.fuzzers:
@@ -294,7 +289,7 @@ class Writer(_Caller):
                 raise Violation("S27 an unexpected error")
             return
         log = self.feed_checks.log
-        log.move_to(committed_end(self.checks, self.connection.ends[1]))
+        log.move_to(committed_end(self.checks, self.connection.host))
         value = command[3] if command[1] == b"SET" else reply[SETTING] if isinstance(reply, dict) else reply[1]
         if value not in log.settings[self._sent_seq :]:
             raise Violation(f"S27 the setting has not been {value!r} since seq {self._sent_seq}")

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from math import inf
 from typing import Any
-
-import hiredis
 
 from kvnode.log.record import Record
 from tests.checker.field_log import UNBOUNDED_MS, FieldFault, FieldLog
 from tests.checker.field_model import PREFIX, live
 from tests.checker.field_workload import FieldWorkload, Steps
 from tests.simulation.checks import Checks
+from tests.simulation.client_connection import ClientConnection
 from tests.simulation.clients import pick_node
 from tests.simulation.machine import EPOCH_MS
-from tests.simulation.network import Connection
 from tests.simulation.time_checks import ERROR_MS_MAX
 from tests.simulation.world import Violation
 from tests.support.key_space import committed_content
@@ -30,9 +29,8 @@ class FieldClient:
         self.id = f"fields{number}"
         self.world, self.checks, self.workload = checks.world, checks, workload
         self.random = self.world.random(self.id)
-        self._connection: Connection | None = None
+        self._connection: ClientConnection | None = None
         self._steps: Steps
-        self._parser = hiredis.Reader()
         self._replies: Any = None
         self._due = 0
 
@@ -42,12 +40,11 @@ class FieldClient:
         if (host := pick_node(self.checks.hosts, self.random)) is None:
             self.world.after(100, self.connect)
             return
-        self._connection = Connection(self.checks.network, (self, host), (0, host.next_id()), "")
-        self._steps, self._parser, self._replies = self.workload.connection(self.random), hiredis.Reader(), None
-        host.on_client(self._connection)
+        self._connection = ClientConnection(self, host)
+        self._steps, self._replies = self.workload.connection(self.random), None
         self._step(self._connection)
 
-    def _step(self, connection: Connection) -> None:
+    def _step(self, connection: ClientConnection) -> None:
         try:
             pipeline = self._steps.send(self._replies)
         except StopIteration:
@@ -56,30 +53,26 @@ class FieldClient:
         self._replies, self._due = [], len(pipeline)
         self.world.after(self.random.expovariate(300 / self.world.options.safety_ms), self._send, connection, pipeline)
 
-    def _send(self, connection: Connection, pipeline: list[list[bytes]]) -> None:
+    def _send(self, connection: ClientConnection, pipeline: list[list[bytes]]) -> None:
         if connection is self._connection:
             if self.world.is_faulty:
-                self.checks.network.write(connection, 0, b"".join(map(hiredis.pack_command, map(tuple, pipeline))))
+                connection.send(*pipeline)
             self.world.after(PATIENCE_MS, self._leave, self._replies)
 
-    def on_data(self, connection: Connection, data: bytes) -> None:
-        if connection is self._connection:
-            self._parser.feed(data)
-            while len(self._replies) < self._due and (reply := self._parser.gets()) is not False:
-                self._replies.append(reply)
-            if len(self._replies) == self._due:
-                self._step(connection)
+    def on_data(self, connection: ClientConnection, data: bytes) -> None:
+        self._replies += islice(connection.replies(data), self._due - len(self._replies))
+        if len(self._replies) == self._due:
+            self._step(connection)
 
     def _leave(self, replies: Any) -> None:
         """Disconnect, unless the client has moved on to another pipeline."""
         if self._connection is not None and replies is self._replies:
-            self.checks.network.close(self._connection, 0)
+            self._connection.close()
             self.on_closed(self._connection)
 
-    def on_closed(self, connection: Connection) -> None:
-        if connection is self._connection:
-            self._connection = None
-            self.world.after(20, self.connect)
+    def on_closed(self, connection: ClientConnection) -> None:
+        self._connection = None
+        self.world.after(20, self.connect)
 
 
 class Fields:

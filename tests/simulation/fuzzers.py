@@ -11,9 +11,9 @@ from kvnode.node.sessions.logins import changes_user
 from kvnode.store.limits import Limits
 from tests.checker.conversation import Conversation, PendingRequest, UnexpectedReply
 from tests.simulation.checks import Checks
+from tests.simulation.client_connection import ClientConnection
 from tests.simulation.clients import ANSWER_MS_MAX, after_timeout, answer_ms, pick_node
 from tests.simulation.host import KEY_BYTES_MAX, REQUEST_BYTES_MAX, VALUE_BYTES_MAX, Host
-from tests.simulation.network import Connection, Network
 from tests.simulation.world import Violation, World
 
 PENDING_MAX = 40
@@ -22,18 +22,17 @@ LIMITS = Limits(KEY_BYTES_MAX, VALUE_BYTES_MAX)
 
 
 class Fuzzer:
-    def __init__(self, world: World, network: Network, hosts: Sequence[Host], number: int, checks: Checks) -> None:
+    def __init__(self, world: World, hosts: Sequence[Host], number: int, checks: Checks) -> None:
         self.id = f"fuzzer{number}"
         """Also serves as the client's address."""
         self.world = world
-        self.network = network
         self.hosts = hosts
         self.checks = checks
         self.random = world.random(self.id)
         self.is_done = False
         self._sends_left = world.options.fuzzer_sends_max
         self._connections = 0
-        self._connection: Connection | None = None
+        self._connection: ClientConnection | None = None
         self._conversation: Conversation
         self._unsent = b""
         """The rest of a partly sent pipeline."""
@@ -75,8 +74,7 @@ class Fuzzer:
             victims=tuple(b"fuzzer%d" % number for number in range(options.fuzzers)) if options.kills else (),
             on_seq=lambda seq: self.checks.on_seq(seq, self),
         )
-        connection = self._connection = Connection(self.network, (self, host), (0, host.next_id()), "")
-        host.on_client(connection)
+        connection = self._connection = ClientConnection(self, host)
         self._step(connection)
 
     def set_remaining(self, sends: int) -> None:
@@ -84,7 +82,7 @@ class Fuzzer:
         self._sends_left = sends
         self.connect()
 
-    def _step(self, connection: Connection) -> None:
+    def _step(self, connection: ClientConnection) -> None:
         """Send more data. Occasionally disconnect, half-close the connection or stop reading."""
         random, conversation = self.random, self._conversation
         if connection is not self._connection or conversation.is_over:
@@ -101,21 +99,21 @@ class Fuzzer:
             self._leave(connection)
         elif chance < 0.04:
             conversation.leave()
-            self.network.finish(connection, 0)
+            connection.finish()
             after_timeout(connection, self._answer_ms(), self._check_closed, connection)
         elif chance < 0.06:
-            connection.ends[1].on_backed_up(connection, is_backed_up=True)
-            self.world.after(random.random() * 500, connection.ends[1].on_backed_up, connection, False)
+            connection.host.on_backed_up(connection, is_backed_up=True)
+            self.world.after(random.random() * 500, connection.host.on_backed_up, connection, False)
         self.world.after(random.expovariate(1 / self.world.options.think_ms), self._step, connection)
 
-    def _send(self, connection: Connection) -> None:
+    def _send(self, connection: ClientConnection) -> None:
         """Send a pipeline or a part of it."""
         self._sends_left -= 1
         data = self._unsent or self._conversation.generate(self.world.options.pipeline)
         end = self.random.randrange(len(data)) + 1 if self.random.random() < 0.2 else len(data)
         data, self._unsent = data[:end], data[end:]
         self._conversation.sent(data)
-        self.network.write(connection, 0, data)
+        connection.write(data)
         after_timeout(connection, self._answer_ms(), self._check_answered, connection, self._conversation.count)
 
     def _answer_ms(self) -> float:
@@ -126,8 +124,8 @@ class Fuzzer:
         )
         return answer_ms(asked.command for asked in self._conversation.asked) + waits_ms
 
-    def _leave(self, connection: Connection) -> None:
-        self.network.close(connection, 0)
+    def _leave(self, connection: ClientConnection) -> None:
+        connection.close()
         self._on_disconnect()
 
     def _on_disconnect(self) -> None:
@@ -136,17 +134,14 @@ class Fuzzer:
 
     # Replies
 
-    def on_data(self, connection: Connection, data: bytes) -> None:
-        if connection is self._connection:
-            try:
-                self._conversation.received(data)
-            except UnexpectedReply as error:
-                self._fail(connection, str(error))
+    def on_data(self, connection: ClientConnection, data: bytes) -> None:
+        try:
+            self._conversation.received(data)
+        except UnexpectedReply as error:
+            self._fail(connection, str(error))
 
-    def on_closed(self, connection: Connection) -> None:
-        if connection is not self._connection:
-            return
-        host = connection.ends[1]
+    def on_closed(self, connection: ClientConnection) -> None:
+        host = connection.host
         # A pause drops the delayed commands of a client whose input has ended.
         may_drop = self._conversation.is_over and host.client_pause_ms >= connection.since_ms
         if host.must_serve(connection) and not (self.world.options.kills or may_drop):
@@ -156,17 +151,13 @@ class Fuzzer:
                 self._fail(connection, str(error))
         self._on_disconnect()
 
-    def _check_answered(self, connection: Connection, count: int) -> None:
-        if (
-            connection is self._connection
-            and connection.ends[1].must_answer(connection)
-            and self._conversation.due(count)
-        ):
+    def _check_answered(self, connection: ClientConnection, count: int) -> None:
+        if connection is self._connection and connection.host.must_answer(connection) and self._conversation.due(count):
             self._fail(connection, f"no reply to {self._conversation.due(count)[0]}")
 
-    def _check_closed(self, connection: Connection) -> None:
-        if connection is self._connection and connection.ends[1].must_answer(connection):
+    def _check_closed(self, connection: ClientConnection) -> None:
+        if connection is self._connection and connection.host.must_answer(connection):
             self._fail(connection, "a connection stays open that was to be closed")
 
-    def _fail(self, connection: Connection, what: str) -> None:
-        raise Violation(f"S16 {self.id} at {connection.ends[1]!r}: {what}")
+    def _fail(self, connection: ClientConnection, what: str) -> None:
+        raise Violation(f"S16 {self.id} at {connection.host!r}: {what}")

@@ -12,9 +12,9 @@ import hiredis
 from kvnode import versions
 from kvnode.reply import CommandError
 from tests.simulation.checks import Checks
+from tests.simulation.client_connection import ClientConnection
 from tests.simulation.clients import pick_node
 from tests.simulation.host import Host
-from tests.simulation.network import Connection
 from tests.simulation.world import Violation
 
 LIST, SORTED_SET = "queue:list", "{app}:queue:sorted"
@@ -51,9 +51,8 @@ class SynchronousClient:
         self._think_ms = think_ms
         self._host: Host
         self._life = 0
-        self._connections: dict[str, Connection] = {}  # by purpose
-        self._parser = hiredis.Reader()
-        self._request: tuple[Connection, Callable[[Any], None]] | None = None
+        self._connections: dict[str, ClientConnection] = {}  # by purpose
+        self._request: tuple[ClientConnection, Callable[[Any], None]] | None = None
 
     def rest(self, reply: Any = None) -> None:
         self.is_busy = False
@@ -85,34 +84,34 @@ class SynchronousClient:
         return True
 
     def _ask(self, text: str, on_reply: Callable[[Any], None], purpose: str = "") -> None:
-        host, network = self._host, self.checks.network
+        host = self._host
         if purpose not in self._connections:
             if host.node is None or host.life != self._life or host not in self.checks.hosts:
                 self._fail("cannot connect")
                 return
-            self._connections[purpose] = Connection(network, (self, host), (0, host.next_id()), "")
-            host.on_client(self._connections[purpose])
+            self._connections[purpose] = ClientConnection(self, host)
         self.world.log(f"{self.id} at {host.id}: {text:.200}")
-        self.is_busy, self._parser = True, hiredis.Reader()
+        self.is_busy = True
         self._request = self._connections[purpose], on_reply
-        network.write(self._connections[purpose], 0, hiredis.pack_command(tuple(text.split())))
+        self._connections[purpose].send(text.split())
         self.world.after(SOCKET_TIMEOUT_MS, self._on_timeout, self._request)
 
-    def on_data(self, connection: Connection, data: bytes) -> None:
+    def on_data(self, connection: ClientConnection, data: bytes) -> None:
         if self._request is None or connection is not self._request[0]:
             return
-        self._parser.feed(data)
-        if isinstance(reply := self._parser.gets(), hiredis.ReplyError) and not str(reply).startswith(self.denials):
+        if not (replies := list(connection.replies(data))):
+            return
+        if isinstance(reply := replies[0], hiredis.ReplyError) and not str(reply).startswith(self.denials):
             if str(reply).startswith("OOM") and self.world.options.fills_memory:
                 self.world.count("writes refused at maxmemory")
             elif not str(reply).startswith(self.expected_errors):
                 raise Violation(f"S29 an unexpected error: {self.id}: {reply} [{self._host!r}]")
             self._fail(f"gets {reply!s:.60}")
-        elif reply is not False:
+        else:
             (_, on_reply), self._request = self._request, None
             on_reply(reply)
 
-    def on_closed(self, connection: Connection) -> None:
+    def on_closed(self, connection: ClientConnection) -> None:
         self._connections = {purpose: each for purpose, each in self._connections.items() if each is not connection}
         if self._request is not None and connection is self._request[0]:
             self._fail("is disconnected")
@@ -128,7 +127,7 @@ class SynchronousClient:
 
     def _leave(self) -> None:
         for connection in self._connections.values():
-            self.checks.network.close(connection, 0)
+            connection.close()
         self._connections, self._request = {}, None
 
 

@@ -11,13 +11,12 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
 
-import hiredis
-
 from kvnode.config.config import Member
+from tests.simulation.client_connection import ClientConnection
 from tests.simulation.clients import ANSWER_MS_MAX, after_timeout, pick_node
 from tests.simulation.fault_model import FaultModel
 from tests.simulation.host import Host
-from tests.simulation.network import Connection, Network
+from tests.simulation.network import Network
 from tests.simulation.options import NEVER
 from tests.simulation.world import Violation, World
 
@@ -57,7 +56,7 @@ class Operator:
         self._cluster_id = hosts[0].cluster_id
         self._wanted_voters = max(len(hosts), 1 if world.options.stale_every_ms == NEVER else 3)  # stale_founders.py
         self._newcomers: list[Host] = []
-        self._pending: dict[Connection, Change] = {}
+        self._pending: dict[ClientConnection, Change] = {}
         self._unrefused: Counter[Change] = Counter()
         for host in hosts:
             host.on_removed = self.on_removed
@@ -185,24 +184,23 @@ class Operator:
                 return False
             self._model.removals.append(id)
         self.world.log(f"{host.id} is sent MEMBER {' '.join(change)}")
-        connection = Connection(self.network, (self, host), (0, host.next_id()), "")
+        connection = ClientConnection(self, host)
         self._pending[connection] = change
         self._unrefused.update(parts(change))
-        host.on_client(connection)
-        self.network.write(connection, 0, hiredis.pack_command(("MEMBER", *change[0].split(), change[1])))
+        connection.send(["MEMBER", *change[0].split(), change[1]])
         after_timeout(connection, ANSWER_MS_MAX, self._check_answered, connection)
         return True
 
-    def _check_answered(self, connection: Connection) -> None:
-        if connection in self._pending and connection.ends[1].must_answer(connection):
-            raise Violation(f"a command hangs: MEMBER {self._pending[connection]} [{connection.ends[1]!r}]")
+    def _check_answered(self, connection: ClientConnection) -> None:
+        if connection in self._pending and connection.host.must_answer(connection):
+            raise Violation(f"a command hangs: MEMBER {self._pending[connection]} [{connection.host!r}]")
 
-    def on_data(self, connection: Connection, data: bytes) -> None:
+    def on_data(self, connection: ClientConnection, data: bytes) -> None:
         if not data.endswith(b"\r\n"):
             return  # A crash has truncated the reply.
         change, reply = self._pending.pop(connection), data[1:].decode().strip()
         code = reply.split()[0]
-        self.network.close(connection, 0)
+        connection.close()
         self.world.log(f"MEMBER {' '.join(change)}: {reply}")
         self.world.count(f"MEMBER replies {code}")
         if code == "OK":
@@ -232,7 +230,7 @@ class Operator:
             if founder.node is not None:
                 founder.node.config.update(join=founder.join)  # as a reload of the config file does
 
-    def on_closed(self, connection: Connection) -> None:
+    def on_closed(self, connection: ClientConnection) -> None:
         self._pending.pop(connection, None)
 
     def _committed_changes(self) -> set[Change]:

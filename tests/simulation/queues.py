@@ -23,7 +23,6 @@ from kvnode.store.view import View
 from tests.simulation.checks import Checks
 from tests.simulation.host import Host
 from tests.simulation.model import Model, Stream
-from tests.simulation.network import Network
 from tests.simulation.queue_checks import check_calls
 from tests.simulation.queue_commands import Command, Reference, with_last_ids
 from tests.simulation.subscribers import Subscriber, check_subscribers
@@ -38,14 +37,14 @@ REST_MS_MAX = 20_000.0
 
 
 class Queues:
-    def __init__(self, world: World, network: Network, hosts: list[Host], checks: Checks) -> None:
+    def __init__(self, world: World, hosts: list[Host], checks: Checks) -> None:
         self.world = world
         self.hosts = hosts
         self.checks = checks
         self.calls: list[Call] = []
         options = world.options
-        self.workers = [Worker(world, network, hosts, number, checks, self.calls) for number in range(options.workers)]
-        self.subscribers = [Subscriber(world, network, hosts, number, checks) for number in range(options.subscribers)]
+        self.workers = [Worker(world, hosts, number, checks, self.calls) for number in range(options.workers)]
+        self.subscribers = [Subscriber(world, hosts, number, checks) for number in range(options.subscribers)]
         self._model = Model()
         self._idle_at: dict[object, int] = {}  # for each waiter, the last seq at which it had a reason to wait
         self._resolved: dict[Call, Command] = {}  # XREADs at rest, with ids that are at least what their `$` stands for
@@ -65,7 +64,7 @@ class Queues:
             if kind in (ev.CLIENT_EOF, ev.CLIENT_GONE) and (node := host.node) is not None:
                 for call in reversed(self.calls):
                     connection = call.connection
-                    if call.timeout_ms is not None and connection.ends[1] is host and connection.ids[1] == arguments[0]:
+                    if call.timeout_ms is not None and connection.host is host and connection.ids[1] == arguments[0]:
                         call.is_canceled |= call.answered_seq is None and _is_idle(node, arguments[0], call, events)
                         break
 
@@ -149,7 +148,7 @@ class Queues:
         return None
 
     def _why_not_blocked(self, call: Call) -> str | None:
-        model, node = self._model, call.connection.ends[1].node
+        model, node = self._model, call.connection.host.node
         waiter = node.services.waiters._waiters.get(call.connection.ids[1])
         if call.timeout_ms is None or waiter is None:
             return "no reply"

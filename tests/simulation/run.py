@@ -84,10 +84,10 @@ class Simulation:
         if options.suspend_every_ms != NEVER:
             kinds += [DeposedLeaderReader] * 3
         self.clients: list[Client | Fuzzer] = [
-            *(kind(*context, number, self.checks, self.history) for number, kind in enumerate(kinds)),
-            *(Fuzzer(*context, number, self.checks) for number in range(options.fuzzers)),
+            *(kind(self.world, self.hosts, number, self.checks, self.history) for number, kind in enumerate(kinds)),
+            *(Fuzzer(self.world, self.hosts, number, self.checks) for number in range(options.fuzzers)),
         ]
-        self.queues = Queues(*context, self.checks) if options.workers else None
+        self.queues = Queues(self.world, self.hosts, self.checks) if options.workers else None
         self.feed = Feed(self.checks) if options.readers else None
         self.caches = Caches(self.checks) if options.caches else None
         self.fields = Fields(self.checks) if options.field_clients else None

@@ -11,13 +11,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-import hiredis
-
 from tests.simulation.checks import Checks
+from tests.simulation.client_connection import ClientConnection
 from tests.simulation.clients import ANSWER_MS_MAX, after_timeout, pick_node
 from tests.simulation.host import Host
 from tests.simulation.model import Message, Model
-from tests.simulation.network import Connection, Network
 from tests.simulation.workers import CHANNELS, Call
 from tests.simulation.world import Violation, World
 
@@ -48,7 +46,7 @@ class Subscription:
     """
 
     topic: Topic
-    connection: Connection
+    connection: ClientConnection
     confirmed: int
     delivered: list[tuple[Message, int]]
     delivered_count: int | None = None
@@ -62,19 +60,17 @@ class Subscription:
 class Subscriber:
     """Subscribes and unsubscribes at any node, one request at a time. `active` holds the confirmed subscriptions."""
 
-    def __init__(self, world: World, network: Network, hosts: Sequence[Host], number: int, checks: Checks) -> None:
+    def __init__(self, world: World, hosts: Sequence[Host], number: int, checks: Checks) -> None:
         self.id = f"subscriber{number}"
         self.world = world
-        self.network = network
         self.hosts = hosts
         self.checks = checks
         self.random = world.random(self.id)
-        self.connection: Connection | None = None
+        self.connection: ClientConnection | None = None
         self.pending: list[bytes] | None = None
         self.subscriptions: list[Subscription] = []
         self.active: dict[Topic, Subscription] = {}
         self._delivered: list[tuple[Message, int]] = []
-        self._reader = hiredis.Reader()
         self._sent_at_seq = 0
 
     def start(self) -> None:
@@ -86,9 +82,8 @@ class Subscriber:
         random = self.random
         if self.connection is None:
             if (host := pick_node(self.hosts, random)) is not None:
-                self.connection = Connection(self.network, (self, host), (0, host.next_id()), "")
-                self._reader, self._delivered = hiredis.Reader(), []
-                host.on_client(self.connection)
+                self.connection = ClientConnection(self, host)
+                self._delivered = []
                 self._send([b"HELLO", random.choice((b"2", b"3"))])
         elif random.random() < 0.05:
             self.leave(self.connection)
@@ -97,36 +92,33 @@ class Subscriber:
             if topic not in self.active or random.random() < 0.4:
                 self._send([topic.prefix + (b"unsubscribe" if topic in self.active else b"subscribe"), topic.name])
 
-    def leave(self, connection: Connection | None) -> None:
+    def leave(self, connection: ClientConnection | None) -> None:
         if connection is not None:
-            self.network.close(connection, 0)
+            connection.close()
             self.on_closed(connection)
 
-    def on_closed(self, connection: Connection) -> None:
-        if connection is self.connection:
-            self.connection, self.pending, self.active = None, None, {}
+    def on_closed(self, connection: ClientConnection) -> None:
+        self.connection, self.pending, self.active = None, None, {}
 
     def _send(self, command: list[bytes]) -> None:
         assert self.connection is not None
         self.pending, self._sent_at_seq = command, self.checks.committed_seq
-        self.network.write(self.connection, 0, hiredis.pack_command(tuple(command)))
+        self.connection.send(command)
         after_timeout(self.connection, ANSWER_MS_MAX, self._check_answered, self.connection, command)
 
-    def _check_answered(self, connection: Connection, command: list[bytes]) -> None:
+    def _check_answered(self, connection: ClientConnection, command: list[bytes]) -> None:
         """A first subscription waits for as long as its node cannot catch up with a leader."""
-        host = connection.ends[1]
+        host = connection.host
         if self.pending is not command or not host.must_answer(connection):
             return
         if self.active or command[0] == b"HELLO" or host.node.services.subscriptions.is_current:
             raise Violation(f"S23 a command hangs: {self.id}: {command} [{host!r}]")
 
-    def on_data(self, connection: Connection, data: bytes) -> None:
-        if connection is self.connection:
-            self._reader.feed(data)
-            while (reply := self._reader.gets()) is not False:
-                self._on_reply(connection, reply)
+    def on_data(self, connection: ClientConnection, data: bytes) -> None:
+        for reply in connection.replies(data):
+            self._on_reply(connection, reply)
 
-    def _on_reply(self, connection: Connection, reply: Any) -> None:
+    def _on_reply(self, connection: ClientConnection, reply: Any) -> None:
         if isinstance(reply, list) and reply[0].endswith(b"message"):
             topic = Topic(reply[0].removesuffix(b"message"), reply[1])
             if topic not in self.active:

@@ -13,9 +13,9 @@ from typing import Any
 import hiredis
 
 from tests.simulation.checks import Checks
+from tests.simulation.client_connection import ClientConnection
 from tests.simulation.clients import ANSWER_MS_MAX, after_timeout, pick_node
 from tests.simulation.host import Host
-from tests.simulation.network import Connection, Network
 from tests.simulation.queue_commands import Command
 from tests.simulation.world import Violation, World
 
@@ -54,7 +54,7 @@ class Call:
     """Its reply says nothing about keys."""
     must_fail: bool = False
     library_version: int = 0
-    connection: Connection | None = None
+    connection: ClientConnection | None = None
     database: int = 0
     sent: int = 0
     sent_ms: float = 0.0
@@ -76,26 +76,22 @@ class Call:
 class Worker:
     """Sends short pipelines, each with at most one blocking command. Every third worker mostly produces."""
 
-    def __init__(
-        self, world: World, network: Network, hosts: Sequence[Host], number: int, checks: Checks, calls: list[Call]
-    ) -> None:
+    def __init__(self, world: World, hosts: Sequence[Host], number: int, checks: Checks, calls: list[Call]) -> None:
         self.id = f"worker{number}"
         self.world = world
-        self.network = network
         self.hosts = hosts
         self.checks = checks
         self.calls = calls
         self.random = world.random(self.id)
         self.all_workers: list[Worker] = []
         self.pending: list[Call] = []
-        self.connection: Connection | None = None
+        self.connection: ClientConnection | None = None
         self._produces_chance = (0.8, 0.05, 0.1)[number % 3]
-        self._reader = hiredis.Reader()
         self._database = self._elements = 0
         self._reports_seq = self._is_leaving = False
         self._loaded = 0  # the version of the last acknowledged library, which is the order at which it was made
         self._function = self._library = b"lib"  # the names in the last acknowledged load and in the last one sent
-        self._library_of: Connection | None = None
+        self._library_of: ClientConnection | None = None
         self._unacknowledged: list[Command] = []
         self._last_ids: dict[tuple[int, bytes], bytes] = {}
 
@@ -111,30 +107,27 @@ class Worker:
         host, random = pick_node(self.hosts, self.random), self.random
         if host is None:
             return
-        self.connection = Connection(self.network, (self, host), (0, host.next_id()), "")
-        host.on_client(self.connection)
-        self._reader = hiredis.Reader()
+        self.connection = ClientConnection(self, host)
         self._database, self._is_leaving = 0, False
         self._reports_seq = random.random() < 0.4
         modes = [[b"HELLO", b"3"]] if random.random() < 0.3 else []
         modes += [[b"CLIENT", b"REPLYSEQ", b"ON"]] if self._reports_seq else []
         self._send([*(Call(command, is_control=True) for command in modes), self._select()])
 
-    def leave(self, connection: Connection | None, is_half_close: bool = False) -> None:
+    def leave(self, connection: ClientConnection | None, is_half_close: bool = False) -> None:
         if connection is None or connection is not self.connection:
             return
         if not is_half_close:
-            self.network.close(connection, 0)
+            connection.close()
             self.on_closed(connection)
         elif not self._is_leaving:
             self._is_leaving = True
-            self.network.finish(connection, 0)
+            connection.finish()
 
-    def on_closed(self, connection: Connection) -> None:
-        if connection is self.connection:
-            for call in self.pending:
-                call.is_abandoned = True
-            self.pending, self.connection = [], None
+    def on_closed(self, connection: ClientConnection) -> None:
+        for call in self.pending:
+            call.is_abandoned = True
+        self.pending, self.connection = [], None
 
     # Sending
 
@@ -172,7 +165,7 @@ class Worker:
         was_idle = not self.pending
         self.pending += calls
         self.calls += [call for call in calls if not call.is_control]
-        self.network.write(connection, 0, b"".join(hiredis.pack_command(tuple(self._as_sent(call))) for call in calls))
+        connection.send(*map(self._as_sent, calls))
         if was_idle:
             self._expect_reply()
 
@@ -316,11 +309,8 @@ class Worker:
 
     # Replies
 
-    def on_data(self, connection: Connection, data: bytes) -> None:
-        if connection is not self.connection:
-            return
-        self._reader.feed(data)
-        while (reply := self._reader.gets()) is not False:
+    def on_data(self, connection: ClientConnection, data: bytes) -> None:
+        for reply in connection.replies(data):
             if not self.pending:
                 raise Violation(f"an unsolicited reply: {self.id}: {reply!r}")
             self._on_reply(self.pending.pop(0), reply)
@@ -357,9 +347,9 @@ class Worker:
     def _check_answered(self, call: Call, settled_term: int = 0) -> None:
         """A pop in flight waits for its outcome. It hangs only if two checks find the same working leader."""
         connection = self.connection
-        if call not in self.pending or connection is None or not connection.ends[1].must_answer(connection):
+        if call not in self.pending or connection is None or not connection.host.must_answer(connection):
             return
-        node = connection.ends[1].node
+        node = connection.host.node
         raft, waiter = node.raft, node.services.waiters._waiters.get(connection.ids[1])
         is_in_flight = (
             waiter and waiter.attempt and any(map(node.sessions.awaits_outcome, waiter.attempt.pending_replies))
@@ -368,7 +358,7 @@ class Worker:
             raft.leader and raft.index.term_at(raft.commit_seq) == raft.term and raft.commit_seq == raft.index.last_seq
         )
         if not is_in_flight or (is_settled and raft.term == settled_term):
-            raise Violation(f"S22 a command hangs: {call} [{connection.ends[1]!r}]")
+            raise Violation(f"S22 a command hangs: {call} [{connection.host!r}]")
         self.world.count("pops that outlast their timeout")
         after_timeout(connection, ANSWER_MS_MAX, self._check_answered, call, raft.term if is_settled else 0)
 
