@@ -13,8 +13,8 @@ import redis
 
 from benchmarks.systems.kvnode import Kvnode
 from benchmarks.systems.processes import HOST, ask_line, free_ports
-from benchmarks.systems.proxy import Proxy
 from benchmarks.systems.redis import Redis
+from tests.support.cluster.proxy import Proxy
 
 SERVICE = "mymaster"
 PROXY_HOSTS = ("127.0.0.2", "127.0.0.3", "127.0.0.4")
@@ -35,7 +35,8 @@ class ProxiedKvnode(Kvnode):
 
     def start(self) -> None:
         for dialer, target in permutations(self.names, 2):
-            self._proxies[dialer, target] = Proxy(self.peer_host(dialer, target), self.peer_ports[target])
+            port = self.peer_ports[target]
+            self._proxies[dialer, target] = Proxy((HOST, port), at=(self.peer_host(dialer, target), port))
         super().start()
 
     def stop(self) -> None:
@@ -88,7 +89,8 @@ class RedisWithSentinels(Redis):
     def start(self) -> None:
         """Start the Sentinels last, because they look for new replicas only every 10 seconds."""
         if self.dialed_host != HOST:
-            self._proxies.append(Proxy(self.dialed_host, self.ports["master"]))
+            port = self.ports["master"]
+            self._proxies.append(Proxy((HOST, port), at=(self.dialed_host, port)))
         super().start()
         for name in SENTINELS:
             self.launch(name)

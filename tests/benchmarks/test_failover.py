@@ -11,10 +11,10 @@ import pytest
 
 from benchmarks.cases.failover import sentinel_writers, trial
 from benchmarks.systems.processes import HOST, free_ports
-from benchmarks.systems.proxy import Proxy
 from benchmarks.systems.sentinel import PROXY_HOSTS, ProxiedKvnode, RedisWithSentinels
 from benchmarks.writers import Writer, direct_client, summarize
 from tests.support.cluster.harness import Cluster, eventually
+from tests.support.cluster.proxy import Proxy
 
 
 def test_missing_and_changed_values_count_as_lost(cluster: Cluster) -> None:
@@ -42,7 +42,7 @@ def test_a_proxy_delivers_nothing_until_the_partition_heals() -> None:
     (port,) = free_ports(1)
     with (
         socket.create_server((HOST, port)) as listener,
-        closing(Proxy(PROXY_HOSTS[0], port)) as proxy,
+        closing(Proxy((HOST, port), at=(PROXY_HOSTS[0], port))) as proxy,
         socket.create_connection((PROXY_HOSTS[0], port)) as dialer,
         listener.accept()[0] as target,
     ):

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import os
 import random
-import select
 import signal
-import socket
 import subprocess
-import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
@@ -18,6 +15,7 @@ import pytest
 from tests.support.cluster.fixtures import CLUSTERS, MakeCluster, started
 from tests.support.cluster.harness import HANG_S, HOST, ROOT, Cluster, eventually, node_environment, program
 from tests.support.cluster.load import load
+from tests.support.cluster.proxy import Proxy
 
 KIB, MIB = 1024, 1024 * 1024
 VALUE = b"v" * 20 * KIB
@@ -152,60 +150,9 @@ def test_a_member_of_another_cluster_is_refused(cluster: Cluster, make_cluster: 
 # Interrupted repairs
 
 
-class StallingProxy:
-    """A proxy that stalls and sets `is_stalled` after it has forwarded `bytes_max` of a member's replies."""
-
-    def __init__(self, target: tuple[str, int], bytes_max: int) -> None:
-        self.is_stalled = threading.Event()
-        self._target = target
-        self._bytes_left = bytes_max
-        self._listener = socket.create_server((HOST, 0))
-        self.address = f"{HOST}:{self._listener.getsockname()[1]}"
-        self._ends = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="proxy")
-        self._thread.start()
-
-    def open(self) -> None:
-        """Resume forwarding."""
-        self._bytes_left = 1 << 40
-
-    def close(self) -> None:
-        self._ends.set()
-        self._thread.join()
-        self._listener.close()
-
-    def _run(self) -> None:
-        while not self._ends.is_set():
-            if not select.select([self._listener], [], [], 0.02)[0]:
-                continue
-            with self._listener.accept()[0] as near:
-                try:
-                    with socket.create_connection(self._target) as far:
-                        self._forward(near, far)
-                except OSError:
-                    pass  # The member is down.
-
-    def _forward(self, near: socket.socket, far: socket.socket) -> None:
-        while not self._ends.is_set():
-            if self._bytes_left <= 0:
-                self.is_stalled.set()
-            sources = [near, far] if self._bytes_left > 0 else [near]
-            for source in select.select(sources, [], [], 0.02)[0]:
-                data = source.recv(min(65536, max(1, self._bytes_left)))
-                if not data:
-                    return
-                if source is far:
-                    self._bytes_left -= len(data)
-                (near if source is far else far).sendall(data)
-
-
-@contextmanager
-def proxy_to(cluster: Cluster, id: str, bytes_max: int) -> Iterator[StallingProxy]:
-    made = StallingProxy(cluster.peer_address(id), bytes_max)
-    try:
-        yield made
-    finally:
-        made.close()
+def proxy_to(cluster: Cluster, id: str, bytes_max: int) -> closing[Proxy]:
+    """Return a proxy that stalls after it has forwarded `bytes_max` of a member's replies."""
+    return closing(Proxy(cluster.peer_address(id), partition_after_bytes=bytes_max))
 
 
 @contextmanager
@@ -225,8 +172,8 @@ def running(*arguments: object) -> Iterator[subprocess.Popen[str]]:
         process.communicate()
 
 
-def wait_until_stalled(process: subprocess.Popen[str], before: StallingProxy) -> None:
-    eventually(lambda: before.is_stalled.is_set() or process.poll() is not None, "the proxy stalls")
+def wait_until_stalled(process: subprocess.Popen[str], before: Proxy) -> None:
+    eventually(lambda: before.is_partitioned or process.poll() is not None, "the proxy stalls")
     assert process.poll() is None, process.communicate()
 
 
@@ -308,7 +255,7 @@ def test_repair_continues_after_its_source_restarts(cluster: Cluster) -> None:
     ):
         wait_until_stalled(process, before)
         cluster.kill(leader)
-        before.open()
+        before.heal()
         cluster.start(leader)
         output, error = process.communicate(timeout=HANG_S)
     assert (process.returncode, error) == (0, "")
@@ -327,7 +274,7 @@ def test_repair_switches_to_another_member_if_its_source_dies(cluster: Cluster) 
     ):
         wait_until_stalled(process, before)
         cluster.kill(leader)
-        before.open()
+        before.heal()
         output, error = process.communicate(timeout=HANG_S)
     assert (process.returncode, error) == (0, "")
     repaired = next(line for line in output.splitlines() if line.startswith("repaired"))
