@@ -171,17 +171,8 @@ def run_pipelines(workload: Workload, wires: list[Wire], first: int) -> None:
         wire.send(workload.make(first + number * workload.commands, workload.commands))
     for wire in active:
         for _ in range(workload.commands * workload.replies):
-            read_reply(wire)
-
-
-def read_reply(wire: Wire) -> None:
-    line = wire.line()
-    assert line[:1] in (b"+", b":", b"$", b"*"), line
-    if line[:1] == b"*":
-        for _ in range(int(line[1:])):
-            read_reply(wire)
-    elif line[:1] == b"$" and line != b"$-1\r\n":
-        wire.take(int(line[1:]) + 2)
+            reply = wire.reply()
+            assert not re.search(rb"(^|\r\n)-\D", reply), reply  # An error may be inside an array.
 
 
 def measure(

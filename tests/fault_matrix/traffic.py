@@ -123,15 +123,11 @@ class Probe:
         return self.receive()
 
     def _next(self) -> Any:
-        while (reply := self._reader.gets()) is False:
-            try:
-                data = self._wire.socket.recv(65536)
-            except ConnectionResetError:
-                return None
-            if not data:
-                return None
-            self._reader.feed(data)
-        return reply
+        try:
+            self._reader.feed(self._wire.reply())
+        except EOFError:
+            return None
+        return self._reader.gets()
 
     def close(self) -> None:
         self._wire.close()

@@ -12,7 +12,7 @@ import hiredis
 import pytest
 
 from tests.support.cluster.harness import eventually
-from tests.support.cluster.wire import HANG_S
+from tests.support.cluster.wire import Wire
 
 
 @cache
@@ -63,19 +63,15 @@ class Connection:
     """A connection to a server. It has the methods of RecordedRedis, so that helpers accept either."""
 
     def __init__(self, path):
-        self._socket = socket.socket(socket.AF_UNIX)
-        self._socket.connect(path)
-        self._socket.settimeout(HANG_S)
-        self._stream = self._socket.makefile("rb")
+        self._wire = Wire(path)
 
     def close(self):
-        self._stream.close()
-        self._socket.close()
+        self._wire.close()
 
     def run(self, *args):
         """Send a command, and return the bytes of its reply."""
-        self._socket.sendall(hiredis.pack_command(args))
-        return self._read_reply()
+        self._wire.send(hiredis.pack_command(args))
+        return self._wire.reply()
 
     def ask(self, *args):
         return parse_reply(self.run(*args))
@@ -86,13 +82,3 @@ class Connection:
 
     def observe(self, label, function):
         return function(self)
-
-    def _read_reply(self):
-        line = self._stream.readline()
-        assert line.endswith(b"\r\n"), f"redis-server sent an incomplete reply: {line}"
-        kind = line[:1]
-        if kind not in b"$=*~%" or (length := int(line[1:])) < 0:
-            return line
-        if kind in b"$=":
-            return line + self._stream.read(length + 2)
-        return line + b"".join(self._read_reply() for _ in range(2 * length if kind == b"%" else length))

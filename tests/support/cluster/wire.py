@@ -11,10 +11,17 @@ takes up to ten times as long on a busy machine."""
 
 
 class Wire:
-    """A blocking connection on which each operation times out after `timeout_s`."""
+    """A blocking connection on which each operation times out after `timeout_s`.
 
-    def __init__(self, address: tuple[str, int], timeout_s: float = HANG_S) -> None:
-        self.socket = socket.create_connection(address, timeout_s)
+    `address` is a host and a port, or the path of a Unix socket."""
+
+    def __init__(self, address: tuple[str, int] | str, timeout_s: float = HANG_S) -> None:
+        if isinstance(address, str):
+            self.socket = socket.socket(socket.AF_UNIX)
+            self.socket.connect(address)
+            self.socket.settimeout(timeout_s)
+        else:
+            self.socket = socket.create_connection(address, timeout_s)
         self._stream = self.socket.makefile("rb")
 
     def __enter__(self) -> Wire:
@@ -53,6 +60,20 @@ class Wire:
             return self._stream.read(size)
         except ConnectionResetError:
             return b""
+
+    def reply(self) -> bytes:
+        """Read the bytes of one RESP2 or RESP3 reply. Raise EOFError if the peer closes the connection first."""
+        line = self.line()
+        if not line.endswith(b"\r\n"):
+            raise EOFError(f"the reply is incomplete: {line!r}")
+        kind = line[:1]
+        if kind not in b"$=*~%>" or (length := int(line[1:])) < 0:
+            return line
+        if kind not in b"$=":
+            return line + b"".join(self.reply() for _ in range(2 * length if kind == b"%" else length))
+        if len(data := self.take(length + 2)) < length + 2:
+            raise EOFError(f"the reply is incomplete: {line!r} is followed by {len(data)} bytes")
+        return line + data
 
     def rest(self) -> bytes:
         """Read until the peer closes the connection. Raise TimeoutError if it stays open."""
