@@ -7,6 +7,7 @@ maps them to its own wording with `Problem.reworded`.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from enum import Enum, auto
 from typing import Self
 
 SEND_PASSWORD = "pass --password-file or --ask-password (password= in Python), or set KVCLIENT_PASSWORD"
@@ -22,30 +23,45 @@ CERTIFICATE_OR_PORT = f"{SEND_CERTIFICATE}. {MAY_BE_PEER_PORT}"
 USE_CLIENT_PORT = "use the node's client port"
 
 
+class Cause(Enum):
+    """The kind of a Problem. Code decides by the cause, so that a message can be reworded freely."""
+
+    OTHER = auto()
+    CONNECTION_REFUSED = auto()
+    TIMEOUT = auto()
+    LOADING = auto()
+    WRONG_PORT = auto()  # a node's peer, HTTP or Sentinel port
+    OTHER_SERVICE = auto()  # a server that is no kvnode
+    OTHER_CLUSTER = auto()
+    NOT_ADMITTED = auto()  # the login or TLS has failed
+    NOT_PERMITTED = auto()  # the user may not run the command
+
+
 class Problem(str):
-    """A message that keeps its two parts: the `reason` for a failure, and `advice` on what to do, which may be ""."""
+    """A message that keeps its parts: the `reason` for a failure, `advice` on what to do or "", and its `cause`."""
 
     reason: str
     advice: str
+    cause: Cause
 
-    def __new__(cls, reason: str, advice: str = "") -> Self:
+    def __new__(cls, reason: str, advice: str = "", cause: Cause = Cause.OTHER) -> Self:
         separator = " " if advice[:1].isupper() else "; "  # Advice is either a sentence or a clause.
         problem = super().__new__(cls, reason + separator + advice if advice else reason)
-        problem.reason, problem.advice = str(reason), advice
+        problem.reason, problem.advice, problem.cause = str(reason), advice, cause
         return problem
 
     @staticmethod
-    def of(cause: object) -> Problem:
+    def of(failure: object) -> Problem:
         """Return a message, or the message of an exception, as a Problem. Plain text has no advice."""
-        message = cause.args[0] if isinstance(cause, Exception) and cause.args else cause
-        return message if isinstance(message, Problem) else Problem(str(cause))
+        message = failure.args[0] if isinstance(failure, Exception) and failure.args else failure
+        return message if isinstance(message, Problem) else Problem(str(failure))
 
     def reworded(self, wording: Mapping[str, str]) -> Problem:
         """Return the problem with its advice replaced, if `wording` has a replacement."""
-        return Problem(self.reason, wording.get(self.advice, self.advice))
+        return Problem(self.reason, wording.get(self.advice, self.advice), self.cause)
 
 
-PEER_PORT = Problem("ERR this is a kvnode peer port", USE_CLIENT_PORT)
-HTTP_PORT = Problem("ERR this is the node's HTTP port", "connect to its client port")
+PEER_PORT = Problem("ERR this is a kvnode peer port", USE_CLIENT_PORT, Cause.WRONG_PORT)
+HTTP_PORT = Problem("ERR this is the node's HTTP port", "connect to its client port", Cause.WRONG_PORT)
 WRONG_PORT_REPLIES = {str(reply): reply for reply in (PEER_PORT, HTTP_PORT)}
 """The exact replies of a node's other ports. They have no error code of their own."""

@@ -442,7 +442,7 @@ def is_denial(reply: object) -> bool:
 
 def _explain_loss(request: Request[Any], node: Node, failure: Exception) -> str:
     """Describe why a request got no reply. Raises NotApplied for a read that must not be retried."""
-    reason = reason_of(failure)
+    reason: str = reason_of(failure)
     if request.blocks_s and isinstance(failure, ConnectionError):
         reason += f"; {WHY_CLOSED}"
     if request.reads_from_now:  # Safety: a retry would silently skip the entries that were added in between.

@@ -10,7 +10,6 @@ from collections.abc import Mapping
 
 from kvclient.errors import Refusal, WrongCluster
 from kvclient.nodes import clean
-from kvclient.requests import Fields
 
 IDENTITY_VARIABLE = "KVCLIENT_CLUSTER_IDENTITY"
 _CHECK = "correct the address, or stop that node and check its data directory"
@@ -33,25 +32,3 @@ def wrong_cluster(found: object, expected: object, at: str = "") -> Refusal:
     advice = f"{_CHECK}. If you have restored the cluster, clear {IDENTITY_VARIABLE} or source env.sh again"
     advice += ", and check that every server was restored"
     return Refusal(f"{reason}{expected} is pinned", WrongCluster, advice)
-
-
-def breaks_pin(fields: Fields, pinned: str) -> bool:
-    """Whether INFO raft shows another cluster. A member may lack the identity only until it votes and has a leader."""
-    if found := fields.get("cluster_identity"):
-        return pinned not in ("", found)
-    return bool(pinned and fields.get("leader") and fields.get("may_vote"))
-
-
-def compare_identities(nodes: Mapping[str, Fields], pinned: str = "") -> tuple[str, dict[str, str]]:
-    """Given INFO raft by address, return the pinned or else the first identity, and why each other node is foreign."""
-    found = {at: str(fields["cluster_identity"]) for at, fields in nodes.items() if fields.get("cluster_identity")}
-    if pinned:
-        return pinned, {at: wrong_cluster(found.get(at), pinned) for at in nodes if breaks_pin(nodes[at], pinned)}
-    first, identity = next(iter(found.items()), ("", ""))
-    return identity, {at: wrong_cluster(other, identity, first) for at, other in found.items() if other != identity}
-
-
-def describe_strangers(reasons: Mapping[str, str]) -> str:
-    """Join the reasons by address into one message. The addresses of one cluster are listed together."""
-    groups = {why: [at for at in reasons if reasons[at] == why] for why in reasons.values()}
-    return ". ".join(f"{', '.join(addresses)}: {why}" for why, addresses in groups.items())

@@ -24,7 +24,7 @@ from weakref import WeakSet
 import hiredis
 from hiredis import ProtocolError
 
-from kvclient.advice import OMIT_TLS, USE_TLS, WRONG_PORT_REPLIES, Problem
+from kvclient.advice import OMIT_TLS, USE_TLS, WRONG_PORT_REPLIES, Cause, Problem
 from kvclient.credentials import ANONYMOUS, Credentials
 from kvclient.discovery import Discovery, Route
 from kvclient.errors import AuthenticationError, Refusal, TLSError, WrongCluster, from_reply
@@ -49,23 +49,25 @@ RECEIVED_MAX = 65_536
 FAILURES = (OSError, UnicodeError, ProtocolError)
 """The exceptions that a connection can raise. UnicodeError means that a hostname label is empty or too long."""
 WHY_CLOSED = "a node closes waiting connections if it shuts down or has no leader"
+TIMED_OUT = Problem("timed out", cause=Cause.TIMEOUT)
 TIMEOUT_S_MAX = 2_000_000
 """A longer timeout counts as none, because poll(2) takes a 32-bit number of milliseconds."""
 _KEEPALIVE = {"TCP_KEEPIDLE": 15, "TCP_KEEPALIVE": 15, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}  # macOS has the second.
 """With these options, a command that blocks without a timeout notices within 30 s that its node is unreachable."""
 
 
-def reason_of(failure: Exception) -> str:
+def reason_of(failure: Exception) -> Problem:
     """Return a short description of one of FAILURES. The caller adds the address."""
     if isinstance(failure, TimeoutError):
-        return "timed out"
+        return TIMED_OUT
     if isinstance(failure, socket.gaierror | UnicodeError):
-        return "cannot resolve the hostname"
+        return Problem("cannot resolve the hostname")
     if isinstance(failure, ssl.SSLError):
-        return f"TLS error: {getattr(failure, 'reason', None) or 'unknown'}".replace("_", " ")
+        return Problem(f"TLS error: {getattr(failure, 'reason', None) or 'unknown'}".replace("_", " "))
     if isinstance(failure, ProtocolError):
-        return "the server does not speak the Redis protocol"
-    return (getattr(failure, "strerror", None) or str(failure)).lower()
+        return Problem("the server does not speak the Redis protocol", cause=Cause.OTHER_SERVICE)
+    cause = Cause.CONNECTION_REFUSED if isinstance(failure, ConnectionRefusedError) else Cause.OTHER
+    return Problem((getattr(failure, "strerror", None) or str(failure)).lower(), cause=cause)
 
 
 def dial(node: Node, timeout_s: float) -> socket.socket:
@@ -171,7 +173,7 @@ class Link:
         self.follows_members = False
         self.db: int | None = 0
         self.credentials: Credentials | None = credentials
-        self.why_late = "timed out"
+        self.why_late = TIMED_OUT
         self._tls = tls
         self._cipher: Cipher | None = None
         self._timeouts = timeouts
@@ -204,7 +206,7 @@ class Link:
         return self._opening
 
     def _open(self) -> str:
-        self.why_late = "timed out"
+        self.why_late = TIMED_OUT
         try:
             self._socket = dial(self.node, self._timeouts.connect_s)
             route = Route(self.node, Node(*self._socket.getsockname()[:2]), Node(*self._socket.getpeername()[:2]))
@@ -222,12 +224,13 @@ class Link:
         except ValueError:
             return Refusal("the hostname cannot be used with TLS", TLSError)
         self._set_timeout(self._timeouts.node_s)
-        self.why_late = Problem("timed out during the TLS handshake", OMIT_TLS)
+        self.why_late = Problem("timed out during the TLS handshake", OMIT_TLS, Cause.TIMEOUT)
         try:
             self._cipher.shake_hands(self._socket)
         except (TimeoutError, ConnectionError) as failure:  # This is no Refusal: the node may be busy or restarting.
-            return Problem(f"{reason_of(failure)} during the TLS handshake", OMIT_TLS)
-        self.why_late = "timed out"
+            problem = reason_of(failure)
+            return Problem(f"{problem} during the TLS handshake", OMIT_TLS, problem.cause)
+        self.why_late = TIMED_OUT
         return ""
 
     def _greet(self, route: Route) -> str:

@@ -485,17 +485,16 @@ def status(options: Options, writes: bool) -> None:
     the leader, and none belongs to another cluster. Once the cluster has changed its members, several addresses stand
     for all current members.
     """
-    from kvclient.cli.status import current_members, is_leader, others, refuse_strangers, show
+    from kvclient.cli.status import current_members, others, show, view_of
 
     pinned = options.security.pinned_identity()
     with options.client(pins=False) as client:
         statuses = current_members(client, client.status())
-        is_good = any(is_leader(status, and_writes=writes) for status in statuses)
-        if addresses := others(client, statuses):
+        given = view_of(statuses, pinned)
+        if addresses := others(client, given):
             statuses += client.status(addresses)
     show(statuses, options.output(), pinned)
-    refuse_strangers(statuses, pinned)
-    raise SystemExit(0 if is_good else 1)
+    raise SystemExit(0 if given.leader and not (writes and given.leader.why_no_writes) else 1)
 
 
 @main.command()

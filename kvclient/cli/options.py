@@ -22,7 +22,6 @@ from kvclient.cli.terminal import echo, styled
 from kvclient.cli.words import did_you_mean
 from kvclient.client import KVClient
 from kvclient.errors import KVError, WrongCluster
-from kvclient.identity import compare_identities, describe_strangers
 from kvclient.nodes import CLUSTER_VARIABLE, DB_VARIABLE, DEFAULT_NODES, NODES_VARIABLE, address_variables, clean
 from kvclient.redaction import HIDDEN, is_secret, without_urls
 from kvclient.wire import TIMEOUT_S_MAX, Timeouts
@@ -47,13 +46,15 @@ class Options:
 
     def cluster_identity(self) -> str:
         """Return the identity that the addresses share, or "" if it is unknown. Raises WrongCluster if they differ."""
+        from kvclient.cluster.strangers import describe_strangers  # Most commands do not need these imports.
+        from kvclient.cluster.view import Answer, ClusterView
+
         with self.client(pins=False) as client:
             statuses = client.status() if len(access_of(client)[0]) > 1 else []
-        nodes = {status.node: status.fields or {} for status in statuses}
-        identity, foreign = compare_identities(nodes, self.security.pinned_identity())
-        if foreign:
-            raise WrongCluster(describe_strangers(foreign))
-        return identity
+        view = ClusterView.of(map(Answer.of, statuses), self.security.pinned_identity())
+        if view.strangers:
+            raise WrongCluster(describe_strangers(view.strangers))
+        return view.identity
 
     def output(self) -> Output:
         """Return an Output in the chosen format. The default is pretty on a terminal and raw otherwise."""

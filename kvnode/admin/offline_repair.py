@@ -13,17 +13,23 @@ committed, because that node also stays a non-voter until a leader has brought i
 
 from __future__ import annotations
 
-import ssl
-import time
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
+from functools import partial
+from operator import methodcaller
 from pathlib import Path
 
-from kvnode.admin.connector import Connector
+from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.directory_info import find_holder, require_data_directory
 from kvnode.admin.errors import Denied, Failure, NoAnswer, Refusal
-from kvnode.admin.records_client import ClientPort, RecordsClient, RecordsError, TlsRefused, Unreachable
+from kvnode.admin.fetching.errors import (
+    ClientPort,
+    FetchError,
+    TlsRefused,
+)
+from kvnode.admin.fetching.fetcher import LogFetcher
+from kvnode.admin.fetching.peer_port import PeerPortTransport
 from kvnode.admin.reporter import Progress, Reporter
 from kvnode.config.config import PEER_PORT_OFFSET
 from kvnode.config.members import Address
@@ -36,12 +42,7 @@ from kvnode.log.record import BadRecord
 from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.repair.filler import select_missing_records
 from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
-from kvnode.node.protocol.repair import Fetched
-from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
 
-PATIENCE_S = 10.0
-"""How long to keep reconnecting to a member after its connection is lost."""
-PAUSE_S = 0.2
 INFO_S = 2.0
 _WHY = {
     ENDS: "its log ends before these entries",
@@ -49,6 +50,8 @@ _WHY = {
     BEHIND: "its log no longer has these entries",
     DAMAGED: "its copy is also corrupt",
 }
+Supplier = LogFetcher[PeerPortTransport]
+"""A fetcher for a single member, because the repair must know who has supplied each record."""
 
 
 class RecordsUnavailableError(Exception):
@@ -62,39 +65,6 @@ class RecordsUnavailableError(Exception):
         )
 
 
-class Source:
-    """A member to fetch records from. A lost connection is retried for up to PATIENCE_S."""
-
-    def __init__(self, address: Address, whose: Identity, tls: ssl.SSLContext | None = None) -> None:
-        """Connect under the identity of the node that is being repaired. Raises RecordsError."""
-        self.address = address
-        self._whose = whose
-        self._tls = tls
-        self._client: RecordsClient | None = self._dial()
-
-    def _dial(self) -> RecordsClient:
-        return RecordsClient(self.address, self._whose.cluster_id, self._whose.node_id, tls=self._tls)
-
-    def fetch(self, after_seq: int, after_checksum: int) -> Fetched:
-        """Fetch the records that follow (after_seq, after_checksum), reconnecting if needed. Raises RecordsError."""
-        patience_ends = time.monotonic() + PATIENCE_S
-        while True:
-            try:
-                if self._client is None:
-                    self._client = self._dial()
-                return self._client.fetch(after_seq, after_checksum, FETCH_BYTES_MAX)
-            except RecordsError as error:
-                self.close()
-                if not isinstance(error, Unreachable) or time.monotonic() >= patience_ends:
-                    raise
-                time.sleep(PAUSE_S)
-
-    def close(self) -> None:
-        if self._client is not None:
-            self._client.close()
-            self._client = None
-
-
 class Repair:
     """Fills the gaps of a corrupt log from `sources`, which are tried in order.
 
@@ -103,7 +73,7 @@ class Repair:
     from the average size of the readable entries.
     """
 
-    def __init__(self, log: DamagedLog, sources: Sequence[Source], node_id: str, log_bytes: int) -> None:
+    def __init__(self, log: DamagedLog, sources: Sequence[Supplier], node_id: str, log_bytes: int) -> None:
         self.node_id = node_id
         self.gaps = tuple(log.gaps)
         missing = sum(len(range(gap.first_seq, gap.last_seq + 1)) for gap in self.gaps)
@@ -136,7 +106,7 @@ class Repair:
                 return
         raise RecordsUnavailableError(gap, answers)
 
-    def _fill(self, gap: Gap, sources: Sequence[Source], answers: dict[Address, str], progress: Progress) -> bool:
+    def _fill(self, gap: Gap, sources: Sequence[Supplier], answers: dict[Address, str], progress: Progress) -> bool:
         """Fill the gap from its start, moving to the next source whenever one fails. Return whether it succeeded."""
         at = gap.before
         given: Counter[Address] = Counter()
@@ -145,13 +115,13 @@ class Repair:
         while at.seq < gap.last_seq:
             source = queue[0]
             try:
-                answer = source.fetch(at.seq, at.checksum)
+                answer = source.ask(methodcaller("fetch", at.seq, at.checksum))
                 if not answer.records:
-                    raise RecordsError(_WHY.get(answer.why, f"unexpected reply {answer.why!r:.40}"))
+                    raise FetchError(_WHY.get(answer.why, f"unexpected reply {answer.why!r:.40}"))
                 records, end = select_missing_records(gap, at, answer.records)
                 self._log.repair(records, is_first=at == gap.before)
-            except (RecordsError, DoesNotFit) as error:
-                answers[source.address] = str(error)
+            except (FetchError, DoesNotFit) as error:
+                answers[source.addresses[0]] = str(error)
                 queue.rotate(-1)
                 failed_sources += 1
                 if failed_sources == len(queue):
@@ -159,7 +129,7 @@ class Repair:
                 continue
             failed_sources = 0
             self.bytes += sum(record.size for record in records)
-            given[source.address] += end.seq - at.seq
+            given[source.addresses[0]] += end.seq - at.seq
             at = end
             progress.of(self.bytes, self.bytes_expected)
         self.given += given
@@ -213,23 +183,32 @@ def _read_owner(data: Path) -> Identity:
         return Identity(*found.pop(), members=(), may_vote=False)
 
 
-def _reach(connector: Connector, addresses: Sequence[Address], whose: Identity, reporter: Reporter) -> list[Source]:
+def _reach(connector: Connector, addresses: Sequence[Address], whose: Identity, reporter: Reporter) -> list[Supplier]:
     """Connect to the members and report those that are unreachable. Raises Refusal if all are."""
     tls = connector.peer_context(reporter)
+    dial = partial(
+        PeerPortTransport, cluster_id=whose.cluster_id, node_id=whose.node_id, tls=tls, system=connector.system
+    )
+
+    def connect(address: Address) -> Supplier:
+        supplier = LogFetcher(connector.system, [address], dial)
+        supplier.switch_to(address)
+        return supplier
+
     sources = []
     problems = []
     for address in addresses:
         try:
             try:
-                sources.append(Source(address, whose, tls))
+                sources.append(connect(address))
             except ClientPort:
                 peer = Address(address.host, _peer_port(connector, address, reporter))
                 reporter.note(f"{address} is a client port; using the peer port {peer} instead")
-                sources.append(Source(peer, whose, tls))
+                sources.append(connect(peer))
         except TlsRefused as error:
             advice = connector.certificate_advice(f"the certificate of member {whose.node_id}")
             problems.append(f"{error}. {advice}")
-        except RecordsError as error:
+        except FetchError as error:
             problems.append(str(error))
     if not sources:
         raise Refusal("; ".join(problems))
@@ -240,10 +219,11 @@ def _reach(connector: Connector, addresses: Sequence[Address], whose: Identity, 
 
 def _peer_port(connector: Connector, address: Address, reporter: Reporter) -> int:
     """Return the peer port of the node with this client address, or the default if the node does not report it."""
+    port = 0
     try:
-        return int(connector.info(str(address), "server raft", INFO_S)["peer_port"])
+        port = connector.info(str(address), "server raft", INFO_S).peer_port
     except Denied as error:
         reporter.note(f"cannot ask for the peer port of {error}")
-    except (NoAnswer, LookupError, ValueError):
+    except NoAnswer:
         pass
-    return address.port + PEER_PORT_OFFSET
+    return port or address.port + PEER_PORT_OFFSET

@@ -7,6 +7,8 @@ from typing import Protocol
 
 
 class Progress(Protocol):
+    """The progress of one step."""
+
     def add(self, count: int) -> None:
         """Advance by `count` bytes."""
 
@@ -15,6 +17,8 @@ class Progress(Protocol):
 
 
 class Reporter(Protocol):
+    """Where an operation sends its progress, notes and warnings."""
+
     def progress(self, what: str, total_bytes: int = 0) -> AbstractContextManager[Progress]:
         """Show the progress of one step until the block ends."""
 

@@ -57,6 +57,8 @@ class Commands(UserDict[str, Any]):
 
 
 class Group(click.Group):
+    """The group of all commands, which handles their errors and output streams."""
+
     def main(self, *args: Any, **extra: Any) -> Any:
         with standard_streams("kvnode: "):
             return super().main(*args, **extra)

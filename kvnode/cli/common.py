@@ -17,9 +17,7 @@ import click
 from click.decorators import FC
 
 from kvclient.cli.terminal import echo
-from kvnode.admin.errors import Refusal
 from kvnode.config.config import DEFAULT_CLUSTER, MIB, SETTINGS, WITHOUT_EFFECT
-from kvnode.config.parsing import clean
 
 FAILED = 1
 REFUSED = 2
@@ -120,15 +118,3 @@ def describe_default(name: str, value: object) -> str:
     if "bytes" not in name or not isinstance(value, int):
         return str(value)
     return f"{value // MIB}MiB" if value % MIB == 0 else f"{value // 1024}KiB"
-
-
-def path_of(text: str) -> Path:
-    """Resolve a path argument, following a symbolic link. Raises Refusal.
-
-    Surrounding whitespace and quotes are stripped unless a file with the literal name exists.
-    """
-    try:
-        path = Path(text) if text and Path(text).exists() else Path(clean(text)).expanduser()
-        return path.resolve() if path.is_symlink() else path
-    except (OSError, RuntimeError) as error:  # The name is too long, or ~user does not exist.
-        raise Refusal(f"{text}: {error.strerror if isinstance(error, OSError) else error}") from None

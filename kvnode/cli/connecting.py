@@ -21,8 +21,9 @@ from kvclient.cli.security_options import SecurityOptions, security_options
 from kvclient.credentials import ANONYMOUS, Credentials, choose_credentials, read_password_file
 from kvclient.nodes import DEFAULT_NODES, Node, clean, parse_nodes
 from kvclient.tls import TLS_VARIABLE, choose_tls
-from kvnode.admin.connector import TOOL_ADVICE, Connector
+from kvnode.admin.cluster.connector import TOOL_ADVICE, Connector
 from kvnode.admin.errors import Refusal
+from kvnode.admin.system import REAL_SYSTEM, System
 from kvnode.cli.common import warn
 from kvnode.config.config import ConfigError, load_access_files, load_members
 
@@ -32,7 +33,14 @@ def is_url(text: str) -> bool:
     return "://" in text or "@" in text
 
 
+def current_system() -> System:
+    """Return the System of the running command. Tests pass theirs as the object of click's context."""
+    return click.get_current_context().find_object(System) or REAL_SYSTEM
+
+
 class Connect(Protocol):
+    """Makes a Connector from a command's options."""
+
     def __call__(self, addresses: Sequence[str], *, as_member: bool = False) -> Connector:
         """Read the credentials and TLS files. `addresses` are those on the command line, which may be URLs.
 
@@ -75,7 +83,8 @@ def _connect(
             files = {}
         tls = _choose_tls(security, no_tls, url, files, as_member)
         credentials = or_node_password(credentials, files.get("password_file", ""))
-        return Connector(credentials, tls, None if tls is None else tls.context(), security.pinned_identity())
+        context = None if tls is None else tls.context()
+        return Connector(credentials, tls, context, security.pinned_identity(), system=current_system())
     except ValueError as error:
         raise Refusal(Problem.of(error).reworded(TOOL_ADVICE)) from None
 

@@ -5,17 +5,23 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kvclient.nodes import NODES_VARIABLE
+from kvnode.admin.cluster.connector import Connector
+from kvnode.admin.cluster.live_cluster import LiveCluster
+from kvnode.admin.cluster.overview import Overview, take_overview
+from kvnode.admin.cluster.survey import Seed
 from kvnode.cli.common import cluster_option, config_option, warn
 from kvnode.cli.connecting import Connect, connection_options
 from kvnode.cli.node_addresses import node_option, nodes_in_environment, parse_addresses, refuse_node_and_cluster
 from kvnode.config.config import load_members
 
-if TYPE_CHECKING:
-    from kvnode.admin.connector import Connector
-    from kvnode.admin.live_cluster import LiveCluster
+members_option = node_option(
+    "Discover the members through this node. If repeated, query only the given nodes. Without --cluster or --config, "
+    "the members are discovered through KVCLIENT_NODES if it is set."
+)
+"""The --node of the commands that call `find_overview`."""
 
 
 def cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -27,16 +33,29 @@ def cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
 def find_cluster(
     connect: Connect, cluster: str | None, file: Path | None, nodes: Sequence[str], timeout: float, leaving: str = ""
 ) -> LiveCluster:
-    from kvnode.admin.live_cluster import LiveCluster
-
     return LiveCluster(*find_addresses(connect, cluster, file, nodes), timeout, warn, leaving)
 
 
 def find_addresses(
     connect: Connect, cluster: str | None, file: Path | None, nodes: Sequence[str]
 ) -> tuple[Connector, list[str]]:
+    connector, seeds = _find_seeds(connect, cluster, file, nodes)
+    return connector, [seed.address for seed in seeds]
+
+
+def find_overview(
+    connect: Connect, cluster: str | None, file: Path | None, nodes: Sequence[str], timeout: float
+) -> tuple[Connector, Overview]:
+    connector, seeds = _find_seeds(connect, cluster, file, nodes)
+    return connector, take_overview(connector, seeds, timeout, warn, is_selection=bool(nodes))
+
+
+def _find_seeds(
+    connect: Connect, cluster: str | None, file: Path | None, nodes: Sequence[str]
+) -> tuple[Connector, list[Seed]]:
     refuse_node_and_cluster(nodes, cluster)
-    if seeds := nodes or nodes_in_environment(cluster, file):
-        addresses = parse_addresses("--node" if nodes else NODES_VARIABLE, seeds)
-        return connect(seeds), list(map(str, addresses))
-    return connect(()), [each.client_address for each in load_members({"cluster": cluster}, os.environ, file, warn)]
+    if texts := nodes or nodes_in_environment(cluster, file):
+        addresses = parse_addresses("--node" if nodes else NODES_VARIABLE, texts)
+        return connect(texts), [Seed(str(address)) for address in addresses]
+    connector, members = connect(()), load_members({"cluster": cluster}, os.environ, file, warn)
+    return connector, [Seed(member.client_address, member.id) for member in members]

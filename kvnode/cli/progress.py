@@ -24,6 +24,8 @@ ERASE = "\r\033[K\033[?25h"
 
 
 class _TransientLine:
+    """A line on the terminal that is redrawn in place, and erased at the end."""
+
     def __init__(self) -> None:
         self._started_s = time.monotonic()
         self._is_shown = False

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
+from kvclient.cluster.view import ClusterView
 from kvclient.diagnosis import common_warnings
-from kvnode.diagnosis import Fields
 from kvnode.diagnosis.archive import archive_warnings
 from kvnode.diagnosis.jobs import job_warnings
 from kvnode.diagnosis.members import member_warnings
@@ -15,25 +13,16 @@ from kvnode.diagnosis.settings import settings_warnings, upgrade_warnings
 from kvnode.diagnosis.users import UsersByMember, user_warnings
 
 
-def diagnose(members: Sequence[Fields], leader: str | None, users: UsersByMember, now_s: float) -> list[str]:
-    """Each member has an `id`, an `address` and `alive`, and the fields of `INFO raft security` if it answered.
-
-    An older release lacks some fields. A warning says what is wrong and what to do, with commands in backticks."""
-    members = [member | {"id": str(member["id"])} for member in members]  # INFO turns the id 1 into a number.
-    alive = [member for member in members if member["alive"]]
+def diagnose(view: ClusterView, users: UsersByMember, now_s: float) -> list[str]:
+    """The view needs `INFO raft security`. A warning says what is wrong and what to do, with commands in backticks."""
     return [
-        *member_warnings(members),
-        *security_warnings(members, now_s),
-        *user_warnings(members, users),
-        *settings_warnings(alive),
-        *upgrade_warnings(alive),
-        *common_warnings(alive, main_member(alive, leader)),
-        *memory_warnings(alive, main_member(alive, leader)),
-        *job_warnings(alive, main_member(alive, leader)),
-        *archive_warnings(main_member(alive, leader)),
+        *member_warnings(view),
+        *security_warnings(view, now_s),
+        *user_warnings(view.nodes, users),
+        *settings_warnings(view),
+        *upgrade_warnings(view),
+        *common_warnings(view),
+        *memory_warnings(view.nodes, view.main),
+        *job_warnings(view.nodes, view.main),
+        *archive_warnings(view.main),
     ]
-
-
-def main_member(alive: Sequence[Fields], leader: str | None) -> Fields:
-    """Return the leader's fields, or else those of the member with the longest log."""
-    return max(alive, key=lambda member: (str(member["id"]) == str(leader), int(member["last_seq"])), default={})

@@ -4,25 +4,25 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from kvnode.diagnosis import Fields
+from kvclient.cluster.node_info import NodeInfo
 
 WARNING_SHARE = 0.9
 """The threshold of the alert KvnodeNearMaxmemory."""
 
 
-def memory_warnings(alive: Sequence[Fields], leader: Fields) -> list[str]:
+def memory_warnings(alive: Sequence[NodeInfo], leader: NodeInfo) -> list[str]:
     """Only the leader's limit applies. Another release may count more for the same data, and may be elected."""
-    used, limit = leader.get("dataset_bytes", 0), leader.get("maxmemory_bytes", 0)
+    used, limit = leader.dataset_bytes, leader.maxmemory_bytes
     if not limit:
         return []
     if used <= WARNING_SHARE * limit:
         return [
-            f"On {member['id']}, the data takes {100 * member['dataset_bytes'] // limit}% of maxmemory, because its "
+            f"On {member.node}, the data takes {100 * member.dataset_bytes // limit}% of maxmemory, because its "
             "release needs more memory than the leader's. It may run out of memory, or refuse writes if it is elected. "
             "Delete keys, or run the leader's release on it."
             for member in alive
-            if member.get("dataset_bytes", 0) > WARNING_SHARE * limit
-            and member.get("cluster_version_supported") != leader.get("cluster_version_supported")
+            if member.dataset_bytes > WARNING_SHARE * limit
+            and member.cluster_version_supported != leader.cluster_version_supported
         ]
     return [
         f"The data takes {100 * used // limit}% of maxmemory, and writes stop at 100%. Delete keys, or raise "

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from kvnode.diagnosis import Fields
+from kvclient.cluster.node_info import NodeInfo
 from kvnode.diagnosis.security import has_users
 
 NAMES_SHOWN_MAX = 5
@@ -40,22 +40,22 @@ def local_users(lines: Sequence[bytes], origins: Mapping[bytes, bytes]) -> Local
     return LocalUsers(users, [name for name, origin in origin_of.items() if origin == b"both"])
 
 
-def user_warnings(members: Sequence[Fields], users: UsersByMember) -> list[str]:
+def user_warnings(members: Sequence[NodeInfo], users: UsersByMember) -> list[str]:
     known = {id: each for id, each in users.items() if isinstance(each, LocalUsers)}
     failures: dict[str, list[str]] = {}
     for member in members:
-        if isinstance(why := users.get(member["id"]), str) and has_users(member):
-            failures.setdefault(why, []).append(member["id"])
+        if isinstance(why := users.get(member.node), str) and has_users(member):
+            failures.setdefault(why, []).append(member.node)
     lines = [f"The users of {', '.join(ids)} were not compared: {why}." for why, ids in failures.items()]
     return _shadowed(members, known) + _differences({id: each.rules for id, each in known.items()}) + lines
 
 
-def _shadowed(members: Sequence[Fields], known: Mapping[str, LocalUsers]) -> list[str]:
+def _shadowed(members: Sequence[NodeInfo], known: Mapping[str, LocalUsers]) -> list[str]:
     groups: dict[str, list[str]] = {}
     for member in members:
-        if member.get("acl_shadowed_users"):
-            names = _listed(known[member["id"]].shadowing) if member["id"] in known else ""
-            groups.setdefault(names or "`ACL ORIGINS` names them", []).append(member["id"])
+        if member.acl_shadowed_users:
+            names = _listed(known[member.node].shadowing) if member.node in known else ""
+            groups.setdefault(names or "`ACL ORIGINS` names them", []).append(member.node)
     return [
         f"Local users shadow cluster users at {', '.join(ids)}, so changes to those have no effect there: {names}. "
         "Delete each name from the ACL file, and copy it to those nodes (`sh push.sh`)."

@@ -12,16 +12,17 @@ import shutil
 import signal
 import tempfile
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Self, TypeVar
 
+from kvclient.cluster.node_info import NodeInfo
 from kvclient.credentials import Credentials, read_password_file
 from kvnode import portability
-from kvnode.admin.connector import Connector
+from kvnode.admin.cluster.connector import Connector
+from kvnode.admin.cluster.retrying import Retrier
 from kvnode.admin.errors import Denied, NoAnswer
 from kvnode.config.config import ENVIRONMENT_PREFIX
 from kvnode.config.members import Member
@@ -261,17 +262,13 @@ class LocalCluster:
 
     def _wait_for(self, attempt: Callable[[], T], failure: str) -> T:
         """Repeat `attempt` while it raises NoAnswer."""
-        deadline = time.monotonic() + self._timeout
-        while True:
-            try:
-                return attempt()
-            except NoAnswer as reason:
-                if time.monotonic() > deadline:
-                    text = f"{failure} within {self._timeout:g} s: {reason}"
-                    raise LocalClusterError(text + self._log_ends(*self._nodes)) from None
-            time.sleep(POLL_SECONDS)
+        try:
+            return Retrier(self._connector.system, self._timeout, POLL_SECONDS).repeat(attempt, on=NoAnswer)
+        except NoAnswer as reason:
+            text = f"{failure} within {self._timeout:g} s: {reason}"
+            raise LocalClusterError(text + self._log_ends(*self._nodes)) from None
 
-    def _info(self, id: str) -> dict[str, str | int]:
+    def _info(self, id: str) -> NodeInfo:
         try:
             return self._nodes[id].info(self._connector, PROBE_SECONDS)
         except NoAnswer as error:
@@ -282,7 +279,7 @@ class LocalCluster:
                 "the one in password_file"
             ) from None
 
-    def _info_when_started(self, id: str) -> dict[str, str | int]:
+    def _info_when_started(self, id: str) -> NodeInfo:
         node = self._nodes[id]
         if not node.is_running():
             log = self._log_ends(id)
@@ -294,18 +291,18 @@ class LocalCluster:
         """Each node must vote, so that any other can fail, and have applied the cluster version."""
         for id in sorted(self._nodes, key=lambda id: self._nodes[id].is_running()):  # Report a failed node first.
             info = self._info_when_started(id)
-            if not (info["may_vote"] and info["applied_seq"]):
-                raise NoAnswer(f"{id}: {info['why_no_leader'] or 'it is catching up'}")
+            if not (info.may_vote and info.applied_seq):
+                raise NoAnswer(f"{id}: {info.why_no_leader or 'it is catching up'}")
         self._find_leader()
 
     def _find_leader(self) -> str:
         infos = {id: self._info(id) for id in self._available()}
         for id, info in infos.items():
-            if not info["serving"]:
-                raise NoAnswer(f"{id}: {info['why_no_writes'] or info['state'] or 'it does not serve yet'}")
-        leader, *others = {str(info["leader"]) for info in infos.values()}
+            if not info.serving:
+                raise NoAnswer(f"{id}: {info.why_no_writes or info.state or 'it does not serve yet'}")
+        leader, *others = {info.leader for info in infos.values()}
         if others or leader not in infos:
-            raise NoAnswer(", ".join(f"{id} names {info['leader']} as the leader" for id, info in infos.items()))
+            raise NoAnswer(", ".join(f"{id} names {info.leader} as the leader" for id, info in infos.items()))
         return leader
 
     def _available(self) -> list[str]:

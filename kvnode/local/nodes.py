@@ -12,8 +12,9 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from kvclient.cluster.node_info import NodeInfo
 from kvnode import portability
-from kvnode.admin.connector import Connector
+from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.errors import NoAnswer
 from kvnode.config.members import Member
 from kvnode.local import processes
@@ -58,15 +59,15 @@ class NodeProcess:
             return "was removed from the cluster"
         return f"exited with code {code}" if code >= 0 else f"was killed by {signal.Signals(-code).name}"
 
-    def info(self, connector: Connector, timeout: float) -> dict[str, str | int]:
+    def info(self, connector: Connector, timeout: float) -> NodeInfo:
         """Return the node's state. Raises Denied, or NoAnswer until this process has loaded its data."""
         try:
-            fields = connector.info(self.member.client_address, "server raft replication", timeout)
+            info = connector.info(self.member.client_address, "server raft replication", timeout)
         except NoAnswer as error:
             raise not_ready(str(error)) from None
-        if fields.get("process_id") != self.process.pid:
+        if info.process_id != self.process.pid:
             raise NoAnswer(f"another process answers on {self.member.client_address}")
-        return fields
+        return info
 
     def pause(self) -> None:
         self.is_paused = True

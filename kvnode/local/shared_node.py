@@ -23,6 +23,8 @@ STATISTICS_RESETS = ("ACL LOG RESET", "LATENCY RESET", "SLOWLOG RESET", "CONFIG 
 
 
 class SharedNode:
+    """A single node that the tests of one session use in turn."""
+
     def __init__(self) -> None:
         self._start()
 

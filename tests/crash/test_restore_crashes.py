@@ -12,7 +12,7 @@ from dataclasses import replace
 import pytest
 
 from kvnode.admin.backup.build import Summary, write_initial_checkpoint
-from kvnode.admin.backup.data_dir import read_copy
+from kvnode.admin.backup.data_dir import scan_directory
 from kvnode.admin.restore.bootstrap import create_member
 from kvnode.log.errors import LogError
 from kvnode.log.identity import Identity, cluster_id
@@ -23,7 +23,7 @@ from tests.support.log.memory_logs import DIRECTORY, MEMBERS, chain, end_of, mak
 
 NEW = Identity(cluster_id(MEMBERS, "new"), "B", MEMBERS, may_vote=False)
 RECORDS = chain(10)
-SOURCE = read_copy(make_log(RECORDS), DIRECTORY).source
+SOURCE = scan_directory(make_log(RECORDS), DIRECTORY).source
 
 
 def restore(disk: MemoryDisk) -> Summary:

@@ -11,8 +11,9 @@ from kvclient.request_base import Request
 from kvnode import versions
 from kvnode.admin.archive.contents import checkpoint_header
 from kvnode.admin.archive.upstream import CompactedError, Upstream
-from kvnode.admin.connector import Connector
+from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.errors import Failure
+from kvnode.admin.fetching.client_port import ClientPortTransport
 from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.record import BadRecord, split
 from tests.simulation.checks import Checks
@@ -56,13 +57,14 @@ class Archiver(SynchronousClient):
             self._fetch([])
 
     def _fetch(self, replies: list[Any]) -> None:
+        transport = ClientPortTransport(self._host.id, Replay(replies))
         try:
-            batch = Upstream(Connector(cluster_identity=self._identity), [])._fetch(self._end, Replay(replies))
+            batch = Upstream(Connector(cluster_identity=self._identity), [])._fetch(self._end, transport)
         except Unanswered as request:
             self._ask(str(request), lambda reply: self._fetch([*replies, reply]))
         except CompactedError:
             self._ask("BACKUP CHECKPOINT 0 0", self._skip_gap)
-        except (Failure, BadRecord) as error:
+        except Failure as error:
             self._fail(f"gets {error}")
         else:
             self._check_records(batch.data())

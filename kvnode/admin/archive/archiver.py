@@ -5,7 +5,7 @@ from __future__ import annotations
 from math import inf
 
 from kvnode.admin.archive import catalog
-from kvnode.admin.archive.catalog import Gap
+from kvnode.admin.archive.catalog import SkipMarker
 from kvnode.admin.archive.contents import Header
 from kvnode.admin.archive.folder import Folder
 from kvnode.admin.archive.upstream import CompactedError, Download, Upstream
@@ -20,14 +20,19 @@ LOOK_S = 10.0
 
 
 class Archiver:
-    """`end` and `end_ms` are the newest state that the archive can restore. The methods raise Failure."""
+    """Decides what to upload to one cluster's folder, and uploads it.
+
+    `end` and `end_ms` are the newest state that the archive can restore. The methods raise Failure."""
 
     def __init__(self, folder: Folder, reporter: Reporter) -> None:
         self.folder = folder
         self.end, self.end_ms = BEGINNING, 0
         self._reporter = reporter
-        self._must_resume = True
-        self._looked_seq, self._looked_s, self._met_other_s = 0, -inf, -inf
+        self._must_resume = True  # whether `end` must first be read from the folder
+        # Another archiver may share the folder, so this one lists it from time to time (LOOK_S).
+        self._looked_seq = 0  # `end` at the last listing, where the next one starts
+        self._looked_s = -inf  # the time of that listing, or -inf to list before the next upload
+        self._met_other_s = -inf  # when a listing last showed runs of another archiver
 
     def upload_run(self, upstream: Upstream, now_s: float) -> bool:
         """Upload the records that have been committed since the last call. Return whether more may be waiting."""
@@ -85,7 +90,7 @@ class Archiver:
         if download is None:
             raise Failure(f"no member has the log after seq {self.end.seq}, or a later checkpoint")
         if download.seq:
-            self.folder.create(Gap(self.end.seq + 1, download.seq).name, b"")
+            self.folder.create(SkipMarker(self.end.seq + 1, download.seq).name, b"")
         _, self.end, self.end_ms = self._upload_base(upstream, download)
 
     def _upload_base(self, upstream: Upstream, download: Download) -> Header:

@@ -21,7 +21,7 @@ OBJECT_BYTES = 8 * 1024 * 1024
 ANY_VERSION = re.compile(r"(?:.*/)?[0-9]{20}-[^/]*\.v([0-9]+)\.(?:log|gap|checkpoint)")
 _NUMBER = "(0|[1-9][0-9]*)"
 _RUN = re.compile(rf"{LOG}/([0-9]{{20}})-{_NUMBER}-{_NUMBER}-{_NUMBER}-([0-9a-f]{{8}})\.v1\.log")
-_GAP = re.compile(rf"{LOG}/([0-9]{{20}})-{_NUMBER}\.v1\.gap")
+_SKIP_MARKER = re.compile(rf"{LOG}/([0-9]{{20}})-{_NUMBER}\.v1\.gap")
 _PART = re.compile(rf"{CHECKPOINTS}/([0-9]{{20}})-{_NUMBER}-([0-9a-f]{{32}})-{_NUMBER}of{_NUMBER}\.v1\.checkpoint")
 
 
@@ -43,8 +43,8 @@ class Run:
 
 
 @dataclass(frozen=True, slots=True)
-class Gap:
-    """An empty object. It says that the archiver skipped these entries, and continued from a checkpoint."""
+class SkipMarker:
+    """An empty object, which records that the archiver skipped these entries, and continued from a checkpoint."""
 
     first_seq: int
     last_seq: int
@@ -82,16 +82,16 @@ class Span:
 
 
 @dataclass(frozen=True, slots=True)
-class Hole:
-    """Entries that the archive lacks. Unless `is_gap` is set, an object is missing or corrupt."""
+class MissingRange:
+    """Entries that the archive lacks. Unless `was_skipped` is set, an object is missing or corrupt."""
 
     first_seq: int
     last_seq: int
-    is_gap: bool
+    was_skipped: bool
 
     def __str__(self) -> str:
         seqs = f"seq {self.first_seq} to {self.last_seq}"
-        if self.is_gap:
+        if self.was_skipped:
             return f"the cluster compacted {seqs} before they were archived"
         return f"the objects with {seqs} are missing or corrupt"
 
@@ -108,7 +108,7 @@ class Catalog:
     def __init__(self, sizes: Mapping[str, int], corrupt: Mapping[str, str]) -> None:
         self.sizes = sizes
         self.runs: list[Run] = []
-        self.gaps: list[Gap] = []
+        self.skip_markers: list[SkipMarker] = []
         self.parts: dict[Base, list[str]] = {}
         for name, size in sizes.items():
             self._add(name, size)
@@ -126,8 +126,8 @@ class Catalog:
         if found := _RUN.fullmatch(name):
             first_seq, last_seq, earliest_ms, latest_ms = map(int, found.groups()[:4])
             self.runs.append(Run(first_seq, last_seq, earliest_ms, latest_ms, int(found[5], 16), size))
-        elif found := _GAP.fullmatch(name):
-            self.gaps.append(Gap(int(found[1]), int(found[2])))
+        elif found := _SKIP_MARKER.fullmatch(name):
+            self.skip_markers.append(SkipMarker(int(found[1]), int(found[2])))
         elif (found := _PART.fullmatch(name)) and 0 < int(found[4]) <= int(found[5]):
             self.parts.setdefault(Base(int(found[1]), int(found[2]), found[3], int(found[5])), []).append(name)
         elif (found := ANY_VERSION.fullmatch(name)) and found[1] != "1":
@@ -137,7 +137,7 @@ class Catalog:
         return sum(self.sizes[name] for name in self.parts[base])
 
     def runs_after(self, seq: int) -> list[Run]:
-        """Return the runs that continue the log after `seq`, up to the first hole."""
+        """Return the runs that continue the log after `seq`, up to the first missing range."""
         found = []
         for run in islice(self.log, bisect_right(self.log, seq, key=lambda run: run.last_seq), None):
             if run.first_seq > seq + 1:
@@ -166,18 +166,18 @@ class Catalog:
                 spans.append(Span(base.seq, base.time_ms, base.seq, base.time_ms))
         return spans
 
-    def holes(self) -> list[Hole]:
-        """Return the holes in the log after the oldest checkpoint."""
-        holes, seq = [], self.bases[0].seq if self.bases else self.last_seq
+    def missing_ranges(self) -> list[MissingRange]:
+        """Return the missing ranges in the log after the oldest checkpoint."""
+        ranges, seq = [], self.bases[0].seq if self.bases else self.last_seq
         for run in self.log:
             if run.first_seq > seq + 1:
-                holes.append(self.hole(seq + 1, run.first_seq - 1))
+                ranges.append(self.missing_range(seq + 1, run.first_seq - 1))
             seq = max(seq, run.last_seq)
-        return [*holes, self.hole(seq + 1, self.last_seq)] if seq < self.last_seq else holes
+        return [*ranges, self.missing_range(seq + 1, self.last_seq)] if seq < self.last_seq else ranges
 
-    def hole(self, first_seq: int, last_seq: int) -> Hole:
+    def missing_range(self, first_seq: int, last_seq: int) -> MissingRange:
         explained_seq = first_seq - 1
-        for gap in sorted(self.gaps, key=lambda gap: gap.first_seq):
-            if gap.first_seq <= explained_seq + 1:
-                explained_seq = max(explained_seq, gap.last_seq)
-        return Hole(first_seq, last_seq, is_gap=explained_seq >= last_seq)
+        for marker in sorted(self.skip_markers, key=lambda marker: marker.first_seq):
+            if marker.first_seq <= explained_seq + 1:
+                explained_seq = max(explained_seq, marker.last_seq)
+        return MissingRange(first_seq, last_seq, was_skipped=explained_seq >= last_seq)

@@ -8,7 +8,7 @@ from dataclasses import asdict
 from itertools import islice, pairwise
 from typing import Any
 
-from kvnode.admin.archive.catalog import Catalog, Hole
+from kvnode.admin.archive.catalog import Catalog, MissingRange
 from kvnode.admin.archive.folder import UnusableError
 from kvnode.admin.archive.reader import ArchiveReader
 from kvnode.admin.errors import Failure
@@ -55,7 +55,7 @@ def _read_everything(archive: ArchiveReader, reporter: Reporter) -> None:
                 checksums[base.seq] = header.end.checksum
         archive.catalog = archive.folder.catalog()
         for item in archive.items():
-            if not isinstance(item, Hole):
+            if not isinstance(item, MissingRange):
                 record = item.record
                 progress.add(record.size)
                 if checksums.get(record.first_seq - 1, record.prev_checksum) != record.prev_checksum:
@@ -72,9 +72,11 @@ def _problems(found: Catalog) -> Iterator[tuple[str, str]]:
             is_unfinished = {*names} == {*islice(base.names(), len(names))}
             text = f"the checkpoint at seq {base.seq} has only {len(names)} of its {base.parts} parts"
             yield (WARNING, f"{text}; its upload may be unfinished") if is_unfinished else (FAILURE, text)
-    for hole in found.holes():
-        yield WARNING if hole.is_gap else FAILURE, str(hole)
-        if any(gap.last_seq == hole.last_seq for gap in found.gaps) and not found.base_for(hole.last_seq):
-            yield FAILURE, f"the checkpoint at seq {hole.last_seq} is missing or corrupt"
+    for missing in found.missing_ranges():
+        yield WARNING if missing.was_skipped else FAILURE, str(missing)
+        if any(marker.last_seq == missing.last_seq for marker in found.skip_markers) and not found.base_for(
+            missing.last_seq
+        ):
+            yield FAILURE, f"the checkpoint at seq {missing.last_seq} is missing or corrupt"
     for before, after in pairwise(found.spans()):
         yield WARNING, f"the times between {moment(before.last_ms)} and {moment(after.first_ms)} cannot be restored"

@@ -53,6 +53,8 @@ class Batch:
 
 
 class Header(NamedTuple):
+    """The first frame of a checkpoint, which says whose state it holds and at which point."""
+
     cluster_id: str
     end: RecordEnd
     time_ms: int

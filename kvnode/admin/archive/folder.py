@@ -9,12 +9,12 @@ from concurrent.futures import Future
 from functools import partial
 from itertools import chain
 
-from kvclient.wire import in_background
 from kvnode.admin.archive import catalog
 from kvnode.admin.archive.catalog import ANY_VERSION, CHECKPOINTS, LOG, Base, Catalog, Run
 from kvnode.admin.archive.contents import Batch, Header, checkpoint_frames, checkpoint_header
 from kvnode.admin.archive.stores.store import Store
 from kvnode.admin.errors import Failure
+from kvnode.admin.system import REAL_SYSTEM, System
 from kvnode.log.record import BadRecord
 
 IDENTITY = re.compile("[0-9a-f]{32}")
@@ -36,27 +36,30 @@ def identities_in(store: Store) -> list[str]:
 
 
 class Folder:
-    """Threads may share it. `identity` is "" if the store itself is the cluster's folder.
+    """One cluster's part of an archive.
+
+    Threads may share it. `identity` is "" if the store itself is the cluster's folder.
 
     `corrupt` has the reason for each object that was found to be corrupt, which is also passed to `warn`."""
 
-    def __init__(self, store: Store, identity: str, warn: Callable[[str], None]) -> None:
+    def __init__(self, store: Store, identity: str, warn: Callable[[str], None], system: System = REAL_SYSTEM) -> None:
         self.identity = identity
         self.location = f"{store.location}/{identity}" if identity else store.location
         self.corrupt: dict[str, str] = {}
         self.warn = warn
         self._store = store
+        self._system = system
         self._prefix = f"{identity}/" if identity else ""
 
     def catalog(self) -> Catalog:
-        """During a merge, a listing can miss both the old runs and the new one, so a hole must be seen twice."""
+        """During a merge, a listing can lack both the old runs and the new one, so a loss must be seen twice."""
         seen = None
         while True:
             found = Catalog(self._sizes(CHECKPOINTS) | self._sizes(LOG), self.corrupt)
-            holes = [hole for hole in found.holes() if not hole.is_gap]
-            if holes == seen or (found.bases and not holes):
+            ranges = [missing for missing in found.missing_ranges() if not missing.was_skipped]
+            if ranges == seen or (found.bases and not ranges):
                 return found
-            seen = holes
+            seen = ranges
 
     def catalog_from(self, seq: int) -> Catalog:
         """List only the runs that start at `seq` or later."""
@@ -81,7 +84,7 @@ class Folder:
         """Read ahead, because an hour has thousands of runs until they are merged."""
         ahead: deque[tuple[Run, Future[Batch]]] = deque()
         for run in runs:
-            ahead.append((run, in_background(partial(self.read_run, run))))
+            ahead.append((run, self._system.in_background(partial(self.read_run, run))))
             while len(ahead) >= READS_MAX or sum(each.size for each, _ in ahead) > 2 * catalog.OBJECT_BYTES:
                 yield ahead[0][0], ahead.popleft()[1].result()
         yield from ((run, reading.result()) for run, reading in ahead)

@@ -30,9 +30,9 @@ def prune(folder: Folder, keep_ms: int, now_ms: int) -> None:
     log = [run.name for run in found.runs if run.last_seq <= base.seq]
     if parts or log:
         deque(folder.read_base(base)[1], maxlen=0)
-        folder.delete(parts)  # In the other order, a reader would take the deleted log for a hole.
+        folder.delete(parts)  # In the other order, a reader would take the deleted log for a missing range.
         folder.delete(log)
-        folder.delete([gap.name for gap in found.gaps if gap.last_seq <= base.seq])
+        folder.delete([marker.name for marker in found.skip_markers if marker.last_seq <= base.seq])
 
 
 def _oldest_needed(found: Catalog, keep_ms: int, now_ms: int) -> Base | None:

@@ -11,14 +11,15 @@ from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from kvnode.admin.archive.catalog import Base, Hole
+from kvnode.admin.archive.catalog import Base, MissingRange
 from kvnode.admin.archive.folder import Folder, UnusableError, identities_in, is_cluster_folder
 from kvnode.admin.archive.stores.store import Store
 from kvnode.admin.backup.file import BackupWriter, read_backup
-from kvnode.admin.backup.source import Source
+from kvnode.admin.backup.source import LogSource
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.formatting import count, moment
 from kvnode.admin.reporter import Reporter
+from kvnode.admin.system import System
 from kvnode.log.directory import LOCK
 from kvnode.log.files import REAL
 from kvnode.log.mark import RecordEnd
@@ -28,9 +29,9 @@ from kvnode.log.viewing.reader import Found
 _TEMPORARY = "kvnode-download-"
 
 
-def find_folder(store: Store, warn: Callable[[str], None], pinned: str | None) -> Folder | None:
+def find_folder(store: Store, warn: Callable[[str], None], pinned: str | None, system: System) -> Folder | None:
     """Return the one cluster in a store, or None if it has none. Raises Failure."""
-    folders = [Folder(store, each, warn) for each in [""] * is_cluster_folder(store) + identities_in(store)]
+    folders = [Folder(store, each, warn, system) for each in [""] * is_cluster_folder(store) + identities_in(store)]
     # Safety: The newest cluster may be an empty one that replaced the lost site, so only the operator can choose.
     if len(folders) > 1:
         choices = "".join(f"\n  {each.location}\n    {_describe(each, pinned)}" for each in folders)
@@ -65,12 +66,14 @@ def download_directory() -> Iterator[Path]:
 
 
 class ArchiveReader:
-    """`work` is a directory for downloads, which the caller deletes. The methods raise Failure."""
+    """Reads the log and past states from one cluster's folder.
+
+    `work` is a directory for downloads, which the caller deletes. The methods raise Failure."""
 
     def __init__(self, folder: Folder, work: Path, reporter: Reporter) -> None:
         self.folder = folder
         self.location = folder.location
-        # A listing during a merge may miss the last runs, which leaves no hole. The next one has their replacement.
+        # A listing during a merge may lack the last runs, which nothing shows. The next one has their replacement.
         self.catalog = max(folder.catalog(), folder.catalog(), key=lambda each: each.last_seq)
         self._work = work
         self._reporter = reporter
@@ -86,8 +89,8 @@ class ArchiveReader:
 
     # The log
 
-    def items(self, from_seq: int | None = None, to_seq: int | None = None) -> Iterator[Found | Hole]:
-        """Yield the records that overlap a range, and its holes. The default is the whole log."""
+    def items(self, from_seq: int | None = None, to_seq: int | None = None) -> Iterator[Found | MissingRange]:
+        """Yield the records that overlap a range, and its missing parts. The default is the whole log."""
         first_seq = self.catalog.first_seq if from_seq is None else from_seq
         seq, last_seq = first_seq - 1, min(self.catalog.last_seq, SEQ_MAX if to_seq is None else to_seq)
         previous = None
@@ -96,7 +99,7 @@ class ArchiveReader:
                 for found in self._read(seq, last_seq):
                     record = found.record
                     if record.first_seq > seq + 1:
-                        yield self.catalog.hole(seq + 1, record.first_seq - 1)
+                        yield self.catalog.missing_range(seq + 1, record.first_seq - 1)
                     elif previous and (reason := why_not_after(previous, record)):
                         raise Failure(f"{self.location}/{found.path} does not continue the log: {reason}")
                     yield found
@@ -105,7 +108,7 @@ class ArchiveReader:
                 self.catalog = self.folder.catalog()
                 continue
             if seq < last_seq:
-                yield self.catalog.hole(seq + 1, last_seq)
+                yield self.catalog.missing_range(seq + 1, last_seq)
             return
 
     def _read(self, seq: int, last_seq: int) -> Iterator[Found]:
@@ -123,9 +126,9 @@ class ArchiveReader:
                 offset += record.size
 
     def records(self, from_seq: int | None = None, to_seq: int | None = None) -> Iterator[Record]:
-        """Like `items`, for a search. A hole causes a warning."""
+        """Like `items`, for a search. A missing range causes a warning."""
         for item in self.items(from_seq, to_seq):
-            if isinstance(item, Hole):
+            if isinstance(item, MissingRange):
                 self._reporter.warn(f"{self.location}: {item}")
             else:
                 yield item.record
@@ -154,18 +157,18 @@ class ArchiveReader:
         found = self.catalog
         if not seq or not found.base_for(seq):
             raise self.refusal(moment(time_ms), self._why_not(seq))
-        # Safety: The entries in a hole may precede the time too.
+        # Safety: The entries in a missing range may precede the time too.
         for span in found.spans():
             if span.last_seq == seq < found.last_seq and time_ms > span.last_ms:
                 raise self.refusal(moment(time_ms), self._why_not(seq + 1))
 
     # States
 
-    def source(self, until_seq: int = SEQ_MAX) -> Source:
+    def source(self, until_seq: int = SEQ_MAX) -> LogSource:
         """Return a source that reaches `until_seq`, and has the following entry if the archive does."""
         return replace(read_backup(REAL, self.download(until_seq)), path=self.location)
 
-    def newest_readable(self) -> Source:
+    def newest_readable(self) -> LogSource:
         """Return the newest state that missing or corrupt objects do not affect."""
         while True:
             seq = spans[-1].last_seq if (spans := self.catalog.spans()) else SEQ_MAX
@@ -180,7 +183,7 @@ class ArchiveReader:
         self._downloads += 1
         path = self._work / f"{self._downloads}.backup"
         while True:
-            # Safety: The newest state is the highest seq of any object. A hole before it is an error, not the end.
+            # Safety: The newest state is the highest seq of any object. A missing range before it is an error.
             seq = self.catalog.last_seq if until_seq == SEQ_MAX else until_seq
             if (base := self.catalog.base_for(seq)) is None:
                 raise self.refusal("its newest state" if until_seq == SEQ_MAX else f"seq {seq}", self._why_not(seq))
@@ -204,7 +207,7 @@ class ArchiveReader:
                     writer.add(data)
                     progress.add(len(data))
                 for item in self.items(base.seq + 1, seq + 1):
-                    if isinstance(item, Hole):
+                    if isinstance(item, MissingRange):
                         break
                     record = item.record
                     if reason := why_not_next(record, end.seq, end.term, end.checksum):
@@ -223,9 +226,9 @@ class ArchiveReader:
             return "it has no complete and intact checkpoint"
         if seq > found.last_seq:
             return f"it ends at seq {found.last_seq}"
-        hole = next((hole for hole in reversed(found.holes()) if hole.first_seq <= seq), None)
-        if hole is None:
+        missing = next((missing for missing in reversed(found.missing_ranges()) if missing.first_seq <= seq), None)
+        if missing is None:
             return "that is before its oldest intact checkpoint" if found.bases[0].seq else "its log starts later"
-        if hole.is_gap and seq > hole.last_seq:
-            return f"the checkpoint at seq {hole.last_seq} is missing or corrupt"
-        return str(hole)
+        if missing.was_skipped and seq > missing.last_seq:
+            return f"the checkpoint at seq {missing.last_seq} is missing or corrupt"
+        return str(missing)

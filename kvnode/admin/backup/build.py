@@ -12,7 +12,7 @@ from pathlib import Path
 
 from kvnode import versions
 from kvnode.admin.backup.file import BackupWriter, read_backup
-from kvnode.admin.backup.source import Source, first_identity, settings_in, split_preamble
+from kvnode.admin.backup.source import LogSource, first_identity, settings_in, split_preamble
 from kvnode.admin.logged_members import last_membership
 from kvnode.log.checkpoint import DIRECTORY as CHECKPOINTS
 from kvnode.log.checkpoint import write_checkpoint, write_state
@@ -42,7 +42,7 @@ class State:
     """
 
     def __init__(
-        self, files: Files, source: Source, place: Path, until_seq: int = SEQ_MAX, report: Report = _ignore_progress
+        self, files: Files, source: LogSource, place: Path, until_seq: int = SEQ_MAX, report: Report = _ignore_progress
     ) -> None:
         """Replay the source's log. `report` is called with the size in bytes of each piece processed.
 
@@ -119,7 +119,7 @@ def summarize(files: Files, path: Path, place: Path, report: Report = _ignore_pr
 
 
 def write_backup(
-    files: Files, path: Path, source: Source, *, with_log: bool, report: Report = _ignore_progress
+    files: Files, path: Path, source: LogSource, *, with_log: bool, report: Report = _ignore_progress
 ) -> None:
     """Write and fsync a backup at `path`, which should be a temporary name. Raises the same errors as State."""
     state = None if with_log else State(files, source, path, report=report)
@@ -144,7 +144,7 @@ def write_initial_checkpoint(
     files: Files,
     directory: Path,
     cluster_id: str,
-    source: Source,
+    source: LogSource,
     until_seq: int,
     report: Report = _ignore_progress,
     users: Mapping[bytes, bytes] | None = None,

@@ -7,20 +7,28 @@ log as it is, and the operator is told. Only voters supply a backup, but any nod
 from __future__ import annotations
 
 import ssl
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 
 from kvclient import KVError
+from kvclient.cluster.node_info import NodeInfo
+from kvclient.cluster.view import Answer
 from kvclient.requests import command, dbsize
-from kvnode.admin.connector import Connector, explain
-from kvnode.admin.current_members import pin_common_identity
-from kvnode.admin.errors import Denied, NoAnswer, Refusal
-from kvnode.admin.records_client import HandshakeRefused, RecordsClient, RecordsError
+from kvnode.admin.cluster.connector import Connector, explain
+from kvnode.admin.cluster.survey import members_of, survey
+from kvnode.admin.errors import Denied, NoAnswer, OtherCluster, Refusal
+from kvnode.admin.fetching.client_port import ClientPortTransport
+from kvnode.admin.fetching.errors import (
+    FetchError,
+    HandshakeRefused,
+)
+from kvnode.admin.fetching.fetcher import LogFetcher, Transport
+from kvnode.admin.fetching.peer_port import PeerPortTransport
 from kvnode.admin.reporter import Reporter
-from kvnode.config.config import parse_address, parse_members
+from kvnode.config.config import parse_address
 from kvnode.config.members import Address
-from kvnode.diagnosis.members_view import newest_view
 from kvnode.log.identity import cluster_id
 from kvnode.log.mark import RecordEnd
 
@@ -32,194 +40,167 @@ TRIES = 3
 
 
 @dataclass(frozen=True, slots=True)
-class Node:
-    """The arguments for `Members` and `fetch_backup`. Without a `connector`, the data comes from the peer ports."""
+class BackupPlan:
+    """Where a backup comes from, and where it ends. `fetch_backup` explains the last four fields."""
 
-    addresses: tuple[Address, ...]
+    fetcher: LogFetcher[Transport]
+    """It starts at the chosen node, and has the other members that may stand in for it."""
+    uses_client_port: bool
     cluster_id: str
     target: RecordEnd
     is_committed: bool
     has_all: bool
     restorable_seq: int
-    tls: ssl.SSLContext | None
-    connector: Connector | None
 
 
-def choose_node(connector: Connector, address: Address, given: Sequence[Address], reporter: Reporter) -> Node:
+def choose_node(connector: Connector, address: Address, given: Sequence[Address], reporter: Reporter) -> BackupPlan:
     """Choose the node to back up: the one at `address`, or another member if only that one is an up-to-date voter.
 
     The `given` addresses help to find the members if that node's list is out of date.
     """
     name = str(address)
     try:
-        fields, warning = _info_after_read(connector, name)
-        cluster = _cluster_id(connector, name, fields)
+        info, warning = _info_after_read(connector, name)
+        cluster = _cluster_id(connector, name, info)
     except (NoAnswer, KVError) as error:
-        _refuse_peer_port(address)
+        _refuse_peer_port(connector, address)
         raise Refusal(f"{name}: {explain(error) if isinstance(error, KVError) else error}") from None
-    if "commit_seq" not in fields:
-        raise Refusal(f"{name} is not ready ({fields.get('state', 'starting')}); wait or use another member")
-    if "checkpoint_seq" not in fields:
-        version = fields.get("kvnode_version", "an earlier version")
+    if not info.is_ready:
+        raise Refusal(f"{name} is not ready ({info.state or 'starting'}); wait or use another member")
+    if info.checkpoint_seq is None:
+        version = info.kvnode_version or "an earlier version"
         raise Refusal(f"{name} runs kvnode {version}, which cannot serve backups; back up its data directory")
-    is_voter = _is_voter(fields, fields["node"])
+    is_voter = _is_voter(info)
     if warning or not is_voter:
-        for other, seen in _other_nodes(connector, address, given, fields, cluster):
+        for other, seen in _other_nodes(connector, address, given, info, cluster):
             # Safety: a member is not sent the entry that removes it, so only the others know.
-            is_voter = is_voter and not _lists(seen.get("removed_members", ""), fields["node"])
+            is_voter = is_voter and info.node not in seen.removed_members
             if serving := _info_if_serving(connector, other, seen, cluster):
                 if is_voter:
                     reporter.note(f"{name} cannot confirm that it is up to date, so the backup comes from {other}")
-                address, fields, warning, is_voter = other, serving, "", True
+                address, info, warning, is_voter = other, serving, "", True
                 break
     if not is_voter:
         raise Refusal(
             f"{name} is a learner or a removed member, and no voter confirms that it is up to date; "
             "use a voter's address or try again later"
         )
-    if warning and fields.get("leader", "") not in ("", fields["node"]):
+    if warning and info.leader not in ("", info.node):
         raise Refusal(
             f"{name} cannot confirm that it is up to date, and no other member responds; "
-            f"use the leader ({fields['leader']}) or try again later"
+            f"use the leader ({info.leader}) or try again later"
         )
-    if warning and len(given) > 1 and not fields["durable_seq"]:
+    if warning and len(given) > 1 and not info.durable_seq:
         raise Refusal(f"{name} has an empty log and no leader")  # The caller tries the next address.
     if warning:
         reporter.note(warning)
-    if fields.get("backup_allowed"):
-        return _plan_fetch(address, fields, cluster, None, connector, is_committed=not warning)
-    tls = _peer_tls(connector, address, fields, reporter)
-    return _plan_fetch(address, fields, cluster, tls, None, is_committed=not warning)
+    return _plan_fetch(connector, address, info, cluster, reporter, is_committed=not warning)
 
 
-def _peer_tls(
-    connector: Connector, address: Address, fields: dict[str, str | int], reporter: Reporter
-) -> ssl.SSLContext | None:
+def _peer_tls(connector: Connector, address: Address, info: NodeInfo, reporter: Reporter) -> ssl.SSLContext | None:
     """Return the TLS context for the peer ports. Raises Refusal if the node needs a certificate that was not given."""
-    if not connector.has_certificate and fields.get("tls_peers") == "required":
+    if not connector.has_certificate and info.tls_peers == "required":
         advice = connector.certificate_advice(CERTIFICATE)
         raise Refusal(f"the peer port of {address} requires TLS. {advice}. {CLIENT_PORT_ADVICE}")
     return connector.peer_context(reporter)
 
 
 def _plan_fetch(
-    address: Address,
-    fields: dict[str, str | int],
-    cluster: str,
-    tls: ssl.SSLContext | None,
-    connector: Connector | None,
-    *,
-    is_committed: bool,
-) -> Node:
+    connector: Connector, address: Address, info: NodeInfo, cluster: str, reporter: Reporter, *, is_committed: bool
+) -> BackupPlan:
     """Use a node's INFO to decide where the backup ends and which members may supply it."""
-    voters = [each for each in parse_members(str(fields["members"])) if _is_voter(fields, each.id)]
-    voters = [each for each in voters if each.id != fields["node"]]
-    if connector is not None:
-        own = parse_address(connector.routes.address_of(str(fields["node"]), str(address)))
+    voters = [each for each in members_of(info.roster) if each.id in info.roster.voters and each.id != info.node]
+    connect: Callable[[Address], Transport]
+    if info.backup_allowed:
+        connect = partial(ClientPortTransport.open, connector)
+        own = parse_address(connector.routes.address_of(info.node, str(address)))
         others = [Address(each.host, each.client_port) for each in voters]
     else:
-        own = Address(address.host, int(fields["peer_port"]))
+        tls = _peer_tls(connector, address, info, reporter)
+        connect = partial(PeerPortTransport, cluster_id=cluster, node_id="", tls=tls, system=connector.system)
+        own = Address(address.host, info.peer_port)
         others = [Address(each.peer_host, each.peer_port) for each in voters]
     if not is_committed:
         # Safety: the end of this node's log may be uncommitted, so no other member can stand in for it.
-        target, others = RecordEnd(int(fields["durable_seq"])), []
+        target, others = RecordEnd(info.durable_seq), []
     else:
-        target = RecordEnd(int(fields["applied_seq"]), int(fields["term"]), int(str(fields["log_checksum"]), 16))
-    return Node(
-        (own, *others),
-        cluster,
-        target,
-        is_committed,
-        fields["oldest_seq"] == 1,
-        int(fields.get("earliest_restorable_seq", 0)),
-        tls,
-        connector,
+        target = RecordEnd(info.applied_seq, info.term, int(info.log_checksum, 16))
+    return BackupPlan(
+        fetcher=LogFetcher(connector.system, (own, *others), connect),
+        uses_client_port=bool(info.backup_allowed),
+        cluster_id=cluster,
+        target=target,
+        is_committed=is_committed,
+        has_all=info.oldest_seq == 1,
+        restorable_seq=info.earliest_restorable_seq,
     )
 
 
-def _is_voter(fields: dict[str, str | int], member: str | int) -> bool:
-    """Releases up to 0.3.0 do not list the voters, because they have no other members."""
-    return "voters" not in fields or _lists(fields["voters"], member)
-
-
-def _lists(ids: str | int, member: str | int) -> bool:
-    return member in str(ids).split(",")
+def _is_voter(info: NodeInfo) -> bool:
+    return info.node in info.roster.voters
 
 
 def _other_nodes(
-    connector: Connector, address: Address, given: Sequence[Address], asked: dict[str, str | int], cluster: str
-) -> Iterator[tuple[Address, dict[str, str | int]]]:
-    """Yield the address and INFO of each other node of the cluster that responds, and follow their member lists.
-
-    Raises OtherCluster."""
-
-    def listed(fields: dict[str, str | int]) -> list[Address]:
-        members = parse_members(str(fields["members"]))
-        return [parse_address(each.client_address) for each in members if each.id != fields["node"]]
-
-    queue = [*listed(asked), *(each for each in given if each != address)]
-    tried = {parse_address(connector.routes.address_of(str(asked["node"]), str(address)))}
-    while queue:
-        if (other := queue.pop(0)) in tried:
-            continue
-        tried.add(other)
-        with suppress(NoAnswer, Denied, KVError):
-            fields = connector.info(str(other), "server raft", REQUEST_TIMEOUT_S)
-            pin_common_identity(connector, {str(address): asked, str(other): fields})
-            if "members" in fields and _is_same_cluster(connector, other, fields, asked, cluster):
-                queue += listed(fields)
-                yield other, fields
+    connector: Connector, address: Address, given: Sequence[Address], asked: NodeInfo, cluster: str
+) -> Iterator[tuple[Address, NodeInfo]]:
+    """Yield the address and INFO of each other node of the cluster that is up. Raises OtherCluster."""
+    own = connector.routes.address_of(asked.node, str(address))
+    seeds = dict.fromkeys([own, *asked.roster.addresses.values(), *(str(each) for each in given if each != address)])
+    for answer in survey(connector, seeds, REQUEST_TIMEOUT_S).answers:
+        other = parse_address(answer.address)
+        if answer.is_stranger:
+            raise OtherCluster(f"{other}: {answer.problem}")
+        with suppress(Denied, KVError):
+            is_other = answer.is_up and answer.id != asked.node and answer.info.members
+            if is_other and _is_same_cluster(connector, other, answer.info, asked, cluster):
+                yield other, answer.info
 
 
-def _is_same_cluster(
-    connector: Connector, address: Address, fields: dict[str, str | int], asked: dict[str, str | int], cluster: str
-) -> bool:
+def _is_same_cluster(connector: Connector, address: Address, info: NodeInfo, asked: NodeInfo, cluster: str) -> bool:
     """Unrelated clusters can have the same id. Their identities differ, or their addresses if they have none."""
-    if _cluster_id(connector, str(address), fields) != cluster:
+    if _cluster_id(connector, str(address), info) != cluster:
         return False
-    if fields.get("cluster_identity") and asked.get("cluster_identity"):
-        return fields["cluster_identity"] == asked["cluster_identity"]
-    return bool(asked.get("join") or fields.get("members_seq")) or fields["members"] == asked["members"]
+    if info.cluster_identity and asked.cluster_identity:
+        return info.cluster_identity == asked.cluster_identity
+    return bool(asked.join or info.members_seq) or info.members == asked.members
 
 
-def _info_if_serving(
-    connector: Connector, address: Address, seen: dict[str, str | int], cluster: str
-) -> dict[str, str | int] | None:
+def _info_if_serving(connector: Connector, address: Address, seen: NodeInfo, cluster: str) -> NodeInfo | None:
     """Return the node's INFO if it is a voter and answers a linearizable read. `seen` is its earlier INFO."""
     with suppress(NoAnswer, Denied, KVError):
-        if seen.get("leader") and _is_voter(seen, seen["node"]):
-            fields, warning = _info_after_read(connector, str(address))
+        if seen.leader and _is_voter(seen):
+            info, warning = _info_after_read(connector, str(address))
             if (
                 not warning
-                and "checkpoint_seq" in fields
-                and _is_same_cluster(connector, address, fields, seen, cluster)
+                and info.checkpoint_seq is not None
+                and _is_same_cluster(connector, address, info, seen, cluster)
             ):
-                return fields
+                return info
     return None
 
 
-def _info_after_read(connector: Connector, name: str) -> tuple[dict[str, str | int], str]:
+def _info_after_read(connector: Connector, name: str) -> tuple[NodeInfo, str]:
     """Return the node's INFO after a linearizable read, and a warning if the read failed.
 
     A leader confirms reads only after it has committed in its term. So if the term and the process are the same before
     and after the read, the last applied record has that term, and no write acknowledged earlier comes after it.
     """
-    fields = connector.info(name, "server raft", REQUEST_TIMEOUT_S)
-    _learn_routes(connector, name, fields)
+    info = connector.info(name, "server raft", REQUEST_TIMEOUT_S)
+    _learn_routes(connector, name, info)
     # Safety: At a load balancer's address, another node could answer the read.
-    name = connector.routes.address_of(str(fields["node"]), name)
+    name = connector.routes.address_of(info.node, name)
     for _ in range(TRIES):
         warning = _read_once(connector, name)
-        before, fields = fields, connector.info(name, "server persistence raft security", REQUEST_TIMEOUT_S)
-        _learn_routes(connector, name, fields)
-        if warning or all(before.get(field) == fields.get(field) for field in ("node", "process_id", "term")):
-            return fields, warning
+        before, info = info, connector.info(name, "server persistence raft security", REQUEST_TIMEOUT_S)
+        _learn_routes(connector, name, info)
+        if warning or (before.node, before.process_id, before.term) == (info.node, info.process_id, info.term):
+            return info, warning
     raise NoAnswer("the leader or the node at this address keeps changing; try again")
 
 
-def _learn_routes(connector: Connector, name: str, fields: dict[str, str | int]) -> None:
-    if "role" in fields and (view := newest_view([fields])):
-        connector.routes.learn(view, {name: fields})
+def _learn_routes(connector: Connector, name: str, info: NodeInfo) -> None:
+    if info.is_ready:
+        connector.routes.learn(info.roster, [Answer(name, info)])
 
 
 def _read_once(connector: Connector, name: str) -> str:
@@ -237,23 +218,22 @@ def _read_once(connector: Connector, name: str) -> str:
     return ""
 
 
-def _cluster_id(connector: Connector, address: str, fields: dict[str, str | int]) -> str:
+def _cluster_id(connector: Connector, address: str, info: NodeInfo) -> str:
     """Return the id that the node reports. Releases up to 0.3.0 report none, but their members are the founders."""
-    if "cluster_id" in fields:
-        return str(fields["cluster_id"])
-    if "commit_seq" not in fields:  # The node is not ready.
+    if info.cluster_id:
+        return info.cluster_id
+    if not info.is_ready:
         return ""
     reply = connector.execute(address, command("CONFIG", "GET", "cluster_name"), REQUEST_TIMEOUT_S)
     name = reply.get(b"cluster_name", b"") if isinstance(reply, dict) else b"".join(reply[1:])
-    founders = [each.id for each in parse_members(str(fields["members"]))]
-    return cluster_id(founders, str(name, "utf-8", "surrogateescape"))
+    return cluster_id([*info.roster.addresses], str(name, "utf-8", "surrogateescape"))
 
 
-def _refuse_peer_port(address: Address) -> None:
+def _refuse_peer_port(connector: Connector, address: Address) -> None:
     """Raise Refusal if `address` is a node's peer port. Releases before 0.3.0 do not report this themselves."""
     try:
-        RecordsClient(address, "?", "").close()
+        PeerPortTransport(address, "?", "", system=connector.system).close()
     except HandshakeRefused:
         raise Refusal(f"{address} is a peer port; use the node's client port") from None
-    except RecordsError:
+    except FetchError:
         pass

@@ -10,17 +10,21 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvnode.admin.backup.build import Summary, summarize, write_backup
-from kvnode.admin.backup.choose_node import CERTIFICATE, CLIENT_PORT_ADVICE, REQUEST_TIMEOUT_S, Node, choose_node
-from kvnode.admin.backup.data_dir import read_copy
-from kvnode.admin.backup.download import Members, fetch_backup
+from kvnode.admin.backup.choose_node import CERTIFICATE, CLIENT_PORT_ADVICE, REQUEST_TIMEOUT_S, BackupPlan, choose_node
+from kvnode.admin.backup.data_dir import scan_directory
+from kvnode.admin.backup.download import fetch_backup
 from kvnode.admin.backup.file import BackupWriter, read_backup
 from kvnode.admin.backup.replacing import publish, refuse_bad_target
-from kvnode.admin.connector import Connector
-from kvnode.admin.current_members import ask_each, pin_common_identity
+from kvnode.admin.cluster.connector import Connector
+from kvnode.admin.cluster.survey import ask_each, pinned_to_view
 from kvnode.admin.directory_info import require_data_directory
 from kvnode.admin.errors import Failure, OtherCluster, Refusal
+from kvnode.admin.fetching.errors import (
+    FetchError,
+    NoMemberLeft,
+    TlsRefused,
+)
 from kvnode.admin.logged_members import why_no_voter
-from kvnode.admin.records_client import RecordsError, TlsRefused
 from kvnode.admin.reporter import Reporter
 from kvnode.config.members import Address
 from kvnode.log.directory import LOCK, lock
@@ -55,22 +59,22 @@ def back_up_cluster(
 ) -> Backup:
     """Back up through the first of `addresses` that can provide a backup. Raises Refusal or Failure."""
     refuse_bad_target(file)
-    node = _choose_among(connector, addresses, reporter)
-    return _back_up(connector, node, file, reporter, with_log=with_log, replace=replace)
+    plan = _choose_among(connector, addresses, reporter)
+    return _back_up(connector, plan, file, reporter, with_log=with_log, replace=replace)
 
 
 def fetch_committed_log(connector: Connector, addresses: Sequence[Address], file: Path, reporter: Reporter) -> None:
     """Write a backup with the log to a temporary file, without verifying it. Raises Refusal, Failure or OSError."""
-    node = _choose_among(connector, addresses, reporter)
-    if not node.is_committed:
+    plan = _choose_among(connector, addresses, reporter)
+    if not plan.is_committed:
         raise Failure("the cluster has lost its leader; repeat the command")
-    with _fetching(connector, node):
-        _fetch(node, file, file, reporter, with_log=True)
+    with _fetching(connector, plan):
+        _fetch(plan, file, file, reporter, with_log=True)
 
 
-def _choose_among(connector: Connector, addresses: Sequence[Address], reporter: Reporter) -> Node:
+def _choose_among(connector: Connector, addresses: Sequence[Address], reporter: Reporter) -> BackupPlan:
     if len(addresses) > 1:
-        connector = pin_common_identity(connector, ask_each(connector, list(map(str, addresses)), REQUEST_TIMEOUT_S))
+        connector = pinned_to_view(connector, ask_each(connector, map(str, addresses), REQUEST_TIMEOUT_S))
     problems = []
     for address in addresses:
         try:
@@ -83,9 +87,9 @@ def _choose_among(connector: Connector, addresses: Sequence[Address], reporter: 
 
 
 def _back_up(
-    connector: Connector, source: Path | Node, file: Path, reporter: Reporter, *, with_log: bool, replace: bool
+    connector: Connector, source: Path | BackupPlan, file: Path, reporter: Reporter, *, with_log: bool, replace: bool
 ) -> Backup:
-    node = source if isinstance(source, Node) else None
+    plan = source if isinstance(source, BackupPlan) else None
     with suppress(OSError):  # Give priority to any nodes on this machine.
         os.nice(NICENESS)
     target = file.resolve()
@@ -99,7 +103,7 @@ def _back_up(
                     _fetch(source, made, place / "fetched", reporter, with_log=with_log)
             with reporter.progress("verifying", made.stat().st_size) as progress:
                 summary = summarize(REAL, made, made, progress.add)
-            is_leaderless = node is not None and not node.is_committed
+            is_leaderless = plan is not None and not plan.is_committed
             kept = publish(made, target, reporter, replace=replace, is_leaderless=is_leaderless)
     except LogError as error:
         raise Refusal(str(error)) from None
@@ -108,22 +112,22 @@ def _back_up(
     except OSError as error:
         raise Failure(f"backup failed: {error.filename or target}: {error.strerror or error}") from None
     warning = ""
-    if node and summary.log and 0 < node.restorable_seq < summary.log[0] - 1:
+    if plan and summary.log and 0 < plan.restorable_seq < summary.log[0] - 1:
         warning = (
             f"the backup can be restored only from seq {summary.log[0] - 1}, although the node reported seq "
-            f"{node.restorable_seq}. If you need the earlier entries, try again or back up a data directory"
+            f"{plan.restorable_seq}. If you need the earlier entries, try again or back up a data directory"
         )
     return Backup(summary, kept, warning)
 
 
 @contextmanager
-def _fetching(connector: Connector, node: Node) -> Iterator[None]:
+def _fetching(connector: Connector, plan: BackupPlan) -> Iterator[None]:
     try:
         yield
-    except TlsRefused as error:
-        raise Refusal(f"{error}. {connector.certificate_advice(CERTIFICATE)}") from None
-    except RecordsError as error:
-        advice = "" if node.connector else f". {CLIENT_PORT_ADVICE}"
+    except FetchError as error:
+        if isinstance(error, NoMemberLeft) and error.has(TlsRefused):
+            raise Refusal(f"{error}. {connector.certificate_advice(CERTIFICATE)}") from None
+        advice = "" if plan.uses_client_port else f". {CLIENT_PORT_ADVICE}"
         raise Failure(f"backup failed: {error}{advice}") from None
 
 
@@ -156,7 +160,7 @@ def _read(directory: Path, made: Path, reporter: Reporter, *, with_log: bool) ->
     for tries_left in reversed(range(TRIES)):
         try:
             with reporter.progress("reading") as progress:
-                copy = read_copy(REAL, directory, progress=progress.of, from_oldest=with_log)
+                copy = scan_directory(REAL, directory, progress=progress.of, from_oldest=with_log)
             if role := why_no_voter(copy.membership, copy.node_id):
                 raise Refusal(
                     f"{directory} belongs to {copy.node_id}, which is {role}; back up a voter. If none is left, pass "
@@ -176,7 +180,7 @@ def _read(directory: Path, made: Path, reporter: Reporter, *, with_log: bool) ->
         )
 
 
-def _fetch(node: Node, made: Path, fetched: Path, reporter: Reporter, *, with_log: bool) -> None:
+def _fetch(plan: BackupPlan, made: Path, fetched: Path, reporter: Reporter, *, with_log: bool) -> None:
     path = made if with_log else fetched
     fd = REAL.create(path)
 
@@ -185,12 +189,17 @@ def _fetch(node: Node, made: Path, fetched: Path, reporter: Reporter, *, with_lo
         return BackupWriter(REAL, path, fd)
 
     try:
-        with (
-            closing(Members(node.addresses, node.cluster_id, node.tls, node.connector)) as members,
-            reporter.progress("fetching") as progress,
-        ):
-            about = {"from_oldest": with_log, "has_all": node.has_all, "is_committed": node.is_committed}
-            fetch_backup(members, begin, node.target, restorable_seq=node.restorable_seq, report=progress.of, **about)
+        with closing(plan.fetcher) as members, reporter.progress("fetching") as progress:
+            about = {"from_oldest": with_log, "has_all": plan.has_all, "is_committed": plan.is_committed}
+            fetch_backup(
+                members,
+                plan.cluster_id,
+                begin,
+                plan.target,
+                restorable_seq=plan.restorable_seq,
+                report=progress.of,
+                **about,
+            )
         REAL.fsync(fd)
     finally:
         REAL.close(fd)

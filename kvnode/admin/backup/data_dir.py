@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from kvnode.admin.backup.source import Source, membership_after
+from kvnode.admin.backup.source import LogSource, membership_after
 from kvnode.log.checkpoint import (
     RECEIVED,
     WHOLE,
@@ -46,7 +46,7 @@ class NoStateError(LogError):
 
 
 @dataclass(frozen=True, slots=True)
-class Copy:
+class DirectoryScan:
     """The usable contents of a data directory.
 
     `source` ends at the first gap. `why` is a phrase that describes the gap, or "" if the log ends normally.
@@ -57,7 +57,7 @@ class Copy:
     the right to vote, which implies that it had not lost any data. A learner or a removed member may have it too.
     """
 
-    source: Source
+    source: LogSource
     why: str
     known_seq: int
     commit_seq: int
@@ -68,14 +68,14 @@ class Copy:
     """The origin in the node metadata, or "" if none is recorded."""
 
 
-def read_copy(
+def scan_directory(
     files: Files,
     directory: Path,
     until_seq: int = SEQ_MAX,
     progress: Progress | None = None,
     *,
     from_oldest: bool = False,
-) -> Copy:
+) -> DirectoryScan:
     """Scan a data directory and return its usable contents.
 
     The source starts at the newest checkpoint at or before `until_seq`. With `from_oldest`, it starts at the oldest
@@ -105,8 +105,8 @@ def read_copy(
             break
     end = _end(origin, runs)
     begin_ms = origin.checkpoint.time_ms if origin.checkpoint else 0
-    return Copy(
-        Source(
+    return DirectoryScan(
+        LogSource(
             directory,
             whose[0],
             origin.base,

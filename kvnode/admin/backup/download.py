@@ -9,30 +9,20 @@ record is written only after a later record, or the term and checksum of the exp
 
 from __future__ import annotations
 
-import ssl
-import time
-from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
-from kvnode.admin.backup.client_port import ClientPortRecords
 from kvnode.admin.backup.file import BackupWriter
-from kvnode.admin.backup.source import Source
-from kvnode.admin.connector import Connector
-from kvnode.admin.records_client import PIECE_PAUSE_MS, RecordsClient, RecordsError, Refused, TlsRefused
-from kvnode.config.members import Address
+from kvnode.admin.backup.source import LogSource
+from kvnode.admin.fetching.errors import (
+    FetchError,
+)
+from kvnode.admin.fetching.fetcher import LogFetcher, Transport
 from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.record import BadRecord, Record, split, why_not_next
 from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
-from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
 
-T = TypeVar("T")
-Client = RecordsClient | ClientPortRecords
-
-PATIENCE_S: Final = 10.0
-"""How long to keep retrying when no member can answer a request."""
-PAUSE_S: Final = 0.2
 ATTEMPTS_MAX: Final = 5
 """Maximum number of attempts. A large checkpoint may be replaced by a newer one while it is being fetched."""
 NEWEST, OLDEST = 0, 1
@@ -43,62 +33,9 @@ class _GoneError(Exception):
     """The download must restart because its data was deleted (no message) or is corrupt (with a message)."""
 
 
-class Members:
-    """A client for the members of one cluster. It uses one member until a request fails, then moves on to the next.
-
-    `addresses` are peer addresses, or listed client addresses if there is a `connector`."""
-
-    def __init__(
-        self,
-        addresses: Sequence[Address],
-        cluster_id: str,
-        tls: ssl.SSLContext | None = None,
-        connector: Connector | None = None,
-    ) -> None:
-        self._connector = connector
-        self.cluster_id = cluster_id
-        self._tls = tls
-        self._addresses = deque(addresses)
-        self._client: Client | None = None
-
-    def ask(self, question: Callable[[Client], T]) -> T:
-        """Call `question` with a client and return its result. If it raises RecordsError, try the next member."""
-        patience_ends = time.monotonic() + PATIENCE_S
-        while True:
-            problems: list[RecordsError] = []
-            for _ in range(len(self._addresses)):
-                try:
-                    if self._client is None:
-                        self._client = self._connect(self._addresses[0])
-                    return question(self._client)
-                except RecordsError as error:
-                    problems.append(error)
-                    self.skip_member()
-            refusals = sum(isinstance(problem, Refused) for problem in problems)
-            if time.monotonic() >= patience_ends or refusals == len(problems):
-                is_tls = any(isinstance(problem, TlsRefused) for problem in problems)
-                raise (TlsRefused if is_tls else RecordsError)("; ".join(map(str, problems)))
-            time.sleep(PAUSE_S)
-
-    def _connect(self, address: Address) -> Client:
-        if self._connector is not None:
-            return ClientPortRecords(self._connector, address)
-        return RecordsClient(address, self.cluster_id, "", tls=self._tls)
-
-    def skip_member(self) -> Address:
-        """Switch to the next member, and return the address of the previous one."""
-        self.close()
-        self._addresses.rotate(-1)
-        return self._addresses[-1]
-
-    def close(self) -> None:
-        if self._client is not None:
-            self._client.close()
-            self._client = None
-
-
 def fetch_backup(
-    members: Members,
+    members: LogFetcher[Transport],
+    cluster_id: str,
     begin: Callable[[], BackupWriter],
     target: RecordEnd,
     *,
@@ -114,7 +51,7 @@ def fetch_backup(
     `restorable_seq` is the oldest checkpoint that the node's log continues, or 0 if the node does not report it.
 
     `from_oldest` includes as much of the retained log as possible. `has_all` means that the node's log starts at seq 1.
-    `report` is called with (bytes done, total bytes known so far). Raises RecordsError or OSError.
+    `report` is called with (bytes done, total bytes known so far). Raises FetchError or OSError.
     """
     places: list[int | None] = [NEWEST] * ATTEMPTS_MAX
     if from_oldest:
@@ -126,26 +63,28 @@ def fetch_backup(
         try:
             end = BEGINNING if place is None else _fetch_state(members, writer, place, report)
             if end == BEGINNING:
-                writer.write_state(empty_source(members.cluster_id))
+                writer.write_state(empty_source(cluster_id))
             _fetch_log(members, writer, end, target, report, is_committed=is_committed)
         except _GoneError as gone:
             reason = str(gone) or reason
             continue
         return
-    raise RecordsError(reason)
+    raise FetchError(reason)
 
 
-def empty_source(cluster_id: str) -> Source:
+def empty_source(cluster_id: str) -> LogSource:
     """Return a source for the empty state before the first entry."""
     about = BEGINNING, 0, BEGINNING, 0, 0
-    return Source(Path(), cluster_id, *about, has_log=False, state=None, records=lambda: iter(()))
+    return LogSource(Path(), cluster_id, *about, has_log=False, state=None, records=lambda: iter(()))
 
 
-def _fetch_state(members: Members, writer: BackupWriter, seq: int, report: Callable[[int, int], None]) -> RecordEnd:
+def _fetch_state(
+    members: LogFetcher[Transport], writer: BackupWriter, seq: int, report: Callable[[int, int], None]
+) -> RecordEnd:
     """Fetch a checkpoint and return its end, or BEGINNING if the member has none. Raises _GoneError."""
     offset = size = 0
     while not size or offset < size:
-        piece = members.ask(lambda client: client.fetch_checkpoint(seq, offset, FETCH_BYTES_MAX))  # noqa: B023
+        piece = members.ask(lambda client: client.fetch_checkpoint(seq, offset))  # noqa: B023
         if not piece.records:
             if size:
                 raise _GoneError
@@ -154,7 +93,7 @@ def _fetch_state(members: Members, writer: BackupWriter, seq: int, report: Calla
         writer.add(piece.records)
         offset += len(piece.records)
         report(offset, size)
-        time.sleep(PIECE_PAUSE_MS / 1000)
+        members.pause()
     try:
         return writer.end_state().end
     except BadRecord as bad:
@@ -162,7 +101,7 @@ def _fetch_state(members: Members, writer: BackupWriter, seq: int, report: Calla
 
 
 def _fetch_log(
-    members: Members,
+    members: LogFetcher[Transport],
     writer: BackupWriter,
     end: RecordEnd,
     target: RecordEnd,
@@ -173,17 +112,17 @@ def _fetch_log(
     """Write the records from `end` to `target`. A checkpoint past `target` needs no check, as it is committed."""
     unconfirmed: list[Record] = []
 
-    def fetch_confirmed(client: Client) -> list[Record]:
+    def fetch_confirmed(client: Transport) -> list[Record]:
         """Return at least one record that follows `end` and belongs in the backup."""
         try:
             while True:
-                time.sleep(PIECE_PAUSE_MS / 1000)
+                members.pause()
                 records = _records_after(client, _end_of(unconfirmed[-1]) if unconfirmed else end)
                 unconfirmed.extend(record for record in records if record.first_seq <= target.seq)
                 last = unconfirmed[-1]
                 if last.last_seq >= target.seq:
                     if is_committed and _end_of(last) != target:
-                        raise RecordsError(
+                        raise FetchError(
                             f"{client.address}: its log differs from the committed log at seq {target.seq} (term "
                             f"{last.term}, checksum {last.checksum:08x}; expected {target.term}, {target.checksum:08x})"
                         )
@@ -191,7 +130,7 @@ def _fetch_log(
                 if confirmed := [record for record in unconfirmed if record.last_seq <= last.commit_seq]:
                     del unconfirmed[: len(confirmed)]
                     return confirmed
-        except RecordsError:
+        except FetchError:
             unconfirmed.clear()  # The next member may have different records at these seqs.
             raise
 
@@ -207,18 +146,18 @@ def _end_of(record: Record) -> RecordEnd:
     return RecordEnd(record.last_seq, record.term, record.checksum)
 
 
-def _records_after(client: Client, end: RecordEnd) -> list[Record]:
-    """Fetch one or more records that follow `end`. Raises RecordsError or _GoneError."""
-    answer = client.fetch(end.seq, end.checksum, FETCH_BYTES_MAX)
+def _records_after(client: Transport, end: RecordEnd) -> list[Record]:
+    """Fetch one or more records that follow `end`. Raises FetchError or _GoneError."""
+    answer = client.fetch(end.seq, end.checksum)
     if answer.why == BEHIND:
         raise _GoneError
     if not answer.records:
-        raise RecordsError(f"{client.address}: {_WHY.get(answer.why, answer.why)}")
+        raise FetchError(f"{client.address}: {_WHY.get(answer.why, answer.why)}")
     try:
         records = split(answer.records)
         reason = why_not_next(records[0], end.seq, end.term, end.checksum)
     except BadRecord as bad:
         reason = str(bad)
     if reason is not None:
-        raise RecordsError(f"{client.address} returned invalid records: {reason}")
+        raise FetchError(f"{client.address} returned invalid records: {reason}")
     return records

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 
-from kvnode.admin.backup.source import Source
+from kvnode.admin.backup.source import LogSource
 from kvnode.log.backup_format import HEAD, HEAD_BYTES_MAX, START, open_backup, trailer
 from kvnode.log.checkpoint import Checkpoint, StoredState, read_checkpoint, write_state
 from kvnode.log.files import Files, file_size
@@ -14,7 +14,7 @@ from kvnode.log.record import BadRecord, Record, why_not_next
 from kvnode.log.window import Window
 
 
-def read_backup(files: Files, path: Path) -> Source:
+def read_backup(files: Files, path: Path) -> LogSource:
     """Verify a whole backup file and return it as a source.
 
     Raises BadRecord, OSError, or ForeignLogError for a newer file format.
@@ -25,7 +25,7 @@ def read_backup(files: Files, path: Path) -> Source:
     if start:
         for record in _records(files, path, found):
             end, end_ms = RecordEnd(record.last_seq, record.term, record.checksum), record.time_ms
-    return Source(
+    return LogSource(
         path,
         found.cluster_id,
         found.end,
@@ -68,7 +68,7 @@ class BackupWriter:
         self._fd = fd
         self.add(HEAD)
 
-    def write_state(self, source: Source) -> RecordEnd:
+    def write_state(self, source: LogSource) -> RecordEnd:
         """Write the initial state of `source` as the backup's checkpoint, and return its end."""
         entries = (entry for block in (source.state.blocks() if source.state else ()) for entry in block)
         about = source.cluster_id, source.begin, source.begin_ms

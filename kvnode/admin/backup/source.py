@@ -17,7 +17,7 @@ from kvnode.store.setting_names import USER
 
 
 @dataclass(frozen=True, slots=True)
-class Source:
+class LogSource:
     """An initial state and the contiguous records after it, read from a backup, a data directory or an archive.
 
     `begin` and `begin_ms` are the log position and cluster time of the state. `end` and `end_ms` are those of the last
@@ -39,7 +39,7 @@ class Source:
     records: Callable[[], Iterator[Record]]
 
 
-def identity_of(source: Source) -> str:
+def identity_of(source: LogSource) -> str:
     """Return the cluster identity in a source, or "" if it has none. Raises BadRecord or OSError."""
     return first_identity(_without_stored_keys(source.state, source.records()))
 
@@ -49,7 +49,7 @@ def membership_after(state: StoredState | None, records: Iterable[Record]) -> Me
     return last_membership(_without_stored_keys(state, records))
 
 
-def users_of(source: Source) -> dict[bytes, bytes]:
+def users_of(source: LogSource) -> dict[bytes, bytes]:
     """Return the SETTING values of the cluster users at the end of a source. Raises BadRecord or OSError."""
     entries = _without_stored_keys(source.state, source.records())
     effects = (effect for entry in entries for effect in (entry[1] if entry[0] == "TX" else (entry,)))

@@ -11,12 +11,12 @@ from shlex import quote
 from typing import Any
 
 from kvclient import KVError
-from kvclient.errors import code_of
+from kvclient.advice import Cause
 from kvclient.nodes import parse_node
 from kvclient.requests import command
-from kvnode.admin.connector import Connector
+from kvnode.admin.cluster.connector import Connector, is_unsupported
+from kvnode.admin.cluster.live_cluster import REQUEST_TIMEOUT_S, LiveCluster
 from kvnode.admin.errors import Denied, Failure
-from kvnode.admin.live_cluster import REQUEST_TIMEOUT_S, LiveCluster
 from kvnode.config.settings import SETTINGS
 
 APP_USER = "app"
@@ -25,7 +25,9 @@ TIMEOUTS = ("request_timeout_ms", "election_timeout_max_ms")
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """`user` is None without a login, and `ca_file` is None if the system's CAs are trusted."""
+    """What an application needs to connect to a cluster.
+
+    `user` is None without a login, and `ca_file` is None if the system's CAs are trusted."""
 
     nodes: list[tuple[str, int]]
     service_name: str
@@ -41,15 +43,15 @@ class Profile:
 
 def read_profile(cluster: LiveCluster, user: str | None, warn: Callable[[str], None]) -> Profile:
     """One member that answers is enough. Raises Failure."""
-    view, answers = cluster.look()
-    if not answers:
+    roster, view = cluster.look()
+    if view.best_informed is None:
         raise Failure("no current member answers; check `kvnode status`")
     connector, tls = cluster.connector, cluster.connector.tls
-    address = max(answers, key=lambda at: (bool(answers[at].get("leader")), answers[at].get("role") == "leader"))
+    address = view.best_informed.address
 
-    # Unlike the view, this reply has no wildcard hosts.
+    # Unlike the roster, this reply has no wildcard hosts.
     announced = _ask(connector, address, "CLIENT", "MEMBERS")
-    members = [*announced["members"].values()] if announced else [each.client_address for each in view.members]
+    members = [*announced["members"].values()] if announced else [*roster.addresses.values()]
     if connector.routes.is_indirect:
         warn(f"check that the application can reach the addresses that the nodes announce: {', '.join(members)}")
     if tls and not tls.verify:
@@ -103,10 +105,10 @@ def _ask(connector: Connector, address: str, *words: str) -> Any:
     try:
         return _as_text(connector.execute(address, command(*words), REQUEST_TIMEOUT_S, any_member=True))
     except Denied as error:
-        if code_of(error.reason) != "NOPERM":
+        if error.cause is not Cause.NOT_PERMITTED:
             raise
     except KVError as error:
-        if not error.text.startswith("ERR unknown"):
+        if not is_unsupported(error):
             raise Failure(f"{address}: {error.reason}; run the command again") from None
     return None
 

@@ -14,6 +14,8 @@ from kvnode.admin.errors import Failure, Refusal
 
 @dataclass(frozen=True, slots=True)
 class Kubectl:
+    """Runs kubectl in one namespace."""
+
     namespace: str
 
     def run(self, *words: str, stdin: bytes | IO[bytes] = b"") -> str:

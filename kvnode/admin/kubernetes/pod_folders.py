@@ -69,7 +69,9 @@ def create(out: Path, namespace: str, image: str, replicas: int, hosts: Sequence
 
 @dataclass(frozen=True, slots=True)
 class PodFolders:
-    """`configs` has the settings of each pod that has a folder, by the pod's number."""
+    """The operator's files for a cluster in Kubernetes.
+
+    `configs` has the settings of each pod that has a folder, by the pod's number."""
 
     root: Path
     namespace: str

@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import json
 import re
-import time
 import tomllib
 from base64 import b64decode
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from kvnode.admin.cluster.retrying import Retrier
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.kubernetes.kubectl import Kubectl
 from kvnode.admin.kubernetes.pod_folders import ARCHIVER_FILES, PodFolders, place_of, pod_name
 from kvnode.admin.restore import restore_file
 from kvnode.admin.security.init_folders import OPERATOR
 from kvnode.admin.security.issuing import CA_CERT
+from kvnode.admin.system import REAL_SYSTEM
 from kvnode.config.parsing import decode_file
 
 NAME: Final = "kvnode"
@@ -30,6 +31,8 @@ POLL_S: Final = 1
 
 
 class Pods:
+    """The Secrets and the StatefulSet of one cluster, and the folders that they should match."""
+
     def __init__(self, root: Path, say: Callable[[str], None]) -> None:
         """Raises Refusal unless the folders are valid and belong to the Secret in kubectl's current context."""
         self._folders, self._say = PodFolders.read(root), say
@@ -37,6 +40,7 @@ class Pods:
         self._wanted = self._folders.secret_data()
         self._archiver_files = self._folders.archiver_data()
         self._kubectl = Kubectl(self._folders.namespace)
+        self._retrier = Retrier(REAL_SYSTEM, pause_s=POLL_S)
         secret = self._kubectl.get("secret", NAME)
         self._version = secret.get("metadata", {}).get("resourceVersion", "")
         self._found = {key: b64decode(value) for key, value in secret.get("data", {}).items()}
@@ -150,16 +154,15 @@ class Pods:
         self._say("Waiting for the pods to stop.")
         old = uids()
         self._kubectl.run("delete", *pods, "--wait=false")
-        while old & uids():
-            time.sleep(POLL_S)
+        for _ in self._retrier.polls():
+            if old.isdisjoint(uids()):
+                return
 
     def _wait_until_held(self, pod: str) -> None:
-        deadline_s = time.monotonic() + START_TIMEOUT_S
-        while time.monotonic() < deadline_s:
+        for _ in self._retrier.polls(START_TIMEOUT_S):
             statuses = self._kubectl.get("pod", pod).get("status", {}).get("initContainerStatuses", [])
             if any(each["name"] == HOLD and "running" in each["state"] for each in statuses):
                 return
-            time.sleep(POLL_S)
         raise Failure(f"{pod} did not start; see `kubectl describe pod {pod}`, and run the command again")
 
     def _report_gaps(self) -> None:

@@ -8,11 +8,11 @@ from pathlib import Path
 from kvnode.admin.errors import Refusal
 from kvnode.admin.kubernetes.pod_folders import PodFolders, pod_name
 from kvnode.admin.kubernetes.pods import Pods
-from kvnode.admin.members.changes import Changes
+from kvnode.admin.members.changes import MemberChanges
 from kvnode.admin.members.history import ended_history
 
 
-def scale_to(replicas: int, root: Path, changes: Changes, say: Callable[[str], None]) -> None:
+def scale_to(replicas: int, root: Path, changes: MemberChanges, say: Callable[[str], None]) -> None:
     """Give each of the first `replicas` pods a voter, and remove all other members."""
     Pods(root, say).require_chart()
     folders, state = PodFolders.read(root), changes.cluster.state()
@@ -23,7 +23,7 @@ def scale_to(replicas: int, root: Path, changes: Changes, say: Callable[[str], N
     # Safety: A pod stops only after its member was removed, so the quorum never depends on a missing pod.
     surplus = [id for id, number in numbers.items() if number >= replicas]
     # The leader removes no running voter while another is down or a learner is joining.
-    for id in sorted(surplus, key=lambda id: (id in state.view.voters, id not in state.down, -numbers[id])):
+    for id in sorted(surplus, key=lambda id: (id in state.roster.voters, id not in state.down, -numbers[id])):
         history = ended_history(changes.cluster.state().infos, id)
         changes.remove(id)
         say(f"Removed {id}. Its data stays on the claim data-{pod_name(numbers[id])} until you delete that.\n{history}")
@@ -31,12 +31,12 @@ def scale_to(replicas: int, root: Path, changes: Changes, say: Callable[[str], N
     Pods(root, say).push()
 
     for number in range(replicas):
-        view = changes.cluster.state().view
-        new = PodFolders.read(root).member_for(number, view.removed)
-        if new.id not in view.voters:
+        roster = changes.cluster.state().roster
+        new = PodFolders.read(root).member_for(number, roster.removed)
+        if new.id not in roster.voters:
             changes.prepare(new, must_resolve=False, may_dial=False)
             Pods(root, say).push()
             changes.add_learner(new)
             changes.add(new)
             say(f"{new.id} has caught up and votes.")
-    say(f"Voters: {', '.join(changes.cluster.state().view.voters)}.")
+    say(f"Voters: {', '.join(changes.cluster.state().roster.voters)}.")

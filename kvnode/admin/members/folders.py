@@ -14,7 +14,9 @@ from functools import partial
 from itertools import count
 from pathlib import Path
 
+from kvclient.cluster.node_info import Roster
 from kvclient.identity import IDENTITY_VARIABLE
+from kvnode.admin.cluster.survey import members_of
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.members import editing
 from kvnode.admin.reporter import Reporter
@@ -34,7 +36,6 @@ from kvnode.config.config import Config, load
 from kvnode.config.members import Address, ConfigError, Member, is_loopback, parse_address
 from kvnode.config.memory import machine_of
 from kvnode.config.parsing import decode_file
-from kvnode.diagnosis.members_view import MembersView
 from kvnode.log.identity import cluster_id
 
 _CONFIG = "kvnode.toml"
@@ -59,7 +60,9 @@ def find_root(given: Path | None, ca_file: str | os.PathLike[str] | None) -> Pat
 
 @dataclass(frozen=True, slots=True)
 class Folders:
-    """`hosts` and `days` are for a new member's certificate."""
+    """The folders that `kvnode init` wrote, as a change of members edits them.
+
+    `hosts` and `days` are for a new member's certificate."""
 
     root: Path
     reporter: Reporter
@@ -71,24 +74,24 @@ class Folders:
         return (self._folder(id) / _CONFIG).exists()
 
     def prepare(
-        self, view: MembersView, new: Member, members: Sequence[Member], gone: str, needing_join: Sequence[str] = ()
+        self, roster: Roster, new: Member, members: Sequence[Member], gone: str, needing_join: Sequence[str] = ()
     ) -> str:
         """Write the new node's folder with the list `members`, and return how to start it. `gone` is a dead member.
 
         Only the folders of `needing_join` change too."""
         configs, folder = self._configs(), self._folder(new.id)
-        own = [config for config in _of_members(configs, view) if config.id != new.id]
+        own = [config for config in _of_members(configs, roster) if config.id != new.id]
         if not own:
             raise Refusal(f"{self.root} has no folder of a member of this cluster; pass the right one with --folders")
         earlier = configs.get(new.id)
-        if self.has(new.id) and (earlier is None or earlier.join != view.cluster_id):
+        if self.has(new.id) and (earlier is None or earlier.join != roster.cluster_id):
             raise Refusal(f"{folder} is invalid or belongs to another cluster; move it away, or choose another id")
         member_hosts([new.host, new.peer_host, *self.hosts])  # It refuses a host before anything is written.
         staying = [config for config in own if config.id != gone] or own
         _check_ports(staying[0], new, members)
         users = self._current_users(own)
         if earlier is None:
-            write_files(self._new_files(staying, new, members, view.cluster_id))
+            write_files(self._new_files(staying, new, members, roster.cluster_id))
             self.say(f"Wrote {folder}, with the settings of {staying[0].id}.")
         self._issue(own, new)
         if users is not None:
@@ -101,8 +104,8 @@ class Folders:
         changed += self._edit_script(push, f"make it copy {folder.name} to {new.host}")
         joining = [config.id for config in staying if config.id in {*needing_join} & {each.id for each in members}]
         for id in joining:
-            join = partial(editing.with_settings, values={"join": view.cluster_id})
-            changed += self._edit(self._folder(id) / _CONFIG, join, f'set join = "{view.cluster_id}"')
+            join = partial(editing.with_settings, values={"join": roster.cluster_id})
+            changed += self._edit(self._folder(id) / _CONFIG, join, f'set join = "{roster.cluster_id}"')
         if dead := [config for config in own if config not in staying]:
             changed += self._set_nodes([config.me for config in staying], [config.me for config in dead])
         self._report(changed)
@@ -112,19 +115,19 @@ class Folders:
         command = self._push_command([new, *(each.me for each in staying)], [*joining, new.id])
         return start_commands(self.root, [new], command)
 
-    def update(self, view: MembersView, down: Sequence[str] = (), abandoned: str = "") -> None:
+    def update(self, roster: Roster, down: Sequence[str] = (), abandoned: str = "") -> None:
         """Update env.sh, and rename the folders of removed members and of `abandoned`, which may still be leaving."""
         configs = self._configs()
-        former = [config for id, config in configs.items() if id in (*view.removed, abandoned)]
-        self._bring_back(view, [config for config in configs.values() if config not in former], abandoned)
-        own = [config for config in _of_members(self._configs(), view) if config.id != abandoned]
+        former = [config for id, config in configs.items() if id in (*roster.removed, abandoned)]
+        self._bring_back(roster, [config for config in configs.values() if config not in former], abandoned)
+        own = [config for config in _of_members(self._configs(), roster) if config.id != abandoned]
         if not own:
             self.reporter.warn(f"{self.root} has no folder of a member of this cluster, so it was not updated")
             return
         gone = [config.me for config in former]
-        gone += [each for one in own for each in one.members if each.id in view.removed]
-        changed = self._set_nodes([member for member in view.members if member.id != abandoned], gone)
-        if identity := view.cluster_identity:
+        gone += [each for one in own for each in one.members if each.id in roster.removed]
+        changed = self._set_nodes([member for member in members_of(roster) if member.id != abandoned], gone)
+        if identity := roster.cluster_identity:
             pin = partial(editing.with_identity, identity=identity)
             advice = f"if this is the right cluster, set {IDENTITY_VARIABLE}={identity}"
             changed += self._edit(self.root / OPERATOR / "env.sh", pin, advice)
@@ -132,7 +135,7 @@ class Folders:
             resume = partial(editing.with_push_resumed, id=config.id, is_down=config.id in down)
             changed += self._edit_script(resume, f"if {config.id} returns, uncomment its line")
         for config in former:
-            changed += self._stop_pushing(config.id, editing.SUSPENDED if config.id in view.voters else "# ")
+            changed += self._stop_pushing(config.id, editing.SUSPENDED if config.id in roster.voters else "# ")
         self._report(changed)
         self._retire(former, own)
 
@@ -281,17 +284,17 @@ class Folders:
         if former:
             self.say(self._rotation_steps(staying, ", ".join(config.id for config in former)))
 
-    def _bring_back(self, view: MembersView, others: Sequence[Config], leaving: str) -> None:
+    def _bring_back(self, roster: Roster, others: Sequence[Config], leaving: str) -> None:
         """Give a member its folder again once its replacement is canceled."""
         taken = {config.me.client_address for config in others}
-        for member in view.members:
+        for member in members_of(roster):
             folder = self._folder(member.id)
             if member.id == leaving or member.client_address in taken:
                 continue
             for file in self.root.glob(f"removed-{folder.name}*/{_CONFIG}"):
                 with suppress(ConfigError):
                     config = load({}, {}, file)
-                    if config.id == member.id and _of_members({config.id: config}, view) and not folder.exists():
+                    if config.id == member.id and _of_members({config.id: config}, roster) and not folder.exists():
                         self._rename(file.parent, folder)
 
     def _rename(self, folder: Path, target: Path) -> None:
@@ -306,10 +309,10 @@ class Folders:
             self.say(f"Updated {', '.join(str(path.relative_to(self.root)) for path in sorted(set(changed)))}.")
 
 
-def _of_members(configs: dict[str, Config], view: MembersView) -> list[Config]:
+def _of_members(configs: dict[str, Config], roster: Roster) -> list[Config]:
     """Safety: The folder of another cluster must not get this one's `join`."""
-    own = [configs[member.id] for member in view.members if member.id in configs]
-    return [each for each in own if (each.join or cluster_id(each.member_ids, each.cluster_name)) == view.cluster_id]
+    own = [configs[member.id] for member in members_of(roster) if member.id in configs]
+    return [each for each in own if (each.join or cluster_id(each.member_ids, each.cluster_name)) == roster.cluster_id]
 
 
 def _check_ports(model: Config, new: Member, members: Sequence[Member]) -> None:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from kvclient.requests import Fields
+from kvclient.cluster.node_info import NodeInfo
 from kvnode.admin.formatting import moment
 
 
-def ended_history(infos: Mapping[str, Fields], id: str) -> str:
+def ended_history(infos: Mapping[str, NodeInfo], id: str) -> str:
     """Describe the restore points and cursors that only `id` serves. `infos` has INFO raft of those that answer."""
-    others = [fields for member, fields in infos.items() if member != id]
+    others = [info for member, info in infos.items() if member != id]
     kept = min(filter(None, map(_restore_point, others)), default=None)
     cursor_seq = min(map(_cursor_seq, others), default=0)
     lines = []
@@ -32,14 +32,14 @@ def ended_history(infos: Mapping[str, Fields], id: str) -> str:
     return "\n".join([heading, *(f"  {line}" for line in lines), keep])
 
 
-def _restore_point(fields: Fields) -> tuple[int, int] | None:
-    seq = int(fields["earliest_restorable_seq"])
-    return (seq, int(fields["earliest_restorable_ms"])) if seq else None
+def _restore_point(info: NodeInfo) -> tuple[int, int] | None:
+    seq = info.earliest_restorable_seq
+    return (seq, info.earliest_restorable_ms) if seq else None
 
 
-def _cursor_seq(fields: Fields) -> int:
+def _cursor_seq(info: NodeInfo) -> int:
     """A cursor names the last entry that its reader has seen."""
-    return int(fields["oldest_seq"]) - 1
+    return info.oldest_seq - 1
 
 
 def _describe(point: tuple[int, int]) -> str:

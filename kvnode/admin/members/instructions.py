@@ -7,21 +7,22 @@ from collections.abc import Iterable
 from pathlib import PurePosixPath
 
 from kvclient import KVError
+from kvclient.cluster.node_info import Roster
 from kvclient.requests import command
-from kvnode.admin.connector import Connector
+from kvnode.admin.cluster.connector import Connector
+from kvnode.admin.cluster.live_cluster import REQUEST_TIMEOUT_S, LeaderState
+from kvnode.admin.cluster.survey import members_of
 from kvnode.admin.errors import Denied
-from kvnode.admin.live_cluster import REQUEST_TIMEOUT_S, State
 from kvnode.admin.security.init_folders import member_text
 from kvnode.config.members import Member
 from kvnode.config.settings import ACCESS_FILES, SETTINGS
-from kvnode.diagnosis.members_view import MembersView
 
 _NOT_INHERITED = "join", "gone_members", "http", "listen", "log_format"
 
 
-def start_steps(connector: Connector, state: State, new: Member, members: Iterable[Member]) -> str:
+def start_steps(connector: Connector, state: LeaderState, new: Member, members: Iterable[Member]) -> str:
     """Return the new node's start command. It has the leader's settings, because most must agree on all members."""
-    leader, lines = str(state.leader["node"]), []
+    leader, lines = state.leader.node, []
     try:
         reply = connector.execute(state.addresses[leader], command("CONFIG", "GET", "*"), REQUEST_TIMEOUT_S)
     except (KVError, Denied):
@@ -30,7 +31,7 @@ def start_steps(connector: Connector, state: State, new: Member, members: Iterab
     found = {name.decode().replace("-", "_"): value.decode(errors="replace") for name, value in reply.items()}
     directory = PurePosixPath(found.get("dir", ""))
     data = str(directory.with_name(new.id)) if directory.name == leader else f"data/{new.id}"
-    options = {"id": new.id, "data": data, "cluster": _listed(members), "join": state.view.cluster_id}
+    options = {"id": new.id, "data": data, "cluster": _listed(members), "join": state.roster.cluster_id}
     for name, setting in SETTINGS.items():
         if name in found and name not in _NOT_INHERITED and found[name] != str(setting.default):
             options[name] = found[name]
@@ -50,10 +51,10 @@ def start_steps(connector: Connector, state: State, new: Member, members: Iterab
     return "\n".join([*lines, f"Start {new.id} with an empty data directory:", f"  kvnode start {shlex.join(words)}"])
 
 
-def settings_to_keep(view: MembersView) -> str:
+def settings_to_keep(roster: Roster) -> str:
     return (
         "Keep these in every member's settings for its next start. No restart is needed now.\n"
-        f"  --cluster {shlex.quote(_listed(view.members))} --join {view.cluster_id}"
+        f"  --cluster {shlex.quote(_listed(members_of(roster)))} --join {roster.cluster_id}"
     )
 
 

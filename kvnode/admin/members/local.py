@@ -16,7 +16,9 @@ from kvnode.log.record import BadRecord
 
 @dataclass(frozen=True, slots=True)
 class LocalMembers:
-    """`here` has those of `members` that are to be started. `join` is "" if the members have never changed."""
+    """The current members of a local cluster.
+
+    `here` has those of `members` that are to be started. `join` is "" if the members have never changed."""
 
     members: Sequence[Member]
     here: Sequence[Member]

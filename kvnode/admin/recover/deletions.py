@@ -13,7 +13,7 @@ from itertools import chain
 
 from kvclient.migration.pieces import TEMPORARY_PATTERN, is_temporary
 from kvclient.migration.servers.receipts import RECEIPTS
-from kvnode.admin.backup.source import Source
+from kvnode.admin.backup.source import LogSource
 from kvnode.store.database import DATABASES
 from kvnode.store.effects import Entry, unwrap
 from kvnode.store.glob import matcher
@@ -65,7 +65,7 @@ def removed_by(effects: Iterable[tuple[int, Entry]]) -> tuple[set[int], list[Nam
     return flushed, [*deleted]
 
 
-def flush_seqs(source: Source, scope: Scope) -> Iterator[int]:
+def flush_seqs(source: LogSource, scope: Scope) -> Iterator[int]:
     for record in source.records():
         if b"FLUSH" in record.raw:
             for seq, entry in enumerate(record.entries, record.first_seq):
@@ -95,7 +95,7 @@ class Deletion:
     open_until_ms: int = 0
 
 
-def recent_deletions(source: Source, scope: Scope, report: Callable[[int], None]) -> tuple[list[Deletion], int]:
+def recent_deletions(source: LogSource, scope: Scope, report: Callable[[int], None]) -> tuple[list[Deletion], int]:
     """Return the latest deletions of each size in log order, and the number of those that are left out."""
     latest: dict[tuple[bool, bool], list[Deletion]] = {}
     total = 0
@@ -107,7 +107,7 @@ def recent_deletions(source: Source, scope: Scope, report: Callable[[int], None]
     return listed, total - len(listed)
 
 
-def _bursts(source: Source, scope: Scope, report: Callable[[int], None]) -> Iterator[Deletion]:
+def _bursts(source: LogSource, scope: Scope, report: Callable[[int], None]) -> Iterator[Deletion]:
     bursts: dict[bytes, Deletion] = {}
     deleted = checked_ms = 0
     for seq, time_ms, flush, keys in _removals(source, scope, report):
@@ -131,7 +131,7 @@ def _bursts(source: Source, scope: Scope, report: Callable[[int], None]) -> Iter
 
 
 def _removals(
-    source: Source, scope: Scope, report: Callable[[int], None]
+    source: LogSource, scope: Scope, report: Callable[[int], None]
 ) -> Iterator[tuple[int, int, str, list[Name]]]:
     """Yield the seq, time, flush and deleted keys of each entry that has any, apart from keys that had expired."""
     expiries = _Expiries(source.end_ms)

@@ -21,7 +21,7 @@ from kvnode.admin.backup.create import staging_directory
 from kvnode.admin.backup.file import read_backup
 from kvnode.admin.backup.source import identity_of
 from kvnode.admin.errors import OtherCluster, Refusal
-from kvnode.admin.restore.source_conflicts import contradicts
+from kvnode.admin.sources.conflicts import contradicts
 from kvnode.log.errors import LockedError
 from kvnode.log.files import REAL, make_directories, replace_durably
 from kvnode.log.record import HEADER_BYTES, BadRecord, frame
@@ -32,7 +32,9 @@ REPEAT_S = 3600
 
 @dataclass(slots=True)
 class Job:
-    """`id` is a digest of what is recovered, and `asked` one of the arguments. `option` names the point by its seq."""
+    """The saved state of one recovery, from which a repeated command continues.
+
+    `id` is a digest of what is recovered, and `asked` one of the arguments. `option` names the point by its seq."""
 
     id: str
     asked: str
@@ -45,6 +47,8 @@ class Job:
 
 
 class Folder:
+    """The saved logs, plans and jobs of one cluster's recoveries."""
+
     def __init__(self, path: Path, work: Path) -> None:
         self.path, self.work = path, work
 

@@ -17,7 +17,7 @@ from kvnode.admin.errors import Refusal
 from kvnode.admin.recover.deletions import Name, Scope
 from kvnode.admin.recover.history import Point
 from kvnode.admin.recover.undo import undoing
-from kvnode.admin.recover.values import Key, batches_in, ends_ms
+from kvnode.admin.recover.values import StoredKey, batches_in, ends_ms
 from kvnode.admin.reporter import Reporter
 from kvnode.log.checkpoint import key_entries, write_state
 from kvnode.log.files import REAL, replacing
@@ -28,6 +28,8 @@ EXAMPLES = 5
 
 @dataclass(slots=True)
 class Tally:
+    """A number of keys, with the first few as examples."""
+
     count: int = 0
     examples: list[Name] = field(default_factory=list)
 
@@ -38,7 +40,9 @@ class Tally:
 
 @dataclass(slots=True)
 class Preview:
-    """`time_ms` is the time of the point, and `databases` are those that get keys."""
+    """What a recovery would do, which the operator confirms.
+
+    `time_ms` is the time of the point, and `databases` are those that get keys."""
 
     time_ms: int
     missing: Tally = field(default_factory=Tally)
@@ -66,12 +70,12 @@ def write_plan(path: Path, point: Point, scope: Scope, server: Server, reporter:
 
 
 def _choose(
-    batches: Iterable[list[Key]], scope: Scope, server: Server, preview: Preview, replace: bool
+    batches: Iterable[list[StoredKey]], scope: Scope, server: Server, preview: Preview, replace: bool
 ) -> Iterator[list[Entry]]:
     for batch in filter(None, batches):
-        db, now_ms = batch[0][0], server.now_ms()
-        expired = {row[1] for row in batch if 0 < ends_ms(row) <= now_ms}
-        keys = scope.among(db, [row[1] for row in batch if row[1] not in expired])
+        db, now_ms = batch[0].db, server.now_ms()
+        expired = {row.name for row in batch if 0 < ends_ms(row) <= now_ms}
+        keys = scope.among(db, [row.name for row in batch if row.name not in expired])
         existing = _existing(server, db, keys) if keys else set()
         missing = [key for key in keys if key not in existing]
         preview.expired.add(db, scope.among(db, sorted(expired)))

@@ -8,7 +8,6 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from hashlib import sha256
 from itertools import chain
-from pathlib import Path
 
 from kvclient.migration.follow.other_writers import seq_of
 from kvclient.migration.pieces import MigrationError, Report
@@ -23,8 +22,8 @@ from kvnode.admin.backup.choose_node import REQUEST_TIMEOUT_S
 from kvnode.admin.backup.create import fetch_committed_log
 from kvnode.admin.backup.data_dir import NoStateError
 from kvnode.admin.backup.source import identity_of
-from kvnode.admin.connector import Connector
-from kvnode.admin.current_members import ask_each, pin_common_identity
+from kvnode.admin.cluster.connector import Connector
+from kvnode.admin.cluster.survey import ask_each, pinned_to_view
 from kvnode.admin.errors import Failure, OtherCluster, Refusal
 from kvnode.admin.formatting import moment
 from kvnode.admin.recover.deletions import Name, Scope
@@ -34,7 +33,7 @@ from kvnode.admin.recover.plan import Preview, write_plan
 from kvnode.admin.recover.values import batches_in
 from kvnode.admin.recover.writer import Markers, Outcome, Writer
 from kvnode.admin.reporter import Reporter
-from kvnode.admin.restore.sources import Place
+from kvnode.admin.sources.places import BackupFile, Place
 from kvnode.config.config import parse_address
 from kvnode.config.members import Address
 from kvnode.log.checkpoint import blocks
@@ -47,8 +46,10 @@ NAMED_LOGS_MAX = 3
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
-    """Without a `source`, the keys come from the cluster's retained log."""
+class RecoveryRequest:
+    """The options of `kvnode recover`.
+
+    Without a `source`, the keys come from the cluster's retained log."""
 
     source: Place | None
     wanted: Wanted
@@ -62,6 +63,8 @@ class Request:
 
 
 class Recovery:
+    """One run of `kvnode recover` against a cluster. `open_recovery` creates it."""
+
     def __init__(
         self, connector: Connector, addresses: Sequence[Address], server: Server, folder: Folder, reporter: Reporter
     ) -> None:
@@ -69,7 +72,7 @@ class Recovery:
         self._new_plan = folder.work / "plan"
         self._folder = folder
 
-    def save_log(self) -> Path:
+    def save_log(self) -> BackupFile:
         """Safety: The recovery's own writes can compact the log, so it is saved before the first of them."""
         self._server.ask(0, b"DBSIZE")  # This waits for a leader.
         fetch_committed_log(self._connector, self._addresses, self._folder.work / "log", self._reporter)
@@ -77,11 +80,11 @@ class Recovery:
         self._reporter.note(f"the log is saved as {path}. It has all data, so delete it when you are done")
         for earlier in [each for each in self._folder.logs() if each != path][:NAMED_LOGS_MAX]:
             self._reporter.note(f"to search an earlier log, run: kvnode recover {shlex.quote(str(earlier))}")
-        return path
+        return BackupFile(path, self._reporter)
 
-    def prepare(self, request: Request) -> tuple[Job, Preview | None]:
+    def prepare(self, request: RecoveryRequest) -> tuple[Job, Preview | None]:
         """Return the job, and its preview unless an earlier run has started or finished it."""
-        source = request.source.resolve() if isinstance(request.source, Path) else request.source
+        source = request.source.absolute if request.source else None
         asked = request.digest(str(source), request.wanted, request.again)
         job = self._folder.recent(asked)
         # Safety: By now the same age may name a point after the mistake, whose values would replace the recovered ones.
@@ -105,7 +108,7 @@ class Recovery:
         keys = found.missing.count + (found.existing.count if request.replace else 0)
         return Job(id, asked, point.option, found.time_ms, sorted(found.databases), keys), found
 
-    def _find_point(self, request: Request) -> Point:
+    def _find_point(self, request: RecoveryRequest) -> Point:
         wanted, now_ms = request.wanted, self._server.now_ms()
         if wanted.age_ms is not None:
             wanted = Wanted(time_ms=now_ms - wanted.age_ms)
@@ -123,9 +126,9 @@ class Recovery:
             problem = f"{error} For an earlier point, give an archive, a backup or an earlier log as SOURCE"
         for path, (first_seq, last_seq) in self._folder.logs().items():
             seq = wanted.undone[-1] if wanted.undone else wanted.seq or first_seq
-            if path != newest and not wanted.is_last_flush and first_seq <= seq <= last_seq:
+            if path != newest.path and not wanted.is_last_flush and first_seq <= seq <= last_seq:
                 with suppress(NoStateError):
-                    point = find_point(path, wanted, request.scope, self._reporter)
+                    point = find_point(BackupFile(path, self._reporter), wanted, request.scope, self._reporter)
                     # Safety: A log that ends before the time lacks the writes up to it.
                     if wanted.time_ms is None or point.seq < last_seq:
                         return point
@@ -158,10 +161,10 @@ class Recovery:
                     return True
         return False
 
-    def _markers(self, job: Job, request: Request) -> Markers:
+    def _markers(self, job: Job, request: RecoveryRequest) -> Markers:
         return Markers(self._server, job.id, request.scope.pattern)
 
-    def _can_continue(self, job: Job, request: Request) -> bool:
+    def _can_continue(self, job: Job, request: RecoveryRequest) -> bool:
         """After another flush, the markers are gone, and more keys may be missing than the plan has."""
         self._check_pause()
         return self._folder.plan_of(job).exists() and all(map(self._markers(job, request).find, job.databases))
@@ -169,7 +172,7 @@ class Recovery:
     def _check_pause(self) -> None:
         check_pause(self._server, Report(lambda text: self._reporter.warn(str(text))))
 
-    def write(self, job: Job, request: Request, show_failure: Callable[[Name, str], None]) -> Outcome:
+    def write(self, job: Job, request: RecoveryRequest, show_failure: Callable[[Name, str], None]) -> Outcome:
         def fail(name: Name, reason: str) -> None:
             job.failed += 1
             self._folder.save(job)
@@ -195,7 +198,7 @@ class Recovery:
         self.clean_up(job, request)
         return writer.outcome
 
-    def clean_up(self, job: Job, request: Request) -> None:
+    def clean_up(self, job: Job, request: RecoveryRequest) -> None:
         self._markers(job, request).remove(range(DATABASES))
         self._folder.plan_of(job).unlink(missing_ok=True)
 
@@ -203,13 +206,13 @@ class Recovery:
 @contextmanager
 def open_recovery(connector: Connector, given: Sequence[str], reporter: Reporter) -> Iterator[Recovery]:
     """Use this within `explained`."""
-    answers = ask_each(connector, given, REQUEST_TIMEOUT_S)
-    if all("problem" in fields for fields in answers.values()):
-        raise Refusal("; ".join(f"{address}: {fields['problem']}" for address, fields in answers.items()))
-    connector = pin_common_identity(connector, answers)
+    view = ask_each(connector, given, REQUEST_TIMEOUT_S)
+    connector = pinned_to_view(connector, view)
+    if not view.up:
+        raise Refusal("; ".join(f"{each.address}: {each.problem}" for each in view.answers))
     if not IDENTITY.fullmatch(identity := connector.cluster_identity):
         raise Refusal(f"the cluster is still starting, or is below cluster version {versions.IDENTITIES}")
-    addresses = [*map(parse_address, sorted(given, key=lambda each: "problem" in answers[each]))]
+    addresses = [parse_address(each.address) for each in sorted(view.answers, key=lambda each: not each.is_up)]
     nodes = tuple(Node(each.host, each.port) for each in addresses)
     endpoint = Endpoint("the cluster", nodes, connector.credentials, connector.context, is_remote=False)
     with open_folder(identity) as folder, Server(endpoint, identity) as server:

@@ -12,18 +12,20 @@ from contextlib import contextmanager
 from dataclasses import replace
 
 from kvclient.migration.name_set import temporary_table
-from kvnode.admin.backup.source import Source
+from kvnode.admin.backup.source import LogSource
 from kvnode.admin.recover.deletions import effects_in, removed_by
-from kvnode.admin.recover.values import Key
+from kvnode.admin.recover.values import StoredKey
 from kvnode.log.record import Record
 from kvnode.store.effects import Entry, wrap
 from kvnode.store.keyspace import KEY_EFFECTS
 
 
 class Undo:
-    """`source` is the changed log. `deleted_among` is valid once that has been replayed to the end of `seqs`."""
+    """A log from which the deletions in the entries `seqs` are left out.
 
-    def __init__(self, source: Source, seqs: range, table: sqlite3.Connection) -> None:
+    `source` is the changed log. `deleted_among` is valid once that has been replayed to the end of `seqs`."""
+
+    def __init__(self, source: LogSource, seqs: range, table: sqlite3.Connection) -> None:
         self._seqs, self._table = seqs, table
         self._flushed: set[int] = set()
         self.source = replace(source, records=lambda: map(self._changed_record, source.records()))
@@ -32,8 +34,8 @@ class Undo:
     def is_empty(self) -> bool:
         return not self._flushed and not self._table.total_changes
 
-    def deleted_among(self, keys: list[Key]) -> list[Key]:
-        return [row for row in keys if row[0] in self._flushed or self._row(row[0], row[1]) == (1,)]
+    def deleted_among(self, keys: list[StoredKey]) -> list[StoredKey]:
+        return [row for row in keys if row.db in self._flushed or self._row(row.db, row.name) == (1,)]
 
     def _is_frozen(self, db: int, key: bytes) -> bool:
         return db in self._flushed or self._row(db, key) is not None
@@ -65,6 +67,6 @@ class Undo:
 
 
 @contextmanager
-def undoing(source: Source, seqs: range) -> Iterator[Undo]:
+def undoing(source: LogSource, seqs: range) -> Iterator[Undo]:
     with temporary_table("frozen (db, key, is_deleted, PRIMARY KEY (db, key))", "deleted keys") as table:
         yield Undo(source, seqs, table)

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from heapq import merge
 from itertools import groupby
 from operator import itemgetter, length_hint
-from typing import Any
+from typing import Any, NamedTuple
 
 from kvclient.migration import pieces
 from kvclient.migration.pieces import NO_EXPIRY, Entries, Group, Large, Pending, StreamEnd, id_order
@@ -17,9 +17,6 @@ from kvnode.store.effects import Entry
 from kvnode.store.types import stream_value as stream
 from kvnode.store.types.stream_dumps import COUNTS
 
-Key = tuple[int, bytes, int, list[Entry]]
-"""A database, a key, its expiry time in Unix milliseconds or 0, and the effects that create its value."""
-
 BATCH_WEIGHT, _FIELD_WEIGHT = 2 * 1024 * 1024, 64
 """A batch becomes a transaction, for which other clients wait. Its weight is its bytes plus some for each field."""
 _TYPES = {"SET": "string", "RPUSH": "list", "SADD": "set", "HSET": "hash", "ZADD": "zset", "XSETID": "stream"}
@@ -28,9 +25,26 @@ _SMALL_EFFECTS_MAX = 8
 """An effect has at most 64 KiB or one element, so this stays below the number of items that RESTORE accepts."""
 
 
-def batches_in(entries: Iterable[Entry]) -> Iterator[list[Key]]:
+class StoredKey(NamedTuple):
+    """A key with its value, as a checkpoint stores it."""
+
+    db: int
+    name: bytes
+    expires_ms: int
+    """The expiry time in Unix milliseconds, or 0."""
+    effects: list[Entry]
+    """The effects that create the value."""
+
+    @property
+    def plain_string(self) -> bytes | None:
+        """The value, if it is a string that does not expire."""
+        first = self.effects[0]
+        return first[2] if first[0] == "SET" and not self.expires_ms else None
+
+
+def batches_in(entries: Iterable[Entry]) -> Iterator[list[StoredKey]]:
     """Group the key entries of a checkpoint by key, and the keys into batches of one database."""
-    batch: list[Key] = []
+    batch: list[StoredKey] = []
     db, key, weight = -1, b"", 0
     for entry in entries:
         number, effect = entry[1:] if entry[0] == "IN" else (0, entry)
@@ -39,20 +53,20 @@ def batches_in(entries: Iterable[Entry]) -> Iterator[list[Key]]:
                 yield batch
                 batch, weight = [], 0
             db, key = number, effect[1]
-            batch.append((db, key, 0, [effect]))
+            batch.append(StoredKey(db, key, 0, [effect]))
         elif effect[0] == "EXPIREAT":
-            batch[-1] = db, key, effect[2], batch[-1][3]
+            batch[-1] = StoredKey(db, key, effect[2], batch[-1].effects)
         else:
-            batch[-1][3].append(effect)
+            batch[-1].effects.append(effect)
         weight += _FIELD_WEIGHT * len(effect)
         weight += len(key) + len(effect[2]) if effect[0] == "SET" else sum(map(length_hint, effect))
     if batch:
         yield batch
 
 
-def ends_ms(row: Key) -> int:
+def ends_ms(row: StoredKey) -> int:
     """Return when the key or its last field expires, or 0 if it stays."""
-    expires_ms, effects = row[2], row[3]
+    expires_ms, effects = row.expires_ms, row.effects
     if effects[-1][0] != "HEXPIREAT" or _field_count(effects, "HEXPIREAT") < _field_count(effects, "HSET"):
         return expires_ms
     last_ms = int(effects[-1][-1])  # A checkpoint orders them by time.
@@ -63,7 +77,7 @@ def _field_count(effects: list[Entry], verb: str) -> int:
     return sum(len(effect) - 2 for effect in effects if effect[0] == verb) // 2
 
 
-def as_command(row: Key, bytes_max: int, *, replace: bool) -> bytes | None:
+def as_command(row: StoredKey, bytes_max: int, *, replace: bool) -> bytes | None:
     """Return one packed command that writes the key, or None if the value is too large for that.
 
     Safety: Without `replace`, the command itself checks that the key is missing."""
@@ -96,7 +110,7 @@ def _stream_dump(effects: list[Entry]) -> list[bytes]:
     return [header, COUNTS.pack(*counts), *items]
 
 
-def as_large(row: Key) -> Large:
+def as_large(row: StoredKey) -> Large:
     db, key, expires_ms, effects = row
     type = _TYPES[effects[0][0]].encode()
     parts: Iterator[Any]

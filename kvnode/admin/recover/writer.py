@@ -22,7 +22,7 @@ from kvclient.replies import ErrorReply
 from kvclient.wire import pack
 from kvnode.admin.recover.deletions import Name
 from kvnode.admin.recover.plan import Tally
-from kvnode.admin.recover.values import Key, as_command, as_large, ends_ms
+from kvnode.admin.recover.values import StoredKey, as_command, as_large, ends_ms
 from kvnode.store.glob import literals_of
 
 MARKER_S, PARTIAL_S = 7 * 24 * 3600, 3600
@@ -61,7 +61,9 @@ class Markers:
 
 @dataclass(slots=True)
 class Outcome:
-    """`earlier` counts the keys that an earlier run has handled, or an attempt whose reply was lost."""
+    """What has become of the keys of a plan.
+
+    `earlier` counts the keys that an earlier run has handled, or an attempt whose reply was lost."""
 
     written: int = 0
     earlier: int = 0
@@ -74,7 +76,9 @@ class _Handled(Uncopyable):
 
 
 class Writer:
-    """`markers` has a name for each database. `fail` gets each key that the cluster refuses, and the reason."""
+    """Writes batches of keys to the cluster, in transactions that also record its progress.
+
+    `markers` has a name for each database. `fail` gets each key that the cluster refuses, and the reason."""
 
     def __init__(
         self, server: Server, markers: dict[int, bytes], fail: Callable[[Name, str], None], *, replace: bool
@@ -84,7 +88,7 @@ class Writer:
         limit = server.ask(server.selected_db, b"CONFIG", b"GET", b"value_bytes_max")
         self._bytes_max = min(PIECE_BYTES, int(limit[1])) if isinstance(limit, list) else PIECE_BYTES
 
-    def write(self, batches: Iterable[list[Key]], report: Callable[[int], None]) -> None:
+    def write(self, batches: Iterable[list[StoredKey]], report: Callable[[int], None]) -> None:
         """A second thread prepares the next batch. `report` gets the sizes. Raises MigrationError or Rejected."""
         writes = ((len(batch), self._prepare(batch)) for batch in batches)
         with ThreadPoolExecutor(1) as pool:
@@ -95,15 +99,16 @@ class Writer:
                 write()
                 report(count)
 
-    def _prepare(self, batch: list[Key]) -> Callable[[], None]:
-        if not self._replace and not any(row[2] or row[3][0][0] != "SET" for row in batch):
-            pairs = [word for row in batch for word in row[3][0][1:]]
+    def _prepare(self, batch: list[StoredKey]) -> Callable[[], None]:
+        strings = [value for row in batch if (value := row.plain_string) is not None]
+        if not self._replace and len(strings) == len(batch):
+            pairs = [word for row, value in zip(batch, strings, strict=True) for word in (row.name, value)]
             if max(map(len, pairs)) <= self._bytes_max:
-                position = self._markers[batch[0][0]] + STEP_SUFFIX, _AFTER + batch[-1][1]
+                position = self._markers[batch[0].db] + STEP_SUFFIX, _AFTER + batch[-1].name
                 return partial(self._write_strings, batch, pack((b"MSETNX", *pairs, *position)))
         return partial(self._write_each, batch, self._commands(batch))
 
-    def _commands(self, batch: list[Key]) -> list[bytes | None]:
+    def _commands(self, batch: list[StoredKey]) -> list[bytes | None]:
         return [as_command(row, self._bytes_max, replace=self._replace) for row in batch]
 
     def _transact(
@@ -125,9 +130,9 @@ class Writer:
     def _advance(self, db: int, key: bytes) -> bytes:
         return bytes(pack((b"SET", self._markers[db], _AFTER + key, b"EX", MARKER_S)))
 
-    def _write_strings(self, batch: list[Key], msetnx: bytes) -> None:
+    def _write_strings(self, batch: list[StoredKey], msetnx: bytes) -> None:
         """MSETNX is much faster than a command for each key. It also creates the next marker, unless a key exists."""
-        db, first = batch[0][:2]
+        db, first = batch[0].db, batch[0].name
         next_marker = self._markers[db] + STEP_SUFFIX
         commands = [msetnx, pack((b"EXPIRE", next_marker, MARKER_S)), pack((b"RENAME", next_marker, self._markers[db]))]
         if self._transact(db, [], [], lambda position, _: commands if position < _AFTER + first else [])[:1] == [1]:
@@ -135,11 +140,11 @@ class Writer:
         else:
             self._write_each(batch, self._commands(batch))
 
-    def _write_each(self, batch: list[Key], commands: list[bytes | None]) -> None:
-        db, step = batch[0][0], []
+    def _write_each(self, batch: list[StoredKey], commands: list[bytes | None]) -> None:
+        db, step = batch[0].db, []
         for row, command in zip(batch, commands, strict=True):
             if command:
-                step.append((row[1], ends_ms(row), command))
+                step.append((row.name, ends_ms(row), command))
             else:
                 self._write_small(db, step)
                 step = []
@@ -170,8 +175,8 @@ class Writer:
             else:
                 self._fail((db, each[0]), self._server.refusal(result))
 
-    def _write_large(self, row: Key) -> None:
-        db, key, expires_ms = row[0], row[1], ends_ms(row)
+    def _write_large(self, row: StoredKey) -> None:
+        db, key, expires_ms = row.db, row.name, ends_ms(row)
         temporary = [temporary_name(key), temporary_name(key) + STEP_SUFFIX]
 
         def transact(db: int, keys: list[bytes], reads: list[bytes], build: Callable[..., list[bytes]]) -> list[Any]:

@@ -1,9 +1,6 @@
 """Restoring a new cluster from archives, backups, copied data directories or the survivors of a lost quorum.
 
-restore.py           plans a restore, and restores one member under a name that the operator has chosen
-sources.py           reads the sources
-source_conflicts.py  refuses sources that do not belong together, and chooses among the others
-restore_point.py     finds the entry at which a point-in-time recovery stops
+restore.py           plans a restore from its sources (../sources), and restores one member under a chosen name
 bootstrap.py         creates the data directory
 
 A whole cluster is restored through one file (restore_file.py), so that all members get the same state:

@@ -8,17 +8,17 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
+from kvclient.cluster.node_info import NodeInfo, newest_roster
 from kvclient.identity import IDENTITY_VARIABLE
 from kvclient.nodes import clean
-from kvclient.requests import Fields
 from kvnode.admin.backup.create import staging_directory
-from kvnode.admin.connector import Connector
-from kvnode.admin.current_members import survey
-from kvnode.admin.errors import Denied, Failure, Refusal
-from kvnode.admin.live_cluster import LiveCluster
+from kvnode.admin.cluster.connector import Connector
+from kvnode.admin.cluster.live_cluster import LiveCluster
+from kvnode.admin.cluster.survey import Seed, Survey, refuse_denials
+from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.members import editing
 from kvnode.admin.reporter import Reporter
-from kvnode.admin.restore.prepare import Lineage, Prepared, Request, prepare
+from kvnode.admin.restore.prepare import Lineage, Prepared, RestoreRequest, prepare
 from kvnode.admin.restore.restore import plan_restore
 from kvnode.admin.restore.restore_file import NAME, NewCluster
 from kvnode.admin.restore.settings_files import edit_files, revert_file, with_new_cluster
@@ -30,7 +30,6 @@ from kvnode.admin.security.cluster_acl import ClusterAcl
 from kvnode.admin.security.init_folders import OPERATOR, folder_name, shell_path
 from kvnode.config.config import Config, load
 from kvnode.config.members import Member, is_loopback, parse_members
-from kvnode.diagnosis.members_view import newest_view
 from kvnode.log.identity import cluster_id
 
 TIMEOUT_S = 3.0
@@ -39,7 +38,9 @@ _PIN = re.compile(rf"(?m)^((?:export )?{IDENTITY_VARIABLE}=)(\S*)")
 
 
 class AdminHost:
-    """Its methods raise Failure, ConfigError, LogError, BadRecord or OSError."""
+    """The machine with the folders of `kvnode init`, from which the operator restores a cluster.
+
+    Its methods raise Failure, ConfigError, LogError, BadRecord or OSError."""
 
     def __init__(self, root: Path, connector: Connector, addresses: Sequence[str], reporter: Reporter) -> None:
         self.file = root / OPERATOR / NAME
@@ -63,33 +64,25 @@ class AdminHost:
         identity = clean(pin[2]).lower() if pin else ""
         return Lineage(dict.fromkeys(current, identity) | dict.fromkeys(earlier, ""), current)
 
-    def _ask_nodes(self, *, must_know: bool) -> dict[str, Fields]:
+    def _ask_nodes(self, *, must_know: bool) -> dict[str, NodeInfo]:
         """Return INFO raft of the cluster's running nodes by address. Releases up to 0.3.0 report no cluster id."""
         given = self._addresses or [config.me.client_address for config in self._configs.values()]
-        try:
-            answers = survey(self._connector, given, TIMEOUT_S)[1]
-        except Denied:
-            if must_know:
-                raise
-            return {}
-        for address, fields in answers.items():
-            if must_know and fields.get("denied"):
-                raise Denied(address, str(fields["problem"]))
-        known = None, *self._lineage.identities
-        return {at: fields for at, fields in answers.items() if "node" in fields and fields.get("cluster_id") in known}
+        view = Survey(self._connector, [*map(Seed, given)], TIMEOUT_S).ask_members()
+        if must_know:
+            refuse_denials(view)
+        known = "", *self._lineage.identities  # During a restore, the nodes have two identities, so strangers count.
+        return {each.address: each.info for each in view.answers if each.info.node and each.info.cluster_id in known}
 
-    def prepare(self, request: Request) -> Prepared:
+    def prepare(self, request: RestoreRequest) -> Prepared:
         answers = self._ask_nodes(must_know=request.is_quorum_lost)
         members = self._choose_members(request.members, answers)
         with staging_directory(self.file) as work:
-            paths = list(request.sources)
+            places = list(request.sources)
             if request.is_quorum_lost:
-                paths += fetch_logs(self._connector, answers, request, work, self._reporter)
-            plan = plan_restore(paths, "", request.until_seq, request.time_ms, self._reporter)
+                places += fetch_logs(self._connector, answers, request, work, self._reporter)
+            plan = plan_restore(places, "", request.until_seq, request.time_ms, self._reporter)
             made = prepare(request, plan, members, self._lineage, self.file, work, self._reporter)
-        if addresses := [
-            at for at, fields in answers.items() if fields.get("durable_seq") and not request.is_quorum_lost
-        ]:
+        if addresses := [at for at, info in answers.items() if info.durable_seq and not request.is_quorum_lost]:
             with suppress(Failure):  # A restore must not depend on the old cluster.
                 cluster = LiveCluster(self._connector, addresses, TIMEOUT_S, self._reporter.warn)
                 for text in lost_user_changes(
@@ -98,10 +91,10 @@ class AdminHost:
                     self._reporter.warn(text)
         return made
 
-    def _choose_members(self, ids: Sequence[str], answers: Mapping[str, Fields]) -> tuple[Member, ...]:
+    def _choose_members(self, ids: Sequence[str], answers: Mapping[str, NodeInfo]) -> tuple[Member, ...]:
         """Only a folder's own address is current. A running node knows whether a folder's member was ever added."""
-        view = newest_view([fields for fields in answers.values() if fields.get("cluster_id") in self._lineage.current])
-        ids = ids or (view.voters if view else ()) or list(self._configs)
+        roster = newest_roster(info for info in answers.values() if info.cluster_id in self._lineage.current)
+        ids = ids or roster.voters or list(self._configs)
         if unknown := [id for id in ids if id not in self._configs]:
             raise Refusal(
                 f"there is no folder {self._config_file(unknown[0]).parent}; name the members of the restored cluster "
@@ -169,8 +162,8 @@ class AdminHost:
 
     def undo(self, new: NewCluster, file: Path) -> list[str]:
         self._check(new)
-        for fields in self._ask_nodes(must_know=True).values():
-            if fields.get("cluster_id") == new.id and int(fields.get("durable_seq", 0)) > new.seq:
+        for info in self._ask_nodes(must_know=True).values():
+            if info.cluster_id == new.id and info.durable_seq > new.seq:
                 raise too_late_to_undo(new)
         for folder in self._root.glob(new.kept(Path(_removed("*"))).name):
             rename_durably(folder, self._root / folder.stem.removeprefix("removed-"))

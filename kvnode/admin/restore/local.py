@@ -11,7 +11,7 @@ from kvnode.admin.backup.create import staging_directory
 from kvnode.admin.directory_info import find_holder
 from kvnode.admin.errors import Refusal
 from kvnode.admin.reporter import Reporter
-from kvnode.admin.restore.prepare import Lineage, Prepared, Request, prepare
+from kvnode.admin.restore.prepare import Lineage, Prepared, RestoreRequest, prepare
 from kvnode.admin.restore.restore import plan_restore
 from kvnode.admin.restore.restore_file import NAME, NewCluster, read_header
 from kvnode.admin.restore.settings_files import edit_files, revert_file
@@ -25,7 +25,9 @@ from kvnode.log.record import BadRecord
 
 
 class LocalCluster:
-    """Its methods raise Failure, LogError, BadRecord or OSError."""
+    """The stopped nodes of `kvnode cluster`, as the target of a restore.
+
+    Its methods raise Failure, LogError, BadRecord or OSError."""
 
     def __init__(self, data: Path, members: Sequence[Member], reporter: Reporter) -> None:
         self.file = data / NAME
@@ -35,7 +37,7 @@ class LocalCluster:
         if running := [str(lock.parent) for lock in sorted(data.glob(f"*/{LOCK}")) if find_holder(lock) is not None]:
             raise Refusal(f"{running[0]} is in use. Nothing was changed. Stop the cluster, and repeat this command")
 
-    def prepare(self, request: Request) -> Prepared:
+    def prepare(self, request: RestoreRequest) -> Prepared:
         if request.members:
             raise Refusal(
                 "--members and --survivors need the folders of `kvnode init`: source operator/env.sh. For a local "

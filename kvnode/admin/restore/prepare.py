@@ -9,20 +9,20 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvnode.admin.backup.build import Summary, write_initial_checkpoint
-from kvnode.admin.backup.source import Source, identity_of
+from kvnode.admin.backup.source import LogSource, identity_of
 from kvnode.admin.errors import Refusal
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore.bootstrap import origin_of
 from kvnode.admin.restore.restore import Plan
 from kvnode.admin.restore.restore_file import NewCluster, read_header, write_restore_file
-from kvnode.admin.restore.sources import Place
+from kvnode.admin.sources.places import Place
 from kvnode.config.members import Member, generate_name
 from kvnode.log.files import REAL
 from kvnode.log.identity import cluster_id
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class RestoreRequest:
     """The options of a restore of a whole cluster. `members` is empty if all current ones are meant."""
 
     sources: Sequence[Place]
@@ -36,7 +36,9 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Lineage:
-    """`identities` has the id of the cluster and of those that it has replaced, each with its identity or "".
+    """A cluster and the earlier ones that restores have replaced, whose data it may be restored from.
+
+    `identities` has the id of the cluster and of those that it has replaced, each with its identity or "".
 
     `current` has several ids while a restore is unfinished."""
 
@@ -46,13 +48,15 @@ class Lineage:
     def accepts(self, new: NewCluster) -> bool:
         return {*self.current} <= {new.id, *new.replaces}
 
-    def has(self, source: Source) -> bool:
+    def has(self, source: LogSource) -> bool:
         known = self.identities.get(source.cluster_id)
         return known is not None and (not known or identity_of(source) in ("", known))
 
 
 @dataclass(frozen=True, slots=True)
 class Prepared:
+    """A restore whose file is written. If it `is_repeated`, the last one's file was kept."""
+
     new: NewCluster
     plan: Plan
     state: Summary
@@ -60,7 +64,7 @@ class Prepared:
 
 
 def prepare(
-    request: Request,
+    request: RestoreRequest,
     plan: Plan,
     members: Sequence[Member],
     lineage: Lineage,

@@ -8,16 +8,16 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvnode.admin.backup.build import Summary, write_initial_checkpoint
-from kvnode.admin.backup.data_dir import Copy, NoStateError
-from kvnode.admin.backup.source import Source, identity_of, membership_after, users_of
+from kvnode.admin.backup.data_dir import DirectoryScan, NoStateError
+from kvnode.admin.backup.source import LogSource, identity_of, membership_after, users_of
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.formatting import moment
 from kvnode.admin.logged_members import why_no_voter
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore.bootstrap import create_member, require_empty_directory
-from kvnode.admin.restore.restore_point import record_after
-from kvnode.admin.restore.source_conflicts import choose_source, latest, source_of
-from kvnode.admin.restore.sources import Place, read_newest, read_sources
+from kvnode.admin.sources.conflicts import choose_source, latest
+from kvnode.admin.sources.places import Place, Reading
+from kvnode.admin.sources.restore_point import record_after
 from kvnode.config.config import Config
 from kvnode.log.backup_format import refuse_imports
 from kvnode.log.checkpoint import DIRECTORY as CHECKPOINTS
@@ -34,12 +34,12 @@ from kvnode.membership import Membership
 class Plan:
     """What a restore will write."""
 
-    source: Source
+    source: LogSource
     until_seq: int
     """The last entry to restore, or SEQ_MAX for all of them."""
     left_out: Record | None
     """The record with the entry after `until_seq`, if the source has one."""
-    copies: tuple[Copy, ...]
+    copies: tuple[DirectoryScan, ...]
     """The data directories among all usable sources."""
     membership: Membership
     """The old cluster's members, by which the copies are judged."""
@@ -73,34 +73,50 @@ def new_member(config: Config) -> Identity:
 
 
 def plan_restore(
-    paths: Sequence[Place], new_id: str, until_seq: int | None, time_ms: int | None, reporter: Reporter
+    places: Sequence[Place], new_id: str, until_seq: int | None, time_ms: int | None, reporter: Reporter
 ) -> Plan:
     """Choose the source and the restore point. Raises Refusal, or Failure if a source changes while it is read."""
-    with _reading(paths[0]):
-        read = read_sources(paths, until_seq or SEQ_MAX, time_ms, reporter)
-        best = choose_source([each for each, _ in read], new_id)
-        seq = next(seq for each, seq in read if source_of(each) is best)
+    with _reading(places[0]):
+        readings = _read_usable(places, until_seq or SEQ_MAX, time_ms, reporter)
+        best = choose_source(readings, new_id)
+        seq = next(each.until_seq for each in readings if each.source is best)
         left_out = record_after(best, seq)
-        copies = tuple(each for each, _ in read if isinstance(each, Copy))
-        users = None if seq == SEQ_MAX else _newest_users(paths, best, reporter)
+        copies = tuple(each.scan for each in readings if each.scan)
+        users = None if seq == SEQ_MAX else _newest_users(places, best)
         return Plan(best, seq, left_out, copies, _old_membership(best, copies), users)
 
 
-def _newest_users(paths: Sequence[Place], best: Source, reporter: Reporter) -> dict[bytes, bytes]:
+def _read_usable(places: Sequence[Place], until_seq: int, time_ms: int | None, reporter: Reporter) -> list[Reading]:
+    """Read all places, skipping those without a restorable state. Raises NoStateError if none has one."""
+    found: list[Reading] = []
+    errors: list[NoStateError] = []
+    for place in places:
+        try:
+            found.append(place.read(until_seq, time_ms))
+        except NoStateError as error:
+            errors.append(error)
+    if not found:
+        raise errors[0]
+    for each in errors:
+        reporter.note(f"{each} This source is ignored.")
+    return found
+
+
+def _newest_users(places: Sequence[Place], best: LogSource) -> dict[bytes, bytes]:
     """Safety: Going back in time must not revive a password or a right that has been revoked.
 
     The sources are read again, because the newest state may follow a gap, or be in one that lacks the restore point."""
     sources, identity = [best], identity_of(best)
-    for path in paths:
+    for place in places:
         with suppress(NoStateError):
-            source = read_newest(path, reporter)
+            source = place.read_newest()
             if source.cluster_id == best.cluster_id and identity in ("", identity_of(source)):
                 sources.append(source)
     return users_of(latest(sources))
 
 
 @contextmanager
-def _reading(path: Place) -> Iterator[None]:
+def _reading(path: Place | Path) -> Iterator[None]:
     try:
         yield
     except BadRecord as bad:
@@ -111,7 +127,7 @@ def _reading(path: Place) -> Iterator[None]:
         raise Refusal(f"cannot read {error.filename or path}: {error.strerror or error}") from None
 
 
-def _old_membership(best: Source, copies: Sequence[Copy]) -> Membership:
+def _old_membership(best: LogSource, copies: Sequence[DirectoryScan]) -> Membership:
     """Return the members at the end of the most up-to-date source.
 
     Safety: As in an election, its last change counts even if it is not known to be committed. A quorum of the voters

@@ -31,6 +31,8 @@ HEADER_BYTES: Final = METADATA_BYTES_MAX
 
 @dataclass(frozen=True, slots=True)
 class NewCluster:
+    """The cluster that a restore creates, as the header of the restore file describes it."""
+
     name: str
     identity: str
     """It is chosen in advance, so that env.sh can pin it."""

@@ -5,25 +5,25 @@ from __future__ import annotations
 from collections.abc import Mapping
 from pathlib import Path
 
-from kvclient.requests import Fields
+from kvclient.cluster.node_info import NodeInfo, newest_roster
 from kvnode.admin.backup.create import back_up_cluster
-from kvnode.admin.connector import Connector
+from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.directory_info import require_data_directory
 from kvnode.admin.errors import Refusal
 from kvnode.admin.reporter import Reporter
-from kvnode.admin.restore.prepare import Request
+from kvnode.admin.restore.prepare import RestoreRequest
+from kvnode.admin.sources.places import BackupFile, DataDirectory
 from kvnode.config.members import parse_address
-from kvnode.diagnosis.members_view import newest_view
 from kvnode.log.files import REAL
 from kvnode.log.repair.survey import MetadataFiles
 
 
 def fetch_logs(
-    connector: Connector, answers: Mapping[str, Fields], request: Request, work: Path, reporter: Reporter
-) -> list[Path]:
+    connector: Connector, answers: Mapping[str, NodeInfo], request: RestoreRequest, work: Path, reporter: Reporter
+) -> list[BackupFile]:
     """`answers` has INFO raft of the running nodes by address. Return backups of them in `work`. Raises Failure."""
     copied = set()
-    for path in (each for each in request.sources if isinstance(each, Path) and each.is_dir()):
+    for path in (each.path for each in request.sources if isinstance(each, DataDirectory)):
         require_data_directory(path)
         copied.add(MetadataFiles(REAL, path).whose(None, None)[1])
     with_log = request.until_seq is not None or request.time_ms is not None
@@ -33,16 +33,16 @@ def fetch_logs(
         back_up_cluster(connector, [parse_address(address)], paths[-1], reporter, with_log=with_log, replace=False)
     if not paths and not request.sources:
         raise Refusal("no survivor has a voter's data; give a backup, or a copy of a learner's data directory")
-    return paths
+    return [BackupFile(path, reporter) for path in paths]
 
 
-def choose_logs(answers: Mapping[str, Fields], survivors: set[str], copied: set[str]) -> dict[str, str]:
+def choose_logs(answers: Mapping[str, NodeInfo], survivors: set[str], copied: set[str]) -> dict[str, str]:
     """Return the address of each member whose log must be fetched. Raises Refusal."""
-    nodes = {str(fields["node"]): address for address, fields in answers.items() if "durable_seq" in fields}
-    view = newest_view(list(answers.values()))
-    voters = set(view.voters if view else ())
-    voting = sorted(id for id in voters & nodes.keys() if answers[nodes[id]].get("may_vote"))
-    leader = next((fields["leader"] for fields in answers.values() if fields.get("leader")), "")
+    nodes = {info.node: address for address, info in answers.items() if info.is_ready}
+    voters = set(newest_roster(answers.values()).voters)
+    voting = sorted(id for id in voters & nodes.keys() if answers[nodes[id]].may_vote)
+    # Unlike a ClusterView, this believes any node that knows a leader, because it only refuses.
+    leader = next((info.leader for info in answers.values() if info.leader), "")
     # Safety: The old cluster would go on to acknowledge writes that the restored one lacks.
     if leader or 2 * len(voting) > len(voters):
         why = f"{leader} is the leader" if leader else f"{', '.join(voting)} are running and can vote"
@@ -50,8 +50,8 @@ def choose_logs(answers: Mapping[str, Fields], survivors: set[str], copied: set[
             f"the quorum is not lost: {why}. Nothing was changed. See `kvnode status`, and replace lost machines with "
             "`kvnode member replace`"
         )
-    with_data = {id: address for id, address in nodes.items() if id in voters and answers[address]["durable_seq"]}
-    unready = {str(fields["node"]) for fields in answers.values()} - nodes.keys()
+    with_data = {id: address for id, address in nodes.items() if id in voters and answers[address].durable_seq}
+    unready = {info.node for info in answers.values()} - nodes.keys()
     # Safety: Any survivor may be the only one that has the last acknowledged writes.
     if unnamed := ", ".join(sorted((with_data.keys() | unready) - survivors)):
         raise Refusal(f"{unnamed} survived too, and may have later writes; add it to --survivors")
@@ -61,9 +61,9 @@ def choose_logs(answers: Mapping[str, Fields], survivors: set[str], copied: set[
             "directory to this machine and add the copy to this command"
         )
     # A log cannot be relayed. If a shorter one is newer after all, its member refuses the restore (swap.py).
-    direct = {id: address for id, address in with_data.items() if "via" not in answers[address]}
-    reached_seq = max((int(answers[address]["durable_seq"]) for address in direct.values()), default=0)
+    direct = {id: address for id, address in with_data.items() if not answers[address].via}
+    reached_seq = max((answers[address].durable_seq for address in direct.values()), default=0)
     for id, address in with_data.items():
-        if int(answers[address]["durable_seq"]) > reached_seq and id not in copied:
+        if answers[address].durable_seq > reached_seq and id not in copied:
             raise Refusal(f"{id} has a longer log than the members in reach; add a tunnel to it with --node")
     return direct

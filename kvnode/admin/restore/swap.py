@@ -14,7 +14,7 @@ from itertools import count
 from pathlib import Path
 from typing import IO
 
-from kvnode.admin.backup.data_dir import NoStateError, read_copy
+from kvnode.admin.backup.data_dir import NoStateError, scan_directory
 from kvnode.admin.directory_info import require_data_directory
 from kvnode.admin.errors import Refusal
 from kvnode.admin.restore.bootstrap import create_member
@@ -65,7 +65,7 @@ def swap_back(new: NewCluster, id: str, directory: Path, revert_settings: Callab
 def refuse_undo_after_use(new: NewCluster, id: str, directory: Path) -> None:
     """Safety: Only a directory that has nothing but the contents of the restore file may be deleted."""
     found = _cluster_of(directory, id, new)
-    if found == new.id and (_was_started_empty(directory, new) or read_copy(REAL, directory).known_seq > new.seq):
+    if found == new.id and (_was_started_empty(directory, new) or scan_directory(REAL, directory).known_seq > new.seq):
         raise too_late_to_undo(new)
 
 
@@ -129,7 +129,7 @@ def _was_started_empty(directory: Path, new: NewCluster) -> bool:
 def _refuse_later_entries(directory: Path, new: NewCluster) -> None:
     """Safety: The quorum may have returned and acknowledged writes since the survivors were read."""
     with suppress(NoStateError):
-        end = read_copy(REAL, directory).source.end
+        end = scan_directory(REAL, directory).source.end
         if (end.term, end.seq) > (new.term, new.seq):
             raise Refusal(
                 f"{directory} has newer entries (up to seq {end.seq}) than this restore (seq {new.seq}). Nothing was "

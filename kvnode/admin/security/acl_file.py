@@ -28,7 +28,9 @@ LOCK_POLL_S = 0.02
 
 
 class AclFile:
-    """`users` are those that the file defines. Raises Refusal if it is unreadable or invalid."""
+    """An ACL file that has been read, and whose users can be changed.
+
+    `users` are those that the file defines. Raises Refusal if it is unreadable or invalid."""
 
     def __init__(self, path: Path, *, may_be_missing: bool = False) -> None:
         self.path = path

@@ -9,14 +9,14 @@ from typing import Any
 
 import kvnode.node.commands.table  # noqa: F401 - Rules may name the session commands, which this registers.
 from kvclient import KVError
-from kvclient.errors import code_of
 from kvclient.requests import command
 from kvnode import versions
 from kvnode.access.rules import AclError, parse_user
 from kvnode.access.users import DEFAULT, User
-from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.cluster.live_cluster import REQUEST_TIMEOUT_S, LiveCluster
+from kvnode.admin.cluster.retrying import not_confirmed
+from kvnode.admin.errors import Failure, NotYet, Refusal
 from kvnode.admin.formatting import user_names
-from kvnode.admin.live_cluster import PATIENCE_S, REQUEST_TIMEOUT_S, LiveCluster
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.security.acl_file import AclFile
 
@@ -25,7 +25,9 @@ STAY_LOCAL = (DEFAULT, b"admin", b"metrics")
 
 
 class ClusterAcl:
-    """`users` are those in effect at one member, including its local users. Raises Failure."""
+    """The users of a running cluster, which can be changed like those of an AclFile.
+
+    `users` are those in effect at one member, including its local users. Raises Failure."""
 
     def __init__(self, cluster: LiveCluster, warn: Callable[[str], None], *, needs_leader: bool = True) -> None:
         self._cluster, self._warn = cluster, warn
@@ -38,9 +40,8 @@ class ClusterAcl:
     def _read(self, *, needs_leader: bool = True) -> None:
         if needs_leader:
             self._cluster.state()
-        view, answers = self._cluster.look()
-        version = max((int(fields.get("cluster_version", 0)) for fields in answers.values()), default=None)
-        if version is not None and version < versions.CLUSTER_USERS:
+        roster, view = self._cluster.look()
+        if view.up and (version := view.cluster_version) < versions.CLUSTER_USERS:
             raise Refusal(
                 f"cluster users need cluster version {versions.CLUSTER_USERS}, but this cluster has {version}. Run "
                 "`kvnode upgrade finish`, or edit the nodes' ACL file with --acl-file"
@@ -48,19 +49,19 @@ class ClusterAcl:
         self._addresses: dict[str, str] = {}
         self._origins: dict[str, dict[bytes, bytes]] = {}
         # The leader comes first, because its users are current.
-        for address, fields in sorted(answers.items(), key=lambda item: item[1]["role"] != "leader"):
+        for member in sorted(view.up, key=lambda each: each is not view.best_informed):
             try:
-                origins = self._ask(address, b"ORIGINS")
+                origins = self._ask(member.address, b"ORIGINS")
                 if not self._origins:
-                    self.users = self._users_at(address)
+                    self.users = self._users_at(member.address)
             except KVError:
                 continue
-            self._addresses[str(fields["node"])], self._origins[str(fields["node"])] = address, origins
+            self._addresses[member.id], self._origins[member.id] = member.address, origins
         if not self._origins:
             raise Failure("no member lists its users; check `kvnode status`")
-        if not any(fields["leader"] for fields in answers.values()):
+        if not view.named_leader:
             self._warn("there is no leader, so the cluster users may be out of date or missing")
-        elif silent := [each.id for each in view.members if each.id not in self._origins]:
+        elif silent := [id for id in roster.addresses if id not in self._origins]:
             self._warn(f"{', '.join(silent)} did not answer, so the local users there were not checked")
 
     def _ask(self, address: str, *words: bytes, any_member: bool = False) -> Any:
@@ -133,32 +134,31 @@ class ClusterAcl:
 
     def _send(self, action: bytes, name: bytes, *rules: bytes, is_done: Callable[[], bool] = lambda: False) -> None:
         """Repeat a command until it is committed. `is_done` tells whether an attempt without a reply has succeeded."""
-        reason = ""
-        try:
-            for _ in self._cluster.polls(REQUEST_TIMEOUT_S + PATIENCE_S):
-                if reason:
-                    self._read()
-                    if is_done():
-                        return
-                if not (reason := self._try(action, name, rules)):
-                    return
-        except Failure as error:
-            if not reason:
-                raise
-            reason = str(error)
-        raise Failure(f"the change is not confirmed ({reason}); check `kvnode status`, and run the command again")
+        has_failed = False
 
-    def _try(self, action: bytes, name: bytes, rules: tuple[bytes, ...]) -> str:
-        """Return "" once the change is committed, or else a reason that may pass. Raises Refusal."""
+        def attempt() -> None:
+            nonlocal has_failed
+            if has_failed:
+                self._read()
+                if is_done():
+                    return
+            try:
+                self._send_once(action, name, rules)
+            except KVError as error:
+                has_failed |= error.code != "ERR"
+                raise
+
+        try:
+            self._cluster.retrier.commit(attempt)
+        except Failure as error:
+            if not has_failed or isinstance(error, NotYet):
+                raise
+            raise Failure(not_confirmed(str(error))) from None  # An earlier attempt may have been applied.
+
+    def _send_once(self, action: bytes, name: bytes, rules: tuple[bytes, ...]) -> None:
         local, reached = self.local_at(name), self._cluster.connector.routes.reached()
         id = max(self._addresses, key=lambda id: ((id in local) == (action == b"IMPORT"), id in reached))
-        try:
-            self._ask(self._addresses[id], action, name, *rules, any_member=len(local) in (0, len(self._addresses)))
-        except KVError as error:
-            if code_of(error.text) == "ERR":
-                raise Refusal(error.text.removeprefix("ERR ")) from None
-            return error.reason
-        return ""
+        self._ask(self._addresses[id], action, name, *rules, any_member=len(local) in (0, len(self._addresses)))
 
 
 def _changes(old: User | None, new: User) -> list[bytes]:

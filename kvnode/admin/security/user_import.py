@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from kvnode.access.users import DEFAULT
-from kvnode.admin.connector import Connector
+from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.formatting import user_names
 from kvnode.admin.reporter import Reporter

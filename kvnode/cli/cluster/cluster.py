@@ -28,15 +28,11 @@ from typing import TYPE_CHECKING, TextIO
 
 import click
 
-from kvclient import KVError
 from kvclient.cli.security_options import SecurityOptions
 from kvclient.cli.streams import exit_if_output_closed
 from kvclient.cli.terminal import Escaped, echo, styled
-from kvclient.requests import command
-from kvnode.admin.connector import Connector
-from kvnode.admin.errors import Denied, NoAnswer, Refusal
+from kvnode.admin.errors import Denied, Refusal
 from kvnode.cli.cluster.cluster_access import ClusterAccess, access_options, choose_access
-from kvnode.cli.cluster.free_ports import choose_http_addresses, on_free_ports
 from kvnode.cli.common import INTERRUPTED, cluster_option, config_option, exit_on_signal, warn
 from kvnode.config.config import (
     LOG_LEVELS,
@@ -49,15 +45,14 @@ from kvnode.config.config import (
     without_ignored,
 )
 from kvnode.config.members import Address
-from kvnode.local.nodes import STOP_SECONDS_MAX, NodeProcess, not_ready, stop_all
+from kvnode.local.free_ports import choose_http_addresses, on_free_ports
+from kvnode.local.nodes import STOP_SECONDS_MAX, NodeProcess, stop_all
+from kvnode.local.readiness import ExitedError, wait_until_ready
 
 if TYPE_CHECKING:
     from kvnode.admin.members.local import LocalMembers
 
 POLL_SECONDS = 0.05
-REPORT_INTERVAL_SECONDS = 5.0
-PROBE_SECONDS = 10.0
-"""A local node responds or refuses at once. The long timeout allows for slow DNS resolution."""
 COLORS = ("cyan", "magenta", "yellow", "green", "blue")
 
 
@@ -175,7 +170,10 @@ def cluster(
             nodes.append(Node(member, own + arguments, prefix, output, access.node_environment))
         say(", ".join(f"{node.id} is process {node.process.pid} on {node.member.client_address}" for node in nodes))
         try:
-            say(f"{wait_until_ready(access.connector, nodes, data)} is the leader")
+            say(f"{wait_until_ready(access.connector, nodes, data, say)} is the leader")
+        except ExitedError as error:
+            exited = next(node for node in nodes if node is error.node)
+            raise Refusal(f"{exited.id} did not start: {_with_remedy(exited.last_output())}") from None
         except Denied:
             if shell or not access.connector.is_anonymous:
                 raise
@@ -226,39 +224,6 @@ def say(text: str) -> None:
     echo(styled(f"kvnode: {text}", dim=True), err=True)
 
 
-def wait_until_ready(connector: Connector, nodes: Sequence[Node], data: Path) -> str:
-    """Wait until all nodes respond and there is a leader, and return its id. It may run elsewhere.
-
-    Raises Refusal if a node exits first, or Denied if all are running and one does not accept the credentials.
-    """
-    started = last_report_s = time.monotonic()
-    while True:
-        leader = ""
-        reasons = []
-        denied = None
-        for node in nodes:
-            if not node.is_running():
-                if node.was_removed() and not all(each.was_removed() for each in nodes):
-                    continue
-                raise Refusal(f"{node.id} did not start: {_with_remedy(node.last_output())}")
-            try:
-                named = _named_leader(connector, node, data)
-                if named == node.id or (named and all(each.id != named for each in nodes)):
-                    leader = named
-            except NoAnswer as error:
-                reasons.append(f"{node.id}: {error}")
-            except Denied as error:
-                denied = error
-        if denied and not reasons:
-            raise denied
-        if leader and not reasons:
-            return leader
-        if time.monotonic() - last_report_s > REPORT_INTERVAL_SECONDS:
-            last_report_s = time.monotonic()
-            say(f"not ready after {last_report_s - started:.0f} s: {', '.join(reasons) or 'there is no leader'}")
-        time.sleep(POLL_SECONDS)
-
-
 def _with_remedy(failure: str) -> str:
     if not failure.endswith(os.strerror(errno.EADDRINUSE)):
         return failure
@@ -266,27 +231,6 @@ def _with_remedy(failure: str) -> str:
         f"{failure}. If a node from an earlier run still has the port, stop it; its process ID is in the file `lock` "
         "of its data directory. Otherwise choose other ports with --cluster or KVNODE_CLUSTER."
     )
-
-
-def _named_leader(connector: Connector, node: Node, data: Path) -> str:
-    """Raises NoAnswer until the node is ready, or Denied if it does not accept the credentials."""
-    from kvnode.log.directory import LOCK
-
-    address = node.member.client_address
-    try:
-        return str(node.info(connector, PROBE_SECONDS)["leader"])
-    except Denied:
-        # Safety: Another process may have answered. A node locks its directory only after it has bound its ports.
-        try:
-            holder = (data / node.id / LOCK).read_bytes().strip()
-        except OSError:
-            holder = b""
-        if holder != b"%d" % node.process.pid:
-            raise NoAnswer(f"it is starting, or another process answers on {address}") from None
-        try:  # Every user may send HELLO, even one who may not send INFO.
-            return node.id if connector.execute(address, command("HELLO"), PROBE_SECONDS)[b"role"] == b"master" else ""
-        except KVError as error:
-            raise not_ready(error.text) from None
 
 
 def _first_http_address(option: str | None, options: dict[str, object], file: Path | None) -> str:

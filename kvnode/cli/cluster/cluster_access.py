@@ -17,7 +17,7 @@ from kvclient import credentials
 from kvclient.cli.security_options import SecurityOptions, security_options
 from kvclient.identity import IDENTITY_VARIABLE
 from kvclient.tls import TLS_VARIABLE
-from kvnode.admin.connector import Connector
+from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.errors import Refusal
 from kvnode.cli.connecting import given_credentials, is_stream, or_node_password
 from kvnode.config.config import PASSWORD_VARIABLE, load_access_files

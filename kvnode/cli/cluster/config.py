@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from kvclient.cli.terminal import echo
+from kvclient.cli.terminal import aligned, echo
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.cli.common import interruptible, warn
 from kvnode.cli.finding import cluster_options, find_cluster
@@ -105,7 +105,7 @@ def _change(action: str, words: Sequence[str], names: Sequence[str], options: Ma
         echo("The change is committed. Members that are down or behind get it when they catch up.")
         try:
             _show(read(cluster), names)
-            if "maxmemory" in names and (why := cluster.state().leader.get("why_no_writes")):
+            if "maxmemory" in names and (why := cluster.state().leader.why_no_writes):
                 warn(f"the cluster accepts no writes now: {why}")
         except Failure as error:
             warn(f"cannot list the new values: {error}")
@@ -125,9 +125,8 @@ def _show(listing: Listing, names: Sequence[str]) -> None:
                 warnings.append(f"the changed {name} is ignored on {', '.join(ids)}: {setting.conflict}")
         if name == "drain_when_full" and any(setting.value for setting in groups):
             warnings.append(DRAINING)
-    widths = [max(map(len, column)) for column in zip(*table, strict=True)]
-    for cells in table if len(table) > 1 else ():
-        echo("  ".join(map(str.ljust, cells, widths)).rstrip())
+    for line in aligned(table) if len(table) > 1 else ():
+        echo(line)
     for text in warnings:
         warn(text)
 

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from kvclient.cli.terminal import echo
+from kvclient.cli.terminal import aligned, echo
+from kvnode.admin.cluster.survey import members_of
 from kvnode.admin.errors import Refusal
 from kvnode.cli.common import interruptible, warn
 from kvnode.cli.finding import cluster_options, find_cluster
@@ -20,10 +21,9 @@ from kvnode.config.members import ConfigError, Member, parse_member, why_invalid
 from kvnode.config.parsing import clean
 
 if TYPE_CHECKING:
-    from kvnode.admin.members.changes import Changes
+    from kvnode.admin.members.changes import MemberChanges
 
 Command = Callable[..., Any]
-_PREPARED = "The cluster has not changed. To continue, repeat the command without --prepare."
 
 
 def _change_options(command: Command) -> Command:
@@ -90,24 +90,7 @@ def replace(old: str, new: str, **options: Any) -> None:
 
 def _add(new: Member, old: str, no_wait: bool, prepare: bool, **options: Any) -> None:
     with changing(leaving=old, **options) as changes:
-        from kvnode.admin.members.checks import can_replace
-
-        if no_wait and old and not can_replace(changes.cluster.state()):
-            raise Refusal(
-                "--no-wait needs cluster version 4. Run `kvnode upgrade finish`, or omit --no-wait and start "
-                f"{new.id} while the command waits"
-            )
-        steps = changes.prepare(new, old, must_resolve=not no_wait)
-        if no_wait and not prepare:
-            changes.add_learner(new, old)
-            changes.finish()
-        if steps:
-            echo(steps)
-        if prepare:
-            echo(_PREPARED)
-        elif not no_wait:
-            changes.add(new, old)
-            changes.finish()
+        changes.bring_in(new, old, no_wait=no_wait, only_prepare=prepare)
 
 
 @member.command(short_help="Remove a member for good.")
@@ -132,38 +115,38 @@ def remove(id: str, **options: Any) -> None:
 def list_members(as_json: bool, **options: Any) -> None:
     """Show the members, the removed ids, and the cluster id that --join takes. This needs no leader."""
     with interruptible("nothing was changed"):
-        view, answers = find_cluster(timeout=0, **options).look()
+        roster, view = find_cluster(timeout=0, **options).look()
     rows = [
         {
             "id": each.id,
             "address": each.client_address,
             "peer_address": each.peer_address,
-            "role": "voter" if each.id in view.voters else "learner",
-            "alive": each.client_address in answers,
+            "role": "voter" if each.id in roster.voters else "learner",
+            "alive": view.answer_of(each.id) is not None,
         }
-        for each in view.members
+        for each in members_of(roster)
     ]
-    if not any(fields["leader"] for fields in answers.values()):
+    if not view.named_leader:
         warn("there is no leader, so this list may be out of date")
     if as_json:
-        about = {"cluster_id": view.cluster_id, "members_seq": view.seq, "committed": view.is_committed}
+        about = {"cluster_id": roster.cluster_id, "members_seq": roster.seq, "committed": roster.is_committed}
         echo(
             json.dumps(
-                about | {"cluster_identity": view.cluster_identity, "members": rows, "removed": view.removed}, indent=2
+                about | {"cluster_identity": roster.cluster_identity, "members": rows, "removed": roster.removed},
+                indent=2,
             )
         )
         return
     table = [["id", "address", "peer address", "role", "answers"]]
     table += [[*map(str, list(row.values())[:-1]), "yes" if row["alive"] else "no"] for row in rows]
-    widths = [max(map(len, column)) for column in zip(*table, strict=True)]
-    for cells in table:
-        echo("  ".join(map(str.ljust, cells, widths)).rstrip())
-    echo(f"\nCluster id: {view.cluster_id or 'not reported by this release'}")
-    if view.cluster_identity:
-        echo(f"Cluster identity: {view.cluster_identity}")
-    if view.removed:
-        echo(f"Removed ids: {', '.join(view.removed)}")
-    if not view.is_committed:
+    for line in aligned(table):
+        echo(line)
+    echo(f"\nCluster id: {roster.cluster_id or 'not reported by this release'}")
+    if roster.cluster_identity:
+        echo(f"Cluster identity: {roster.cluster_identity}")
+    if roster.removed:
+        echo(f"Removed ids: {', '.join(roster.removed)}")
+    if not roster.is_committed:
         echo("The last change is not committed yet.")
 
 
@@ -183,9 +166,9 @@ def _parse_id(text: str) -> str:
 @contextmanager
 def changing(
     folders: Path | None, hosts: Sequence[str] = (), days: int = 0, say: Callable[[str], None] = echo, **options: Any
-) -> Iterator[Changes]:
+) -> Iterator[MemberChanges]:
     with interruptible("run the command again to continue, or see `kvnode member list`"):
-        from kvnode.admin.members.changes import Changes
+        from kvnode.admin.members.changes import MemberChanges
         from kvnode.admin.members.checks import check_version
         from kvnode.admin.members.folders import Folders, find_root
 
@@ -194,4 +177,4 @@ def changing(
         if hosts and root is None:
             raise Refusal("--host needs the directory that `kvnode init` wrote; pass it with --folders")
         check_version(cluster.state())
-        yield Changes(cluster, Folders(root, REPORTER, say, hosts, days) if root else None, REPORTER, say)
+        yield MemberChanges(cluster, Folders(root, REPORTER, say, hosts, days) if root else None, REPORTER, say)

@@ -7,24 +7,16 @@ from __future__ import annotations
 
 import json
 import sys
-import time
 from pathlib import Path
 
 import click
 
-from kvclient.cli.status import checked_state
 from kvclient.cli.terminal import echo, joined
-from kvnode.cli.cluster.ask_members import ask_members, is_foreign, members_option
-from kvnode.cli.cluster.security_status import ask_users
-from kvnode.cli.cluster.status_text import summary, table
-from kvnode.cli.cluster.status_verdict import add_lag, find_leader, is_denied, why_no_writes
+from kvnode.admin.status import report_status
+from kvnode.cli.cluster.status_text import status_object, summary, table
 from kvnode.cli.common import REFUSED, cluster_option, config_option
 from kvnode.cli.connecting import Connect, connection_options
-from kvnode.diagnosis.archive import archive_fields
-from kvnode.diagnosis.diagnose import diagnose, main_member
-from kvnode.diagnosis.members import member_warnings
-from kvnode.diagnosis.security import security_warnings
-from kvnode.diagnosis.users import user_warnings
+from kvnode.cli.finding import find_overview, members_option
 
 
 @click.command(short_help="Show the leader and the state of each member.")
@@ -60,24 +52,11 @@ def status(
          (with --writes) writes are refused
       2  invalid usage or configuration, or no member granted access
     """
-    connector, statuses, found = ask_members(connect, cluster, file, nodes, timeout)
-    leader = find_leader(statuses, found)
-    leading = next((member for member in statuses if member["id"] == leader and member["alive"]), None)
-    statuses = [checked_state(member, leading) if member["alive"] else member for member in statuses]
-    add_lag(statuses, leader)
-    why = why_no_writes(statuses, leader)
-    users, now_s = ask_users(connector, statuses, timeout), time.time()
-    warnings = diagnose(statuses, leader, users, now_s)
+    report = report_status(*find_overview(connect, cluster, file, nodes, timeout), timeout)
     if as_json:
-        security = security_warnings(statuses, now_s) + user_warnings(statuses, users)
-        about: dict[str, object] = {"leader": leader, "why_no_writes": why, "members": statuses, "warnings": warnings}
-        if archive := archive_fields(main_member([member for member in statuses if member["alive"]], leader)):
-            about["archive"] = archive
-        subsets = {"security_warnings": security, "member_warnings": member_warnings(statuses)}
-        echo(json.dumps(about | subsets, indent=2))
+        echo(json.dumps(status_object(report), indent=2))
     else:
-        echo(joined([table(statuses, leader), "", summary(statuses, leader, warnings)]))
-    if is_denied(statuses):
+        echo(joined([table(report.overview), "", summary(report.overview, report.warnings)]))
+    if report.overview.is_denied:
         sys.exit(REFUSED)
-    is_mixed = any(map(is_foreign, statuses))
-    sys.exit(0 if leader and not is_mixed and not (wants_writes and why) else 1)
+    sys.exit(0 if report.is_healthy(needs_writes=wants_writes) else 1)

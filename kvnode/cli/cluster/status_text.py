@@ -1,123 +1,150 @@
-"""Formats the table and the summary of `kvnode status`."""
+"""Formats the table, the summary and the JSON object of `kvnode status`."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from kvclient.advice import HTTP_PORT, PEER_PORT
-from kvclient.cli.status import busy_leaders, figures, state_label, why_no_leader
-from kvclient.cli.terminal import joined, styled
-from kvnode.admin.connector import SENTINEL_PORT
-from kvnode.cli.cluster.ask_members import COLUMNS, Status, is_foreign, other_members, view_of
-from kvnode.cli.cluster.status_verdict import is_denied, is_silent, problems, why_no_writes
-from kvnode.diagnosis.archive import archive_lines
-from kvnode.diagnosis.diagnose import main_member
+from kvclient.advice import Cause
+from kvclient.cli.status import figures, state_label
+from kvclient.cli.terminal import aligned, joined, styled
+from kvclient.cluster.view import Answer
+from kvclient.diagnosis import busy_leaders, why_no_leader
+from kvnode.admin.cluster.overview import Overview
+from kvnode.admin.status import StatusReport
+from kvnode.diagnosis.archive import archive_fields, archive_lines
 from kvnode.reply import transferring
 
-TEXTS = (0, 1, 2, 9)
-"""The indexes of the table's text columns, which are left-aligned."""
+HEADER = ("member", "address", "role", "term", "last", "durable", "commit", "applied", "lag", "state")
+NUMBERS = range(3, 9)
+"""The indexes of the table's columns with numbers."""
 
 
-def table(statuses: Sequence[Status], leader: str | None) -> str:
+def status_object(report: StatusReport) -> dict[str, object]:
+    overview = report.overview
+    archive = archive_fields(overview.view.main)
+    return {
+        "leader": overview.leader,
+        "why_no_writes": overview.why_no_writes,
+        "members": [_member_object(overview, member) for member in overview.view.answers],
+        "warnings": report.warnings,
+        **({"archive": archive} if archive else {}),
+        "security_warnings": report.security_warnings,
+        "member_warnings": report.member_warnings,
+    }
+
+
+def _member_object(overview: Overview, member: Answer) -> dict[str, object]:
+    """A member has the fields of INFO raft and security, or of INFO persistence while it is loading."""
+    # The learner may not know its role yet, so `is_learner` comes from the roster.
+    flags = {"seen_by": overview.seen_by(member), "is_learner": member.id == overview.view.roster.learner}
+    fields = overview.view.fields_of(member)
+    return {
+        "id": member.id,
+        "address": member.address,
+        "alive": member.is_up,
+        **({} if member.is_up else {"problem": member.problem}),
+        **({"denied": True} if member.is_denied else {}),
+        **{name: str(value) if name in ("node", "leader") else value for name, value in fields.items()},
+        **{name: value for name, value in flags.items() if value},
+        "lag": overview.lag_of(member),
+    }
+
+
+def table(overview: Overview) -> str:
     """Format the table, with a header and one row per member."""
-    rows = [["member", "address", "role", *(name.removesuffix("_seq") for name in COLUMNS), "lag", "state"]]
-    for member in statuses:
-        if member["alive"]:
-            role, numbers = member["role"], [member[name] for name in COLUMNS]
-            numbers.append("-" if member["lag"] is None else member["lag"])
-        elif "seen_by" in member:
-            role, numbers = "leader" if member["id"] == leader else "not asked", [""] * (len(COLUMNS) + 1)
-        else:
-            role = "no access" if "denied" in member else "-" if "node" in member or is_foreign(member) else "no answer"
-            numbers = [""] * (len(COLUMNS) + 1)
-        state = state_label(member.get("state", "-"))
-        if member.get("is_learner"):
-            state = "learner" if state in ("", "-") else state.replace("non-voter", "learner")
-        rows.append([member["id"], member["address"], role, *map(str, numbers), state or "ok"])
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    lines = [
-        "  ".join(f"{cell:{'<' if place in TEXTS else '>'}{widths[place]}}" for place, cell in enumerate(row)).rstrip()
-        for row in rows
-    ]
-    for place, member in enumerate(statuses, 1):
-        is_well = _is_up(member) and not member.get("state")
-        lines[place] = styled(
-            lines[place], fg=None if is_well and member["id"] != leader else "green" if is_well else "red"
-        )
-    lines.insert(1, "─" * (sum(widths) + 2 * len(widths) - 2))
-    return joined(lines)
+    members = overview.view.answers
+    header, *lines = aligned([HEADER, *(_row(overview, member) for member in members)], right=NUMBERS)
+    rule = "─" * max(map(len, [header, *lines]))
+    rows = [styled(line, fg=_color(overview, member)) for line, member in zip(lines, members, strict=True)]
+    return joined([header, rule, *rows])
 
 
-def summary(statuses: Sequence[Status], leader: str | None, warnings: Sequence[str] = ()) -> str:
+def _row(overview: Overview, member: Answer) -> list[str]:
+    node, numbers = member.info, [""] * len(NUMBERS)
+    if member.is_up:
+        role, lag = node.role, overview.lag_of(member)
+        seqs = node.last_seq, node.durable_seq, node.commit_seq, node.applied_seq
+        numbers = [*map(str, (node.term, *seqs, "-" if lag is None else lag))]
+    elif overview.seen_by(member):
+        role = "leader" if member.id == overview.leader else "not asked"
+    else:
+        role = "no access" if member.is_denied else "-" if node.node or member.is_stranger else "no answer"
+    state = overview.view.state_of(member)
+    label = "-" if state is None else state_label(state)
+    if member.id == overview.view.roster.learner:
+        label = label.replace("non-voter", "learner") if state else "learner"
+    return [member.id, member.address, role, *numbers, label or "ok"]
+
+
+def _color(overview: Overview, member: Answer) -> str | None:
+    if not _is_running(overview, member) or overview.view.state_of(member):
+        return "red"
+    return "green" if member.id == overview.leader else None
+
+
+def _is_running(overview: Overview, member: Answer) -> bool:
+    return member.is_up or bool(overview.seen_by(member))
+
+
+def summary(overview: Overview, warnings: Sequence[str] = ()) -> str:
     """Format the lines below the table: the leader, any problems and `warnings`, and then the size of the data."""
-    alive = [member for member in statuses if member["alive"]]
-    denied = sum("denied" in member for member in statuses)
-    if reason := _why_unknown(statuses):
-        return "\n".join([f"The state of the cluster is unknown, because {reason}.", *problems(statuses), *warnings])
-    if is_silent(statuses):
+    view, leader, problems = overview.view, overview.leader, overview.problems()
+    if reason := _why_unknown(overview):
+        return "\n".join([f"The state of the cluster is unknown, because {reason}.", *problems, *warnings])
+    if overview.is_silent:
         advice = "Start the nodes with `kvnode start`, or pass their addresses with --cluster or --node."
-        if not all("refused" in member["problem"].lower() for member in statuses):
+        if any(member.problem.cause is not Cause.CONNECTION_REFUSED for member in view.answers):
             advice += (
                 " Without a quorum, a node answers only local users, such as admin, and a load balancer may drop it."
             )
-        return "\n".join(["No member answered, so the state of the cluster is unknown.", *problems(statuses), advice])
-    who = f"{leader} is the leader" if leader else "The leader is busy" if busy_leaders(alive) else "There is no leader"
-    count = _count_up(statuses)
-    lines = [f"{who}; {count}, and no access to {denied} more." if denied else f"{who}; {count}."]
-    if omitted := _omitted(statuses):
+        return "\n".join(["No member answered, so the state of the cluster is unknown.", *problems, advice])
+    lines = [_headline(overview)]
+    if omitted := overview.omitted:
         lines.append(f"The cluster also has {', '.join(omitted)}. To query all members, pass one address to --node.")
-    removed = view.removed if (view := view_of(statuses)) else ()
-    lines += why_no_leader([member for member in alive if member["id"] not in removed], has_leader=leader is not None)
-    if leader and (why := why_no_writes(statuses, leader)):
-        are_waiting = why.startswith("CLIENT PAUSE") or why == transferring(leader)
+    members = [node for node in view.nodes if node.node not in view.roster.removed]
+    lines += why_no_leader(members, has_leader=leader is not None)
+    if leader and (why := overview.why_no_writes):
+        are_waiting = why.startswith("CLIENT PAUSE") or why == transferring(leader)  # INFO has only this sentence.
         lines.append(f"Writes are {'waiting' if are_waiting else 'refused'}: {why}")
-    lines += problems(statuses)
-    silent = [member["id"] for member in statuses if "node" not in member and "denied" not in member]
-    if not alive:
+    lines += problems
+    silent = [member.id for member in view.answers if not member.info.node and not member.is_denied]
+    if not view.up:
         lines.append(f"Start {', '.join(silent)}." if silent else "The nodes will join after loading their logs.")
-    elif leader is None and 2 * len(silent) >= len(statuses) and any(member["last_seq"] for member in alive):
+    elif leader is None and 2 * len(silent) >= len(view.answers) and view.main.last_seq:
         lines.append('If those members are gone for good, see "Recover from a lost quorum" in docs/operate/BACKUP.md.')
-    main = main_member(alive, leader)
-    return "\n".join([*lines, *warnings, *figures(alive, main), *archive_lines(main), *_relayed(alive)])
+    return "\n".join([*lines, *warnings, *figures(view), *archive_lines(view.main), *_relayed(view.up)])
 
 
-def _is_up(member: Status) -> bool:
-    return bool(member["alive"] or "seen_by" in member)
+def _headline(overview: Overview) -> str:
+    if overview.leader:
+        who = f"{overview.leader} is the leader"
+    else:
+        who = "The leader is busy" if busy_leaders(overview.view.nodes) else "There is no leader"
+    count, denied = _count_up(overview), sum(member.is_denied for member in overview.view.answers)
+    return f"{who}; {count}, and no access to {denied} more." if denied else f"{who}; {count}."
 
 
-def _relayed(alive: Sequence[Status]) -> list[str]:
-    routes = {str(member["id"]): str(member["via"]) for member in alive if "via" in member}
+def _relayed(members: Sequence[Answer]) -> list[str]:
+    routes = {member.id: member.info.via for member in members if member.info.via}
     return [f"{', '.join(routes)} answered through {', '.join(sorted(set(routes.values())))}."] if routes else []
 
 
-def _count_up(statuses: Sequence[Status]) -> str:
+def _count_up(overview: Overview) -> str:
     """Only voters are counted, so that the numbers show whether there is a quorum."""
-    view = view_of(statuses)
-    voters = [
-        member
-        for member in statuses
-        if not (view and view.voters) or member["id"] in (*view.voters, "?") or is_foreign(member)
-    ] or statuses
-    noun = "member" if len(voters) == len(statuses) else "voter"
-    return f"{sum(map(_is_up, voters))} of {len(voters)} {noun}{'s' if len(voters) != 1 else ''} up"
+    members, ids = overview.view.answers, overview.view.roster.voters
+    voters = [each for each in members if not ids or each.id in (*ids, "?") or each.is_stranger] or members
+    noun = "member" if len(voters) == len(members) else "voter"
+    running = sum(_is_running(overview, each) for each in voters)
+    return f"{running} of {len(voters)} {noun}{'s' if len(voters) != 1 else ''} up"
 
 
-def _why_unknown(statuses: Sequence[Status]) -> str:
+def _why_unknown(overview: Overview) -> str:
     """Return why nothing is known about a cluster whose nodes are running, or ""."""
-    if is_denied(statuses):
+    answers = overview.view.answers
+    if overview.is_denied:
         return "no member granted access"
-    if any(map(is_foreign, statuses)) and all(is_foreign(each) or "node" not in each for each in statuses):
+    if overview.view.strangers and all(each.is_stranger or not each.info.node for each in answers):
         return "only nodes of another cluster answered"
-    if all(member.get("problem") in (PEER_PORT, HTTP_PORT, SENTINEL_PORT) for member in statuses):
+    if all(each.problem.cause is Cause.WRONG_PORT for each in answers):
         return "no address is a client port"
     return ""
-
-
-def _omitted(statuses: Sequence[Status]) -> list[str]:
-    """Return the ids of the members that the nodes list, but that have no row in the table."""
-    shown = {member[field] for member in statuses for field in ("id", "address")}
-    if view := view_of(statuses):
-        shown.update(view.removed)
-    return sorted(
-        {id for member in statuses for id, address in other_members(member) if shown.isdisjoint((id, address))}
-    )

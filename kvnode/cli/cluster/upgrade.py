@@ -14,7 +14,7 @@ from kvnode.cli.finding import cluster_options, find_cluster
 from kvnode.cli.security.cert_options import path_type
 
 if TYPE_CHECKING:
-    from kvnode.admin.live_cluster import LiveCluster
+    from kvnode.admin.cluster.live_cluster import LiveCluster
 
 _folders_option = click.option(
     "--folders",

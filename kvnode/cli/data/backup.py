@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING
 import click
 
 from kvclient.cli.terminal import echo
-from kvnode.admin.connector import Connector
+from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.errors import Refusal
 from kvnode.admin.formatting import count, moment
-from kvnode.cli.common import cluster_option, config_option, interruptible, path_of, warn
+from kvnode.admin.paths import path_of
+from kvnode.cli.common import cluster_option, config_option, interruptible, warn
 from kvnode.cli.connecting import Connect, connection_options, is_url
 from kvnode.cli.finding import find_addresses
 from kvnode.cli.node_addresses import node_option, parse_addresses

@@ -23,7 +23,7 @@ from kvnode.cli.progress import REPORTER
 
 if TYPE_CHECKING:
     from kvnode.admin.recover.history import Wanted
-    from kvnode.admin.recover.recovery import Recovery, Request
+    from kvnode.admin.recover.recovery import Recovery, RecoveryRequest
 
 SWITCH_INTERVAL_S = 0.0002
 """By default the writing thread would wait up to 5 ms after each reply, while the next batch is prepared."""
@@ -80,10 +80,10 @@ def recover(
       130  interrupted by Ctrl-C (143: by SIGTERM)
     """
     from kvnode.admin.recover.deletions import Scope
-    from kvnode.admin.recover.history import Wanted, read_recent
-    from kvnode.admin.recover.recovery import Request, explained, open_recovery
+    from kvnode.admin.recover.history import Wanted
+    from kvnode.admin.recover.recovery import RecoveryRequest, explained, open_recovery
     from kvnode.cli.data.recover_report import print_deletions
-    from kvnode.cli.places import open_place
+    from kvnode.cli.places import place_of
 
     wanted = _parse_point(undo, until_seq, until_time)
     if source and re.fullmatch(r"flush(all|db)?|[0-9]+(-[0-9]+)?", source.lower()) and not Path(source).exists():
@@ -92,8 +92,8 @@ def recover(
         raise Refusal("--match takes one pattern; run the command once for each")
     scope = Scope(os.fsencode(patterns[0]) if patterns else None, db)
     with interruptible("repeat the command to continue"), explained(), _tuned_interpreter():
-        place = None if source is None else open_place(source)
-        is_listing = wanted == Wanted() and (place is None or (recent := read_recent(place, REPORTER)).has_log)
+        place = None if source is None else place_of(source)
+        is_listing = wanted == Wanted() and (place is None or (recent := place.read_recent()).has_log)
         if is_listing and yes:
             raise Refusal("--yes needs --undo, --until-seq or --until-time; omit it to list the recent deletions")
         if is_listing and place is not None:
@@ -101,9 +101,9 @@ def recover(
             return
         with open_recovery(*find_addresses(connect, cluster, file, nodes), REPORTER) as recovery:
             if is_listing:
-                print_deletions(read_recent(recovery.save_log(), REPORTER), scope)
+                print_deletions(recovery.save_log().read_recent(), scope)
             else:
-                _recover(recovery, Request(place, wanted, scope, **flags), yes)
+                _recover(recovery, RecoveryRequest(place, wanted, scope, **flags), yes)
 
 
 @contextmanager
@@ -143,7 +143,7 @@ def _parse_point(undo: str | None, until_seq: int | None, until_time: str | None
     return Wanted(undone=seqs)
 
 
-def _recover(recovery: Recovery, request: Request, yes: bool) -> None:
+def _recover(recovery: Recovery, request: RecoveryRequest, yes: bool) -> None:
     from kvnode.cli.data.recover_report import command_line, print_failure, print_outcome, print_preview
 
     job, preview = recovery.prepare(request)

@@ -9,7 +9,7 @@ import click
 from kvclient.cli.render import quoted
 from kvclient.cli.terminal import echo
 from kvclient.nodes import parse_nodes
-from kvnode.admin.backup.source import Source
+from kvnode.admin.backup.source import LogSource
 from kvnode.admin.formatting import count, moment
 from kvnode.admin.recover.deletions import Deletion, Name, Scope, recent_deletions
 from kvnode.admin.recover.folder import Job
@@ -47,7 +47,7 @@ def _shell_word(word: str) -> str:
     return "$'" + "".join(f"\\x{byte:02x}" for byte in word.encode(errors="surrogateescape")) + "'"
 
 
-def print_deletions(source: Source, scope: Scope) -> None:
+def print_deletions(source: LogSource, scope: Scope) -> None:
     with Bar("searching", source.size) as bar:
         deletions, omitted = recent_deletions(source, scope, bar.add)
     echo(f"{'Flushes and' if deletions else 'There are no flushes or'} deletions from {extent(source)}.")

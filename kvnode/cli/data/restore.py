@@ -16,7 +16,8 @@ from kvclient.cli.terminal import echo
 from kvclient.identity import IDENTITY_VARIABLE
 from kvclient.tls import CA_VARIABLE
 from kvnode.admin.errors import Refusal
-from kvnode.cli.common import cluster_option, config_option, interruptible, path_of, warn, warn_if_not_owner
+from kvnode.admin.paths import path_of
+from kvnode.cli.common import cluster_option, config_option, interruptible, warn, warn_if_not_owner
 from kvnode.cli.connecting import Connect, connection_options
 from kvnode.cli.node_addresses import node_option, nodes_in_environment, parse_addresses
 from kvnode.cli.progress import REPORTER, Bar
@@ -27,7 +28,7 @@ from kvnode.config.parsing import clean
 if TYPE_CHECKING:
     from kvnode.admin.restore.admin_host import AdminHost
     from kvnode.admin.restore.local import LocalCluster
-    from kvnode.admin.restore.prepare import Request
+    from kvnode.admin.restore.prepare import RestoreRequest
 
 Options = Mapping[str, str | None]
 
@@ -106,10 +107,11 @@ def restore(
       2    invalid usage, an unusable source, or the step would not be safe
       130  interrupted by Ctrl-C (143: by SIGTERM)
     """
-    from kvnode.admin.restore.prepare import Request
+    from kvnode.admin.restore.prepare import RestoreRequest
     from kvnode.admin.restore.restore import refuse_import_files, writing
     from kvnode.admin.restore.restore_file import NAME, is_restore_file, read_header
-    from kvnode.cli.places import open_place
+    from kvnode.admin.sources.places import LocalPlace
+    from kvnode.cli.places import place_of
 
     if survivors is not None and members is not None:
         raise Refusal("--survivors and --members are mutually exclusive")
@@ -119,10 +121,10 @@ def restore(
             f"Missing argument: give {NAME if undo else 'a backup, a data directory or --survivors'}."
         )
     with interruptible("nothing was restored"):
-        places = [open_place(text) for text in sources]
-    paths = [each for each in places if isinstance(each, Path)]
+        places = [place_of(text) for text in sources]
+    paths = [each.path for each in places if isinstance(each, LocalPlace)]
     refuse_import_files(paths)
-    request = Request(places, until_seq, _parse_time(until_time), ids, bool(survivors), again, other_cluster)
+    request = RestoreRequest(places, until_seq, _parse_time(until_time), ids, bool(survivors), again, other_cluster)
     is_prepared = "-" in sources or any(map(is_restore_file, paths))
     if is_prepared and (len(places) > 1 or until_seq or until_time or ids or again):
         raise Refusal(f"{NAME} already fixes the data and the members; to change them, restore from the backup again")
@@ -202,7 +204,7 @@ def _find_cluster(
     return AdminHost(root, connect(texts), addresses, REPORTER)
 
 
-def _restore_cluster(cluster: AdminHost | LocalCluster, request: Request) -> list[str]:
+def _restore_cluster(cluster: AdminHost | LocalCluster, request: RestoreRequest) -> list[str]:
     from kvnode.cli.data.restore_report import print_report
 
     made = cluster.prepare(request)
@@ -223,8 +225,9 @@ def _restore_server(path: Path | None, options: Options, file: Path | None, give
         return apply_to_server(stream, config, config_file(os.environ, file), given, undo=undo)
 
 
-def _restore_named_member(request: Request, sources: Sequence[str], options: Options, file: Path | None) -> None:
+def _restore_named_member(request: RestoreRequest, sources: Sequence[str], options: Options, file: Path | None) -> None:
     from kvnode.admin.restore.restore import new_member, plan_restore, restore_member
+    from kvnode.admin.sources.places import Archive
     from kvnode.cli.data.restore_report import print_report
     from kvnode.log.record import SEQ_MAX
 
@@ -236,7 +239,7 @@ def _restore_named_member(request: Request, sources: Sequence[str], options: Opt
         "--cluster-name": options["cluster_name"],
         "--data": "DIR" if is_own and options["data"] else None,
     }
-    named = [text if isinstance(each, Path) else str(each) for text, each in zip(sources, request.sources, strict=True)]
+    named = [str(at) if isinstance(at, Archive) else text for text, at in zip(sources, request.sources, strict=True)]
     again = [*named, *(str(word) for item in given.items() if item[1] is not None for word in item)]
     config = load(options, os.environ, file, warn)
     identity = new_member(config)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvclient.cli.terminal import echo
 from kvnode.admin.backup.build import Summary
-from kvnode.admin.backup.data_dir import Copy
+from kvnode.admin.backup.data_dir import DirectoryScan
 from kvnode.admin.formatting import count, moment, user_names
 from kvnode.admin.restore.restore import Plan, possible_losses
 from kvnode.cli.inspect_log import entries
@@ -37,7 +37,7 @@ def print_report(
         echo("\n".join(f"- {loss}" for loss in possible_losses(plan)))
 
 
-def _describe_copy(copy: Copy) -> str:
+def _describe_copy(copy: DirectoryScan) -> str:
     source = copy.source
     why = f", followed by a gap: {copy.why}" if copy.why else ""
     return f"{source.path}: node {copy.node_id}, up to seq {source.end.seq} ({moment(source.end_ms)}){why}"

@@ -12,7 +12,8 @@ import click
 
 from kvclient.cli.terminal import echo, joined, styled
 from kvnode.admin.formatting import count, moment, named
-from kvnode.cli.common import FAILED, interruptible, path_of
+from kvnode.admin.paths import path_of
+from kvnode.cli.common import FAILED, interruptible
 from kvnode.cli.progress import REPORTER
 
 COLORS = {"OK": "green", "WARNING": "yellow", "FAILURE": "red"}
@@ -38,19 +39,20 @@ def verify(data: str, as_json: bool) -> None:
       2  invalid usage, or DATA is not a readable data directory, backup or archive
     """
     from kvnode.admin.archive.checking import verify_archive
+    from kvnode.admin.sources.places import Archive
     from kvnode.admin.verify import seems_backup, verify_backup, verify_directory
-    from kvnode.cli.places import open_place
+    from kvnode.cli.places import place_of
 
-    place = open_place(data, Path)
-    if not isinstance(place, Path):
+    place = place_of(data, Path)
+    if isinstance(place, Archive):
         with interruptible("the archive was not verified"):
-            report = verify_archive(place, REPORTER)
+            report = verify_archive(place.reader, REPORTER)
         lines = _archive_lines(report)
-    elif seems_backup(place):
+    elif seems_backup(place.path):
         report = verify_backup(path_of(data), REPORTER)
         lines = _backup_lines(report)
     else:
-        report = verify_directory(place, REPORTER)
+        report = verify_directory(place.path, REPORTER)
         lines = directory_lines(report)
     echo(json.dumps(report, indent=2) if as_json else joined(lines))
     sys.exit(exit_code_of(report))

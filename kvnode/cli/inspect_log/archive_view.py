@@ -6,7 +6,7 @@ import sys
 
 from kvclient.cli.streams import exit_if_output_closed
 from kvclient.cli.terminal import echo
-from kvnode.admin.archive.catalog import Hole
+from kvnode.admin.archive.catalog import MissingRange
 from kvnode.admin.archive.reader import ArchiveReader
 from kvnode.cli.inspect_log import entries
 from kvnode.cli.inspect_log.filters import Choice
@@ -29,8 +29,8 @@ def show_archive(archive: ArchiveReader, choice: Choice, *, by_record: bool, as_
     damaged = 0
     with Bar("reading", last_seq + 1 - first_seq) as bar:
         for item in archive.items(first_seq, last_seq):
-            if isinstance(item, Hole):
-                damaged += not item.is_gap
+            if isinstance(item, MissingRange):
+                damaged += not item.was_skipped
                 bar.hide()
                 sys.stdout.flush()
                 echo(f"kvnode: {item}" if as_json else f"# {item}", err=as_json)

@@ -158,12 +158,13 @@ def inspect_log(
         raise Refusal(f"--from {from_seq} is greater than --to {to_seq}")
     if from_time is not None and to_time is not None and from_time > to_time:
         raise Refusal("--from-time is later than --to-time")
+    from kvnode.admin.sources.places import LocalPlace
     from kvnode.cli.inspect_log.archive_view import show_archive
     from kvnode.cli.inspect_log.diff_view import show_diff
     from kvnode.cli.inspect_log.filters import Choice
     from kvnode.cli.inspect_log.state_view import show_state
     from kvnode.cli.inspect_log.views import show, show_segments
-    from kvnode.cli.places import open_place
+    from kvnode.cli.places import place_of
     from kvnode.log.errors import LogError
     from kvnode.log.viewing.listing import list_log
     from kvnode.log.viewing.reader import find_last_seq
@@ -173,18 +174,18 @@ def inspect_log(
         return Choice(first_seq, to_seq, term, frozenset(verbs), key, from_time, to_time, db)
 
     try:
-        place, *_ = places = [open_place(text, Path) for text in data]
-        paths = [each for each in places if isinstance(each, Path)]
-        if paths != places and (unfit := names & {"--diff", "--follow", "--segments"}):
+        place, *_ = places = [place_of(text, Path) for text in data]
+        paths = [each.path for each in places if isinstance(each, LocalPlace)]
+        if len(paths) < len(places) and (unfit := names & {"--diff", "--follow", "--segments"}):
             raise Refusal(f"{min(unfit)} needs a data directory; `kvnode verify` summarizes an archive")
         if diff:
             sys.exit(show_diff(*paths, as_json=as_json))
         if state_at is not None:
-            path = place if isinstance(place, Path) else place.download(state_at)
+            path = place.path if isinstance(place, LocalPlace) else place.reader.download(state_at)
             show_state(path, state_at, key, db, as_json=as_json, only_members=only_members)
             return
-        if isinstance(place, Path):
-            log = list_log(place)
+        if isinstance(place, LocalPlace):
+            log = list_log(place.path)
             if follow and log.backup:
                 raise Refusal(f"--follow needs a data directory, but {log.path} is a backup or a checkpoint")
             choice = choose(lambda: find_last_seq(log))
@@ -193,7 +194,8 @@ def inspect_log(
             else:
                 damaged = show(log, choice, by_record=records, is_following=follow, as_json=as_json)
         else:
-            damaged = show_archive(place, choose(lambda: place.catalog.last_seq), by_record=records, as_json=as_json)
+            choice = choose(lambda: place.reader.catalog.last_seq)
+            damaged = show_archive(place.reader, choice, by_record=records, as_json=as_json)
     except LogError as error:
         raise Refusal(str(error)) from None
     except OSError as error:

@@ -10,8 +10,8 @@ from pathlib import Path
 
 from kvclient.cli.terminal import echo
 from kvnode.access.users import User
+from kvnode.admin.cluster.live_cluster import LiveCluster
 from kvnode.admin.errors import Denied, Failure, Refusal
-from kvnode.admin.live_cluster import LiveCluster
 from kvnode.admin.security.acl_file import AclFile, editing
 from kvnode.admin.security.acl_guards import Acl, PasswordFile, why_last_admin
 from kvnode.admin.security.cluster_acl import ClusterAcl
@@ -24,7 +24,9 @@ from kvnode.config.config import load_access_files
 
 
 class Target:
-    """`path` is the ACL file, or None for the cluster. `node_password_file` is the node's setting, or "".
+    """The cluster or ACL file that a `kvnode user` command works on.
+
+    `path` is the ACL file, or None for the cluster. `node_password_file` is the node's setting, or "".
 
     `options` select the same target in a printed command."""
 

@@ -125,7 +125,7 @@ class ClusterStatus:
             "leader": leader,
             "term": None if node is None else node.raft.term,
             "why_no_writes": PROGRESS.why if node is None else node.status.why_no_writes(),
-            "warnings": self._survey.warnings(self._members, leader, queues, login),
+            "warnings": self._survey.warnings(self._members, queues, login),
             "unprotected_queues": queues,
             "members": [{"id": each.id, "address": each.client_address, **members[each.id]} for each in self._members],
             "events": self._events(),

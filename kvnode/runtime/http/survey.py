@@ -14,7 +14,7 @@ import hiredis
 
 from kvnode.access.users import User
 from kvnode.config.members import Member
-from kvnode.diagnosis import Fields, parse_info
+from kvnode.diagnosis import Answer, ClusterView, NodeInfo, Problem, parse_info
 from kvnode.diagnosis.diagnose import diagnose
 from kvnode.diagnosis.users import LocalUsers, UsersByMember, local_users
 from kvnode.node import events as ev
@@ -40,7 +40,7 @@ RESOURCES: Final = (
 )
 
 
-class Answer:
+class Reply:
     """A member's reply to one question of the survey.
 
     Safety: A reply arrives during a turn but is decoded for a request, so a bad one cannot stop the node."""
@@ -77,7 +77,7 @@ class Survey:
         self._now_ms = now_ms
         self._on_answer = on_answer
         self._due_ms: dict[Question, float] = {}
-        self._answers: dict[tuple[str, Question], Answer] = {}
+        self._answers: dict[tuple[str, Question], Reply] = {}
 
     def refresh(self, members: Sequence[Member], login: Login) -> None:
         """Ask the questions that are due. INFO is asked without a login, so its reply names no keys."""
@@ -103,7 +103,7 @@ class Survey:
         return node is not None and node.status.health.is_reachable(member)
 
     def _on_reply(self, member: str, question: Question, encoded: bytes) -> None:
-        self._answers[member, question] = Answer(encoded, self._now_ms() + INTERVALS_MS[question[0]] + LATE_MS)
+        self._answers[member, question] = Reply(encoded, self._now_ms() + INTERVALS_MS[question[0]] + LATE_MS)
         self.pending.discard((member, question))
         self._on_answer()
 
@@ -111,7 +111,7 @@ class Survey:
         answer = self._answers.get((member, question))
         return answer.value if answer and self._now_ms() < answer.expires_ms and self._is_reachable(member) else None
 
-    def _info(self, member: str) -> Fields:
+    def _info(self, member: str) -> dict[str, str | int]:
         reply = self._reply(member, (INFO, NO_LOGIN))
         return reply if isinstance(reply, dict) else {}
 
@@ -119,15 +119,14 @@ class Survey:
         info = self._info(member)
         return {name: info.get(name) for name in RESOURCES}
 
-    def warnings(self, members: Sequence[Member], leader: str | None, queues: list[str], login: Login) -> list[str]:
+    def warnings(self, members: Sequence[Member], queues: list[str], login: Login) -> list[str]:
         """`queues` are the unprotected queues that the viewer may read."""
-        rows: list[Fields] = []
+        answers = []
         for member in members:
-            info = self._info(member.id)
-            about = {"id": member.id, "address": member.client_address, "alive": bool(info)}
-            rows.append(info | about | {"unprotected_queues": " ".join(queues)})
-        users = self._users([row["id"] for row in rows if row["alive"]], login)
-        return diagnose(rows, leader, users, time.time())
+            node = NodeInfo.of(self._info(member.id) | {"unprotected_queues": " ".join(queues)})
+            answers.append(Answer(member.client_address, node, Problem("" if node.node else "no reply"), member.id))
+        view = ClusterView(answers)
+        return diagnose(view, self._users([each.id for each in view.up], login), time.time())
 
     def _users(self, members: Sequence[str], login: Login) -> UsersByMember:
         users: dict[str, LocalUsers | str] = {}

@@ -16,7 +16,8 @@ from click.testing import CliRunner
 
 from kvnode.admin.backup import create, download
 from kvnode.admin.backup.choose_node import choose_node
-from kvnode.admin.connector import Connector
+from kvnode.admin.cluster.connector import Connector
+from kvnode.admin.fetching import fetcher
 from kvnode.cli import main
 from kvnode.cli.progress import REPORTER
 from kvnode.config.members import Address
@@ -165,8 +166,8 @@ def test_a_node_without_a_quorum_is_backed_up_with_a_warning(make_cluster: MakeC
     assert run.returncode == 0, run.stderr
     assert "may lack some acknowledged writes (CLUSTERDOWN " in run.stderr
     assert f"digest {digest}\n" in run.stdout
-    node = choose_node(Connector(), Address(*cluster.address("C")), [], REPORTER)
-    assert len(node.addresses) == 1, "no other member may supply its log"
+    plan = choose_node(Connector(), Address(*cluster.address("C")), [], REPORTER)
+    assert len(plan.fetcher.addresses) == 1, "no other member may supply its log"
 
 
 @pytest.mark.slow
@@ -223,7 +224,7 @@ def test_backup_fails_if_only_a_deposed_leader_remains(
 
     monkeypatch.setattr(create, "fetch_backup", fetch_after_the_source_dies)
     monkeypatch.setattr(create, "NICENESS", 0)
-    monkeypatch.setattr(download, "PATIENCE_S", 0)
+    monkeypatch.setattr(fetcher, "PATIENCE_S", 0)
     result = CliRunner().invoke(main, ["backup", address(cluster, source), str(tmp_path / "monday")])
     assert result.exit_code == 1, result.output
     assert "differs from the committed log" in result.stderr

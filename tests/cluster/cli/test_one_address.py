@@ -10,10 +10,12 @@ import pytest
 
 from kvclient import NotApplied
 from kvclient.requests import command
-from kvnode.admin import live_cluster
-from kvnode.admin.backup import client_port, create, download
-from kvnode.admin.connector import Connector
-from kvnode.admin.current_members import current_members
+from kvnode.admin.backup import create, download
+from kvnode.admin.cluster import live_cluster
+from kvnode.admin.cluster.connector import Connector
+from kvnode.admin.cluster.survey import survey
+from kvnode.admin.fetching import fetcher
+from kvnode.admin.fetching.client_port import ClientPortTransport
 from kvnode.versions import SUPPORTED
 from tests.support.certificates import Authority
 from tests.support.cli.running import output_of
@@ -135,15 +137,15 @@ def test_a_backup_continues_if_its_node_dies_behind_a_balancer(secured, monkeypa
     client = secured.client("A", **secured.credentials)
     for key in "abc":
         client.set(key, os.urandom(1_100_000))
-    digest, ask, nodes = secured.wait_until_equal(), client_port.ClientPortRecords._ask, []
+    digest, ask, nodes = secured.wait_until_equal(), ClientPortTransport.execute, []
 
     def die_after_one_piece(self, *arguments):
-        nodes.append(self._connection.node)
+        nodes.append(self._connection.info.node)
         if len(nodes) == 2:
             secured.kill(nodes[0])
         return ask(self, *arguments)
 
-    monkeypatch.setattr(client_port.ClientPortRecords, "_ask", die_after_one_piece)
+    monkeypatch.setattr(ClientPortTransport, "execute", die_after_one_piece)
     with tunnel(*map(secured.address, [*secured.followers(), secured.wait_for_leader()])) as address:
         assert digest in output_of("backup", address, "file")
     assert len(set(nodes)) == 2
@@ -183,7 +185,7 @@ def test_another_cluster_at_the_listed_addresses_gets_no_command(far, make_clust
             stack.enter_context(tunnel(other.address(id), at=far.listed(id)))
         address = stack.enter_context(tunnel(far.address(near)))
         check_healthy(far, "--node", address)
-        current_members(connector := Connector(), [address], 10)
+        survey(connector := Connector(), [address], 10)
         with pytest.raises(NotApplied, match="another cluster"):
             connector.execute("{}:{}".format(*far.listed(dead)), command("SET", "k", "v"), 10)
         far.kill(dead)
@@ -220,7 +222,7 @@ def test_the_reached_member_loses_its_quorum_and_dies(far, monkeypatch):
         text = output_of("backup", address, "file")
         assert ("may lack" in text, digest in text) == (True, True), text
         monkeypatch.setattr(create, "fetch_backup", fetch_after_its_death)
-        monkeypatch.setattr(download, "PATIENCE_S", 0)
+        monkeypatch.setattr(fetcher, "PATIENCE_S", 0)
         assert address in output_of("backup", address, "second", code=1)
         assert not list(Path().glob("second*"))
         assert "No member answered" in output_of("status", "--node", address, code=1)

@@ -12,7 +12,7 @@ import pytest
 import redis
 
 from kvclient import Unknown
-from kvnode.admin.connector import Connector
+from kvnode.admin.cluster.connector import Connector
 from tests.support.cli.users import FILE, files, run
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import Cluster, eventually

@@ -12,7 +12,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from kvnode.access import certificates
-from kvnode.admin.records_client import HandshakeRefused, RecordsClient, TlsRefused
+from kvnode.admin.fetching.errors import HandshakeRefused, TlsRefused
+from kvnode.admin.fetching.peer_port import PeerPortTransport
 from kvnode.config.members import Address
 from kvnode.log.identity import cluster_id
 from kvnode.net.frames import frame, unpack
@@ -57,7 +58,7 @@ def logged(cluster, id, text):
 
 def records(cluster, id, authority, files):
     context = files and peer_client_context(*files, authority.ca_file)
-    return closing(RecordsClient(Address(*cluster.peer_address(id)), CLUSTER_ID, "", tls=context))
+    return closing(PeerPortTransport(Address(*cluster.peer_address(id)), CLUSTER_ID, "", tls=context))
 
 
 def test_large_values_are_replicated_and_read_at_every_member(secured):
@@ -117,7 +118,7 @@ def test_a_certificate_opens_only_what_it_names(secured, authority):
 def test_records_need_a_member_or_backup_certificate(secured, authority, tmp_path):
     for files in (authority.backup(), authority.member("B")):
         with records(secured, "A", authority, files) as client:
-            assert isinstance(client.fetch(0, 0, 1000), wire.Fetched)
+            assert isinstance(client.fetch(0, 0), wire.Fetched)
     for trusted, files, message in [
         (authority, None, "requires TLS with a member or backup certificate"),
         (authority, (None, None), "it requires a certificate"),
@@ -172,7 +173,7 @@ def test_records_client_sends_its_handshake_only_to_a_member(authority, monkeypa
     with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as pool:
         received = pool.submit(serve_once, listener, files)
         with pytest.raises(TlsRefused, match="its certificate names no member"):
-            RecordsClient(Address(*listener.getsockname()), CLUSTER_ID, "", tls=context)
+            PeerPortTransport(Address(*listener.getsockname()), CLUSTER_ID, "", tls=context)
         assert received.result() == b""
 
 

@@ -1,83 +1,164 @@
-"""Runs the tools against a small_cluster. Their connections, threads and clocks are replaced; the rest is real."""
+"""Runs the tools against a small_cluster, in virtual time. Only their System is replaced; the rest is real.
 
-from concurrent.futures import Executor, Future
-from contextlib import closing
+tools = VirtualTools(monkeypatch, led_by("A"))
+tools.cluster.crash("B")
+assert "2 of 3 members up" in output_of("status")
+"""
 
-from kvclient.replies import ErrorReply
-from kvnode.admin import connection, current_members
-from kvnode.admin.archive import folder, service, upstream
-from kvnode.admin.connector import Connector
+import errno
+import socket
+from concurrent.futures import Future
+from itertools import cycle
+
+from kvclient.nodes import parse_node
+from kvclient.replies import Reader
+from kvclient.wire import FAILURES, Link, Timeouts, reason_of
+from kvnode.admin.cluster.connector import Connector
+from kvnode.admin.fetching.fetcher import PIECE_PAUSE_S
+from kvnode.admin.system import System
+from kvnode.cli import main
 from tests.simulation.machine import EPOCH_MS
+from tests.support.small_cluster import Client
 
 
-class InlineExecutor(Executor):
-    def __init__(self, workers=1):
-        pass
-
-    def submit(self, function, /, *args):
-        future = Future()
-        try:
-            future.set_result(function(*args))
-        except Exception as error:
-            future.set_exception(error)
-        return future
+def finished(work):
+    future = Future()
+    try:
+        future.set_result(work())
+    except Exception as error:
+        future.set_exception(error)
+    return future
 
 
-class VirtualTools:
-    """`cluster` may be replaced. The tools cannot reach the ids in `hidden`. `on_sleep` runs after each pause."""
+class SkippingClock(System):
+    """A System whose clock jumps over each pause, for code that needs no cluster."""
+
+    def __init__(self):
+        self._now_s = 0.0
+
+    def now_s(self):
+        return self._now_s
+
+    def sleep(self, seconds):
+        self._now_s += seconds
+
+
+class VirtualTools(System):
+    """The clock and the client ports of a small_cluster. Commands that run in the test's process use them.
+
+    `cluster` may be replaced. Peer ports refuse connections, and names under `.invalid` do not resolve."""
 
     def __init__(self, monkeypatch, cluster):
-        self.cluster, self.hidden, self.on_sleep = cluster, set(), lambda: None
+        self.cluster = cluster
+        self.hidden = set()  # the ids whose own addresses refuse the tools' connections
+        self.frozen = set()  # the ids that accept the tools' connections, and never reply
+        self.on_sleep = lambda: None  # runs after each pause
+        self.on_send = lambda id, data: None  # runs when a request has reached a node, which has not handled it yet
+        self._tunnels = {}
         monkeypatch.setenv("KVCLIENT_NODES", ",".join(member.client_address for member in cluster.members))
-        monkeypatch.setattr(connection, "Link", lambda node, _, credentials, __: _Link(self, node, credentials))
-        monkeypatch.setattr(Connector, "_execute_at", _execute_at)
-        monkeypatch.setattr(current_members, "ThreadPoolExecutor", InlineExecutor)
-        for module in (service, folder):
-            monkeypatch.setattr(module, "in_background", InlineExecutor().submit)
-        for module in (service, upstream):
-            monkeypatch.setattr(module, "time", self)
+        monkeypatch.setitem(main.context_settings, "obj", self)
 
-    def monotonic(self):
+    def connector(self):
+        return Connector(system=self)
+
+    def address(self, id):
+        return self.cluster.member(id).client_address
+
+    def tunnel(self, address, ids, cluster=None):
+        """Make an address lead to each of these nodes in turn, and return it. They may be of another cluster."""
+        self._tunnels[address] = cycle((cluster or self.cluster).hosts[id] for id in ids)
+        return address
+
+    def host_at(self, address):
+        if address in self._tunnels:
+            return next(self._tunnels[address])
+        hosts = [host for id, host in self.cluster.hosts.items() if id not in self.hidden]
+        return next((host for host in hosts if self.address(host.id) == address), None)
+
+    # System
+
+    def now_s(self):
         return self.cluster.now_ms / 1000
 
-    def time_ns(self):
-        return int(EPOCH_MS + self.cluster.now_ms) * 1_000_000
+    def wall_ms(self):
+        return int(EPOCH_MS + self.cluster.now_ms)
 
     def sleep(self, seconds):
         self.cluster.run(seconds * 1000)
-        if seconds != upstream.PIECE_PAUSE_MS / 1000:
+        if seconds != PIECE_PAUSE_S:
             self.on_sleep()
 
+    def in_background(self, work):
+        return finished(work)
 
-def _execute_at(connector, address, request, timeout):
-    with (
-        connector._denials(address),
-        closing(connection.Connection(address, connector.credentials, None, timeout)) as at,
-    ):
-        return at.execute(request, timeout)
+    def client_link(self, address, credentials, tls, timeout):
+        return _Link(self, address, credentials, timeout)
+
+    def peer_socket(self, ip, port, timeout):
+        raise _refusal()
+
+    def look_up(self, host):
+        def resolve():
+            if host.endswith(".invalid"):
+                raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+            return (host,)
+
+        return finished(resolve)
 
 
-class _Link:
-    def __init__(self, tools, node, credentials):
-        self._cluster = cluster = tools.cluster
-        up = [id for id, host in cluster.hosts.items() if host.machine and id not in tools.hidden]
-        self._client = next((cluster.client(id) for id in up if cluster.member(id).client_address == str(node)), None)
-        if self._client and credentials.password:
-            assert self._client.wait_for([b"AUTH", credentials.username, credentials.password]) == b"OK"
+def _refusal():
+    return ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
+
+
+class _Link(Link):
+    """The client's own connection, with its login and its parser, on a virtual socket."""
+
+    def __init__(self, tools, address, credentials, timeout):
+        super().__init__(parse_node(address), Timeouts(timeout, timeout, timeout), credentials)
+        self._tools = tools
 
     def open(self):
-        return InlineExecutor().submit(lambda: "" if self._client else "connection refused")
+        self._opening = finished(self._open)
+        return self._opening
 
-    def ask(self, data, timeout):
-        client, deadline_ms = self._client, self._cluster.now_ms + timeout * 1000
-        if not client.is_closed:
-            client.send_bytes(data)
-        self._cluster.run_until(lambda: client.replies or client.is_closed or self._cluster.now_ms > deadline_ms)
-        if not client.replies:
-            raise ConnectionResetError if client.is_closed else TimeoutError
-        reply = client.replies.pop()
-        return ErrorReply(reply[1:]) if isinstance(reply, str) else reply
+    def _open(self):
+        try:
+            self._socket, self._reader = _Socket(self._tools, str(self.node)), Reader(None)
+            return self._greet(None)
+        except FAILURES as failure:
+            return reason_of(failure)
+
+
+class _Socket(Client):
+    """A blocking socket. The cluster runs while it waits for a reply."""
+
+    def __init__(self, tools, address):
+        host = tools.host_at(address)
+        if host is None or host.machine is None:
+            raise _refusal()
+        super().__init__(host)
+        self._tools, self._received, self._timeout_s = tools, b"", 0
+
+    def receive(self, data):
+        self._received += data
+
+    def settimeout(self, seconds):
+        self._timeout_s = seconds
+
+    def sendall(self, data):
+        if not self.is_closed and self.host.id not in self._tools.frozen:
+            self.send_bytes(data)
+            self._tools.on_send(self.host.id, data)
+
+    def recv(self, size):
+        cluster = self.host.cluster
+        deadline_ms = cluster.now_ms + 1000 * self._timeout_s
+        cluster.run_until(lambda: self._received or self.is_closed or cluster.now_ms > deadline_ms)
+        if not (self._received or self.is_closed):
+            raise TimeoutError
+        data, self._received = self._received, b""
+        return data
 
     def close(self):
-        if self._client and not self._client.is_closed:
-            self._client.close()
+        if not self.is_closed:  # After a restart, another connection may have this one's id.
+            super().close()

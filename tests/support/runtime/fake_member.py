@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import Any
 
-from kvnode.admin.records_client import Address
+from kvnode.config.members import Address
 from kvnode.log.record import Record
 from kvnode.net.frames import Frames, frame, unpack
 from kvnode.node.disk_ops import DAMAGED, DIFFERS, ENDS

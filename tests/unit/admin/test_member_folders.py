@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 
+from kvclient.cluster.node_info import Roster
 from kvnode.admin.errors import Refusal
 from kvnode.admin.members import editing
 from kvnode.admin.members.folders import Folders
@@ -15,12 +16,11 @@ from kvnode.admin.security.issuing import read_summaries
 from kvnode.cli.progress import REPORTER
 from kvnode.config.config import load
 from kvnode.config.members import parse_member, parse_members
-from kvnode.diagnosis.members_view import MembersView
 from kvnode.log.identity import cluster_id
 
 A, B, D = parse_members("A=a.test:3000,B=b.test:3000,D=d.test:3000")
-BEFORE = MembersView((A, B), ("A", "B"), "", (), 0, True, cluster_id(["A", "B"], "shop"))
-AFTER = replace(BEFORE, members=(A, D), voters=("A", "D"), removed=("B",), seq=9)
+BEFORE = Roster(f"{A},{B}", ("A", "B"), "", (), 0, True, cluster_id(["A", "B"], "shop"))
+AFTER = replace(BEFORE, member_list=f"{A},{D}", voters=("A", "D"), removed=("B",), seq=9)
 PUSH = "rsync -a node-A/ me@a.test:/etc/kv\nrsync -a node-B/ me@b.test:/etc/kv\necho done\n"
 
 

@@ -3,7 +3,7 @@
 import re
 
 from kvnode.admin.members.history import ended_history
-from tests.support.node.clients import info
+from tests.support.cli.views import node_info
 from tests.support.small_cluster import led_by
 
 
@@ -15,7 +15,7 @@ def test_exactly_the_named_cursors_end_with_the_last_member_that_has_them():
         cluster.run(200)
         cursors[cluster["A"].raft.commit_seq] = client.ask("CHANGES $")[0]
     cluster.add_member("C")
-    infos = {id: info(cluster, id) for id in "ABC"}
+    infos = {id: node_info(cluster, id) for id in "ABC"}
     assert ended_history(infos, "B") == "The removal of B ends no restore points or CHANGES cursors."
     del infos["B"]
 

@@ -2,9 +2,8 @@
 
 import random
 
-from kvclient.requests import parse_info
-from kvnode.admin.live_cluster import State
-from kvnode.diagnosis.members_view import newest_view
+from kvnode.admin.cluster.live_cluster import LeaderState
+from tests.support.cli.views import node_info, view_of
 from tests.support.small_cluster import led_by
 
 
@@ -26,12 +25,12 @@ def progress_of_join(cluster):
     cluster.start_joiner("D")
     for _ in range(200):
         cluster.run(50)
-        infos = {id: parse_info(cluster.client(id).ask("INFO raft")) for id in "AD"}
-        state = State(newest_view([infos["A"]]), infos["A"], infos, {})
-        what, done, total = state.catch_up("D", infos["A"]["oldest_seq"] - 1)
+        view = view_of(node_info(cluster, id).fields for id in "AD")
+        state = LeaderState(view, view.leader)
+        what, done, total = state.catch_up("D", view.leader.oldest_seq - 1)
         if done > 0:
             seen[what, done / total] = None
-        if "D" in state.view.voters:
+        if "D" in state.roster.voters:
             return list(seen)
         for host in members:
             host.read_from_disk()

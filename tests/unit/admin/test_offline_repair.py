@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from kvnode.admin import offline_repair
+from kvnode.admin.fetching import fetcher
 from kvnode.cli import main
 from kvnode.log.record import Record, encode
 from tests.support.cli.damaged_logs import (
@@ -216,7 +216,7 @@ def test_repair_reconnects_and_resumes_after_a_lost_connection(good: Path, data:
 def test_a_second_run_completes_a_repair_that_lost_its_source(
     good: Path, data: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(offline_repair, "PATIENCE_S", 0.0)
+    monkeypatch.setattr(fetcher, "PATIENCE_S", 0)
     corrupt_two_ranges(data)
     with member(hangs_up_after=3) as peer:
         result = repair(data, peer.address)

@@ -2,12 +2,12 @@
 
 import pytest
 
+from kvnode.admin.cluster.live_cluster import LeaderState
 from kvnode.admin.errors import Failure, Refusal
-from kvnode.admin.live_cluster import State
 from kvnode.admin.upgrade import _begin_in_files
-from kvnode.config.config import load, parse_members
-from kvnode.diagnosis.members_view import MembersView
+from kvnode.config.config import load
 from kvnode.log.identity import cluster_id
+from tests.support.cli.views import view_of
 
 TEXT = 'id = "A"\n\n[cluster]\nA = "10.0.0.1:3000"\n'
 
@@ -15,9 +15,9 @@ TEXT = 'id = "A"\n\n[cluster]\nA = "10.0.0.1:3000"\n'
 def begin(root, text, supported=3):
     (root / "node-A").mkdir()
     (root / "node-A/kvnode.toml").write_bytes(text.encode())
-    view = MembersView(parse_members("A=10.0.0.1:3000"), ("A",), "", (), 0, True, cluster_id("A"))
     fields = {"cluster_version": 3, "cluster_version_max": supported, "cluster_version_supported": supported}
-    return _begin_in_files(State(view, fields, {"A": fields}, {}), root)
+    view = view_of([{"node": "A", "members": "A=10.0.0.1:3000", "cluster_id": cluster_id("A"), **fields}])
+    return _begin_in_files(LeaderState(view, view.main), root)
 
 
 @pytest.mark.parametrize("text", [TEXT, "\ufeff" + TEXT.replace("\n", "\r\n"), "cluster_version_max = 2\n" + TEXT])

@@ -37,7 +37,7 @@ def test_ctrl_c_during_the_imports_of_start_exits_silently(module, code, tmp_pat
 
 
 def test_ctrl_c_during_the_import_of_another_command_exits_silently():
-    result = run_after(interrupt_at("kvnode.admin.connector"), "status", "--help")
+    result = run_after(interrupt_at("kvnode.admin.cluster.connector"), "status", "--help")
     assert (result.returncode, result.stdout, result.stderr) == (130, "", "")
 
 

@@ -5,6 +5,7 @@ import pytest
 from kvclient.requests import parse_info
 from kvnode.diagnosis.diagnose import diagnose
 from kvnode.diagnosis.users import local_users
+from tests.support.cli.views import view_of
 from tests.support.small_cluster import led_by
 
 NEW = {"cluster_version": 3, "cluster_version_max": 4, "cluster_version_supported": 4}
@@ -13,10 +14,8 @@ ADMIN = b"user admin on #aa #bb ~* +@all"
 
 
 def warnings(*members, **users):
-    common = {"alive": True, "last_seq": 1, "leader": "A"}
-    return diagnose(
-        [{"id": id, "node": id} | common | each for id, each in zip("AB", members, strict=True)], "A", users, 0
-    )
+    common = {"last_seq": 1, "leader": "A"}
+    return diagnose(view_of({"node": id} | common | each for id, each in zip("AB", members, strict=True)), users, 0)
 
 
 def test_a_healthy_cluster_has_no_warning():

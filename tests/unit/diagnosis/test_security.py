@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.diagnosis.security import DAY_S, security_warnings
+from tests.support.cli.views import view_of
 
 NOW_S = 1_800_000_000
 OPEN = {"acl_users": 1, "default_user": "open", "anonymous_clients": 2, "members": "A=127.0.0.1:1,B=localhost:2"}
@@ -12,7 +13,7 @@ SECURED = OPEN | {"default_user": "off", "tls": 1, "tls_clients": "required", "t
 
 
 def warnings(*members):
-    return security_warnings([{"id": id, "node": id} | each for id, each in zip("ABC", members, strict=False)], NOW_S)
+    return security_warnings(view_of({"node": id} | each for id, each in zip("ABC", members, strict=False)), NOW_S)
 
 
 def test_an_open_loopback_cluster_an_old_release_and_a_secured_cluster_get_no_warning():

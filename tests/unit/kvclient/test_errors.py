@@ -11,7 +11,7 @@ from kvclient.credentials import ANONYMOUS, Credentials
 from kvclient.errors import Refusal
 from kvclient.migration.servers.server import REMOTE_ADVICE
 from kvclient.nodes import Node, parse_node
-from kvnode.admin.connector import TOOL_ADVICE
+from kvnode.admin.cluster.connector import TOOL_ADVICE
 from kvnode.node.peers.links import WRONG_PORT
 from kvnode.runtime.http.connection import RESP_REFUSAL
 

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from kvnode.admin.backup.data_dir import NoStateError, read_copy
+from kvnode.admin.backup.data_dir import NoStateError, scan_directory
 from kvnode.log.checkpoint import checkpoint_path, verify_checkpoint
 from kvnode.log.record import BadRecord
 from kvnode.log.retention import plan_retention
@@ -119,9 +119,9 @@ def test_earliest_restorable_point_matches_restore_and_survives_a_restart(count)
         assert (seq, time_ms) == (1, host.records[0].time_ms)
     else:
         assert seq == host.log.base.seq, "all of the retained log is restorable"
-        assert read_copy(host.disk, DIRECTORY, seq).source.begin_ms == time_ms
+        assert scan_directory(host.disk, DIRECTORY, seq).source.begin_ms == time_ms
         with pytest.raises(NoStateError):
-            read_copy(host.disk, DIRECTORY, seq - 1)
+            scan_directory(host.disk, DIRECTORY, seq - 1)
     restart(cluster)
     assert (info(host)["earliest_restorable_seq"], info(host)["earliest_restorable_ms"]) == (seq, time_ms)
 

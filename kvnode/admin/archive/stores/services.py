@@ -20,6 +20,8 @@ _FORMATS = {
 
 @dataclass(frozen=True)
 class Service:
+    """An object storage service, such as S3, and the variables that configure it."""
+
     prefix: str
     credentials: str
     """The variables that a message recommends."""

@@ -12,7 +12,6 @@ from kvnode.admin.archive.archiver import Archiver
 from kvnode.admin.archive.folder import Folder
 from kvnode.admin.archive.stores.directory import DirectoryStore
 from kvnode.admin.archive.upstream import Upstream
-from kvnode.admin.connector import Connector
 from kvnode.cli.progress import REPORTER
 from tests.support.cli.running import NEW, output_of
 from tests.support.cli.virtual_tools import VirtualTools
@@ -33,7 +32,7 @@ class Site(VirtualTools):
 
     @property
     def now_ms(self):
-        return self.time_ns() // 1_000_000
+        return self.wall_ms()
 
     def ask(self, request):
         return self.cluster.client(self.cluster.leader).wait_for(request)
@@ -71,12 +70,12 @@ class Site(VirtualTools):
 
     def uploader(self):
         """Return a function that lets a new archiver catch up."""
-        upstream = Upstream(Connector(), [member.client_address for member in self.cluster.members])
+        upstream = Upstream(self.connector(), [member.client_address for member in self.cluster.members])
         archiver = Archiver(self.folder(), REPORTER)
 
         def upload():
             upstream.identity()
-            while archiver.upload_run(upstream, self.monotonic()):
+            while archiver.upload_run(upstream, self.now_s()):
                 pass
             return archiver.end.seq
 
@@ -97,7 +96,7 @@ class Site(VirtualTools):
             signal.signal(signal.SIGTERM, handler)
 
     def folder(self):
-        return Folder(self.store, self.identity, REPORTER.note)
+        return Folder(self.store, self.identity, REPORTER.note, self)
 
     def files(self, suffix=""):
         return sorted(Path("archive").glob(f"*/*/*{suffix}"))

@@ -11,7 +11,6 @@ from kvnode.admin.archive.archiver import Archiver
 from kvnode.admin.archive.stores.directory import DirectoryStore
 from kvnode.admin.archive.stores.store import StoreFailure, StoreRefusal
 from kvnode.admin.archive.upstream import Upstream
-from kvnode.admin.connector import Connector
 from kvnode.cli.progress import REPORTER
 from kvnode.log.checkpoint import checkpoint_path
 from kvnode.log.record import encode
@@ -165,9 +164,9 @@ def test_a_refusal_ends_a_running_archiver_only_if_it_lasts(site, monkeypatch):
         site.write()
         yield from range(100)
 
-    started_s = site.monotonic()
+    started_s = site.now_s()
     assert site.serve(scenario(), code=2).endswith("kvnode: the key has expired\n")
-    assert site.monotonic() - started_s > service.REFUSAL_PATIENCE_S
+    assert site.now_s() - started_s > service.REFUSAL_PATIENCE_S
     assert site.serve(iter([]), code=2) == "kvnode: the key has expired\n"
 
 
@@ -213,7 +212,7 @@ def test_a_checkpoint_is_uploaded_only_when_the_log_outweighs_the_last_one(site)
 
 
 def test_a_checkpoint_is_not_uploaded_before_the_log_that_it_covers(site):
-    upstream, archiver = Upstream(Connector(), ["host:3000"]), Archiver(site.folder(), REPORTER)
+    upstream, archiver = Upstream(site.connector(), ["host:3000"]), Archiver(site.folder(), REPORTER)
     upstream.identity()
     site.write()
     archiver.upload_run(upstream, 0)

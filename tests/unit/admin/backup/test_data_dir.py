@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.admin.backup.data_dir import read_copy
-from kvnode.admin.restore.source_conflicts import latest
+from kvnode.admin.backup.data_dir import scan_directory
+from kvnode.admin.sources.conflicts import latest
 from kvnode.log.checkpoint import checkpoint_path, write_checkpoint
 from kvnode.log.errors import LogError
 from kvnode.log.identity import cluster_id
@@ -30,7 +30,7 @@ def with_checkpoint(disk: MemoryDisk, position: int) -> Record:
 
 
 def test_an_intact_log_is_read_completely() -> None:
-    found = read_copy(make_log(RECORDS), DIRECTORY)
+    found = scan_directory(make_log(RECORDS), DIRECTORY)
     assert (found.source.end, found.why, found.known_seq) == (end_of(RECORDS[-1]), "", 60)
     assert (found.node_id, found.membership.voters) == ("A", MEMBERS)
     assert raws(list(found.source.records())) == raws(RECORDS)
@@ -40,7 +40,7 @@ def test_a_partly_copied_segment_ends_the_usable_log() -> None:
     disk = make_log(RECORDS)
     path = segment_paths(disk)[2]
     disk.put(path, bytes(disk.file(path).data)[:-70])
-    found = read_copy(disk, DIRECTORY)
+    found = scan_directory(disk, DIRECTORY)
     there = before(int(segment_paths(disk)[3].stem))
     assert found.source.end.seq < there[-1].last_seq
     assert "cannot be read" in found.why
@@ -52,7 +52,7 @@ def test_a_mark_beyond_the_log_loses_no_records() -> None:
     disk = make_log(RECORDS)
     later = chain(5, after=RECORDS[-1])
     disk.put(DIRECTORY / "mark", encode_mark(end_of(later[-1])))
-    found = read_copy(disk, DIRECTORY)
+    found = scan_directory(disk, DIRECTORY)
     assert (found.source.end, found.known_seq) == (end_of(RECORDS[-1]), 70)
     assert "durable up to seq 70" in found.why
 
@@ -61,33 +61,33 @@ def test_a_mark_beyond_the_log_loses_no_records() -> None:
 def test_a_copy_is_usable_without_one_metadata_file(name: str) -> None:
     disk = make_log(RECORDS)
     disk.remove(DIRECTORY / name)
-    assert read_copy(disk, DIRECTORY).source.end == end_of(RECORDS[-1])
+    assert scan_directory(disk, DIRECTORY).source.end == end_of(RECORDS[-1])
 
 
 def test_the_copy_with_the_later_term_is_chosen() -> None:
     """The extra records in the longer copy were never committed."""
-    longer = read_copy(make_log(RECORDS), DIRECTORY).source
-    elected = read_copy(make_log([*RECORDS[:20], *chain(1, term=2, after=RECORDS[19])]), DIRECTORY).source
+    longer = scan_directory(make_log(RECORDS), DIRECTORY).source
+    elected = scan_directory(make_log([*RECORDS[:20], *chain(1, term=2, after=RECORDS[19])]), DIRECTORY).source
     assert latest([longer, elected]) == latest([elected, longer]) == elected
 
 
 def test_a_source_starts_at_the_newest_or_oldest_checkpoint() -> None:
     disk = make_log(RECORDS)
     older, newer = with_checkpoint(disk, 1), with_checkpoint(disk, 3)
-    assert read_copy(disk, DIRECTORY).source.begin == end_of(newer)
-    assert read_copy(disk, DIRECTORY, from_oldest=True).source.begin.seq == 0
+    assert scan_directory(disk, DIRECTORY).source.begin == end_of(newer)
+    assert scan_directory(disk, DIRECTORY, from_oldest=True).source.begin.seq == 0
     disk.remove(segment_paths(disk)[0])
-    assert read_copy(disk, DIRECTORY, from_oldest=True).source.begin == end_of(older)
-    assert read_copy(disk, DIRECTORY, newer.last_seq - 1).source.begin == end_of(older)
+    assert scan_directory(disk, DIRECTORY, from_oldest=True).source.begin == end_of(older)
+    assert scan_directory(disk, DIRECTORY, newer.last_seq - 1).source.begin == end_of(older)
     with pytest.raises(LogError, match="checkpoint that is old enough: the oldest is at seq"):
-        read_copy(disk, DIRECTORY, 1)
+        scan_directory(disk, DIRECTORY, 1)
 
 
 def test_a_retained_log_with_a_gap_is_skipped() -> None:
     disk = make_log(RECORDS)
     with_checkpoint(disk, 3)
     disk.remove(segment_paths(disk)[1])
-    found = read_copy(disk, DIRECTORY, from_oldest=True)
+    found = scan_directory(disk, DIRECTORY, from_oldest=True)
     assert (found.source.begin.seq > 0, found.source.end, found.why) == (True, end_of(RECORDS[-1]), "")
 
 
@@ -96,7 +96,7 @@ def test_a_checkpoint_without_a_log_is_usable() -> None:
     last = with_checkpoint(disk, 3)
     for path in segment_paths(disk)[3:]:
         disk.remove(path)
-    found = read_copy(disk, DIRECTORY)
+    found = scan_directory(disk, DIRECTORY)
     assert (found.source.begin, found.source.end) == (end_of(last), end_of(last))
 
 
@@ -107,7 +107,7 @@ def test_a_received_checkpoint_is_usable_before_it_is_installed() -> None:
     path = checkpoint_path(DIRECTORY, last.last_seq)
     disk.mkdir(path.parent)
     disk.put(path.with_suffix(".received"), bytes(whole.file(path).data))
-    assert read_copy(disk, DIRECTORY).source.end == end_of(last)
+    assert scan_directory(disk, DIRECTORY).source.end == end_of(last)
 
 
 def test_a_corrupt_checkpoint_after_compaction_is_refused() -> None:
@@ -117,4 +117,4 @@ def test_a_corrupt_checkpoint_after_compaction_is_refused() -> None:
     path = checkpoint_path(DIRECTORY, last.last_seq)
     disk.put(path, bytes(disk.file(path).data)[:-1])
     with pytest.raises(LogError, match="its checkpoints are missing or corrupt"):
-        read_copy(disk, DIRECTORY)
+        scan_directory(disk, DIRECTORY)

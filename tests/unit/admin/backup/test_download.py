@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.admin.backup import download
-from kvnode.admin.backup.download import Members, fetch_backup
+from kvnode.admin.backup.download import fetch_backup
 from kvnode.admin.backup.file import BackupWriter, read_backup
-from kvnode.admin.records_client import RecordsError, Refused, Unreachable
+from kvnode.admin.fetching.errors import FetchError, Refused, Unreachable
+from kvnode.admin.fetching.fetcher import LogFetcher
 from kvnode.config.members import Address
 from kvnode.log.checkpoint import checkpoint_path, read_part, write_checkpoint
 from kvnode.log.identity import cluster_id
@@ -20,10 +20,9 @@ from kvnode.node.disk_ops import BEHIND, DIFFERS, ENDS
 from kvnode.node.protocol.checkpoints import CheckpointPiece
 from kvnode.node.protocol.repair import Fetched
 from kvnode.node.repair.transfer import piece_of
+from tests.support.cli.virtual_tools import SkippingClock
 from tests.support.log.memory_disk import MemoryDisk
 from tests.support.log.memory_logs import DIRECTORY, MEMBERS, chain, end_of, make_log, raws
-
-pytestmark = pytest.mark.system
 
 CLUSTER = cluster_id(MEMBERS)
 RECORDS = chain(20)
@@ -55,7 +54,7 @@ class Peer:
             raise Unreachable("gone")
         self.asked += 1
 
-    def fetch(self, after_seq: int, after_checksum: int, bytes_max: int) -> Fetched:
+    def fetch(self, after_seq: int, after_checksum: int) -> Fetched:
         self._count()
         following = [record for record in self._records if record.first_seq > after_seq]
         if after_seq + 1 < self._records[0].first_seq:
@@ -66,7 +65,7 @@ class Peer:
             return Fetched(1, b"", DIFFERS, leads=False)
         return Fetched(1, b"".join(raws(following[:2])), "", leads=False)
 
-    def fetch_checkpoint(self, seq: int, offset: int, bytes_max: int) -> CheckpointPiece:
+    def fetch_checkpoint(self, seq: int, offset: int) -> CheckpointPiece:
         self._count()
         return piece_of(1, *read_part(self.disk, DIRECTORY, seq, offset, 150))
 
@@ -74,14 +73,7 @@ class Peer:
         pass
 
 
-@pytest.fixture(autouse=True)
-def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(download, "PIECE_PAUSE_MS", 0)
-    monkeypatch.setattr(download, "PATIENCE_S", 0)
-
-
 def fetch(
-    monkeypatch: pytest.MonkeyPatch,
     *peers: Peer,
     to_seq: int = 34,
     from_oldest: bool = False,
@@ -91,24 +83,23 @@ def fetch(
     """Download a backup. Return the seq of its checkpoint and the records after it."""
     by_port = dict(enumerate(peers))
 
-    def dial(address: Address, cluster: str, node_id: str, tls: None) -> Peer:
-        assert (cluster, node_id) == (CLUSTER, "")
+    def dial(address: Address) -> Peer:
         if by_port[address.port].answers == by_port[address.port].asked:
             raise Unreachable("gone")
         return by_port[address.port]
 
-    monkeypatch.setattr(download, "RecordsClient", dial)
     disk = MemoryDisk()
     disk.mkdir(FILE.parent)
 
     def begin() -> BackupWriter:
         return BackupWriter(disk, FILE, disk.create(FILE))
 
-    members = Members([Address("member", port) for port in by_port], CLUSTER)
+    members = LogFetcher(SkippingClock(), [Address("member", port) for port in by_port], dial)
     about = {"from_oldest": from_oldest, "has_all": has_all}
     target = next((end_of(record) for record in RECORDS if record.last_seq == to_seq), RecordEnd(to_seq))
     fetch_backup(
         members,
+        CLUSTER,
         begin,
         target,
         is_committed=True,
@@ -121,89 +112,87 @@ def fetch(
     return source.begin.seq, list(source.records())
 
 
-def test_the_download_ends_at_the_committed_target(monkeypatch: pytest.MonkeyPatch) -> None:
-    seq, records = fetch(monkeypatch, Peer([4, 9]))
+def test_the_download_ends_at_the_committed_target() -> None:
+    seq, records = fetch(Peer([4, 9]))
     assert (seq, raws(records)) == (20, raws(RECORDS[10:17]))
 
 
-def test_the_whole_log_is_fetched_if_there_is_no_checkpoint(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert fetch(monkeypatch, Peer([]))[0] == 0
+def test_the_whole_log_is_fetched_if_there_is_no_checkpoint() -> None:
+    assert fetch(Peer([]))[0] == 0
 
 
-def test_a_backup_with_the_log_starts_as_early_as_possible(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert fetch(monkeypatch, Peer([4, 9]), from_oldest=True, has_all=True)[0] == 0
-    assert fetch(monkeypatch, Peer([4, 9], first=3), from_oldest=True, has_all=True)[0] == 10
-    assert fetch(monkeypatch, Peer([4, 9], first=7), from_oldest=True)[0] == 20
+def test_a_backup_with_the_log_starts_as_early_as_possible() -> None:
+    assert fetch(Peer([4, 9]), from_oldest=True, has_all=True)[0] == 0
+    assert fetch(Peer([4, 9], first=3), from_oldest=True, has_all=True)[0] == 10
+    assert fetch(Peer([4, 9], first=7), from_oldest=True)[0] == 20
 
 
-def test_the_oldest_usable_of_three_checkpoints_is_fetched(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert fetch(monkeypatch, Peer([4, 9, 14], first=5), from_oldest=True, restorable_seq=10)[0] == 10
-    assert fetch(monkeypatch, Peer([4, 9, 14], first=7), from_oldest=True, restorable_seq=20)[0] == 20
-    assert fetch(monkeypatch, Peer([9, 14], first=10), from_oldest=True, restorable_seq=10)[0] == 20
+def test_the_oldest_usable_of_three_checkpoints_is_fetched() -> None:
+    assert fetch(Peer([4, 9, 14], first=5), from_oldest=True, restorable_seq=10)[0] == 10
+    assert fetch(Peer([4, 9, 14], first=7), from_oldest=True, restorable_seq=20)[0] == 20
+    assert fetch(Peer([9, 14], first=10), from_oldest=True, restorable_seq=10)[0] == 20
 
 
 @pytest.mark.parametrize("answers", range(14))
-def test_the_download_resumes_from_the_next_member(monkeypatch: pytest.MonkeyPatch, answers: int) -> None:
+def test_the_download_resumes_from_the_next_member(answers: int) -> None:
     first, second = Peer([9], answers=answers), Peer([9])
-    seq, records = fetch(monkeypatch, first, second)
+    seq, records = fetch(first, second)
     assert (seq, raws(records)) == (20, raws(RECORDS[10:17]))
     whole = Peer([9])
-    fetch(monkeypatch, whole)
+    fetch(whole)
     assert first.asked + second.asked <= whole.asked + 1
 
 
-def test_the_download_restarts_if_the_next_member_has_another_checkpoint(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert fetch(monkeypatch, Peer([9], answers=1), Peer([4]))[0] == 10
+def test_the_download_restarts_if_the_next_member_has_another_checkpoint() -> None:
+    assert fetch(Peer([9], answers=1), Peer([4]))[0] == 10
 
 
-def test_the_download_restarts_if_its_checkpoint_is_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_download_restarts_if_its_checkpoint_is_deleted() -> None:
     peer = Peer([4])
     plain = peer.fetch_checkpoint
 
-    def fetch_checkpoint(seq: int, offset: int, bytes_max: int) -> CheckpointPiece:
+    def fetch_checkpoint(seq: int, offset: int) -> CheckpointPiece:
         if peer.asked == 2:
             peer.make(9)
             peer.disk.unlink(checkpoint_path(DIRECTORY, 10))
-        return plain(seq, offset, bytes_max)
+        return plain(seq, offset)
 
-    monkeypatch.setattr(peer, "fetch_checkpoint", fetch_checkpoint)
-    assert fetch(monkeypatch, peer)[0] == 20
+    peer.fetch_checkpoint = fetch_checkpoint
+    assert fetch(peer)[0] == 20
 
 
-def test_the_download_fails_if_no_member_can_complete_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    with pytest.raises(RecordsError, match="its log ends too early"):
-        fetch(monkeypatch, Peer([9]), to_seq=41)
-    with pytest.raises(RecordsError, match="gone; gone"):
-        fetch(monkeypatch, Peer([9], answers=3), Peer([9], answers=4))
+def test_the_download_fails_if_no_member_can_complete_it() -> None:
+    with pytest.raises(FetchError, match="its log ends too early"):
+        fetch(Peer([9]), to_seq=41)
+    with pytest.raises(FetchError, match="gone; gone"):
+        fetch(Peer([9], answers=3), Peer([9], answers=4))
 
 
 @pytest.mark.parametrize("entries", [1, 2, 3])
 @pytest.mark.parametrize("uncommitted", [1, 3, 12])
-def test_uncommitted_records_are_never_saved(monkeypatch: pytest.MonkeyPatch, entries: int, uncommitted: int) -> None:
+def test_uncommitted_records_are_never_saved(entries: int, uncommitted: int) -> None:
     log = RECORDS[:12]
     for _ in range(uncommitted):
         log.append(encode(log[-1].checksum, log[-1].last_seq + 1, 1, 0, 24, [["DEL", b"key"]] * entries))
     for answers in range(7):
-        with pytest.raises(RecordsError):
-            fetch(monkeypatch, Peer([9], answers=answers), Peer([9], log=log))
-        _, records = fetch(monkeypatch, Peer([9], answers=answers), Peer([9], log=log), Peer([9]))
+        with pytest.raises(FetchError):
+            fetch(Peer([9], answers=answers), Peer([9], log=log))
+        _, records = fetch(Peer([9], answers=answers), Peer([9], log=log), Peer([9]))
         assert raws(records) == raws(RECORDS[10:17])
 
 
-def test_a_refusal_is_not_retried(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(download, "PATIENCE_S", 1000)
-
-    def dial(address: Address, cluster: str, node_id: str, tls: None) -> Peer:
+def test_a_refusal_is_not_retried() -> None:
+    def dial(address: Address) -> Peer:
         raise Refused("another cluster")
 
-    monkeypatch.setattr(download, "RecordsClient", dial)
-    with pytest.raises(RecordsError, match="another cluster"):
-        Members([Address("member", 1)], CLUSTER).ask(lambda client: client.fetch(0, 0, 1))
+    with pytest.raises(FetchError, match="another cluster"):
+        LogFetcher(clock := SkippingClock(), [Address("member", 1)], dial).ask(lambda client: client.fetch(0, 0))
+    assert clock.now_s() == 0
 
 
-def test_a_corrupt_checkpoint_is_fetched_elsewhere_or_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_corrupt_checkpoint_is_fetched_elsewhere_or_reported() -> None:
     corrupt = Peer([9])
     corrupt.disk.file(checkpoint_path(DIRECTORY, 20)).data[-60] ^= 1
-    assert fetch(monkeypatch, corrupt, Peer([9]))[0] == 20
-    with pytest.raises(RecordsError, match="the checkpoint from member:0 is corrupt"):
-        fetch(monkeypatch, corrupt)
+    assert fetch(corrupt, Peer([9]))[0] == 20
+    with pytest.raises(FetchError, match="the checkpoint from member:0 is corrupt"):
+        fetch(corrupt)

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.admin.backup.build import State, Summary, summarize, write_backup
-from kvnode.admin.backup.data_dir import read_copy
+from kvnode.admin.backup.data_dir import scan_directory
 from kvnode.admin.backup.file import read_backup
 from kvnode.log.backup_format import HEAD, is_backup
 from kvnode.log.errors import ForeignLogError, LogError
@@ -22,7 +22,7 @@ FILE = DIRECTORY / "backup"
 
 def made(*, with_log: bool) -> MemoryDisk:
     disk = make_log(RECORDS)
-    write_backup(disk, FILE, read_copy(disk, DIRECTORY, from_oldest=with_log).source, with_log=with_log)
+    write_backup(disk, FILE, scan_directory(disk, DIRECTORY, from_oldest=with_log).source, with_log=with_log)
     return disk
 
 

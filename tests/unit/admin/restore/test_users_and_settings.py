@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.admin.backup.data_dir import read_copy
+from kvnode.admin.backup.data_dir import scan_directory
 from kvnode.log.directory import read_identity
 from kvnode.log.files import REAL
 from kvnode.log.segment import segment_name
@@ -32,7 +32,7 @@ def _history(tmp_path, monkeypatch):
 
 
 def restored(directory):
-    state = read_copy(REAL, Path(directory)).source.state
+    state = scan_directory(REAL, Path(directory)).source.state
     return [tuple(entry) for block in state.blocks() for entry in block if entry[0] != "SET"]
 
 

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from kvnode.admin.backup.data_dir import read_copy
+from kvclient.cluster.node_info import NodeInfo
+from kvnode.admin.backup.data_dir import scan_directory
 from kvnode.admin.errors import Refusal
-from kvnode.admin.restore import admin_host
 from kvnode.admin.restore.survivors import choose_logs
 from kvnode.cli import main
 from kvnode.config.config import load
@@ -24,6 +24,8 @@ from kvnode.log.wal import LogOptions
 from kvnode.runtime.disk.opening import StartError, _adopt_restored_name, _refuse_unfinished_restore
 from tests.support.cli.running import done, output_of, refused
 from tests.support.cli.small_logs import append, make, tree
+from tests.support.cli.virtual_tools import VirtualTools
+from tests.support.small_cluster import Cluster
 
 FILE = "operator/cluster.restore"
 MEMBERS = "A=127.0.0.1:1,B=127.0.0.1:2,C=127.0.0.1:3"
@@ -32,7 +34,7 @@ MEMBERS = "A=127.0.0.1:1,B=127.0.0.1:2,C=127.0.0.1:3"
 @pytest.fixture(autouse=True)
 def _without_running_nodes(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(admin_host, "survey", lambda *_: (None, {}))
+    VirtualTools(monkeypatch, Cluster(down="ABC"))
 
 
 @pytest.fixture
@@ -69,7 +71,7 @@ def write(id):
 
 
 def last_seq(directory):
-    return read_copy(REAL, Path(directory)).source.end.seq
+    return scan_directory(REAL, Path(directory)).source.end.seq
 
 
 def on(id, file=FILE):
@@ -214,8 +216,8 @@ def test_a_survivor_refuses_to_drop_entries_that_it_got_since(cluster):
 
 
 def answers(**nodes):
-    common = {"members": f"{MEMBERS},D=127.0.0.1:4", "may_vote": 1, "durable_seq": 5, "leader": ""}
-    return {id.lower(): common | {"node": id} | fields for id, fields in nodes.items()}
+    common = {"members": f"{MEMBERS},D=127.0.0.1:4", "may_vote": 1, "durable_seq": 5, "commit_seq": 0}
+    return {id.lower(): NodeInfo.of(common | {"node": id} | fields) for id, fields in nodes.items()}
 
 
 @pytest.mark.parametrize(
@@ -224,7 +226,7 @@ def answers(**nodes):
         (answers(A={"leader": "B"}), "A", "not lost: B is the leader"),
         (answers(A={}, B={}, C={}), "ABC", "not lost: A, B, C are running"),
         (answers(A={}, B={}), "A", "B survived too"),
-        (answers(A={}) | {"b": {"node": "B", "state": "loading"}}, "A", "B survived too"),
+        (answers(A={}) | {"b": NodeInfo.of({"node": "B", "state": "loading"})}, "A", "B survived too"),
         (answers(A={}), "AB", "cannot read the log of B"),
         (answers(A={}, B={"via": "A", "durable_seq": 6}), "AB", "B has a longer log"),
     ],

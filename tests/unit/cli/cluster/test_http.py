@@ -6,8 +6,8 @@ import pytest
 from click.testing import CliRunner
 
 from kvnode.cli import main
-from kvnode.cli.cluster.free_ports import choose_http_addresses
 from kvnode.config.config import DEFAULT_CLUSTER, ConfigError, load, parse_members
+from kvnode.local.free_ports import choose_http_addresses
 
 
 @pytest.mark.parametrize(

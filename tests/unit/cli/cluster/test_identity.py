@@ -4,7 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from kvclient.cli.status import checked_state, strangers, why_no_leader
+from kvclient.cluster.node_info import NodeInfo
+from kvclient.cluster.strangers import strangers_to_majority
+from kvclient.cluster.view import Answer, ClusterView
+from kvclient.diagnosis import why_no_leader
 from kvnode.config.config import ConfigError, load
 from kvnode.log.errors import ForeignLogError
 from kvnode.log.identity import cluster_id
@@ -79,7 +82,7 @@ def test_gone_members_must_be_a_minority_of_other_members(gone, error):
 
 
 def info(node, **fields):
-    return {"node": node, "leader": "A", "term": 2, "state": "", "members": REMOTE, **fields}
+    return NodeInfo.of({"node": node, "leader": "A", "term": 2, "state": "", "members": REMOTE, **fields})
 
 
 @pytest.mark.parametrize(
@@ -93,7 +96,8 @@ def info(node, **fields):
     ],
 )
 def test_a_member_is_ok_only_if_it_follows_the_leader(fields, heard, state):
-    assert checked_state(info("C", **fields), info("A", member_C=heard))["state"] == state
+    member, leader = Answer("c:1", info("C", **fields)), Answer("a:1", info("A", role="leader", member_C=heard))
+    assert ClusterView([member, leader]).state_of(member) == state
 
 
 @pytest.mark.parametrize(
@@ -110,7 +114,7 @@ def test_a_member_is_ok_only_if_it_follows_the_leader(fields, heard, state):
 def test_a_node_of_another_cluster_is_recognized_even_as_a_leader(ours, theirs, members, expected):
     nodes = {f"{id.lower()}:3000": info(id, cluster_identity=ours, member_C="alive=0") for id in "AB"}
     nodes["c:3000"] = info("C", cluster_identity=theirs, members=members, role="leader", term=9)
-    assert list(strangers(nodes)) == expected
+    assert list(strangers_to_majority(nodes)) == expected
 
 
 def test_newly_restored_members_have_not_lost_their_quorum():

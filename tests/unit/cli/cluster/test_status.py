@@ -12,11 +12,12 @@ import click
 import pytest
 from click.testing import CliRunner
 
+from kvnode.admin.cluster.overview import Overview
+from kvnode.admin.status import StatusReport
 from kvnode.cli import main
-from kvnode.cli.cluster.ask_members import Status
-from kvnode.cli.cluster.status_text import summary, table
-from kvnode.cli.cluster.status_verdict import add_lag, find_leader
+from kvnode.cli.cluster.status_text import status_object, summary, table
 from kvnode.diagnosis.diagnose import diagnose
+from tests.support.cli.views import view_of
 from tests.support.fake_resolver import fake_resolver
 
 
@@ -41,20 +42,26 @@ def server(info: bytes) -> Iterator[int]:
             thread.join()
 
 
-def member(node: str, role: str, term: int = 3, leader: str = "B", last_seq: int = 40) -> Status:
-    about = {"id": node, "address": f"127.0.0.1:300{'ABC'.index(node)}", "alive": True, "node": node, "role": role}
+def member(node: str, role: str, term: int = 3, leader: str = "B", last_seq: int = 40) -> dict:
+    about = {"id": node, "address": f"127.0.0.1:300{'ABC'.index(node)}", "node": node, "role": role}
     numbers = {"term": term, "last_seq": last_seq, "durable_seq": 39, "commit_seq": 38, "applied_seq": 37}
     return about | numbers | {"leader": leader, "state": ""}
 
 
-def silent(node: str) -> Status:
-    return {"id": node, "address": "127.0.0.1:3009", "alive": False, "problem": "connection refused"}
+def silent(node: str) -> dict:
+    return {"id": node, "address": "127.0.0.1:3009", "problem": "connection refused"}
 
 
-def shown(statuses: list[Status]) -> str:
-    leader = find_leader(statuses)
-    add_lag(statuses, leader)
-    return click.unstyle(table(statuses, leader))
+def overview(statuses):
+    return Overview(view_of(statuses))
+
+
+def find_leader(statuses):
+    return overview(statuses).leader
+
+
+def shown(statuses):
+    return click.unstyle(table(overview(statuses)))
 
 
 def test_the_member_with_the_leader_role_is_the_leader() -> None:
@@ -84,10 +91,9 @@ def test_there_is_no_leader_if_no_member_knows_one() -> None:
 
 def test_lag_is_counted_from_the_leaders_last_entry() -> None:
     statuses = [member("A", "follower", last_seq=31), member("B", "leader"), silent("C")]
-    add_lag(statuses, "B")
-    assert [status["lag"] for status in statuses] == [9, 0, None]
-    add_lag(statuses, None)
-    assert statuses[0]["lag"] is None
+    led, leaderless = overview(statuses), overview(statuses[:1])
+    assert [*map(led.lag_of, led.view.answers)] == [9, 0, None]
+    assert [*map(leaderless.lag_of, leaderless.view.answers)] == [None]
 
 
 def test_the_table_shows_every_member_and_fits_a_terminal() -> None:
@@ -98,7 +104,7 @@ def test_the_table_shows_every_member_and_fits_a_terminal() -> None:
     assert rows[2] == ["A", "127.0.0.1:3000", "follower", "3", "31", "39", "38", "37", "9", "ok"]
     assert rows[3] == ["B", "127.0.0.1:3001", "leader", "3", "40", "39", "38", "37", "0", "ok"]
     assert rows[4] == ["C", "127.0.0.1:3009", "no", "answer", "-"]
-    assert summary(statuses, "B") == "B is the leader; 2 of 3 members up.\nC at 127.0.0.1:3009: connection refused"
+    assert summary(overview(statuses)) == "B is the leader; 2 of 3 members up.\nC at 127.0.0.1:3009: connection refused"
 
 
 @pytest.mark.system
@@ -158,7 +164,9 @@ def test_a_refused_member_with_a_higher_term_does_not_hide_the_leader():
     conflict = {"incompatible_members": "B and C were not restored from the same state"}
     statuses = [member("B", "leader") | conflict, member("C", "follower", term=9, leader="") | conflict]
     assert find_leader(statuses) == "B"
-    assert "Incompatible members: B and C were not restored" in summary(statuses, "B", diagnose(statuses, "B", {}, 0))
+    assert "Incompatible members: B and C were not restored" in summary(
+        overview(statuses), diagnose(view_of(statuses), {}, 0)
+    )
 
 
 def test_the_summary_shows_disk_space_restorable_time_clock_skew_and_versions():
@@ -169,7 +177,7 @@ def test_the_summary_shows_disk_space_restorable_time_clock_skew_and_versions():
         member("B", "leader") | new | history | {"clock_skew_ms": 1},
         member("C", "follower"),
     ]
-    assert summary(statuses, "B", diagnose(statuses, "B", {}, 0)).splitlines()[1:] == [
+    assert summary(overview(statuses), diagnose(view_of(statuses), {}, 0)).splitlines()[1:] == [
         "The cluster version is held at 1 for an upgrade. Run `kvnode upgrade finish` once all members are upgraded "
         "and you need no rollback.",
         "A needs 2.0 MiB more disk space.",
@@ -184,13 +192,13 @@ def test_the_summary_shows_disk_space_restorable_time_clock_skew_and_versions():
     [("CLIENT PAUSE delays writes", "waiting"), ("B is transferring leadership", "waiting"), ("disk full", "refused")],
 )
 def test_the_summary_tells_waiting_writes_from_refused_ones(why, verb):
-    assert f"Writes are {verb}: {why}" in summary([member("B", "leader") | {"why_no_writes": why}], "B")
+    assert f"Writes are {verb}: {why}" in summary(overview([member("B", "leader") | {"why_no_writes": why}]))
 
 
 def test_problems_come_before_the_routine_lines():
     usage = {"keys": 1, "log_bytes": 1, "dataset_bytes": 1, "maxmemory_bytes": 1024, "redeliver_keys": "b"}
     statuses = [member("A", "follower") | {"redeliver_keys": "a"}, member("B", "leader") | usage, silent("C")]
-    lines = summary(statuses, "B", ["Reload failed.", *diagnose(statuses, "B", {}, 0)]).splitlines()
+    lines = summary(overview(statuses), ["Reload failed.", *diagnose(view_of(statuses), {}, 0)]).splitlines()
     assert [line.split()[0] for line in lines] == ["B", "C", "Reload", "maxmemory", "redeliver_keys", "Keys:", "Data:"]
 
 
@@ -202,16 +210,16 @@ def test_the_table_shows_standard_terms_for_states():
     ]
     states = [line.rpartition("  ")[2] for line in shown(statuses).splitlines()[2:]]
     assert states == ["no quorum, disk full, non-voter", "corrupt, diverged", "repairing"]
-    assert statuses[1]["state"] == "damage, strays"
+    assert status_object(StatusReport(overview(statuses), [], [], []))["members"][1]["state"] == "damage, strays"
 
 
-def leaderless(node: str, state: str, last_seq: int) -> Status:
+def leaderless(node: str, state: str, last_seq: int) -> dict:
     about = {"state": state, "members": "A=a:1,B=b:1,C=c:1", "why_no_leader": f"{node} is waiting"}
     return member(node, "follower", leader="", last_seq=last_seq) | about
 
 
 def test_too_many_non_voters_are_reported_as_a_permanent_loss_of_quorum() -> None:
-    text = summary([leaderless("A", "", 40), leaderless("B", "no vote", 0), leaderless("C", "no vote", 0)], None)
+    text = summary(overview([leaderless("A", "", 40), leaderless("B", "no vote", 0), leaderless("C", "no vote", 0)]))
     assert "Quorum is lost permanently: too few voters remain without B, C." in text
     assert "Newer data is on A (last seq 40)." in text
     assert "from all their data directories, not from a backup" in text
@@ -222,17 +230,17 @@ def test_a_new_cluster_or_a_single_non_voter_is_not_a_permanent_loss_of_quorum()
     new = [leaderless(node, "no vote", 0) for node in "ABC"]
     one_down = [leaderless("A", "", 40), leaderless("B", "no vote", 0), silent("C")]
     for statuses in (new, one_down):
-        text = summary(statuses, None)
+        text = summary(overview(statuses))
         assert "permanently" not in text
         assert "A is waiting" in text
 
 
 def test_a_member_without_a_leader_gives_its_reason_while_the_others_have_one() -> None:
     assert "C is waiting" in summary(
-        [member("A", "follower"), member("B", "leader"), leaderless("C", "cut off", 0)], "B"
+        overview([member("A", "follower"), member("B", "leader"), leaderless("C", "cut off", 0)])
     )
 
 
 def test_a_reason_is_printed_once_while_another_member_still_follows_the_dead_leader() -> None:
     statuses = [member("A", "follower"), silent("B"), leaderless("C", "", 0)]
-    assert summary(statuses, find_leader(statuses)).count("C is waiting") == 1
+    assert summary(overview(statuses)).count("C is waiting") == 1

@@ -9,13 +9,14 @@ import pytest
 
 from kvclient.requests import parse_info
 from kvnode.admin.backup.build import write_initial_checkpoint
-from kvnode.admin.backup.data_dir import read_copy
+from kvnode.admin.backup.data_dir import scan_directory
+from kvnode.admin.cluster.overview import Overview
 from kvnode.admin.restore.bootstrap import create_member
 from kvnode.cli.cluster.status_text import summary
-from kvnode.cli.cluster.status_verdict import find_leader
 from kvnode.diagnosis.diagnose import diagnose
 from kvnode.log.identity import Identity
 from kvnode.log.record import SEQ_MAX
+from tests.support.cli.views import view_of
 from tests.support.node.members import restart, with_learner
 from tests.support.small_cluster import DIRECTORY, Cluster, led_by
 
@@ -25,16 +26,15 @@ LOST = "Quorum is lost permanently"
 
 def statuses(cluster):
     return [
-        {"id": id, "address": cluster.member(id).client_address, "alive": True}
-        | parse_info(cluster.client(id).ask("INFO raft"))
+        {"id": id, "address": cluster.member(id).client_address} | parse_info(cluster.client(id).ask("INFO raft"))
         for id, host in cluster.hosts.items()
         if host.node
     ]
 
 
 def status(cluster):
-    members = statuses(cluster)
-    return summary(members, find_leader(members), diagnose(members, find_leader(members), {}, 0))
+    view = view_of(statuses(cluster))
+    return summary(Overview(view), diagnose(view, {}, 0))
 
 
 def wait(cluster, condition):
@@ -65,7 +65,7 @@ def serving(ids="ABC", **settings):
 
 
 def copy_of(cluster, id):
-    return read_copy(cluster.hosts[id].disk, DIRECTORY).source
+    return scan_directory(cluster.hosts[id].disk, DIRECTORY).source
 
 
 @cache

@@ -1,8 +1,14 @@
 """Tests for the explanations that both status commands print."""
 
+from kvclient import diagnosis
 from kvclient.calls import NodeStatus
 from kvclient.cli.output import Form, Output
-from kvclient.cli.status import show, why_no_leader
+from kvclient.cli.status import show
+from tests.support.cli.views import view_of
+
+
+def why_no_leader(members, has_leader):
+    return diagnosis.why_no_leader(view_of(members).nodes, has_leader=has_leader)
 
 
 def test_a_leader_that_has_followers_but_does_not_answer_is_named():

@@ -7,6 +7,7 @@ from kvnode.config.members import generate_name
 from kvnode.diagnosis.members import member_warnings
 from kvnode.membership import Membership
 from kvnode.node.protocol.cluster import MemberRequest
+from tests.support.cli.views import view_of
 from tests.support.node.clients import info
 from tests.support.node.members import restart, voters, with_learner
 from tests.support.node.secured import log_in, secured
@@ -137,7 +138,7 @@ def test_status_asks_for_join_only_on_a_sole_founder(founders, is_warned):
     cluster = Cluster(founders, cluster_name=generate_name())
     cluster.run_until(lambda: cluster.leaders)
     assert cluster.ask_to_add("D") == b"OK"
-    warnings = member_warnings([{"id": id, "alive": True, **info(cluster, id)} for id in founders])
+    warnings = member_warnings(view_of(info(cluster, id) for id in founders))
     assert any("set join" in line for line in warnings) == is_warned
 
 

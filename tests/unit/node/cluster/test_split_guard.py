@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.admin.backup.build import write_initial_checkpoint
-from kvnode.admin.backup.data_dir import read_copy
+from kvnode.admin.backup.data_dir import scan_directory
 from kvnode.admin.restore.bootstrap import create_member
 from kvnode.config.members import generate_name
 from kvnode.log.identity import Identity
@@ -145,7 +145,7 @@ def test_founder_that_cannot_trust_the_others_waits_and_says_how_to_join():
 
 
 def test_founder_that_is_restored_again_rejoins():
-    source = read_copy(led_by("A").hosts["A"].disk, DIRECTORY).source
+    source = scan_directory(led_by("A").hosts["A"].disk, DIRECTORY).source
     cluster = Cluster("A", down="A", may_vote=False)
     disk, id = cluster.hosts["A"].disk, cluster.cluster_id
     restore(disk, Identity(id, "A", ("A",), may_vote=False), source)
@@ -284,7 +284,7 @@ def test_outdated_quorum_stops_leading_when_it_meets_the_others():
     assert not cluster.leaders
     assert "lacks a change of members" in cluster["A"].cluster.split_guard.why_waiting()
     disk, id = MemoryDisk(), (new := Cluster("D", down="D", may_vote=False)).cluster_id
-    restore(disk, Identity(id, "D", ("D",), may_vote=False), read_copy(cluster.hosts["D"].disk, DIRECTORY).source)
+    restore(disk, Identity(id, "D", ("D",), may_vote=False), scan_directory(cluster.hosts["D"].disk, DIRECTORY).source)
     start_on(new, "D", {"D": disk})
     assert new.client("D").wait_for("GET k") == b"v"
 

@@ -3,7 +3,7 @@
 import pytest
 
 from kvnode.admin.backup.build import write_initial_checkpoint
-from kvnode.admin.backup.data_dir import read_copy
+from kvnode.admin.backup.data_dir import scan_directory
 from kvnode.admin.restore.bootstrap import create_member
 from kvnode.log.checkpoint import checkpoint_path
 from kvnode.log.identity import Identity
@@ -24,7 +24,7 @@ LARGE = [f"SET k{i} {'v' * 30_000}" for i in range(10)]
 def restored(old, seq):
     cluster = Cluster("X", down="X", may_vote=False)
     disk, id = cluster.hosts["X"].disk, cluster.cluster_id
-    history = read_copy(old.hosts["A"].disk, DIRECTORY).source
+    history = scan_directory(old.hosts["A"].disk, DIRECTORY).source
     identity = Identity(id, "X", ("X",), may_vote=True)
     create_member(disk, DIRECTORY, identity, lambda: write_initial_checkpoint(disk, DIRECTORY, id, history, seq))
     cluster.start("X")

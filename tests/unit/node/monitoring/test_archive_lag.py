@@ -7,6 +7,7 @@ from kvnode.diagnosis.archive import archive_lines, archive_warnings
 from kvnode.log.record import BadRecord, check_chain, encode, split
 from kvnode.node.monitoring import archive
 from kvnode.node.protocol.reports import ArchiveProgress
+from tests.support.cli.views import node_info
 from tests.support.small_cluster import led_by
 
 
@@ -73,16 +74,16 @@ def test_the_lag_is_the_age_of_the_oldest_unarchived_entry_at_every_member():
     cluster = archived()
     cluster.run(2000)
     seq = report(cluster, "B")
-    assert archive_lines(info(cluster, "A")) == [f"Archive: up to date (seq {seq})."]
+    assert archive_lines(node_info(cluster, "A")) == [f"Archive: up to date (seq {seq})."]
     assert cluster["A"].raft.index.last_seq == seq, "an idle cluster logs nothing"
     cluster.run(2000)
     for lag_ms in 700, 1400:
-        assert not archive_warnings(info(cluster, "A"))
+        assert not archive_warnings(node_info(cluster, "A"))
         write(cluster)
         cluster.run(700)
         assert field(cluster, "lag_ms") == about(lag_ms)
-    assert archive_lines(info(cluster, "A")) == [f"Archive: 1.4 s behind (seq {seq})."]
-    assert "kvnode config unset archive_lag_warn_ms" in archive_warnings(info(cluster, "A"))[0]
+    assert archive_lines(node_info(cluster, "A")) == [f"Archive: 1.4 s behind (seq {seq})."]
+    assert "kvnode config unset archive_lag_warn_ms" in archive_warnings(node_info(cluster, "A"))[0]
     report(cluster, "C", seq + 1)
     assert field(cluster, "lag_ms") == about(800)
     report(cluster, "C")
@@ -97,7 +98,7 @@ def test_a_member_that_missed_the_reports_raises_no_alarm():
     cluster.elect("B")
     report(cluster, "B")
     cluster.run(2000)
-    assert not any(archive_warnings(info(cluster, id)) for id in "ABC")
+    assert not any(archive_warnings(node_info(cluster, id)) for id in "ABC")
     cluster.heal()
     cluster.run(1100)
     assert field(cluster, "lag_ms") == [0, 0, 0]
@@ -115,8 +116,8 @@ def test_a_dead_archiver_stays_visible_through_restarts_until_the_setting_is_uns
     cluster.crash(*"ABC")
     cluster.start(*"ABC")
     cluster.run(2000)
-    assert archive_lines(info(cluster, "A")) == ["Archive: no progress reported for 2 s."]
-    assert archive_warnings(info(cluster, "A"))
+    assert archive_lines(node_info(cluster, "A")) == ["Archive: no progress reported for 2 s."]
+    assert archive_warnings(node_info(cluster, "A"))
     write(cluster, "CONFIG CLUSTERUNSET archive_lag_warn_ms")
     assert field(cluster, "lag_ms") == [None] * 3
 

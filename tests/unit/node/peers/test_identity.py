@@ -3,7 +3,7 @@
 import pytest
 
 from kvnode.admin.backup.build import write_backup
-from kvnode.admin.backup.data_dir import read_copy
+from kvnode.admin.backup.data_dir import scan_directory
 from kvnode.admin.backup.file import read_backup
 from kvnode.admin.backup.source import identity_of
 from kvnode.log.directory import read_identity
@@ -169,7 +169,7 @@ def test_the_first_identity_survives_in_checkpoints_and_backups(with_log):
     cluster.start("B")
     assert identities(cluster) == {identity}
     disk, path = cluster.hosts["B"].disk, DIRECTORY / "backup"
-    write_backup(disk, path, read_copy(disk, DIRECTORY, from_oldest=with_log).source, with_log=with_log)
+    write_backup(disk, path, scan_directory(disk, DIRECTORY, from_oldest=with_log).source, with_log=with_log)
     assert identity_of(read_backup(disk, path)) == identity
 
 

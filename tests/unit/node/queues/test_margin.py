@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from kvclient.requests import parse_info
 from kvnode.diagnosis.jobs import job_warnings
 from kvnode.node.protocol.peers import WorkerHosts
 from kvnode.node.queues.margin import FIRST_BREAK_MS, NEIGHBOR_RETRIES_MAX, STEPS
 from kvnode.node.queues.receipts import SCAN_MS
 from kvnode.node.queues.workers import PRODUCER_REFUSALS, REPORT_LASTS_MS
+from tests.support.cli.views import node_info
 from tests.support.node.space import LOW_DISK, exceed_maxmemory, fill_disks, free_disks
 from tests.support.small_cluster import led_by
 
@@ -41,7 +41,7 @@ def is_oom(reply):
 
 
 def warnings(cluster):
-    members = [parse_info(ask(cluster, "INFO raft", id)) for id in "ABC"]
+    members = [node_info(cluster, id) for id in "ABC"]
     return " ".join(job_warnings(members, members["ABC".index(cluster.leader)]))
 
 

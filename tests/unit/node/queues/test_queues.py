@@ -8,6 +8,7 @@ from kvclient.requests import parse_info
 from kvnode.node.protocol.peers import UnprotectedQueues
 from kvnode.node.queues import queues
 from kvnode.node.queues.queues import LISTED_MAX, LISTED_MS, REPORT_MS
+from tests.support.cli.views import view_of
 from tests.support.node.secured import log_in, secured
 from tests.support.small_cluster import led_by
 
@@ -17,6 +18,10 @@ PROTECTED, LISTED, IGNORED = (True, False), (False, True), (False, False)
 
 def info(client):
     return parse_info(client.ask("INFO raft"))
+
+
+def warnings(*clients):
+    return queue_warnings(view_of(map(info, clients)).nodes)
 
 
 def listed(client):
@@ -82,14 +87,14 @@ def test_following_the_advice_of_status_ends_it(key, setting):
     cluster.client("B").send([b"BRPOP", key, b"0"])
     cluster.run(100)
     clients = [cluster.client(id) for id in "ABC"]
-    [line], [pattern] = queue_warnings([info(clients[2])]), listed(clients[2])
+    [line], [pattern] = warnings(clients[2]), listed(clients[2])
     assert f"pops from {pattern}. " in line
     assert setting in line
     for client in clients:
         assert client.ask(f"CONFIG SET {setting} {pattern}") == b"OK"
-        assert any("differs" in line for line in queue_warnings([*map(info, clients)])) == (client is not clients[2])
+        assert any("differs" in line for line in warnings(*clients)) == (client is not clients[2])
     cluster.run(2 * REPORT_MS)
-    assert queue_warnings([*map(info, clients)]) == []
+    assert warnings(*clients) == []
     clients[0].ask([b"RPUSH", key, b"job"])
     cluster.run(100)
     assert clients[0].ask("HLEN kvnode:receipts") == ("extra" in setting)

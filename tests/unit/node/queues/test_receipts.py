@@ -5,11 +5,12 @@ from dataclasses import replace
 import msgpack
 import pytest
 
-from kvclient.cli.status import details
+from kvclient.cli.status import summary
 from kvnode.node import events as ev
 from kvnode.node.queues.receipts import HOLD_MS, SCAN_MS
 from kvnode.node.sessions.deadlines import WORKER_PATIENCE_MS
 from kvnode.store.commands.receipts import MOVED_BYTES_MAX
+from tests.support.cli.views import view_of
 from tests.support.forms import size
 from tests.support.node.failovers import any_fault
 from tests.support.node.secured import log_in, secured
@@ -383,9 +384,9 @@ def test_status_reports_patterns_that_differ_between_members():
     cluster = led_by("A")
     ask(cluster, "CONFIG SET redeliver_keys jobs:*", "B")
     members = [dict(cluster[id].status.sections()["Raft"]) for id in "AB"]
-    (line,) = [line for line in details(members, members[0]) if "redeliver_keys" in line]
+    (line,) = [line for line in summary(view_of(members)) if "redeliver_keys" in line]
     assert line.endswith("{queue[:}]*', B 'jobs:*'. Set one value with `kvnode config set`.")
-    assert not any("redeliver_keys" in line for line in details(members[:1], members[0]))
+    assert not any("redeliver_keys" in line for line in summary(view_of(members[:1])))
 
 
 def test_a_member_that_was_added_again_keeps_its_new_score():

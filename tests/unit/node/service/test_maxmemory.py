@@ -2,9 +2,10 @@
 
 import pytest
 
-from kvclient.cli.status import details
+from kvclient.cli.status import summary
 from kvclient.errors import NotApplied, from_reply
 from kvnode.config.config import MIB, ConfigError, load
+from tests.support.cli.views import view_of
 from tests.support.node.clients import info_fields, script
 from tests.support.small_cluster import led_by
 
@@ -166,8 +167,8 @@ def test_the_setting_is_off_by_default_and_takes_the_units_of_redis():
 def test_status_shows_the_usage_and_limits_that_differ():
     leader = {"node": "A", "dataset_bytes": 25 * MIB, "maxmemory_bytes": 100 * MIB}
     usage = "Data: 25.0 MiB of 100.0 MiB maxmemory (25%)."
-    assert details([leader, leader | {"node": "B"}], leader) == [usage]
-    assert details([leader, {"node": "B"}], leader) == [
+    assert summary(view_of([leader, leader | {"node": "B"}])) == [usage]
+    assert summary(view_of([leader, {"node": "B"}])) == [
         "maxmemory differs between members, and only the leader's applies: A 100.0 MiB, B none. "
         "Set one value with `kvnode config set`.",
         usage,

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import ssl
 from typing import TypeVar
 
-from kvclient import NotApplied, Timeouts, Unknown, requests
+from kvclient import NotApplied, Unknown, requests
 from kvclient.advice import Problem
 from kvclient.calls import redacted
-from kvclient.credentials import Credentials
+from kvclient.cluster.node_info import NO_INFO, NodeInfo
 from kvclient.errors import Refusal, from_reply
-from kvclient.nodes import parse_node
 from kvclient.replies import ErrorReply
 from kvclient.request_base import Request
 from kvclient.wire import FAILURES, Link, pack, reason_of
@@ -18,20 +16,28 @@ from kvclient.wire import FAILURES, Link, pack, reason_of
 T = TypeVar("T")
 
 
+def info_request(sections: str) -> Request[NodeInfo]:
+    """Return the request for the INFO sections that are named, with spaces between them."""
+    request = requests.info(*sections.split())
+    return Request(request.args, lambda reply: NodeInfo.of(request.decode(reply)))
+
+
 class Connection:
-    """`fields` is the INFO raft of the node that answers, and `node` is its id. Failures raise KVError.
+    """An open connection to one node, on which the tool has logged in. Failures raise KVError.
+
+    With `identifies`, it first asks which node has answered, and keeps that node's INFO raft in `info`.
 
     Safety: Unlike KVClient, it never reconnects, because a load balancer could then choose another node."""
 
-    def __init__(self, address: str, credentials: Credentials, tls: ssl.SSLContext | None, timeout: float) -> None:
-        self._link = Link(parse_node(address), Timeouts(timeout, timeout, timeout), credentials, tls)
+    def __init__(self, link: Link, timeout: float, *, identifies: bool) -> None:
+        self._link, self.info = link, NO_INFO
         try:
             self._open(timeout)
-            self.fields = self.execute(requests.info("raft"), timeout)
+            if identifies:
+                self.info = self.execute(info_request("raft"), timeout)
         except BaseException:
             self.close()
             raise
-        self.node = str(self.fields.get("node", ""))
 
     def _open(self, timeout: float) -> None:
         try:
@@ -46,10 +52,11 @@ class Connection:
         try:
             reply = self._link.ask(pack(request.args), timeout)
         except FAILURES as failure:
+            node, reason = self.info.node or self._link.node, reason_of(failure)
             if request.reads:
-                raise NotApplied(reason_of(failure)) from None
-            text = f"no reply from {self.node} ({reason_of(failure)}): the command may have been applied"
-            raise Unknown(text, reason=f"no reply from {self.node}: {reason_of(failure)}") from None
+                raise NotApplied(reason) from None
+            text = f"no reply from {node} ({reason}): the command may have been applied"
+            raise Unknown(text, reason=f"no reply from {node}: {reason}") from None
         if isinstance(reply, ErrorReply):
             raise from_reply(redacted(request, reply))
         return request.decode(reply)

@@ -1,4 +1,4 @@
-"""A blocking client that fetches records and checkpoints from a running node, for `kvnode repair` and `kvnode backup`.
+"""Fetches records and checkpoints from one member with the protocol between nodes, which needs no user.
 
 The client connects to the peer port and sends one request at a time:
 
@@ -10,16 +10,26 @@ The own id is "" for `kvnode backup`, which is not a member. The empty field aft
 side, and means that any member will do.
 
 Incoming frames have the same limits as between nodes: HELLO_BYTES_MAX during the handshake, then the maximum record
-size. This module does not verify records. The caller must do so before it writes them to a log.
+size.
 """
 
 from __future__ import annotations
 
-import socket
 import ssl
 from collections.abc import Callable
 from typing import TypeVar
 
+from kvnode.admin.fetching.errors import (
+    CertificateRefused,
+    ClientPort,
+    FetchError,
+    HandshakeRefused,
+    Refused,
+    TlsRefused,
+    Unreachable,
+)
+from kvnode.admin.fetching.fetcher import CONNECT_S, SILENCE_S
+from kvnode.admin.system import REAL_SYSTEM, System
 from kvnode.config.config import RECORD_BYTES_MAX
 from kvnode.config.members import MEMBER_URI, Address
 from kvnode.net.frames import FrameError, Frames, frame, unpack
@@ -27,18 +37,12 @@ from kvnode.node.peers import wire
 from kvnode.node.peers.links import TLS_REQUIRED, WRONG_CERTIFICATE
 from kvnode.node.protocol.checkpoints import CheckpointPiece, FetchCheckpoint
 from kvnode.node.protocol.repair import Fetch, Fetched
-from kvnode.runtime.peers.dialing import look_up
+from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
 from kvnode.runtime.tls.contexts import uris_of
 from kvnode.runtime.tls.errors import explain
 
 NAME_S = 15.0
 """Timeout for DNS resolution. It allows for the resolver to try several servers, for 5 s each."""
-CONNECT_S = 5.0
-"""Connection timeout for each of a member's addresses."""
-SILENCE_S = 10.0
-"""Receive timeout. A request fails if no bytes arrive for this long."""
-PIECE_PAUSE_MS = 10.0
-"""The pause after each chunk of a download, which limits the load on the member to 100 MB/s."""
 RECEIVE_BYTES = 256 * 1024
 _RESP_BEGINS = b"-+:$*"
 _CONNECTION_LOST = (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError)
@@ -46,36 +50,8 @@ _CONNECTION_LOST = (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError
 Answer = TypeVar("Answer", Fetched, CheckpointPiece)
 
 
-class RecordsError(Exception):
-    """A request to a member failed. The message is a sentence without a final period."""
-
-
-class Unreachable(RecordsError):
-    """The connection could not be established, or was lost. A retry may succeed."""
-
-
-class Refused(RecordsError):
-    """The other side refused the handshake or violated the protocol. A retry will not help."""
-
-
-class HandshakeRefused(Refused):
-    """The address is a peer port, but the member rejected the handshake."""
-
-
-class TlsRefused(Refused):
-    """One side did not accept the other's certificate, or only one side uses TLS."""
-
-
-class CertificateRefused(HandshakeRefused, TlsRefused):
-    """The certificate is valid, but is not that of this member or of backups."""
-
-
-class ClientPort(Refused):
-    """The other side replied in RESP, so the address is a client port."""
-
-
-class RecordsClient:
-    """One connection to a member. It must not be used after an error or after `close`."""
+class PeerPortTransport:
+    """A Transport to a member's peer port."""
 
     def __init__(
         self,
@@ -84,8 +60,9 @@ class RecordsClient:
         node_id: str,
         silence_s: float = SILENCE_S,
         tls: ssl.SSLContext | None = None,
+        system: System = REAL_SYSTEM,
     ) -> None:
-        """Connect and perform the handshake. `node_id` is "" if the caller is not a member. Raises RecordsError.
+        """Connect and perform the handshake. `node_id` is "" if the caller is not a member. Raises FetchError.
 
         `tls` comes from `peer_client_context` in runtime/tls/contexts.py."""
         self.address = address
@@ -93,14 +70,14 @@ class RecordsClient:
         self._bodies: list[bytes] = []
         self._last_token = 0
         try:
-            found = look_up(address.host).result(NAME_S)
+            found = system.look_up(address.host).result(NAME_S)
         except TimeoutError:
             raise Unreachable(f"cannot connect to {address}: DNS lookup timed out after {NAME_S:.0f} s") from None
         except OSError as error:
             raise Unreachable(f"cannot connect to {address}: {_reason(error)}") from None
         for number, host in enumerate(found, 1):
             try:
-                self._socket = socket.create_connection((host, address.port), CONNECT_S)
+                self._socket = system.peer_socket(host, address.port, CONNECT_S)
                 break
             except OSError as error:  # Includes TimeoutError.
                 if number == len(found):
@@ -117,13 +94,11 @@ class RecordsClient:
     def close(self) -> None:
         self._socket.close()
 
-    def fetch(self, after_seq: int, after_checksum: int, bytes_max: int) -> Fetched:
-        """Fetch the records that follow (after_seq, after_checksum) in the member's log. Raises RecordsError."""
-        return self._fetch(lambda token: Fetch(token, after_seq, after_checksum, bytes_max), Fetched)
+    def fetch(self, after_seq: int, after_checksum: int) -> Fetched:
+        return self._fetch(lambda token: Fetch(token, after_seq, after_checksum, FETCH_BYTES_MAX), Fetched)
 
-    def fetch_checkpoint(self, seq: int, offset: int, bytes_max: int) -> CheckpointPiece:
-        """Fetch a piece of the checkpoint at `seq`, where 0 means the newest and 1 the oldest. Raises RecordsError."""
-        return self._fetch(lambda token: FetchCheckpoint(token, seq, offset, bytes_max), CheckpointPiece)
+    def fetch_checkpoint(self, seq: int, offset: int) -> CheckpointPiece:
+        return self._fetch(lambda token: FetchCheckpoint(token, seq, offset, FETCH_BYTES_MAX), CheckpointPiece)
 
     def _fetch(self, make: Callable[[int], wire.RecordsMessage], kind: type[Answer]) -> Answer:
         self._last_token += 1
@@ -147,7 +122,7 @@ class RecordsClient:
         if not is_member and context.verify_mode != ssl.CERT_NONE:
             raise TlsRefused(f"TLS with {self.address} failed: its certificate names no member")
 
-    def _failure(self, error: OSError) -> RecordsError:
+    def _failure(self, error: OSError) -> FetchError:
         if isinstance(error, ssl.SSLError) and not isinstance(error, _CONNECTION_LOST):
             kind = TlsRefused if self._last_token == 0 else Unreachable
             return kind(f"TLS with {self.address} failed: {explain(error)}")

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from kvnode.admin.backup.data_dir import Copy
-from kvnode.admin.backup.source import Source, identity_of
+from kvnode.admin.backup.source import LogSource, identity_of
 from kvnode.admin.errors import Refusal
+from kvnode.admin.sources.places import Reading
 
 
-def choose_source(found: Sequence[Source | Copy], new_id: str) -> Source:
+def choose_source(found: Sequence[Reading], new_id: str) -> LogSource:
     """Return the most up-to-date source. Raises Refusal if the sources conflict or the new cluster has the old id."""
-    sources = [source_of(each) for each in found]
+    sources = [each.source for each in found]
     first = sources[0]
     for other in sources:
         if other.cluster_id != first.cluster_id:
@@ -20,7 +20,7 @@ def choose_source(found: Sequence[Source | Copy], new_id: str) -> Source:
     if len(identities) > 1:
         paths = " and ".join(map(str, identities.values()))
         raise Refusal(f"{paths} belong to different clusters with the same name: their cluster identities differ")
-    origins = {each.source.path: each.restored_from for each in found if isinstance(each, Copy) and each.restored_from}
+    origins = {each.source.path: each.scan.restored_from for each in found if each.scan and each.scan.restored_from}
     if len(set(origins.values())) > 1:
         listed = "; ".join(f"{path} started from {origin}" for path, origin in origins.items())
         raise Refusal(f"these directories have diverged: {listed}. Pass only those that you want to keep")
@@ -33,7 +33,7 @@ def choose_source(found: Sequence[Source | Copy], new_id: str) -> Source:
     if best.end.seq == 0:
         raise Refusal(f"{best.path}: the log is empty, so there is nothing to restore")
     for each in found:
-        other = source_of(each)
+        other = each.source
         # Safety: unrelated clusters with the same name and members have the same id, and either may have a higher term.
         if other is not best and contradicts(best, other, _commit_seq(each)):
             raise Refusal(
@@ -43,11 +43,7 @@ def choose_source(found: Sequence[Source | Copy], new_id: str) -> Source:
     return best
 
 
-def source_of(found: Source | Copy) -> Source:
-    return found.source if isinstance(found, Copy) else found
-
-
-def latest(sources: Iterable[Source]) -> Source:
+def latest(sources: Iterable[LogSource]) -> LogSource:
     """Return the source with the most up-to-date log.
 
     Safety: Logs are compared by (term, seq), as in a Raft election. If the sources come from a quorum of members, the
@@ -56,7 +52,7 @@ def latest(sources: Iterable[Source]) -> Source:
     return max(sources, key=lambda source: (source.end.term, source.end.seq))
 
 
-def contradicts(best: Source, other: Source, commit_seq: int) -> bool:
+def contradicts(best: LogSource, other: LogSource, commit_seq: int) -> bool:
     """Whether `best`, which `latest` chose, lacks entries that `other` has committed up to `commit_seq`.
 
     This happens only if the logs have diverged. Divergence may go undetected if the sources' ranges do not overlap.
@@ -68,14 +64,16 @@ def contradicts(best: Source, other: Source, commit_seq: int) -> bool:
     return _checksum_at(best, commit_seq) != _checksum_at(other, commit_seq)
 
 
-def _checksum_at(source: Source, seq: int) -> int:
+def _checksum_at(source: LogSource, seq: int) -> int:
     if seq == source.begin.seq:
         return source.begin.checksum
     return next((record.checksum for record in source.records() if record.last_seq >= seq), source.end.checksum)
 
 
-def _commit_seq(found: Source | Copy) -> int:
+def _commit_seq(found: Reading) -> int:
     """Return the seq up to which a source is known to be committed."""
-    if isinstance(found, Copy):
-        return found.commit_seq
-    return max(found.begin.seq, min(found.end.seq, max((record.commit_seq for record in found.records()), default=0)))
+    if found.scan:
+        return found.scan.commit_seq
+    source = found.source
+    logged_seq = max((record.commit_seq for record in source.records()), default=0)
+    return max(source.begin.seq, min(source.end.seq, logged_seq))

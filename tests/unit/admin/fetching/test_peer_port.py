@@ -10,12 +10,15 @@ from typing import Any
 
 import pytest
 
-from kvnode.admin import records_client
-from kvnode.admin.records_client import Address, ClientPort, RecordsClient, RecordsError, Refused, Unreachable
+from kvnode.admin.fetching import peer_port
+from kvnode.admin.fetching.errors import ClientPort, FetchError, Refused, Unreachable
+from kvnode.admin.fetching.peer_port import PeerPortTransport
+from kvnode.config.members import Address
 from kvnode.net.frames import Frames, frame, unpack
 from kvnode.node.disk_ops import ENDS
 from kvnode.node.peers import wire
 from kvnode.node.protocol.repair import Fetch, Fetched
+from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
 from tests.support.fake_resolver import fake_resolver
 
 pytestmark = pytest.mark.system
@@ -75,8 +78,8 @@ def member(behave: Behavior) -> Iterator[Address]:
             assert not faults, faults
 
 
-def connect(address: Address, silence_s: float = 10.0) -> RecordsClient:
-    return RecordsClient(address, "c" * 32, "B", silence_s)
+def connect(address: Address, silence_s: float = 10.0) -> PeerPortTransport:
+    return PeerPortTransport(address, "c" * 32, "B", silence_s)
 
 
 def test_the_client_sends_its_handshake_and_one_request_at_a_time() -> None:
@@ -91,12 +94,12 @@ def test_the_client_sends_its_handshake_and_one_request_at_a_time() -> None:
             other.answer(wire.encode(Fetched(request.token, records, why, True)))
 
     with member(behave) as address, closing(connect(address)) as client:
-        answers = [client.fetch(seq, seq * 10, 1000) for seq in (0, 4, 9)]
+        answers = [client.fetch(seq, seq * 10) for seq in (0, 4, 9)]
     assert seen == [
         ["kvnode peer", wire.VERSION, "c" * 32, "B", "", "records"],
-        (0, 0, 1000),
-        (4, 40, 1000),
-        (9, 90, 1000),
+        (0, 0, FETCH_BYTES_MAX),
+        (4, 40, FETCH_BYTES_MAX),
+        (9, 90, FETCH_BYTES_MAX),
     ]
     assert [(answer.records, answer.why, answer.leads) for answer in answers] == [
         (b"first", "", True),
@@ -115,7 +118,7 @@ def test_fragmented_and_large_replies_are_reassembled() -> None:
         other.answer(wire.encode(Fetched(other.request().token, records, "", False)))
 
     with member(behave) as address, closing(connect(address)) as client:
-        assert client.fetch(0, 0, 1).records == records
+        assert client.fetch(0, 0).records == records
 
 
 def test_a_refused_connection_is_reported() -> None:
@@ -135,7 +138,7 @@ def test_an_unknown_or_invalid_hostname_is_unreachable() -> None:
 
 
 def test_a_dns_lookup_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(records_client, "NAME_S", 0.01)
+    monkeypatch.setattr(peer_port, "NAME_S", 0.01)
     with fake_resolver(), pytest.raises(Unreachable, match=r"cannot connect to b\.test:1: DNS lookup timed out after"):
         connect(Address("b.test", 1))
 
@@ -200,7 +203,7 @@ def test_an_unexpected_or_invalid_reply_raises_refused(answer: bytes, text: str)
         other.answer(answer)
 
     with member(behave) as address, closing(connect(address)) as client, pytest.raises(Refused, match=text):
-        client.fetch(0, 0, 1000)
+        client.fetch(0, 0)
 
 
 def test_a_disconnect_during_a_reply_raises_unreachable() -> None:
@@ -210,7 +213,7 @@ def test_a_disconnect_during_a_reply_raises_unreachable() -> None:
         other.answer(wire.encode(Fetched(other.request().token, b"x" * 1000, "", False))[:500])
 
     with member(behave) as address, closing(connect(address)) as client, pytest.raises(Unreachable, match="closed"):
-        client.fetch(0, 0, 1000)
+        client.fetch(0, 0)
 
 
 def test_a_request_without_a_reply_times_out() -> None:
@@ -224,13 +227,13 @@ def test_a_request_without_a_reply_times_out() -> None:
 
     with member(behave) as address, closing(connect(address, silence_s=0.05)) as client:
         with pytest.raises(Unreachable, match=r"no data received from .* for 0.05 s"):
-            client.fetch(0, 0, 1000)
+            client.fetch(0, 0)
         ended.set()
 
 
 def test_all_errors_derive_from_records_error() -> None:
-    assert issubclass(Unreachable, RecordsError)
+    assert issubclass(Unreachable, FetchError)
     assert issubclass(ClientPort, Refused)
-    assert issubclass(Refused, RecordsError)
+    assert issubclass(Refused, FetchError)
     assert not issubclass(Refused, Unreachable)
     assert str(Address("::1", 13000)) == "[::1]:13000"

@@ -6,10 +6,11 @@ an address that does: a member's own, a tunnel, or a load balancer, which may le
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable
 
-from kvclient.requests import Fields
-from kvnode.diagnosis.members_view import MembersView
+from kvclient.cluster.node_info import NodeInfo, Roster
+from kvclient.cluster.strangers import why_foreign
+from kvclient.cluster.view import Answer
 
 TUNNEL_TRIES = 4
 BALANCER_TRIES = 40
@@ -19,31 +20,32 @@ UNLIKELY_TIMEOUT_S = 1.0
 
 
 class Routes:
-    """Threads share it, and each of their changes is a single operation."""
+    """The ways to the members of one cluster. Threads share it, and each of their changes is a single operation."""
 
     def __init__(self) -> None:
         self.ids: dict[str, str] = {}  # by listed address
         self.silent: set[str] = set()  # the addresses that failed when they were last tried
         self.is_indirect = False  # whether a given address is not the listed one of the member that answered there
         self._entrances: dict[str, set[str]] = {}  # the ids that have answered at each
-        self._listed: dict[str, str] = {}
-        self._cluster: Fields = {}
+        self._listed: dict[str, str] = {}  # the current members' addresses, by id
+        self._cluster = Roster()  # the first roster with an identity, against which other nodes are checked
 
-    def learn(self, view: MembersView, answers: Mapping[str, Fields]) -> None:
-        """Take the current members, and INFO raft by address from nodes of their cluster. A failure has no `role`."""
-        self._listed = listed = {member.id: member.client_address for member in view.members}
-        if not self._cluster.get("cluster_identity"):
-            self._cluster = {"cluster_identity": view.cluster_identity, "cluster_id": view.cluster_id}
-        for address, fields in answers.items():
+    def learn(self, roster: Roster, answers: Iterable[Answer] = ()) -> None:
+        """Take the current members, and the answers that addresses have given directly."""
+        if not roster.member_list:
+            return
+        self._listed = listed = roster.addresses
+        if not self._cluster.cluster_identity:
+            self._cluster = roster
+        for answer in answers:
+            address = answer.address
             if address in self.ids or address in self._entrances:
                 continue  # The answer may have come another way.
-            if "role" not in fields:
-                if not fields.get("denied"):
-                    self.silent.add(address)
-                continue
-            id = str(fields["node"])
-            self.add_entrance(address, id)
-            self.is_indirect |= not _is_same(address, listed.get(id, address))
+            if answer.is_up:
+                self.add_entrance(address, answer.id)
+                self.is_indirect |= not _is_same(address, listed.get(answer.id, address))
+            elif not (answer.is_denied or answer.is_stranger):
+                self.silent.add(address)
         self.ids = self.ids | {address: id for id, address in listed.items()}
 
     def add_entrance(self, address: str, id: str) -> None:
@@ -81,13 +83,8 @@ class Routes:
             return 1
         return BALANCER_TRIES if len(self._entrances[address]) > 1 else TUNNEL_TRIES
 
-    def why_foreign(self, fields: Fields) -> str:
-        """Return how a node's INFO raft shows another cluster, or "". A new or old node may lack these fields."""
-        for name in ("cluster_identity", "cluster_id"):
-            found, expected = fields.get(name), self._cluster.get(name)
-            if found and expected and found != expected:
-                return f"belongs to another cluster: its {name} is {found}, not {expected}"
-        return ""
+    def why_foreign(self, node: NodeInfo) -> str:
+        return why_foreign(node, self._cluster)
 
 
 def _is_same(one: str, other: str) -> bool:

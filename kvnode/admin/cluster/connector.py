@@ -9,38 +9,27 @@ Safety: Only local settings decide whether TLS is used. No reply or failure make
 from __future__ import annotations
 
 import ssl
-import time
 from collections.abc import Collection, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TypeVar
 
-from kvclient import (
-    TLS,
-    AuthenticationError,
-    KVClient,
-    KVError,
-    NotApplied,
-    PermissionDenied,
-    Timeouts,
-    TLSError,
-    advice,
-    requests,
-)
-from kvclient.advice import Problem
+from kvclient import TLS, AuthenticationError, KVError, NotApplied, PermissionDenied, TLSError, advice
+from kvclient.advice import Cause, Problem
+from kvclient.cluster.node_info import NodeInfo
+from kvclient.cluster.strangers import breaks_pin
 from kvclient.credentials import ANONYMOUS, PASSWORD_VARIABLE, Credentials
-from kvclient.errors import code_of
-from kvclient.identity import breaks_pin, wrong_cluster
+from kvclient.identity import wrong_cluster
 from kvclient.request_base import Request
-from kvclient.requests import Fields
 from kvclient.tls import CA_VARIABLE
 from kvnode import versions
 from kvnode.access.relayed import is_relayed
-from kvnode.admin.connection import Connection
+from kvnode.admin.cluster.connection import Connection, info_request
+from kvnode.admin.cluster.routes import Routes
 from kvnode.admin.errors import Denied, NoAnswer, OtherCluster, Refusal
 from kvnode.admin.reporter import Reporter
-from kvnode.admin.routes import Routes
+from kvnode.admin.system import REAL_SYSTEM, System
 
 T = TypeVar("T")
 
@@ -55,17 +44,28 @@ TOOL_ADVICE = {
     advice.TRY_CERTIFICATE: "if it requires a client certificate, pass --tls-cert-file and --tls-key-file",
 }
 """The client's advice, in terms of the tools' options."""
-NOT_A_KVNODE = "is not a kvnode"
-SENTINEL_PORT = Problem("is a Sentinel port", advice.USE_CLIENT_PORT)
+NOT_A_KVNODE = Problem("is not a kvnode", cause=Cause.OTHER_SERVICE)
+SENTINEL_PORT = Problem("is a Sentinel port", advice.USE_CLIENT_PORT, Cause.WRONG_PORT)
+_NO_RELAY = Problem(f"asking it through another member needs cluster version {versions.RELAYS}")
+
+Obstacle = tuple[str, Problem]
+"""The address of a way that has failed, or "" if a relay has failed, and the problem."""
 
 
 class OutOfReach(NotApplied):
-    """No way leads to the member."""
+    """No way leads to a member. The message lists each way, and `own_problem` is that of the member's own address."""
+
+    def __init__(self, id: str, address: str, obstacles: list[Obstacle]) -> None:
+        obstacles = obstacles or [("", Problem(f"no address leads to {id}"))]
+        super().__init__("; ".join(dict.fromkeys(f"{at}: {problem}" if at else problem for at, problem in obstacles)))
+        self.own_problem = dict(obstacles).get(address, obstacles[0][1])
 
 
 @dataclass(frozen=True, slots=True)
 class Connector:
-    """Sends each request on a new connection. `context` is made from `tls`; without TLS, both are None.
+    """A tool's access to a cluster: its login, its TLS settings and its routes. Each request gets a new connection.
+
+    `context` is made from `tls`; without TLS, both are None.
 
     `cluster_identity` is the pinned identity, or "". Only `info` checks it: the tools call that before they use a node,
     and must also reach nodes that have no identity yet."""
@@ -75,6 +75,7 @@ class Connector:
     context: ssl.SSLContext | None = None
     cluster_identity: str = ""
     routes: Routes = field(default_factory=Routes, compare=False)
+    system: System = REAL_SYSTEM
 
     def pinned_to(self, identity: str) -> Connector:
         return replace(self, cluster_identity=identity)
@@ -102,36 +103,36 @@ class Connector:
             return self._route(address, request, timeout, others)[0]
         return self._execute_at(address, request, timeout)
 
-    def info(self, address: str, sections: str, timeout: float) -> Fields:
-        """Return the fields of the given INFO sections, with node ids as strings. `via` names a node that relayed them.
+    def info(self, address: str, sections: str, timeout: float) -> NodeInfo:
+        """Return the INFO sections that are named, with spaces between them.
 
         Raises Denied, OtherCluster or NoAnswer, also if the address is not the client port of a kvnode.
         """
-        fields = (self._member_info if address in self.routes.ids else self._info_at)(address, sections, timeout)
-        if breaks_pin(fields, self.cluster_identity):
-            raise OtherCluster(f"{address}: {wrong_cluster(fields.get('cluster_identity'), self.cluster_identity)}")
-        return fields
+        info = (self._member_info if address in self.routes.ids else self._info_at)(address, sections, timeout)
+        if breaks_pin(info, self.cluster_identity):
+            raise OtherCluster(f"{address}: {wrong_cluster(info.cluster_identity, self.cluster_identity)}")
+        return info
 
-    def indirect_info(self, address: str, sections: str, timeout: float) -> Fields:
+    def indirect_info(self, address: str, sections: str, timeout: float) -> NodeInfo:
         """Like `info`, for a member whose listed address has just failed."""
         try:
-            fields, via = self._route(address, requests.info(*sections.split()), timeout, skips_listed=True)
+            info, via = self._route(address, info_request(sections), timeout, skips_listed=True)
         except KVError as error:
             raise NoAnswer(explain(error)) from None
-        return _with_text_ids(fields) | ({"via": via} if via else {})
+        return info.with_fields(via=via) if via else info
 
     def connect(self, address: str, timeout: float) -> Connection:
         """Return a connection to the member with this listed address. Raises Denied or OutOfReach."""
-        problems: list[str] = []
-        for connection in self._connections(address, timeout, problems):
-            if connection.node == self.routes.ids[address]:
+        obstacles: list[Obstacle] = []
+        for connection in self._connections(address, timeout, obstacles):
+            if connection.info.node == self.routes.ids[address]:
                 return connection
             connection.close()
-        raise self._out_of_reach(address, problems)
+        raise OutOfReach(self.routes.ids[address], address, obstacles)
 
     # Reaching a member
 
-    def _member_info(self, address: str, sections: str, timeout: float) -> Fields:
+    def _member_info(self, address: str, sections: str, timeout: float) -> NodeInfo:
         """Try the more promising way first. If both fail, report what the listed address gave, as without a relay."""
         routes, id, why_not_relayed = self.routes, self.routes.ids[address], ""
         if not routes.is_direct(address):
@@ -140,11 +141,11 @@ class Connector:
             except NoAnswer as error:
                 why_not_relayed = str(error)
         is_far = routes.is_indirect and bool(why_not_relayed)
-        found: Fields | NoAnswer
+        found: NodeInfo | NoAnswer
         try:
             found = self._info_at(address, sections, routes.timeout_at(address, timeout))
         except NoAnswer as error:
-            if code_of(str(error)) == "LOADING":
+            if error.cause is Cause.LOADING:
                 raise
             found = error
         except Denied as error:
@@ -153,11 +154,11 @@ class Connector:
             found = NoAnswer(error.reason)
         else:
             if not (foreign := routes.why_foreign(found)):
-                routes.add_entrance(address, str(found["node"]))
-                if found["node"] == id:
+                routes.add_entrance(address, found.node)
+                if found.node == id:
                     return found
             if is_far:  # The address need not mean the same on this machine.
-                found = NoAnswer(foreign or f"is {found['node']}")
+                found = NoAnswer(foreign or f"is {found.node}")
         routes.silent.add(address)
         if not why_not_relayed:
             with suppress(NoAnswer, Denied):
@@ -178,106 +179,98 @@ class Connector:
         """Return a member's reply, and the id of the node that relayed it or "". `others` may stand in for the member.
 
         Only a read is ever sent twice."""
-        id, deadline_s = self.routes.ids[address], time.monotonic() + timeout
-        problems: list[str] = []
+        id, deadline_s = self.routes.ids[address], self.system.now_s() + timeout
+        obstacles: list[Obstacle] = []
         asked: set[str] = set()
-        for connection in self._connections(address, timeout, problems, skips_listed=skips_listed):
+        for connection in self._connections(address, timeout, obstacles, skips_listed=skips_listed):
+            info = connection.info
             with closing(connection), self._denials(address):
-                if connection.node == id or (connection.node in others and connection.fields.get("leader", "") != ""):
+                if info.node == id or (info.node in others and info.leader):
                     return connection.execute(request, timeout), ""
-                if not is_relayed(request.args) or connection.node in asked:
+                if not is_relayed(request.args) or info.node in asked:
                     continue
-                asked.add(connection.node)
-                if int(connection.fields.get("cluster_version", 0)) < versions.RELAYS:
-                    problems.append(f"asking it through another member needs cluster version {versions.RELAYS}")
+                asked.add(info.node)
+                if info.cluster_version < versions.RELAYS:
+                    obstacles.append(("", _NO_RELAY))
                     continue
                 try:
                     relay = Request((b"RELAY", id.encode(), *request.args), request.decode)
-                    return connection.execute(relay, timeout), connection.node
+                    return connection.execute(relay, timeout), info.node
                 except PermissionDenied:
                     raise
                 except KVError as error:
-                    problems.append(
-                        error.text.partition(" ")[2] if error.code else f"no reply through {connection.node}"
-                    )
-                    if time.monotonic() > deadline_s:
+                    reason = error.text.partition(" ")[2] if error.code else f"no reply through {info.node}"
+                    obstacles.append(("", Problem(reason)))
+                    if self.system.now_s() > deadline_s:
                         break
-        raise self._out_of_reach(address, problems)
+        raise OutOfReach(self.routes.ids[address], address, obstacles)
 
     def _connections(
-        self, address: str, timeout: float, problems: list[str], *, skips_listed: bool = False
+        self, address: str, timeout: float, obstacles: list[Obstacle], *, skips_listed: bool = False
     ) -> Iterator[Connection]:
-        """Yield connections to nodes of the cluster, which the caller closes. Failures are added to `problems`."""
+        """Yield connections to nodes of the cluster, which the caller closes. Failures are added to `obstacles`."""
         routes = self.routes
         for at in routes.ways_to(address, skips_listed=skips_listed):
-            deadline_s, tries = time.monotonic() + timeout, 0
-            while tries < routes.tries_at(at) and time.monotonic() < deadline_s:
+            deadline_s, tries = self.system.now_s() + timeout, 0
+            while tries < routes.tries_at(at) and self.system.now_s() < deadline_s:
                 tries += 1
                 try:
-                    with self._denials(at):
-                        connection = Connection(at, self.credentials, self.context, self.routes.timeout_at(at, timeout))
+                    connection = self._open(at, routes.timeout_at(at, timeout), identifies=True)
                 except Denied as error:
                     if at == address and routes.is_direct(at):
                         raise
-                    problems.append(str(error))
+                    obstacles.append((at, Problem(error.reason)))
                     break
                 except KVError as error:
-                    problem: str = explain(error)
+                    problem = explain(error)
                 else:
                     # Safety: On this machine, a listed address or a tunnel's port may lead to another cluster.
-                    problem = routes.why_foreign(connection.fields) if connection.node else NOT_A_KVNODE
+                    problem = Problem(routes.why_foreign(connection.info)) if connection.info.node else NOT_A_KVNODE
                     if not problem:
-                        routes.add_entrance(at, connection.node)
+                        routes.add_entrance(at, connection.info.node)
                         yield connection
                         continue
                     connection.close()
                 routes.silent.add(at)
-                problems.append(f"{at}: {problem}")
-
-    def _out_of_reach(self, address: str, problems: list[str]) -> OutOfReach:
-        return OutOfReach("; ".join(dict.fromkeys(problems)) or f"no address leads to {self.routes.ids[address]}")
+                obstacles.append((at, problem))
 
     # Whatever answers at an address
 
+    def _open(self, address: str, timeout: float, *, identifies: bool) -> Connection:
+        link = self.system.client_link(address, self.credentials, self.context, timeout)
+        with self._denials(address):
+            return Connection(link, timeout, identifies=identifies)
+
     def _execute_at(self, address: str, request: Request[T], timeout: float) -> T:
-        client = KVClient(
-            address,
-            db=0,
-            discover=False,
-            cluster_identity="",
-            timeouts=Timeouts(timeout, timeout, timeout),
-            username=self.credentials.username,
-            password=self.credentials.password,
-            tls=self.context or False,
-        )
-        with client, self._denials(address):
-            return client.execute(request)
+        with closing(self._open(address, timeout, identifies=False)) as connection, self._denials(address):
+            return connection.execute(request, timeout)
 
     @contextmanager
     def _denials(self, address: str) -> Iterator[None]:
         try:
             yield
         except PermissionDenied as error:
-            raise Denied(address, f"{error.text}; pass another --user, or change this one's rules") from None
+            reason = f"{error.text}; pass another --user, or change this one's rules"
+            raise Denied(address, reason, Cause.NOT_PERMITTED) from None
         except AuthenticationError as error:
             raise Denied(address, _explain_login(error, self.credentials)) from None
         except TLSError as error:
             raise Denied(address, explain(error)) from None
 
-    def _info_at(self, address: str, sections: str, timeout: float) -> Fields:
+    def _info_at(self, address: str, sections: str, timeout: float) -> NodeInfo:
         try:
-            fields = self._execute_at(address, requests.info(*sections.split()), timeout)
+            info = self._execute_at(address, info_request(sections), timeout)
         except KVError as error:
             raise NoAnswer(explain(error)) from None
-        if fields.get("redis_mode") == "sentinel" or ("node" not in fields and self._is_sentinel(address, timeout)):
+        if info.redis_mode == "sentinel" or (not info.node and self._is_sentinel(address, timeout)):
             raise NoAnswer(SENTINEL_PORT)
-        if "node" not in fields:
+        if not info.node:
             raise NoAnswer(NOT_A_KVNODE)
-        return _with_text_ids(fields)
+        return info
 
     def _is_sentinel(self, address: str, timeout: float) -> bool:
         try:
-            return self._execute_at(address, requests.info("server"), timeout).get("redis_mode") == "sentinel"
+            return self._execute_at(address, info_request("server"), timeout).redis_mode == "sentinel"
         except KVError:
             return False
 
@@ -311,16 +304,18 @@ class Connector:
         return f"{text}; for a member without a certificate, pass --no-tls" if self.has_certificate else text
 
 
-def _with_text_ids(fields: Fields) -> Fields:
-    return fields | {name: str(fields[name]) for name in ("node", "leader") if name in fields}
-
-
 def explain(error: KVError) -> Problem:
     """Return why a request failed, without the node's address, and with the advice that applies to a tool."""
-    problem = Problem(error.reason, error.advice).reworded(TOOL_ADVICE)
-    if error.reason.endswith("during the TLS handshake"):
-        return Problem(error.reason, f"the node may be frozen, or down behind a proxy. Only {problem.advice}")
+    cause = Cause.LOADING if error.code == "LOADING" else Problem.of(error).cause
+    problem = Problem(error.reason, error.advice, cause).reworded(TOOL_ADVICE)
+    if error.advice == advice.OMIT_TLS and not isinstance(error, TLSError):  # The TLS handshake got no reply.
+        return Problem(error.reason, f"the node may be frozen, or down behind a proxy. Only {problem.advice}", cause)
     return problem
+
+
+def is_unsupported(error: KVError) -> bool:
+    """Whether the node's release lacks the command or subcommand. As in Redis, that reply has no code of its own."""
+    return error.text.startswith("ERR unknown")
 
 
 def _explain_login(error: AuthenticationError, credentials: Credentials) -> str:

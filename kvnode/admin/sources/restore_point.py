@@ -10,7 +10,7 @@ from pathlib import Path
 
 from kvnode.admin.archive.reader import ArchiveReader
 from kvnode.admin.backup.data_dir import NoStateError
-from kvnode.admin.backup.source import Source
+from kvnode.admin.backup.source import LogSource
 from kvnode.admin.errors import Refusal
 from kvnode.admin.formatting import moment
 from kvnode.admin.reporter import Reporter
@@ -95,7 +95,7 @@ def _timestamps(path: Path, reporter: Reporter) -> Iterator[Timestamp]:
         yield from heapq.merge(checkpoints, ((each.first_seq, each.last_seq, each.time_ms) for each in records))
 
 
-def record_after(source: Source, seq: int) -> Record | None:
+def record_after(source: LogSource, seq: int) -> Record | None:
     """Return the record that contains the entry after `seq`, or None if the source has no such entry."""
     if not source.begin.seq <= seq < source.end.seq:
         return None
