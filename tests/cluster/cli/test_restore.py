@@ -2,6 +2,7 @@
 
 import shlex
 import subprocess
+import sys
 
 import pytest
 
@@ -24,7 +25,8 @@ class Servers(Cluster):
         self.shell("cp -r . ../etc")
 
     def command(self, id, **options):
-        return [*program("kvnode"), "start", "--config", str(self.directory / f"etc/node-{id}/kvnode.toml")]
+        start = [sys.executable, "-m", *self.modules[id]] if id in self.modules else program("kvnode")
+        return [*start, "start", "--config", str(self.directory / f"etc/node-{id}/kvnode.toml")]
 
     def shell(self, line, code=0):
         script = f'kvnode() {{ {shlex.join(program("kvnode"))} "$@"; }}; . operator/env.sh; {line} 2>&1'
@@ -65,6 +67,18 @@ def test_the_newest_survivor_wins_and_lost_machines_stay_out(tmp_path, clusters,
     servers.start("C", "D")
     assert client.set("k", "later", get=True) == b"new"
     assert "2 of 2 members up" in servers.shell("kvnode status")
+
+
+def test_a_survivor_that_is_still_loading_is_not_left_out(tmp_path, clusters):
+    clusters.append(servers := Servers(tmp_path, "ABC", "0.5.0"))
+    servers.start()
+    servers.serving("A").set("k", "v")
+    servers.kill("B", "C")
+    servers.modules["B"] = ["tests.support.cluster.slow_opening", str(tmp_path / "never created")]
+    servers.launch("B")
+    servers.wait_for_info("A", leader="")
+    eventually(lambda: "LOADING" in servers.shell("kvnode status", code=1), "B is loading")
+    assert "B survived too" in servers.shell("kvnode restore --survivors A", code=2)
 
 
 def test_a_changed_cluster_is_restored_after_an_undo_and_outlives_a_disk(tmp_path, clusters):
