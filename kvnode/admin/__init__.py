@@ -2,4 +2,7 @@
 
 This package prints nothing. It returns results, raises the errors in errors.py, and passes progress and warnings to a
 Reporter (reporter.py).
+
+The tools share three folders: cluster/ reaches a running cluster, fetching/ downloads its log, and sources/ reads past
+data. system.py has the clock and the network.
 """

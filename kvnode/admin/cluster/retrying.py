@@ -1,4 +1,4 @@
-"""When a tool tries again. All waiting for a cluster goes through the loop in `Retrier.polls`.
+"""When a tool tries again. `Retrier.polls` is the loop in which the tools wait for a cluster.
 
 A tool retries what may pass without the operator, and gives up at once on everything else.
 
@@ -15,6 +15,9 @@ A tool retries what may pass without the operator, and gives up at once on every
 It retries every POLL_S for PATIENCE_S, and then fails with the last reason. Waiting for progress, such as a learner's
 catch-up, ends only at the command's --timeout. `kvnode archive` is a service, so it outlasts any outage. A command that
 only describes the cluster asks once, and so do `checkpoint` and `transfer-leader` before they start to wait.
+
+`kvnode recover` writes its keys with the client of `kvclient import`, which retries by its own rules
+(kvclient/migration/servers/server.py).
 """
 
 from __future__ import annotations
