@@ -46,8 +46,8 @@ COMPILED = {
     "kvnode/node/queues": "delays margin queues receipts replica_waits waiters workers",
     "kvnode/node/service": "active_expiry batches common_steps executor follower leader long_writes pipelines "
     "read_queues reads receiver scheduler services transactions",
-    "kvnode/node/sessions": "client_pause clients deadlines gate intake logins memory parts placeholders requests "
-    "session sessions",
+    "kvnode/node/sessions": "clearance client_pause clients deadlines gate intake logins memory parts placeholders "
+    "requests session sessions",
     "kvnode/node/stats": "command_stats error_stats",
     "kvnode/node/tracking": "changes inbox probes stamps tables tracker tracking",
     "kvnode/raft": "candidate core follower index leader messages progress read_index rounds state",

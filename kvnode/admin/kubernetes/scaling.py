@@ -8,11 +8,11 @@ from pathlib import Path
 from kvnode.admin.errors import Refusal
 from kvnode.admin.kubernetes.pod_folders import PodFolders, pod_name
 from kvnode.admin.kubernetes.pods import Pods
-from kvnode.admin.members.changes import MemberChanges
+from kvnode.admin.members.changes import MemberSteps
 from kvnode.admin.members.history import ended_history
 
 
-def scale_to(replicas: int, root: Path, changes: MemberChanges, say: Callable[[str], None]) -> None:
+def scale_to(replicas: int, root: Path, changes: MemberSteps, say: Callable[[str], None]) -> None:
     """Give each of the first `replicas` pods a voter, and remove all other members."""
     Pods(root, say).require_chart()
     folders, state = PodFolders.read(root), changes.cluster.state()

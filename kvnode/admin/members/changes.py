@@ -26,7 +26,7 @@ QUIET_S = 2.0
 """A reason for waiting is reported once it has lasted this long."""
 
 
-class MemberChanges:
+class MemberSteps:
     """Changes the members of a running cluster, and keeps the operator's files in step.
 
     `folders` is None unless the cluster was made by `kvnode init`. `say` prints results and instructions."""

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from kvclient.migration import pieces
 from kvclient.migration.pieces import NO_EXPIRY, Entries, Group, Large, Pending, StreamEnd, id_order
 from kvclient.wire import pack
+from kvnode.packing import unpack_fields
 from kvnode.store.commands.keys.dumps import encode_payload
 from kvnode.store.effects import Entry
 from kvnode.store.types import stream_value as stream
@@ -155,7 +156,7 @@ def _stream_pieces(effects: list[Entry]) -> Iterator[Group | Entries | StreamEnd
         id, piece = stream.format_id(packed_id), Entries([], [])
         for _, owner, row in same:
             if owner is None:
-                piece.entries.append((id, stream.unpack_fields(row)))
+                piece.entries.append((id, unpack_fields(row)))
             else:
                 piece.pending.append(
                     Pending(id, owner, row[stream.DELIVERY_BYTES :], *stream.DELIVERY.unpack_from(row))

@@ -21,7 +21,7 @@ from kvnode.config.members import ConfigError, Member, parse_member, why_invalid
 from kvnode.config.parsing import clean
 
 if TYPE_CHECKING:
-    from kvnode.admin.members.changes import MemberChanges
+    from kvnode.admin.members.changes import MemberSteps
 
 Command = Callable[..., Any]
 
@@ -166,9 +166,9 @@ def _parse_id(text: str) -> str:
 @contextmanager
 def changing(
     folders: Path | None, hosts: Sequence[str] = (), days: int = 0, say: Callable[[str], None] = echo, **options: Any
-) -> Iterator[MemberChanges]:
+) -> Iterator[MemberSteps]:
     with interruptible("run the command again to continue, or see `kvnode member list`"):
-        from kvnode.admin.members.changes import MemberChanges
+        from kvnode.admin.members.changes import MemberSteps
         from kvnode.admin.members.checks import check_version
         from kvnode.admin.members.folders import Folders, find_root
 
@@ -177,4 +177,4 @@ def changing(
         if hosts and root is None:
             raise Refusal("--host needs the directory that `kvnode init` wrote; pass it with --folders")
         check_version(cluster.state())
-        yield MemberChanges(cluster, Folders(root, REPORTER, say, hosts, days) if root else None, REPORTER, say)
+        yield MemberSteps(cluster, Folders(root, REPORTER, say, hosts, days) if root else None, REPORTER, say)

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from kvnode.cli.inspect_log.entries import joined, plain, quoted
+from kvnode.packing import unpack_fields
 from kvnode.store.effects import Entry
 from kvnode.store.types.stream_value import (
     DELIVERY,
@@ -16,7 +17,6 @@ from kvnode.store.types.stream_value import (
     UNKNOWN,
     format_id,
     scope,
-    unpack_fields,
 )
 
 ENTRIES, GROUPS, CONSUMERS, PENDING = range(4)

@@ -16,7 +16,6 @@ from __future__ import annotations
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final
 
-from kvnode.packing import unpack_fields as unpack_fields
 from kvnode.store.digits import short_number
 from kvnode.store.table import Garbage, Table
 from kvnode.store.types.sorted_table import SortedTable
