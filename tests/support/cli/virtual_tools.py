@@ -2,10 +2,11 @@
 
 tools = VirtualTools(monkeypatch, led_by("A"))
 tools.cluster.crash("B")
-assert "2 of 3 members up" in output_of("status")
+assert "2 of 3 members up" in tools.run("status")
 """
 
 import errno
+import shlex
 import socket
 from concurrent.futures import Future
 from itertools import cycle
@@ -17,7 +18,9 @@ from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.fetching.fetcher import PIECE_PAUSE_S
 from kvnode.admin.system import System
 from kvnode.cli import main
+from kvnode.cli.common import warn
 from tests.simulation.machine import EPOCH_MS
+from tests.support.cli.running import output_of
 from tests.support.small_cluster import Client
 
 
@@ -54,6 +57,7 @@ class VirtualTools(System):
         self.frozen = set()  # the ids that accept the tools' connections, and never reply
         self.on_sleep = lambda: None  # runs after each pause
         self.on_send = lambda id, data: None  # runs when a request has reached a node, which has not handled it yet
+        self.waited_s = 0.0  # the virtual time that the last `run` took
         self._tunnels = {}
         monkeypatch.setenv("KVCLIENT_NODES", ",".join(member.client_address for member in cluster.members))
         monkeypatch.setitem(main.context_settings, "obj", self)
@@ -74,6 +78,53 @@ class VirtualTools(System):
             return next(self._tunnels[address])
         hosts = [host for id, host in self.cluster.hosts.items() if id not in self.hidden]
         return next((host for host in hosts if self.address(host.id) == address), None)
+
+    def when_sent(self, word, action):
+        """Call `action` once, when a request that contains `word` has reached a node."""
+
+        def on_send(id, data):
+            if word.encode() in data:
+                self.on_send = lambda id, data: None
+                action()
+
+        self.on_send = on_send
+
+    def after_first_pause(self, action):
+        """Call `action` once, when a tool has had to wait."""
+
+        def on_sleep():
+            self.on_sleep = lambda: None
+            action()
+
+        self.on_sleep = on_sleep
+
+    # Commands
+
+    def run(self, command, code=0):
+        """Run `kvnode COMMAND`, check its exit code, and return all that it printed."""
+        warn.cache_clear()
+        started_s = self.now_s()
+        output = output_of(*shlex.split(command), code=code)
+        self.waited_s = self.now_s() - started_s
+        return output
+
+    def refused(self, command, code=2):
+        """Like `run`, and check that no node's log or member list has changed."""
+        before = self._logs_and_members()
+        output = self.run(command, code)
+        self.cluster.settle()
+        assert self._logs_and_members() == before, output
+        return output
+
+    def follow(self, advice, command):
+        """Check that a message advises `kvnode COMMAND`, and run that."""
+        assert f"`kvnode {command}`" in advice, advice
+        return self.run(command)
+
+    def _logs_and_members(self):
+        return {
+            id: (host.log.last_seq, host.node.config.members) for id, host in self.cluster.hosts.items() if host.node
+        }
 
     # System
 

@@ -10,13 +10,11 @@ import pytest
 from kvclient.requests import parse_info
 from kvnode.admin.backup.build import write_initial_checkpoint
 from kvnode.admin.backup.data_dir import scan_directory
-from kvnode.admin.cluster.overview import Overview
 from kvnode.admin.restore.bootstrap import create_member
-from kvnode.cli.cluster.status_text import summary
-from kvnode.diagnosis.diagnose import diagnose
 from kvnode.log.identity import Identity
 from kvnode.log.record import SEQ_MAX
-from tests.support.cli.views import view_of
+from tests.support.cli.running import run
+from tests.support.cli.virtual_tools import VirtualTools
 from tests.support.node.members import restart, with_learner
 from tests.support.small_cluster import DIRECTORY, Cluster, led_by
 
@@ -26,15 +24,18 @@ LOST = "Quorum is lost permanently"
 
 def statuses(cluster):
     return [
-        {"id": id, "address": cluster.member(id).client_address} | parse_info(cluster.client(id).ask("INFO raft"))
-        for id, host in cluster.hosts.items()
-        if host.node
+        {"id": id} | parse_info(cluster.client(id).ask("INFO raft")) for id, host in cluster.hosts.items() if host.node
     ]
 
 
 def status(cluster):
-    view = view_of(statuses(cluster))
-    return summary(Overview(view), diagnose(view, {}, 0))
+    """Name every running node, because the members do not lead to one that is removed or not added yet."""
+    options = [f"--node={cluster.member(id).client_address}" for id, host in cluster.hosts.items() if host.node]
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        VirtualTools(monkeypatch, cluster)
+        result = run("status", *options)
+    assert result.stdout, result
+    return result.stdout
 
 
 def wait(cluster, condition):
