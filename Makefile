@@ -32,7 +32,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help run example-celery build wheel lint types types-macos sim torture costs bench lock clean programs libraries
 .PHONY: test test-unit test-smoke test-crash test-compiled test-system test-integrations test-timing coverage docs
 .PHONY: test-tools test-fault-matrix test-programs test-mutants check-mutants test-root test-sample test-costs test-all
-.PHONY: test-long redis-servers soak
+.PHONY: test-long test-deferred deferred-list redis-servers soak
 .DEFAULT_GOAL := help
 
 help:            ## list the targets
@@ -134,12 +134,15 @@ docs: $(VENV)/docs/.python  ## build the manual in build/manual; fails on a brok
 DETERMINISTIC := --suite deterministic tests/costs tests/crash tests/raft tests/simulation tests/unit
 SMOKE := tests/cluster/test_acceptance.py tests/cluster/test_crash_replay.py tests/crash/test_wal_replay.py
 
-# mypy and the smoke tests each use about one core, so they run together.
-test: $(READY)   ## lint, types, the deterministic tests and the smoke tests; needs no compiler
+# mypy and the smoke tests run beside the unit tests. Their output is held back, so that the three do not mix.
+test: $(READY)   ## lint, types, most deterministic tests and the smoke tests; needs no compiler
 	@$(MAKE) --no-print-directory lint
-	@$(MAKE) --no-print-directory --jobs=2 types test-smoke
-	@$(MAKE) --no-print-directory test-unit
+	@$(MAKE) --no-print-directory --jobs=3 --keep-going test-unit logged-types logged-test-smoke; \
+	  status=$$?; cat $(VENV)/types.log $(VENV)/test-smoke.log; exit $$status
 	@echo "Passed. tests/README.md describes the longer suites."
+
+logged-%:
+	@$(MAKE) --no-print-directory $* > $(VENV)/$*.log 2>&1
 
 lint: $(READY)   ## ruff, and the import rules in .importlinter
 	$(BIN)/ruff check .
@@ -152,8 +155,19 @@ types: $(READY)  ## mypy --strict
 types-macos: $(READY)  ## mypy with the standard library of macOS
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin -p kvnode -p kvclient
 
-test-unit: $(READY)  ## the deterministic tests: modules, Raft scenarios, power failures and the simulator
-	PYTHONHASHSEED=0 $(PYTEST) $(PARALLEL) $(DETERMINISTIC)
+test-unit: $(READY)  ## most deterministic tests: modules, Raft scenarios, power failures and the simulator
+	PYTHONHASHSEED=0 $(PYTEST) $(PARALLEL) -m "not deferred" $(DETERMINISTIC)
+
+test-deferred: $(READY)  ## the slower deterministic tests, which `make test` omits
+	PYTHONHASHSEED=0 $(PYTEST) $(PARALLEL) -m deferred $(DETERMINISTIC)
+
+MEASUREMENTS := .test-runs/measurements
+# A failed test (exit code 1) is still measured. An outdated list fails a test, and this target must repair that.
+deferred-list: $(READY)  ## measure the deterministic tests, and choose those that `make test` omits; needs Python 3.12 or newer
+	rm -rf $(MEASUREMENTS)
+	PYTHONHASHSEED=0 $(PYTEST) $(PARALLEL) -p tests.deferral.plugin --measurements=$(MEASUREMENTS) $(DETERMINISTIC) \
+	  || test $$? = 1
+	$(BIN)/python -m tests.deferral $(MEASUREMENTS)
 
 test-smoke: $(READY)  ## kill and restart real nodes
 	$(PYTEST) --suite smoke -m "not slow" $(SMOKE)

@@ -5,13 +5,14 @@ from __future__ import annotations
 import gc
 import os
 import signal
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import nullcontext
 
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.support import forms, guard, scheduling
+from tests.support import deferred, forms, guard, scheduling
 from tests.support.suites import DETERMINISTIC, LONGEST, SUITES, suite_of
 
 # A process that a script starts in the background ignores SIGINT. Under nohup, a handler that does nothing keeps the
@@ -22,8 +23,12 @@ if signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:
 
 guard.install()
 
+# With the default thresholds, the garbage collector slows down imports and the tests that build clusters.
+gc.set_threshold(50_000, 20, 100)
+
 MARKERS = {
     "alone": "needs most of the machine's memory, disk or CPU, so no other test runs beside it",
+    "deferred": "is listed in tests/support/deferred.txt, so `make test` omits it",
     "in_process": "runs a mutant whose tests need no real processes",
     "root": "needs root, and is skipped for other users",
     "slow": "takes over 20 seconds, so `make test-system` omits it",
@@ -31,6 +36,9 @@ MARKERS = {
 }
 ROOT_FIXTURES = {"small_disk", "small_disks", "namespace"}
 """These fixtures mount a file system or create a network namespace, so they imply the `root` marker."""
+
+CASES_KEPT = deferred.read()
+_cases_collected: Counter[str] = Counter()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -70,6 +78,11 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     if item.nodeid.startswith("tests/fault_matrix/") and suite(item) == "system":
         item.add_marker(pytest.mark.slow)
     item.add_marker(suite(item))
+    test = deferred.without_parameters(item.nodeid)
+    if test in CASES_KEPT and suite(item) == DETERMINISTIC:
+        _cases_collected[test] += 1
+        if _cases_collected[test] > CASES_KEPT[test]:
+            item.add_marker(pytest.mark.deferred)
 
 
 @pytest.hookimpl(trylast=True)
