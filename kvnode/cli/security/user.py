@@ -5,28 +5,19 @@ from __future__ import annotations
 import os
 import shlex
 from collections.abc import Callable
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import click
 
 from kvclient.cli.terminal import echo
-from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.errors import Refusal
 from kvnode.cli.common import config_option, interruptible, warn
 from kvnode.cli.connecting import connection_options
 from kvnode.cli.finding import find_cluster
 from kvnode.cli.node_addresses import node_option
 from kvnode.cli.progress import REPORTER
-from kvnode.cli.security.user_input import (
-    build_user,
-    generate_password,
-    grants_commands,
-    parse_name,
-    read_password,
-    split_rules,
-    with_password,
-)
+from kvnode.cli.security.user_input import parse_name, read_password, split_rules
 from kvnode.cli.security.user_output import (
     print_users,
     say,
@@ -129,40 +120,20 @@ def add(
       kvnode user add default off --acl-file users.acl
     """
     from kvnode.access.users import DEFAULT
-    from kvnode.admin.security.acl_guards import pending_password
-    from kvnode.cli.security.user_target import Target, check_change, confirm_if_last_admin, existing, save
+    from kvnode.admin.security.user_editor import PasswordOptions, refuse_second_default
+    from kvnode.admin.security.user_rules import grants_commands
+    from kvnode.cli.security.user_target import Target
 
     if "-h" in (name, *rules):
         echo(click.get_current_context().get_help())
         return
     words, username = split_rules(rules), parse_name(name)
     target = Target(**options)
-    if username == DEFAULT and target.node_password_file:
-        raise Refusal("password_file already defines the default user, and a node refuses to have it in both places")
-    given = read_password(new_password_file)
-    with target.editing(may_be_missing=not keep_passwords) as acl:
-        check_change(acl, username, given)
-        pending = b"" if target.path else pending_password(save_password, acl, username)
-        old = existing(acl, name) if keep_passwords else acl.users.get(username)
-        if old is not None and not (replaces or keep_passwords or (pending and with_password(old, pending) == old)):
-            raise Failure(
-                f"the user {name} already exists in {acl}. Use --keep-passwords to change its rules, --replace to "
-                "change its password too, or `kvnode user rotate` to change the password without downtime"
-            )
-        new = build_user(username, words, old)
-        has_password_rule = bool(new.hashes) or not new.needs_password or (keep_passwords and b"resetpass" in words)
-        if has_password_rule + keep_passwords + bool(given) > 1:
-            raise Refusal("use only one of --password-file, --keep-passwords and a rule about passwords")
-        generated = b""
-        if keep_passwords and old is not None:
-            new = replace(new, hashes=old.hashes, needs_password=old.needs_password)
-        elif given or (new.is_on and not has_password_rule):
-            generated = b"" if given else pending or generate_password()
-            new = with_password(new, given or generated)
-        if not (yes or target.node_password_file):
-            confirm_if_last_admin(acl, username, new)
-        save(acl, new, generated, save_password)
-    say(f"{'Added' if old is None else 'Replaced'} the user {name} in {acl}: {summary(new)}")
+    refuse_second_default(username, target.node_password_file)
+    password = PasswordOptions(read_password(new_password_file), save_password)
+    with target.editing(may_be_missing=not keep_passwords, yes=yes) as editor:
+        old, new = editor.add(username, words, password, replaces=replaces, keep_passwords=keep_passwords)
+    say(f"{'Added' if old is None else 'Replaced'} the user {name} in {editor.acl}: {summary(new)}")
     if old is None and not words:
         say("It may use all keys, channels and commands, except FLUSHALL, FLUSHDB, SWAPDB and the admin commands.")
     if old is not None and grants_commands(words):
@@ -173,7 +144,7 @@ def add(
         warn_about_rules(new)
     elif b"off" not in words:
         warn("this user is disabled; add the rule `on` to enable it")
-    target.conclude(acl)
+    target.conclude(editor.acl)
 
 
 @user.command(epilog=EXIT_CODES, short_help="Change a user's password without downtime.")
@@ -194,31 +165,22 @@ def rotate(
     Once every client has the new password, run the command again with --finish. Nodes then close the
     connections that logged in with an old password.
     """
-    from kvnode.admin.security.acl_guards import pending_password, refuse_unsaved_password
-    from kvnode.cli.security.user_target import Target, check_change, existing, save
+    from kvnode.admin.security.user_editor import PasswordOptions
+    from kvnode.cli.security.user_target import Target
 
     if finish and new_password_file is not None:
         raise Refusal("--finish and --password-file are mutually exclusive")
     target = Target(**options)
-    given = read_password(new_password_file)
-    with target.editing() as acl:
-        check_change(acl, os.fsencode(name), given)
-        old = existing(acl, name)
-        pending = b"" if target.path else pending_password(save_password, acl, old.name)
-        generated = b"" if given or finish else pending or generate_password()
-        if not old.needs_password or not old.hashes:
-            raise Failure(f"the user {name} has no password to rotate; set one with `kvnode user add --replace`")
-        if finish:
-            refuse_unsaved_password(old)
-        new = replace(old, hashes=old.hashes[-1:]) if finish else with_password(old, given or generated)
-        save(acl, new, generated, save_password)
+    password = PasswordOptions(read_password(new_password_file), save_password)
+    with target.editing() as editor:
+        old = editor.rotate(os.fsencode(name), password, finish=finish)
     if finish:
-        say(f"The user {name} in {acl} now has only its newest password ({len(old.hashes) - 1} removed).")
+        say(f"The user {name} in {editor.acl} now has only its newest password ({len(old.hashes) - 1} removed).")
     else:
-        say(f"Added a password for the user {name} in {acl}.")
+        say(f"Added a password for the user {name} in {editor.acl}.")
         arguments = shlex.join([name, "--finish", *target.options])
         say(f"When all clients use it, remove the old one with `kvnode user rotate {arguments}`.")
-    target.conclude(acl)
+    target.conclude(editor.acl)
 
 
 @user.command(epilog=EXIT_CODES)
@@ -227,27 +189,19 @@ def rotate(
 @_target_options
 def remove(name: str, yes: bool, **options: Any) -> None:
     """Remove a user. Nodes then close its connections."""
-    from kvnode.admin.security.cluster_acl import ClusterAcl
-    from kvnode.cli.security.user_target import Target, confirm_if_last_admin, existing
+    from kvnode.cli.security.user_target import Target
 
     target = Target(**options)
-    with target.editing() as acl:
-        if isinstance(acl, ClusterAcl) and not acl.can_remove(os.fsencode(name)):
-            acl.refuse_local(os.fsencode(name))
-        username = existing(acl, name).name
-        if not (yes or target.node_password_file):
-            confirm_if_last_admin(acl, username, None)
-        acl.write(username, None)
-    if isinstance(acl, ClusterAcl):
-        acl.refuse_local(username, "it can still log in there, although the cluster user was removed")
-    say(f"Removed the user {name} from {acl}.")
+    with target.editing(yes=yes) as editor:
+        editor.remove(os.fsencode(name))
+    say(f"Removed the user {name} from {editor.acl}.")
     if name == "default" and not target.node_password_file:
         warn(
             "removing the default user reopens it: unless a node has a password, it starts with full access for "
             "anyone, and until it restarts it may refuse this file. To disable the user instead, run "
             "`kvnode user add default off`"
         )
-    target.conclude(acl, warns=name != "default")
+    target.conclude(editor.acl, warns=name != "default")
 
 
 @user.command("list", epilog=EXIT_CODES)

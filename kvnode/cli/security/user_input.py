@@ -1,12 +1,9 @@
-"""Turns the arguments of `kvnode user` into a user."""
+"""Reads the name, the rules and the password that `kvnode user` is given."""
 
 from __future__ import annotations
 
 import os
-import secrets
 import sys
-from dataclasses import replace
-from typing import TYPE_CHECKING
 
 import click
 
@@ -14,16 +11,7 @@ from kvnode.admin.errors import Refusal
 from kvnode.cli.common import warn
 from kvnode.config.parsing import PASSWORD_BYTES_MAX, decode_file, parse_password
 
-if TYPE_CHECKING:
-    from kvnode.access.users import User
-
-GENERATED_BYTES = 32
 SHORT_PASSWORD_BYTES = 16
-APPLICATION_RULES = b"~* &* +@all -@admin -flushall -flushdb -swapdb +role"
-"""`-@dangerous` would also deny INFO and KEYS, which client libraries and job queues need."""
-
-
-# Names and rules
 
 
 def parse_name(text: str) -> bytes:
@@ -61,41 +49,6 @@ def split_rules(arguments: tuple[str, ...]) -> list[bytes]:
     return rules
 
 
-def grants_commands(rules: list[bytes]) -> bool:
-    return any(rule.startswith((b"+", b"(")) or rule.lower() == b"allcommands" for rule in rules)
-
-
-def build_user(name: bytes, rules: list[bytes], old: User | None) -> User:
-    """Return the user that the rules describe. It has only the passwords that they name.
-
-    Safety: What the rules leave out comes from the existing user if there is one, so that replacing a restricted user
-    never grants it the defaults."""
-    from kvnode.access.rules import AclError, parse_permissions, parse_user
-
-    words = [rule.lower() for rule in rules]
-    base = parse_permissions(APPLICATION_RULES) if old is None else old.permissions
-    if grants_commands(rules):
-        inherited = b""
-    elif any(word.startswith((b"~", b"%", b"&")) or word in (b"allkeys", b"allchannels") for word in words):
-        inherited = base.selectors[0].commands_text
-    else:
-        inherited = b"" if old is None and words == [b"off"] else base.text
-    state = b"on" if old is None or old.is_on else b"off"
-    try:
-        parse_user(name, rules)  # An error then counts the rules as they were typed.
-        return parse_user(name, [state, *inherited.split(), *rules])
-    except AclError as error:
-        raise Refusal(f"cannot add this user: {error}") from None
-
-
-# Passwords
-
-
-def generate_password() -> bytes:
-    """Hex digits need no escaping in a URL or a shell."""
-    return secrets.token_hex(GENERATED_BYTES).encode()
-
-
 def read_password(source: str | None) -> bytes:
     """Return b"" if there is no source. No error names the source, which may be a password typed by mistake."""
     if source is None:
@@ -114,11 +67,3 @@ def read_password(source: str | None) -> bytes:
     if len(password) < SHORT_PASSWORD_BYTES:
         warn("this password is short, so anyone who can read its hash can probably guess it")
     return password
-
-
-def with_password(old: User, password: bytes) -> User:
-    """The new password goes last, even if the user has it already, because `rotate --finish` keeps the last one."""
-    from kvnode.access.users import hash_password
-
-    new = hash_password(password)
-    return replace(old, hashes=(*(each for each in old.hashes if each != new), new))

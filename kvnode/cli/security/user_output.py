@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import json
 import shlex
+import sys
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kvclient.cli.terminal import echo, escaped
-from kvnode.cli.common import warn
+from kvnode.admin.errors import Failure, Refusal
+from kvnode.cli.common import warn, warn_if_not_owner
 from kvnode.config.config import PASSWORD_VARIABLE
 
 if TYPE_CHECKING:
@@ -20,6 +23,33 @@ PASSWORD_RULES = (b"nopass", b"resetpass")
 
 def say(text: str) -> None:
     echo(text, err=True)
+
+
+class TerminalDialog:
+    """The Dialog of the command line. With `yes`, it asks no question."""
+
+    def __init__(self, *, yes: bool) -> None:
+        self._yes = yes
+
+    def confirm_loss_of_admin(self, problem: str) -> None:
+        if self._yes:
+            return
+        if not sys.stdin.isatty():
+            raise Refusal(f"{problem}. Add another admin first, or confirm with --yes")
+        # `click.confirm` would write to standard output, which is reserved for the password.
+        echo(f"kvnode: {problem}. Continue? [y/N] ", nl=False, err=True)
+        if sys.stdin.buffer.readline().strip().lower() not in (b"y", b"yes"):
+            raise Failure("nothing was changed")
+
+    def show_password(self, password: bytes) -> None:
+        echo(password.decode())
+
+    def report_new_file(self, path: Path) -> None:
+        say(f"Created the ACL file {path}. It has no other users.")
+        warn_if_not_owner(path.parent)
+
+    def say(self, text: str) -> None:
+        say(text)
 
 
 def _text(data: bytes) -> str:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvnode.cli.security.user_input import APPLICATION_RULES
+from kvnode.admin.security.user_rules import APPLICATION_RULES
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import HOST
 from tests.support.cluster.migration import kvclient, nodes, raw

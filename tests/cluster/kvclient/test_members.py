@@ -16,7 +16,7 @@ from kvclient.migration.servers.connection import Endpoint
 from kvclient.migration.servers.server import Server
 from kvclient.nodes import parse_nodes
 from kvclient.wire import in_background
-from kvnode.cli.security.user_input import APPLICATION_RULES
+from kvnode.admin.security.user_rules import APPLICATION_RULES
 from tests.support.certificates import Authority
 from tests.support.cluster.harness import HANG_S, eventually
 from tests.support.releases import COMMITS, release_environment

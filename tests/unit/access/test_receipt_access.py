@@ -3,7 +3,7 @@
 import pytest
 
 from kvnode.access.rules import parse_permissions
-from kvnode.cli.security.user_input import APPLICATION_RULES
+from kvnode.admin.security.user_rules import APPLICATION_RULES
 from kvnode.store.command_table import resolve
 from kvnode.store.commands.receipts import RECEIPTS
 from tests.support.every_command import SPECS, request_for

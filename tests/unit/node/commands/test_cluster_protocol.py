@@ -7,7 +7,7 @@ import pytest
 from redis.crc import key_slot
 
 from kvnode import log_events
-from kvnode.cli.security.user_input import APPLICATION_RULES
+from kvnode.admin.security.user_rules import APPLICATION_RULES
 from kvnode.net.requests import Requests
 from kvnode.node.events import CLIENT_EOF
 from kvnode.node.sessions.clients import CLIENT_CONNECTED
