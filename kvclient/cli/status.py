@@ -43,7 +43,7 @@ def current_members(client: KVClient, statuses: list[NodeStatus]) -> list[NodeSt
     Members that were not named are added. Once all have answered, an address that gave no answer is left out.
     """
     view = view_of(statuses)
-    if len(statuses) == 1 or not view.roster.seq:
+    if len(statuses) == 1 or not any(node.members_seq for node in view.nodes):
         return statuses
     # Safety: Unlike the roster, the client knows no addresses behind a proxy, where they must not get the password.
     missing = {str(node) for id, node in client._discovery.addresses.items() if not view.answer_of(id.decode())}

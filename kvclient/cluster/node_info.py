@@ -216,8 +216,10 @@ class NodeInfo:
 
 
 def newest_roster(nodes: Iterable[NodeInfo]) -> Roster:
-    """Given the nodes of one cluster, return the newest committed roster, or else the newest."""
-    rosters = (node.roster for node in nodes if node.members)
+    """Given the nodes of one cluster, return the newest committed roster, or else the newest.
+
+    Safety: A node that is loading lists the members in its settings, which may be outdated, so it does not count."""
+    rosters = (node.roster for node in nodes if node.members and node.is_ready)
     return max(rosters, key=lambda each: (bool(each.voters), each.is_committed, each.seq), default=Roster())
 
 

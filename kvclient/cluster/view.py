@@ -6,7 +6,8 @@ A tool finds the leader in three steps:
    `kvnode`, that is `survey` in kvnode/admin/cluster/survey.py.
 2. `ClusterView.of` sets aside the nodes of other clusters.
 3. Of the remaining nodes, the one with the highest term knows best. If it claims to lead, it is the leader. Otherwise
-   no leader has answered, whatever a node with a lower term claims.
+   no leader has answered, whatever a node with a lower term claims. The exception is a node that knows no leader while
+   a quorum follows one: it is cut off, so its term is ignored.
 
 A view describes one moment. A tool that needs a leader takes new views until one has it.
 """
@@ -131,14 +132,17 @@ class ClusterView:
 
     @cached_property
     def best_informed(self) -> Answer | None:
-        """The node with the highest term. Among equals, that is the leader, or else a node that knows the leader."""
+        """The node whose word on the leader counts, as step 3 above describes."""
+        led = _with_highest_term([each for each in self.up if each.info.leader])
+        if led and self._agrees_with_quorum(led.info):
+            return led
         # The members refuse an incompatible node. It has an unrelated log, so its term is not comparable.
         comparable = [each for each in self.up if each.info.leader or not each.info.incompatible_members]
-        return max(
-            comparable or self.up,
-            key=lambda each: (each.info.term, each.info.claims_to_lead, bool(each.info.leader)),
-            default=None,
-        )
+        return _with_highest_term(comparable or self.up)
+
+    def _agrees_with_quorum(self, node: NodeInfo) -> bool:
+        agreeing = {each.node for each in self.nodes if (each.leader, each.term) == (node.leader, node.term)}
+        return 2 * len(agreeing.intersection(node.roster.voters)) > len(node.roster.voters)
 
     @property
     def leader(self) -> NodeInfo | None:
@@ -187,3 +191,8 @@ class ClusterView:
         """Return a node's INFO for JSON output, with the state from `state_of`."""
         state = self.state_of(answer)
         return {**answer.info.fields, **({} if state is None else {"state": state})}
+
+
+def _with_highest_term(nodes: Sequence[Answer]) -> Answer | None:
+    """Among equals, prefer the leader, and then a node that knows it."""
+    return max(nodes, key=lambda each: (each.info.term, each.info.claims_to_lead, bool(each.info.leader)), default=None)

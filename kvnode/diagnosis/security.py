@@ -23,7 +23,8 @@ RENEWAL = {
 
 def security_warnings(view: ClusterView, now_s: float) -> list[str]:
     """Return the warnings about expiry, failed reloads, and what is still plain or anonymous."""
-    members = [each.info for each in view.answers if each.info.node]
+    # A stranger appears under the id of the member whose address it has, as in the table.
+    members = [each.info.with_fields(node=each.id) for each in view.answers if each.info.node]
     lines = [*_expiry(members, "certificate", now_s), *_expiry(members, "CA", now_s)]
     lines += [
         f"{member.node} failed to reload its {' and '.join(parts).replace('tls', 'TLS files')} and keeps "

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from kvclient.advice import Cause, Problem
 from kvclient.cluster.node_info import NO_INFO, NodeInfo, Roster
-from kvclient.cluster.strangers import describe_strangers
+from kvclient.cluster.strangers import describe_strangers, why_foreign
 from kvclient.cluster.view import Answer, ClusterView
 from kvnode.admin.cluster.connector import NOT_A_KVNODE, Connector
 from kvnode.admin.errors import Denied, NoAnswer, OtherCluster
@@ -76,6 +76,7 @@ class Survey:
         self._seeds, self._timeout, self._for_overview = seeds, timeout, for_overview
         self._routes = connector.routes
         self._answers: list[Answer] = []
+        self.outsiders: list[Answer] = []  # the seeds that have another cluster id, and are not at a listed address
         # The members for which every way has been tried. The connector does that for an address that it knows.
         self._tried = {Seed(each.address, self._routes.ids.get(each.address, "")) for each in seeds}
 
@@ -84,7 +85,8 @@ class Survey:
         return self._view()
 
     def ask_members(self) -> ClusterView:
-        view = self.ask_seeds()
+        self._set_outsiders_aside(self.ask_seeds())
+        view = self._view()
         self._routes.learn(view.roster, view.answers)
         while missing := self._missing(view):
             self._ask_missing(missing, view)
@@ -94,6 +96,14 @@ class Survey:
 
     def _view(self) -> ClusterView:
         return ClusterView.of(self._answers, self._pinned, by_majority=self._for_overview)
+
+    def _set_outsiders_aside(self, view: ClusterView) -> None:
+        """Safety: A node without an identity is no stranger, but must not stand in for the member that has its id."""
+        for at, answer in enumerate(view.answers):
+            is_expected = answer.expected_id or answer.address == view.roster.addresses.get(answer.id)
+            if answer.is_up and not is_expected and (reason := why_foreign(answer.info, view.roster)):
+                self.outsiders.append(answer)
+                self._answers[at] = Answer(answer.address, problem=Problem(reason))
 
     def _missing(self, view: ClusterView) -> list[Seed]:
         """Return the next address to try for each member that has not answered."""
@@ -125,8 +135,9 @@ class Survey:
                 self._answers.append(answer)
 
     def _ask_again(self, member: Seed, earlier: Answer) -> Answer:
-        """Ask a silent member through the others. If that fails too, the first problem says more."""
-        can_relay = earlier.is_silent and self._routes.ids.get(member.address) == member.id
+        """Ask a member through the others. If that fails too, the first problem says more."""
+        is_unknown = earlier.is_silent or (earlier.is_denied and not self._for_overview)  # An overview shows denials.
+        can_relay = is_unknown and self._routes.ids.get(member.address) == member.id
         if can_relay and (relayed := self._ask(member, is_indirect=True)).is_up:
             return relayed
         return replace(earlier, expected_id=member.id)

@@ -67,11 +67,13 @@ class AdminHost:
     def _ask_nodes(self, *, must_know: bool) -> dict[str, NodeInfo]:
         """Return INFO raft of the cluster's running nodes by address. Releases up to 0.3.0 report no cluster id."""
         given = self._addresses or [config.me.client_address for config in self._configs.values()]
-        view = Survey(self._connector, [*map(Seed, given)], TIMEOUT_S).ask_members()
+        survey = Survey(self._connector, [*map(Seed, given)], TIMEOUT_S)
+        view = survey.ask_members()
         if must_know:
             refuse_denials(view)
-        known = "", *self._lineage.identities  # During a restore, the nodes have two identities, so strangers count.
-        return {each.address: each.info for each in view.answers if each.info.node and each.info.cluster_id in known}
+        # During a restore, the nodes belong to two clusters, so the lineage decides which of them count.
+        answers, known = [*view.answers, *survey.outsiders], ("", *self._lineage.identities)
+        return {each.address: each.info for each in answers if each.info.node and each.info.cluster_id in known}
 
     def prepare(self, request: RestoreRequest) -> Prepared:
         answers = self._ask_nodes(must_know=request.is_quorum_lost)

@@ -39,7 +39,8 @@ def fetch_logs(
 def choose_logs(answers: Mapping[str, NodeInfo], survivors: set[str], copied: set[str]) -> dict[str, str]:
     """Return the address of each member whose log must be fetched. Raises Refusal."""
     nodes = {info.node: address for address, info in answers.items() if info.is_ready}
-    voters = set(newest_roster(answers.values()).voters)
+    roster = newest_roster(answers.values())
+    voters = set(roster.voters)
     voting = sorted(id for id in voters & nodes.keys() if answers[nodes[id]].may_vote)
     # Unlike a ClusterView, this believes any node that knows a leader, because it only refuses.
     leader = next((info.leader for info in answers.values() if info.leader), "")
@@ -51,7 +52,7 @@ def choose_logs(answers: Mapping[str, NodeInfo], survivors: set[str], copied: se
             "`kvnode member replace`"
         )
     with_data = {id: address for id, address in nodes.items() if id in voters and answers[address].durable_seq}
-    unready = {info.node for info in answers.values()} - nodes.keys()
+    unready = {info.node for info in answers.values() if info.node not in roster.gone} - nodes.keys()
     # Safety: Any survivor may be the only one that has the last acknowledged writes.
     if unnamed := ", ".join(sorted((with_data.keys() | unready) - survivors)):
         raise Refusal(f"{unnamed} survived too, and may have later writes; add it to --survivors")

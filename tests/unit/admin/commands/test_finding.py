@@ -150,6 +150,13 @@ def test_a_deposed_leader_gets_no_change(tools, command, word):
     assert {id for id, data in sent if word in data} == {"B"}
 
 
+def test_a_cut_off_candidate_does_not_hide_the_leader(tools):
+    tools.cluster.partition("C")
+    tools.cluster.campaign("C")
+    assert HEALTHY in tools.run("status")
+    assert "Removed C." in tools.run("member remove C")
+
+
 # Strangers
 
 
@@ -181,6 +188,14 @@ def test_a_member_whose_address_a_stranger_has_taken_can_be_removed(tools, other
     assert node_info(other, "C").voters == ("A", "B", "C")
 
 
+def test_a_node_of_a_cluster_without_an_identity_does_not_stand_in_for_a_member(tools, monkeypatch):
+    old = led_by("Z", "BYZ", cluster_version_max=versions.IDENTITIES - 1)
+    old.elect("B")
+    monkeypatch.setenv("KVCLIENT_NODES", f"host:3000,{tools.tunnel('outdated:1', 'B', old)}")
+    assert HEALTHY in tools.run("status")
+    assert "Transferred leadership from A to B." in tools.run("transfer-leader B")
+
+
 # Denials
 
 
@@ -206,3 +221,8 @@ def test_a_wrong_user_is_explained(tools, user, advice):
 def test_the_followers_name_a_leader_that_denies_access(tools):
     load_users(tools.cluster, USERS, "A")
     assert "A is the leader; 2 of 3 members up, and no access to 1 more." in tools.run("status")
+
+
+def test_a_change_reports_that_only_the_leader_denies_access(tools):
+    load_users(tools.cluster, USERS, "A")
+    assert "pass --password-file" in tools.refused("config set maxmemory 1GiB")

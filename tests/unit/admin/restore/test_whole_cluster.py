@@ -236,6 +236,11 @@ def test_no_running_quorum_or_survivor_is_left_out(nodes, named, reason):
         choose_logs(nodes, set(named), set())
 
 
+def test_a_removed_member_that_is_loading_is_no_survivor():
+    nodes = answers(A={"removed_members": "X"}) | {"x": NodeInfo.of({"node": "X", "state": "loading"})}
+    assert choose_logs(nodes, {"A"}, set()) == {"A": "a"}
+
+
 def test_survivors_may_be_empty_relayed_or_copied():
     nodes = answers(A={}, B={"via": "A"}, C={"may_vote": 0, "durable_seq": 0})
     assert choose_logs(nodes, set("ABCD"), {"D"}) == {"A": "a"}

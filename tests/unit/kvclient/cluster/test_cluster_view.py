@@ -4,7 +4,7 @@ from itertools import permutations
 
 import pytest
 
-from kvclient.cluster.node_info import NodeInfo
+from kvclient.cluster.node_info import NodeInfo, newest_roster
 from kvclient.cluster.view import Answer, ClusterView
 
 
@@ -43,6 +43,17 @@ def test_the_highest_term_decides_in_any_order():
 def test_a_follower_with_a_higher_term_refutes_a_leader():
     view = ClusterView.of([leader("A"), answer("C", term=2, leader="B")])
     assert (view.leader, view.named_leader) == (None, "B")
+
+
+def test_a_candidate_refutes_a_leader_only_if_no_quorum_follows_that():
+    answers = [leader("A"), answer("C", term=2, role="candidate")]
+    assert ClusterView.of(answers).leader is None
+    assert ClusterView.of([*answers, answer("B", leader="A")]).leader.node == "A"
+
+
+def test_the_members_of_a_loading_node_are_not_used():
+    loading = NodeInfo.of({"node": "B", "members": "B=B:1,X=X:1"})
+    assert newest_roster([loading, answer("A", members_seq=10).info]).voters == ("A", "B", "C")
 
 
 def test_the_term_of_an_incompatible_node_is_not_used():
