@@ -12,14 +12,16 @@ from __future__ import annotations
 import os
 from collections.abc import Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor, as_completed
-from contextlib import closing
+from contextlib import ExitStack, closing
 from difflib import get_close_matches
+from queue import SimpleQueue
 
 import click
 
 from tests.mutants.patch import Patch, PatchError, read_patches
 from tests.mutants.tree import ROOT, Children
 from tests.mutants.trial import SEEDS_MAX, TrialError, Verdict, check_unchanged, try_mutant
+from tests.mutants.workspace import Workspace
 
 REPAIR = """To repair a patch, edit its file. The format is described in tests/mutants/patch.py.
   If the code changed, rewrite the hunk so that it puts the same bug into the new code.
@@ -107,14 +109,27 @@ def _check(patches: list[Patch]) -> None:
 def _run(patches: list[Patch], jobs: int, seeds: int) -> Iterator[Verdict]:
     """Yield the verdicts as they arrive. Closing the generator stops all child processes."""
     children, pool = Children(), ThreadPoolExecutor(jobs)
-    try:
-        _say("checking that the tests pass on the unmodified source")
-        check_unchanged(children, patches)
-        for trial in as_completed([pool.submit(try_mutant, children, patch, seeds, _say) for patch in patches]):
-            yield trial.result()
-    finally:
-        children.stop()
-        pool.shutdown(cancel_futures=True)
+    idle: SimpleQueue[Workspace] = SimpleQueue()
+
+    def try_in_idle_workspace(patch: Patch) -> Verdict:
+        workspace = idle.get()
+        try:
+            return try_mutant(workspace, patch, seeds, _say)
+        finally:
+            idle.put(workspace)
+
+    with ExitStack() as stack:
+        workspaces = [stack.enter_context(closing(Workspace(children))) for _ in range(min(jobs, len(patches)))]
+        for workspace in workspaces:
+            idle.put(workspace)
+        try:
+            _say("checking that the tests pass on the unmodified source")
+            check_unchanged(workspaces[0], patches)
+            for trial in as_completed([pool.submit(try_in_idle_workspace, patch) for patch in patches]):
+                yield trial.result()
+        finally:
+            children.stop()
+            pool.shutdown(cancel_futures=True)
 
 
 def _summarize(verdicts: list[Verdict]) -> None:

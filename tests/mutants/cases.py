@@ -1,11 +1,10 @@
-"""Each mutant as a test, so that the release run records and resumes it. pytest collects this file only by its path."""
+"""Each mutant as a test, so that the long run records and resumes it. pytest collects this file only by its path."""
 
 from collections import defaultdict
 
 import pytest
 
 from tests.mutants.patch import PatchError, read_patches
-from tests.mutants.tree import Children
 from tests.mutants.trial import SEEDS_MAX, SEEDS_S_MAX, check_unchanged, try_mutant
 
 pytestmark = pytest.mark.timeout(SEEDS_S_MAX)
@@ -24,12 +23,12 @@ for patch in read_patches().values():
 @pytest.mark.parametrize(
     ("area", "marker"), [pytest.param(area, marker, marks=getattr(pytest.mark, marker)) for area, marker in GROUPS]
 )
-def test_unmodified_copy_passes(area, marker):
-    check_unchanged(Children(), GROUPS[area, marker])
+def test_unmodified_copy_passes(workspace, area, marker):
+    check_unchanged(workspace, GROUPS[area, marker])
 
 
 @pytest.mark.parametrize("patch", MUTANTS)
-def test_mutant_is_caught(patch):
-    verdict = try_mutant(Children(), patch, SEEDS_MAX)
+def test_mutant_is_caught(workspace, patch):
+    verdict = try_mutant(workspace, patch, SEEDS_MAX)
     if not verdict.is_caught:
         pytest.fail(str(verdict), pytrace=False)

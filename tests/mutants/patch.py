@@ -96,11 +96,6 @@ class Patch:
             texts[hunk.path] = text[: starts[0]] + hunk.new + text[starts[0] + len(hunk.old) :]
         return texts
 
-    def apply(self, root: Path) -> None:
-        """Patch the files under `root`. Raises PatchError without changing any file."""
-        for path, text in self.changed(root).items():
-            (root / path).write_text(text)
-
     def check(self) -> None:
         """Raise PatchError unless the patch applies, changes something, compiles and names tests that exist."""
         for path, text in self.changed(ROOT).items():

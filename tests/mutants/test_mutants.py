@@ -10,8 +10,8 @@ from click.testing import CliRunner
 
 from tests.mutants import __main__ as command
 from tests.mutants.patch import Hunk, Patch, PatchError, read_patch, read_patches, resolve_test
-from tests.mutants.tree import Children
 from tests.mutants.trial import FIRST_SEED, SEEDS_MAX, Verdict, seeds_to_try, try_mutant
+from tests.mutants.workspace import Workspace
 from tests.simulation.options import VARIANT_STEP
 
 SOURCE = "kvnode/raft/core.py"
@@ -115,8 +115,26 @@ def test_mutant_is_caught() -> None:
     assert "1 caught, 0 survived, 0 could not be run" in result.output
 
 
-def test_harmless_mutant_survives() -> None:
-    verdict = try_mutant(Children(), a_patch(), 0)
+def import_source(workspace: Workspace) -> int | None:
+    """Return the exit code of a process that imports SOURCE."""
+    return workspace.run("tests.mutants.seeds", [], 120).code
+
+
+def test_a_workspace_keeps_nothing_of_an_earlier_patch(workspace: Workspace) -> None:
+    for code in range(3, 7):  # These texts have the same size, and follow each other closely.
+        with workspace.patched(a_patch(new=f"raise SystemExit({code})\n{LINE}")):
+            assert import_source(workspace) == code
+    assert import_source(workspace) == 0
+
+
+def test_a_workspace_works_again_after_a_hang(workspace: Workspace) -> None:
+    with workspace.patched(a_patch(new=f"import signal\nsignal.pause()\n{LINE}")):
+        assert workspace.run("tests.mutants.seeds", [], 2).code is None
+    assert import_source(workspace) == 0
+
+
+def test_harmless_mutant_survives(workspace: Workspace) -> None:
+    verdict = try_mutant(workspace, a_patch(), 0)
     assert not verdict.is_caught
     assert "SURVIVED" in str(verdict)
 
@@ -140,8 +158,8 @@ def test_mutant_survives_if_a_complete_search_misses_it() -> None:
     ],
     ids=["does not apply", "import error", "skipped module", "skipped test", "unknown name"],
 )
-def test_mutant_that_cannot_be_run_is_not_caught(patch: Patch, reason: str) -> None:
-    verdict = try_mutant(Children(), patch, 0)
+def test_mutant_that_cannot_be_run_is_not_caught(workspace: Workspace, patch: Patch, reason: str) -> None:
+    verdict = try_mutant(workspace, patch, 0)
     assert not verdict.is_caught
     assert "COULD NOT BE RUN" in str(verdict)
     assert reason in str(verdict)

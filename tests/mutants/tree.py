@@ -41,38 +41,48 @@ class Children:
         self._running: set[subprocess.Popen[str]] = set()
         self._is_over = False
 
-    def run(self, arguments: list[str], directory: Path, seconds_max: float) -> Finished:
-        """Run Python with `arguments` in `directory`. Raises Interrupted."""
-        command = [sys.executable, *arguments]
+    def start(
+        self, arguments: list[str], directory: Path, stdin: int = subprocess.DEVNULL, stderr: int | None = None
+    ) -> subprocess.Popen[str]:
+        """Start Python with `arguments` in `directory`. Raises Interrupted."""
         with self._guard:
-            if self._is_over:
-                raise Interrupted
+            self.check_not_stopped()
             child = subprocess.Popen(
-                command,
+                [sys.executable, *arguments],
                 cwd=directory,
                 env=_environment(directory),
-                stdin=subprocess.DEVNULL,
+                stdin=stdin,
                 stdout=subprocess.PIPE,
-                stderr=subprocess.STDOUT,
+                stderr=stderr,
                 text=True,
                 start_new_session=True,
             )
             self._running.add(child)
         pass_priority_to_session(child.pid)
+        return child
+
+    def end(self, child: subprocess.Popen[str]) -> None:
+        """Stop a child, and forget it."""
+        _stop(child)
+        with self._guard:
+            self._running.discard(child)
+
+    def run(self, arguments: list[str], directory: Path, seconds_max: float) -> Finished:
+        """Run Python with `arguments` in `directory`. Raises Interrupted."""
+        child = self.start(arguments, directory, stderr=subprocess.STDOUT)
         try:
             output, _ = child.communicate(timeout=seconds_max)
         except subprocess.TimeoutExpired:
             _stop(child)
             return Finished(None, child.communicate()[0])
-        except BaseException:
-            _stop(child)
-            raise
         finally:
-            with self._guard:
-                self._running.discard(child)
+            self.end(child)
+        self.check_not_stopped()
+        return Finished(child.returncode, output)
+
+    def check_not_stopped(self) -> None:
         if self._is_over:
             raise Interrupted
-        return Finished(child.returncode, output)
 
     def stop(self) -> None:
         """Stop all children and refuse to start new ones. SIGINT comes first, so each can stop its own children."""
@@ -85,6 +95,9 @@ class Children:
 
 def _stop(child: subprocess.Popen[str]) -> None:
     """Stop the child's process group. The output is left unread for the caller."""
+    if child.stdin is not None:
+        with suppress(BrokenPipeError):
+            child.stdin.close()  # A fork server exits at the end of its input.
     for sign in (signal.SIGINT, signal.SIGKILL):
         with suppress(ProcessLookupError):
             os.killpg(child.pid, sign)
@@ -94,9 +107,12 @@ def _stop(child: subprocess.Popen[str]) -> None:
 
 
 def _environment(directory: Path) -> dict[str, str]:
-    """Return the current environment without pytest's variables, and with the copy ahead of any installed kvnode."""
+    """Return the current environment without pytest's variables, and with the copy ahead of any installed kvnode.
+
+    Bytecode is cached next to the source, where a workspace can reuse and delete it.
+    """
     ours = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
-    return {**ours, "PYTHONPATH": str(directory)}
+    return {**ours, "PYTHONPATH": str(directory), "PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": ""}
 
 
 @contextmanager

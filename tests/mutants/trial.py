@@ -9,13 +9,13 @@ import tempfile
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
-from pathlib import Path
 
 from tests.mutants.patch import Patch, PatchError
-from tests.mutants.tree import ROOT, Children, Finished, copied_tree
+from tests.mutants.tree import Finished
+from tests.mutants.workspace import Workspace
 from tests.simulation.options import VARIANT_STEP
 
-PYTEST = ("-m", "pytest", "--long", "--hypothesis-seed=0", "-rfEs", "--tb=no", "--maxfail=1", "-pno:cacheprovider")
+OPTIONS = ("--long", "--hypothesis-seed=0", "-rfEs", "--tb=no", "--maxfail=1", "-pno:cacheprovider")
 FULL_MESSAGES = ("-vvv", "-overbosity_assertions=0")
 UNKNOWN_NAME = re.compile(r"(?:NameError|ImportError|ModuleNotFoundError|AttributeError): (?!'NoneType'|'[a-z]+' ).*")
 """A missing attribute of a built-in type does not match, because that is how a test fails on a wrong reply."""
@@ -67,21 +67,20 @@ class Verdict:
 
 
 def try_mutant(
-    children: Children, patch: Patch, seeds_max: int, tell: Callable[[str], None] = lambda text: None
+    workspace: Workspace, patch: Patch, seeds_max: int, tell: Callable[[str], None] = lambda text: None
 ) -> Verdict:
     """Run the mutant's tests, then the simulator if the mutant has a seed. Raises Interrupted.
 
     `tell` receives a progress message before the simulator starts, because it may run for minutes.
     """
     try:
-        with copied_tree() as root:
-            patch.apply(root)
-            verdict = _run_tests(children, root, patch)
+        with workspace.patched(patch):
+            verdict = _run_tests(workspace, patch)
             if seeds_max and patch.seed is not None:
                 tell(f"{verdict}; running the simulator")
-                verdict = _search_seeds(children, root, verdict, seeds_to_try(patch.seed, seeds_max))
+                verdict = _search_seeds(workspace, verdict, seeds_to_try(patch.seed, seeds_max))
         if verdict.violation is not None:
-            _check_seed_unchanged(children, verdict.seed)
+            _check_seed_unchanged(workspace, verdict.seed)
         return verdict
     except (TrialError, PatchError) as error:
         return Verdict(patch, error=str(error))
@@ -101,53 +100,50 @@ def seeds_to_try(known: int, count: int) -> list[int]:
     return list(seeds)
 
 
-def _run_tests(children: Children, root: Path, patch: Patch) -> Verdict:
+def _run_tests(workspace: Workspace, patch: Patch) -> Verdict:
     began = time.monotonic()
-    test, skipped = _run_pytest(children, root, patch.tests, TESTS_S_MAX)
+    test, skipped = _run_pytest(workspace, patch.tests, TESTS_S_MAX)
     if test is None and skipped is not None:
         raise TrialError(f"a test was skipped: {skipped}")
     return Verdict(patch, test, time.monotonic() - began)
 
 
-def _search_seeds(children: Children, root: Path, verdict: Verdict, seeds: list[int]) -> Verdict:
+def _search_seeds(workspace: Workspace, verdict: Verdict, seeds: list[int]) -> Verdict:
     began = time.monotonic()
-    count, violation = _run_seeds(children, root, seeds)
+    count, violation = _run_seeds(workspace, seeds)
     _check_names(violation or "")
     return replace(verdict, seeds=count, seed=seeds[count - 1], violation=violation, seeds_s=time.monotonic() - began)
 
 
-def _check_seed_unchanged(children: Children, seed: int) -> None:
+def _check_seed_unchanged(workspace: Workspace, seed: int) -> None:
     """A seed that also fails without the mutant has found a bug, and says nothing about the mutant."""
-    violation = _run_seeds(children, ROOT, [seed])[1]
+    violation = _run_seeds(workspace, [seed])[1]
     if violation is not None:
         raise TrialError(f"seed {seed} also fails on the unmodified source:\n{violation}")
 
 
-def _run_seeds(children: Children, root: Path, seeds: Iterable[int]) -> tuple[int, str | None]:
+def _run_seeds(workspace: Workspace, seeds: Iterable[int]) -> tuple[int, str | None]:
     """Return the number of seeds that ran, and the violation in the last one, if any."""
-    finished = children.run(["-m", "tests.mutants.seeds", *map(str, seeds)], root, SEEDS_S_MAX)
+    finished = workspace.run("tests.mutants.seeds", [*map(str, seeds)], SEEDS_S_MAX)
     if finished.code != 0:
         raise TrialError(_why("the simulator", finished, SEEDS_S_MAX))
     found = json.loads(finished.output.splitlines()[-1])
     return found["seeds"], found["violation"]
 
 
-def check_unchanged(children: Children, patches: Iterable[Patch]) -> None:
+def check_unchanged(workspace: Workspace, patches: Iterable[Patch]) -> None:
     """Raise TrialError if a test of these mutants fails on the unmodified source."""
     tests = sorted({test for patch in patches for test in patch.tests})
-    with copied_tree() as root:
-        failed, _ = _run_pytest(children, root, tests, TESTS_S_MAX + UNCHANGED_TEST_S * len(tests))
+    failed, _ = _run_pytest(workspace, tests, TESTS_S_MAX + UNCHANGED_TEST_S * len(tests))
     if failed is not None:
         raise TrialError(f"{failed} fails on the unmodified source")
 
 
-def _run_pytest(
-    children: Children, root: Path, tests: Iterable[str], timeout_s: float
-) -> tuple[str | None, str | None]:
+def _run_pytest(workspace: Workspace, tests: Iterable[str], timeout_s: float) -> tuple[str | None, str | None]:
     """Return the first failing test and the first reason for a skip, each None if there is none. Raises TrialError."""
     # pytest would keep the files of the test that fails.
     with tempfile.TemporaryDirectory(prefix="kvnode-", ignore_cleanup_errors=True) as temporary:
-        finished = children.run([*PYTEST, *FULL_MESSAGES, f"--basetemp={temporary}", *tests], root, timeout_s)
+        finished = workspace.run("pytest", [*OPTIONS, *FULL_MESSAGES, f"--basetemp={temporary}", *tests], timeout_s)
     failed = re.search(r"^(?:FAILED|ERROR) (\S+::\S.*?)(?: - .*)?$", finished.output, re.MULTILINE)
     skipped = re.search(r"^SKIPPED \[\d+\] (.*)$", finished.output, re.MULTILINE)
     if finished.code != (FAILED if failed else 0):
