@@ -10,6 +10,17 @@ jobs:
   suites:
     runs-on: ubuntu-24.04
     timeout-minutes: 360
+    strategy:
+      fail-fast: false
+      matrix:
+        # The other stages need an idle machine and more disk space than a hosted runner promises.
+        include:
+          - target: test-all
+            stages: --stage checks --stage deterministic --stage unprivileged --stage system --stage slow
+          - target: test-long
+            stages: >-
+              --stage long-deterministic --stage mutants
+              --stage long-unprivileged --stage long-system --stage long-slow --stage system-mutants
     container:
       image: node:20-bookworm  # Debian 12 with Node.js, git and gcc
       options: --init --privileged  # Some tests mount file systems and create namespaces.
@@ -32,18 +43,15 @@ jobs:
           create-args: >-
             -c conda-forge docker-compose kubernetes-client kubernetes-helm kubernetes-server seaweedfs valkey-server
           init-shell: none
-      # The stages `timing` and `alone` need an idle machine and more disk space than a hosted runner promises.
-      - name: Run the other stages of the release run
+      - name: Run the stages
         env:
           TOOLS: ${{ steps.tools.outputs.environment-path }}
-          ALL: >-
-            --stage checks --stage deterministic --stage mutants
-            --stage unprivileged --stage system --stage slow --stage system-mutants
-        run: PATH="$PATH:$TOOLS/bin" make test-all
+          ALL: ${{ matrix.stages }}
+        run: PATH="$PATH:$TOOLS/bin" make ${{ matrix.target }}
       - uses: actions/upload-artifact@v6
         if: ${{ !cancelled() }}
         with:
-          name: test-runs
+          name: ${{ matrix.target }}
           include-hidden-files: true
           path: |
             .test-runs/*/*.log

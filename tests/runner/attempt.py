@@ -51,7 +51,8 @@ class Attempt:
             *("setpriv", "--pdeathsig=INT", sys.executable, "-m", "pytest", stage.path, "-m", stage.markers),
             *("-p", "tests.runner.plugin", f"--results={self._results}", f"--basetemp={temporary}"),
             *(f"-n{workers}", "--maxschedchunk=1", "--max-worker-restart=50", f"--timeout={stage.timeout_s}"),
-            *("--full", "--continue-on-collection-errors", "-overbosity_test_cases=1", "--durations=30", *arguments),
+            *(stage.form, "--continue-on-collection-errors", "-overbosity_test_cases=1", "--durations=30"),
+            *arguments,
         ]
         # PYTEST_ADDOPTS could deselect tests.
         environment = os.environ | {TAG: str(self._results), "PYTEST_ADDOPTS": "", "PYTHONUNBUFFERED": "1"}

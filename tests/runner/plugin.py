@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.runner.results import Results, append
+from tests.support.forms import has_long_form
 
 CPU_BEFORE_S = pytest.StashKey[float]()
 
@@ -23,6 +24,16 @@ def pytest_addoption(parser):
 
 def pytest_configure(config):
     config.pluginmanager.register(Worker() if hasattr(config, "workerinput") else Controller(config))
+    config.addinivalue_line("markers", "untimed: the timing suite has a case with the same scenario")
+    config.addinivalue_line("markers", "long_form: the test may do more with --long than with --full")
+
+
+def pytest_itemcollected(item):
+    """Set the markers by which stages.py divides the tests between `make test-all` and `make test-long`."""
+    if hasattr(item, "callspec") and item.callspec.params.get("is_timed") is False:
+        item.add_marker("untimed")
+    if has_long_form(item.path) or getattr(item.obj, "is_hypothesis_test", False):
+        item.add_marker("long_form")
 
 
 def cpu_s(pid):

@@ -1,7 +1,7 @@
-"""The stages of `make test-all`, and their schedule. Each stage is one run of pytest, and each test is in one stage."""
+"""The stages of `make test-all` and `make test-long`, and their schedules. A test is in at most one stage of each."""
 
 import os
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 CORES = min(len(os.sched_getaffinity(0)), 8)
 BACKGROUND = ("nice", "-n", "10")
@@ -12,13 +12,14 @@ NOBODY = ("unshare", "--map-user=nobody") if os.geteuid() == 0 else ()
 
 @dataclass(frozen=True)
 class Stage:
-    """`markers` selects among the tests in `path`. `prefix` is a command that runs pytest."""
+    """One run of pytest. `markers` selects among the tests in `path`. `prefix` is a command that runs pytest."""
 
     name: str
     markers: str
     workers: int = 1
     prefix: tuple[str, ...] = ()
     path: str = "tests"
+    form: str = "--full"
 
     @property
     def timeout_s(self):
@@ -34,20 +35,34 @@ _WAITING = [
     Stage("system", f"not (deterministic or slow or integrations) and {_SHARED}", 2 * CORES),
     # More of these at once would starve their nodes, and their clients would write for longer.
     Stage("slow", f"(slow or integrations) and not deterministic and {_SHARED}", 2 * CORES),
-    Stage("system-mutants", "not in_process", 2 * CORES, path=_MUTANTS),
 ]
-_COMPUTING = [
-    Stage("checks", "", path="tests/runner/checks.py"),
-    Stage("deterministic", f"deterministic and {_SHARED}", CORES, BACKGROUND),
-    Stage("mutants", "in_process", CORES, BACKGROUND, _MUTANTS),
-]
+_COMPUTING = [Stage("deterministic", f"deterministic and {_SHARED}", CORES, BACKGROUND)]
 _EXCLUSIVE = [
     Stage("alone", "alone and not (timing or unprivileged)"),
     Stage("timing", "timing and not unprivileged"),
 ]
+_CHECKS = Stage("checks", "", path="tests/runner/checks.py")
+_SYSTEM_MUTANTS = Stage("system-mutants", "not in_process", 2 * CORES, path=_MUTANTS)
+_OTHER_MUTANTS = Stage("mutants", "in_process", CORES, BACKGROUND, _MUTANTS)
 
-SCHEDULE = [[_WAITING, _COMPUTING], [_EXCLUSIVE]]
+
+def _full(stages):
+    """Return the stages for every scenario of the product. plugin.py sets the markers `untimed` and `long_form`."""
+    return [replace(stage, markers=f"({stage.markers}) and not (tools or untimed)") for stage in stages]
+
+
+def _long(stages):
+    """Return the stages for the tests that `_full` omits or shortens."""
+    markers = "tools or untimed or long_form"
+    return [
+        replace(stage, name=f"long-{stage.name}", markers=f"({stage.markers}) and ({markers})", form="--long")
+        for stage in stages
+    ]
+
+
+SCHEDULE = [[_full(_WAITING), [_CHECKS, *_full(_COMPUTING)]], [_full(_EXCLUSIVE)]]
 """The phases run in order. The lanes of a phase run side by side, and the stages of a lane in order."""
+LONG_SCHEDULE = [[[*_long(_WAITING), _SYSTEM_MUTANTS], [*_long(_COMPUTING), _OTHER_MUTANTS]], [_long(_EXCLUSIVE)]]
 
 
 def stages_of(schedule):

@@ -14,7 +14,7 @@ import pytest
 
 from tests.runner.attempt import TAG
 from tests.runner.results import Results, append
-from tests.runner.stages import SCHEDULE, stages_of
+from tests.runner.stages import LONG_SCHEDULE, SCHEDULE, stages_of
 from tests.support.cluster.harness import ROOT, eventually
 from tests.support.processes import tagged
 
@@ -22,11 +22,15 @@ HANG_S = 120
 FILES = {
     ".gitignore": ".*\n__pycache__\n",
     "Makefile": "build libraries:\n",
-    "conftest.py": "def pytest_addoption(parser): parser.addoption('--full', action='store_true')",
+    "conftest.py": """
+def pytest_addoption(parser):
+    for form in ("--full", "--long"): parser.addoption(form, action="store_true")
+""",
     "run.py": """
 from tests.runner import run, stages
 run.POLL_S = 0.1
 stages.SCHEDULE = [[[stages.Stage(name, "", path=name)]] for name in ("first", "second")]
+stages.LONG_SCHEDULE = [[[stages.Stage("again", "untimed or long_form", path="first", form="--long")]]]
 from tests.runner.__main__ import main
 main()
 """,
@@ -236,9 +240,41 @@ def test_torn_line_loses_no_other_result():
     assert Results(path).states == {"a": "not run", "b": "passed"}
 
 
-def test_every_test_is_in_exactly_one_stage():
+def test_the_long_run_has_its_own_results_and_omits_tests_without_a_long_form():
+    tests = """
+from hypothesis import given, strategies
+@given(strategies.none())
+def test_property(value): pass
+@pytest.mark.parametrize("is_timed", [False, True])
+def test_twice(is_timed): pass
+"""
+    repeated = """
+from tests.support.forms import size
+ROUNDS = size(1, 2, long=3)
+def test_rounds(request):
+    if request.config.option.long: open(".form", "w").close()
+"""
+    directory = commit(tests, {"first/test_c.py": repeated})
+    run()
+    assert not Path(".form").exists()
+    assert "INCOMPLETE" in run("--long", "--report", code=1)
+    assert "PASSED: the whole long run" in run("--long")
+    assert Path(".form").exists()
+    names = [test.partition("::")[2] for test in Results(directory / "again.jsonl").states]
+    assert names == ["test_property", "test_twice[False]", "test_rounds"]
+    assert "belongs to `make test-long`" in run("--stage", "again", code=2)
+
+
+def test_every_test_is_in_one_stage_of_each_run_that_needs_it():
     names = ("deterministic", "timing", "alone", "unprivileged", "in_process", "slow", "integrations")
-    stages = stages_of(SCHEDULE)
-    for path, *values in product({stage.path for stage in stages}, *[(False, True)] * len(names)):
+    names += ("tools", "untimed", "long_form")
+
+    def count(schedule, path, markers):
+        return sum(eval(stage.markers, {}, markers) for stage in stages_of(schedule) if stage.path == path)
+
+    for values in product((False, True), repeat=len(names)):
         markers = dict(zip(names, values, strict=True))
-        assert sum(eval(stage.markers or "True", {}, markers) for stage in stages if stage.path == path) == 1, markers
+        is_only_long = markers["tools"] or markers["untimed"]
+        assert count(SCHEDULE, "tests", markers) == (not is_only_long), markers
+        assert count(LONG_SCHEDULE, "tests", markers) == (is_only_long or markers["long_form"]), markers
+        assert count(LONG_SCHEDULE, "tests/mutants/cases.py", markers) == 1, markers
