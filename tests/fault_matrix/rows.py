@@ -3,8 +3,9 @@
 Each row lists its tests by pytest ID, relative to `tests/`. A test in this directory has its rows' IDs in its name, and
 a row can also list tests from other suites. `python -m tests.fault_matrix` prints the table.
 
-The rows give the full durations and sizes, which `pytest --full` selects. A limit on a latency or a rate is checked in
-the timing suite, where the fault lasts for at most 10 s.
+The rows give the durations and sizes of `pytest --long`. With `--full`, a fault repeats up to five times, and lasts
+just past the timeout under test. A limit on a latency or a rate is checked in the timing suite, where the fault lasts
+for at most 10 s.
 """
 
 from __future__ import annotations

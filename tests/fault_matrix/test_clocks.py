@@ -95,7 +95,7 @@ def test_c01_keys_expire_on_time_while_a_clock_jumps(make_cluster: MakeFaulty, i
     ttl_ms, tolerance_s = (700, TOLERANCE_S) if is_timed else (2 * BUSY_MS, BUSY_MS / 1000)
     number = 0
     for id in (cluster.followers()[0], cluster.wait_for_leader()):
-        until_s = time.monotonic() + size(3, 10 if is_timed else 60)
+        until_s = time.monotonic() + size(3, 3, long=10 if is_timed else 60)
         while expiries_s or time.monotonic() < until_s:
             set_clock(cluster, id, f"offset_ms={rng.choice(JUMPS_MS)}")
             if time.monotonic() < until_s:
@@ -125,7 +125,7 @@ def test_c01_wall_clock_jumps(make_cluster: MakeFaulty) -> None:
     cluster, rng = make_cluster("c01", **LONG_TIMEOUTS), Random("c01")
     with under_traffic(cluster, "c01") as traffic:
         for id in (cluster.followers()[0], cluster.wait_for_leader()):
-            until_s = time.monotonic() + size(2, 60)
+            until_s = time.monotonic() + size(2, 5, long=60)
             while time.monotonic() < until_s:
                 set_clock(cluster, id, f"offset_ms={rng.choice(JUMPS_MS)}")
                 hold_for(0.1)
@@ -151,7 +151,7 @@ def test_c02_monotonic_clocks_have_different_origins(make_cluster: MakeFaulty) -
         with under_traffic(cluster, "c02") as traffic:
             times = TimedWrites(traffic)
             times.write("before", "A")
-            for _ in range(size(2, 20)):
+            for _ in range(size(2, 5, long=20)):
                 traffic.wait_for(50)
                 leader = wait_for_leader_among(cluster, cluster.ids)
                 cluster.kill(leader)
@@ -227,7 +227,7 @@ def test_c04_wall_clocks_run_slow_or_fast(make_cluster: MakeFaulty) -> None:
                 set_clock(cluster, id, f"rate={rate}")
             hold_for(4 * ROUND_INTERVAL_MS / 1000)  # A new rate starts from the true time, so the clocks have jumped.
             times.write(f"{name}, first", right)
-            hold_for(size(3, 30))
+            hold_for(size(3, 5, long=30))
             times.write(f"{name}, last", right)
         assert all(cluster.info(id)["term"] == 1 for id in cluster.ids)
     found = times.read(may_decrease=True)
@@ -245,7 +245,7 @@ def test_c05_stopped_leader(make_cluster: MakeFaulty) -> None:
         times.write("before", others[0])
         with stopped(traffic, leader):
             wait_for_leader_among(cluster, others)
-            hold_for(size(1, 10))
+            hold_for(size(1, 3, long=10))
             times.write("meanwhile", others[0])
         times.write("after", leader)
         for _ in range(3):  # Try to make it the leader again.

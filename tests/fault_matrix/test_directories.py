@@ -186,7 +186,7 @@ def test_d20_two_of_three_wiped(make_cluster: MakeFaulty) -> None:
 # D22
 
 
-@pytest.mark.alone  # The node copies 10 GB to discarded/, which would stall the fsyncs of other clusters.
+@pytest.mark.alone  # The node copies up to 10 GB to discarded/, which would stall the fsyncs of other clusters.
 def test_d22_huge_sparse_segment(make_cluster: MakeFaulty) -> None:
     """The segment ends in zeros, with or without garbage after them. Startup reads it all in bounded memory."""
     cluster = make_cluster("d22.sparse", **SHORT_TIMEOUTS)
@@ -196,7 +196,7 @@ def test_d22_huge_sparse_segment(make_cluster: MakeFaulty) -> None:
             id = cluster.followers()[0]
             cluster.kill(id)
             path = last(cluster.data(id))
-            os.truncate(path, path.stat().st_size + size(128, 10 * 1024) * MIB)
+            os.truncate(path, path.stat().st_size + size(128, 512, long=10 * 1024) * MIB)
             with path.open("ab") as file:
                 file.write(junk)
             log_offset = len(cluster.log_text(id))
@@ -211,7 +211,7 @@ def test_d22_huge_sparse_segment(make_cluster: MakeFaulty) -> None:
 
 
 PEAK_BYTES_MAX = 128 * MIB
-SEGMENTS = size(2_000, 100_000)
+SEGMENTS = size(2_000, 10_000, long=100_000)
 BYTES_PER_SEGMENT = 2048
 
 

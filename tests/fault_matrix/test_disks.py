@@ -46,7 +46,7 @@ def test_d05_flipped_bytes_at_a_minority(make_cluster: MakeFaulty) -> None:
     cluster, rng = make_cluster("d05", segment_bytes=16384, **SHORT_TIMEOUTS), Random("d05")
     with under_traffic(cluster, "d05", pause_ms=LIGHT_PAUSE_MS) as traffic:
         traffic.wait_for(500)
-        for number in range(size(5, 64)):
+        for number in range(size(5, 5, long=64)):
             leader = wait_for_leader_among(cluster, cluster.ids)
             id = leader if number % 3 == 2 else nodes_except(cluster, leader)[number % 2]
             cluster.kill(id)
@@ -139,7 +139,7 @@ def test_d14_slow_fsync_of_the_leader(make_cluster: MakeFaulty, is_timed: bool) 
     cluster = make_cluster("d14.leader", **timeouts_for(is_timed))
     with under_traffic(cluster, "d14.leader") as traffic:
         traffic.wait_for(100)
-        for ms in (50, 1000) if is_timed else size((50, 3000), (50, 3000, 10_000)):
+        for ms in DELAYS_MS if is_timed else size((50, 3000), (50, 3000, 10_000)):
             slow = cluster.wait_for_leader()
             with slow_fsyncs(cluster, slow, ms):
                 if ms == 50:

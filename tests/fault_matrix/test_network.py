@@ -55,7 +55,7 @@ def test_n01_leader_isolated(make_network: MakeProxied, is_timed: bool) -> None:
     cluster, rng = make_network("n01", **DEFAULT_TIMEOUTS), Random("n01")
     durations_s = []
     with under_traffic(cluster, "n01") as traffic:
-        for number in range(size(2, 10 if is_timed else 20)):
+        for number in range(size(2, 5, long=10 if is_timed else 20)):
             traffic.wait_for(50)
             old = cluster.wait_for_leader()
             others = nodes_except(cluster, old)
@@ -83,7 +83,7 @@ def test_n02_follower_isolated_repeatedly(make_network: MakeProxied) -> None:
     cluster = make_network("n02", **LONG_TIMEOUTS)
     with under_traffic(cluster, "n02", pause_ms=LIGHT_PAUSE_MS) as traffic:
         leader, (one, _) = cluster.wait_for_leader(), cluster.followers()
-        for _ in range(size(2, 50)):
+        for _ in range(size(2, 5, long=50)):
             cluster.links.add_rule(links.isolate(cluster.ids, one), held=True)
             eventually(lambda: not cluster.info(one)["leader"], "it misses its leader")
             hold_for(1)
@@ -114,7 +114,7 @@ def test_n04_follower_can_send_but_not_receive(make_network: MakeProxied) -> Non
         cluster.links.add_rule(links.towards(cluster.ids, blocked), held=True)
         eventually(lambda: not cluster.info(blocked)["leader"], "it misses its leader")
         traffic.wait_for(100)
-        hold_for(size(2, 20))
+        hold_for(size(2, 6, long=20))
         assert terms(cluster) == {1}
         cluster.links.heal()
         eventually(lambda: cluster.info(blocked)["leader"] == leader, "it has its leader again")
@@ -138,7 +138,7 @@ def test_n05_partial_partition(make_network: MakeProxied, ids: str, is_timed: bo
         new_leader = wait_for_leader_among(cluster, ids, 5)
         term = cluster.info(new_leader)["term"]
         traffic.wait_for(50)
-        hold_for(2 if is_timed else size(2, 20))
+        hold_for(2 if is_timed else size(2, 6, long=20))
         assert leader_among(cluster, ids) == new_leader
         assert cluster.info(new_leader)["term"] == term
         cluster.links.heal()
@@ -151,7 +151,7 @@ def test_n06_no_majority(make_network: MakeProxied) -> None:
         traffic.wait_for(100)
         cluster.links.add_rule(links.split("AB", "CD", "E"), held=True)
         split_s = time.monotonic()
-        for _ in range(size(1, 10)):
+        for _ in range(size(1, 2, long=10)):
             with ExitStack() as stack:
                 probes = [stack.enter_context(traffic.probe(id)) for id in cluster.ids]
                 for probe in probes:
@@ -173,7 +173,7 @@ def test_n06_no_majority(make_network: MakeProxied) -> None:
 def test_n07_flapping_links(make_network: MakeProxied, is_timed: bool) -> None:
     """The leader's links go down and up every 100 ms. Requests keep completing, and elections are rare."""
     cluster = make_network("n07", **DEFAULT_TIMEOUTS)
-    seconds = size(4, 10 if is_timed else 60)
+    seconds = size(4, 5, long=10 if is_timed else 60)
     with under_traffic(cluster, "n07") as traffic:
         traffic.wait_for(50)
         flapping = links.isolate(cluster.ids, cluster.wait_for_leader())
@@ -203,7 +203,7 @@ def test_n11_black_hole(make_network: MakeProxied, is_timed: bool) -> None:
         if is_timed:
             assert time.monotonic() - began_s < FAILOVER_S_MAX
         traffic.wait_for(100)
-        hold_for(1 if is_timed else size(1, 60))
+        hold_for(size(1, 6, long=6 if is_timed else 60))
         cluster.links.heal()
         cluster.wait_for_leader()
 
@@ -213,7 +213,7 @@ def test_n12_cut_in_the_middle_of_a_frame(make_network: MakeProxied) -> None:
     cluster = make_network("n12", **DEFAULT_TIMEOUTS)
     with under_traffic(cluster, "n12") as traffic:
         cluster.links.add_rule(cluster.links.all, cuts=0.02)
-        cuts = size(20, 500)
+        cuts = size(20, 50, long=500)
         eventually(lambda: cluster.links.counts().get("cuts", 0) > cuts, "many are cut", size(60, 600))
         traffic.wait_for(50)
         cluster.links.heal()
@@ -234,7 +234,7 @@ def test_n13_low_bandwidth_to_a_follower(make_network: MakeProxied, is_timed: bo
         resident_bytes = cluster.resident_bytes(leader)
         cluster.links.add_rule(links.towards(cluster.ids, slow), bytes_per_second=32_000)
         slow_s = time.monotonic()
-        hold_for(size(3, 10 if is_timed else 60))
+        hold_for(size(3, 6, long=10 if is_timed else 60))
         until_s = time.monotonic()
         lag = cluster.info(leader)[f"member_{slow}"]["lag"]
         assert cluster.resident_bytes(leader) < resident_bytes + 32 * 1024 * 1024
@@ -250,7 +250,7 @@ def test_n14_healed_in_the_middle_of_an_election(make_network: MakeProxied) -> N
     """The old leader rejoins just as another node starts to campaign."""
     cluster = make_network("n14", **SHORT_TIMEOUTS)
     with under_traffic(cluster, "n14") as traffic:
-        for _ in range(size(3, 30)):
+        for _ in range(size(3, 5, long=30)):
             traffic.wait_for(30)
             old = wait_for_leader_among(cluster, cluster.ids)
             others = nodes_except(cluster, old)

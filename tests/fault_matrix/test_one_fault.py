@@ -27,6 +27,6 @@ FAULTS_OF_ROWS = {
 def test_n08_n09_n10_n14_p03_p08_d01_torture_with_one_fault(
     tmp_path: Path, library: Path, seed: int, kind: str
 ) -> None:
-    totals = Run(tmp_path, library, seed, rounds=size(1, 10), kinds=[kind], log=print).run()
+    totals = Run(tmp_path, library, seed, rounds=size(1, 2, long=10), kinds=[kind], log=print).run()
     assert totals.violations == []
     assert totals.faults[kind] > 0

@@ -104,10 +104,10 @@ def test_n09_lost_packets(make_cluster: MakeFaulty, namespace: Namespace) -> Non
         traffic.wait_for(100)
         namespace.drop_packets(LOST_PERCENT, list(cluster.peer_ports.values()))
         try:
-            rounds, began_s = size(1, 15), time.monotonic()
+            rounds, began_s = size(1, 2, long=15), time.monotonic()
             for _ in range(rounds):
                 traffic.wait_for(ROUND_REPLIES, ROUND_S + BAD_LUCK_S)
             assert time.monotonic() - began_s < rounds * ROUND_S + BAD_LUCK_S
-            assert namespace.dropped_packets() > size(20, 1000)
+            assert namespace.dropped_packets() > size(20, 100, long=1000)
         finally:
             namespace.heal()

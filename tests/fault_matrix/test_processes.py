@@ -44,7 +44,7 @@ def test_p01_leader_killed(make_cluster: MakeFaulty, is_timed: bool) -> None:
     cluster = make_cluster("p01", **DEFAULT_TIMEOUTS)
     durations_s = []
     with under_traffic(cluster, "p01") as traffic:
-        for number in range(size(3, 40) if is_timed else 3):
+        for number in range(size(3, 5, long=40) if is_timed else 3):
             traffic.wait_for(50)
             leader = cluster.wait_for_leader()
             with traffic.probe(nodes_except(cluster, leader)[number % 2]) as probe:
@@ -55,7 +55,8 @@ def test_p01_leader_killed(make_cluster: MakeFaulty, is_timed: bool) -> None:
             cluster.start(leader)
     if is_timed:
         assert max(durations_s) < FAILOVER_S_MAX, durations_s
-        usual_s = size(statistics.median(durations_s), statistics.quantiles(durations_s, n=20)[-1])
+        median_s = statistics.median(durations_s)
+        usual_s = size(median_s, median_s, long=statistics.quantiles(durations_s, n=20)[-1])
         assert usual_s < FAILOVER_S, durations_s
 
 
@@ -103,7 +104,7 @@ def test_p04_majority_killed(make_cluster: MakeFaulty) -> None:
             cluster.wait_for_leader()
 
 
-PAUSES_S = size((0.2, 0.6, 3.0), (0.2, 0.6, 1.0, 3.0, 5.0, 10.0, 30.0))
+PAUSES_S = size((0.2, 0.6, 3.0), (0.2, 0.6, 1.0, 3.0, 6.0), long=(0.2, 0.6, 1.0, 3.0, 5.0, 10.0, 30.0))
 
 
 def test_p05_paused_leader_answers_no_stale_read(make_cluster: MakeFaulty) -> None:
@@ -142,7 +143,7 @@ def test_p06_paused_follower_does_not_delay_other_nodes(make_cluster: MakeFaulty
         hold_for(1)
         with stopped(traffic, paused):
             paused_s = time.monotonic()
-            hold_for(size(4, 10 if is_timed else 60))
+            hold_for(size(4, 6, long=10 if is_timed else 60))
             until_s = time.monotonic()
         goal = cluster.info(others[0])["last_seq"]
         eventually(lambda: cluster.info(paused)["applied_seq"] >= goal, "it catches up")
@@ -239,7 +240,7 @@ def test_p13_rolling_restarts(make_cluster: MakeFaulty) -> None:
     """No request to a node that has finished loading fails or has an unknown outcome."""
     cluster = make_cluster("p13", **LONG_TIMEOUTS)
     with under_traffic(cluster, "p13") as traffic:
-        for _ in range(size(2, 20)):
+        for _ in range(size(2, 5, long=20)):
             for id in cluster.ids:
                 traffic.wait_for(50)
                 assert cluster.stop(id) == 0

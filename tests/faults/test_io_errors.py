@@ -25,7 +25,7 @@ from tests.support.faults.cluster import (
 )
 from tests.support.forms import size
 
-FSYNCS = size(4, 50)
+FSYNCS = size(4, 5, long=50)
 """How many of the first fsync calls are tested."""
 
 

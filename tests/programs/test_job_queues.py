@@ -1,6 +1,7 @@
 """Tests that job queue libraries lose no job, and that their workers survive, while nodes fail.
 
-`KVNODE_PROGRAMS_JOBS` and `KVNODE_PROGRAMS_FAULTS` change the size of a run. With `-rP`, pytest shows what was counted.
+`KVNODE_PROGRAMS_JOBS` and `KVNODE_PROGRAMS_FAULTS` change the size of a run with `--long`. With `-rP`, pytest shows
+what was counted.
 """
 
 from __future__ import annotations
@@ -14,12 +15,25 @@ from pathlib import Path
 import pytest
 import redis
 
-from tests.programs.job_application import FAULTS, PROGRAMS, Application, Counts, kill_leader, lose_quorum, run_jobs
+from tests.programs.job_application import (
+    FAULT_COUNT,
+    FAULTS,
+    PROGRAMS,
+    Application,
+    Counts,
+    kill_leader,
+    lose_quorum,
+    run_jobs,
+)
 from tests.programs.launching import ENVIRONMENT, SERVER
 from tests.support.cluster.harness import PRODUCT_TIMEOUTS, Cluster
+from tests.support.forms import size
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")]
 
+ROUNDS = size(len(FAULTS), len(FAULTS), long=FAULT_COUNT)
+OUTAGE_S = size(15, 15, long=60)
+"""An outage outlasts a request's timeout of 4 s, and the 10 s within which a receipt returns its job."""
 CELERY_BUG = "Unrecoverable error: AttributeError(\"'NoneType' object has no attribute 'hostname'\")"
 """Celery 5.7.0 can exit like this, with Redis too, if it holds a job and its connection closes during a BRPOP."""
 
@@ -36,13 +50,13 @@ def deployed(tmp_path: Path) -> Iterator[Cluster]:
 @pytest.mark.parametrize("library", ["celery", "bullmq", "streaq"])
 def test_every_job_runs_once_at_a_surviving_node(library: str, cluster: Cluster, tmp_path: Path) -> None:
     node = cluster.followers()[0]
-    assert run_jobs(library, cluster, [node], [kill_leader], tmp_path) == Counts()
+    assert run_jobs(library, cluster, [node], [kill_leader], tmp_path, ROUNDS) == Counts()
     cluster.wait_until_equal()
 
 
 @pytest.mark.parametrize("library", PROGRAMS)
 def test_no_job_is_lost_through_sentinel(library: str, deployed: Cluster, tmp_path: Path) -> None:
-    assert run_jobs(library, deployed, deployed.ids, FAULTS, tmp_path).lost_jobs == 0
+    assert run_jobs(library, deployed, deployed.ids, FAULTS, tmp_path, ROUNDS).lost_jobs == 0
     deployed.wait_until_equal()
 
 
@@ -54,7 +68,10 @@ def pause_writes(cluster: Cluster, leader: str) -> None:
 
 @pytest.mark.parametrize(
     ("options", "faults"),
-    [({"socket_timeout": 5}, [pause_writes] * 4), ({"sep": ":", "global_keyprefix": "shop:"}, [kill_leader] * 6)],
+    [
+        ({"socket_timeout": 5}, [pause_writes] * size(2, 2, long=4)),
+        ({"sep": ":", "global_keyprefix": "shop:"}, [kill_leader] * size(3, 3, long=6)),
+    ],
     ids=["pauses", "separator"],
 )
 def test_celery_loses_no_job_with_transport_options(
@@ -70,7 +87,7 @@ def test_celery_loses_no_job_with_transport_options(
     [("celery", ""), ("celery", "celery56"), ("bullmq", ""), ("rq", "")],
     ids=["celery", "celery 5.6.3", "bullmq", "rq"],
 )
-def test_workers_outlive_a_minute_without_a_quorum(
+def test_workers_outlive_the_loss_of_the_quorum(
     library: str, libraries: str, is_busy: bool, deployed: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(ENVIRONMENT, "VISIBILITY_TIMEOUT", "30")  # Celery would keep a reserved job for an hour.
@@ -81,7 +98,7 @@ def test_workers_outlive_a_minute_without_a_quorum(
         application.run_some(300)
         if not is_busy:
             application.wait_for_all_jobs()
-        lose_quorum(deployed, leader, 60)
+        lose_quorum(deployed, leader, OUTAGE_S)
         application.run_some(300)
         application.wait_for_all_jobs()
         counts = application.finish()

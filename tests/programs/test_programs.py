@@ -25,6 +25,7 @@ from tests.programs.launching import (
     leader_other_than,
 )
 from tests.support.cluster.harness import HOST, Cluster
+from tests.support.forms import size
 
 QUICK = ["redis_lock.py", "redis_transaction.py", "django_cache.py"]
 ALL = [
@@ -105,5 +106,6 @@ def test_socket_io_with_many_namespaces(request: pytest.FixtureRequest, tmp_path
 
 
 @pytest.mark.parametrize("program", ALL)
-def test_library_survives_three_leader_kills(program: str, request: pytest.FixtureRequest, tmp_path: Path) -> None:
-    use(program, request, tmp_path, 18, [5, 3, 3])
+def test_library_survives_leader_kills(program: str, request: pytest.FixtureRequest, tmp_path: Path) -> None:
+    seconds, kills_s = size((8, [5]), (8, [5]), long=(18, [5, 3, 3]))
+    use(program, request, tmp_path, seconds, kills_s)

@@ -37,7 +37,7 @@ pytestmark = [
 
 REDIS_RELEASE = os.environ.get("KVNODE_PROGRAMS_REDIS")
 MIB = 1024 * 1024
-FAULT_S = size(6, 30)
+FAULT_S = size(6, 6, long=30)
 """The programs' commands time out after 2 s, and Sidekiq sends each one twice."""
 
 
@@ -46,7 +46,7 @@ class Library:
     name: str
     program: str
     requirements: str = ""
-    jobs: int = size(30, 200)
+    jobs: int = size(30, 30, long=200)
     recovery_s: int = size(15, 40)
     """How long to wait while no job finishes. A receipt returns its job within 10 s."""
     dropped_at_timeouts: int = 0
@@ -58,7 +58,7 @@ LIBRARIES = [
     Library("rq", "chained_jobs.py", "queues", recovery_s=90),  # RQ leaves an abandoned job alone for over a minute.
     Library("huey", "chained_jobs.py", "queues", dropped_at_timeouts=3),
     Library("bullmq", "chained-bullmq.mjs"),
-    Library("sidekiq", "chained_sidekiq.rb", jobs=size(100, 500), dropped_at_timeouts=6),
+    Library("sidekiq", "chained_sidekiq.rb", jobs=size(100, 100, long=500), dropped_at_timeouts=6),
 ]
 
 

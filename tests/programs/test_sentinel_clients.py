@@ -113,11 +113,11 @@ def test_client_leaves_a_frozen_leader_when_its_sentinel_announces_another(
         assert client.error_codes() == set()
 
 
-@pytest.mark.parametrize("seconds_max", [float("inf"), pytest.param(20, marks=pytest.mark.timing)])
+@pytest.mark.parametrize("is_timed", [False, pytest.param(True, marks=pytest.mark.timing)])
 @pytest.mark.parametrize("fault", ["killed", "frozen"])
 @pytest.mark.parametrize("program", [*GENERATED, "sentinel_redis_py.py asyncio"])
 def test_generated_configuration_loses_and_repeats_no_write(
-    program: str, fault: str, seconds_max: float, tmp_path: Path
+    program: str, fault: str, is_timed: bool, tmp_path: Path
 ) -> None:
     """In this order, the nodes are those that `kvnode client-config` prints."""
     with closing(SecuredCluster(tmp_path / "cluster", "localhost", "required")) as cluster:
@@ -127,7 +127,8 @@ def test_generated_configuration_loses_and_repeats_no_write(
             began_s = time.monotonic()
             client.wait_for_progress()
             print(f"{program}: continued after {(seconds := time.monotonic() - began_s):.1f} s")
-            assert seconds < seconds_max
+            if is_timed:
+                assert seconds < 20
             # Only the program repeats a write, after it has seen an error.
             assert client.repeated_writes() <= min(1, (tmp_path / "output").read_text().count("failed"))
             assert client.error_codes() == set()

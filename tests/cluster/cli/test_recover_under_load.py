@@ -81,7 +81,7 @@ def write(addresses, numbers, is_done):
     "is_large", [False, pytest.param(True, marks=[pytest.mark.slow, pytest.mark.alone, pytest.mark.timeout(3600)])]
 )
 def test_all_keys_return_and_no_write_is_overwritten(make_cluster, tmp_path, is_large):
-    keys = size(50_000, 1_000_000) if is_large else 30_000
+    keys = size(50_000, 50_000, long=1_000_000) if is_large else 30_000
     cluster = started(make_cluster())
     for _ in replies(cluster, keys, creation):
         pass

@@ -68,7 +68,7 @@ def test_repeated_transfers_under_load_fail_no_request(shared: Cluster) -> None:
         writers = [pool.submit(write, *key) for key in counts]
         try:
             leader = shared.wait_for_leader()
-            for asked in shared.ids * size(2, 34):
+            for asked in shared.ids * size(2, 2, long=34):
                 wait_for_every_client()
                 target = shared.ids[shared.ids.index(leader) - 1] if asked != "C" else "B" if leader == "A" else "A"
                 message = f"Transferred leadership from {leader} to {target}."

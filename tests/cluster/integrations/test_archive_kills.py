@@ -114,7 +114,7 @@ def count_merged(names):
 
 @pytest.mark.slow
 def test_random_points_restore_to_the_committed_state_after_kills(s3, make_cluster):
-    rounds, points, keep_s = size((3, 4, 20), (10, 20, 120))
+    rounds, points, keep_s = size((3, 4, 20), (3, 4, 20), long=(10, 20, 120))
     rng = random.Random(seed := int(os.environ.get("SEED", 1)))
     print(f"SEED={seed}")
     cluster, reports = started(make_cluster()), []

@@ -7,11 +7,12 @@ from tests.support.cluster.harness import PATIENT_TIMEOUTS, PRODUCT_TIMEOUTS
 from tests.support.forms import size
 
 SIZES = [(50_000, 1_024), (20_000, 4_096)]
+TIMED_SIZES = size(SIZES, SIZES, long=[*SIZES, (500_000, 1_024)])
 BACKLOGS = pytest.mark.parametrize(
     ("count", "width", "is_timed"),
     [
         *((*each, False) for each in SIZES),
-        *(pytest.param(*each, True, marks=pytest.mark.timing) for each in size(SIZES, [*SIZES, (500_000, 1_024)])),
+        *(pytest.param(*each, True, marks=pytest.mark.timing) for each in TIMED_SIZES),
     ],
 )
 

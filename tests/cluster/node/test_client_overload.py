@@ -1,7 +1,8 @@
 """Crowds of careless clients neither crash a member whose process is capped, nor cause an election.
 
 The members have `maxmemory` 256 MiB and a cap of 1.5 GiB. `pytest -s` prints the figures. The timing suite runs every
-crowd with the default timeouts. The mixed crowd also runs with long ones, which a busy machine can meet.
+crowd with the default timeouts. The mixed crowd also runs with long ones, which a busy machine can meet. The crowds
+alternate between the leader and a follower. In the long form, each crowd meets both.
 """
 
 import asyncio
@@ -12,6 +13,7 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from itertools import cycle, product
 
 import pytest
 import redis
@@ -20,6 +22,7 @@ import uvloop
 from kvnode.config.config import MIB
 from tests.support.cluster.harness import PATIENT_TIMEOUTS, PRODUCT_TIMEOUTS, eventually
 from tests.support.every_command import as_array
+from tests.support.forms import size
 
 pytestmark = pytest.mark.slow
 
@@ -178,9 +181,17 @@ def member(cluster, role):
     return cluster.wait_for_leader() if role == "leader" else cluster.followers()[0]
 
 
-@pytest.mark.parametrize("role", ["leader", "follower"])
+ROLES = ["leader", "follower"]
+ALTERNATING = list(zip(CROWDS, cycle(ROLES)))
+TIMED_CROWDS = size(ALTERNATING, ALTERNATING, long=list(product(CROWDS, ROLES)))
+
+
 @pytest.mark.parametrize(
-    ("name", "is_timed"), [("mixed", False), *(pytest.param(name, True, marks=pytest.mark.timing) for name in CROWDS)]
+    ("name", "is_timed", "role"),
+    [
+        *(("mixed", False, role) for role in ROLES),
+        *(pytest.param(name, True, role, marks=pytest.mark.timing) for name, role in TIMED_CROWDS),
+    ],
 )
 def test_a_crowd_causes_no_crash_and_no_election(make_cluster, name, is_timed, role):
     capped = start_capped(make_cluster, PRODUCT_TIMEOUTS if is_timed else PATIENT_TIMEOUTS)
@@ -211,7 +222,7 @@ def test_a_crowd_causes_no_crash_and_no_election(make_cluster, name, is_timed, r
         assert not group.is_served or outcomes == {"served": group.count}
 
 
-@pytest.mark.parametrize("role", ["leader", "follower"])
+@pytest.mark.parametrize("role", ROLES)
 @pytest.mark.parametrize("writes", [False, True])
 def test_a_pipeline_of_a_million_commands_completes(make_cluster, role, writes):
     """It takes longer than the default request timeout, but keeps making progress."""
@@ -231,7 +242,7 @@ def test_a_pipeline_of_a_million_commands_completes(make_cluster, role, writes):
     assert is_right
 
 
-@pytest.mark.parametrize("role", ["leader", "follower"])
+@pytest.mark.parametrize("role", ROLES)
 @pytest.mark.timing
 def test_a_write_with_a_huge_reply_gets_it_without_an_election(make_cluster, role):
     cluster = make_cluster("ABC", {"output_bytes_max": "1GiB", "script_memory_bytes_max": "2GiB", **PRODUCT_TIMEOUTS})

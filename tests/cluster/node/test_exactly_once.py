@@ -111,7 +111,7 @@ def settlements(cluster):
 
 @pytest.mark.parametrize(
     ("faults", "count"),
-    [([kill, freeze], 12), pytest.param([kill] * size(5, 100), 50, marks=pytest.mark.slow)],
+    [([kill, freeze], 12), pytest.param([kill] * size(5, 10, long=100), 50, marks=pytest.mark.slow)],
     ids=["a kill and a freeze", "many kills"],
 )
 @pytest.mark.timeout(2400)
@@ -131,7 +131,7 @@ def test_no_write_is_applied_twice_in_a_cluster_with_release_0_2_0(make_cluster,
     cluster = make_cluster()
     cluster.environments = {member: release_environment("0.2.0") for member in old}
     with counting(started(cluster), 12) as clients:
-        for _ in range(size(3, 6)):
+        for _ in range(size(3, 3, long=6)):
             fail_leader(cluster, clients, kill)
     assert clients.errors
     assert all("UNKNOWN " in str(error) or code_of(error) == "CLUSTERDOWN" for error in clients.errors)

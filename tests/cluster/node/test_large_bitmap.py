@@ -21,9 +21,15 @@ def bitmap():
     return Random(1).randbytes(SIZE - 1) + b"\0"
 
 
-def test_commands_through_a_follower_and_catch_up_cause_no_election(make_cluster, bitmap, is_timed):
-    """The timed run catches up from the log, and the other one from a checkpoint."""
-    cluster = started(make_cluster(options=PRODUCT_TIMEOUTS if is_timed else PATIENT_TIMEOUTS | {"retain_bytes": 0}))
+@pytest.mark.parametrize(
+    "options",
+    [
+        pytest.param(PRODUCT_TIMEOUTS, id="from the log", marks=pytest.mark.timing),
+        pytest.param(PATIENT_TIMEOUTS | {"retain_bytes": 0}, id="from a checkpoint"),
+    ],
+)
+def test_commands_through_a_follower_and_catch_up_cause_no_election(make_cluster, bitmap, options):
+    cluster = started(make_cluster(options=options))
     follower, absent = cluster.followers()
     client, term = cluster.client(follower), cluster.info(follower)["term"]
     cluster.kill(absent)

@@ -128,7 +128,10 @@ def single(make_cluster: MakeCluster) -> Cluster:
 
 @pytest.fixture(params=[pytest.param(False, id="untimed"), pytest.param(True, id="timed", marks=pytest.mark.timing)])
 def is_timed(request: pytest.FixtureRequest) -> bool:
-    """Runs a test twice: in its own suite, and in `timing`. Only the second run may assert a time or a rate."""
+    """Runs a test twice: in its own suite, and in `timing`. Only the second run may assert a time or a rate.
+
+    `make test-all` omits the first run, so the second must cover the same scenario.
+    """
     return bool(request.param)
 
 
