@@ -234,7 +234,7 @@ def test_n13_low_bandwidth_to_a_follower(make_network: MakeProxied, is_timed: bo
         resident_bytes = cluster.resident_bytes(leader)
         cluster.links.add_rule(links.towards(cluster.ids, slow), bytes_per_second=32_000)
         slow_s = time.monotonic()
-        hold_for(size(3, 6, long=10 if is_timed else 60))
+        hold_for(size(3, 10, long=10 if is_timed else 60))
         until_s = time.monotonic()
         lag = cluster.info(leader)[f"member_{slow}"]["lag"]
         assert cluster.resident_bytes(leader) < resident_bytes + 32 * 1024 * 1024

@@ -182,15 +182,18 @@ def member(cluster, role):
 
 
 ROLES = ["leader", "follower"]
-ALTERNATING = list(zip(CROWDS, cycle(ROLES)))
-TIMED_CROWDS = size(ALTERNATING, ALTERNATING, long=list(product(CROWDS, ROLES)))
+
+
+def with_roles(cases):
+    alternating = list(zip(cases, cycle(ROLES)))
+    return size(alternating, alternating, long=list(product(cases, ROLES)))
 
 
 @pytest.mark.parametrize(
     ("name", "is_timed", "role"),
     [
         *(("mixed", False, role) for role in ROLES),
-        *(pytest.param(name, True, role, marks=pytest.mark.timing) for name, role in TIMED_CROWDS),
+        *(pytest.param(name, True, role, marks=pytest.mark.timing) for name, role in with_roles(CROWDS)),
     ],
 )
 def test_a_crowd_causes_no_crash_and_no_election(make_cluster, name, is_timed, role):
@@ -222,8 +225,7 @@ def test_a_crowd_causes_no_crash_and_no_election(make_cluster, name, is_timed, r
         assert not group.is_served or outcomes == {"served": group.count}
 
 
-@pytest.mark.parametrize("role", ROLES)
-@pytest.mark.parametrize("writes", [False, True])
+@pytest.mark.parametrize(("writes", "role"), with_roles([False, True]))
 def test_a_pipeline_of_a_million_commands_completes(make_cluster, role, writes):
     """It takes longer than the default request timeout, but keeps making progress."""
     capped = start_capped(
