@@ -74,7 +74,7 @@ class ScanOrder:
         if exists == (index < len(places) and places[index] == place):
             return
         if not exists:
-            del places[index], names[index]
+            del places[index], names[index : index + 1]  # From Python 3.13 on, deleting one item never shrinks a list.
             if not self._merge(number):
                 self._merge(number - 1)
             return
