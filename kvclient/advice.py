@@ -32,6 +32,7 @@ class Cause(Enum):
     LOADING = auto()
     WRONG_PORT = auto()  # a node's peer, HTTP or Sentinel port
     OTHER_SERVICE = auto()  # a server that is no kvnode
+    OTHER_MEMBER = auto()  # a node with another id than the expected one
     OTHER_CLUSTER = auto()
     NOT_ADMITTED = auto()  # the login or TLS has failed
     NOT_PERMITTED = auto()  # the user may not run the command

@@ -9,7 +9,10 @@ A tool finds the leader in three steps:
    no leader has answered, whatever a node with a lower term claims. The exception is a node that knows no leader while
    a quorum follows one: it is cut off, so its term is ignored.
 
-A view describes one moment. A tool that needs a leader takes new views until one has it.
+`leader` has answered itself, so a change can rely on it. `named_leader` is whom the nodes follow, even if that member
+is silent. `presumed_leader` is for reports, and accepts the followers' word only if the leader could not be asked.
+
+A view describes one moment. kvnode/admin/cluster/retrying.py says which tools take another, and for how long.
 """
 
 from __future__ import annotations

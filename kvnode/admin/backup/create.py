@@ -173,6 +173,11 @@ def _read(directory: Path, made: Path, reporter: Reporter, *, with_log: bool) ->
                 raise
         else:
             break
+    if copy.why_no_older:
+        reporter.warn(
+            f"the backup can be restored only from seq {copy.source.begin.seq}, because {directory} has a gap: "
+            f"{copy.why_no_older}. Other members may have the earlier entries"
+        )
     if copy.why:
         reporter.note(
             f"the backup ends at seq {copy.source.end.seq} because {directory} has a gap: {copy.why}. Other "

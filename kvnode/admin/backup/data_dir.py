@@ -66,6 +66,8 @@ class DirectoryScan:
     may_vote: bool
     restored_from: str
     """The origin in the node metadata, or "" if none is recorded."""
+    why_no_older: str
+    """The gap that keeps `source` from starting earlier although that was requested, or ""."""
 
 
 def scan_directory(
@@ -98,11 +100,13 @@ def scan_directory(
 
     origin = chosen[0]
     found, runs = look(origin)
+    why_no_older = ""
     for older in reversed(chosen[1:] if from_oldest else []):
         more, longer = look(older)
         if _end(older, longer) == _end(origin, runs):
             origin, found, runs = older, more, longer
             break
+        why_no_older = _why(more, _end(older, longer))
     end = _end(origin, runs)
     begin_ms = origin.checkpoint.time_ms if origin.checkpoint else 0
     return DirectoryScan(
@@ -125,6 +129,7 @@ def scan_directory(
         read_membership(files, found, runs),
         notes.identity is not None and notes.identity.may_vote,
         notes.identity.origin if notes.identity else "",
+        why_no_older,
     )
 
 

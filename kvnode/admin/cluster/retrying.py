@@ -12,12 +12,15 @@ A tool retries what may pass without the operator, and gives up at once on every
     a member fails while its log is being fetched        asks each of the others, and then retries
     access is denied, or another cluster answers         raises Refusal
 
-It retries every POLL_S for PATIENCE_S, and then fails with the last reason. Waiting for progress, such as a learner's
-catch-up, ends only at the command's --timeout. `kvnode archive` is a service, so it outlasts any outage. A command that
-only describes the cluster asks once, and so do `checkpoint` and `transfer-leader` before they start to wait.
+It retries every POLL_S for PATIENCE_S, and then fails with the last reason. These commands differ:
 
-`kvnode recover` writes its keys with the client of `kvclient import`, which retries by its own rules
-(kvclient/migration/servers/server.py).
+- `status`, `client-config` and the `list` commands need no leader, and ask once.
+- `checkpoint` and `transfer-leader` send their request once, and then poll for its effect. `checkpoint` fails as soon
+  as a member falls silent, or does not begin within 30 s.
+- `member` waits for a new node and for its catch-up until --timeout.
+- `archive` is a service, so it outlasts any outage. With --once, it retries each step for 15 s.
+- `recover` writes its keys with the client of `kvclient import`, which retries for 30 s
+  (kvclient/migration/servers/server.py).
 """
 
 from __future__ import annotations

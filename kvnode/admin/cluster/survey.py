@@ -157,7 +157,7 @@ class Survey:
             return Answer(address, info, Problem.of(error), id)
         if id and info.node != id:  # Only the identity is kept, which shows whether the node is a stranger.
             identity = NodeInfo.of({"cluster_identity": info.cluster_identity}) if info.cluster_identity else NO_INFO
-            return Answer(address, identity, Problem(f"is {info.node}, not {id}"), id)
+            return Answer(address, identity, Problem(f"is {info.node}, not {id}", cause=Cause.OTHER_MEMBER), id)
         return Answer(address, info, expected_id=id) if info.is_ready else Answer(address, NO_INFO, NOT_A_KVNODE, id)
 
     def _with_listed_address(self, answer: Answer) -> Answer:

@@ -54,17 +54,19 @@ def find_point(place: Place, wanted: Wanted, scope: Scope, reporter: Reporter) -
         if latest:
             reporter.warn(f"this undoes only the flush at seq {seq}; for the one before it, use --undo {latest[0]}")
         undone = range(seq, seq + 1)
-    elif not undone:
-        found = place.read(wanted.seq or SEQ_MAX, wanted.time_ms)
-        source, seq, scan = found.source, found.until_seq, found.scan
     else:
-        source, seq = place.read_range(undone.start - 1, undone[-1]), undone[-1]
+        if undone:
+            found = place.read_range(undone.start - 1, undone[-1])
+        else:
+            found = place.read(wanted.seq or SEQ_MAX, wanted.time_ms)
+        source, seq, scan = found.source, found.until_seq, found.scan
     point = Point(source, source.end.seq if seq == SEQ_MAX else seq, undone)
     if (undone.start - 1 if undone else point.seq) < source.begin.seq:
         raise NoStateError(f"{point.option} is too early for {place}, which covers {extent(source)}.")
     if point.seq > source.end.seq:
-        raise Refusal(f"{point.option} is too late for {place}, which covers {extent(source)}")
-    if scan:
+        gap = f" and then has a gap: {scan.why}. Use another member's log" if scan and scan.why else ""
+        raise Refusal(f"{point.option} is too late for {place}, which covers {extent(source)}{gap}")
+    if scan and not undone:
         if scan.why and point.seq == source.end.seq:
             reporter.warn(f"{place} ends at seq {point.seq} because it has a gap: {scan.why}")
         if point.seq > scan.commit_seq:

@@ -5,8 +5,8 @@
     any other directory                                    DataDirectory
     anything else                                          BackupFile, which refuses other files once it is read
 
-Every place is read as a LogSource: a state and the contiguous records after it. A running cluster is no place. A tool
-first saves its log as a backup (backup/create.py), and opens that file.
+A *place* is what the help calls SOURCE. Reading one gives a LogSource: a state and the contiguous records after it. A
+running cluster is no place, so a tool first saves its log as a backup (backup/create.py), and opens that file.
 
 `kvnode verify` and `inspect-log` must show corrupt parts too, so they go on to a place's `path` or `reader`.
 """
@@ -102,9 +102,9 @@ class Place(ABC):
     def read(self, until_seq: int = SEQ_MAX, time_ms: int | None = None) -> Reading:
         """Read the state at a seq or a time, whichever comes first. The default is the newest state."""
 
-    def read_range(self, first_seq: int, last_seq: int) -> LogSource:
-        """Return a source with every state from `first_seq` to `last_seq`, as far as the place has them."""
-        return self.read(first_seq).source
+    def read_range(self, first_seq: int, last_seq: int) -> Reading:
+        """Read every state from `first_seq` to `last_seq`, as far as the place has them."""
+        return replace(self.read(first_seq), until_seq=last_seq)
 
     def read_recent(self) -> LogSource:
         """Return the log in which to look for a mistake: all of it, or the last day of an archive."""
@@ -149,7 +149,7 @@ class BackupFile(LocalPlace):
             return
         head = read_piece(REAL, self.path, 0, 512)
         if any(head[at:].startswith(signs) for at, signs in PACKED.items()):
-            raise Refusal(f"{self} is an archive; unpack it first")
+            raise Refusal(f"{self} is a tar, zip or compressed file; unpack it first")
         raise Refusal(f"{self} is not a backup, or its header is corrupt")
 
 
@@ -164,7 +164,10 @@ class DataDirectory(LocalPlace):
 
     def read_recent(self) -> LogSource:
         require_data_directory(self.path)
-        return self._scan(SEQ_MAX, from_oldest=True).source
+        scan = self._scan(SEQ_MAX, from_oldest=True)
+        for why in filter(None, (scan.why_no_older, scan.why)):
+            self._reporter.warn(f"only a part of {self} is searched, because it has a gap: {why}")
+        return scan.source
 
     def _scan(self, until_seq: int, *, from_oldest: bool = False) -> DirectoryScan:
         with self._reporter.progress(f"reading {self}") as progress:
@@ -184,11 +187,11 @@ class Archive(Place):
         seq = until_seq if time_ms is None else seq_in_archive(self.reader, time_ms, until_seq)
         return Reading(self.reader.source(seq), seq)
 
-    def read_range(self, first_seq: int, last_seq: int) -> LogSource:
+    def read_range(self, first_seq: int, last_seq: int) -> Reading:
         """The records after `first_seq` are streamed."""
         archive = self.reader
         start = archive.source(first_seq)
-        last_seq = min(last_seq, archive.catalog.last_seq)
+        until_seq, last_seq = last_seq, min(last_seq, archive.catalog.last_seq)
 
         def records() -> Iterator[Record]:
             yield from start.records()
@@ -199,7 +202,7 @@ class Archive(Place):
 
         runs = [run for run in archive.catalog.runs_after(start.end.seq) if run.first_seq <= last_seq]
         size, end_ms = start.size + sum(run.size for run in runs), runs[-1].latest_ms if runs else start.end_ms
-        return replace(start, end=RecordEnd(last_seq), end_ms=end_ms, size=size, records=records)
+        return Reading(replace(start, end=RecordEnd(last_seq), end_ms=end_ms, size=size, records=records), until_seq)
 
     def read_recent(self) -> LogSource:
         catalog = self.reader.catalog
@@ -211,7 +214,7 @@ class Archive(Place):
         for missing in catalog.missing_ranges():
             if missing.last_seq >= first_seq:
                 self._reporter.warn(f"{self}: {missing}")
-        return self.read_range(first_seq, span.last_seq)
+        return self.read_range(first_seq, span.last_seq).source
 
     def read_newest(self) -> LogSource:
         last_seq, source = self.reader.catalog.last_seq, self.reader.newest_readable()

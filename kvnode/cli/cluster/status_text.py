@@ -93,7 +93,10 @@ def summary(overview: Overview, warnings: Sequence[str] = ()) -> str:
         return "\n".join([f"The state of the cluster is unknown, because {reason}.", *problems, *warnings])
     if overview.is_silent:
         advice = "Start the nodes with `kvnode start`, or pass their addresses with --cluster or --node."
-        if any(member.problem.cause is not Cause.CONNECTION_REFUSED for member in view.answers):
+        causes = {member.problem.cause for member in view.answers}
+        if Cause.OTHER_MEMBER in causes:
+            advice = "Correct the ids in the member list, or pass one address with --node."
+        elif causes != {Cause.CONNECTION_REFUSED}:
             advice += (
                 " Without a quorum, a node answers only local users, such as admin, and a load balancer may drop it."
             )

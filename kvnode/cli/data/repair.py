@@ -32,14 +32,15 @@ def repair(connect: Connect, data: Path, nodes: tuple[str, ...], file: Path | No
     missing range, so any member is a safe source. An interrupted repair resumes when you run it again.
 
     `kvnode start` does the same repair automatically. Only `kvnode start` can repair the end of the log, the metadata
-    files (ballot, mark, identity) and checkpoints.
+    files (ballot, mark, identity) and checkpoints. The log before the newest checkpoint is not needed for a start, so
+    corruption there only causes a warning.
 
     If the members require TLS, pass the --config of the node that owns DATA, or its certificate with the --tls options.
     No user is needed, unless --node names a client port.
 
     \b
     Exit codes:
-      0    no corruption remains
+      0    no corruption remains in the log that a start needs
       1    some corruption remains, or a disk I/O error occurred
       2    invalid usage, the node is running, or no member is reachable and grants access
       130  interrupted by Ctrl-C

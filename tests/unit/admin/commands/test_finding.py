@@ -58,6 +58,10 @@ def test_a_wrong_address_in_the_member_list_is_reported(tools):
     assert HEALTHY in output
 
 
+def test_swapped_ids_are_not_taken_for_stopped_nodes(tools):
+    assert "Correct the ids in the member list" in tools.run("status --cluster A=host:3001,B=host:3000", code=1)
+
+
 def test_a_node_that_was_not_added_is_no_member(tools):
     tools.cluster.start_joiner("D", knows="D")
     assert "it has not joined a cluster yet" in tools.run("member list --node host:3003", code=1)
