@@ -192,7 +192,7 @@ test-timing: $(BUILT) $(READY) $(LIBRARIES)  ## assertions on elapsed times and 
 test-tools: $(BUILT) $(READY)  ## the checkers, the proxy, the mutant runner and the benchmark tools
 	$(PYTEST) --full --suite tools
 
-test-fault-matrix: $(BUILT) $(READY)  ## every row of the fault matrix at full length
+test-fault-matrix: $(BUILT) $(READY)  ## every row of the fault matrix, in its full form
 	$(PYTEST) --full $(CLUSTERS) -m "not (timing or alone)" tests/fault_matrix tests/faults/test_io_errors.py
 	$(PYTEST) --full -m "timing or alone" tests/fault_matrix tests/faults/test_io_errors.py
 

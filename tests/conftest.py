@@ -59,7 +59,8 @@ def pytest_configure(config: pytest.Config) -> None:
     forms.is_full = forms.is_long or config.getoption("full")
     # Hypothesis must not judge a test by its duration, because the machine may be busy.
     untimed = settings(settings.get_profile("default"), deadline=None, suppress_health_check=[HealthCheck.too_slow])
-    settings.register_profile("kvnode", untimed, **forms.size({"derandomize": True, "max_examples": 25}, {}))
+    examples = forms.size(25, 25, long=100)
+    settings.register_profile("kvnode", untimed, max_examples=examples, derandomize=not forms.is_full)
     settings.load_profile("kvnode")
 
 

@@ -1,7 +1,7 @@
 """Run a sample of the suites that `make test` omits, in an order that follows from the commit hash.
 
 A failure blocks a commit, so a case is eligible only if its result depends neither on the machine's speed nor on luck.
-That excludes the timing and integration suites. `make test-all` runs everything.
+That excludes the timing and integration suites. `make test-all` and `make test-long` run everything.
 """
 
 from __future__ import annotations
