@@ -35,7 +35,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
-      - run: make test
+      - run: make test test-deferred
       - name: Run the smoke tests on the compiled build
         if: ${{ !cancelled() }}
         run: make build test-smoke
@@ -48,7 +48,7 @@ jobs:
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
         with: {python-version: "3.13"}
-      - run: make --keep-going types-macos test-smoke test-unit
+      - run: make --keep-going types-macos test-smoke test-unit test-deferred
       - name: Run local clusters and the admin tools
         if: ${{ !cancelled() }}
         run: .venv/bin/pytest tests/cluster/test_macos.py

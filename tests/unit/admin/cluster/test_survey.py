@@ -2,17 +2,8 @@
 
 from __future__ import annotations
 
-import pytest
-
 from kvclient.requests import parse_info
 from kvnode.admin.cluster.survey import members_of, survey
-from tests.support.cli.virtual_tools import VirtualTools
-from tests.support.small_cluster import led_by
-
-
-@pytest.fixture
-def tools(monkeypatch):
-    return VirtualTools(monkeypatch, led_by("A"))
 
 
 def ask(tools, *addresses):
