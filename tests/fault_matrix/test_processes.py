@@ -240,7 +240,7 @@ def test_p13_rolling_restarts(make_cluster: MakeFaulty) -> None:
     """No request to a node that has finished loading fails or has an unknown outcome."""
     cluster = make_cluster("p13", **LONG_TIMEOUTS)
     with under_traffic(cluster, "p13") as traffic:
-        for _ in range(size(2, 5, long=20)):
+        for _ in range(size(2, 2, long=20)):
             for id in cluster.ids:
                 traffic.wait_for(50)
                 assert cluster.stop(id) == 0

@@ -74,7 +74,8 @@ CROWDS = {
         Group(2000, request("XREAD", "BLOCK", 0, "STREAMS", "stream", "0")),
         Group(1, request("XADD", "stream", "*", "field", b"x" * MIB), delay_s=2),
     ],
-    "long_reads": lambda: [Group(600, request("HGETALL", "hash"))],
+    # 300 of these replies already exceed the cap.
+    "long_reads": lambda: [Group(size(300, 300, long=600), request("HGETALL", "hash"))],
     "snapshots": lambda: [
         Group(100, request("SMEMBERS", "set") * 100),
         Group(1, (request("HINCRBY", "larger", "count", 1) + request("BLPOP", "none", 0.02)) * 200),

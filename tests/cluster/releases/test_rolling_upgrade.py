@@ -14,9 +14,12 @@ from tests.support.cluster.load import load
 from tests.support.cluster.pipelined_load import PipelinedLoad
 from tests.support.cluster.restoring import kvnode
 from tests.support.cluster.varied_load import varied_load
+from tests.support.forms import size
 from tests.support.releases import release_environment
 
 RELEASES = [("0.5.0", 4), ("0.4.0", 3), ("0.3.0", 2), ("0.2.0", 1)]
+REQUESTS = size(3, 3, long=10)
+"""How many requests of each kind must succeed between two steps."""
 SCRIPT = "return redis.call('INCR', 'calls')"
 
 
@@ -31,7 +34,7 @@ def replace(cluster, member, writers, release=None, **settings):
     cluster.environments[member] = release_environment(release) if release else {}
     cluster.start(member, **settings)
     eventually(lambda: cluster.info(member)["leader"], f"{member} knows the leader")
-    writers.wait_for(10)
+    writers.wait_for(REQUESTS)
 
 
 def tool(cluster, *arguments, release=None):
@@ -115,7 +118,7 @@ def test_an_upgraded_cluster_grows_once_its_version_has_risen(make_cluster, reta
         cluster.add_member("E")
         cluster.remove_member("A")
         cluster.restart(*cluster.ids)
-        writers.wait_for(10)
+        writers.wait_for(REQUESTS)
         outcomes = writers.stop()
     outcomes.check(cluster.client("E"))
     assert cluster.client("D").get("old") == b"v"
@@ -155,10 +158,10 @@ def test_upgrade_under_varied_load(make_cluster, tmp_path, rolls_back):
             wait_until_ok(cluster)
             for leader in "CA":
                 tool(cluster, "transfer-leader", leader)
-                clients.wait_for(10)
+                clients.wait_for(REQUESTS)
 
     with load(cluster, "k", clients=1, pipeline=8, pause_ms=100) as writers, varied_load(cluster) as clients:
-        clients.wait_for(10)
+        clients.wait_for(REQUESTS)
         tool(cluster, "backup", tmp_path / "backup", release=release)
         roll(cluster_version_max=version)
         assert status(cluster).count(f"(holds version {version})") == 3
@@ -168,7 +171,7 @@ def test_upgrade_under_varied_load(make_cluster, tmp_path, rolls_back):
             for member in cluster.ids:
                 replace(cluster, member, clients)
             eventually(lambda: cluster.info("A")["cluster_version"] == SUPPORTED, "it rises", 200, 0.5)
-            clients.wait_for(10)
+            clients.wait_for(REQUESTS)
         check_checkpoints_match(cluster)
         outcomes = writers.stop()
     for member in cluster.ids:
