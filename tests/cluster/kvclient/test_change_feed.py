@@ -138,7 +138,8 @@ def test_compacted_needs_every_node_to_lack_the_log(make_cluster):
         with pytest.raises(Compacted):
             client.command("CHANGES", start)
         assert keys_of(client.changes("k", cursor=start, follow=False)) == [b"k"]
-        cluster.client("C").config_set("retain_bytes", SMALL["retain_bytes"])
+        cluster.stop("C")  # Otherwise it would keep the log for that reader for a minute.
+        cluster.start("C", retain_bytes=SMALL["retain_bytes"])
         compact(cluster)
         with pytest.raises(Compacted, match="oldest seq"):
             next(client.changes(cursor=start))
