@@ -15,6 +15,7 @@ from kvclient import KVClient
 from tests.support.cluster.checkpoints import SMALL, oldest
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import HANG_S, PRODUCT_TIMEOUTS, ROOT, eventually
+from tests.support.forms import size
 from tests.support.kvclient.feed import addresses, back_up, compact, restore_in_place, running
 
 PROGRAM = ROOT / "examples/sqlite/mirror.py"
@@ -186,9 +187,8 @@ class Writer:
 
 
 @pytest.mark.slow
-def test_the_table_equals_the_cluster_after_100_000_writes_and_20_kills_of_nodes_and_of_itself(
-    make_cluster, sql, tmp_path
-):
+def test_the_table_equals_the_cluster_after_kills_of_nodes_and_of_itself(make_cluster, sql, tmp_path):
+    steps, flush_step = size((9, 3), (9, 3), long=(20, 8))
     options = {"checkpoint_min_bytes": "1MiB", "segment_bytes": "256KiB", "retain_bytes": "3MiB", **PRODUCT_TIMEOUTS}
     cluster = started(make_cluster(options=options))
     rng, writer, errors = random.Random(2), Writer(cluster), tmp_path / "errors"
@@ -208,10 +208,10 @@ def test_the_table_equals_the_cluster_after_100_000_writes_and_20_kills_of_nodes
         command = (sys.executable, PROGRAM, tmp_path / "copy.db", "u:")
         output = stack.enter_context(errors.open("a"))
         mirror = stack.enter_context(running(cluster, *command, stderr=output))
-        for step in range(20):
-            if step == 8:
+        for step in range(steps):
+            if step == flush_step:
                 client.flushall()
-            if step in (0, 8):
+            if step in (0, flush_step):
                 flushed_seq = wait_until_equal("u:")
                 sql.executescript(add_canary)
             # A new process reads from A, so the victims are its node, the leader, and any node.
@@ -227,7 +227,7 @@ def test_the_table_equals_the_cluster_after_100_000_writes_and_20_kills_of_nodes
                     mirror = stack.enter_context(running(cluster, *command, stderr=output))
             writing.result()
             cluster.wait_for_leader()
-            wait_until_equal("u:" if step in (7, 19) else "u:hot:")
+            wait_until_equal("u:" if step + 1 in (flush_step, steps) else "u:hot:")
             others = sql.execute("SELECT key FROM strings WHERE CAST(key AS TEXT) NOT LIKE 'u:%'").fetchall()
             assert others == [(b"\0",)], errors.read_text()
     assert oldest(cluster) > flushed_seq, "every node has compacted its log"
