@@ -28,7 +28,7 @@ class UnusableError(Failure):
 
 def is_cluster_folder(store: Store, prefix: str = "") -> bool:
     """Whether a cluster's objects are at the top of the store, or in the folder `prefix`."""
-    return any(ANY_VERSION.fullmatch(name) for each in (CHECKPOINTS, LOG) for name in store.sizes(prefix + each))
+    return any(ANY_VERSION.fullmatch(name) for each in (CHECKPOINTS, LOG) for name, _ in store.objects(prefix + each))
 
 
 def identities_in(store: Store) -> list[str]:
@@ -66,7 +66,7 @@ class Folder:
         return Catalog(self._sizes(LOG, f"{seq:020}"), self.corrupt)
 
     def _sizes(self, kind: str, after: str = "") -> dict[str, int]:
-        return {f"{kind}/{name}": size for name, size in self._store.sizes(self._prefix + kind, after).items()}
+        return {f"{kind}/{name}": size for name, size in self._store.objects(self._prefix + kind, after)}
 
     # Reading. These methods raise UnusableError.
 

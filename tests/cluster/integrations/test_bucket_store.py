@@ -17,8 +17,7 @@ from uuid import uuid4
 import pytest
 
 from kvclient.wire import in_background
-from kvnode.admin.archive.stores import bucket
-from kvnode.admin.archive.stores.opening import open_store
+from kvnode.admin.archive.stores.opening import TIMEOUT_VARIABLE, open_store
 from kvnode.admin.archive.stores.store import StoreFailure, StoreRefusal
 from kvnode.local.processes import is_stopped
 from tests.support.archive_stores import check_store
@@ -33,7 +32,7 @@ OPERATIONS = {
     "create": lambda store: store.create("log/1", b"x"),
     "upload": lambda store: store.create("log/2", LARGE),
     "read": lambda store: store.read("log/1"),
-    "sizes": lambda store: store.sizes("log"),
+    "objects": lambda store: dict(store.objects("log")),
     "folders": lambda store: store.folders(),
     "delete": lambda store: store.delete(["log/1"]),
 }
@@ -116,17 +115,17 @@ def test_a_store_at_the_top_of_a_bucket_sees_the_objects_of_one_below(opened):
     top = opened(f"s3://{BUCKET}/")
     assert top.location == f"s3://{BUCKET}"
     assert "below" in top.folders()
-    assert top.sizes("below/log") == {"1": 1}
+    assert dict(top.objects("below/log")) == {"1": 1}
 
 
 def test_a_listing_and_a_deletion_span_several_pages(opened):
     store, names = opened(), [f"{number:04}" for number in range(1100)]
     for name in names:
         store.create(f"log/{name}", b"")
-    assert list(store.sizes("log")) == names
-    assert list(store.sizes("log", "0009")) == names[10:]
+    assert list(dict(store.objects("log"))) == names
+    assert list(dict(store.objects("log", "0009"))) == names[10:]
     store.delete([f"log/{name}" for name in names])
-    assert store.sizes("log") == {}
+    assert dict(store.objects("log")) == {}
 
 
 def test_one_of_several_writers_creates_an_object(opened):
@@ -136,11 +135,18 @@ def test_one_of_several_writers_creates_an_object(opened):
     assert store.read("log/1") == LARGE
 
 
+def test_given_variables_replace_the_environment_and_leave_it_unchanged(opened, server, scripted):
+    opened(AWS_ENDPOINT_URL_S3=scripted(lambda _: (403, "")), AWS_SESSION_TOKEN=TOKEN, AWS_ACCESS_KEY_ID="other")
+    before = dict(os.environ)
+    check_store(open_store(f"s3://{BUCKET}/given", server.variables()))
+    assert os.environ == before
+
+
 def test_empty_variables_and_final_newlines_are_ignored(opened):
     check_store(opened(AWS_ACCESS_KEY_ID="archiver-key\n", AWS_SECRET_ACCESS_KEY=f"{SECRET}\r\n", AWS_SESSION_TOKEN=""))
 
 
-@pytest.mark.parametrize("operation", ["create", "read", "sizes", "folders", "delete"])
+@pytest.mark.parametrize("operation", ["create", "read", "objects", "folders", "delete"])
 @pytest.mark.parametrize("variable", ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"])
 def test_wrong_credentials_are_named(opened, variable, operation):
     with fails(StoreRefusal, f"the credentials are wrong.*{variable}"):
@@ -163,7 +169,7 @@ def test_a_missing_permission_is_named(opened, operation):
         OPERATIONS[operation](store)
 
 
-@pytest.mark.parametrize("operation", ["read", "sizes", "folders"])
+@pytest.mark.parametrize("operation", ["read", "objects", "folders"])
 def test_a_missing_bucket_is_not_an_empty_one(opened, operation):
     with fails(StoreRefusal, "s3://missing/prod: the bucket does not exist"):
         OPERATIONS[operation](opened("s3://missing/prod"))
@@ -198,7 +204,7 @@ def test_an_unreachable_endpoint_is_named_and_a_failed_upload_is_freed(opened):
 
 
 def test_a_frozen_server_is_named_and_the_store_works_again_afterwards(opened, server, monkeypatch):
-    monkeypatch.setattr(bucket, "SILENCE_S", 3)
+    monkeypatch.setenv(TIMEOUT_VARIABLE, "3")
     store = opened()
     server.process.send_signal(signal.SIGSTOP)
     try:
@@ -221,23 +227,24 @@ def test_a_slow_upload_succeeds_and_only_the_first_is_sent_twice(opened, scripte
         time.sleep(3)
         return 200, ""
 
-    monkeypatch.setattr(bucket, "SILENCE_S", 2.5)
+    monkeypatch.setenv(TIMEOUT_VARIABLE, "2.5s")
     store = opened(AWS_ENDPOINT_URL=scripted(answer))
     assert store.create("log/1", LARGE)
     assert store.create("log/2", LARGE)
     assert uploads == ["1", "1", "2"]
 
 
-@pytest.mark.parametrize("call", ["create('a', b'')", "read('a')", "sizes('a')", "folders()", "delete(['a'])"])
+@pytest.mark.parametrize(
+    "call", ["create('a', b'')", "read('a')", "objects('a').__next__()", "folders()", "delete(['a'])"]
+)
 def test_a_signal_interrupts_a_request(opened, scripted, call):
     asked, over = threading.Event(), threading.Event()
     opened(AWS_ENDPOINT_URL=scripted(lambda _: (asked.set(), over.wait(), (500, ""))[-1]))
     code = f"""
 import signal, sys
-from kvnode.admin.archive.stores import bucket, opening
-bucket.SILENCE_S = 3600
+from kvnode.admin.archive.stores import opening
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(7))
-opening.open_store("s3://{BUCKET}").{call}
+opening.open_store("s3://{BUCKET}", timeout_s=3600).{call}
 """
     with subprocess.Popen([sys.executable, "-c", code], env=node_environment()) as process:
         try:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from functools import cached_property
+from itertools import chain
 from typing import TypeVar
 
 from obstore.exceptions import AlreadyExistsError, BaseError
@@ -14,33 +15,34 @@ from obstore.store import AzureStore, GCSStore, S3Store
 
 from kvclient.wire import in_background
 from kvnode.admin.archive.stores.bucket_errors import explain, is_absent, is_timeout, is_unsupported
-from kvnode.admin.archive.stores.services import SERVICES
+from kvnode.admin.archive.stores.services import Service
 from kvnode.admin.archive.stores.store import StoreFailure
 
 T = TypeVar("T")
 Client = S3Store | GCSStore | AzureStore
 
-SILENCE_S = 10.0
-"""A request fails if nothing arrives for this long. An upload gets no reply until it has ended."""
+PAGE_OBJECTS = 1000
+"""The most that S3 lists in one reply."""
 SLOW_UPLOAD_S = 600.0
-"""The limit for an upload that needs longer, although the service responds. It allows 8 MiB at 14 KiB/s."""
+"""An upload gets no reply until it has ended. If the service responds, it may take this long: 8 MiB at 14 KiB/s."""
 SMALL_BYTES = 64 * 1024
-"""An upload of this size never needs longer."""
+"""An upload of this size never needs more than the ordinary timeout."""
 _CLIENTS: dict[str, type[Client]] = {"s3": S3Store, "gs": GCSStore, "az": AzureStore}
 
 
 class BucketStore:
     """A `Store`. It retries a request only briefly, so that the caller soon learns of an outage."""
 
-    def __init__(self, scheme: str, bucket: str, prefix: str) -> None:
+    def __init__(self, scheme: str, bucket: str, prefix: str, service: Service, timeout_s: float) -> None:
         self.location = f"{scheme}://{bucket}/{prefix}".rstrip("/")
         self._scheme, self._bucket, self._prefix = scheme, bucket, prefix
-        self._service = SERVICES[scheme]
-        self._service.prepare_environment()
+        self._service = service
+        self._timeout_s = timeout_s
+        self._lists_in_order = True
         self._is_conditional = True
         self._is_uplink_slow = False
         with self._explained("open"):
-            self._client = self._make_client(SILENCE_S)
+            self._client = self._make_client(timeout_s)
 
     def create(self, name: str, data: bytes) -> bool:
         return self._request("write to", lambda: self._create(name, data))
@@ -56,17 +58,16 @@ class BucketStore:
 
         return self._request(f"read {name} in", get)
 
-    def sizes(self, folder: str, after: str = "") -> dict[str, int]:
-        start = f"{folder}/" if folder else ""
-
-        def listed() -> Iterator[tuple[str, int]]:
-            for page in self._client.list(folder, offset=start + after if after else None):
-                for each in page:
-                    name = each["path"][len(start) :]
-                    if name > after and "/" not in name:
-                        yield name, each["size"]
-
-        return self._request("list", lambda: dict(sorted(listed())))
+    def objects(self, folder: str, after: str = "") -> Iterator[tuple[str, int]]:
+        pages = self._pages(folder, after)
+        for page in pages:
+            if not self._lists_in_order or page != sorted(page):  # S3's directory buckets list in any order.
+                page[:] = sorted(chain(page, *pages))
+            if page[0][0] <= after:
+                self._lists_in_order = False
+                raise StoreFailure(f"cannot list {self.location}: the service returned its pages out of order")
+            yield from page
+            after = page[-1][0]
 
     def folders(self) -> list[str]:
         return self._request("list", lambda: sorted(self._client.list_with_delimiter()["common_prefixes"]))
@@ -82,6 +83,15 @@ class BucketStore:
 
         self._request("delete from", delete)
 
+    def _pages(self, folder: str, after: str) -> Iterator[list[tuple[str, int]]]:
+        start = f"{folder}/" if folder else ""
+        with self._explained("list"):
+            stream = self._client.list(folder, offset=start + after if after else None, chunk_size=PAGE_OBJECTS)
+        while listed := self._request("list", lambda: next(stream, None)):
+            found = ((each["path"][len(start) :], each["size"]) for each in listed)
+            if page := [(name, size) for name, size in found if name > after and "/" not in name]:
+                yield page
+
     def _create(self, name: str, data: bytes) -> bool:
         is_large = len(data) > SMALL_BYTES
         if not (is_large and self._is_uplink_slow):
@@ -94,7 +104,7 @@ class BucketStore:
             return False
         began = time.monotonic()
         is_new = self._put(self._patient_client, name, data)
-        self._is_uplink_slow = time.monotonic() - began > SILENCE_S
+        self._is_uplink_slow = time.monotonic() - began > self._timeout_s
         return is_new
 
     def _put(self, client: Client, name: str, data: bytes) -> bool:
@@ -124,19 +134,20 @@ class BucketStore:
 
     @cached_property
     def _patient_client(self) -> Client:
-        return self._make_client(SLOW_UPLOAD_S)
+        return self._make_client(max(SLOW_UPLOAD_S, self._timeout_s))
 
     def _make_client(self, silence_s: float) -> Client:
-        return _CLIENTS[self._scheme](
-            self._bucket,
-            prefix=self._prefix or None,
-            client_options={  # With any option, obstore ignores those in the environment.
-                "allow_http": self._service.allows_http(),
-                "read_timeout": timedelta(seconds=silence_s),
-                "timeout": timedelta(hours=1),
-            },
-            retry_config={"max_retries": 3, "retry_timeout": timedelta(seconds=2)},
-        )
+        with self._service.as_environment():
+            return _CLIENTS[self._scheme](
+                self._bucket,
+                prefix=self._prefix or None,
+                client_options={  # With any option, obstore ignores those in the environment.
+                    "allow_http": self._service.allows_http(),
+                    "read_timeout": timedelta(seconds=silence_s),
+                    "timeout": timedelta(hours=1),
+                },
+                retry_config={"max_retries": 3, "retry_timeout": timedelta(seconds=2)},
+            )
 
     def _request(self, action: str, work: Callable[[], T]) -> T:
         """obstore does not return for a signal, so it runs in another thread."""

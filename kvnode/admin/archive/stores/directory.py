@@ -17,6 +17,8 @@ from kvnode.log.identity import NAME as IDENTITY
 TEMPORARY = ".kvnode-upload-"
 STALE_S = 3600
 """A temporary file of this age was left by a crash. A younger one may belong to another process."""
+PAGE_NAMES = 100_000
+"""A directory has no order, so each page of a listing reads all its names. A page takes about 13 MiB."""
 _MISTAKES = (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOTDIR, errno.EISDIR, errno.ELOOP, errno.ENAMETOOLONG)
 
 
@@ -46,21 +48,24 @@ class DirectoryStore:
             return (self._path / name).read_bytes()
         return None
 
-    def sizes(self, folder: str, after: str = "") -> dict[str, int]:
-        sizes = {}
-        with self._access("list"):
-            for entry in _entries(self._path / folder):
-                if entry.name > after and not entry.name.startswith(TEMPORARY) and entry.is_file():
+    def objects(self, folder: str, after: str = "") -> Iterator[tuple[str, int]]:
+        path = self._path / folder
+        while True:
+            with self._access("list"):
+                names = _page(path, after)
+                # Safety: The caller may rely on an object whose writer was killed just before it synced the folder.
+                with suppress(OSError):  # The folder may be absent, or on a read-only medium.
+                    REAL.fsync_dir(path)
+                for name in names:
                     with suppress(FileNotFoundError):
-                        sizes[entry.name] = entry.stat().st_size
-        # Safety: The caller may rely on an object whose writer was killed just before it synced the folder.
-        with suppress(OSError):  # The folder may be absent, or on a read-only medium.
-            REAL.fsync_dir(self._path / folder)
-        return sizes
+                        yield name, os.stat(f"{path}/{name}").st_size  # noqa: PTH116 - A Path doubles the cost.
+            if len(names) < PAGE_NAMES:
+                return
+            after = names[-1]
 
     def folders(self) -> list[str]:
         with self._access("list"):
-            return [entry.name for entry in _entries(self._path) if entry.is_dir()]
+            return sorted(entry.name for entry in _entries(self._path) if entry.is_dir())
 
     def delete(self, names: Sequence[str]) -> None:
         paths = [self._path / name for name in names]
@@ -93,16 +98,30 @@ class DirectoryStore:
         now = time.time()
         if now - self._swept_at.get(folder, 0) >= STALE_S:
             self._swept_at[folder] = now
-            for path in folder.glob(f"{TEMPORARY}*"):
+            for path in (Path(entry) for entry in _entries(folder) if entry.name.startswith(TEMPORARY)):
                 with suppress(OSError):
                     if now - path.lstat().st_mtime >= STALE_S:
                         path.unlink()
 
 
-def _entries(folder: Path) -> list[os.DirEntry[str]]:
+def _entries(folder: Path) -> Iterator[os.DirEntry[str]]:
+    """Unlike `Path.glob` and `Path.iterdir`, this does not hold all entries in memory."""
     with suppress(FileNotFoundError), os.scandir(folder) as entries:
-        return sorted(entries, key=lambda entry: entry.name)
-    return []
+        yield from entries
+
+
+def _page(folder: Path, after: str) -> list[str]:
+    """Return the first names of objects after `after`, in order."""
+    names: list[str] = []
+    last = None  # No later name can be on this page.
+    for entry in _entries(folder):
+        name = entry.name
+        if name > after and (last is None or name < last) and not name.startswith(TEMPORARY) and entry.is_file():
+            names.append(name)
+            if len(names) == 2 * PAGE_NAMES:
+                names = sorted(names)[:PAGE_NAMES]
+                last = names[-1]
+    return sorted(names)[:PAGE_NAMES]
 
 
 def _write(path: Path, data: bytes) -> bool:

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import os
 import re
-from dataclasses import dataclass
+import threading
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
 
 from kvnode.admin.archive.stores.store import StoreRefusal
 
@@ -16,6 +19,8 @@ _FORMATS = {
     "AWS_SESSION_TOKEN": r"[!-~]+",
     "AZURE_STORAGE_ACCOUNT_NAME": r"\w+",
 }
+_TLS_VARIABLES = ("SSL_CERT_FILE", "SSL_CERT_DIR")
+_ENVIRONMENT_LOCK = threading.Lock()
 
 
 @dataclass(frozen=True)
@@ -26,27 +31,40 @@ class Service:
     credentials: str
     """The variables that a message recommends."""
     endpoints: tuple[str, ...]
+    variables: Mapping[str, str] = field(default_factory=dict, repr=False)
 
-    def prepare_environment(self) -> None:
-        """Raises StoreRefusal. Empty variables and final newlines are dropped, as templates and Secrets leave them."""
-        for name, value in self._variables().items():
-            if not (value := value.strip()):
-                del os.environ[name]
-                continue
-            os.environ[name] = value
+    def configured(self, environment: Mapping[str, str]) -> Service:
+        """Return the service with its variables from `environment`. Raises StoreRefusal.
+
+        Empty variables and final newlines are dropped, as templates and Secrets leave them."""
+        variables = {name: value.strip() for name, value in environment.items() if self._reads(name) and value.strip()}
+        service = replace(self, variables=variables)
+        for name, value in variables.items():
             if name in self.endpoints:
-                self._check_endpoint(name, value)
+                service._check_endpoint(name, value)
             elif name in _FORMATS and not re.fullmatch(_FORMATS[name], value, re.ASCII):
                 raise StoreRefusal(f"{name} contains an invalid character")
+        return service
+
+    @contextmanager
+    def as_environment(self) -> Iterator[None]:
+        """Replace the process's variables for a moment, because obstore always reads those when it makes a client."""
+        with _ENVIRONMENT_LOCK:
+            original = {name: value for name, value in os.environ.items() if self._reads(name)}
+            try:
+                self._export(self.variables)
+                yield
+            finally:
+                self._export(original)
 
     def allows_http(self) -> bool:
-        return os.environ.get(f"{self.prefix}ALLOW_HTTP", "").strip().lower() in ("true", "1", "yes", "on")
+        return self.variables.get(f"{self.prefix}ALLOW_HTTP", "").lower() in ("true", "1", "yes", "on")
 
     def redact(self, text: str) -> str:
         """Replace each secret with the name of its variable."""
-        for name, value in sorted(self._variables().items(), key=lambda item: -len(item[1])):
+        for name, value in sorted(self.variables.items(), key=lambda item: -len(item[1])):
             is_secret = re.search("KEY|SECRET|TOKEN", name) and not name.endswith("_FILE")
-            if value and is_secret:
+            if is_secret:
                 text = re.sub(rf"(?<![a-zA-Z]){re.escape(value)}(?![a-zA-Z])", f"${name}", text)
         return text
 
@@ -56,8 +74,13 @@ class Service:
         if value.startswith("http:") and not self.allows_http():
             raise StoreRefusal(f"{name} is not encrypted. Use https://, or set {self.prefix}ALLOW_HTTP=true")
 
-    def _variables(self) -> dict[str, str]:
-        return {name: value for name, value in os.environ.items() if name.startswith(self.prefix)}
+    def _reads(self, name: str) -> bool:
+        return name.startswith(self.prefix) or name in _TLS_VARIABLES
+
+    def _export(self, variables: Mapping[str, str]) -> None:
+        for name in [name for name in os.environ if self._reads(name) and name not in variables]:
+            del os.environ[name]
+        os.environ.update(variables.items() - os.environ.items())
 
 
 SERVICES = {

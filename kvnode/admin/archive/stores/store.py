@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Protocol
 
 from kvnode.admin.errors import Failure, Refusal
@@ -31,8 +31,11 @@ class Store(Protocol):
     def read(self, name: str) -> bytes | None:
         """Return an object's content, or None if it does not exist."""
 
-    def sizes(self, folder: str, after: str = "") -> dict[str, int]:
-        """Return the sizes of the objects directly in `folder` whose base names sort after `after`, in that order."""
+    def objects(self, folder: str, after: str = "") -> Iterator[tuple[str, int]]:
+        """Yield the base name and size of each object directly in `folder` that sorts after `after`, in that order.
+
+        The listing is fetched a page at a time, so the caller may stop early, or delete objects while it iterates.
+        """
 
     def folders(self) -> list[str]:
         """Return the sorted names of the folders at the top level."""

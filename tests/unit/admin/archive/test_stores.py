@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from kvnode.admin.archive.stores import directory
 from kvnode.admin.archive.stores.directory import TEMPORARY, DirectoryStore
 from kvnode.admin.archive.stores.opening import is_url, open_store
 from kvnode.admin.archive.stores.store import StoreFailure, StoreRefusal
@@ -41,8 +42,20 @@ def test_the_content_is_durable_before_the_name_and_the_name_before_anyone_relie
     store.create("log/1", b"data")
     assert synced == [(tmp_path.name, False), ("archive", False), (b"data", False), ("log", True)]
     store.create("log/1", b"data")
-    store.sizes("log")
+    dict(store.objects("log"))
     assert synced[4:] == [("log", True)] * 2
+
+
+@pytest.mark.parametrize("count", [29, 30])
+def test_a_listing_spans_pages_while_its_objects_are_deleted(tmp_path, monkeypatch, count):
+    monkeypatch.setattr(directory, "PAGE_NAMES", 3)
+    for number in range(count):
+        (tmp_path / f"{number:02}").write_bytes(bytes(number))
+    listed = []
+    for name, size in DirectoryStore(tmp_path).objects("", after="02"):
+        listed.append(size)
+        (tmp_path / name).unlink()
+    assert listed == list(range(3, count))
 
 
 def test_the_slower_of_two_writers_replaces_nothing(store, tmp_path, monkeypatch):
@@ -67,7 +80,7 @@ def test_only_old_temporary_files_are_deleted(tmp_path):
     store = DirectoryStore(tmp_path)
     store.create("1", b"x")
     assert {path.name for path in tmp_path.iterdir()} == {f"{TEMPORARY}new", "other.tmp", "1"}
-    assert list(store.sizes("")) == ["1", "other.tmp"]
+    assert list(dict(store.objects(""))) == ["1", "other.tmp"]
 
 
 def test_a_directory_that_disappears_is_not_created_again(tmp_path):
@@ -132,6 +145,7 @@ def test_a_mistyped_url_is_refused_without_its_secret(text, cause):
         ("AWS_ENDPOINT_URL", "https://localhost:90000", "https://HOST"),
         ("AWS_ENDPOINT_URL_S3", "https://id:hidden@localhost", "without credentials"),
         ("AWS_SESSION_TOKEN", "hid\nden", "invalid character"),
+        *(("KVNODE_ARCHIVE_TIMEOUT", value, "number of seconds") for value in ("0", "nan", "-1", "2m", "30000")),
         ("AWS_REGION", "US East", "invalid character"),
     ],
 )
