@@ -17,6 +17,7 @@ import click
 from click.decorators import FC
 
 from kvclient.cli.terminal import echo
+from kvnode.admin.errors import Failure
 from kvnode.config.config import DEFAULT_CLUSTER, MIB, SETTINGS, WITHOUT_EFFECT
 
 FAILED = 1
@@ -29,6 +30,15 @@ INTERRUPTED = 130
 def warn(text: str) -> None:
     """Print a warning once, even if the configuration that causes it is loaded repeatedly."""
     echo(f"kvnode: warning: {text}", err=True)
+
+
+def ask_on_terminal(question: str, *, yes: bool = False) -> None:
+    """Raise Failure unless the operator agrees. A script, which has no terminal, goes on."""
+    if not yes and sys.stdin is not None and sys.stdin.isatty():
+        # `click.confirm` would write to standard output.
+        echo(f"{question} [y/N] ", nl=False, err=True)
+        if sys.stdin.buffer.readline().strip().lower() not in (b"y", b"yes"):
+            raise Failure("nothing was changed")
 
 
 def exit_on_signal(number: int, frame: FrameType | None) -> NoReturn:

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kvclient.cli.terminal import echo, escaped
-from kvnode.admin.errors import Failure, Refusal
-from kvnode.cli.common import warn, warn_if_not_owner
+from kvnode.admin.errors import Refusal
+from kvnode.cli.common import ask_on_terminal, warn, warn_if_not_owner
 from kvnode.config.config import PASSWORD_VARIABLE
 
 if TYPE_CHECKING:
@@ -36,10 +36,7 @@ class TerminalDialog:
             return
         if not sys.stdin.isatty():
             raise Refusal(f"{problem}. Add another admin first, or confirm with --yes")
-        # `click.confirm` would write to standard output, which is reserved for the password.
-        echo(f"kvnode: {problem}. Continue? [y/N] ", nl=False, err=True)
-        if sys.stdin.buffer.readline().strip().lower() not in (b"y", b"yes"):
-            raise Failure("nothing was changed")
+        ask_on_terminal(f"kvnode: {problem}. Continue?")
 
     def show_password(self, password: bytes) -> None:
         echo(password.decode())
