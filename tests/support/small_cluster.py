@@ -80,8 +80,8 @@ class Link:
         self.ids = {sender: sender.next_id(), receiver: receiver.next_id()}
         self.in_flight: dict[Host, deque[bytes]] = {sender: deque(), receiver: deque()}
         sender.connections[self.ids[sender]] = receiver.connections[self.ids[receiver]] = self
-        sender.post(ev.LINK_DIALED, self.ids[sender], receiver.id, channel, receiver.id)
-        receiver.post(ev.LINK_ACCEPTED, self.ids[receiver], sender.id)
+        sender.post(ev.LINK_DIALED, self.ids[sender], receiver.id, channel, *receiver.seen_as)
+        receiver.post(ev.LINK_ACCEPTED, self.ids[receiver], *sender.seen_as)
 
     def other(self, host: Host) -> Host:
         return self.receiver if host is self.sender else self.sender
@@ -108,6 +108,7 @@ class Host(Machine):
         self.settings: dict[str, Any] = {}  # These override the cluster's.
         self.is_removed = False  # whether the last process stopped because it was removed from the cluster
         self.why_stopped = ""  # the message with which the last process refused to be a second cluster
+        self.seen_as: tuple[str, tuple[str, ...] | None] = id, None  # its address and certificate URIs on a link
         self._peers: tuple[str, ...] = ()
         if cluster.data is not None:
             super().__init__(id, cluster.members, REAL, cluster.data / id)
@@ -188,8 +189,7 @@ class Host(Machine):
             self.crash()
             return
         except SecondCluster as error:
-            self.why_stopped = str(error)
-            self.crash()
+            self.stop_itself(error)
             return
         if self.up.contacts.peers != self._peers:
             self._peers, self.cluster.needs_redial = self.up.contacts.peers, True
@@ -200,6 +200,10 @@ class Host(Machine):
         if outputs.restart:
             self.crash()
             self.start()
+
+    def stop_itself(self, error: SecondCluster) -> None:
+        self.why_stopped = str(error)
+        self.crash()
 
     def send(self, connection: Link, data: bytes) -> None:
         connection.in_flight[connection.other(self)].append(data)

@@ -1,0 +1,41 @@
+"""The procedures of BACKUP.md, on a whole site in virtual time."""
+
+import pytest
+
+from tests.support.cli.site import Site
+
+
+@pytest.fixture
+def site(monkeypatch, tmp_path):
+    with Site(monkeypatch, tmp_path) as site:
+        yield site
+
+
+def test_the_archiver_follows_a_cluster_that_is_restored_from_its_archive(site):
+    site.archiver.start()
+    site.write(3)
+    site.wait(2)
+    site.run("restore ../archive", answer="y")
+    site.restore_servers("ABC")
+    site.source()
+    site.wait_for_leader("ABC")
+    site.write()
+    site.wait(4)
+    assert site.ask("DBSIZE") == 4
+    assert "Archive: up to date" in site.run("status")
+    assert len(list(site.archive.iterdir())) == 2
+
+
+def test_a_sole_survivor_grows_again(site):
+    site.write(3)
+    site.cluster.crash("A", "B")
+    site.wait(2)
+    site.run("restore --survivors C")
+    site.restore_servers("C")
+    site.source()
+    site.wait_for_leader("C")
+    site.run("member add D=10.0.0.4:3000 --prepare")
+    site.push()
+    site.cluster.start("D")
+    site.run("member add D=10.0.0.4:3000")
+    assert site.ask("DBSIZE", at="D") == 3
