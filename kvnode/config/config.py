@@ -73,7 +73,14 @@ PASSWORD_VARIABLE = "KVNODE_PASSWORD"
 """Not a setting, because CONFIG GET shows every setting."""
 
 # Environment variables that are not settings. KVNODE_PURE is for setup.py, and the last two are obsolete.
-_OTHER_VARIABLES = ("KVNODE_CONFIG", PASSWORD_VARIABLE, "KVNODE_PURE", "KVNODE_TEST_FSYNCS", "KVNODE_TEST_MATRIX")
+_OTHER_VARIABLES = (
+    "KVNODE_CONFIG",
+    PASSWORD_VARIABLE,
+    "KVNODE_ARCHIVE_TIMEOUT",
+    "KVNODE_PURE",
+    "KVNODE_TEST_FSYNCS",
+    "KVNODE_TEST_MATRIX",
+)
 # Kubernetes sets these in every container if a service is named kvnode or kvnode-*.
 _FOREIGN_VARIABLE = re.compile(r"KVNODE_(.*_)?(SERVICE_(HOST|PORT)(_.*)?|PORT(_\d+_(TCP|UDP)(_.*)?)?)")
 

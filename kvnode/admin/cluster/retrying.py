@@ -19,6 +19,7 @@ It retries every POLL_S for PATIENCE_S, and then fails with the last reason. The
   as a member falls silent, or does not begin within 30 s.
 - `member` waits for a new node and for its catch-up until --timeout.
 - `archive` is a service, so it outlasts any outage. With --once, it retries each step for 15 s.
+- A tool that reads an archive in a bucket repeats each request for 5 minutes (archive/stores/patient.py).
 - `recover` writes its keys with the client of `kvclient import`, which retries for 30 s
   (kvclient/migration/servers/server.py).
 """

@@ -24,6 +24,7 @@ from kvclient.identity import IDENTITY_VARIABLE
 from kvnode.admin.archive.catalog import CHECKPOINTS, LOG, MissingRange
 from kvnode.admin.archive.reader import ArchiveReader, download_directory, find_folder
 from kvnode.admin.archive.stores.opening import is_url, open_store
+from kvnode.admin.archive.stores.patient import PatientStore
 from kvnode.admin.backup.data_dir import DirectoryScan, scan_directory
 from kvnode.admin.backup.file import read_backup
 from kvnode.admin.backup.source import LogSource
@@ -56,6 +57,8 @@ def open_place(
         yield (DataDirectory if os.path.isdir(path) else BackupFile)(path, reporter)  # noqa: PTH112 - It never raises.
         return
     store = open_store(text if is_url(text) else str(path_of(text)))
+    if is_url(store.location):
+        store = PatientStore(store, reporter.note, system)
     if (folder := find_folder(store, reporter.note, os.environ.get(IDENTITY_VARIABLE), system)) is None:
         raise Refusal(f"{store.location} has no archive; give the location that `kvnode archive` was started with")
     with ExitStack() as stack:

@@ -11,19 +11,19 @@ import time
 import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from uuid import uuid4
 
 import pytest
 
 from kvclient.wire import in_background
-from kvnode.admin.archive.stores.opening import TIMEOUT_VARIABLE, open_store
-from kvnode.admin.archive.stores.store import StoreFailure, StoreRefusal
+from kvnode.admin.archive.stores.opening import open_store
+from kvnode.admin.archive.stores.store import TIMEOUT_VARIABLE, StoreFailure, StoreRefusal
 from kvnode.local.processes import is_stopped
 from tests.support.archive_stores import check_store
 from tests.support.certificates import Authority
 from tests.support.cluster.harness import HANG_S, HOST, eventually, free_ports, node_environment
 from tests.support.cluster.s3_server import BUCKET, CLOUD_PREFIXES, SECRET, S3Server, variables_for
+from tests.support.cluster.s3_stand_in import serving
 
 LARGE = bytes(8 * 2**20)
 TOKEN = "dummySessionToken012"
@@ -62,33 +62,8 @@ def opened(request, monkeypatch):
 @pytest.fixture
 def scripted():
     """`scripted(answer)` returns the endpoint of a server. `answer` maps a request to a status and a body."""
-
-    def start(answer, tls=None):
-        class Handler(BaseHTTPRequestHandler):
-            def handle(self):
-                with suppress(OSError):
-                    super().handle()
-
-            def do_GET(self):
-                self.rfile.read(int(self.headers.get("Content-Length", 0)))
-                status, body = answer(self)
-                self.send_response_only(status)
-                self.send_header("Content-Length", len(body))
-                self.send_header("ETag", '"1"')
-                self.end_headers()
-                self.wfile.write(body.encode())
-
-            do_PUT = do_POST = do_HEAD = do_DELETE = do_GET
-
-        http = stack.enter_context(ThreadingHTTPServer((HOST, 0), Handler))
-        if tls:
-            http.socket = tls.wrap_socket(http.socket, server_side=True)
-        in_background(lambda: http.serve_forever(0.02))
-        stack.callback(http.shutdown)
-        return f"{'https' if tls else 'http'}://{HOST}:{http.server_port}"
-
     with ExitStack() as stack:
-        yield start
+        yield lambda answer, tls=None: stack.enter_context(serving(answer, tls))
 
 
 def xml(code, message=""):

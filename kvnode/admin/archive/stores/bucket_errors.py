@@ -9,11 +9,12 @@ from __future__ import annotations
 import re
 
 from kvnode.admin.archive.stores.services import Service
-from kvnode.admin.archive.stores.store import StoreFailure, StoreRefusal
+from kvnode.admin.archive.stores.store import TIMEOUT_VARIABLE, StoreFailure, StoreRefusal, StoreUnreachable, StrayKey
 from kvnode.admin.errors import Failure
 
 DETAIL_CHARACTERS_MAX = 200
 _NO_CREDENTIALS = r"/latest/(api/token|meta-data)|/computeMetadata/|/metadata/identity/"
+_STRAY_KEY = r'(?s)^Encountered object with invalid path: [^"]*"(.*?)"(?: contained empty|: Encountered illegal)'
 _FULL = r"Quota|StorageFull|[Cc]ap exceeded|^507"
 _MISTAKES = {
     r"NoSuchBucket|ContainerNotFound": "the bucket does not exist. Create it, or correct its name",
@@ -24,6 +25,7 @@ _MISTAKES = {
         "the credentials are wrong. Check {credentials}"
     ),
     r"InvalidObjectState|BlobArchived": "the object is in cold storage. Restore it in the bucket first",
+    r"(?i)protected by object lock|WORM|RetentionPolicyNotMet|BlobImmutable": "the bucket has locked the object",
     r"AccessDenied|^403": "the credentials lack the permission",
     r"^40[45]": "{host} does not know the bucket. Check its name and {endpoint}",
     r"^400(?! RequestTimeout| IncompleteBody)": "{host} rejected the request",
@@ -34,6 +36,11 @@ _MISTAKES = {
 def explain(error: Exception, service: Service) -> tuple[type[Failure], str]:
     """Return the class of error to raise, and the cause."""
     summary, _, dump = str(error).partition("\n\nDebug source:")
+    if key := _find(_STRAY_KEY, summary):
+        return StrayKey, (
+            f"the bucket has a key that starts with {key!r}. A key with `//`, a folder `.` or `..`, or a control "
+            "character cannot be listed. It is not part of the archive, so delete or rename it"
+        )
     host = _find(r"https?://(?:[^/\s]*@)?([^/?\s]+)", summary) or "the service"
     names = {"host": host, "credentials": service.credentials, "endpoint": service.endpoints[0]}
     if re.search(_NO_CREDENTIALS, summary):
@@ -52,12 +59,14 @@ def explain(error: Exception, service: Service) -> tuple[type[Failure], str]:
     if "InvalidContentType" in dump:
         return StoreRefusal, f"{host} does not speak TLS. Check {service.endpoints[0]}"
     if is_timeout(error):
-        return StoreFailure, f"{host} does not respond"
+        return StoreUnreachable, f"{host} does not respond. If it is only slow, raise {TIMEOUT_VARIABLE}"
     if "dns error" in dump:
-        return StoreFailure, f"cannot resolve {host}"
+        return StoreUnreachable, f"cannot resolve {host}"
     if "HttpError" in dump:
         reason = _find(r'message: "([^"]+)"', dump) or "it was closed"
-        return StoreFailure, f"the connection to {host} failed: {reason}"
+        return StoreUnreachable, f"the connection to {host} failed: {reason}"
+    if "Content-Range" in summary:  # obstore has tried to resume a download, but the service ignores ranges.
+        return StoreUnreachable, "the download was interrupted"
     if re.search("InvalidListResponse|MissingEtag", dump):
         return StoreRefusal, f"the reply is not that of an object store. Check {service.endpoints[0]}"
     # A setting is invalid. A key may have been given in place of a file's name, so JSON is cut off too.
@@ -75,6 +84,15 @@ def is_timeout(error: Exception) -> bool:
     return re.search(r"kind: Timeout|\bTimedOut\b", str(error)) is not None
 
 
+def is_disconnection(error: Exception) -> bool:
+    """Return whether the service accepted the connection, and closed it without a reply."""
+    return re.search(r"kind: (Request|Interrupted|Unknown),", str(error)) is not None and not is_timeout(error)
+
+
+def needs_checksum(error: Exception) -> bool:
+    return re.match(r"400 .*(content-?md5|x-amz-checksum)", _response(str(error)), re.IGNORECASE) is not None
+
+
 def is_unsupported(error: Exception) -> bool:
     """Return whether the service, or AWS_CONDITIONAL_PUT=disabled, rejects a conditional write as such."""
     rejection = r"501|400 (NotImplemented|.*If-None-Match)"
@@ -87,8 +105,8 @@ def _response(text: str) -> str:
         return "301 Moved Permanently"
     status = _find(r"status code: (\d+)", text)
     code = _find(r'(?:<Code>|\(code: |"error": ?")([\w.]+)', text) or _find(r"status code: \d+ ([\w ]+)", text)
-    message = _find(r"<Message>([^<\n]+)", text).rstrip(".")
-    return f"{status} {code}: {message}".strip(" :")
+    message = _find(r"<Message>([^<\n]+)", text) or _find(r"failed for key .*?: (.*) \(code: ", text)
+    return f"{status} {code}: {message}".strip(" :.")
 
 
 def _find(pattern: str, text: str) -> str:

@@ -11,9 +11,8 @@ from urllib.parse import unquote
 
 from kvnode.admin.archive.stores.directory import DirectoryStore
 from kvnode.admin.archive.stores.services import SERVICES
-from kvnode.admin.archive.stores.store import Store, StoreRefusal
+from kvnode.admin.archive.stores.store import TIMEOUT_VARIABLE, Store, StoreRefusal
 
-TIMEOUT_VARIABLE = "KVNODE_ARCHIVE_TIMEOUT"
 TIMEOUT_S = 30.0
 """A request to a bucket fails if nothing arrives for this long."""
 TIMEOUT_S_MAX = 3600

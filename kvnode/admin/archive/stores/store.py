@@ -7,17 +7,31 @@ from typing import Protocol
 
 from kvnode.admin.errors import Failure, Refusal
 
+TIMEOUT_VARIABLE = "KVNODE_ARCHIVE_TIMEOUT"
+PAGE_OBJECTS = 1000
+"""The most that S3 lists in one reply."""
+
 
 class StoreRefusal(Refusal):
     """The operator must correct something, such as the location, the credentials or the permissions."""
+
+
+class StrayKey(StoreRefusal):
+    """A bucket has a key such as `a//b`, for which obstore discards a whole page of a listing."""
 
 
 class StoreFailure(Failure):
     """The store is down or full, so a later attempt may succeed. A write that failed may have been applied."""
 
 
+class StoreUnreachable(StoreFailure):
+    """The service has sent no complete reply."""
+
+
 class Store(Protocol):
-    """Objects with names such as `folder/name`. Every method is thread-safe, and can raise either error."""
+    """Objects with names such as `folder/name`. Every method is thread-safe, and can raise these errors.
+
+    Each part of a name must sort after "0", because listings may skip the others."""
 
     location: str
     """The path or URL, without secrets or a trailing slash."""
