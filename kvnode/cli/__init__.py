@@ -39,7 +39,7 @@ PACKAGES = {
         "upgrade",
         "kubernetes",
     ),
-    "data": ("verify", "repair", "archive", "backup", "restore", "recover"),
+    "data": ("verify", "repair", "archive", "backup", "restore", "recover", "branch"),
     "inspect_log": ("inspect-log",),
     "security": ("init", "cert", "user"),
 }

@@ -27,7 +27,7 @@ from kvnode.admin.errors import Denied, NoAnswer
 from kvnode.config.config import ENVIRONMENT_PREFIX
 from kvnode.config.members import Member
 from kvnode.local import checks, processes
-from kvnode.local.nodes import NodeProcess, stop_all
+from kvnode.local.nodes import LOG_LINES_SHOWN, NodeProcess, stop_all
 from kvnode.local.ports import HOST, reserve_port
 from kvnode.local.relay import Relay
 
@@ -37,7 +37,6 @@ Setting = int | str | Path | None
 POLL_SECONDS = 0.02
 PROBE_SECONDS = 2.0
 START_ATTEMPTS = 3
-LOG_LINES_SHOWN = 10
 
 
 class LocalClusterError(RuntimeError):

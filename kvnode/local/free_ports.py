@@ -31,7 +31,7 @@ def on_free_ports(members: Sequence[Member], say: Callable[[str], None]) -> Sequ
 
 def _taken_port(members: Sequence[Member]) -> int | None:
     addresses = [pair for each in members for pair in ((each.host, each.client_port), (each.peer_host, each.peer_port))]
-    return next((port for host, port in addresses if port > 65535 or _is_taken(host, port)), None)
+    return next((port for host, port in addresses if port > 65535 or is_taken(host, port)), None)
 
 
 def choose_http_addresses(first: str, members: Sequence[Member], say: Callable[[str], None]) -> dict[str, Address]:
@@ -42,7 +42,7 @@ def choose_http_addresses(first: str, members: Sequence[Member], say: Callable[[
     taken: list[int] = []
     try:
         for port in range(start, min(start + len(members) + HTTP_PORTS_TRIED_MAX, 65536)):
-            if port in reserved or _is_taken(host, port):
+            if port in reserved or is_taken(host, port):
                 taken.append(port)
             else:
                 free.append(Address(host, port))
@@ -58,7 +58,7 @@ def choose_http_addresses(first: str, members: Sequence[Member], say: Callable[[
     return {}
 
 
-def _is_taken(host: str, port: int) -> bool:
+def is_taken(host: str, port: int) -> bool:
     """Raises OSError if no port of this host can be used."""
     try:
         for listener in listen(host, port):
@@ -69,5 +69,5 @@ def _is_taken(host: str, port: int) -> bool:
         return True
     if host == "127.0.0.1":  # If another program has only ::1, `localhost` could reach either of the two.
         with suppress(OSError):
-            return _is_taken("::1", port)
+            return is_taken("::1", port)
     return False

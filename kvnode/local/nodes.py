@@ -20,6 +20,7 @@ from kvnode.config.members import Member
 from kvnode.local import processes
 
 STOP_SECONDS_MAX = 10.0
+LOG_LINES_SHOWN = 10
 _PACKAGE_PARENT = str(Path(__file__).parents[2])
 
 

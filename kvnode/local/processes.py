@@ -29,7 +29,11 @@ try:
     os.read(lifeline, 1)  # This returns if the other end is already closed.
 except BlockingIOError:
     if os.getppid() == parent:  # Otherwise the parent has already exited.
-        os.execvp(sys.argv[3], sys.argv[3:])
+        try:
+            os.execvp(sys.argv[3], sys.argv[3:])
+        except OSError as error:
+            print("kvnode: cannot run", sys.argv[3] + ":", error.strerror, file=sys.stderr)
+            sys.exit(126)
 """
 """Runs in the child, and then becomes the command. Popen's `preexec_fn` can deadlock in a program with threads."""
 

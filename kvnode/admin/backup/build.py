@@ -19,7 +19,7 @@ from kvnode.log.checkpoint import write_checkpoint, write_state
 from kvnode.log.errors import LogError
 from kvnode.log.files import Files, make_directories
 from kvnode.log.mark import BEGINNING, RecordEnd
-from kvnode.log.record import SEQ_MAX, BadRecord
+from kvnode.log.record import SEQ_MAX, BadRecord, Record
 from kvnode.membership import Membership
 from kvnode.node.checkpoint_builder.changes import Preamble
 from kvnode.node.checkpoint_builder.fold import Folding
@@ -39,6 +39,7 @@ class State:
     """The state that results from replaying a source up to `until_seq`.
 
     `end` is the position of the last entry included, and `time_ms` is the cluster time of the record that contains it.
+    `left_out` is the record with the next entry, if the source has one.
     """
 
     def __init__(
@@ -60,7 +61,10 @@ class State:
         self._source = source
         self._report = report
         self._folding = Folding(files, place)
+        self.left_out: Record | None = None
         for record in source.records():
+            if record.first_seq <= until_seq + 1 <= record.last_seq:
+                self.left_out = record
             if record.first_seq > until_seq:
                 break
             report(record.size)
@@ -156,9 +160,22 @@ def write_initial_checkpoint(
     place = directory / CHECKPOINTS
     make_directories(files, place)
     state = State(files, source, place / "restore", until_seq, report)
+    return write_first_state(files, directory, cluster_id, state, state.entries(), users)
+
+
+def write_first_state(
+    files: Files,
+    directory: Path,
+    cluster_id: str,
+    state: State,
+    entries: Iterator[Entry],
+    users: Mapping[bytes, bytes] | None = None,
+) -> Summary:
+    """Like `write_initial_checkpoint`, for the `entries` of a state, which the caller may have changed."""
+    place = directory / CHECKPOINTS
     # Safety: the new cluster chooses its own identity, so that two clusters from one backup refuse each other.
     # Safety: it also has its own members. With the old ones, it would wait for their votes.
-    entries = (entry for entry in state.entries() if entry[0] not in ("IDENTITY", "MEMBERS"))
+    entries = (entry for entry in entries if entry[0] not in ("IDENTITY", "MEMBERS"))
     # A backup that was made during CLIENT PAUSE must not pause the new cluster.
     entries = (entry for entry in entries if entry[0] != "SETTING" or entry[1] != pause.SETTING)
     made = write_checkpoint(files, directory, cluster_id, state.end, state.time_ms, _with_users(entries, users))

@@ -69,7 +69,17 @@ def fetch_committed_log(connector: Connector, addresses: Sequence[Address], file
     if not plan.is_committed:
         raise Failure("the cluster has lost its leader; repeat the command")
     with _fetching(connector, plan):
-        _fetch(plan, file, file, reporter, with_log=True)
+        _download(plan, file, reporter, from_oldest=True)
+
+
+def fetch_log(
+    connector: Connector, addresses: Sequence[Address], file: Path, reporter: Reporter, *, from_oldest: bool
+) -> bool:
+    """Like `fetch_committed_log`, but accept one member's log if there is no leader. Return whether it is committed."""
+    plan = _choose_among(connector, addresses, reporter)
+    with _fetching(connector, plan):
+        _download(plan, file, reporter, from_oldest=from_oldest)
+    return plan.is_committed
 
 
 def _choose_among(connector: Connector, addresses: Sequence[Address], reporter: Reporter) -> BackupPlan:
@@ -186,7 +196,15 @@ def _read(directory: Path, made: Path, reporter: Reporter, *, with_log: bool) ->
 
 
 def _fetch(plan: BackupPlan, made: Path, fetched: Path, reporter: Reporter, *, with_log: bool) -> None:
-    path = made if with_log else fetched
+    _download(plan, made if with_log else fetched, reporter, from_oldest=with_log)
+    if not with_log:
+        source = read_backup(REAL, fetched)
+        with reporter.progress("saving", source.size) as progress:
+            write_backup(REAL, made, source, with_log=False, report=progress.add)
+
+
+def _download(plan: BackupPlan, path: Path, reporter: Reporter, *, from_oldest: bool) -> None:
+    """Write a backup with the whole retained log, or only with the log after the newest checkpoint."""
     fd = REAL.create(path)
 
     def begin() -> BackupWriter:
@@ -195,7 +213,7 @@ def _fetch(plan: BackupPlan, made: Path, fetched: Path, reporter: Reporter, *, w
 
     try:
         with closing(plan.fetcher) as members, reporter.progress("fetching") as progress:
-            about = {"from_oldest": with_log, "has_all": plan.has_all, "is_committed": plan.is_committed}
+            about = {"from_oldest": from_oldest, "has_all": plan.has_all, "is_committed": plan.is_committed}
             fetch_backup(
                 members,
                 plan.cluster_id,
@@ -208,7 +226,3 @@ def _fetch(plan: BackupPlan, made: Path, fetched: Path, reporter: Reporter, *, w
         REAL.fsync(fd)
     finally:
         REAL.close(fd)
-    if not with_log:
-        source = read_backup(REAL, path)
-        with reporter.progress("saving", source.size) as progress:
-            write_backup(REAL, made, source, with_log=False, report=progress.add)

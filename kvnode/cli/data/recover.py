@@ -15,7 +15,7 @@ import click
 
 from kvclient.cli.terminal import echo
 from kvnode.admin.errors import Failure, Refusal
-from kvnode.admin.formatting import count, moment
+from kvnode.admin.formatting import count
 from kvnode.cli.common import interruptible
 from kvnode.cli.connecting import Connect
 from kvnode.cli.finding import cluster_options, find_addresses
@@ -120,21 +120,12 @@ def _tuned_interpreter() -> Iterator[None]:
 
 def _parse_point(undo: str | None, until_seq: int | None, until_time: str | None) -> Wanted:
     from kvnode.admin.recover.history import Wanted
-    from kvnode.cli.timestamps import parse_age, parse_moment
+    from kvnode.cli.data.points import parse_until
 
     if [undo, until_seq, until_time].count(None) < 2:
         raise Refusal("--undo, --until-seq and --until-time are mutually exclusive")
-    if until_time is not None:
-        try:
-            if (age_ms := parse_age(until_time)) is not None:
-                return Wanted(age_ms=age_ms)
-            time_ms = parse_moment(until_time)
-        except ValueError as error:
-            raise Refusal(f"--until-time: {error}. An age is written like '10 minutes ago'") from None
-        REPORTER.note(f"--until-time is read as {moment(time_ms)}; a time without a zone is UTC")
-        return Wanted(time_ms=time_ms)
     if undo is None:
-        return Wanted(seq=until_seq)
+        return parse_until(until_seq, until_time)
     if undo.lower() == "flush":
         return Wanted(is_last_flush=True)
     found = re.fullmatch(r"([1-9][0-9]{0,17})(?:-([0-9]{1,18}))?", undo)

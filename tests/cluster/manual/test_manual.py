@@ -7,6 +7,8 @@ import signal
 import subprocess
 from contextlib import suppress
 
+import pytest
+
 from kvnode.cli.timestamps import parse_moment
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import ROOT, Cluster, free_ports, program
@@ -119,8 +121,11 @@ def test_a_local_cluster_is_restored(tmp_path):
     assert {"hello", saved, restored} <= set(output.splitlines())
 
 
-def test_mistakes_are_undone_as_the_manual_says(tmp_path):
-    script = "".join(blocks("docs/operate/RECOVER.md", "sh"))
+@pytest.mark.parametrize("page", ["RECOVER.md", "BRANCH.md"])
+def test_the_past_returns_as_the_manual_says(tmp_path, page):
+    port, peer_port = free_ports(2)
+    script = "".join(blocks(f"docs/operate/{page}", "sh"))
+    script = script.replace("--port 6380", f"--port {port}/{peer_port}").replace(":6380", f":{port}")
     checked = re.sub(r"# prints (.*)", lambda found: f"> printed; grep -F {shlex.quote(found[1])} printed", script)
     run_script(tmp_path, f"kvnode cluster > cluster.log &\n{WAIT_FOR_ALL}\n{checked}")
 

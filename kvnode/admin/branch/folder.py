@@ -1,0 +1,120 @@
+"""The folder of a branch. Only its owner can read the files.
+
+kvnode.toml         the node's settings, which are written last
+password            the password of the default user
+data/               the data directory
+server.log          what the node has logged under `kvnode branch`
+branch.unfinished/  the lock and temporary files, while the branch is built
+temporary.lock      only in a temporary folder, which may be deleted once nobody holds this lock
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import shutil
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+from kvnode.admin.backup.create import staging_directory
+from kvnode.admin.errors import Refusal
+from kvnode.admin.paths import path_of
+from kvnode.log import hard_state, identity
+from kvnode.log.directory import is_ignored_file
+from kvnode.log.files import REAL, make_directories
+
+CONFIG = "kvnode.toml"
+PASSWORD = "password"
+DATA = "data"
+SERVER_LOG = "server.log"
+_CONFIG_HEADING = "# `kvnode branch` wrote this file."
+_WORK = "branch"
+_TEMPORARY_PREFIX = "kvnode-branch-"
+_TEMPORARY_LOCK = "temporary.lock"
+
+
+def config_text(folder: Path, cluster_name: str) -> bytes:
+    """A node looks for a relative `data` in its working directory, but for the password beside this file."""
+    settings = {"cluster_name": cluster_name, "data": str(folder.resolve() / DATA), "password_file": PASSWORD}
+    lines = [f"{name} = {json.dumps(value, ensure_ascii=False)}" for name, value in settings.items()]
+    return "\n".join([_CONFIG_HEADING, *lines, ""]).encode(errors="replace")
+
+
+def start_options(folder: Path, port: int | str) -> list[str]:
+    """Return the options of `kvnode start`. With --data, they are right for a folder that was moved or copied too."""
+    return ["--config", str(folder / CONFIG), "--data", str(folder / DATA), "--port", str(port)]
+
+
+def start_command(folder: Path, port: int | str = "PORT") -> str:
+    return f"kvnode start {shlex.join(start_options(folder, port))}"
+
+
+@contextmanager
+def building_in(folder: Path, source: str | None) -> Iterator[Path]:
+    """Create and lock the folder, and yield a directory for temporary files. Raises Refusal, LogError or OSError."""
+    _refuse_nesting(folder, source)
+    _refuse_contents(folder)
+    created = [path for path in (folder, *folder.parents) if not path.exists()]
+    try:
+        make_directories(REAL, folder)
+        with staging_directory(folder / _WORK) as work:
+            _refuse_contents(folder)  # Another process may have finished a branch before the lock was taken.
+            yield work
+    except BaseException:
+        for path in created:
+            with suppress(OSError):
+                path.rmdir()
+        raise
+
+
+def _refuse_nesting(folder: Path, source: str | None) -> None:
+    """Safety: A branch writes neither to its source nor to any node's data directory."""
+    place = Path(os.path.realpath(folder))
+    if source and place.is_relative_to(os.path.realpath(path_of(source.removeprefix("file://")))):
+        raise Refusal(f"the branch would be in its source, {source}; choose a --data outside it")
+    for path in (place, *place.parents):
+        if (path / identity.NAME).is_file() and (path / hard_state.NAME).is_file():
+            raise Refusal(f"{path} is a node's data directory; choose a --data outside it")
+
+
+def _refuse_contents(folder: Path) -> None:
+    """Safety: A branch replaces nothing, not even an earlier branch, which may have writes of its own."""
+    if not folder.exists():
+        return
+    if not folder.is_dir():
+        raise Refusal(f"{folder} is not a directory; choose a new or empty --data")
+    if (folder / CONFIG).is_file() and (folder / CONFIG).read_bytes().startswith(_CONFIG_HEADING.encode()):
+        raise Refusal(
+            f"{folder} already has a branch. Start it with `{start_command(folder)}`, or choose another --data"
+        )
+    for name in REAL.listdir(folder):
+        if not is_ignored_file(name) and name not in (f"{_WORK}.unfinished", _TEMPORARY_LOCK):
+            raise Refusal(f"{folder} is not empty: it contains {name!r}. Choose a new or empty --data")
+
+
+@contextmanager
+def temporary_folder() -> Iterator[Path]:
+    """Yield a folder that is deleted afterwards, and delete those that killed tools have left. Raises Refusal."""
+    # If TMPDIR is full or missing, `tempfile` would choose another place for the data, even the working directory.
+    parent = Path(os.environ.get("TMPDIR") or "/tmp").absolute()
+    with ExitStack() as stack:
+        try:
+            _delete_abandoned(parent)
+            folder = Path(tempfile.mkdtemp(prefix=_TEMPORARY_PREFIX, dir=parent))
+            stack.callback(shutil.rmtree, folder, ignore_errors=True)
+            stack.callback(REAL.unlock, REAL.lock(folder / _TEMPORARY_LOCK))
+        except OSError as error:
+            raise Refusal(f"cannot write to {parent}: {error.strerror}; set TMPDIR or pass --data") from None
+        yield folder
+
+
+def _delete_abandoned(parent: Path) -> None:
+    """Safety: A folder of --data has no such lock, whatever its name. An empty lock is about to be taken."""
+    for folder in parent.glob(f"{_TEMPORARY_PREFIX}*"):
+        with suppress(OSError):
+            if folder.lstat().st_uid == os.geteuid() and (folder / _TEMPORARY_LOCK).stat().st_size:
+                REAL.unlock(REAL.lock(folder / _TEMPORARY_LOCK))
+                shutil.rmtree(folder)

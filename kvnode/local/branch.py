@@ -1,0 +1,129 @@
+"""Runs the node of a branch that kvnode/admin/branch has built."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import socket
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+
+from kvclient.credentials import PASSWORD_FILE_VARIABLE, Credentials
+from kvclient.identity import IDENTITY_VARIABLE
+from kvclient.nodes import NODES_VARIABLE
+from kvnode.admin.branch.build import Branch
+from kvnode.admin.branch.folder import PASSWORD, SERVER_LOG, start_options
+from kvnode.admin.cluster.connector import Connector
+from kvnode.admin.errors import Failure, Refusal
+from kvnode.config import single_node
+from kvnode.config.config import ENVIRONMENT_PREFIX
+from kvnode.config.members import Member
+from kvnode.local.free_ports import is_taken
+from kvnode.local.nodes import LOG_LINES_SHOWN, NodeProcess, stop_all
+from kvnode.local.ports import HOST, reserve_port
+from kvnode.local.readiness import ExitedError, wait_until_ready
+from kvnode.log.files import REAL
+
+URL_VARIABLE = "REDIS_URL"
+_KEPT_VARIABLES = ("KVCLIENT_DB", "KVCLIENT_REMOTE_PASSWORD")
+"""These neither name a cluster nor give access to one."""
+
+
+def choose_ports(port: int | None, production: Sequence[Member], reservations: ExitStack) -> Member:
+    """Return the node's addresses. The ports of a stopped member are free, but it needs them. Raises Refusal."""
+    owners = {each.client_port: each.id for each in production if _is_this_machine(each.host)}
+    owners |= {each.peer_port: each.id for each in production if _is_this_machine(each.peer_host)}
+
+    def spare_port() -> int:
+        while (found := reserve_port(reservations)) in (*owners, port):
+            pass
+        return found
+
+    advice = "choose another --port, or omit it to get a free one"
+    if port in owners:
+        raise Refusal(f"port {port} belongs to member {owners[port]}; {advice}")
+    try:
+        if port and is_taken(HOST, port):
+            raise Refusal(f"port {port} is in use; {advice}")
+        return Member(single_node.ID, HOST, port or spare_port(), HOST, spare_port())
+    except OSError as error:
+        raise Refusal(f"cannot listen on {HOST}: {error.strerror or error}") from None
+
+
+def _is_this_machine(host: str) -> bool:
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
+            probe.bind((host, 0))
+    except OSError:
+        return False
+    return True
+
+
+@dataclass(frozen=True, slots=True)
+class RunningBranch:
+    """A branch and the process of its node."""
+
+    branch: Branch
+    node: NodeProcess
+
+    @property
+    def url(self) -> str:
+        """It names the user, because redis-cli would otherwise send an empty name."""
+        return f"redis://default:{self.branch.password}@{self.node.member.client_address}"
+
+    def environment(self) -> dict[str, str]:
+        """Return the variables for a command. With the pinned identity, kvclient refuses every other cluster."""
+        return _without_production(os.environ) | {
+            URL_VARIABLE: self.url,
+            NODES_VARIABLE: self.node.member.client_address,
+            PASSWORD_FILE_VARIABLE: str(self.branch.folder.absolute() / PASSWORD),
+            IDENTITY_VARIABLE: self.branch.identity,
+        }
+
+    def failure(self) -> Failure:
+        """Describe why the node has exited."""
+        log = self.branch.folder / SERVER_LOG
+        lines = log.read_text(errors="replace").splitlines()[-LOG_LINES_SHOWN:] if log.exists() else []
+        return Failure("\n  ".join([f"the branch's node {self.node.exit_status()}", *lines]))
+
+
+@contextmanager
+def run_branch(
+    branch: Branch, member: Member, say: Callable[[str], None], *, is_temporary: bool
+) -> Iterator[RunningBranch]:
+    """Yield once the node serves, and stop it afterwards. Raises Failure."""
+    arguments = start_options(branch.folder.absolute(), f"{member.client_port}/{member.peer_port}")
+    with ExitStack() as stack:
+        try:
+            log = REAL.create(branch.folder / SERVER_LOG)
+            stack.callback(REAL.close, log)
+            node = NodeProcess(member, arguments, log, _without_production(os.environ))
+        except OSError as error:
+            raise Failure(f"cannot start the branch's node: {error}") from None
+        stack.callback(stop_all, [node], signal.SIGKILL if is_temporary else signal.SIGTERM)
+        running = RunningBranch(branch, node)
+        try:
+            wait_until_ready(Connector(Credentials(password=branch.password.encode())), [node], branch.folder, say)
+        except ExitedError:
+            raise running.failure() from None
+        yield running
+
+
+def _without_production(environment: Mapping[str, str]) -> dict[str, str]:
+    """Safety: These variables hold production's addresses, directories and credentials."""
+    return {
+        name: value
+        for name, value in environment.items()
+        if name in _KEPT_VARIABLES or not name.startswith((ENVIRONMENT_PREFIX, "KVCLIENT_"))
+    }
+
+
+def other_servers(environment: Mapping[str, str]) -> list[str]:
+    """Return the variables that would still lead a command to another server, such as CELERY_BROKER_URL."""
+    return sorted(
+        name
+        for name, value in _without_production(environment).items()
+        if name != URL_VARIABLE and (name.endswith("REDIS_HOST") or re.match(r"(redis|valkey|sentinel)\S*://", value))
+    )
