@@ -51,6 +51,7 @@ FIELD_EXPIRY: Final = 4
 LUA_SERVER: Final = 4
 REDIS_7_4: Final = 4
 
+ARCHIVE_STATE: Final = 5
 RECEIPT_CHECKSUMS: Final = 5
 WORKER_MARGIN: Final = 5
 

@@ -95,6 +95,8 @@ class NodeInfo:
     archive_seq: int | None = None
     archive_lag_ms: int = 0
     archive_lag_warn_ms: int = 0
+    archive_state: str = ""
+    archive_report_age_ms: int = 0
 
     # Checkpoints
     checkpoint_seq: int | None = None

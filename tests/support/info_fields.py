@@ -3,7 +3,7 @@
 import re
 
 _GAUGES = """
-    acl_cluster_users acl_shadowed_users archive_lag_ms archive_lag_warn_ms
+    acl_cluster_users acl_shadowed_users archive_lag_ms archive_lag_warn_ms archive_report_age_ms
     acl_users anonymous_clients aof_current_size aof_enabled arch_bits backup_allowed blocked_clients checkpoint_bytes
     checkpoint_fetch_total_bytes checkpoint_fetched_bytes checkpoint_in_progress client_memory_bytes
     client_memory_bytes_max clock_skew_ms cluster_enabled cluster_time_ms cluster_version cluster_version_max

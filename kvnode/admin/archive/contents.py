@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import msgpack
 
-from kvnode.admin.archive.catalog import Run
+from kvnode.admin.archive.names import Run
 from kvnode.log.checkpoint import DIGEST_BYTES, HEADER_TYPES, MAGIC
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import HEADER_BYTES, SEQ_MAX, BadRecord, decode_timed_head, frame, unframe, why_not_next
@@ -46,6 +46,16 @@ class Batch:
 
     def run(self) -> Run:
         return Run(self._first_seq, self.end.seq, self._earliest_ms, self._latest_ms, self.end.checksum, self.size)
+
+    def checksums(self) -> Iterator[tuple[int, int]]:
+        """Yield the seq and the checksum before the first record, and at the end of each."""
+        data, offset = self.data(), 0
+        while offset < len(data):
+            head, _ = decode_timed_head(data, offset)
+            if not offset:
+                yield head.first_seq - 1, head.prev_checksum
+            yield head.last_seq, head.checksum
+            offset += head.size
 
     def data(self) -> bytes:
         self._pieces = [b"".join(self._pieces)]

@@ -4,22 +4,44 @@ from __future__ import annotations
 
 import re
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
-from functools import partial
-from itertools import chain
+from functools import lru_cache, partial
+from itertools import chain, islice, takewhile
 
 from kvnode.admin.archive import catalog
-from kvnode.admin.archive.catalog import ANY_VERSION, CHECKPOINTS, LOG, Base, Catalog, Run
+from kvnode.admin.archive.catalog import Catalog
 from kvnode.admin.archive.contents import Batch, Header, checkpoint_frames, checkpoint_header
-from kvnode.admin.archive.stores.store import Store
+from kvnode.admin.archive.listing import Listing, Window
+from kvnode.admin.archive.names import (
+    ANY_VERSION,
+    CHECKPOINTS,
+    CONFLICTS,
+    LOG,
+    Base,
+    Listed,
+    Point,
+    Run,
+    SkipMarker,
+    leading_seq,
+)
+from kvnode.admin.archive.stores.store import Store, StoreFailure, StoreRefusal
 from kvnode.admin.errors import Failure
 from kvnode.admin.system import REAL_SYSTEM, System
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord
 
 IDENTITY = re.compile("[0-9a-f]{32}")
 READS_MAX = 16
 """The small runs that are downloaded at the same time."""
+DELETIONS_MAX = 1000
+"""The objects that are deleted with one request."""
+CHECKSUMS_MAX = 1024
+"""The downloaded checksums that are remembered, because an archiver compares the same objects in each round."""
+
+
+class DeletionRefusedError(StoreFailure):
+    """The store protects an object, as with Object Lock, or the archiver may not delete. Uploads still work."""
 
 
 class UnusableError(Failure):
@@ -50,23 +72,53 @@ class Folder:
         self._store = store
         self._system = system
         self._prefix = f"{identity}/" if identity else ""
+        self._log = Listing(store, self._prefix, LOG)
+        self._checkpoints = Listing(store, self._prefix, CHECKPOINTS)
+        self._conflicts = Listing(store, self._prefix, CONFLICTS)
+        self.checksum_at = lru_cache(CHECKSUMS_MAX)(self._checksum_at)
+
+    # Listing
 
     def catalog(self) -> Catalog:
-        """During a merge, a listing can lack both the old runs and the new one, so a loss must be seen twice."""
-        seen = None
-        while True:
-            found = Catalog(self._sizes(CHECKPOINTS) | self._sizes(LOG), self.corrupt)
-            ranges = [missing for missing in found.missing_ranges() if not missing.was_skipped]
-            if ranges == seen or (found.bases and not ranges):
-                return found
-            seen = ranges
+        """List everything. Only readers do that."""
+        listings = self._checkpoints, self._log, self._conflicts
+        return _settled(lambda: Catalog(chain.from_iterable(each.objects() for each in listings), self.corrupt))
 
-    def catalog_from(self, seq: int) -> Catalog:
-        """List only the runs that start at `seq` or later."""
-        return Catalog(self._sizes(LOG, f"{seq:020}"), self.corrupt)
+    def newest(self, near_seq: int = 0) -> Catalog:
+        """List the last checkpoints and runs, or all of a small archive. A good guess of its end saves requests."""
 
-    def _sizes(self, kind: str, after: str = "") -> dict[str, int]:
-        return {f"{kind}/{name}": size for name, size in self._store.objects(self._prefix + kind, after)}
+        def attempt() -> Catalog:
+            parts = self._checkpoints.newest(near_seq, lambda objects: Catalog(objects, self.corrupt).bases)
+            log = self._log.newest(near_seq, lambda objects: Catalog(objects, self.corrupt).log)
+            return self._catalog_of(log, parts.objects)
+
+        return _settled(attempt)
+
+    def window(self, from_seq: int) -> Catalog:
+        """List the next runs that start at `from_seq` or later, and the checkpoints after the gaps among them."""
+
+        def attempt() -> Catalog:
+            log = self._log.window(from_seq)
+            seqs = {each.last_seq for each in log.objects if isinstance(each, SkipMarker)}
+            parts = self._checkpoints.window(min(seqs)).objects if seqs else []
+            return self._catalog_of(log, [part for part in parts if leading_seq(part) in seqs])
+
+        return _settled(attempt, needs_base=False)
+
+    def oldest(self, until_ms: int) -> Catalog:
+        """List the first checkpoints of that age, and the log up to them: about a window, but enough to delete one."""
+        parts = self._checkpoints.window().objects
+        if not (seqs := [base.seq for base in Catalog(parts, self.corrupt).bases if base.time_ms <= until_ms]):
+            return Catalog([], {})
+        first = self._log.window()
+        listed_seq = leading_seq(first.objects[-1]) if first.has_more else seqs[-1]
+        last_seq = max(seqs[:3] + [seq for seq in seqs if seq <= listed_seq])  # The second may follow a gap.
+        log = chain(first.objects, self._log.objects(listed_seq + 1) if last_seq > listed_seq else ())
+        objects = (takewhile(lambda each: leading_seq(each) <= last_seq, kind) for kind in (parts, log))
+        return Catalog(chain(*objects, self._conflicts.objects()), self.corrupt)
+
+    def _catalog_of(self, log: Window, parts: list[Listed]) -> Catalog:
+        return Catalog(chain(parts, log.objects, self._conflicts.objects()), self.corrupt, log.from_seq, log.has_more)
 
     # Reading. These methods raise UnusableError.
 
@@ -95,6 +147,24 @@ class Folder:
         first = next(frames)
         return checkpoint_header(first), chain([first], frames)
 
+    def read_end(self, stored: Run | Base) -> tuple[RecordEnd, int]:
+        """Return the position and the time at which an object ends."""
+        if isinstance(stored, Run):
+            return self.read_run(stored).end, stored.latest_ms
+        return self.read_base(stored)[0].end, stored.time_ms
+
+    def end_of(self, stored: Run | Base) -> Point:
+        """Like `read_end`, but this trusts a run's name, and downloads a checkpoint's header only once."""
+        return stored.end if isinstance(stored, Run) else Point(stored.seq, self.checksum_at(stored, stored.seq) or 0)
+
+    def _checksum_at(self, stored: Run | Base, seq: int) -> int | None:
+        """Return an object's checksum of the log up to `seq`, or None if none of its records ends or starts there."""
+        if isinstance(stored, Base):
+            return self.read_end(stored)[0].checksum if seq == stored.seq else None
+        if seq == stored.last_seq:
+            return stored.checksum
+        return next((checksum for at, checksum in self.read_run(stored).checksums() if at == seq), None)
+
     def _frames(self, base: Base) -> Iterator[bytes]:
         name = ""
         try:
@@ -111,7 +181,9 @@ class Folder:
     def _read(self, name: str) -> bytes:
         if (data := self._store.read(self._prefix + name)) is not None:
             return data
-        if name in self._sizes(name.partition("/")[0]) and self._store.read(self._prefix + name) is None:
+        kind, _, file = name.partition("/")
+        listed = (each for each, _ in self._store.objects(self._prefix + kind, file[:-1]) if each >= file)
+        if next(listed, "") == file and self._store.read(self._prefix + name) is None:
             raise self.mark_corrupt(name, "it is listed, but has no content")
         raise UnusableError(f"{self.location}/{name} was deleted while it was being read")
 
@@ -130,7 +202,7 @@ class Folder:
         if not self._store.create(path, data) and (found := self._store.read(path)) != data:
             if found is not None:
                 self.warn(f"{self.location}/{name} differs from the cluster's copy, so it is uploaded again")
-            self._store.delete([path])
+            self.delete([name])
             self._store.create(path, data)
         self.corrupt.pop(name, None)
 
@@ -146,6 +218,22 @@ class Folder:
             del part[:part_bytes]
         return header
 
-    def delete(self, names: Sequence[str]) -> None:
-        if names:
-            self._store.delete([self._prefix + name for name in names])
+    def delete(self, names: Iterable[str]) -> None:
+        paths = (self._prefix + name for name in names)
+        while some := list(islice(paths, DELETIONS_MAX)):
+            try:
+                self._store.delete(some)
+            except StoreRefusal as refusal:
+                raise DeletionRefusedError(str(refusal)) from None
+
+
+def _settled(attempt: Callable[[], Catalog], *, needs_base: bool = True) -> Catalog:
+    """During a merge, a listing can lack both the old runs and the new one, so a loss must be seen twice."""
+    seen = None
+    while True:
+        found = attempt()
+        ranges = [each for each in (found.missing_ranges() if needs_base else found.holes()) if not each.was_skipped]
+        if ranges == seen or (not ranges and (found.bases or not needs_base)):
+            return found
+        seen = ranges
+        del found  # It may be large.

@@ -2,52 +2,69 @@
 
 Safety: An object is deleted only after its replacement has been read back. That is a later checkpoint, or one run that
 contains all of its records. Two archivers can therefore never delete each other's replacements and leave neither.
+Nothing is deleted from a folder with several histories.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterator
 
 from kvnode.admin.archive import catalog
-from kvnode.admin.archive.catalog import Base, Catalog, Run
+from kvnode.admin.archive.catalog import Catalog
 from kvnode.admin.archive.contents import Batch
 from kvnode.admin.archive.folder import Folder
+from kvnode.admin.archive.histories import Histories
+from kvnode.admin.archive.names import Base, Run
 from kvnode.admin.errors import Failure
 from kvnode.log.record import BadRecord
 
 MERGE_MS = 3_600_000
 """The runs of each such period are merged once it has ended."""
+GAP_KEEP_MS = 86_400_000
+"""The history before a gap is kept at least this long."""
 
 
-def prune(folder: Folder, keep_ms: int, now_ms: int) -> None:
-    """Delete what is not needed to restore the last `keep_ms`. Raises Failure."""
-    found = folder.catalog()
-    if (base := _oldest_needed(found, keep_ms, now_ms)) is None:
-        return
-    parts = [name for each in sorted(found.parts) if each.seq < base.seq for name in found.parts[each]]
-    log = [run.name for run in found.runs if run.last_seq <= base.seq]
-    if parts or log:
-        deque(folder.read_base(base)[1], maxlen=0)
-        folder.delete(parts)  # In the other order, a reader would take the deleted log for a missing range.
-        folder.delete(log)
-        folder.delete([marker.name for marker in found.skip_markers if marker.last_seq <= base.seq])
-
-
-def _oldest_needed(found: Catalog, keep_ms: int, now_ms: int) -> Base | None:
+def prune(folder: Folder, newest: Catalog, keep_ms: int, now_ms: int) -> bool:
+    """Delete the oldest objects that the last `keep_ms` do not need. Return whether there were any. Raises Failure."""
+    if not newest.bases:
+        return False
+    runs = newest.runs_of_newest_state()
     # Safety: The earlier of two clocks decides, so a wrong clock here or in the cluster deletes nothing early.
-    spans = found.spans()
-    since_ms = min(now_ms, spans[-1].last_ms if spans else 0) - keep_ms
+    since_ms = min(now_ms, runs[-1].latest_ms if runs else newest.bases[-1].time_ms) - keep_ms
+    found = folder.oldest(since_ms)
+    if (base := _oldest_needed(found, since_ms, now_ms)) is None:
+        return False
+    parts = [
+        each.name_of(number) for each in sorted(found.parts) if each.seq < base.seq for number in found.parts[each]
+    ]
+    log = found.runs.select(index for index, (_, last_seq) in enumerate(found.runs.seqs()) if last_seq <= base.seq)
+    if not (parts or log) or Histories(folder, found).are_several():
+        return False
+    deque(folder.read_base(base)[1], maxlen=0)
+    folder.delete(parts)  # In the other order, a reader would take the deleted log for a missing range.
+    folder.delete(run.name for run in log)
+    folder.delete(marker.name for marker in found.skip_markers if marker.last_seq <= base.seq)
+    return True
+
+
+def _oldest_needed(found: Catalog, since_ms: int, now_ms: int) -> Base | None:
     # The cluster time may have been set back, so an old checkpoint can follow a recent record.
     recent = (run for run in found.log if run.latest_ms > since_ms and run.earliest_ms <= now_ms)
     limit = next((run.last_seq for run in recent), found.last_seq + 1)
-    return max((base for base in found.bases if base.time_ms <= since_ms and base.seq < limit), default=None)
+    old = [base for base in found.bases if base.time_ms <= since_ms and base.seq < limit]
+    # Safety: A clone may have skipped a gap, so production gets time to object before its history is deleted. The gap's
+    # own checkpoint may be much older than the skip, so it does not show how much time has passed.
+    if gaps := sorted(gap.last_seq for gap in found.skip_markers if found.first_seq <= gap.last_seq <= found.last_seq):
+        settled_ms = now_ms - GAP_KEEP_MS
+        old = [base for base in old if base.seq < gaps[0] or (base.seq != gaps[-1] and base.time_ms <= settled_ms)]
+    return max(old, default=None)
 
 
-def merge(folder: Folder, now_ms: int) -> None:
-    """Replace the small runs of each past hour by large ones. Raises Failure."""
-    found = folder.catalog()
+def merge(folder: Folder, found: Catalog, now_ms: int) -> None:
+    """Replace the small runs of each past hour in a catalog by large ones. Raises Failure."""
+    if Histories(folder, found).are_several():
+        return
     _delete_contained(folder, found)
     for runs in _groups(found, now_ms):
         if len(runs) > 1:
@@ -88,11 +105,12 @@ def _groups(found: Catalog, now_ms: int) -> Iterator[list[Run]]:
 
 def _delete_contained(folder: Folder, found: Catalog) -> None:
     """Delete the runs that an interrupted merge or a second archiver has left."""
-    contained: dict[Run, list[str]] = {}
+    contained: dict[Run, list[Run]] = {}
     for run in found.runs:
-        if position := bisect_right(found.log, run.first_seq, key=lambda each: each.first_seq):
+        if position := found.log.count_starting_by(run.first_seq):
             outer = found.log[position - 1]
             if run.last_seq <= outer.last_seq and (run.first_seq, run.last_seq) != (outer.first_seq, outer.last_seq):
-                contained.setdefault(outer, []).append(run.name)
-    for outer, _ in folder.read_runs(contained):
-        folder.delete(contained[outer])
+                contained.setdefault(outer, []).append(run)
+    for outer, batch in folder.read_runs(contained):
+        shared = {run.end for run in contained[outer]}.intersection(batch.checksums())
+        folder.delete(run.name for run in contained[outer] if run.end in shared)

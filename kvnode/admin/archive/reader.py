@@ -11,8 +11,10 @@ from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from kvnode.admin.archive.catalog import Base, MissingRange
+from kvnode.admin.archive.catalog import Catalog, MissingRange
 from kvnode.admin.archive.folder import Folder, UnusableError, identities_in, is_cluster_folder
+from kvnode.admin.archive.histories import OVERLAPS_MAX, Histories, SeveralHistoriesError, location_of
+from kvnode.admin.archive.names import Base, Point
 from kvnode.admin.archive.stores.store import Store
 from kvnode.admin.backup.file import BackupWriter, read_backup
 from kvnode.admin.backup.source import LogSource
@@ -44,7 +46,7 @@ def _describe(folder: Folder, pinned: str | None) -> str:
     spans = found.spans()
     whole = replace(spans[-1], first_seq=spans[0].first_seq, first_ms=spans[0].first_ms) if spans else None
     mark = "; this shell pins it as the current cluster" if pinned and folder.identity == pinned else ""
-    return f"{whole or 'nothing can be restored'}, {count(sum(found.sizes.values()), 'byte')}{mark}"
+    return f"{whole or 'nothing can be restored'}, {count(found.size(), 'byte')}{mark}"
 
 
 @contextmanager
@@ -68,19 +70,40 @@ def download_directory() -> Iterator[Path]:
 class ArchiveReader:
     """Reads the log and past states from one cluster's folder.
 
-    `work` is a directory for downloads, which the caller deletes. The methods raise Failure."""
+    `work` is a directory for downloads, which the caller deletes. `history` is the end of the history that the
+    operator has chosen, if any. `catalog` and the methods raise Failure."""
 
-    def __init__(self, folder: Folder, work: Path, reporter: Reporter) -> None:
-        self.folder = folder
-        self.location = folder.location
-        # A listing during a merge may lack the last runs, which nothing shows. The next one has their replacement.
-        self.catalog = max(folder.catalog(), folder.catalog(), key=lambda each: each.last_seq)
+    def __init__(self, folder: Folder, work: Path, reporter: Reporter, history: Point | None = None) -> None:
+        self.folder, self.history = folder, history
+        self.location = location_of(folder, history) if history else folder.location
+        self._catalog: Catalog | None = None
         self._work = work
         self._reporter = reporter
         self._downloads = 0
 
     def __str__(self) -> str:
         return self.location
+
+    @property
+    def catalog(self) -> Catalog:
+        """The objects of the folder's only history, or of the chosen one."""
+        return self._catalog or self.list_again()
+
+    def list_again(self, overlaps_max: int | None = OVERLAPS_MAX) -> Catalog:
+        self._catalog = None  # It may be large.
+        # A listing during a merge may lack the last runs, which nothing shows. The next one has their replacement.
+        last_seq = self.folder.newest().last_seq
+        if (found := self.folder.catalog()).last_seq < last_seq:
+            found = self.folder.catalog()
+        histories = Histories(self.folder, found)
+        if self.history:
+            found = histories.ending_at(self.history)
+            if found.last_object() is None:
+                raise Refusal(f"{self.location} does not exist; `kvnode verify {self.folder.location}` lists what does")
+        elif histories.are_several(overlaps_max):  # Safety: The longest or newest history may be a clone's.
+            raise SeveralHistoriesError(self.folder, found)
+        self._catalog = found
+        return found
 
     def refusal(self, point: str, reason: str) -> Refusal:
         spans = "".join(f"\n  {span}" for span in self.catalog.spans())
@@ -105,14 +128,14 @@ class ArchiveReader:
                     yield found
                     seq, previous = record.last_seq, record
             except UnusableError:
-                self.catalog = self.folder.catalog()
+                self._catalog = None
                 continue
             if seq < last_seq:
                 yield self.catalog.missing_range(seq + 1, last_seq)
             return
 
     def _read(self, seq: int, last_seq: int) -> Iterator[Found]:
-        runs = [run for run in self.catalog.log if run.last_seq > seq and run.first_seq <= last_seq]
+        runs = self.catalog.log.starting_by(last_seq)[self.catalog.log.count_ending_by(seq) :]
         for run, batch in self.folder.read_runs(runs):
             data, path, offset = batch.data(), Path(run.name), 0
             while offset < len(data) and seq < last_seq:
@@ -146,7 +169,7 @@ class ArchiveReader:
     def _log_timestamps(self, time_ms: int) -> Iterator[tuple[int, int, int]]:
         seq = 0
         for run in self.catalog.log:
-            first_seq, seq = max(seq + 1, run.first_seq), run.last_seq
+            first_seq, seq = max(seq + 1, run.first_seq), min(run.last_seq, self.catalog.last_seq)
             if run.earliest_ms <= time_ms < run.latest_ms:
                 yield from ((each.first_seq, each.last_seq, each.time_ms) for each in self.records(first_seq, seq))
             else:
@@ -185,19 +208,19 @@ class ArchiveReader:
         while True:
             # Safety: The newest state is the highest seq of any object. A missing range before it is an error.
             seq = self.catalog.last_seq if until_seq == SEQ_MAX else until_seq
-            if (base := self.catalog.base_for(seq)) is None:
+            if seq > self.catalog.last_seq or (base := self.catalog.base_for(seq)) is None:
                 raise self.refusal("its newest state" if until_seq == SEQ_MAX else f"seq {seq}", self._why_not(seq))
             try:
                 if self._save(path, base, seq):
                     return path
             except UnusableError:
-                self.catalog = self.folder.catalog()
+                self._catalog = None
             except OSError as error:
                 raise Failure(f"cannot download to {path}: {error.strerror}; set TMPDIR to another directory") from None
 
     def _save(self, path: Path, base: Base, seq: int) -> bool:
         """Return whether the file reaches `seq`. If it does not, the catalog has changed."""
-        log_bytes = sum(run.size for run in self.catalog.runs_after(base.seq) if run.first_seq <= seq)
+        log_bytes = self.catalog.runs_after(base.seq).starting_by(seq).size()
         fd = REAL.create(path)
         try:
             with self._reporter.progress("downloading", self.catalog.size_of(base) + log_bytes) as progress:

@@ -31,7 +31,8 @@ from kvnode.config.members import Address, parse_address
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord
 from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS
-from kvnode.versions import IDENTITIES
+from kvnode.node.protocol.reports import ARCHIVE_OK
+from kvnode.versions import ARCHIVE_STATE, IDENTITIES
 
 T = TypeVar("T")
 
@@ -39,11 +40,14 @@ TIMEOUT_S = 2.0
 LEADER_RETRY_S = 5.0
 """How long to stay with a follower after the leader has failed. Behind a tunnel, it is ten times as long."""
 RULES = "the archiver needs an admin, or a user with the rules +info +dbsize +backup %R~*"
-ROLLED_BACK = "If the cluster was rolled back or cloned from snapshots, archive it to another location"
 
 
 class CompactedError(Failure):
     """No member that answers has the records any more."""
+
+
+class ContradictedError(Refusal):
+    """The archive has records that are not in the cluster's history."""
 
 
 class Download(NamedTuple):
@@ -68,6 +72,7 @@ class Upstream:
         self._fetcher = LogFetcher(self.system, (), self._connect)
         self._confirmed: ClientPortTransport | None = None  # the last connection that has answered a linearizable read
         self._last_info = NO_INFO
+        self.commit_seq = 0  # as some member has reported it last
         self._leader_tried = 0, 0.0  # the term and the time of the last attempt to move to the leader
 
     def identity(self) -> str:
@@ -82,6 +87,7 @@ class Upstream:
             if not IDENTITY.fullmatch(connector.cluster_identity):
                 raise Failure(f"the cluster has no identity yet; that needs a leader and cluster version {IDENTITIES}")
             self._connector, self._is_found = connector, True
+            self.commit_seq = view.main.commit_seq
             self._learn(view.roster)
         return self._connector.cluster_identity
 
@@ -113,12 +119,9 @@ class Upstream:
         info = self._info(connection) if connection is self._confirmed else self._info_after_read(connection)
         # Safety: BACKUP also returns uncommitted records. Only those up to this node's earlier commit index are taken.
         batch = Batch(end)
-        if (commit_seq := min(info.commit_seq, info.durable_seq)) < end.seq:
-            if info.claims_to_lead and info.last_seq < end.seq:
-                raise Refusal(f"the leader's log ends before seq {end.seq}, which the archive has. {ROLLED_BACK}")
-            raise Failure(f"it has committed only seq {commit_seq}, but the archive has seq {end.seq}")
-        if info.applied_seq == end.seq and info.log_checksum != f"{end.checksum:08x}":
-            raise _why_nothing(DIFFERS, end.seq, info)
+        commit_seq = min(info.commit_seq, info.durable_seq)
+        if commit_seq <= end.seq and (info.applied_seq, info.log_checksum) != (end.seq, f"{end.checksum:08x}"):
+            self._confirm(end.seq, end.checksum, connection)
         while (seq := batch.end.seq) < commit_seq and batch.size < catalog.OBJECT_BYTES:
             answer = connection.fetch(seq, batch.end.checksum)
             try:
@@ -130,6 +133,31 @@ class Upstream:
             if batch.end.seq == seq:
                 break
         return batch
+
+    def confirm(self, seq: int, checksum: int) -> bool:
+        """Check that an archived record is the cluster's. Return False if it is compacted. Raises ContradictedError."""
+        try:
+            self._ask(partial(self._confirm, seq, checksum))
+        except CompactedError:
+            return False
+        return True
+
+    def _confirm(self, seq: int, checksum: int, connection: ClientPortTransport) -> None:
+        # Without a new read, a deposed leader would seem to contradict what was archived from its successor.
+        info = self._info_after_read(connection)
+        if (commit_seq := min(info.commit_seq, info.durable_seq)) < seq:
+            if info.claims_to_lead and info.last_seq < seq:
+                raise ContradictedError(f"the leader's log ends before seq {seq}, which the archive has")
+            raise Failure(f"it has committed only seq {commit_seq}, but the archive has seq {seq}")
+        if info.applied_seq == seq:
+            if info.log_checksum != f"{checksum:08x}":
+                raise _why_nothing(DIFFERS, seq, info)
+        elif not (answer := connection.fetch(seq, checksum)).records:
+            raise _why_nothing(answer.why, seq, info)
+
+    def checkpoint_seq(self) -> int:
+        self._move_to_leader()
+        return self._ask(self._info).checkpoint_seq or 0
 
     def acknowledged_seq(self) -> int:
         """Return a seq that covers every write that has been acknowledged so far. This needs a leader."""
@@ -171,10 +199,17 @@ class Upstream:
             offset += len(piece)
             self._fetcher.pause()
 
-    def report(self, seq: int, *, is_continuous: bool) -> None:
+    def report(self, seq: int, state: str, interval_ms: int, *, is_continuous: bool) -> None:
         """Tell the cluster how far the archive reaches. It shows the lag, and keeps the log after `seq`."""
-        request = command("BACKUP", "ARCHIVED", seq, int(is_continuous))
-        self._ask(lambda connection: connection.execute(request, TIMEOUT_S))
+
+        def send(connection: ClientPortTransport) -> None:
+            words = "BACKUP", "ARCHIVED", seq, int(is_continuous)
+            if self._last_info.cluster_version >= ARCHIVE_STATE:
+                connection.execute(command(*words, state, interval_ms), TIMEOUT_S)
+            elif state == ARCHIVE_OK:  # An older cluster can show a problem only as lag.
+                connection.execute(command(*words), TIMEOUT_S)
+
+        self._ask(send)
 
     def _info(self, connection: ClientPortTransport) -> NodeInfo:
         info = connection.execute(info_request("raft persistence security"), TIMEOUT_S)
@@ -182,7 +217,7 @@ class Upstream:
             raise Failure(f"it is not ready ({info.state or 'starting'})")
         if not info.backup_allowed:
             raise Refusal("it runs a release before 0.5.0; upgrade it first" if info.backup_allowed is None else RULES)
-        self._last_info = info
+        self._last_info, self.commit_seq = info, info.commit_seq
         return info
 
     # Choosing a member
@@ -202,7 +237,7 @@ class Upstream:
             return self._fetcher.ask(question, is_patient=False)
         except NoMemberLeft as failure:
             problems = {str(address): _for_operator(error) for address, error in failure.errors.items()}
-        for kind in (Refusal, CompactedError):
+        for kind in (ContradictedError, Refusal, CompactedError):
             for address, problem in problems.items():
                 if isinstance(problem, kind):
                     self._is_found = kind is CompactedError
@@ -248,7 +283,7 @@ def _for_operator(error: Failure) -> Failure:
 
 def _why_nothing(why: str, seq: int, info: NodeInfo) -> Failure:
     if why == DIFFERS:
-        return Refusal(f"the cluster's log differs from the archive at seq {seq}. {ROLLED_BACK}")
+        return ContradictedError(f"the cluster's log differs from the archive at seq {seq}")
     # A node that has just started indexes its older log in the background, and answers BEHIND until then.
     if why == BEHIND and not 0 < info.earliest_restorable_seq <= max(seq, 1):
         return CompactedError(f"it has compacted its log after seq {seq}")

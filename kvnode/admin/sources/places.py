@@ -16,12 +16,14 @@ from __future__ import annotations
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from kvclient.identity import IDENTITY_VARIABLE
-from kvnode.admin.archive.catalog import CHECKPOINTS, LOG, MissingRange
+from kvnode.admin.archive.catalog import MissingRange
+from kvnode.admin.archive.histories import split_history
+from kvnode.admin.archive.names import ANY_VERSION, CHECKPOINTS, LOG
 from kvnode.admin.archive.reader import ArchiveReader, download_directory, find_folder
 from kvnode.admin.archive.stores.opening import is_url, open_store
 from kvnode.admin.archive.stores.patient import PatientStore
@@ -52,11 +54,12 @@ def open_place(
     """Yield the place that an argument names. An archive's downloads are deleted afterwards. Raises Failure."""
     if not text:
         raise Refusal("the path or location is empty; if it comes from a variable, set that first")
-    if not is_url(text) and not _seems_archive(text):
+    location, history = split_history(text)
+    if not is_url(location) and not _seems_archive(location):
         path = as_path(text)
         yield (DataDirectory if os.path.isdir(path) else BackupFile)(path, reporter)  # noqa: PTH112 - It never raises.
         return
-    store = open_store(text if is_url(text) else str(path_of(text)))
+    store = open_store(location if is_url(location) else str(path_of(location)))
     if is_url(store.location):
         store = PatientStore(store, reporter.note, system)
     if (folder := find_folder(store, reporter.note, os.environ.get(IDENTITY_VARIABLE), system)) is None:
@@ -66,18 +69,23 @@ def open_place(
             work = stack.enter_context(download_directory())
         except OSError as error:
             raise Refusal(f"cannot create a temporary directory: {error.strerror}; set TMPDIR") from None
-        yield Archive(ArchiveReader(folder, work, reporter), reporter)
+        yield Archive(ArchiveReader(folder, work, reporter, history), reporter)
 
 
 def _seems_archive(text: str) -> bool:
     try:
         path = path_of(text)
-        patterns = (
-            f"{above}{kind}/0*.v[0-9]*.*" for above in ("", "[0-9a-f]" * 32 + "/") for kind in (CHECKPOINTS, LOG)
-        )
-        return path.is_dir() and any(any(path.glob(pattern)) for pattern in patterns)
+        patterns = (above + kind for kind in (CHECKPOINTS, LOG) for above in ("", "[0-9a-f]" * 32 + "/"))
+        return path.is_dir() and any(_has_objects(folder) for pattern in patterns for folder in path.glob(pattern))
     except (OSError, Refusal):
         return False  # The command reports what is wrong with the path.
+
+
+def _has_objects(folder: Path) -> bool:
+    """`Path.glob` would hold all names of the folder in memory."""
+    with suppress(OSError), os.scandir(folder) as entries:
+        return any(ANY_VERSION.fullmatch(entry.name) for entry in entries)
+    return False
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,8 +211,8 @@ class Archive(Place):
                     raise archive.refusal(f"seq {last_seq}", str(item))
                 yield item.record
 
-        runs = [run for run in archive.catalog.runs_after(start.end.seq) if run.first_seq <= last_seq]
-        size, end_ms = start.size + sum(run.size for run in runs), runs[-1].latest_ms if runs else start.end_ms
+        runs = archive.catalog.runs_after(start.end.seq).starting_by(last_seq)
+        size, end_ms = start.size + runs.size(), runs[-1].latest_ms if runs else start.end_ms
         return Reading(replace(start, end=RecordEnd(last_seq), end_ms=end_ms, size=size, records=records), until_seq)
 
     def read_recent(self) -> LogSource:

@@ -44,12 +44,15 @@ class LogReporter(StderrReporter):
 @click.argument("location")
 @click.option("--keep", type=duration_ms, metavar="TIME",
               help="Delete history that is older than this, such as 36h or 14d. [default: keep all]")  # fmt: skip
+@click.option("--interval", type=duration_ms, metavar="TIME",
+              help="Upload this often, such as 30s or 5min. A lost site loses that much. [default: 1s]")  # fmt: skip
 @click.option("--once", is_flag=True, help="Archive the writes that were acknowledged so far, and exit.")
 @cluster_options
 def archive(
     connect: Connect,
     location: str,
     keep: int | None,
+    interval: int | None,
     once: bool,
     cluster: str | None,
     file: Path | None,
@@ -67,7 +70,7 @@ def archive(
 
     The command finds the cluster as `kvnode status` does, which also shows the archive's lag. It needs an admin, or a
     user with the rules +info +dbsize +backup %R~*. It resumes after the last archived seq, and retries during outages.
-    Several archivers may share a location.
+    Several archivers may share a location, but a cluster that was cloned from snapshots needs its own.
 
     \b
     Exit codes:
@@ -76,11 +79,16 @@ def archive(
       2    invalid usage, access was denied, or LOCATION cannot be used
       130  --once was interrupted by Ctrl-C (143: by SIGTERM)
     """
-    from kvnode.admin.archive.service import Service
+    from kvnode.admin.archive.service import UPLOAD_S, Service
     from kvnode.admin.archive.stores.opening import open_store
     from kvnode.admin.archive.upstream import Upstream
+    from kvnode.node.protocol.reports import ARCHIVE_INTERVAL_MS_MAX
     from kvnode.runtime.tuning.allocator import return_large_buffers
 
+    if interval and once:
+        raise click.UsageError("--interval and --once are mutually exclusive")
+    if interval and interval > ARCHIVE_INTERVAL_MS_MAX:
+        raise click.UsageError("--interval must be at most 1d; for rarer uploads, run --once from a timer")
     store = open_store(location.strip())
     with closing(Upstream(*find_addresses(connect, cluster, file, nodes))) as upstream:
         if once:
@@ -91,4 +99,4 @@ def archive(
             return_large_buffers()  # Otherwise the process grows with each hourly merge.
             signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
             with suppress(KeyboardInterrupt):
-                Service(store, upstream, keep, LogReporter()).run()
+                Service(store, upstream, keep, LogReporter(), interval / 1000 if interval else UPLOAD_S).run()

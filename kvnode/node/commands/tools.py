@@ -9,6 +9,7 @@ from kvnode.node.commands.connection import LATER
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.protocol.checkpoints import CheckpointPiece, FetchCheckpoint
 from kvnode.node.protocol.repair import Fetch, Fetched
+from kvnode.node.protocol.reports import ARCHIVE_INTERVAL_MS_MAX, ARCHIVE_OK, ARCHIVE_STATES
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
 from kvnode.node.sessions.session import Session
 from kvnode.reply import OK, CommandError, Encoded, Reply
@@ -34,7 +35,7 @@ def relay(host: NodeHost, session: Session, args: Command) -> Reply:
 
 
 @command(
-    "BACKUP <LOG|CHECKPOINT|ARCHIVED> seq:int position:int",
+    "BACKUP <LOG|CHECKPOINT|ARCHIVED> seq:int position:int [state interval:int]",
     "session sets_mode",
     "Return a piece of this node's log or checkpoint, or note the end of the archive",
 )
@@ -42,7 +43,8 @@ def backup(host: NodeHost, session: Session, args: Command) -> Reply:
     """LOG and CHECKPOINT are the peer port's Fetch and FetchCheckpoint, whose `position` is a checksum or an offset.
 
     Their reply has the fields of Fetched or CheckpointPiece after the token. ARCHIVED reports that the archive ends at
-    `seq`. Its `position` is 1 if the archiver keeps running, and otherwise 0."""
+    `seq`. Its `position` is 1 if the archiver keeps running, and otherwise 0. Only it takes the archive's `state`
+    and the `interval` of its uploads in milliseconds."""
     if keyword(args[1]) not in (b"LOG", b"CHECKPOINT", b"ARCHIVED"):
         raise syntax_error()
     seq, position = parse_int64(args[2]), parse_int64(args[3])
@@ -50,11 +52,13 @@ def backup(host: NodeHost, session: Session, args: Command) -> Reply:
         raise CommandError("ERR the seq and the position must not be negative")
     if keyword(args[1]) == b"ARCHIVED":
         if position > 1:
-            raise CommandError(f"ERR the last argument of BACKUP ARCHIVED must be 0 or 1, not {position}")
-        host.status.archive.on_report(seq)
+            raise CommandError(f"ERR the position of BACKUP ARCHIVED must be 0 or 1, not {position}")
+        host.status.archive.on_report(seq, *_state_and_interval(args[4:]))
         if position:
             expect_archive(host)
         return OK
+    if len(args) > 4:
+        raise syntax_error()
     answer = _later(host, session)
 
     def on_piece(piece: Fetched | CheckpointPiece) -> None:
@@ -64,3 +68,14 @@ def backup(host: NodeHost, session: Session, args: Command) -> Reply:
     kind = Fetch if keyword(args[1]) == b"LOG" else FetchCheckpoint
     host.record_server.read_for_client(kind(0, seq, position, FETCH_BYTES_MAX), on_piece)
     return LATER
+
+
+def _state_and_interval(args: Command) -> tuple[str, int]:
+    if not args:
+        return ARCHIVE_OK, 0
+    if len(args) != 2:
+        raise syntax_error()
+    state, interval_ms = printable(args[0], 20).lower(), parse_int64(args[1])
+    if state not in ARCHIVE_STATES or not 0 <= interval_ms <= ARCHIVE_INTERVAL_MS_MAX:
+        raise CommandError("ERR the state must be ok, lost or conflict, and the interval at most a day")
+    return state, interval_ms

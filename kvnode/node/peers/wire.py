@@ -47,7 +47,14 @@ from kvnode.node.protocol.peers import (
 from kvnode.node.protocol.pubsub import KINDS, SubscriberCounts
 from kvnode.node.protocol.relay import RelayReply, RelayRequest
 from kvnode.node.protocol.repair import CompareAnswer, CompareQuestion, Fetch, Fetched, Resync
-from kvnode.node.protocol.reports import FIELD_RULES, AbsentMembers, ArchiveProgress, StatusQuery, StatusReport
+from kvnode.node.protocol.reports import (
+    FIELD_RULES,
+    AbsentMembers,
+    ArchiveProgress,
+    ArchiverReport,
+    StatusQuery,
+    StatusReport,
+)
 from kvnode.node.protocol.script_kill import KillScript, ScriptEnded, ScriptRunning
 from kvnode.node.protocol.tracking import Stamps, StampsWanted
 from kvnode.raft import messages as m
@@ -134,6 +141,7 @@ Message = (
     | RelayReply
     | ArchiveProgress
     | WorkerHosts
+    | ArchiverReport
 )
 RecordsMessage = Fetch | Fetched | FetchCheckpoint | CheckpointPiece
 _RECORDS: Final = (Fetch, FetchCheckpoint, Fetched, CheckpointPiece)

@@ -16,6 +16,14 @@ EVENTS_MAX: Final = 40
 TEXT_CHARS_MAX: Final = 300
 NAME_CHARS_MAX: Final = 100
 
+ARCHIVE_OK: Final = "ok"
+ARCHIVE_LOST: Final = "lost"
+"""The archive lacks objects that its newest state needs."""
+ARCHIVE_CONFLICT: Final = "conflict"
+"""Clusters with different histories have used the archive's folder."""
+ARCHIVE_STATES: Final = (ARCHIVE_OK, ARCHIVE_LOST, ARCHIVE_CONFLICT)
+ARCHIVE_INTERVAL_MS_MAX: Final = 86_400_000
+
 
 @dataclass(frozen=True, slots=True)
 class StatusQuery:
@@ -84,6 +92,18 @@ class ArchiveProgress:
     pinned_seq: int
 
 
+@dataclass(frozen=True, slots=True)
+class ArchiverReport:
+    """The latest report of any archiver that the sender knows of. It needs cluster version 5.
+
+    A later report has a higher `number`. `interval_ms` is the archiver's --interval, or 0 for the default."""
+
+    number: int
+    age_ms: int
+    archive_state: str
+    interval_ms: int
+
+
 def _text(chars_max: int) -> Rule:
     return lambda value: type(value) is str and len(value) <= chars_max and value.isprintable()
 
@@ -95,6 +115,7 @@ _is_event: Final = row_of(number(1), number(bits=48), _is_name, _text(TEXT_CHARS
 FIELD_RULES: Final[dict[str, Rule]] = {
     **dict.fromkeys(("run_id", "version", "role", "state"), _is_name),
     **dict.fromkeys(("unreachable", "unavailable"), some(_is_name)),
+    "archive_state": lambda value: value in ARCHIVE_STATES,
     "match_seqs": some(is_number),
     "responsive": some(is_a(bool)),
     "events": some(lambda row: type(row) is list and _is_event(row[:EVENT_FIELDS]), most=EVENTS_MAX),

@@ -19,6 +19,7 @@ from kvnode.node.protocol.reports import (
     NAME_CHARS_MAX,
     AbsentMembers,
     ArchiveProgress,
+    ArchiverReport,
     StatusQuery,
     StatusReport,
 )
@@ -72,6 +73,7 @@ class Reporter:
             StatusReport: self.on_report,
             AbsentMembers: self._status.health.on_absent_members,
             ArchiveProgress: self._status.archive.on_progress,
+            ArchiverReport: self._status.archive.on_relayed_report,
         }
 
     def can_exchange(self, peer: str) -> bool:

@@ -4,18 +4,20 @@ import json
 import re
 import shutil
 import signal
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from kvnode.admin.archive.archiver import Archiver
 from kvnode.admin.archive.folder import Folder
+from kvnode.admin.archive.pruning import merge, prune
 from kvnode.admin.archive.stores.directory import DirectoryStore
 from kvnode.admin.archive.upstream import Upstream
 from kvnode.cli.progress import REPORTER
 from tests.support.cli.running import NEW, output_of
 from tests.support.cli.virtual_tools import VirtualTools
-from tests.support.small_cluster import led_by
+from tests.support.small_cluster import Cluster, led_by
 
 
 class Site(VirtualTools):
@@ -48,6 +50,40 @@ class Site(VirtualTools):
         assert self.ask("SAVE") == b"OK"
         self.cluster.run(200)
         return self.cluster[self.cluster.leader].checkpoints.seq
+
+    def compact(self):
+        """Make a cluster without `retain_bytes` delete its log so far. Return the seq of its newest checkpoint."""
+        for _ in range(3):
+            self.write()
+            seq = self.checkpoint()
+        return seq
+
+    def clone(self):
+        """Return a cluster that was booted from snapshots of all members' disks."""
+        ids = "".join(self.cluster.hosts)
+        clone = Cluster(ids, down=ids, **self.cluster.settings)
+        clone.now_ms = self.cluster.now_ms
+        for id in ids:
+            clone.hosts[id].disk = self.cluster.hosts[id].disk.copy()
+        clone.start(*ids)
+        clone.run_until(lambda: clone.leaders)
+        with self.at(clone):
+            self.write("SET staging 1")
+        return clone
+
+    @contextmanager
+    def at(self, clone):
+        """Let the tools and these methods reach a clone instead. The same time passes in both clusters."""
+        original, digests = self.cluster, self.digests
+        clone.run(max(0, original.now_ms - clone.now_ms))
+        self.cluster, self.digests = clone, {}
+        yield
+        self.cluster, self.digests = original, digests
+        original.run(max(0, clone.now_ms - original.now_ms))
+
+    def warnings(self):
+        self.cluster.run(200)
+        return " ".join(each for each in json.loads(self.run("status --json"))["warnings"] if "archiv" in each)
 
     def archive(self, *options, code=0):
         return output_of("archive", "archive", "--once", *options, code=code)
@@ -98,6 +134,12 @@ class Site(VirtualTools):
     def folder(self):
         return Folder(self.store, self.identity, REPORTER.note, self)
 
+    def prune(self, keep_ms, now_ms):
+        prune(folder := self.folder(), folder.newest(), keep_ms, now_ms)
+
+    def merge(self, now_ms):
+        merge(folder := self.folder(), folder.newest(), now_ms)
+
     def files(self, suffix=""):
         return sorted(Path("archive").glob(f"*/*/*{suffix}"))
 
@@ -114,6 +156,9 @@ class Site(VirtualTools):
 
     def verify(self, code=0):
         return json.loads(output_of("verify", "archive", "--json", code=code))
+
+    def histories(self):
+        return self.verify(code=1)["histories"]
 
     def assert_complete(self):
         report = self.verify()

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.admin.archive.contents import Batch
-from kvnode.admin.archive.pruning import MERGE_MS, merge
+from kvnode.admin.archive.pruning import MERGE_MS
 from kvnode.admin.archive.reader import ArchiveReader, download_directory
 from kvnode.cli.progress import REPORTER
 from kvnode.log.directory import read_identity
@@ -31,7 +31,7 @@ def test_each_time_restores_its_state(site, is_merged):
     points = [(*site.runs(1), site.now_ms) for _ in range(2)]
     site.add_base()
     points += [(*site.runs(1), site.now_ms) for _ in range(2)]
-    merge(site.folder(), site.now_ms + MERGE_MS * is_merged)
+    site.merge(site.now_ms + MERGE_MS * is_merged)
     for seq, time_ms in points:
         assert site.restored("--until-time", time_ms + 5) == site.digests[seq]
 
@@ -109,7 +109,7 @@ def test_a_reader_continues_when_runs_are_merged_under_it(site):
     last = site.runs(20)[-1]
     records = ArchiveReader(site.folder(), Path(), REPORTER).records()
     first = next(records)
-    merge(site.folder(), site.now_ms + MERGE_MS)
+    site.merge(site.now_ms + MERGE_MS)
     read = [first, *records]
     assert ([record.raw for record in read], read[-1].last_seq) == (site.cluster.hosts["A"].raws, last)
 

@@ -170,18 +170,11 @@ def test_a_refusal_ends_a_running_archiver_only_if_it_lasts(site, monkeypatch):
     assert site.serve(iter([]), code=2) == "kvnode: the key has expired\n"
 
 
-def compact(site):
-    for _ in range(3):
-        site.write()
-        seq = site.checkpoint()
-    return seq
-
-
 def test_after_compaction_the_archive_continues_from_a_checkpoint_and_names_the_lost_times(make_site):
     site = make_site(retain_bytes=0)
     (before,) = site.runs(1)
     lost, lost_ms = site.write(), site.now_ms
-    base, after = compact(site), site.write()
+    base, after = site.compact(), site.write()
     assert "cannot be restored" in site.archive()
     report = site.verify()
     assert report["status"] == "WARNING"
@@ -197,7 +190,7 @@ def test_a_member_with_a_longer_log_prevents_a_gap(make_site):
     site = make_site("ABC", retain_bytes=0)
     site.cluster["C"].config.update(retain_bytes=1 << 20)
     site.runs(1)
-    compact(site)
+    site.compact()
     assert site.cluster["A"].raft.index.base_seq > site.folder().catalog().last_seq
     site.archive()
     site.assert_complete()
@@ -218,7 +211,7 @@ def test_a_checkpoint_is_not_uploaded_before_the_log_that_it_covers(site):
     archiver.upload_run(upstream, 0)
     seq = site.write()
     site.checkpoint()
-    archiver.review(upstream)
+    archiver.upload_checkpoint(upstream, archiver.folder.newest())
     site.archive()
     assert site.restored("--until-seq", seq) == site.digests[seq]
 
@@ -227,7 +220,7 @@ def test_a_checkpoint_is_not_uploaded_before_the_log_that_it_covers(site):
 def test_a_corrupt_checkpoint_is_taken_from_another_member(make_site, monkeypatch, offset):
     monkeypatch.setattr(catalog, "OBJECT_BYTES", 400)
     site = make_site("ABC")
-    seq, host = compact(site), site.cluster.hosts["A"]
+    seq, host = site.compact(), site.cluster.hosts["A"]
     host.disk.file(checkpoint_path(host.directory, seq)).data[offset] ^= 1
     site.archive()
     assert len(site.files(".checkpoint")) > 2
@@ -273,8 +266,9 @@ def test_a_cluster_that_was_rolled_back_is_refused(site):
     for _ in range(3):
         assert "archive it to another location" in site.archive(code=2)
         site.write()
-    assert (site.files(), site.restored()) == (files, digest)
-    assert b"archive_seq" not in site.ask("INFO raft")
+    assert [path for path in site.files() if path.suffix != ".conflict"] == files
+    assert site.restored(location=site.histories()[-1]) == digest
+    assert b"archive_seq:0" in site.ask("INFO raft")
 
 
 def test_a_new_cluster_gets_its_own_folder_and_a_reader_must_choose(make_site, monkeypatch):

@@ -9,8 +9,9 @@ from random import Random
 import pytest
 
 from kvnode.admin.archive import catalog, pruning
-from kvnode.admin.archive.catalog import Base, Catalog, Run
-from kvnode.admin.archive.folder import UnusableError
+from kvnode.admin.archive.catalog import Catalog
+from kvnode.admin.archive.folder import Folder, UnusableError
+from kvnode.admin.archive.names import Base, Part, Run
 from kvnode.admin.archive.pruning import MERGE_MS, merge, prune
 from kvnode.admin.archive.stores.store import StoreFailure
 from tests.support.cli.small_logs import flip
@@ -27,7 +28,7 @@ def test_pruning_keeps_the_checkpoint_before_the_oldest_kept_time(site):
     others = [site.files(".log")[0].with_suffix(".log.copy"), Path("archive", site.identity, "checkpoints/notes")]
     for path in others:
         path.write_text("unknown")
-    prune(site.folder(), site.now_ms - oldest_ms, site.now_ms)
+    site.prune(site.now_ms - oldest_ms, site.now_ms)
     assert all(path.exists() for path in others)
     assert site.verify()["restorable"][0]["first_seq"] == base
     assert site.restored("--until-time", oldest_ms) == site.digests[oldest]
@@ -48,14 +49,14 @@ def test_the_command_prunes_only_with_keep(site):
 def test_a_clock_that_is_far_ahead_prunes_nothing(site):
     site.add_base()
     before = site.files()
-    prune(site.folder(), 60_000, site.now_ms + YEAR_MS)
+    site.prune(60_000, site.now_ms + YEAR_MS)
     assert site.files() == before
 
 
 def test_a_checkpoint_from_after_a_clock_correction_does_not_replace_recent_records():
     bases, runs = [Base(0, 0, "0" * 32, 1), Base(2, 100, "0" * 32, 1)], [(1, 950), (2, 100), (3, 1000)]
-    names = [*(next(base.names()) for base in bases), *(Run(seq, seq, ms, ms, 0, 1).name for seq, ms in runs)]
-    assert pruning._oldest_needed(Catalog(dict.fromkeys(names, 1), {}), 100, 1000) == bases[0]
+    objects = [*(Part(base, 1, 1) for base in bases), *(Run(seq, seq, ms, ms, 0, 1) for seq, ms in runs)]
+    assert pruning._oldest_needed(Catalog(objects, {}), 900, 1000) == bases[0]
 
 
 def test_nothing_is_pruned_in_favor_of_a_corrupt_checkpoint(site):
@@ -63,15 +64,15 @@ def test_nothing_is_pruned_in_favor_of_a_corrupt_checkpoint(site):
     (seq,) = site.runs(1)
     flip(site.files(".checkpoint")[-1], 1000)
     with suppress(UnusableError):
-        prune(site.folder(), 1, site.now_ms)
+        site.prune(1, site.now_ms)
     assert site.restored() == site.digests[seq]
 
 
 def test_runs_are_merged_once_their_hour_has_ended(site):
     seqs = site.runs(4)
-    merge(site.folder(), site.now_ms)
+    site.merge(site.now_ms)
     assert len(site.files(".log")) == 4
-    merge(site.folder(), site.now_ms + MERGE_MS)
+    site.merge(site.now_ms + MERGE_MS)
     assert len(site.files(".log")) == 1
     assert site.restored("--until-seq", seqs[1]) == site.digests[seqs[1]]
 
@@ -81,7 +82,7 @@ def test_a_merged_run_that_does_not_read_back_replaces_nothing(site, monkeypatch
     monkeypatch.setattr(site.store, "create", lambda name, data: create(name, data[:-1]))
     for _ in range(2):  # The second round finds the merged run in the listing.
         with suppress(UnusableError):
-            merge(site.folder(), site.now_ms + MERGE_MS)
+            site.merge(site.now_ms + MERGE_MS)
     assert site.restored() == site.digests[seqs[-1]]
 
 
@@ -113,8 +114,8 @@ def test_upkeep_can_be_interrupted_before_any_operation(site, monkeypatch, event
 
     def keep_up(folder):
         with suppress(UnusableError, StoreFailure):
-            prune(folder, 1, site.now_ms)
-            merge(folder, site.now_ms + MERGE_MS)
+            prune(folder, folder.newest(), 1, site.now_ms)
+            merge(folder, folder.newest(), site.now_ms + MERGE_MS)
 
     def interrupt():
         if event == "crash":
@@ -124,9 +125,8 @@ def test_upkeep_can_be_interrupted_before_any_operation(site, monkeypatch, event
     for at in count(0, size(5, 1)):
         shutil.rmtree("archive")
         shutil.copytree("original", "archive")
-        folder = site.folder()
-        folder._store = store = Interrupted(site.store, at, interrupt)
-        keep_up(folder)
+        store = Interrupted(site.store, at, interrupt)
+        keep_up(Folder(store, site.identity, print, site))
         report = site.verify()
         assert (report["digest"], report["restorable"][-1]["first_seq"] <= base) == (site.digests[last], True)
         keep_up(site.folder())

@@ -29,6 +29,7 @@ def misfits(names, fields):
 
 def test_a_node_reports_each_attribute_with_its_type():
     cluster = led_by("A", archive_lag_warn_ms=60_000)
+    assert cluster.client("A").ask("BACKUP ARCHIVED 1 0") == b"OK"
     assert misfits(FROM_NODE, parse_info(cluster.client("A").ask("INFO everything"))) == {}
 
 

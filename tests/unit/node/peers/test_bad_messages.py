@@ -90,6 +90,7 @@ GOOD: list[tuple[str, Any]] = [
     ("control", wire.Resync(1, 0, 0, 1, 1, "because")),
     ("control", wire.AbsentMembers(1, ["B"], ["B"])),
     ("control", wire.ArchiveProgress(1, 1, 1)),
+    ("control", wire.ArchiverReport(1, 1, "ok", 1)),
     ("control", wire.StatusQuery(1, "run", 1)),
     ("control", wire.StatusReport(1, "run", "0.3.0", "leader", "", *[1] * 14, [1], [True], [EVENT], False)),
 ]
