@@ -93,6 +93,10 @@ def busy_leaders(members: Sequence[NodeInfo]) -> dict[str, str]:
 
 def _lost_quorum(members: Sequence[NodeInfo], non_voters: Sequence[NodeInfo]) -> str:
     names = ", ".join(node.node for node in non_voters)
+    if all(node.origin.startswith(f"seq {node.last_seq} ") for node in members if node.last_seq):
+        return (
+            f"A restore is unfinished, because {names} started without its data. Next, stop, restore and start {names}."
+        )
     their_seq = max(node.last_seq for node in non_voters)
     newer = ", ".join(f"{node.node} (last seq {node.last_seq})" for node in members if node.last_seq > their_seq)
     where = f" Newer data is on {newer}." if newer else ""

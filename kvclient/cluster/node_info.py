@@ -110,6 +110,7 @@ class NodeInfo:
     # The cluster
     cluster_id: str = ""
     cluster_identity: str = ""
+    origin: str = ""
     cluster_version: int = 0
     cluster_version_max: int = 0
     cluster_version_supported: int = 0
@@ -120,6 +121,7 @@ class NodeInfo:
     leaving: str = ""
     removed_members: Names = ()
     moved_members: Names = ()
+    old_members: Names = ()
     incompatible_members: str = ""
     join: str | None = None
     join_need: str = ""

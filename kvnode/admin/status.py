@@ -19,16 +19,23 @@ from kvnode.diagnosis.users import LocalUsers, UsersByMember, local_users, user_
 
 @dataclass(frozen=True, slots=True)
 class StatusReport:
-    """The result of `kvnode status`. `warnings` includes the two other lists."""
+    """The result of `kvnode status`. `warnings` includes the two other lists, and `restore_step`."""
 
     overview: Overview
     warnings: list[str]
     security_warnings: list[str]
     member_warnings: list[str]
+    restore_step: str = ""
 
     def is_healthy(self, *, needs_writes: bool) -> bool:
         overview = self.overview
         return bool(overview.leader) and not overview.view.strangers and not (needs_writes and overview.why_no_writes)
+
+    def is_flawless(self) -> bool:
+        """Whether every member is up and in order, writes are accepted, and nothing causes a warning."""
+        view = self.overview.view
+        are_all_well = all(each.is_up and not view.state_of(each) for each in view.answers)
+        return are_all_well and self.is_healthy(needs_writes=True) and not (self.warnings or self.overview.omitted)
 
 
 def report_status(connector: Connector, overview: Overview, timeout: float) -> StatusReport:

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from kvclient.nodes import NODES_VARIABLE
+from kvclient.tls import CA_VARIABLE
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.live_cluster import LiveCluster
 from kvnode.admin.cluster.overview import Overview, take_overview
@@ -28,6 +29,15 @@ def cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add the options that `find_cluster` takes."""
     nodes = node_option("Use the cluster of this node. Without --cluster or --config, the default is KVCLIENT_NODES.")
     return cluster_option(config_option(nodes(connection_options(command))))
+
+
+def sourced_root() -> Path | None:
+    """Return the directory of `kvnode init` whose env.sh this shell has sourced."""
+    if not (ca_file := os.environ.get(CA_VARIABLE)):
+        return None
+    from kvnode.admin.members.folders import find_root
+
+    return find_root(None, ca_file)
 
 
 def find_cluster(

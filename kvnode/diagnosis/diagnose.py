@@ -8,6 +8,7 @@ from kvnode.diagnosis.archive import archive_warnings
 from kvnode.diagnosis.jobs import job_warnings
 from kvnode.diagnosis.members import member_warnings
 from kvnode.diagnosis.memory import memory_warnings
+from kvnode.diagnosis.old_members import old_member_warnings
 from kvnode.diagnosis.security import security_warnings
 from kvnode.diagnosis.settings import settings_warnings, upgrade_warnings
 from kvnode.diagnosis.users import UsersByMember, user_warnings
@@ -16,6 +17,7 @@ from kvnode.diagnosis.users import UsersByMember, user_warnings
 def diagnose(view: ClusterView, users: UsersByMember, now_s: float) -> list[str]:
     """The view needs `INFO raft security`. A warning says what is wrong and what to do, with commands in backticks."""
     return [
+        *old_member_warnings(view.nodes),
         *member_warnings(view),
         *security_warnings(view, now_s),
         *user_warnings(view.nodes, users),

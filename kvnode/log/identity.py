@@ -1,18 +1,19 @@
 """The `identity` file, which holds the node metadata: the owner of the data directory and its voting status.
 
     ["kvnode identity", 1, cluster id, node id, [founders, sorted], may vote, set aside, origin, cluster identity,
-     has joined]
+     has joined, [former ids], [former identities]]
 
 The file is always replaced atomically. It is the last file created in a new directory, so its presence shows that the
 directory is complete, and no data is written before it exists.
 
 `may vote` starts as false and is set when the node is admitted as a voter. A node that may have lost data clears it
-again and stores the reason in `set aside` until a leader has brought it up to date. Files written by older releases end
-after `may vote`, `set aside` or `origin`.
+again and stores the reason in `set aside` until a leader has brought it up to date. Empty fields at the end are left
+out, and the oldest files end after `may vote`.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 from hashlib import blake2b
@@ -41,6 +42,8 @@ class Identity:
     - `cluster_identity`: the cluster's random identity (node/peers/compatibility.py), or "" if it is not known yet.
     - `has_joined`: the node has run with `join`, or its log has changed the members. The configured member list then
       only supplies addresses.
+    - `former_ids`: the ids of the clusters that this one has replaced by restores (node/peers/succession.py).
+    - `former_identities`: the identities of those to which this very data directory has belonged.
     """
 
     cluster_id: str
@@ -51,6 +54,8 @@ class Identity:
     origin: str = ""
     cluster_identity: str = ""
     has_joined: bool = False
+    former_ids: tuple[str, ...] = ()
+    former_identities: tuple[str, ...] = ()
 
     @property
     def is_alone(self) -> bool:
@@ -68,6 +73,12 @@ def is_restored_at(origin: str, seq: int, term: int) -> bool:
     return origin.startswith(f"seq {seq} (term {term},")
 
 
+def restored_seq(origin: str) -> int:
+    """Return the seq at which a cluster was restored, or 0 if it started empty."""
+    found = re.match(r"seq ([0-9]+) ", origin)
+    return int(found[1]) if found else 0
+
+
 def cluster_id(members: Iterable[str], name: str = "") -> str:
     """Derive the cluster id (32 hex digits) from the member ids, in any order, and the cluster name."""
     return blake2b(msgpack.packb([name, sorted(members)]), digest_size=16).hexdigest()
@@ -75,11 +86,11 @@ def cluster_id(members: Iterable[str], name: str = "") -> str:
 
 def encode_identity(identity: Identity) -> bytes:
     fields = [identity.cluster_id, identity.node_id, list(identity.members), identity.may_vote, identity.set_aside]
-    if identity.has_joined:
-        return encode_metadata(KIND, [*fields, identity.origin, identity.cluster_identity, True])
-    if identity.cluster_identity:
-        return encode_metadata(KIND, [*fields, identity.origin, identity.cluster_identity])
-    return encode_metadata(KIND, [*fields, identity.origin] if identity.origin else fields)
+    optional: list[object] = [identity.origin, identity.cluster_identity, identity.has_joined]
+    optional += [list(identity.former_ids), list(identity.former_identities)]
+    while optional and not optional[-1]:
+        optional.pop()
+    return encode_metadata(KIND, [*fields, *optional])
 
 
 def decode_identity(data: bytes) -> Identity:
@@ -87,9 +98,13 @@ def decode_identity(data: bytes) -> Identity:
     fields = decode_metadata(data, KIND, (str, str, list, bool))
     cluster, node, members, may_vote = fields[:4]
     set_aside, origin, cluster_identity = [*fields, "", "", ""][4:7]
-    if not all(type(text) is str for text in (*members, set_aside, origin, cluster_identity)):
+    ids, identities = (tuple(each) if type(each) is list else () for each in [*fields[8:], [], []][:2])
+    if not all(type(text) is str for text in (*members, set_aside, origin, cluster_identity, *ids, *identities)):
         raise BadRecord("a node metadata field is not a string")
-    return Identity(cluster, node, tuple(members), may_vote, set_aside, origin, cluster_identity, True in fields[7:8])
+    has_joined = True in fields[7:8]
+    return Identity(
+        cluster, node, tuple(members), may_vote, set_aside, origin, cluster_identity, has_joined, ids, identities
+    )
 
 
 def refuse_foreign(place: object, found: Identity, wanted: Identity) -> None:

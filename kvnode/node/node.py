@@ -117,7 +117,7 @@ class Node:
         self.compatibility = Compatibility(
             turn, config.id, run_id, identity.origin, identity.cluster_identity, lambda: applier.keyspace.version
         )
-        self.peers = peers = Peers(node, identity.cluster_id, self.compatibility, self._on_message, self._on_link_lost)
+        self.peers = peers = Peers(node, identity, self.compatibility, self._on_message, self._on_link_lost)
         self.contacts = peers.contacts
         self.long_turns = LongTurns(node, sessions, reads, peers, process.resend)
         self.cluster = cluster = Cluster(node, sessions, reads, peers, recovered)

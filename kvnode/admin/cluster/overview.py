@@ -69,11 +69,11 @@ class Overview:
         listed = (member for each in answers if not each.is_stranger for member in each.info.roster.addresses.items())
         return sorted({id for id, address in listed if asked.isdisjoint((id, address))})
 
-    def problems(self) -> list[str]:
+    def problems(self, *, with_strangers: bool = True) -> list[str]:
         """Return a line for each member that is not up. Denials and strangers with the same reason share one."""
         groups: dict[tuple[str, str], list[str]] = {}
         for member in self.view.answers:
-            if not member.is_up:
+            if not member.is_up and (with_strangers or not member.is_stranger):
                 key = member.problem, "" if member.is_denied or member.is_stranger else member.address
                 groups.setdefault(key, []).append(f"{member.id} at {member.address}")
         return [f"{', '.join(names)}: {problem}" for (problem, _), names in groups.items()]

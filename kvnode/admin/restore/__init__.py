@@ -8,4 +8,6 @@ A whole cluster is restored through one file (restore_file.py), so that all memb
 admin_host.py        writes that file (prepare.py, survivors.py, user_changes.py) and updates the node folders
 server.py            applies it to one member's data (swap.py) and settings (settings_files.py)
 local.py             does both for `kvnode cluster`
+comparison.py        finds the writes that the restore leaves out (newer_writes.py, own_archive.py)
+status_checks.py     adds the next step (lineage.py, unfinished.py) and archive_checks.py to `kvnode status`
 """

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 from kvclient.cluster.node_info import NodeInfo, newest_roster
-from kvclient.identity import IDENTITY_VARIABLE
-from kvclient.nodes import clean
 from kvnode.admin.backup.create import staging_directory
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.live_cluster import LiveCluster
@@ -18,9 +16,12 @@ from kvnode.admin.cluster.survey import Seed, Survey, refuse_denials
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.members import editing
 from kvnode.admin.reporter import Reporter
-from kvnode.admin.restore.prepare import Lineage, Prepared, RestoreRequest, prepare
-from kvnode.admin.restore.restore import plan_restore
-from kvnode.admin.restore.restore_file import NAME, NewCluster
+from kvnode.admin.restore.comparison import Comparison
+from kvnode.admin.restore.lineage import CONFIG, PIN, Installation
+from kvnode.admin.restore.own_archive import OwnArchive
+from kvnode.admin.restore.prepare import Prepared, Review, prepare
+from kvnode.admin.restore.restore import RestoreRequest
+from kvnode.admin.restore.restore_file import NewCluster, read_header
 from kvnode.admin.restore.settings_files import edit_files, revert_file, with_new_cluster
 from kvnode.admin.restore.survivors import fetch_logs
 from kvnode.admin.restore.swap import rename_durably, too_late_to_undo
@@ -28,13 +29,9 @@ from kvnode.admin.restore.user_changes import lost_user_changes
 from kvnode.admin.security import push_script
 from kvnode.admin.security.cluster_acl import ClusterAcl
 from kvnode.admin.security.init_folders import OPERATOR, folder_name, shell_path
-from kvnode.config.config import Config, load
 from kvnode.config.members import Member, is_loopback, parse_members
-from kvnode.log.identity import cluster_id
 
 TIMEOUT_S = 3.0
-_CONFIG = "kvnode.toml"
-_PIN = re.compile(rf"(?m)^((?:export )?{IDENTITY_VARIABLE}=)(\S*)")
 
 
 class AdminHost:
@@ -43,26 +40,16 @@ class AdminHost:
     Its methods raise Failure, ConfigError, LogError, BadRecord or OSError."""
 
     def __init__(self, root: Path, connector: Connector, addresses: Sequence[str], reporter: Reporter) -> None:
-        self.file = root / OPERATOR / NAME
-        self._root, self._environment = root, root / OPERATOR / "env.sh"
+        if not any(root.glob(f"{folder_name('*')}/{CONFIG}")) or not (installation := Installation(root)).configs:
+            raise Refusal(f"{root} has no node folders; pass the directory that `kvnode init` wrote with --folders")
+        self._installation = installation
+        self.file = installation.restore_file
+        self._root, self._environment = root, installation.environment
+        self._configs, self._lineage = installation.configs, installation.lineage
+        self._config_file = installation.config_file
         self._connector = connector.pinned_to("")  # The shell may have the pin from before or after a restore.
         self._has_pods = (root / OPERATOR / "values.yaml").exists()
         self._addresses, self._reporter = addresses, reporter
-        found = {file: load({}, {}, file) for file in sorted(root.glob(f"{folder_name('*')}/{_CONFIG}"))}
-        self._configs = {each.id: each for file, each in found.items() if file == self._config_file(each.id)}
-        if not self._configs:
-            raise Refusal(f"{root} has no node folders; pass the directory that `kvnode init` wrote with --folders")
-        self._lineage = self._read_lineage()
-
-    def _config_file(self, id: str) -> Path:
-        return self._root / folder_name(id) / _CONFIG
-
-    def _read_lineage(self) -> Lineage:
-        earlier = [_id_of(load({}, {}, file)) for file in self._root.glob(f"*/{_CONFIG}.before-*")]
-        current = set(map(_id_of, self._configs.values()))
-        pin = _PIN.search(self._environment.read_text("utf-8", "replace"))
-        identity = clean(pin[2]).lower() if pin else ""
-        return Lineage(dict.fromkeys(current, identity) | dict.fromkeys(earlier, ""), current)
 
     def _ask_nodes(self, *, must_know: bool) -> dict[str, NodeInfo]:
         """Return INFO raft of the cluster's running nodes by address. Releases up to 0.3.0 report no cluster id."""
@@ -75,15 +62,34 @@ class AdminHost:
         answers, known = [*view.answers, *survey.outsiders], ("", *self._lineage.identities)
         return {each.address: each.info for each in answers if each.info.node and each.info.cluster_id in known}
 
-    def prepare(self, request: RestoreRequest) -> Prepared:
+    def why_confirm(self, new: NewCluster) -> str:
+        """Return a warning if the operator may be practicing, and not mean to replace this cluster, or ""."""
+        if {*self._lineage.current} == {new.id}:
+            return ""
+        leaders = [info.leader for info in self._ask_nodes(must_know=False).values() if info.leader]
+        root = self._root.resolve()
+        if not leaders and (Path.cwd().is_relative_to(root) or root.parent == Path.cwd()):
+            return ""
+        state = f", which is serving with the leader {leaders[0]}" if leaders else ""
+        return (
+            f"this restore rewrites the folders in {root} to replace their cluster{state}. To practice a restore or to "
+            "look at old data, use `kvnode branch`, which changes nothing"
+        )
+
+    def prepare(self, request: RestoreRequest, review: Review) -> Prepared:
         answers = self._ask_nodes(must_know=request.is_quorum_lost)
         members = self._choose_members(request.members, answers)
+        ready = {address: info for address, info in answers.items() if info.is_ready}
+        silent = self._configs.keys() - {info.node for info in ready.values()}
+        if request.is_quorum_lost or any(info.claims_to_lead for info in ready.values()):
+            silent.clear()
+        around = self._reporter, self._connector, OwnArchive.find(self._root), self._installation.pins()
         with staging_directory(self.file) as work:
-            places = list(request.sources)
             if request.is_quorum_lost:
-                places += fetch_logs(self._connector, answers, request, work, self._reporter)
-            plan = plan_restore(places, "", request.until_seq, request.time_ms, self._reporter)
-            made = prepare(request, plan, members, self._lineage, self.file, work, self._reporter)
+                logs = fetch_logs(self._connector, answers, request, work, self._reporter)
+                request = replace(request, sources=[*request.sources, *logs])
+            comparison = Comparison(self._lineage, work, *around, ready, silent)
+            made = prepare(request, members, comparison, self.file, review)
         if addresses := [at for at, info in answers.items() if info.durable_seq and not request.is_quorum_lost]:
             with suppress(Failure):  # A restore must not depend on the old cluster.
                 cluster = LiveCluster(self._connector, addresses, TIMEOUT_S, self._reporter.warn)
@@ -122,14 +128,15 @@ class AdminHost:
         lines = [f"The folders now describe the restored cluster, with the identity {new.identity}."]
         if lost:
             lines.append(
-                f"Erase or disable the machines of {', '.join(member.id for member in lost)}. They cannot join the "
-                "restored cluster, but a quorum of them would serve the old data to clients without a pin."
+                f"Erase or disable the machines of {', '.join(member.id for member in lost)}. If they start again, "
+                "they stop once they reach a restored member that had the old data. Until then, a quorum of them "
+                "would serve."
             )
         cancel = f"To cancel instead: kvnode restore {shell_path(file)} --undo"
         return [*lines, "", *self._server_steps(new, file), f"  . {shell_path(self._environment)}", "", cancel]
 
     def _with_cluster(self, text: str, new: NewCluster, lost: Sequence[Member]) -> str:
-        text = editing.with_identity(_PIN.sub(r"\1", text), new.identity)
+        text = editing.with_identity(PIN.sub(r"\1", text), new.identity)
         current, former = ([member.client_address for member in each] for each in (new.members, lost))
         try:
             return editing.with_nodes(text, current, former)
@@ -157,10 +164,21 @@ class AdminHost:
             if is_loopback(member.host):
                 lines.append(f"  kvnode restore {shell_path(file)} --config {shell_path(self._config_file(member.id))}")
             else:
-                restore = f"/opt/kvnode/bin/kvnode restore - --config /etc/kvnode/{_CONFIG} < {shell_path(file)}"
+                restore = f"/opt/kvnode/bin/kvnode restore - --config /etc/kvnode/{CONFIG} < {shell_path(file)}"
                 steps = "systemctl stop kvnode", restore, "systemctl start kvnode"
                 lines += [f"  ssh root@{member.host} {step}" for step in steps]
         return lines
+
+    def prepared_cluster(self) -> NewCluster:
+        """Return the restore that the folders describe. Without its file, the members must show that it is unused."""
+        with suppress(FileNotFoundError), self.file.open("rb") as stream:
+            return read_header(stream)
+        running = {info.cluster_id for info in self._ask_nodes(must_know=True).values() if info.node in self._configs}
+        if not running or not running <= self._lineage.earlier:
+            raise Refusal(f"no restore is prepared: {self.file} is missing, and the members run no older cluster")
+        config = next(iter(self._configs.values()))
+        members = ",".join(map(str, config.members))
+        return NewCluster(config.cluster_name, self._installation.pin, members, "", 0, 0, [*self._lineage.earlier], "")
 
     def undo(self, new: NewCluster, file: Path) -> list[str]:
         self._check(new)
@@ -176,8 +194,9 @@ class AdminHost:
             "If the pods have changed, run: kvnode kubernetes restore --undo"
             if self._has_pods
             else "On each server that was restored or has received its folder, repeat its three commands with --undo.",
-            f"To resume the restore instead: kvnode restore {shell_path(file)}",
         ]
+        if file.exists():
+            lines.append(f"To resume the restore instead: kvnode restore {shell_path(file)}")
         if (earlier := new.kept(self.file)).exists():
             lines.append(
                 f"If the restore before it is unfinished too, also run: kvnode restore {shell_path(earlier)} --undo"
@@ -185,12 +204,8 @@ class AdminHost:
         return lines
 
     def _check(self, new: NewCluster) -> None:
-        if not self._lineage.accepts(new):
+        if not new.fits(self._lineage):
             raise Refusal("the folders belong to another cluster or to a later restore. Nothing was changed")
-
-
-def _id_of(config: Config) -> str:
-    return config.join or cluster_id(config.member_ids, config.cluster_name)
 
 
 def _removed(id: str) -> str:

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
 from kvnode.admin.backup.create import staging_directory
+from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.directory_info import find_holder
 from kvnode.admin.errors import Refusal
 from kvnode.admin.reporter import Reporter
-from kvnode.admin.restore.prepare import Lineage, Prepared, RestoreRequest, prepare
-from kvnode.admin.restore.restore import plan_restore
+from kvnode.admin.restore.comparison import Comparison
+from kvnode.admin.restore.lineage import Lineage
+from kvnode.admin.restore.own_archive import OwnArchive
+from kvnode.admin.restore.prepare import Prepared, Review, prepare
+from kvnode.admin.restore.restore import RestoreRequest
 from kvnode.admin.restore.restore_file import NAME, NewCluster, read_header
 from kvnode.admin.restore.settings_files import edit_files, revert_file
 from kvnode.admin.restore.swap import give_to_owner_of, refuse_undo_after_use, swap_back, swap_in
@@ -37,18 +41,29 @@ class LocalCluster:
         if running := [str(lock.parent) for lock in sorted(data.glob(f"*/{LOCK}")) if find_holder(lock) is not None]:
             raise Refusal(f"{running[0]} is in use. Nothing was changed. Stop the cluster, and repeat this command")
 
-    def prepare(self, request: RestoreRequest) -> Prepared:
+    def prepare(self, request: RestoreRequest, review: Review) -> Prepared:
         if request.members:
             raise Refusal(
                 "--members and --survivors need the folders of `kvnode init`: source operator/env.sh. For a local "
                 "cluster, give the surviving data directories as the sources"
             )
-        plan = plan_restore(request.sources, "", request.until_seq, request.time_ms, self._reporter)
-        make_directories(REAL, self._data)
-        with staging_directory(self.file) as work:
-            prepared = prepare(request, plan, self._members, self._read_lineage(), self.file, work, self._reporter)
+        lineage, places = self._read_lineage(), [self._data / member.id for member in self._members]
+        around = self._reporter, Connector(), OwnArchive.find(None), lineage.identities.values()
+        with _created(self._data), staging_directory(self.file) as work:
+            comparison = Comparison(lineage, work, *around, directories=[*filter(Path.is_dir, places)])
+            prepared = prepare(request, self._members, comparison, self.file, review)
         give_to_owner_of(self._data, self.file)
         return prepared
+
+    def why_confirm(self, new: NewCluster) -> str:
+        """The operator has stopped this cluster, and so means it."""
+        return ""
+
+    def prepared_cluster(self) -> NewCluster:
+        if not self.file.exists():
+            raise Refusal(f"no restore is prepared: {self.file} is missing")
+        with self.file.open("rb") as stream:
+            return read_header(stream)
 
     def _read_lineage(self) -> Lineage:
         identities: dict[str, str] = {}
@@ -65,7 +80,7 @@ class LocalCluster:
         return Lineage(identities, current)
 
     def apply(self, new: NewCluster, file: Path) -> list[str]:
-        if new.member_ids != tuple(member.id for member in self._members) or not self._read_lineage().accepts(new):
+        if new.member_ids != tuple(member.id for member in self._members) or not new.fits(self._read_lineage()):
             raise Refusal(f"{self._data} belongs to another cluster or to a later restore. Nothing was changed")
         lines = []
         for id in new.member_ids:
@@ -89,3 +104,15 @@ class LocalCluster:
             refuse_undo_after_use(new, id, self._data / id)
         revert = partial(revert_file, self._data / CLUSTER_NAME, new)
         return [swap_back(new, id, self._data / id, revert) for id in new.member_ids]
+
+
+@contextmanager
+def _created(directory: Path) -> Iterator[None]:
+    """Create a directory, and remove it again if it stays empty."""
+    was_there = directory.exists()
+    make_directories(REAL, directory)
+    try:
+        yield
+    finally:
+        if not was_there and not any(directory.iterdir()):
+            directory.rmdir()

@@ -3,85 +3,50 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from kvnode.admin.backup.build import Summary, write_initial_checkpoint
-from kvnode.admin.backup.source import LogSource, identity_of
+from kvnode.admin.backup.source import identity_of
 from kvnode.admin.errors import Refusal
-from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore.bootstrap import origin_of
-from kvnode.admin.restore.restore import Plan
+from kvnode.admin.restore.comparison import Comparison
+from kvnode.admin.restore.lineage import Lineage
+from kvnode.admin.restore.newer_writes import NewerWrites
+from kvnode.admin.restore.restore import Plan, RestoreRequest, plan_restore
 from kvnode.admin.restore.restore_file import NewCluster, read_header, write_restore_file
-from kvnode.admin.sources.places import Place
 from kvnode.config.members import Member, generate_name
 from kvnode.log.files import REAL
 from kvnode.log.identity import cluster_id
 
 
 @dataclass(frozen=True, slots=True)
-class RestoreRequest:
-    """The options of a restore of a whole cluster. `members` is empty if all current ones are meant."""
-
-    sources: Sequence[Place]
-    until_seq: int | None
-    time_ms: int | None
-    members: Sequence[str]
-    is_quorum_lost: bool
-    again: bool
-    other_cluster: bool
-
-
-@dataclass(frozen=True, slots=True)
-class Lineage:
-    """A cluster and the earlier ones that restores have replaced, whose data it may be restored from.
-
-    `identities` has the id of the cluster and of those that it has replaced, each with its identity or "".
-
-    `current` has several ids while a restore is unfinished."""
-
-    identities: Mapping[str, str]
-    current: Collection[str]
-
-    def accepts(self, new: NewCluster) -> bool:
-        return {*self.current} <= {new.id, *new.replaces}
-
-    def has(self, source: LogSource) -> bool:
-        known = self.identities.get(source.cluster_id)
-        return known is not None and (not known or identity_of(source) in ("", known))
-
-
-@dataclass(frozen=True, slots=True)
 class Prepared:
-    """A restore whose file is written. If it `is_repeated`, the last one's file was kept."""
+    """A restore whose file is about to be written. If it `is_repeated`, the last one's file is kept."""
 
     new: NewCluster
     plan: Plan
     state: Summary
     is_repeated: bool
+    newer: Sequence[NewerWrites]
+
+
+Review = Callable[[Prepared], None]
+"""Shows the restore to the operator before anything changes. It cancels the restore by raising Failure."""
 
 
 def prepare(
-    request: RestoreRequest,
-    plan: Plan,
-    members: Sequence[Member],
-    lineage: Lineage,
-    path: Path,
-    work: Path,
-    reporter: Reporter,
+    request: RestoreRequest, members: Sequence[Member], comparison: Comparison, path: Path, review: Review
 ) -> Prepared:
-    """Write the restore file `path`, with temporary files in `work`. Raises Refusal, LogError, BadRecord or OSError."""
-    source, name = plan.source, generate_name()
-    if lineage.identities and not (request.other_cluster or lineage.has(source)):
-        raise Refusal(
-            f"{source.path} comes from another cluster. Nothing was changed. To replace this cluster's data with it, "
-            "pass --other-cluster"
+    """Write the restore file `path`. Raises Failure, LogError, BadRecord or OSError."""
+    lineage, plan, name = comparison.lineage, _plan(request, comparison), generate_name()
+    source, new_id = plan.source, cluster_id([member.id for member in members], name)
+    with comparison.reporter.progress("restoring", source.size) as progress:
+        state = write_initial_checkpoint(
+            REAL, comparison.work, new_id, source, plan.until_seq, progress.add, plan.users
         )
-    new_id = cluster_id([member.id for member in members], name)
-    with reporter.progress("restoring", source.size) as progress:
-        state = write_initial_checkpoint(REAL, work, new_id, source, plan.until_seq, progress.add, plan.users)
     new = NewCluster(
         name=name,
         identity=secrets.token_hex(16),
@@ -91,12 +56,38 @@ def prepare(
         term=state.end.term,
         replaces=sorted(lineage.identities),
         continues=source.cluster_id if request.is_quorum_lost and state.end.seq == source.end.seq else "",
+        source_id=source.cluster_id,
+        time_ms=state.time_ms,
     )
+    last = None if request.again else _same_restore(new, path, lineage)
+    newer = comparison.newer_writes(plan, state)
+    # A repeated restore keeps what its own cluster has written since.
+    newer = [each for each in newer if each.continues_source or last is None]
+    review(made := Prepared(last or new, plan, state, last is not None, newer))
+    if last is None:
+        write_restore_file(path, new, state.path)
+    return made
+
+
+def _plan(request: RestoreRequest, comparison: Comparison) -> Plan:
+    lineage, reporter = comparison.lineage, comparison.reporter
+    plan = plan_restore(request.sources, "", request.until_seq, request.time_ms, reporter)
+    source = plan.source
+    if lineage.identities and not (request.other_cluster or lineage.has(source.cluster_id, identity_of(source))):
+        raise Refusal(
+            f"{source.path} comes from another cluster. Nothing was changed. To replace this cluster's data with it, "
+            "pass --other-cluster"
+        )
+    if request.newest and (places := comparison.newer_places(plan)):
+        return plan_restore([*request.sources, *places], "", None, None, reporter)
+    return plan
+
+
+def _same_restore(new: NewCluster, path: Path, lineage: Lineage) -> NewCluster | None:
+    """Safety: With another name, a repeated command would split the members, or take back the writes made since."""
     with suppress(FileNotFoundError, Refusal), path.open("rb") as file:
         last = read_header(file)
-        # Safety: With another name, a repeated command would split the members, or take back the writes made since.
         is_same = (last.origin, last.members, last.continues) == (new.origin, new.members, new.continues)
-        if is_same and lineage.accepts(last) and not request.again:
-            return Prepared(last, plan, state, is_repeated=True)
-    write_restore_file(path, new, state.path)
-    return Prepared(new, plan, state, is_repeated=False)
+        if is_same and last.fits(lineage):
+            return last
+    return None

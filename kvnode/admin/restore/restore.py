@@ -15,7 +15,7 @@ from kvnode.admin.formatting import moment
 from kvnode.admin.logged_members import why_no_voter
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore.bootstrap import create_member, require_empty_directory
-from kvnode.admin.sources.conflicts import choose_source, latest
+from kvnode.admin.sources.conflicts import choose_source, committed_seq, latest
 from kvnode.admin.sources.places import Place, Reading
 from kvnode.admin.sources.restore_point import record_after
 from kvnode.config.config import Config
@@ -28,6 +28,20 @@ from kvnode.log.files import REAL
 from kvnode.log.identity import Identity, cluster_id
 from kvnode.log.record import SEQ_MAX, BadRecord, Record
 from kvnode.membership import Membership
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreRequest:
+    """The options of a restore of a whole cluster. `members` is empty if all current ones are meant."""
+
+    sources: Sequence[Place]
+    until_seq: int | None
+    time_ms: int | None
+    members: Sequence[str]
+    is_quorum_lost: bool
+    again: bool
+    other_cluster: bool
+    newest: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +59,8 @@ class Plan:
     """The old cluster's members, by which the copies are judged."""
     users: Mapping[bytes, bytes] | None
     """The newest cluster users, or None if all entries are restored."""
+    commit_seq: int
+    """The source is known to be committed up to this seq."""
 
 
 def refuse_import_files(paths: Sequence[Path]) -> None:
@@ -79,11 +95,12 @@ def plan_restore(
     with _reading(places[0]):
         readings = _read_usable(places, until_seq or SEQ_MAX, time_ms, reporter)
         best = choose_source(readings, new_id)
-        seq = next(each.until_seq for each in readings if each.source is best)
+        reading = next(each for each in readings if each.source is best)
+        seq = reading.until_seq
         left_out = record_after(best, seq)
         copies = tuple(each.scan for each in readings if each.scan)
         users = None if seq == SEQ_MAX else _newest_users(places, best)
-        return Plan(best, seq, left_out, copies, _old_membership(best, copies), users)
+        return Plan(best, seq, left_out, copies, _old_membership(best, copies), users, committed_seq(reading))
 
 
 def _read_usable(places: Sequence[Place], until_seq: int, time_ms: int | None, reporter: Reporter) -> list[Reading]:

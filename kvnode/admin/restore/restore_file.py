@@ -10,13 +10,14 @@ from __future__ import annotations
 
 import os
 import shutil
-from dataclasses import astuple, dataclass
+from dataclasses import astuple, dataclass, fields
 from pathlib import Path
 from typing import IO, Final
 
 from kvnode.admin.backup.build import Summary, summarize
 from kvnode.admin.errors import Refusal
 from kvnode.admin.restore.bootstrap import origin_of
+from kvnode.admin.restore.lineage import RESTORE_FILE, Lineage
 from kvnode.config.members import Member, is_generated_name, parse_members
 from kvnode.log.checkpoint import checkpoint_path
 from kvnode.log.files import REAL, make_directories, read_piece, replace_durably, replacing
@@ -24,7 +25,7 @@ from kvnode.log.identity import cluster_id
 from kvnode.log.metadata import METADATA_BYTES_MAX, decode_metadata, encode_metadata
 from kvnode.log.record import BadRecord
 
-NAME: Final = "cluster.restore"
+NAME: Final = RESTORE_FILE
 KIND: Final = "kvnode restore"
 HEADER_BYTES: Final = METADATA_BYTES_MAX
 
@@ -44,6 +45,9 @@ class NewCluster:
     """The ids of the clusters whose data and settings it may replace."""
     continues: str
     """After a lost quorum, the id of the cluster of which no surviving entry may be left out. Otherwise ""."""
+    source_id: str = ""
+    time_ms: int = 0
+    """The id of the source's cluster, and the time of the restored state. Files of release 0.5.0 lack both."""
 
     @property
     def members(self) -> tuple[Member, ...]:
@@ -56,6 +60,10 @@ class NewCluster:
     @property
     def id(self) -> str:
         return cluster_id(self.member_ids, self.name)
+
+    def fits(self, lineage: Lineage) -> bool:
+        """Whether this is the lineage's current cluster, or may replace that."""
+        return {*lineage.current} <= {self.id, *self.replaces}
 
     def kept(self, path: Path) -> Path:
         """Return the name under which a replaced file or directory is kept."""
@@ -82,7 +90,7 @@ def read_header(stream: IO[bytes]) -> NewCluster:
     """Raises Refusal or OSError."""
     types = str, str, str, str, int, int, list, str
     try:
-        new = NewCluster(*decode_metadata(stream.read(HEADER_BYTES), KIND, types)[: len(types)])
+        new = NewCluster(*decode_metadata(stream.read(HEADER_BYTES), KIND, types)[: len(fields(NewCluster))])
         if not is_generated_name(new.name):
             raise BadRecord("the cluster name is invalid")
     except BadRecord as bad:

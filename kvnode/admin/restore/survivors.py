@@ -11,7 +11,7 @@ from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.directory_info import require_data_directory
 from kvnode.admin.errors import Refusal
 from kvnode.admin.reporter import Reporter
-from kvnode.admin.restore.prepare import RestoreRequest
+from kvnode.admin.restore.restore import RestoreRequest
 from kvnode.admin.sources.places import BackupFile, DataDirectory
 from kvnode.config.members import parse_address
 from kvnode.log.files import REAL
@@ -26,14 +26,19 @@ def fetch_logs(
     for path in (each.path for each in request.sources if isinstance(each, DataDirectory)):
         require_data_directory(path)
         copied.add(MetadataFiles(REAL, path).whose(None, None)[1])
-    with_log = request.until_seq is not None or request.time_ms is not None
-    paths = []
-    for id, address in choose_logs(answers, {*request.members}, copied).items():
-        paths.append(work / f"member {id}")
-        back_up_cluster(connector, [parse_address(address)], paths[-1], reporter, with_log=with_log, replace=False)
-    if not paths and not request.sources:
+    logs = [
+        fetch_log(connector, address, work / f"survivor {id}", reporter)
+        for id, address in choose_logs(answers, {*request.members}, copied).items()
+    ]
+    if not logs and not request.sources:
         raise Refusal("no survivor has a voter's data; give a backup, or a copy of a learner's data directory")
-    return [BackupFile(path, reporter) for path in paths]
+    return logs
+
+
+def fetch_log(connector: Connector, address: str, path: Path, reporter: Reporter) -> BackupFile:
+    """Only the records show which entries are committed, and so whether two logs that differ are in conflict."""
+    back_up_cluster(connector, [parse_address(address)], path, reporter, with_log=True, replace=False)
+    return BackupFile(path, reporter)
 
 
 def choose_logs(answers: Mapping[str, NodeInfo], survivors: set[str], copied: set[str]) -> dict[str, str]:

@@ -7,9 +7,11 @@ refuses to start after the first or second of these three steps, and repeating t
 from __future__ import annotations
 
 import os
+import shlex
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from itertools import count
 from pathlib import Path
 from typing import IO
@@ -18,11 +20,13 @@ from kvnode.admin.backup.data_dir import NoStateError, scan_directory
 from kvnode.admin.directory_info import require_data_directory
 from kvnode.admin.errors import Refusal
 from kvnode.admin.restore.bootstrap import create_member
+from kvnode.admin.restore.newer_writes import Restored, in_directory
 from kvnode.admin.restore.restore_file import NewCluster, unpack
 from kvnode.log.directory import LOCK, is_ignored_file, lock, owners, read_identity, replacement_of
 from kvnode.log.errors import LockedError
 from kvnode.log.files import REAL, make_directories
 from kvnode.log.identity import Identity
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord
 
 
@@ -33,17 +37,40 @@ def swap_in(new: NewCluster, stream: IO[bytes], id: str, directory: Path, switch
         # Safety: A repeated command must not take back the writes that the new cluster has accepted since.
         if found == new.id and not _was_started_empty(place, new):
             switch_settings()
-            return f"{directory} is already restored, so its data is unchanged."
+            return f"{directory} is already restored, so its data is unchanged.{_left_out(new.kept(place), new)}"
         if found and found == new.continues:
             _refuse_later_entries(place, new)
         with _replacement(place) as made:
             identity = Identity(new.id, id, new.member_ids, may_vote=False, cluster_identity=new.identity)
+            former = _former_identities(new.kept(place), place)  # After an interruption, the old data has moved.
+            identity = replace(identity, former_ids=tuple(new.replaces), former_identities=former)
             create_member(REAL, made, identity, lambda: unpack(stream, new, made))
             give_to_owner_of(place, made, *made.rglob("*"))
             switch_settings()
         kept = _vacate(place, new)
         rename_durably(made, place)
-    return f"Restored {directory} to seq {new.seq}." + (f" The old data is kept in {kept}." if kept else "")
+    old_data = f" The old data is kept in {kept}.{_left_out(kept, new)}" if kept else ""
+    return f"Restored {directory} to seq {new.seq}.{old_data}"
+
+
+def _former_identities(*directories: Path) -> tuple[str, ...]:
+    """Return the clusters to which a member's data has belonged. Their other members will be told to stop."""
+    found: set[str] = set()
+    for directory in directories:
+        with suppress(BadRecord):
+            identity = read_identity(REAL, directory)
+            found |= {*identity.former_identities, identity.cluster_identity}
+    return tuple(sorted(found - {""}))
+
+
+def _left_out(kept: Path, new: NewCluster) -> str:
+    """The old cluster may have served since the restore was prepared, or this member did not answer then."""
+    restored = Restored(new.source_id, RecordEnd(new.seq, new.term), new.time_ms)
+    writes = in_directory(kept, restored, is_related=new.source_id in new.replaces) if new.source_id else None
+    if writes is None:
+        return ""
+    command = f"kvnode recover {shlex.quote(str(kept))} --other-cluster --until-seq {writes.last_seq}"
+    return f" {writes}. Once the cluster serves, `{command}` shows and copies the missing keys."
 
 
 def swap_back(new: NewCluster, id: str, directory: Path, revert_settings: Callable[[], None]) -> str:

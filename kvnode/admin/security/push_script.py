@@ -6,6 +6,7 @@ import os
 import re
 import tomllib
 from contextlib import suppress
+from hashlib import sha256
 from importlib.resources import files
 from pathlib import Path
 from typing import Final
@@ -21,6 +22,8 @@ UNIT: Final = "kvnode.service"
 _COPY_USERS: Final = 'for folder in node-*; do cp operator/users.acl "$folder"; done'
 _COPY_FOLDER: Final = r"rsync -ac --chown=kvnode:kvnode (node-\S+)/ root@(\S+):/etc/kvnode"
 """The lines of the script in the manual of release 0.4.0."""
+_RELEASED: Final = "7741349494a63a010d8c014acf9ac13e6ce02663d1370e0eac37f339280a583c"
+"""The SHA-256 of the script of release 0.5.0."""
 
 
 def missing_files(root: Path, data: Path) -> dict[Path, bytes]:
@@ -38,7 +41,7 @@ def install(root: Path) -> list[Path]:
     script = root / SCRIPT
     if (root / "operator/values.yaml").exists():  # Kubernetes gets its files from a Secret.
         return []
-    if script.exists() and not _is_from_old_manual(script):
+    if script.exists() and not (_is_released(script) or _is_from_old_manual(script)):
         return []
     new = missing_files(root, _data_directory(root)) | {script: _template(SCRIPT)}
     write_files(new, replace=[script])
@@ -52,6 +55,12 @@ def finds_folders(text: str) -> bool:
 
 def _template(name: str) -> bytes:
     return (files("kvnode.admin.security") / "templates" / name).read_bytes()
+
+
+def _is_released(script: Path) -> bool:
+    with suppress(OSError):
+        return sha256(script.read_bytes()).hexdigest() == _RELEASED
+    return False
 
 
 def _is_from_old_manual(script: Path) -> bool:

@@ -35,7 +35,7 @@ def choose_source(found: Sequence[Reading], new_id: str) -> LogSource:
     for each in found:
         other = each.source
         # Safety: unrelated clusters with the same name and members have the same id, and either may have a higher term.
-        if other is not best and contradicts(best, other, _commit_seq(each)):
+        if other is not best and contradicts(best, other, committed_seq(each)):
             raise Refusal(
                 f"{best.path} and {other.path} have diverged: the first lacks entries that the second has committed. "
                 "They may be from unrelated clusters. Pass only the sources that you want to keep"
@@ -61,19 +61,21 @@ def contradicts(best: LogSource, other: LogSource, commit_seq: int) -> bool:
         return True
     if commit_seq < max(1, best.begin.seq, other.begin.seq):
         return False
-    return _checksum_at(best, commit_seq) != _checksum_at(other, commit_seq)
+    return checksum_at(best, commit_seq) != checksum_at(other, commit_seq)
 
 
-def _checksum_at(source: LogSource, seq: int) -> int:
+def checksum_at(source: LogSource, seq: int) -> int:
     if seq == source.begin.seq:
         return source.begin.checksum
     return next((record.checksum for record in source.records() if record.last_seq >= seq), source.end.checksum)
 
 
-def _commit_seq(found: Reading) -> int:
+def committed_seq(found: Reading) -> int:
     """Return the seq up to which a source is known to be committed."""
     if found.scan:
         return found.scan.commit_seq
     source = found.source
+    if isinstance(source.path, str):  # An archive has nothing else.
+        return source.end.seq
     logged_seq = max((record.commit_seq for record in source.records()), default=0)
     return max(source.begin.seq, min(source.end.seq, logged_seq))

@@ -12,6 +12,7 @@ from kvclient.diagnosis import busy_leaders, why_no_leader
 from kvnode.admin.cluster.overview import Overview
 from kvnode.admin.status import StatusReport
 from kvnode.diagnosis.archive import archive_fields, archive_lines
+from kvnode.diagnosis.old_members import old_member_lines, old_members
 from kvnode.reply import transferring
 
 HEADER = ("member", "address", "role", "term", "last", "durable", "commit", "applied", "lag", "state")
@@ -28,6 +29,7 @@ def status_object(report: StatusReport) -> dict[str, object]:
         "members": [_member_object(overview, member) for member in overview.view.answers],
         "warnings": report.warnings,
         **({"archive": archive} if archive else {}),
+        **({"old_members": [each._asdict() for each in old]} if (old := old_members(overview.view.nodes)) else {}),
         "security_warnings": report.security_warnings,
         "member_warnings": report.member_warnings,
     }
@@ -86,9 +88,11 @@ def _is_running(overview: Overview, member: Answer) -> bool:
     return member.is_up or bool(overview.seen_by(member))
 
 
-def summary(overview: Overview, warnings: Sequence[str] = ()) -> str:
-    """Format the lines below the table: the leader, any problems and `warnings`, and then the size of the data."""
-    view, leader, problems = overview.view, overview.leader, overview.problems()
+def summary(overview: Overview, warnings: Sequence[str] = (), *, is_restoring: bool = False) -> str:
+    """Format the lines below the table: the leader, any problems and `warnings`, and then the size of the data.
+
+    If the operator `is_restoring`, a warning has the next step, which the nodes' own advice would contradict."""
+    view, leader, problems = overview.view, overview.leader, overview.problems(with_strangers=not is_restoring)
     if reason := _why_unknown(overview):
         return "\n".join([f"The state of the cluster is unknown, because {reason}.", *problems, *warnings])
     if overview.is_silent:
@@ -100,8 +104,10 @@ def summary(overview: Overview, warnings: Sequence[str] = ()) -> str:
             advice += (
                 " Without a quorum, a node answers only local users, such as admin, and a load balancer may drop it."
             )
-        return "\n".join(["No member answered, so the state of the cluster is unknown.", *problems, advice])
+        return "\n".join(["No member answered, so the state of the cluster is unknown.", *problems, advice, *warnings])
     lines = [_headline(overview)]
+    if is_restoring and leader is None:
+        return "\n".join([*lines, *problems, *warnings])
     if omitted := overview.omitted:
         lines.append(f"The cluster also has {', '.join(omitted)}. To query all members, pass one address to --node.")
     members = [node for node in view.nodes if node.node not in view.roster.removed]
@@ -115,7 +121,8 @@ def summary(overview: Overview, warnings: Sequence[str] = ()) -> str:
         lines.append(f"Start {', '.join(silent)}." if silent else "The nodes will join after loading their logs.")
     elif leader is None and 2 * len(silent) >= len(view.answers) and view.main.last_seq:
         lines.append('If those members are gone for good, see "Recover from a lost quorum" in docs/operate/BACKUP.md.')
-    return "\n".join([*lines, *warnings, *figures(view), *archive_lines(view.main), *_relayed(view.up)])
+    lines += [*warnings, *old_member_lines(view.nodes)]
+    return "\n".join([*lines, *figures(view), *archive_lines(view.main), *_relayed(view.up)])
 
 
 def _headline(overview: Overview) -> str:

@@ -2,13 +2,8 @@
 
 from __future__ import annotations
 
-import shlex
-
-import click
-
 from kvclient.cli.render import quoted
 from kvclient.cli.terminal import echo
-from kvclient.nodes import parse_nodes
 from kvnode.admin.backup.source import LogSource
 from kvnode.admin.formatting import count, moment
 from kvnode.admin.recover.deletions import Deletion, Name, Scope, recent_deletions
@@ -16,35 +11,15 @@ from kvnode.admin.recover.folder import Job
 from kvnode.admin.recover.history import extent, undo_option
 from kvnode.admin.recover.plan import Preview, Tally
 from kvnode.admin.recover.writer import Outcome
-from kvnode.cli.node_addresses import parse_addresses
+from kvnode.cli.command_line import running_command
 from kvnode.cli.progress import REPORTER, Bar
 
 KEY_BYTES_SHOWN = 100
 
 
 def command_line(point: str) -> str:
-    """Return the running command with another point. Safety: The password in a URL is left out."""
-    context = click.get_current_context()
-    given = context.params | {"undo": None, "until_seq": None, "until_time": None}
-    if texts := given["nodes"]:
-        given["nodes"] = ",".join(map(str, parse_addresses("--node", texts)))
-        for node in parse_nodes(texts):
-            given["user"] = given["user"] or node.username.decode(errors="surrogateescape") or None
-            given["tls"] |= bool(node.tls)
-            given["ask_password"] |= bool(node.password) and given["password_file"] is None
-    words = ["kvnode", "recover"]
-    for parameter in context.command.params:
-        value = given.get(parameter.name or "")
-        if value is not None and value is not False and value != ():
-            words += parameter.opts[:1] if isinstance(parameter, click.Option) else []
-            words += [] if value is True else value if isinstance(value, tuple) else [str(value)]
-    return f"{' '.join(map(_shell_word, words))} {point}"
-
-
-def _shell_word(word: str) -> str:
-    if word.isprintable():
-        return shlex.quote(word)
-    return "$'" + "".join(f"\\x{byte:02x}" for byte in word.encode(errors="surrogateescape")) + "'"
+    """Return the running command with another point."""
+    return f"{running_command(undo=None, until_seq=None, until_time=None)} {point}"
 
 
 def print_deletions(source: LogSource, scope: Scope) -> None:

@@ -7,6 +7,7 @@ import shlex
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import nullcontext
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -14,11 +15,11 @@ import click
 
 from kvclient.cli.terminal import echo
 from kvclient.identity import IDENTITY_VARIABLE
-from kvclient.tls import CA_VARIABLE
 from kvnode.admin.errors import Refusal
 from kvnode.admin.paths import path_of
-from kvnode.cli.common import cluster_option, config_option, interruptible, warn, warn_if_not_owner
+from kvnode.cli.common import ask_on_terminal, cluster_option, config_option, interruptible, warn, warn_if_not_owner
 from kvnode.cli.connecting import Connect, connection_options
+from kvnode.cli.finding import sourced_root
 from kvnode.cli.node_addresses import node_option, nodes_in_environment, parse_addresses
 from kvnode.cli.progress import REPORTER, Bar
 from kvnode.config import single_node
@@ -28,7 +29,8 @@ from kvnode.config.parsing import clean
 if TYPE_CHECKING:
     from kvnode.admin.restore.admin_host import AdminHost
     from kvnode.admin.restore.local import LocalCluster
-    from kvnode.admin.restore.prepare import RestoreRequest
+    from kvnode.admin.restore.prepare import Prepared
+    from kvnode.admin.restore.restore import RestoreRequest
 
 Options = Mapping[str, str | None]
 
@@ -41,7 +43,9 @@ Options = Mapping[str, str | None]
 @click.option("--members", metavar="IDS", help="Restore only these members, such as A,B, and drop the others.")
 @click.option("--other-cluster", is_flag=True, help="Accept a source that comes from another cluster.")
 @click.option("--again", is_flag=True, help="Begin a new restore, although the last one had the same source.")
-@click.option("--undo", is_flag=True, help="With cluster.restore: cancel a restore whose cluster has not run yet.")
+@click.option("--newest", is_flag=True, help="Also keep the newer writes that the members or the archive have.")
+@click.option("--yes", is_flag=True, help="Do not ask, even on a terminal.")
+@click.option("--undo", is_flag=True, help="Cancel a restore whose cluster has not run yet.")
 @click.option("--folders", type=click.Path(path_type=Path), metavar="DIR",
               help="Directory that `kvnode init` wrote. [default: this one, or that of env.sh]")  # fmt: skip
 @click.option(
@@ -63,6 +67,8 @@ def restore(
     members: str | None,
     other_cluster: bool,
     again: bool,
+    newest: bool,
+    yes: bool,
     undo: bool,
     folders: Path | None,
     file: Path | None,
@@ -78,7 +84,12 @@ def restore(
 
     With the folders of `kvnode init`, this writes operator/cluster.restore, updates the folders, and prints the
     commands that apply that file on each server, where FILE may be - for standard input. Without them, or with --data,
-    it restores the stopped local cluster of `kvnode cluster`. Every step can be repeated.
+    it restores the stopped local cluster of `kvnode cluster`. Every step can be repeated. To practice, use `kvnode
+    branch` instead.
+
+    The command reports the newer writes that the members and the archive have. It finds the archive through
+    ARCHIVE_LOCATION or operator/archive.env. On a terminal, it asks before it leaves writes out or replaces a cluster
+    that is serving.
 
     The source is the location of an ARCHIVE, a FILE written by `kvnode backup`, or a COPY of a data directory. The copy
     may have been taken while its node was running, or be the only surviving directory. If you give several sources, the
@@ -103,30 +114,31 @@ def restore(
     \b
     Exit codes:
       0    the step is done
-      1    the restore failed; partial output is removed
+      1    the restore failed or was declined; partial output is removed
       2    invalid usage, an unusable source, or the step would not be safe
       130  interrupted by Ctrl-C (143: by SIGTERM)
     """
-    from kvnode.admin.restore.prepare import RestoreRequest
-    from kvnode.admin.restore.restore import refuse_import_files, writing
-    from kvnode.admin.restore.restore_file import NAME, is_restore_file, read_header
+    from kvnode.admin.restore.restore import RestoreRequest, refuse_import_files, writing
+    from kvnode.admin.restore.restore_file import NAME, is_restore_file
     from kvnode.admin.sources.places import LocalPlace
     from kvnode.cli.places import place_of
 
     if survivors is not None and members is not None:
         raise Refusal("--survivors and --members are mutually exclusive")
     ids = _parse_ids("--survivors", survivors) or _parse_ids("--members", members)
-    if not sources and not survivors:
-        raise click.UsageError(
-            f"Missing argument: give {NAME if undo else 'a backup, a data directory or --survivors'}."
-        )
+    if not (sources or survivors or undo):
+        raise click.UsageError("Missing argument: give a backup, a data directory or --survivors.")
+    if newest and (until_seq or until_time):
+        raise Refusal("--newest excludes --until-seq and --until-time")
     with interruptible("nothing was restored"):
         places = [place_of(text) for text in sources]
     paths = [each.path for each in places if isinstance(each, LocalPlace)]
     refuse_import_files(paths)
-    request = RestoreRequest(places, until_seq, _parse_time(until_time), ids, bool(survivors), again, other_cluster)
-    is_prepared = "-" in sources or any(map(is_restore_file, paths))
-    if is_prepared and (len(places) > 1 or until_seq or until_time or ids or again):
+    request = RestoreRequest(
+        places, until_seq, _parse_time(until_time), ids, bool(survivors), again, other_cluster, newest
+    )
+    is_prepared = "-" in sources or any(map(is_restore_file, paths)) or (undo and not sources)
+    if is_prepared and (len(places) > 1 or until_seq or until_time or ids or again or newest):
         raise Refusal(f"{NAME} already fixes the data and the members; to change them, restore from the backup again")
     if undo and not is_prepared:
         raise Refusal(f"--undo needs the file {NAME} that the restore wrote")
@@ -142,6 +154,8 @@ def restore(
         options["data"] = str(single.data)
     if is_one_member and (ids or folders):
         raise Refusal("--survivors, --members and --folders exclude --id, --cluster-name, --config and their variables")
+    if is_one_member and (newest or not sources):
+        raise Refusal("--newest needs a whole cluster" if newest else f"--undo needs the file {NAME} on a server")
     if is_one_member and not is_prepared:
         with interruptible("nothing was restored"):
             _restore_named_member(request, sources, options, file)
@@ -150,11 +164,9 @@ def restore(
         if is_one_member:
             lines = _restore_server(None if "-" in sources else paths[0], options, file, given, undo=undo)
         elif is_prepared:
-            cluster = _find_cluster(connect, folders, nodes, options)
-            with paths[0].open("rb") as stream:
-                lines = (cluster.undo if undo else cluster.apply)(read_header(stream), paths[0])
+            lines = _use_prepared(_find_cluster(connect, folders, nodes, options), paths, undo=undo)
         else:
-            lines = _restore_cluster(_find_cluster(connect, folders, nodes, options), request)
+            lines = _restore_cluster(_find_cluster(connect, folders, nodes, options), request, yes=yes)
     echo("\n".join(lines))
 
 
@@ -184,7 +196,7 @@ def _find_cluster(
     if options["port"] is not None:
         config = load(options, {})
         return LocalCluster(config.data.parent, [config.me], REPORTER)
-    sourced = find_root(None, os.environ.get(CA_VARIABLE) or None)
+    sourced = sourced_root()
     root = find_root(folders, "operator/ca.crt") or sourced
     if root is None or (options["data"] and not folders):
         if not options["data"] and Path("kvnode-cluster").is_dir() and not Path("data").is_dir():
@@ -204,15 +216,30 @@ def _find_cluster(
     return AdminHost(root, connect(texts), addresses, REPORTER)
 
 
-def _restore_cluster(cluster: AdminHost | LocalCluster, request: RestoreRequest) -> list[str]:
-    from kvnode.cli.data.restore_report import print_report
+def _use_prepared(cluster: AdminHost | LocalCluster, paths: Sequence[Path], *, undo: bool) -> list[str]:
+    from kvnode.admin.restore.restore_file import read_header
 
-    made = cluster.prepare(request)
-    heading = f"{cluster.file}: the new cluster {made.new.name}, with {', '.join(made.new.member_ids)}"
-    print_report(heading, made.plan, made.state, request.time_ms, is_quorum_lost=request.is_quorum_lost)
-    if made.is_repeated:
-        warn("this repeats the last restore, so members that have it keep their data. To start over, pass --again")
-    return ["", *cluster.apply(made.new, cluster.file)]
+    if not paths:
+        return cluster.undo(cluster.prepared_cluster(), cluster.file)
+    with paths[0].open("rb") as stream:
+        return (cluster.undo if undo else cluster.apply)(read_header(stream), paths[0])
+
+
+def _restore_cluster(cluster: AdminHost | LocalCluster, request: RestoreRequest, *, yes: bool) -> list[str]:
+    from kvnode.cli.data.restore_report import print_newer_writes, print_report
+
+    def review(made: Prepared) -> None:
+        heading = f"{cluster.file}: the new cluster {made.new.name}, with {', '.join(made.new.member_ids)}"
+        print_report(heading, made.plan, made.state, request.time_ms, is_quorum_lost=request.is_quorum_lost)
+        if made.is_repeated:
+            warn("this repeats the last restore, so members that have it keep their data. To start over, pass --again")
+        print_newer_writes(made.newer, request, made.new.seq)
+        if doubt := cluster.why_confirm(made.new):
+            warn(doubt)
+        if doubt or made.newer:
+            ask_on_terminal("Restore without the newer writes?" if made.newer else "Replace this cluster?", yes=yes)
+
+    return ["", *cluster.apply(cluster.prepare(request, review).new, cluster.file)]
 
 
 def _restore_server(path: Path | None, options: Options, file: Path | None, given: Options, *, undo: bool) -> list[str]:
@@ -245,7 +272,7 @@ def _restore_named_member(request: RestoreRequest, sources: Sequence[str], optio
     identity = new_member(config)
     plan = plan_restore(request.sources, identity.cluster_id, request.until_seq, request.time_ms, REPORTER)
     with Bar("restoring", plan.source.size) as bar:
-        summary = restore_member(plan, config.data, identity, bar.add)
+        summary = restore_member(plan, config.data, replace(identity, former_ids=(plan.source.cluster_id,)), bar.add)
     heading = f"{config.data}: member {config.id} of the new cluster {config.cluster_name!r}"
     print_report(heading, plan, summary, request.time_ms)
     if plan.until_seq != SEQ_MAX or isinstance(plan.source.path, str):

@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
+import shlex
+from collections.abc import Sequence
+from pathlib import Path
+
 from kvclient.cli.terminal import echo
 from kvnode.admin.backup.build import Summary
 from kvnode.admin.backup.data_dir import DirectoryScan
 from kvnode.admin.formatting import count, moment, user_names
-from kvnode.admin.restore.restore import Plan, possible_losses
+from kvnode.admin.restore.newer_writes import NewerWrites
+from kvnode.admin.restore.restore import Plan, RestoreRequest, possible_losses
+from kvnode.admin.restore.restore_file import NAME
+from kvnode.cli.command_line import running_command
+from kvnode.cli.common import warn
 from kvnode.cli.inspect_log import entries
 from kvnode.log.record import SEQ_MAX
 from kvnode.store.setting_names import USER, config_in
@@ -21,7 +29,7 @@ def print_report(
         echo(_describe_copy(copy))
     echo(heading)
     path = plan.source.path
-    source = path if isinstance(path, str) or path.exists() else path.name  # A survivor's log was a temporary file.
+    source = path.name if isinstance(path, Path) and path.parent.name.startswith(NAME) else path  # a fetched log
     echo(f"{count(summary.keys, 'key')} from {source} at seq {summary.end.seq}, {moment(summary.time_ms)}")
     echo(f"digest {summary.digest}")
     users = [name.removeprefix(USER) for name in summary.settings if name.startswith(USER)]
@@ -35,6 +43,25 @@ def print_report(
     elif plan.copies:
         echo(f"\nAll entries up to seq {summary.end.seq} were restored. The following may be missing:")
         echo("\n".join(f"- {loss}" for loss in possible_losses(plan)))
+
+
+def print_newer_writes(newer: Sequence[NewerWrites], request: RestoreRequest, seq: int) -> None:
+    """`seq` is that of the restored state."""
+    for writes in newer:
+        warn(str(writes))
+    has_point = request.until_seq is not None or request.time_ms is not None
+    if not has_point and any(writes.continues_source for writes in newer):
+        first = "stop the applications, and " if request.newest else ""
+        echo(f"To keep them, {first}run this instead:\n  {running_command(newest=True)}", err=True)
+    elif newer:
+        source = [str(place) for place in request.sources[:1]]
+        point = ["--until-seq", str(seq)]
+        other = [] if all(writes.continues_source for writes in newer) else ["--other-cluster"]
+        command = shlex.join(["kvnode", "recover", *source, *point, *other])
+        echo(
+            f"To keep them, leave their cluster in place or restore that one, and add old keys with:\n  {command}",
+            err=True,
+        )
 
 
 def _describe_copy(copy: DirectoryScan) -> str:

@@ -5,15 +5,20 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import click
 
 from kvclient.cli.terminal import echo, joined, styled
+from kvnode.admin.errors import Failure
 from kvnode.admin.formatting import count, moment, named
 from kvnode.admin.paths import path_of
 from kvnode.cli.common import FAILED, interruptible
+from kvnode.cli.connecting import Connect
+from kvnode.cli.finding import cluster_options, find_addresses, sourced_root
+from kvnode.cli.node_addresses import nodes_in_environment
 from kvnode.cli.progress import REPORTER
 
 COLORS = {"OK": "green", "WARNING": "yellow", "FAILURE": "red"}
@@ -22,7 +27,10 @@ COLORS = {"OK": "green", "WARNING": "yellow", "FAILURE": "red"}
 @click.command(short_help="Check a data directory, a backup or an archive.")
 @click.argument("data", type=click.Path(readable=False))
 @click.option("--json", "as_json", is_flag=True, help="Print the report as one JSON object.")
-def verify(data: str, as_json: bool) -> None:
+@cluster_options
+def verify(
+    connect: Connect, data: str, as_json: bool, cluster: str | None, file: Path | None, nodes: tuple[str, ...]
+) -> None:
     """Check the data directory, backup file or archive DATA for corruption.
 
     For a directory, this checks the metadata files, log segments, record checksums and checkpoints. Each check reports
@@ -30,7 +38,8 @@ def verify(data: str, as_json: bool) -> None:
     what `kvnode start` would do. Nothing is modified, and the node may be running.
 
     For a backup, this checks that the file is intact and summarizes its contents. For an archive, it reads the log
-    and all checkpoints, lists the times that can be restored, and rebuilds the newest state in TMPDIR.
+    and all checkpoints, lists the times that can be restored, and rebuilds the newest state in TMPDIR. If env.sh
+    or an option names a cluster, it also checks that the archive is that of this cluster.
 
     \b
     Exit codes:
@@ -39,6 +48,7 @@ def verify(data: str, as_json: bool) -> None:
       2  invalid usage, or DATA is not a readable data directory, backup or archive
     """
     from kvnode.admin.archive.checking import verify_archive
+    from kvnode.admin.restore.archive_checks import pinned_identity, serving_leader, with_current_cluster
     from kvnode.admin.sources.places import Archive
     from kvnode.admin.verify import seems_backup, verify_backup, verify_directory
     from kvnode.cli.places import place_of
@@ -47,6 +57,11 @@ def verify(data: str, as_json: bool) -> None:
     if isinstance(place, Archive):
         with interruptible("the archive was not verified"):
             report = verify_archive(place.reader, REPORTER)
+            leader = None
+            if nodes or cluster or file or nodes_in_environment(cluster, file):
+                with suppress(Failure):  # An archive must be verifiable when the cluster is gone.
+                    leader = serving_leader(*find_addresses(connect, cluster, file, nodes))
+        report = with_current_cluster(report, data, leader, pinned_identity(sourced_root()))
         lines = _archive_lines(report)
     elif seems_backup(place.path):
         report = verify_backup(path_of(data), REPORTER)
@@ -102,10 +117,10 @@ def _archive_lines(report: dict[str, Any]) -> Iterator[str]:
     rows += [("OK", "restorable", str(Span(**span))) for span in report["restorable"]]
     if report["digest"]:
         rows += [("OK", "state", _state(report)), ("OK", "digest", report["digest"])]
-    rows += [(problem["status"], "objects", problem["summary"]) for problem in report["problems"]]
+    rows += [(problem["status"], problem.get("check", "objects"), problem["summary"]) for problem in report["problems"]]
     for status, name, text in rows:
         yield styled(f"{status:<8}", f" {name:<10} {text}", fg=COLORS[status])
-    if report["status"] == "FAILURE":
+    if ("FAILURE", "objects") in (row[:2] for row in rows) and not report.get("histories"):
         yield ""
         yield "Move corrupt objects out of the archive. `kvnode archive` then uploads what the newest state needs."
 

@@ -11,10 +11,15 @@ have all lost that entry could elect it.
 
 Safety: if a network fault hid the others, the node may have acknowledged writes that they lack. It stops when it meets
 them, because rejoining would erase those writes.
+
+Safety: a node *retires* when one of its members answers that a restore has replaced the cluster
+(node/peers/succession.py). It leaves the cluster at once, tells the peers that dial it, and then stops.
 """
 
 from __future__ import annotations
 
+import shlex
+from math import inf
 from typing import Final
 
 from kvnode.config.config import Config
@@ -22,6 +27,7 @@ from kvnode.config.members import is_generated_name
 from kvnode.log.directory import OUTDATED
 from kvnode.node.peers.links import Outsider
 from kvnode.node.peers.peers import Peers
+from kvnode.node.peers.succession import Notice
 from kvnode.node.peers.wire import RECORDS
 from kvnode.node.turn import Turn
 from kvnode.raft.core import Role
@@ -32,18 +38,32 @@ LOOPBACK_LISTEN_MS: Final = 1000.0
 """For a new node of `kvnode start --port`. On loopback, an attempt takes no time."""
 STEP_MS_MAX: Final = 500.0
 """The most that one check counts as listening, because a process that was frozen has heard nothing."""
+RETIRING_MS: Final = 1500.0
+"""The time that the peers of a retiring node have to dial it again."""
 
 
 class SecondCluster(Exception):
     """This node's log is not part of its cluster's history, so it must stop. The message is for the operator."""
 
-    def __init__(self, config: Config, cause: str) -> None:
-        super().__init__(
-            f"{cause}. {config.id} stops so that only one cluster serves. Its files are kept, with any writes that it "
-            f"has accepted on its own; `kvnode inspect-log` shows them. To rejoin, move {config.data} away and start "
-            f"{config.id} with the cluster's current settings. Only if the other nodes are obsolete, stop them and "
-            f"delete {config.data / OUTDATED} instead."
-        )
+
+def outdated_directory(config: Config, cause: str) -> SecondCluster:
+    return SecondCluster(
+        f"{cause}. {config.id} stops so that only one cluster serves. Its files are kept, with any writes that it "
+        f"has accepted on its own; `kvnode inspect-log` shows them. To rejoin, move {config.data} away and start "
+        f"{config.id} with the cluster's current settings. Only if the other nodes are obsolete, stop them and "
+        f"delete {config.data / OUTDATED} instead."
+    )
+
+
+def _replaced(config: Config, notice: Notice, last_seq: int) -> SecondCluster:
+    return SecondCluster(
+        f"A restore has replaced this cluster: {notice.member} now serves one that was restored from seq {notice.seq}. "
+        f"{config.id} stops so that only one cluster serves. Its files are kept, and its log ends at seq {last_seq}. "
+        "To see and copy the keys that the restored cluster lacks, run `kvnode recover "
+        f"{shlex.quote(str(config.data))} --other-cluster --until-seq {last_seq}`, on the admin host with a copy of "
+        f"that directory. If {config.id} is a member of the restored cluster, apply cluster.restore here. Otherwise "
+        "erase this machine, or add it under a new id with `kvnode member add`."
+    )
 
 
 class SplitGuard:
@@ -55,6 +75,8 @@ class SplitGuard:
         self.was_found = False
         self._config, self._turn, self._raft, self._links = config, turn, peers.raft, peers.links
         self._checked_ms = turn.now_ms
+        self._notice: Notice | None = None  # why this node is retiring
+        self._stop_ms = inf
         self._listen_ms = LISTEN_MS if config.cluster_name or self._has_newer_settings() else 0.0
         if config.is_single and not self._raft.may_vote:
             self._listen_ms = self._listen_ms or LOOPBACK_LISTEN_MS
@@ -82,14 +104,24 @@ class SplitGuard:
         for outsider in self._links.take_outsiders():
             self._on_outsider(outsider)
         newer = self._peers_with_newer_members()
+        self._check_retirement(has_current_members=not newer)
         if newer and self._is_sole_voter():  # No change could have been committed without it.
             raise self._outdated(newer[0])
-        was_held, raft.may_be_outdated = raft.may_be_outdated, self.is_listening or bool(newer)
+        was_held, raft.may_be_outdated = raft.may_be_outdated, self.is_listening or bool(newer or self._notice)
         if raft.may_be_outdated:
             if raft.role != Role.FOLLOWER:
                 raft.become_follower(raft.term)
         elif was_held and self._is_sole_voter() and not raft.leader:
             raft.become_follower(raft.term)  # It campaigns at once.
+
+    def _check_retirement(self, *, has_current_members: bool) -> None:
+        for notice in self._links.take_notices():
+            # Safety: the machine of a removed member may be used for anything, such as practicing a restore.
+            if self._notice is None and has_current_members and notice.member in self._raft.members:
+                self._notice, self._stop_ms = notice, self._turn.now_ms + RETIRING_MS
+                self._links.retire(notice)
+        if self._notice is not None and self._turn.now_ms >= self._stop_ms:
+            raise _replaced(self._config, self._notice, self._raft.durable_seq)
 
     def _on_outsider(self, outsider: Outsider) -> None:
         raft, has_identity = self._raft, bool(self._links.compatibility.identity)
@@ -101,7 +133,7 @@ class SplitGuard:
             return
         # Only the first cluster can have a member that is no founder, unless this one has changed its members too.
         if raft.may_vote and not raft.membership.seq and (has_identity or self._is_sole_voter()):
-            raise SecondCluster(
+            raise outdated_directory(
                 self._config,
                 f"{outsider.member} belongs to an earlier cluster with the same name, which has {raft.id} as a member. "
                 f"{raft.id} has started on an empty or outdated data directory while it could not be reached",
@@ -128,11 +160,13 @@ class SplitGuard:
 
     def _outdated(self, peer: str) -> SecondCluster:
         cause = f"The data directory of {self._raft.id} is an old copy: it lacks a change of members that {peer} has"
-        return SecondCluster(self._config, cause)
+        return outdated_directory(self._config, cause)
 
     def why_waiting(self) -> str:
         """Explain why this node neither founds a cluster nor campaigns, or return ""."""
         me, links = self._raft.id, self._links
+        if self._notice:
+            return f"{me} is stopping, because a restore has replaced its cluster: use {self._notice.member}"
         if self._raft.may_vote and (newer := self._peers_with_newer_members()):
             return (
                 f"{me} cannot lead, because its log lacks a change of members that {newer[0]} has: start all members. "

@@ -280,6 +280,7 @@ class NodeStatus:
         yield "leaving", membership.leaving
         yield "moved_members", ",".join(map(str, moved_members(self._peers.links, raft.now_ms)))
         yield "removed_members", ",".join(membership.removed)
+        yield "old_members", self._peers.links.succession.old_members()
         yield "members_seq", membership.seq
         yield "cluster_id", self._peers.links.cluster_id
         yield "join", self.config.join

@@ -9,7 +9,7 @@ requests and receives the replies on the same connection.
                      cluster identity, "ID=address", members seq]
     accepting side  ["welcome", version, highest supported cluster version, origin, run id, cluster identity,
                      "ID=address", members seq]
-                    or ["refused", reason] and close
+                    or ["refused", reason] and close. After a restore, a notice may follow (succession.py).
 
 Both sides check the fields from the supported version on (compatibility.py). A welcome has them only if the dialing
 side sent them. The last two follow only a cluster identity. The address lets the other side dial a visitor
@@ -48,13 +48,14 @@ from typing import Any, Final
 from kvnode import log_events, versions
 from kvnode.config.config import Config
 from kvnode.config.layers import own_value
-from kvnode.config.members import BACKUP_URI, MEMBER_URI, ConfigError, Member, is_generated_name, parse_member
+from kvnode.config.members import BACKUP_URI, MEMBER_URI, Address, ConfigError, Member, is_generated_name, parse_member
 from kvnode.membership import Membership
 from kvnode.net.frames import LARGE_FRAME_BYTES, FrameError, Frames, frame, unpack
 from kvnode.node.peers import wire
 from kvnode.node.peers.clocks import Clocks
 from kvnode.node.peers.compatibility import Compatibility, PeerInfo
 from kvnode.node.peers.contacts import Contacts
+from kvnode.node.peers.succession import REPLACED, Notice, Succession
 from kvnode.node.protocol.checkpoints import CheckpointPiece
 from kvnode.node.protocol.peers import IdentityAdopted, OriginAdopted
 from kvnode.node.protocol.repair import Fetched
@@ -120,7 +121,7 @@ class Link:
         self.channel = channel
         self.is_dialed = is_dialed
         self.is_open = False
-        self.uris: tuple[str, ...] | None = None  # the URIs in the certificate of an accepted TLS connection
+        self.uris: tuple[str, ...] | None = None  # the URIs in the other side's certificate, if the connection uses TLS
         self.since_ms = self.heard_ms = now_ms
         self.was_heard = False  # whether data has arrived since the last sweep, which updates `heard_ms`
         self.replies_pending = 0  # the requests on this link that are waiting for their replies
@@ -157,6 +158,7 @@ class Links:
         config: Config,
         cluster_id: str,
         compatibility: Compatibility,
+        succession: Succession,
         turn: Turn,
         on_open: Callable[[Link], None],
         on_message: Callable[[Link, wire.Message], None],
@@ -165,12 +167,15 @@ class Links:
         refuses: dict[str, str],
     ) -> None:
         self.compatibility = compatibility
+        self.succession = succession
         self.contacts = Contacts(config)
         self.has_vote = True  # The node clears it while it is not admitted.
         self.unlisted = ""
         """The last node, as ID=address, that was refused because this one cannot tell whether it is of its cluster."""
         self.has_handshakes = False  # whether there was one since the last call of `take_outsiders`
         self._outsiders: dict[bool, Outsider] = {}  # the latest trusted and untrusted one
+        self._notices: dict[str, Notice] = {}  # the latest one from each peer
+        self._retirement: Notice | None = None  # the notice that this node has accepted
         self._members_seq = 0
         self._config = config
         self.dialed: dict[tuple[str, str], Link] = {}
@@ -225,7 +230,7 @@ class Links:
 
     def differs(self, peer: str) -> bool:
         """Whether the peer has refused this node because their cluster ids differ."""
-        return ANOTHER_CLUSTER in self._refusals.get(peer, {}).values()
+        return not {ANOTHER_CLUSTER, REPLACED}.isdisjoint(self._refusals.get(peer, {}).values())
 
     def why_refused(self, peer: str) -> str:
         """Return why the node at the peer's address is incompatible or has just refused this one, or ""."""
@@ -245,6 +250,16 @@ class Links:
     def take_outsiders(self) -> list[Outsider]:
         outsiders, self._outsiders, self.has_handshakes = self._outsiders, {}, False
         return list(outsiders.values())
+
+    def take_notices(self) -> list[Notice]:
+        notices, self._notices = self._notices, {}
+        return list(notices.values())
+
+    def retire(self, notice: Notice) -> None:
+        """Close all links for good. The peers dial again, and get the notice."""
+        self._retirement = notice
+        for link in list(self._links.values()):
+            self.close(link, REPLACED, "debug")
 
     def _close_former_peers(self) -> None:
         peers = self.contacts.peers
@@ -293,7 +308,8 @@ class Links:
         self, link_id: int, peer: str, channel: str, address: str, uris: tuple[str, ...] | None = None
     ) -> None:
         link = self._links[link_id] = Link(link_id, address, peer, channel, is_dialed=True, now_ms=self._turn.now_ms)
-        if peer not in self.contacts.peers:
+        link.uris = uris
+        if peer not in self.contacts.peers or self._retirement is not None:
             self.close(link, "it is no longer a member", "debug")
             return
         self._refusals.setdefault(peer, {})
@@ -431,13 +447,11 @@ class Links:
         if link.hello:
             raise FrameError("unexpected message before the handshake is complete")
         reason = self._why_refuse(hello, link.uris)
+        if reason == ANOTHER_CLUSTER or (reason is None and self._retirement is not None):
+            self._refuse_other_cluster(link, hello)
+            return
         if reason is not None:
-            self._turn.outputs.link_writes.append((link.id, frame(["refused", reason])))
-            level = "debug" if reason in self._refuses.values() else "warning"
-            if reason == ANOTHER_CLUSTER:
-                self._close_foreign_link(link, hello)
-            else:
-                self.close(link, reason, level)
+            self._refuse(link, reason, "debug" if reason in self._refuses.values() else "warning")
             return
         link.peer, link.channel = hello[3] or f"{TOOL}{link.id}", hello[5]
         if hello[3] != "" and hello[4] != "":
@@ -445,6 +459,7 @@ class Links:
             link.info = PeerInfo.parse(hello[10:])
             if not self._check_member(link, hello):
                 return
+            self.succession.on_member(link.peer)
         older = self.accepted.get((link.peer, link.channel))
         if older is not None:
             self.close(older, "replaced by a newer connection", "debug")
@@ -482,6 +497,21 @@ class Links:
     def _refuse(self, link: Link, reason: str, level: str = "warning") -> None:
         self._turn.outputs.link_writes.append((link.id, frame(["refused", reason])))
         self.close(link, reason, level)
+
+    def _refuse_other_cluster(self, link: Link, hello: list[Any]) -> None:
+        """Refuse a node of another cluster, or of the one from which this node has retired."""
+        notice, identity = None, PeerInfo.parse(hello[10:]).identity
+        if hello[4] == self._node_id:
+            is_own = identity == self.compatibility.identity
+            notice = self._retirement if is_own else self.succession.notice_for(identity)
+        if member := _declared_member(hello) or _observed_member(link, hello):
+            self.succession.on_foreign_member(hello[2], member)
+        refusal = notice.refusal() if notice else ["refused", ANOTHER_CLUSTER]
+        self._turn.outputs.link_writes.append((link.id, frame(refusal)))
+        if notice or self._retirement:
+            self.close(link, REPLACED, details=f": {hello[3]!r:.80} must stop")
+        else:
+            self._close_foreign_link(link, hello)
 
     def _close_foreign_link(self, link: Link, hello: list[Any]) -> None:
         """Close a link from another cluster or from a misconfigured member, and log the mismatch."""
@@ -570,6 +600,8 @@ class Links:
             reason = str(answer[1]) if len(answer) > 1 else "refused"
             if reason == REMOVED and (link.sent_identity or not self.has_vote):
                 raise Removed(self._node_id)  # A voter without an identity may have reached another cluster.
+            if (notice := Notice.parse(answer)) and link.sent_identity and self._is_trusted(link.uris):
+                self._notices[link.peer] = notice
             if reason == ANOTHER_IDENTITY:
                 self.compatibility.report(link.peer, self.compatibility.describe_stranger(link.peer))
             elif reason not in self._refusals[link.peer].values():  # Dialing is retried, so log each reason once.
@@ -616,6 +648,15 @@ def _declared_member(hello: list[Any]) -> Member | None:
     except ConfigError:
         return None
     return member if member.id == hello[3] else None
+
+
+def _observed_member(link: Link, hello: list[Any]) -> Member | None:
+    """Return the sender at the host from which it has connected. Early releases declare no address."""
+    host = link.address.rpartition(":")[0].strip("[]")
+    try:
+        return parse_member(f"{hello[3]}={Address(host, 1)}")
+    except ConfigError:
+        return None
 
 
 def _describe_uris(uris: tuple[str, ...]) -> str:

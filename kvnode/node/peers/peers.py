@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from kvnode import log_events, versions
+from kvnode.log.identity import Identity
 from kvnode.net.frames import LARGE_FRAME_BYTES
 from kvnode.node.context import NodeContext
 from kvnode.node.disk_ops import ReadRecords
@@ -18,6 +19,7 @@ from kvnode.node.peers import wire
 from kvnode.node.peers.catch_up_progress import CatchUp
 from kvnode.node.peers.compatibility import Compatibility
 from kvnode.node.peers.links import Link, Links
+from kvnode.node.peers.succession import Succession
 from kvnode.node.peers.tail import Tail
 from kvnode.node.peers.wire import CONTROL, DATA, RECORDS
 from kvnode.node.protocol.forwarding import ForwardReplies, ForwardScripts, ReplyPart
@@ -39,7 +41,7 @@ class Peers:
     def __init__(
         self,
         node: NodeContext,
-        cluster_id: str,
+        identity: Identity,
         compatibility: Compatibility,
         on_message: Callable[[Link, wire.Message], None],
         on_gone: Callable[[Link], None],
@@ -49,8 +51,9 @@ class Peers:
         self.catch_up = CatchUp(node.turn)
         self.links = Links(
             node.config,
-            cluster_id,
+            identity.cluster_id,
             compatibility,
+            Succession(identity, node.turn, lambda: self.raft.commit_seq),
             node.turn,
             self._link_opened,
             on_message,

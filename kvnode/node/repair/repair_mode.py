@@ -39,6 +39,7 @@ from kvnode.node import events as ev
 from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS, FetchFromDamaged, RepairGap, TruncateAtGap
 from kvnode.node.peers.compatibility import Compatibility
 from kvnode.node.peers.links import Link, Links
+from kvnode.node.peers.succession import Succession
 from kvnode.node.peers.wire import CONTROL, DATA, RECORDS, Message
 from kvnode.node.protocol.checkpoints import CheckpointPiece, FetchCheckpoint
 from kvnode.node.protocol.repair import Fetch, Fetched
@@ -111,7 +112,8 @@ class RepairMode:
         # The cluster version is unknown.
         compatibility = Compatibility(turn, config.id, "", owner.origin, owner.cluster_identity, lambda: 0)
         callbacks = self._link_opened, self._take_message, self._link_lost, lambda: None
-        self._links = Links(config, owner.cluster_id, compatibility, turn, *callbacks, REFUSALS)
+        succession = Succession(owner, turn, commit_seq=lambda: 0)
+        self._links = Links(config, owner.cluster_id, compatibility, succession, turn, *callbacks, REFUSALS)
         self.contacts = self._links.contacts
         self._fetcher = RecordFetcher(self, turn, self._links, random.getrandbits(48))
         self._checkpoint_receiver = CheckpointReceiver(turn, self._links, random.getrandbits(48))

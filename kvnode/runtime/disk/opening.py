@@ -27,7 +27,7 @@ from kvnode.log.recovery import Recovered, open_log
 from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.wal import LogOptions, WriteAheadLog
 from kvnode.node.applying import Applier
-from kvnode.node.cluster.split_guard import SecondCluster
+from kvnode.node.cluster.split_guard import SecondCluster, outdated_directory
 from kvnode.node.node import Node
 from kvnode.node.process import Process
 from kvnode.node.repair.repair_mode import RepairMode
@@ -97,7 +97,10 @@ def mark_outdated(config: Config, error: SecondCluster) -> None:
 
 def _refuse_outdated(config: Config) -> None:
     if os.path.lexists(config.data / OUTDATED):
-        raise StartError(str(SecondCluster(config, f"An earlier run found that {config.data} is outdated")))
+        cause, stored = f"An earlier run found that {config.data} is outdated", ""
+        with suppress(OSError):
+            stored = os.fsdecode((config.data / OUTDATED).read_bytes()).strip()
+        raise StartError(f"{cause}. {stored}" if stored else str(outdated_directory(config, cause)))
 
 
 def _refuse_unfinished_restore(config: Config) -> None:

@@ -7,7 +7,10 @@ import subprocess
 import pytest
 
 from tests.support.cli.running import output_of
+from tests.support.cli.small_logs import make
+from tests.support.cli.virtual_tools import VirtualTools
 from tests.support.cluster.servers import install_ssh, set_server
+from tests.support.small_cluster import Cluster
 
 HOSTS = {"A": "a.test", "AA": "fd00::2", "C.1": "c.test"}
 
@@ -22,10 +25,10 @@ def root(tmp_path):
     return out
 
 
-def push(root, *ids, code=0, shell="sh"):
+def push(root, *ids, code=0, shell="sh", warns=False):
     environment = {"PATH": f"{root.parent}/bin:{os.environ['PATH']}"}
     done = subprocess.run([shell, root / "push.sh", *ids], env=environment, capture_output=True, text=True)
-    assert (done.returncode, bool(done.stderr)) == (code, bool(code)), done.stderr
+    assert (done.returncode, bool(done.stderr)) == (code, bool(code) or warns), done.stderr
     return done.stdout + done.stderr
 
 
@@ -56,6 +59,26 @@ def test_only_changed_files_are_replaced_and_never_in_place(root, tmp_path):
     push(root, "A")
     assert [path for path, inode in inodes.items() if path.stat().st_ino != inode] == [tmp_path / "A/users.acl"]
     assert (tmp_path / "A/users.acl").read_text() == "user new off\n"
+
+
+def test_a_push_does_not_switch_a_server_to_a_restore_or_back(root, tmp_path, monkeypatch):
+    VirtualTools(monkeypatch, Cluster(down="ABC"))
+    push(root, "A")
+    settings, file = tmp_path / "A/kvnode.toml", root / "operator/cluster.restore"
+    before = settings.read_text()
+    make(tmp_path / "source")
+    output_of("restore", tmp_path / "source", "--other-cluster", "--folders", root)
+    (root / "operator/users.acl").write_text("user new off\n")
+    assert push(root, warns=True).count("a restore is prepared") == 1  # The other two servers are new.
+    assert (settings.read_text(), (tmp_path / "A/users.acl").read_text()) == (before, "user new off\n")
+    output_of("restore", file, "--config", settings)
+    push(root)
+    restored = settings.read_text()
+    output_of("restore", "--undo", "--folders", root)
+    assert "from before a restore" in push(root, "A", code=1)
+    assert settings.read_text() == restored != before
+    output_of("restore", file, "--config", settings, "--undo")
+    push(root, "A")
 
 
 def test_a_dead_host_does_not_stop_the_rest(root, tmp_path):

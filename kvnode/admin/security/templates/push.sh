@@ -10,7 +10,7 @@ remote() {
   ssh -o ConnectTimeout=10 -o ServerAliveInterval=10 "root@$1" "$2"
 }
 
-# This runs on the server, with the member's id as $1 and the files on its standard input.
+# This runs on the server, with the member's id as $1, its host as $2 and the files on its standard input.
 receive='
 umask 077
 if [ -e /etc/kvnode/kvnode.toml ] && systemctl is-active --quiet kvnode &&
@@ -34,6 +34,16 @@ if ! systemctl cat kvnode >/dev/null 2>&1; then
   systemctl daemon-reload
 fi
 cd "node-$1"
+# A restore must change the cluster name together with the data. Otherwise the node could not start again.
+name_in() { sed -nE "s/^ *cluster_name *= *.([A-Za-z0-9_.-]*).*/\1/p" "$1"; }
+now=/etc/kvnode/kvnode.toml
+code=0
+if [ -e $now ] && grep -Eq "^ *id *= *.$1[^A-Za-z0-9_.-]" $now && grep -qwF -- "$2" $now &&
+  [ "$(name_in $now)" != "$(name_in kvnode.toml)" ]; then
+  [ ! -e "kvnode.toml.before-$(name_in kvnode.toml)" ] || code=10
+  [ ! -e "$now.before-$(name_in $now)" ] || [ -e "kvnode.toml.before-$(name_in $now)" ] || code=11
+  [ $code = 0 ] || rm -f kvnode.toml kvnode.toml.*
+fi
 chown -R kvnode:kvnode .
 chown kvnode:kvnode /etc/kvnode
 find . -type f -exec sync {} +
@@ -45,6 +55,7 @@ find . | while IFS= read -r name; do
   fi
 done
 sync /etc/kvnode
+exit $code
 '
 
 # Prints the host of the member $1, whether its `cluster` setting is a string or a table.
@@ -80,10 +91,16 @@ for id; do
   elif [ "$users" -nt operator/users.acl ] && ! cmp -s operator/users.acl "$users"; then
     fail "$users is newer than operator/users.acl; copy the right one over the other"
   elif cp -p operator/users.acl "$users" && cat kvnode.service "node-$id"/node.* >/dev/null &&
-    pack kvnode.service "node-$id" | remote "$host" "sh -euc '$receive' sh $id"; then
+    pack kvnode.service "node-$id" | remote "$host" "sh -euc '$receive' sh $id '$host'"; then
     echo "Copied node-$id to $host."
   else
-    fail "see the error above, and then run: sh push.sh $id"
+    case $? in
+    10) echo "Copied node-$id to $host, except for kvnode.toml, because a restore is prepared that this server has" \
+      "not had. Restore the server, or cancel with: kvnode restore --undo" >&2 ;;
+    11) echo "node-$id is from before a restore that $host has had, so kvnode.toml was not copied. Use the current" \
+      "folders, undo the restore on that server too, or delete its kvnode.toml to reuse it." >&2 && code=1 ;;
+    *) fail "see the error above, and then run: sh push.sh $id" ;;
+    esac
   fi
 done
 exit $code

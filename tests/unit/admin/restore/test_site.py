@@ -1,15 +1,5 @@
 """The procedures of BACKUP.md, on a whole site in virtual time."""
 
-import pytest
-
-from tests.support.cli.site import Site
-
-
-@pytest.fixture
-def site(monkeypatch, tmp_path):
-    with Site(monkeypatch, tmp_path) as site:
-        yield site
-
 
 def test_the_archiver_follows_a_cluster_that_is_restored_from_its_archive(site):
     site.archiver.start()

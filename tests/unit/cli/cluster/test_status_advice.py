@@ -149,7 +149,7 @@ def test_all_others_are_restored_if_a_member_is_gone():
 def test_too_few_members_were_restored():
     cluster = restored("A")
     cluster.start("B", "C")
-    expect(cluster, LOST)
+    expect(cluster, "Next, stop, restore and start B, C")
     assert "check that a quorum of the members was restored" in cluster["A"].status.why_no_leader()
     restore(cluster, "B")
     check_recovered(cluster)

@@ -1,0 +1,123 @@
+"""Compares the source of a restore with everything else in reach: members, local data directories and the archive."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+
+from kvclient.cluster.node_info import NodeInfo
+from kvnode.admin.archive.folder import Folder, identities_in
+from kvnode.admin.archive.reader import ArchiveReader
+from kvnode.admin.backup.build import Summary
+from kvnode.admin.backup.source import LogSource, identity_of
+from kvnode.admin.cluster.connector import Connector
+from kvnode.admin.errors import Failure
+from kvnode.admin.reporter import Reporter
+from kvnode.admin.restore import newer_writes
+from kvnode.admin.restore.lineage import Lineage
+from kvnode.admin.restore.newer_writes import NewerWrites, Restored
+from kvnode.admin.restore.own_archive import VARIABLE, OwnArchive
+from kvnode.admin.restore.restore import Plan
+from kvnode.admin.restore.survivors import fetch_log
+from kvnode.admin.sources.places import Archive, DataDirectory, Place
+from kvnode.log.identity import restored_seq
+from kvnode.store.setting_names import config_in
+
+_Finding = tuple[NewerWrites | None, Callable[[], Place]]
+"""What one place has, and how to read it as a source."""
+
+
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    """The places that may have newer writes than the source. `work` is a directory for downloads."""
+
+    lineage: Lineage
+    work: Path
+    reporter: Reporter
+    connector: Connector
+    archive: OwnArchive | None
+    pins: Collection[str]
+    """The identities that the lineage has had."""
+    answers: Mapping[str, NodeInfo] = field(default_factory=dict)
+    """INFO raft of the running nodes, by address."""
+    silent: Collection[str] = ()
+    """The members that did not answer, unless a leader speaks for them or the operator has given them up."""
+    directories: Sequence[Path] = ()
+
+    def newer_writes(self, plan: Plan, state: Summary) -> list[NewerWrites]:
+        """Return what the restored `state` leaves out, and warn of the places that cannot be compared."""
+        if unread := ", ".join(sorted({*self.silent} - {copy.node_id for copy in plan.copies})):
+            self.reporter.warn(
+                f"{unread} did not answer, and may have newer writes. To keep those, add copies of the data "
+                "directories to this command"
+            )
+        is_archived = "archive_lag_warn_ms" in config_in(dict(state.settings))
+        is_archived |= any(node.archive_seq is not None for node in self.answers.values())
+        if is_archived and self.archive is None and not isinstance(plan.source.path, str):
+            self.reporter.warn(f"the archive may have newer writes; to compare it, set {VARIABLE} to its location")
+        restored = Restored(plan.source.cluster_id, state.end, state.time_ms)
+        return [writes for writes, _ in self._findings(plan, restored) if writes]
+
+    def newer_places(self, plan: Plan) -> list[Place]:
+        """Return the places that continue the source. Raises Failure."""
+        source = plan.source
+        findings = self._findings(plan, Restored(source.cluster_id, source.end, source.end_ms))
+        return [place() for writes, place in findings if writes and writes.continues_source]
+
+    def _findings(self, plan: Plan, restored: Restored) -> Iterator[_Finding]:
+        is_related = restored.cluster_id in self.lineage.identities
+        for directory in self.directories:
+            writes = newer_writes.in_directory(directory, restored, is_related=is_related)
+            yield writes, partial(DataDirectory, directory, self.reporter)
+        yield from self._on_members(plan, restored, is_related=is_related)
+        try:
+            yield from self._in_archive(plan, restored)
+        except Failure as error:
+            self.reporter.warn(f"the archive may have newer writes, but cannot be compared: {error}")
+
+    def _on_members(self, plan: Plan, restored: Restored, *, is_related: bool) -> Iterator[_Finding]:
+        """Of each running cluster, only the node with the most newer writes is named."""
+        best: dict[str, tuple[NewerWrites, str]] = {}
+        for address, node in sorted(self.answers.items(), key=lambda item: not item[1].claims_to_lead):
+            since_seq, writes = restored_seq(node.origin), None
+            if node.cluster_id in ("", restored.cluster_id):
+                writes = newer_writes.on_member(
+                    self.connector, address, node, plan.source, restored.end, plan.commit_seq
+                )
+            elif not is_related or (since_seq and restored.cluster_id not in self.lineage.current):
+                writes = newer_writes.between(f"member {node.node}", since_seq, node.durable_seq)
+            if writes and (node.cluster_id not in best or writes.last_seq > best[node.cluster_id][0].last_seq):
+                best[node.cluster_id] = writes, address
+        for writes, address in best.values():
+            yield writes, partial(fetch_log, self.connector, address, self.work / writes.where, self.reporter)
+
+    def _in_archive(self, plan: Plan, restored: Restored) -> Iterator[_Finding]:
+        if (archive := self.archive or _archive_of(plan.source)) is None:
+            return
+        store, own = archive.open(), identity_of(plan.source)
+        if not (identities := identities_in(store)):
+            raise Failure(f"{store.location} has no archive")
+        for identity in sorted({own, *self.pins}.intersection(identities)):
+            folder = Folder(store, identity, self.reporter.note, self.connector.system)
+            if identity == own and _is_whole_folder(plan, folder):
+                continue
+            reader, writes = ArchiveReader(folder, self.work, self.reporter), None
+            if identity == own:
+                writes = newer_writes.in_archive(reader, restored, plan.commit_seq)
+            elif (spans := reader.catalog.spans()) and spans[-1].last_ms > restored.time_ms:
+                writes = newer_writes.between(f"the archive {reader}", spans[0].first_seq, spans[-1].last_seq)
+            yield writes, partial(Archive, reader, self.reporter)
+
+
+def _archive_of(source: LogSource) -> OwnArchive | None:
+    """Return the location that contains the source's folder, and so those of the clusters that have replaced it."""
+    found = re.fullmatch(r"(.+)/[0-9a-f]{32}", source.path) if isinstance(source.path, str) else None
+    return OwnArchive(None, {**os.environ, VARIABLE: found[1]}) if found else None
+
+
+def _is_whole_folder(plan: Plan, folder: Folder) -> bool:
+    return plan.source.path == folder.location and plan.left_out is None

@@ -1,0 +1,147 @@
+"""Finds the writes that a restore leaves out, although a member, a data directory or the archive has them.
+
+Within one cluster, an entry is newer than the restored state if its term and seq are higher, as in an election. A
+cluster that has replaced the source's has only newer entries.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from kvclient.cluster.node_info import NodeInfo
+from kvnode.admin.archive.catalog import MissingRange
+from kvnode.admin.archive.reader import ArchiveReader
+from kvnode.admin.backup.data_dir import scan_directory
+from kvnode.admin.backup.source import LogSource
+from kvnode.admin.cluster.connector import Connector
+from kvnode.admin.errors import Failure
+from kvnode.admin.fetching.client_port import ClientPortTransport
+from kvnode.admin.formatting import count
+from kvnode.admin.sources.conflicts import checksum_at
+from kvnode.config.members import parse_address
+from kvnode.log.errors import LogError
+from kvnode.log.files import REAL
+from kvnode.log.identity import restored_seq
+from kvnode.log.mark import RecordEnd
+from kvnode.log.record import BadRecord, Record, split
+from kvnode.node.disk_ops import DIFFERS
+from kvnode.store.keyspace import MARKERS
+
+COUNTED_BYTES_MAX = 64 * 2**20
+"""Beyond this much log, the number of entries stands in for that of the writes."""
+
+
+@dataclass(frozen=True, slots=True)
+class NewerWrites:
+    """Writes that a restore leaves out. If the count is not exact, it may include entries that change no data."""
+
+    where: str
+    first_seq: int
+    last_seq: int
+    count: int
+    is_exact: bool
+    continues_source: bool
+    """Whether they follow the source's history, so that one restore can have both."""
+
+    def __str__(self) -> str:
+        writes = f"{'' if self.is_exact else 'up to '}{count(self.count, 'newer write')}"
+        return f"{self.where} has {writes} (seq {self.first_seq} to {self.last_seq}), which this restore leaves out"
+
+
+@dataclass(frozen=True, slots=True)
+class Restored:
+    """The point in a cluster's history that a restore returns to."""
+
+    cluster_id: str
+    end: RecordEnd
+    time_ms: int
+
+
+def between(where: str, after_seq: int, last_seq: int) -> NewerWrites | None:
+    """Describe a range of another history's entries without reading them."""
+    number = last_seq - after_seq
+    return NewerWrites(where, after_seq + 1, last_seq, number, False, False) if number > 0 else None
+
+
+def _among(where: str, records: Iterable[Record], end: RecordEnd, last_seq: int) -> NewerWrites | None:
+    """Count the writes that are newer than `end`. The entries up to `last_seq` that `records` lacks count too."""
+    first = last = number = size = 0
+    seen_seq = end.seq
+    for record in records:
+        if (record.term, record.last_seq) > (end.term, end.seq):
+            if size > COUNTED_BYTES_MAX or record.first_seq > seen_seq + 1:
+                break
+            size += record.size
+            for seq, entry in enumerate(record.entries, record.first_seq):
+                if (record.term, seq) > (end.term, end.seq) and entry[0] not in MARKERS:
+                    first, last, number = first or seq, seq, number + 1
+        seen_seq = max(seen_seq, record.last_seq)
+    if seen_seq < last_seq:
+        return NewerWrites(where, first or seen_seq + 1, last_seq, number + last_seq - seen_seq, False, True)
+    return NewerWrites(where, first, last, number, True, True) if number else None
+
+
+def in_directory(directory: Path, restored: Restored, *, is_related: bool) -> NewerWrites | None:
+    """`is_related`: the source is of the same lineage. A restore must not depend on reading the old data."""
+    with suppress(LogError, BadRecord, OSError):
+        scan, where = scan_directory(REAL, directory), str(directory)
+        if scan.source.cluster_id == restored.cluster_id:
+            return _among(where, scan.source.records(), restored.end, scan.known_seq)
+        if not is_related:
+            return between(where, 0, scan.known_seq)
+        if scan.source.end_ms > restored.time_ms:
+            return between(where, restored_seq(scan.restored_from), scan.known_seq)
+    return None
+
+
+def in_archive(archive: ArchiveReader, restored: Restored, commit_seq: int) -> NewerWrites | None:
+    """The archive is of the same cluster. It may differ from the source after that one's `commit_seq`."""
+    items = archive.items(min(commit_seq, restored.end.seq) + 1)
+    records = (item.record for item in items if not isinstance(item, MissingRange))
+    return _among(f"the archive {archive.location}", records, restored.end, archive.catalog.last_seq)
+
+
+def on_member(
+    connector: Connector, address: str, node: NodeInfo, source: LogSource, end: RecordEnd, commit_seq: int
+) -> NewerWrites | None:
+    """The node is of the source's cluster. Its log may differ from the source after that one's `commit_seq`."""
+    where, seq = f"member {node.node}", max(min(commit_seq, node.applied_seq), source.begin.seq)
+    if node.durable_seq < source.begin.seq:
+        return None
+    start = RecordEnd(seq, 0, checksum_at(source, seq))
+
+    def records() -> Iterator[Record]:
+        yield from (record for record in source.records() if record.last_seq <= seq)
+        yield from records_after(connector, address, node, start)
+
+    try:
+        return _among(where, records(), end, node.durable_seq)
+    except Differs:
+        if node.applied_seq < seq:  # What it has there was never committed.
+            return None
+        where += ", whose history differs from the source's,"
+        return between(where, restored_seq(node.origin), node.durable_seq)
+
+
+class Differs(Exception):
+    """A member has another record at the requested seq."""
+
+
+def records_after(connector: Connector, address: str, node: NodeInfo, after: RecordEnd) -> Iterator[Record]:
+    """Yield as many of a member's records as it gives. Raises Differs."""
+    seq, checksum = after.seq, after.checksum
+    if node.applied_seq == seq and node.log_checksum not in ("", f"{checksum:08x}"):  # At its end, it compares nothing.
+        raise Differs
+    with suppress(Failure, BadRecord), closing(ClientPortTransport.open(connector, parse_address(address))) as member:
+        while True:
+            answer = member.fetch(seq, checksum)
+            if answer.why == DIFFERS:
+                raise Differs
+            for record in split(bytes(answer.records)):
+                seq, checksum = record.last_seq, record.checksum
+                yield record
+            if not answer.records or seq >= node.durable_seq:
+                return

@@ -1,0 +1,54 @@
+"""Finds the archive that the operator has set up, for the commands that check it without being given its location."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from kvnode.admin.archive.stores.opening import open_store
+from kvnode.admin.archive.stores.store import Store
+from kvnode.admin.errors import Refusal
+from kvnode.admin.security.init_folders import OPERATOR, shell_path
+from kvnode.config.members import ConfigError
+from kvnode.config.parsing import decode_file
+
+VARIABLE = "ARCHIVE_LOCATION"
+TIMEOUT_S = 10.0
+
+
+@dataclass(frozen=True, slots=True)
+class OwnArchive:
+    """The archive that `file` names, or else `variables`."""
+
+    file: Path | None
+    variables: Mapping[str, str] = field(repr=False)
+
+    @staticmethod
+    def find(root: Path | None) -> OwnArchive | None:
+        """The shell's variable overrides operator/archive.env, and an empty one means that there is no archive."""
+        if VARIABLE in os.environ:
+            return OwnArchive(None, os.environ) if os.environ[VARIABLE].strip() else None
+        file = root and root / OPERATOR / "archive.env"
+        return OwnArchive(file, {}) if file and os.path.lexists(file) else None
+
+    def open(self) -> Store:
+        """Raises Refusal."""
+        variables = _read_variables(self.file) if self.file else self.variables
+        return open_store(variables.get(VARIABLE, ""), variables, timeout_s=TIMEOUT_S)
+
+
+def _read_variables(file: Path) -> dict[str, str]:
+    """Safety: The file is a shell script, but is not run, because it may be another user's."""
+    try:
+        lines = decode_file(file.read_bytes()).splitlines()
+        words = [word for word in shlex.split("\n".join(lines), comments=True) if word != "export"]
+    except OSError as error:
+        raise Refusal(f"cannot read {file}: {error.strerror}") from None
+    except (ValueError, ConfigError) as error:
+        raise Refusal(f"cannot read {file}: {error}") from None
+    if any("=" not in word or {"$", "`"} & {*word} for word in words):
+        raise Refusal(f"{file} needs a shell; first run `. {shell_path(file)}`")
+    return dict(word.split("=", 1) for word in words)

@@ -1,0 +1,65 @@
+"""Compares the folders of `kvnode init` with the running nodes, to name the next step of an unfinished restore."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from kvclient.cluster.node_info import NodeInfo
+from kvclient.cluster.view import ClusterView
+from kvnode.admin.restore.lineage import Installation
+from kvnode.admin.security.init_folders import shell_path
+from kvnode.log.identity import EMPTY_ORIGIN, restored_seq
+
+
+def has_run(node: NodeInfo) -> bool:
+    """Whether a node's cluster was restored and has had a leader since, so that it is too late for --undo."""
+    return 0 < restored_seq(node.origin) < node.durable_seq
+
+
+def next_step(installation: Installation, view: ClusterView) -> str:
+    """Return "" unless a restore or its undo is unfinished. Either cluster's nodes may be the view's strangers."""
+    lineage, undone_ids = installation.lineage, installation.undone_ids()
+    nodes = [each.info for each in view.answers if each.info.node]
+    old, new, undone = (
+        [n for n in nodes if n.cluster_id in ids] for ids in (lineage.earlier, lineage.current, undone_ids)
+    )
+    resume = f"`kvnode restore {shell_path(installation.restore_file)}`"
+    if undone and any(map(has_run, undone)):
+        return f"The restore was undone in the folders, but its cluster has run on {_ids(undone)}. Run {resume}."
+    if undone:
+        return (
+            f"The restore was undone in the folders, but not on {_ids(undone)}. Repeat the server's commands with "
+            f"--undo there, or resume the restore with {resume}."
+        )
+    if len(lineage.current) > 1 and installation.restore_file.exists():
+        return f"A restore or its undo has changed only some of the folders. Run {resume}, with or without --undo."
+    if lineage.earlier and (step := _server_step(installation, old, new, resume)):
+        return step
+    is_source_due = any(each.is_stranger and each.info.cluster_identity == installation.pin for each in view.answers)
+    if is_source_due and installation.pin:
+        return f"This shell does not name the current cluster. Run `. {shell_path(installation.environment)}`."
+    return ""
+
+
+def _server_step(installation: Installation, old: Sequence[NodeInfo], new: Sequence[NodeInfo], resume: str) -> str:
+    has_file = installation.restore_file.exists()
+    how = f"{resume} prints the commands" if has_file else "first prepare it again, because its file is gone"
+    if any(map(has_run, new)):
+        late = _ids(node for node in old if node.node in installation.configs)
+        return late and f"The restored cluster has run, but {late} still has the old one. Restore that server: {how}."
+    if old and not new:
+        return (
+            f"A restore is prepared in the folders, but the old cluster still runs on {_ids(old)}. To go on, restore "
+            f"the servers: {how}. If it was practice or a mistake, run `kvnode restore --undo`."
+        )
+    restored = {node.node for node in new if restored_seq(node.origin)}
+    pending = ", ".join(id for id in installation.configs if id not in restored)
+    if pending and (restored or old or any(node.origin == EMPTY_ORIGIN for node in new)):
+        return f"A restore is unfinished. Next, stop, restore and start {pending}: {how}."
+    if pending and has_file:
+        return f"The folders have a restore. If it is unfinished, stop, restore and start {pending}: {how}."
+    return ""
+
+
+def _ids(nodes: Iterable[NodeInfo]) -> str:
+    return ", ".join(sorted({node.node for node in nodes}))

@@ -1,0 +1,35 @@
+"""Writes the running command as shell text, for advice that repeats it with other options."""
+
+from __future__ import annotations
+
+import shlex
+
+import click
+
+from kvclient.nodes import parse_nodes
+from kvnode.cli.node_addresses import parse_addresses
+
+
+def running_command(**changes: object) -> str:
+    """`changes` replaces arguments by their names, and None drops one. Safety: The password in a URL is left out."""
+    context = click.get_current_context()
+    given = context.params | changes
+    if texts := given["nodes"]:
+        given["nodes"] = ",".join(map(str, parse_addresses("--node", texts)))
+        for node in parse_nodes(texts):
+            given["user"] = given["user"] or node.username.decode(errors="surrogateescape") or None
+            given["tls"] |= bool(node.tls)
+            given["ask_password"] |= bool(node.password) and given["password_file"] is None
+    words = ["kvnode", str(context.command.name)]
+    for parameter in context.command.params:
+        value = given.get(parameter.name or "")
+        if value is not None and value is not False and value != ():
+            words += parameter.opts[:1] if isinstance(parameter, click.Option) else []
+            words += [] if value is True else value if isinstance(value, tuple) else [str(value)]
+    return " ".join(map(_shell_word, words))
+
+
+def _shell_word(word: str) -> str:
+    if word.isprintable():
+        return shlex.quote(word)
+    return "$'" + "".join(f"\\x{byte:02x}" for byte in word.encode(errors="surrogateescape")) + "'"

@@ -1,0 +1,131 @@
+"""A restore names the writes that it leaves out, and the command that it prints keeps them."""
+
+import re
+import shutil
+
+import pytest
+
+from kvnode.admin.restore import newer_writes
+from tests.support.cli.small_logs import make, tree
+
+
+def archive_all(site):
+    site.archiver.start()
+    site.wait(2)
+    site.archiver.stop()
+
+
+def follow_advice(site, output, ids):
+    output = site.run(re.search("instead:\n  kvnode (.*)", output)[1]) + site.restore_servers(ids)
+    assert "leaves out" not in output
+    site.source()
+    return site.ask("DBSIZE", at=site.wait_for_leader(ids))
+
+
+@pytest.mark.parametrize(("lost", "answer"), [("", "n"), ("AB", None)])
+def test_a_running_member_is_ahead_of_the_archive(site, lost, answer):
+    site.write(5)
+    archive_all(site)
+    seq = site.write(200)
+    site.cluster.run(200)
+    site.cluster.crash(*lost)
+    before = tree(site.folders)
+    output = site.run("restore ../archive", int(bool(answer)), answer=answer)
+    assert re.search(rf"member . has 200 newer writes \(seq {seq - 199} to {seq}\)", output), output
+    assert (tree(site.folders) == before) == bool(answer)
+    assert follow_advice(site, output, "ABC") == 205
+
+
+def leave_c_behind_the_archive(site):
+    site.write(5)
+    archive_all(site)
+    site.cluster.crash("C")
+    site.write(150, at=site.wait_for_leader("AB"))
+    archive_all(site)
+    site.cluster.crash("A", "B")
+    site.cluster.start("C")
+    site.wait(4)
+
+
+def test_the_archive_is_ahead_of_the_survivor(site):
+    leave_c_behind_the_archive(site)
+    command, file = "restore --survivors C", site.folders / "operator/archive.env"
+    assert "set ARCHIVE_LOCATION" in site.run(command)
+    for text, reason in (
+        ("$HOME/archive", "needs a shell"),
+        ("/mnt/missing", "cannot be compared"),
+        ("'", "quotation"),
+    ):
+        file.write_text(f"ARCHIVE_LOCATION={text}")
+        assert reason in site.run(command)
+    file.write_text(f"\ufeff# It's ours\r\nexport ARCHIVE_LOCATION='{site.archive}'\r\n")
+    output = site.run(command, 1, answer="")
+    assert re.search(r"the archive \S+ has 150 newer writes", output), output
+    assert follow_advice(site, output, "C") == 155
+
+
+def test_a_survivors_longer_but_uncommitted_log_does_not_hide_the_archives_writes(site):
+    archive_all(site)
+    deposed = site.cluster.leader
+    others, client = "ABC".replace(deposed, ""), site.servers[deposed].admin_client()
+    site.cluster.partition(deposed)
+    for number in range(20):
+        client.send(f"SET unacknowledged{number} 1")
+    site.write(3, at=site.wait_for_leader(others))
+    archive_all(site)
+    site.cluster.crash(*others)
+    site.shell["ARCHIVE_LOCATION"] = str(site.archive)
+    output = site.run(f"restore --survivors {deposed}")
+    assert "has 3 newer writes" in output
+    assert follow_advice(site, output, deposed) == 3
+
+
+def test_a_server_reports_the_writes_since_the_restore_was_prepared(site):
+    site.write()
+    site.run("backup ../backup")
+    site.run("transfer-leader")
+    assert "leaves out" not in site.run("restore ../backup")
+    seq = site.write(2)
+    site.cluster.run(200)
+    for _ in range(2):
+        assert re.search(f"has 2 newer writes .*`kvnode recover .* --until-seq {seq}`", site.restore_servers("A"))
+
+
+def test_an_earlier_point_leaves_out_the_sources_own_writes(site, monkeypatch):
+    archive_all(site)
+    seq = site.write()
+    site.write(4)
+    archive_all(site)
+    output = site.run(f"restore ../archive --until-seq {seq}", 1, answer="n")
+    assert (output.count("has 4 newer writes"), "kvnode recover " in output) == (2, True)
+    monkeypatch.setattr(newer_writes, "COUNTED_BYTES_MAX", 1)
+    assert "has up to 4 newer writes" in site.run(f"restore ../archive --until-seq {seq} --yes", answer="n")
+
+
+def test_the_folder_from_before_a_restore_leaves_out_all_of_the_current_cluster(site):
+    site.write()
+    archive_all(site)
+    (old,) = site.archive.iterdir()
+    site.run("restore ../archive")
+    site.restore_servers("ABC")
+    site.source()
+    seq = site.write(3, at=site.wait_for_leader("ABC"))
+    archive_all(site)
+    assert "leaves out" not in site.run(f"restore {old}")
+    assert site.run(f"restore {old} --again", 1, answer="n").count(f"to {seq}), which this restore leaves out") == 2
+
+
+def test_a_backup_of_a_clone_does_not_hide_the_members_writes(site):
+    clone = site.clone()
+    clone.cluster.start(*"ABC")
+    clone.write(9, at=clone.wait_for_leader("ABC"))
+    clone.run(f"backup --with-log {site.directory}/backup")
+    site.write(3)
+    assert "whose history differs" in site.run("restore ../backup")
+
+
+def test_a_local_cluster_compares_its_own_directories(site):
+    here = {"cwd": site.directory / "servers", "variables": {}}
+    make(here["cwd"] / "data/C", "C")
+    shutil.copytree(here["cwd"] / "data/C", here["cwd"] / "copy")
+    assert re.search("data/C has . newer write", site.run("restore copy --until-seq 3", 1, answer="n", **here))
