@@ -1,5 +1,6 @@
 """Recovers clusters that run from the folders of `kvnode init`, while machines are skipped, lost and return."""
 
+import re
 import shlex
 import subprocess
 import sys
@@ -69,6 +70,34 @@ def test_the_newest_survivor_wins_and_lost_machines_stay_out(tmp_path, clusters,
     assert "2 of 2 members up" in servers.shell("kvnode status")
 
 
+@pytest.mark.parametrize("is_upgraded", [True, False])
+def test_lost_machines_that_return_are_named_and_their_writes_are_recovered(tmp_path, clusters, is_upgraded):
+    clusters.append(servers := Servers(tmp_path, "ABC", "0.5.0"))
+    servers.environments |= {} if is_upgraded else {id: release_environment("0.5.0") for id in "ABC"}
+    servers.start()
+    servers.serving("C").set("shared", "v")
+    assert servers.serving("C").get("shared")
+    servers.stop("C")
+    servers.serving("A").set("later", "v")
+    servers.kill("A", "B")
+    servers.start("C")
+    servers.shell("kvnode restore --survivors C")
+    assert "a restore is prepared" in (tmp_path / "admin/push.sh").read_text()
+    servers.restore("C")
+    client = servers.serving("C")
+    assert client.mget("shared", "later") == [b"v", None]
+    for id in "AB":
+        servers.launch(id)
+    eventually(lambda: re.search("before the restore .*A at .*B at ", servers.shell("kvnode status")), "both are named")
+    if not is_upgraded:
+        assert "are running" in servers.shell("kvnode status --strict", 1)
+        return
+    assert [servers.wait_for_exit(id) for id in "AB"] == [2, 2]
+    message = servers.shell("kvnode start --config ../etc/node-A/kvnode.toml", 2)
+    servers.shell(f"export XDG_STATE_HOME=$PWD; {re.search('`(kvnode recover .*?)`', message)[1]} --yes")
+    assert client.get("later") == b"v"
+
+
 def test_a_survivor_that_is_still_loading_is_not_left_out(tmp_path, clusters):
     clusters.append(servers := Servers(tmp_path, "ABC", "0.5.0"))
     servers.start()
@@ -100,7 +129,7 @@ def test_a_changed_cluster_is_restored_after_an_undo_and_outlives_a_disk(tmp_pat
     for warning in ("lacks these users: added.", "passwords or rules for: rotated.", "removed users: revoked."):
         assert warning in output
     servers.restore("A")
-    eventually(lambda: "with cluster.restore there" in servers.shell("kvnode status", 1), "status names the slip")
+    eventually(lambda: "stop, restore and start B, C" in servers.shell("kvnode status", 1), "status names the slip")
     servers.shell("kvnode restore operator/cluster.restore --undo")
     servers.restore("A", "--undo")
     assert servers.serving("A").get("k") == b"unsaved"
