@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 
 from kvclient.cluster.node_info import NodeInfo, newest_roster
+from kvclient.cluster.view import ClusterView
 from kvnode.admin.backup.create import staging_directory
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.live_cluster import LiveCluster
@@ -51,26 +52,30 @@ class AdminHost:
         self._has_pods = (root / OPERATOR / "values.yaml").exists()
         self._addresses, self._reporter = addresses, reporter
 
-    def _ask_nodes(self, *, must_know: bool) -> dict[str, NodeInfo]:
-        """Return INFO raft of the cluster's running nodes by address. Releases up to 0.3.0 report no cluster id."""
+    def _survey(self) -> ClusterView:
         given = self._addresses or [config.me.client_address for config in self._configs.values()]
         survey = Survey(self._connector, [*map(Seed, given)], TIMEOUT_S)
-        view = survey.ask_members()
+        return ClusterView([*survey.ask_members().answers, *survey.outsiders])
+
+    def _ask_nodes(self, *, must_know: bool) -> dict[str, NodeInfo]:
+        """Return INFO raft of the cluster's running nodes by address. Releases up to 0.3.0 report no cluster id."""
+        view, known = self._survey(), ("", *self._lineage.identities)
         if must_know:
             refuse_denials(view)
         # During a restore, the nodes belong to two clusters, so the lineage decides which of them count.
-        answers, known = [*view.answers, *survey.outsiders], ("", *self._lineage.identities)
-        return {each.address: each.info for each in answers if each.info.node and each.info.cluster_id in known}
+        return {each.address: each.info for each in view.answers if each.info.node and each.info.cluster_id in known}
 
     def why_confirm(self, new: NewCluster) -> str:
         """Return a warning if the operator may be practicing, and not mean to replace this cluster, or ""."""
         if {*self._lineage.current} == {new.id}:
             return ""
-        leaders = [info.leader for info in self._ask_nodes(must_know=False).values() if info.leader]
-        root = self._root.resolve()
-        if not leaders and (Path.cwd().is_relative_to(root) or root.parent == Path.cwd()):
+        may_serve, root = (
+            any(each.info.leader or each.is_denied for each in self._survey().answers),
+            self._root.resolve(),
+        )
+        if not may_serve and (Path.cwd().is_relative_to(root) or root.parent == Path.cwd()):
             return ""
-        state = f", which is serving with the leader {leaders[0]}" if leaders else ""
+        state = ", which seems to be serving" if may_serve else ""
         return (
             f"this restore rewrites the folders in {root} to replace their cluster{state}. To practice a restore or to "
             "look at old data, use `kvnode branch`, which changes nothing"
