@@ -10,6 +10,7 @@ Everything imported here delays the start of a node, so a command's module is im
 
 from __future__ import annotations
 
+import os
 from collections import UserDict
 from importlib import import_module
 from typing import Any
@@ -19,6 +20,7 @@ import click
 from kvclient.cli.help_command import help_command
 from kvclient.cli.streams import standard_streams
 from kvclient.cli.terminal import echo
+from kvnode.admin.branch.inside import refuse_inside_branch
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.cli.common import FAILED, REFUSED
 from kvnode.config.config import ConfigError
@@ -90,3 +92,4 @@ def main() -> None:
     Run `kvnode COMMAND --help` for a command's options and exit codes. Every command exits with 74 if it cannot write
     to standard output.
     """
+    refuse_inside_branch(click.get_current_context().invoked_subcommand, os.environ)

@@ -14,16 +14,18 @@ from kvclient.credentials import PASSWORD_FILE_VARIABLE, Credentials
 from kvclient.identity import IDENTITY_VARIABLE
 from kvclient.nodes import NODES_VARIABLE
 from kvnode.admin.branch.build import Branch
-from kvnode.admin.branch.folder import PASSWORD, SERVER_LOG, start_options
+from kvnode.admin.branch.folder import PASSWORD, SERVER_LOG, SPACE_ADVICE, start_options
+from kvnode.admin.branch.inside import INSIDE_VARIABLE
 from kvnode.admin.cluster.connector import Connector
-from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.errors import Denied, Failure, NoAnswer, NotYet, Refusal
+from kvnode.admin.system import REAL_SYSTEM
 from kvnode.config import single_node
 from kvnode.config.config import ENVIRONMENT_PREFIX
 from kvnode.config.members import Member
 from kvnode.local.free_ports import is_taken
 from kvnode.local.nodes import LOG_LINES_SHOWN, NodeProcess, stop_all
 from kvnode.local.ports import HOST, reserve_port
-from kvnode.local.readiness import ExitedError, wait_until_ready
+from kvnode.local.readiness import PROBE_SECONDS, wait_and_report
 from kvnode.log.files import REAL
 
 URL_VARIABLE = "REDIS_URL"
@@ -68,19 +70,18 @@ class RunningBranch:
     branch: Branch
     node: NodeProcess
 
-    @property
-    def url(self) -> str:
-        """It names the user, because redis-cli would otherwise send an empty name."""
-        return f"redis://default:{self.branch.password}@{self.node.member.client_address}"
-
-    def environment(self) -> dict[str, str]:
-        """Return the variables for a command. With the pinned identity, kvclient refuses every other cluster."""
-        return _without_production(os.environ) | {
-            URL_VARIABLE: self.url,
-            NODES_VARIABLE: self.node.member.client_address,
-            PASSWORD_FILE_VARIABLE: str(self.branch.folder.absolute() / PASSWORD),
-            IDENTITY_VARIABLE: self.branch.identity,
-        }
+    def check_ready(self) -> None:
+        """Raise NotYet until the node accepts writes, or Failure if it never will."""
+        if not self.node.is_running():
+            raise self.failure()
+        try:
+            info = self.node.info(Connector(Credentials(password=self.branch.password.encode())), PROBE_SECONDS)
+        except (NoAnswer, Denied) as error:  # If another server has taken the port, the node is about to exit.
+            raise NotYet(str(error)) from None
+        if "disk full" in (info.state or ""):
+            raise Failure(f"the disk of {self.branch.folder} is too full for the node's log; {SPACE_ADVICE}")
+        if not info.serving:
+            raise NotYet("the node has loaded its data, and is starting")
 
     def failure(self) -> Failure:
         """Describe why the node has exited."""
@@ -104,11 +105,24 @@ def run_branch(
             raise Failure(f"cannot start the branch's node: {error}") from None
         stack.callback(stop_all, [node], signal.SIGKILL if is_temporary else signal.SIGTERM)
         running = RunningBranch(branch, node)
-        try:
-            wait_until_ready(Connector(Credentials(password=branch.password.encode())), [node], branch.folder, say)
-        except ExitedError:
-            raise running.failure() from None
+        wait_and_report(REAL_SYSTEM, running.check_ready, say)
         yield running
+
+
+def url_of(branch: Branch, member: Member) -> str:
+    """It names the user, because redis-cli would otherwise send an empty name."""
+    return f"redis://default:{branch.password}@{member.client_address}"
+
+
+def command_environment(branch: Branch, member: Member) -> dict[str, str]:
+    """With the pinned identity, kvclient and the tools refuse every other cluster."""
+    return _without_production(os.environ) | {
+        URL_VARIABLE: url_of(branch, member),
+        NODES_VARIABLE: member.client_address,
+        PASSWORD_FILE_VARIABLE: str(branch.folder.absolute() / PASSWORD),
+        IDENTITY_VARIABLE: branch.identity,
+        INSIDE_VARIABLE: "1",
+    }
 
 
 def _without_production(environment: Mapping[str, str]) -> dict[str, str]:

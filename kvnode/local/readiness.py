@@ -7,13 +7,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import TypeVar
 
 from kvclient import KVError
 from kvclient.requests import command
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.retrying import Retrier
 from kvnode.admin.errors import Denied, NoAnswer, NotYet
+from kvnode.admin.system import System
 from kvnode.local.nodes import NodeProcess, not_ready
+
+T = TypeVar("T")
 
 POLL_SECONDS = 0.05
 REPORT_INTERVAL_SECONDS = 5.0
@@ -34,11 +38,15 @@ def wait_until_ready(connector: Connector, nodes: Sequence[NodeProcess], data: P
 
     Raises ExitedError, or Denied if all are running and one does not accept the credentials.
     """
-    system = connector.system
+    return wait_and_report(connector.system, lambda: _leader_if_ready(connector, nodes, data), say)
+
+
+def wait_and_report(system: System, attempt: Callable[[], T], say: Callable[[str], None]) -> T:
+    """Repeat `attempt` for as long as it raises NotYet, because a large log may take any time to load."""
     retrier, started_s = Retrier(system, pause_s=POLL_SECONDS), system.now_s()
     while True:
         try:
-            return retrier.repeat(lambda: _leader_if_ready(connector, nodes, data), REPORT_INTERVAL_SECONDS)
+            return retrier.repeat(attempt, REPORT_INTERVAL_SECONDS)
         except NotYet as reason:
             say(f"not ready after {system.now_s() - started_s:.0f} s: {reason}")
 

@@ -4,5 +4,5 @@
 2. snapshot.py finds the moment in a source, or in the log of the running cluster.
 3. build.py writes the node's files, with the changes to the data that rewriting.py makes.
 
-Nothing here starts a process. kvnode/local/branch.py runs the node.
+Nothing here starts a process. kvnode/local/branch.py runs the node, and inside.py limits the tools that run against it.
 """

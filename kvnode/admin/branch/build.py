@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from kvnode.admin.backup.build import State, Summary, write_first_state
-from kvnode.admin.branch.folder import CONFIG, DATA, PASSWORD, building_in, config_text
+from kvnode.admin.branch.folder import CONFIG, DATA, PASSWORD, SPACE_ADVICE, building_in, config_text
 from kvnode.admin.branch.rewriting import Counts, rewrite
 from kvnode.admin.branch.snapshot import RunningCluster, Snapshot, snapshot_of_cluster, snapshot_of_place
 from kvnode.admin.errors import Failure, Refusal
@@ -101,5 +101,5 @@ def _explained(folder: Path) -> Iterator[None]:
     except OSError as error:
         problem = f"{error.filename or folder}: {error.strerror or error}"
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
-            raise Failure(f"{problem}; free some space, or choose another disk with TMPDIR or --data") from None
+            raise Failure(f"{problem}; {SPACE_ADVICE}") from None
         raise (Refusal if error.filename else Failure)(problem) from None

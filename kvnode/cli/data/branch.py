@@ -144,17 +144,17 @@ def _check_command(program: str) -> None:
 
 def serve(made: Branch, member: Member, command: Sequence[str], *, is_temporary: bool) -> int:
     """Run the node, and return the exit code. Standard output has only the URL, or only the command's output."""
-    from kvnode.local.branch import run_branch
+    from kvnode.local.branch import command_environment, run_branch, url_of
     from kvnode.local.foreground import caught_signals, run_command, wait_for_signal
     from kvnode.local.readiness import ExitedError
 
     with run_branch(made, member, REPORTER.note, is_temporary=is_temporary) as running, caught_signals() as caught:
         try:
             if command:
-                echo(f"The branch serves at redis://{running.node.member.client_address} for {command[0]}.", err=True)
-                return run_command(command, running.environment(), running.node, caught)
+                echo(f"The branch serves at redis://{member.client_address} for {command[0]}.", err=True)
+                return run_command(command, command_environment(made, member), running.node, caught)
             echo(f"The branch serves at this URL. Ctrl-C {'deletes' if is_temporary else 'stops'} it.", err=True)
-            echo(running.url)
+            echo(url_of(made, member))
             wait_for_signal(running.node, caught)
         except ExitedError:
             raise running.failure() from None

@@ -101,8 +101,16 @@ def test_productions_variables_reach_neither_the_node_nor_the_command(spawn):
 
     script = f"{client} incr count; {tool} status >&2; env | grep -oE '^KV(NODE|CLIENT)_[A-Z_]+' | sort"
     output, _ = finish(spawn("branch", "--", "sh", "-ec", script, setup=f"{setup}; {client} incr count"))
-    assert output.split() == ["1", "2", "KVCLIENT_CLUSTER_IDENTITY", "KVCLIENT_NODES", "KVCLIENT_PASSWORD_FILE"]
+    names = [f"KVCLIENT_{name}" for name in ("CLUSTER_IDENTITY", "IN_BRANCH", "NODES", "PASSWORD_FILE")]
+    assert output.split() == ["1", "2", *names]
     assert line_of(spawn("--version", setup=f"{setup}; {client} get count")) == "1"
+
+
+@pytest.mark.root
+def test_a_disk_with_space_for_the_data_but_not_for_the_log_is_an_error(spawn):
+    mounted = 'mount -t tmpfs -o size=256k small tmp; exec "$@"'
+    tool = spawn("branch", BACKUP, setup=f'set -- unshare --mount sh -ec {shlex.quote(mounted)} sh "$@"')
+    assert "too full for the node's log" in finish(tool, 1)[1]
 
 
 def test_a_busy_port_and_those_of_a_stopped_member_are_refused(spawn, make_cluster):

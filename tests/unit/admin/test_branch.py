@@ -246,6 +246,19 @@ def test_a_bad_branch_names_the_cause_and_changes_no_file(site, options, message
     assert files_in(".") == before
 
 
+def test_the_command_gets_no_way_to_production(site, monkeypatch):
+    site.run("backup backup")
+    site.run("branch")
+    for name in ("KVNODE_CLUSTER", "KVNODE_CONFIG", "KVCLIENT_PASSWORD", "KVCLIENT_TLS_CA_FILE", "REDIS_URL"):
+        monkeypatch.setenv(name, "of production")
+    environment = running.command_environment(site.made, site.cluster.member(single_node.ID))
+    assert "of production" not in environment.values()
+    monkeypatch.setattr(os, "environ", environment)
+    for tool in ("restore backup", "archive archive --once"):
+        assert "does not run inside `kvnode branch`" in site.refused(tool)
+    assert REAL.listdir(Path()) == ["backup"]
+
+
 def test_an_earlier_branch_is_not_replaced(site):
     start = "kvnode start --config staging/kvnode.toml --data staging/data --port"
     assert start in site.run("branch --data staging")
