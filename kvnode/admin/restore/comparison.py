@@ -12,6 +12,8 @@ from pathlib import Path
 from kvclient.cluster.node_info import NodeInfo
 from kvnode.admin.archive.folder import Folder, identities_in
 from kvnode.admin.archive.reader import ArchiveReader
+from kvnode.admin.archive.stores.opening import is_url
+from kvnode.admin.archive.stores.patient import PatientStore
 from kvnode.admin.backup.build import Summary
 from kvnode.admin.backup.source import LogSource, identity_of
 from kvnode.admin.cluster.connector import Connector
@@ -69,36 +71,43 @@ class Comparison:
         return [place() for writes, place in findings if writes and writes.continues_source]
 
     def _findings(self, plan: Plan, restored: Restored) -> Iterator[_Finding]:
-        is_related = restored.cluster_id in self.lineage.identities
         for directory in self.directories:
-            writes = newer_writes.in_directory(directory, restored, is_related=is_related)
+            writes = newer_writes.in_directory(directory, restored, self.lineage.identities)
             yield writes, partial(DataDirectory, directory, self.reporter)
-        yield from self._on_members(plan, restored, is_related=is_related)
+        yield from self._on_members(plan, restored)
         try:
             yield from self._in_archive(plan, restored)
         except Failure as error:
             self.reporter.warn(f"the archive may have newer writes, but cannot be compared: {error}")
 
-    def _on_members(self, plan: Plan, restored: Restored, *, is_related: bool) -> Iterator[_Finding]:
+    def _on_members(self, plan: Plan, restored: Restored) -> Iterator[_Finding]:
         """Of each running cluster, only the node with the most newer writes is named."""
         best: dict[str, tuple[NewerWrites, str]] = {}
         for address, node in sorted(self.answers.items(), key=lambda item: not item[1].claims_to_lead):
-            since_seq, writes = restored_seq(node.origin), None
+            writes = None
             if node.cluster_id in ("", restored.cluster_id):
                 writes = newer_writes.on_member(
                     self.connector, address, node, plan.source, restored.end, plan.commit_seq
                 )
-            elif not is_related or (since_seq and restored.cluster_id not in self.lineage.current):
+            elif not self._is_replaced_by(node, restored.cluster_id):
+                since_seq = newer_writes.shared_seq(restored, node.origin, self.lineage.identities)
                 writes = newer_writes.between(f"member {node.node}", since_seq, node.durable_seq)
             if writes and (node.cluster_id not in best or writes.last_seq > best[node.cluster_id][0].last_seq):
                 best[node.cluster_id] = writes, address
         for writes, address in best.values():
             yield writes, partial(fetch_log, self.connector, address, self.work / writes.where, self.reporter)
 
+    def _is_replaced_by(self, node: NodeInfo, cluster_id: str) -> bool:
+        """An earlier restore has already left out the later writes of such a node."""
+        is_first = not restored_seq(node.origin)
+        return cluster_id in (self.lineage.identities if is_first else self.lineage.current)
+
     def _in_archive(self, plan: Plan, restored: Restored) -> Iterator[_Finding]:
         if (archive := self.archive or _archive_of(plan.source)) is None:
             return
         store, own = archive.open(), identity_of(plan.source)
+        if is_url(store.location):
+            store = PatientStore(store, self.reporter.note, self.connector.system)
         if not (identities := identities_in(store)):
             raise Failure(f"{store.location} has no archive")
         for identity in sorted({own, *self.pins}.intersection(identities)):
@@ -109,7 +118,7 @@ class Comparison:
             if identity == own:
                 writes = newer_writes.in_archive(reader, restored, plan.commit_seq)
             elif (spans := reader.catalog.spans()) and spans[-1].last_ms > restored.time_ms:
-                writes = newer_writes.between(f"the archive {reader}", spans[0].first_seq, spans[-1].last_seq)
+                writes = newer_writes.between(f"the archive {reader}", 0, spans[-1].last_seq)
             yield writes, partial(Archive, reader, self.reporter)
 
 

@@ -1,12 +1,12 @@
 """Finds the writes that a restore leaves out, although a member, a data directory or the archive has them.
 
 Within one cluster, an entry is newer than the restored state if its term and seq are higher, as in an election. A
-cluster that has replaced the source's has only newer entries.
+cluster that has replaced the source's shares at most the entries from before that restore.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -48,7 +48,8 @@ class NewerWrites:
 
     def __str__(self) -> str:
         writes = f"{'' if self.is_exact else 'up to '}{count(self.count, 'newer write')}"
-        return f"{self.where} has {writes} (seq {self.first_seq} to {self.last_seq}), which this restore leaves out"
+        where = self.where if self.continues_source else f"{self.where}, whose history differs from the source's,"
+        return f"{where} has {writes} (seq {self.first_seq} to {self.last_seq}), which this restore leaves out"
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +65,13 @@ def between(where: str, after_seq: int, last_seq: int) -> NewerWrites | None:
     """Describe a range of another history's entries without reading them."""
     number = last_seq - after_seq
     return NewerWrites(where, after_seq + 1, last_seq, number, False, False) if number > 0 else None
+
+
+def shared_seq(restored: Restored, origin: str, lineage: Collection[str]) -> int:
+    """Return a seq up to which the restored state has the entries of the other cluster with this origin.
+
+    `lineage` has cluster ids. After several restores, nothing shows which of those descends from which."""
+    return min(restored_seq(origin), restored.end.seq) if restored.cluster_id in lineage and len(lineage) == 2 else 0
 
 
 def _among(where: str, records: Iterable[Record], end: RecordEnd, last_seq: int) -> NewerWrites | None:
@@ -84,16 +92,14 @@ def _among(where: str, records: Iterable[Record], end: RecordEnd, last_seq: int)
     return NewerWrites(where, first, last, number, True, True) if number else None
 
 
-def in_directory(directory: Path, restored: Restored, *, is_related: bool) -> NewerWrites | None:
-    """`is_related`: the source is of the same lineage. A restore must not depend on reading the old data."""
+def in_directory(directory: Path, restored: Restored, lineage: Collection[str]) -> NewerWrites | None:
+    """A restore must not depend on the old data, so a directory that cannot be read has no writes."""
     with suppress(LogError, BadRecord, OSError):
         scan, where = scan_directory(REAL, directory), str(directory)
         if scan.source.cluster_id == restored.cluster_id:
             return _among(where, scan.source.records(), restored.end, scan.known_seq)
-        if not is_related:
-            return between(where, 0, scan.known_seq)
-        if scan.source.end_ms > restored.time_ms:
-            return between(where, restored_seq(scan.restored_from), scan.known_seq)
+        if restored.cluster_id not in lineage or scan.source.end_ms > restored.time_ms:
+            return between(where, shared_seq(restored, scan.restored_from, lineage), scan.known_seq)
     return None
 
 
@@ -122,7 +128,6 @@ def on_member(
     except Differs:
         if node.applied_seq < seq:  # What it has there was never committed.
             return None
-        where += ", whose history differs from the source's,"
         return between(where, restored_seq(node.origin), node.durable_seq)
 
 

@@ -66,7 +66,7 @@ def _former_identities(*directories: Path) -> tuple[str, ...]:
 def _left_out(kept: Path, new: NewCluster) -> str:
     """The old cluster may have served since the restore was prepared, or this member did not answer then."""
     restored = Restored(new.source_id, RecordEnd(new.seq, new.term), new.time_ms)
-    writes = in_directory(kept, restored, is_related=new.source_id in new.replaces) if new.source_id else None
+    writes = in_directory(kept, restored, new.replaces) if new.source_id else None
     if writes is None:
         return ""
     command = f"kvnode recover {shlex.quote(str(kept))} --other-cluster --until-seq {writes.last_seq}"

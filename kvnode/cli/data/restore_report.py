@@ -82,7 +82,7 @@ def _print_restore_point(plan: Plan, time_ms: int | None) -> None:
         return
     hint = "" if time_ms is None else " A time without a zone is UTC; add the offset if you meant local time."
     echo(
-        f"kvnode: warning: nothing was left out: the usable log of {source.path} ends at seq {source.end.seq}, "
+        f"kvnode: warning: nothing was left out of {source.path}: its usable log ends at seq {source.end.seq}, "
         f"written at {moment(source.end_ms)}.{hint}",
         err=True,
     )

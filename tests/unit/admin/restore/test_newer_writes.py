@@ -113,6 +113,7 @@ def test_the_folder_from_before_a_restore_leaves_out_all_of_the_current_cluster(
     archive_all(site)
     assert "leaves out" not in site.run(f"restore {old}")
     assert site.run(f"restore {old} --again", 1, answer="n").count(f"to {seq}), which this restore leaves out") == 2
+    assert f"(seq 2 to {seq})" in site.run(f"restore {old} --until-seq 1", 1, answer="n")
 
 
 def test_a_backup_of_a_clone_does_not_hide_the_members_writes(site):
