@@ -52,6 +52,7 @@ LUA_SERVER: Final = 4
 REDIS_7_4: Final = 4
 
 ARCHIVE_STATE: Final = 5
+OLD_LOGINS: Final = 5
 RECEIPT_CHECKSUMS: Final = 5
 WORKER_MARGIN: Final = 5
 

@@ -132,6 +132,7 @@ class NodeInfo:
     keys: int = 0
     dataset_bytes: int = 0
     maxmemory_bytes: int = 0
+    machine_memory_bytes: int = 0
     memory_bytes: int = 0
     disk_bytes_needed: int = 0
 

@@ -5,10 +5,24 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-RELAYED: Final = (b"INFO", b"ACL LIST", b"ACL ORIGINS", b"CONFIG GET", b"CONFIG ORIGINS")
+from kvnode import versions
+
+RELAYED: Final = {
+    b"INFO": versions.RELAYS,
+    b"ACL LIST": versions.RELAYS,
+    b"ACL OLDLOGINS": versions.OLD_LOGINS,
+    b"ACL ORIGINS": versions.RELAYS,
+    b"CONFIG GET": versions.RELAYS,
+    b"CONFIG ORIGINS": versions.RELAYS,
+}
 """Safety: They only read a node's own state, so they may be repeated, and need neither a leader nor a connection."""
 
 
 def is_relayed(command: Sequence[bytes]) -> bool:
+    return version_to_relay(command) > 0
+
+
+def version_to_relay(command: Sequence[bytes]) -> int:
+    """Return the cluster version from which a command is relayed, or 0 if it never is."""
     words = [word[:16].upper() for word in command[:2]]
-    return any(words[: len(name)] == name for name in map(bytes.split, RELAYED))
+    return next((version for name, version in RELAYED.items() if name.split() in (words, words[:1])), 0)

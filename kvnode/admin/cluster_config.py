@@ -14,6 +14,7 @@ from kvnode.admin.cluster.connector import is_unsupported
 from kvnode.admin.cluster.live_cluster import INFO_TIMEOUT_S, REQUEST_TIMEOUT_S, LiveCluster
 from kvnode.admin.errors import Failure
 from kvnode.config.settings import SETTINGS
+from kvnode.diagnosis.memory import machine_warnings
 
 APPLY_TIMEOUT_S = 2.0
 """How long a change waits for followers that lag."""
@@ -82,3 +83,12 @@ def read(cluster: LiveCluster) -> Listing:
             is_number = name in SETTINGS and isinstance(SETTINGS[name].default, int)
             settings.setdefault(name, {})[id] = Setting(int(value) if is_number else value, source, conflict)
     return Listing(settings, missing, has_leader=bool(view.named_leader))
+
+
+def maxmemory_warnings(cluster: LiveCluster) -> list[str]:
+    """Say whether a new limit is too high for a machine, or too low for the data."""
+    state = cluster.state()
+    warnings = machine_warnings(state.view.nodes, state.leader)
+    if why := state.leader.why_no_writes:
+        warnings.append(f"the cluster accepts no writes now: {why}")
+    return warnings

@@ -19,9 +19,13 @@ def auto_maxmemory(members: Sequence[Member], node_id: str, root: Path = Path("/
     """Members with the same peer host get equal shares. A checkpoint can need as much memory as the data."""
     machines = {member.id: machine_of(member.peer_host) for member in members}
     neighbors = list(machines.values()).count(machines.get(node_id, ""))
-    physical = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    share = min([physical, *_cgroup_limits(root)]) // max(neighbors, 1)
+    share = machine_memory(root) // max(neighbors, 1)
     return max((share - min(RESERVE_BYTES, share // 2)) // 2 // MIB, 1) * MIB
+
+
+def machine_memory(root: Path = Path("/")) -> int:
+    """Return the bytes of physical memory, or the limit of this process's container or service if that is lower."""
+    return min([os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *_cgroup_limits(root)])
 
 
 def machine_of(host: str) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from kvclient.cluster.node_info import NodeInfo
+from kvclient.diagnosis import size
 
 WARNING_SHARE = 0.9
 """The threshold of the alert KvnodeNearMaxmemory."""
@@ -28,4 +29,19 @@ def memory_warnings(alive: Sequence[NodeInfo], leader: NodeInfo) -> list[str]:
         f"The data takes {100 * used // limit}% of maxmemory, and writes stop at 100%. Delete keys, or raise "
         "the limit with `kvnode config set maxmemory SIZE` if every member has the memory. If waiting jobs fill it, "
         "start their workers instead, which may exceed the limit by a margin."
+    ]
+
+
+def machine_warnings(alive: Sequence[NodeInfo], leader: NodeInfo) -> list[str]:
+    """Each member must hold what the leader's limit allows, and what its own allows once it is elected."""
+    groups: dict[str, list[str]] = {}
+    for member in alive:
+        limit = max(leader.maxmemory_bytes, member.maxmemory_bytes)
+        if 0 < member.machine_memory_bytes < limit:
+            groups.setdefault(f"{size(limit)} > {size(member.machine_memory_bytes)}", []).append(member.node)
+    return [
+        f"maxmemory exceeds the memory in the machine or container of {', '.join(ids)} ({sizes}), so the kernel would "
+        "kill the node before the limit stops writes. Add memory, or lower the limit to less than half of the memory "
+        "with `kvnode config set maxmemory SIZE`."
+        for sizes, ids in groups.items()
     ]

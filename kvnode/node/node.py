@@ -125,7 +125,16 @@ class Node:
         self.repair = repair = Repair(node, peers, self._resync)
         self.checkpoints = Checkpoints(node, peers, repair.record_server, recovered)
         self.status = status = NodeStatus(
-            node, sessions, clients, peers, cluster, repair, self.checkpoints, log_counters, process.disk_space
+            node,
+            sessions,
+            clients,
+            peers,
+            cluster,
+            repair,
+            self.checkpoints,
+            log_counters,
+            process.disk_space,
+            process.machine_memory,
         )
         self.reporter = Reporter(peers, status, process.timeline, process.on_report)
         self._status_queries = self.reporter.queries  # Compiled code reads its own attributes faster.

@@ -33,3 +33,4 @@ class Process:
     poll_for_kills: Callable[[], None]
 
     disk_space: Callable[[], tuple[int, int]] = lambda: (0, 0)  # the free and the total bytes, or zeros if unknown
+    machine_memory: Callable[[], int] = lambda: 0  # the bytes that the machine or container has, or 0 if unknown

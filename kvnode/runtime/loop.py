@@ -31,6 +31,7 @@ from kvnode.runtime.disk.disk import Worker
 from kvnode.runtime.disk.log_writer import LogReader, LogWriter
 from kvnode.runtime.http.status import ClusterStatus
 from kvnode.runtime.loading import BASELINE, PROGRESS, SET_ASIDE
+from kvnode.runtime.machine_memory import MachineMemory
 from kvnode.runtime.pulse import PulseThread
 from kvnode.runtime.script_kill.poller import Poller
 from kvnode.runtime.server_log import TimelineLogger
@@ -72,6 +73,7 @@ class Runtime:
             announce_script=self.resend,
             poll_for_kills=self._poll_for_kills,
             disk_space=self.hub.disk_space.read,
+            machine_memory=MachineMemory().read,
         )
         self.timeline_logger = TimelineLogger(logger, self.hub.timeline)
         self.client_servers: list[asyncio.Server] = []

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Protocol
 
 from kvnode.access.users import DEFAULT, User
+from kvnode.admin.cluster.live_cluster import LiveCluster
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.security.acl_file import AclFile
 from kvnode.admin.security.acl_guards import (
@@ -18,6 +20,7 @@ from kvnode.admin.security.acl_guards import (
     why_last_admin,
 )
 from kvnode.admin.security.cluster_acl import ClusterAcl
+from kvnode.admin.security.old_logins import disconnection_warnings
 from kvnode.admin.security.user_rules import build_user, generate_password, with_password
 
 
@@ -26,6 +29,9 @@ class Dialog(Protocol):
 
     def confirm_loss_of_admin(self, problem: str) -> None:
         """Raise Failure unless the operator accepts that no admin is left."""
+
+    def confirm_disconnections(self, warnings: list[str]) -> None:
+        """Show the warnings, and raise Failure if the operator declines."""
 
     def show_password(self, password: bytes) -> None: ...
 
@@ -52,10 +58,14 @@ def refuse_second_default(name: bytes, node_password_file: str) -> None:
 class UserEditor:
     """Checks and saves a change of one user. Its methods raise Failure.
 
-    `node_password_file` is the node's setting, or "". It defines an admin that no change can remove."""
+    `node_password_file` is the node's setting, or "". It defines an admin that no change can remove.
+    `find_cluster` is None if only a file is named."""
 
-    def __init__(self, acl: Acl, node_password_file: str, dialog: Dialog) -> None:
+    def __init__(
+        self, acl: Acl, node_password_file: str, dialog: Dialog, find_cluster: Callable[[], LiveCluster] | None
+    ) -> None:
         self.acl, self._node_password_file, self._dialog = acl, node_password_file, dialog
+        self._find_cluster = find_cluster
 
     def add(
         self, name: bytes, rules: list[bytes], password: PasswordOptions, *, replaces: bool, keep_passwords: bool
@@ -97,6 +107,7 @@ class UserEditor:
             )
         if finish:
             refuse_unsaved_password(old)
+            self._confirm_if_in_use(old)
         new = replace(old, hashes=old.hashes[-1:]) if finish else with_password(old, given or generated)
         self._save(new, generated, password.save_as)
         return old
@@ -131,6 +142,20 @@ class UserEditor:
     def _confirm_if_last_admin(self, name: bytes, new: User | None) -> None:
         if not self._node_password_file and (problem := why_last_admin(self.acl, name, new)):
             self._dialog.confirm_loss_of_admin(problem)
+
+    def _confirm_if_in_use(self, user: User) -> None:
+        if len(user.hashes) == 1:
+            return
+        if self._find_cluster is None:
+            self._dialog.say("No cluster is named, so its clients were not checked for old passwords.")
+            return
+        file = self.acl if isinstance(self.acl, AclFile) else None
+        try:
+            warnings = disconnection_warnings(self._find_cluster(), user, file)
+        except Failure as error:  # A leaked password must be removable in any case.
+            warnings = [f"the clients were not checked for old passwords: {error}"]
+        if warnings:
+            self._dialog.confirm_disconnections(warnings)
 
     # Saving
 

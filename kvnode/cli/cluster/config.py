@@ -98,15 +98,15 @@ def _name(text: str) -> str:
 
 def _change(action: str, words: Sequence[str], names: Sequence[str], options: Mapping[str, Any]) -> None:
     with interruptible("the change may have been made; run the command again, or see `kvnode config list`"):
-        from kvnode.admin.cluster_config import change, read
+        from kvnode.admin.cluster_config import change, maxmemory_warnings, read
 
         cluster = find_cluster(timeout=inf, **options)
         change(cluster, action, words)
         echo("The change is committed. Members that are down or behind get it when they catch up.")
         try:
             _show(read(cluster), names)
-            if "maxmemory" in names and (why := cluster.state().leader.why_no_writes):
-                warn(f"the cluster accepts no writes now: {why}")
+            for text in maxmemory_warnings(cluster) if "maxmemory" in names else ():
+                warn(text)
         except Failure as error:
             warn(f"cannot list the new values: {error}")
 

@@ -75,7 +75,7 @@ def user() -> None:
     Cluster users are stored in the log, so a change holds at every node once the command succeeds.
 
     Local users, such as `admin` and `default`, are in each node's ACL file, and can log in without a quorum. If an
-    option or a variable names that file, these commands edit it and contact no node. Copy the result to every node.
+    option or a variable names that file, these commands edit it and change no node. Copy the result to every node.
     """
 
 
@@ -152,18 +152,20 @@ def add(
 @_save_option
 @_password_option
 @click.option("--finish", is_flag=True, help="Remove all passwords except the one that was added last.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation if --finish disconnects clients.")
 @_target_options
 def rotate(
     name: str,
     save_password: str | None,
     new_password_file: str | None,
     finish: bool,
+    yes: bool,
     **options: Any,
 ) -> None:
     """Give a user another password, and save or print it. The old passwords stay valid.
 
     Once every client has the new password, run the command again with --finish. Nodes then close the
-    connections that logged in with an old password.
+    connections that logged in with an old password. The command names those clients first, and asks on a terminal.
     """
     from kvnode.admin.security.user_editor import PasswordOptions
     from kvnode.cli.security.user_target import Target
@@ -172,7 +174,7 @@ def rotate(
         raise Refusal("--finish and --password-file are mutually exclusive")
     target = Target(**options)
     password = PasswordOptions(read_password(new_password_file), save_password)
-    with target.editing() as editor:
+    with target.editing(yes=yes) as editor:
         old = editor.rotate(os.fsencode(name), password, finish=finish)
     if finish:
         say(f"The user {name} in {editor.acl} now has only its newest password ({len(old.hashes) - 1} removed).")

@@ -38,6 +38,11 @@ class TerminalDialog:
             raise Refusal(f"{problem}. Add another admin first, or confirm with --yes")
         ask_on_terminal(f"kvnode: {problem}. Continue?")
 
+    def confirm_disconnections(self, warnings: list[str]) -> None:
+        for text in warnings:
+            warn(text)
+        ask_on_terminal("Remove the old passwords?", yes=self._yes)
+
     def show_password(self, password: bytes) -> None:
         echo(password.decode())
 

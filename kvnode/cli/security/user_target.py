@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 
 from kvnode.admin.cluster.live_cluster import LiveCluster
@@ -37,12 +38,13 @@ class Target:
         self.path = Path(paths["acl_file"]) if paths["acl_file"] and not nodes else None
         self.node_password_file = paths["password_file"]
         self.options = ["--acl-file", str(self.path)] if self.path else []
-        if self.path is None and not (nodes or nodes_in_environment(None, file)):
+        self._names_cluster = bool(nodes or nodes_in_environment(None, file))
+        if self.path is None and not self._names_cluster:
             raise Refusal(
                 "no cluster is named and no ACL file is set. Source operator/env.sh or pass --node; for a node's own "
                 "users, use --acl-file, KVNODE_ACL_FILE, or --config with a file that sets acl_file"
             )
-        self._find: Callable[[], LiveCluster] = lambda: find_cluster(connect, None, file, nodes, float("inf"))
+        self._find: Callable[[], LiveCluster] = cache(lambda: find_cluster(connect, None, file, nodes, float("inf")))
 
     def read(self) -> Acl:
         return AclFile(self.path) if self.path else ClusterAcl(self._find(), warn, needs_leader=False)
@@ -52,11 +54,11 @@ class Target:
         dialog = TerminalDialog(yes=yes)
         if self.path:
             with editing(self.path, may_be_missing=may_be_missing) as acl:
-                yield UserEditor(acl, self.node_password_file, dialog)
+                yield UserEditor(acl, self.node_password_file, dialog, self._find if self._names_cluster else None)
             return
         with interruptible("run the command again"):
             try:
-                yield UserEditor(ClusterAcl(self._find(), warn), self.node_password_file, dialog)
+                yield UserEditor(ClusterAcl(self._find(), warn), self.node_password_file, dialog, self._find)
             except Denied as error:
                 raise Refusal(str(error).replace("--password-file", "--login-password-file")) from None
 

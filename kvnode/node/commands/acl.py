@@ -16,6 +16,7 @@ from kvnode.access.denials import COMMAND, Entry
 from kvnode.access.permissions import Selector
 from kvnode.access.rules import AclError, describe
 from kvnode.access.users import User
+from kvnode.node.commands.clients import list_sessions
 from kvnode.node.commands.host import Host
 from kvnode.node.sessions.session import Session
 from kvnode.reply import OK, CommandError, Members, Reply
@@ -72,6 +73,19 @@ def acl_origins(host: Host, session: Session, args: Command) -> Reply:
     local, cluster = host.gate.access.users.by_name, host.gate.access.cluster_users or {}
     names = sorted(local | cluster)
     return {name: "cluster" if name not in local else "both" if name in cluster else "local" for name in names}
+
+
+@command(
+    "ACL|OLDLOGINS username",
+    "session loading no_multi",
+    "List this node's other connections that logged in as the user, but not with its newest password",
+    complexity="O(N) for N connections",
+)
+def acl_oldlogins(host: Host, session: Session, args: Command) -> LongCommand:
+    user = host.gate.access.get(args[2])
+    newest = user.hashes[-1] if user is not None and user.hashes else ""
+    others = [each for each in host.clients().values() if each is not session and each.login.username == args[2]]
+    return list_sessions(host, [each for each in others if newest and each.login.password_hash not in ("", newest)])
 
 
 def _each_user(users: dict[bytes, User], show: Callable[[User], bytes]) -> LongCommand:

@@ -31,7 +31,7 @@ def client_info(host: Host, session: Session, args: Command) -> Reply:
 )
 def client_list(host: Host, session: Session, args: Command) -> LongCommand:
     """Redis 7.0 accepts only one of the two filters."""
-    context, options = host.context(), args[2:]
+    options = args[2:]
     chosen = list(host.clients().values())
     if len(options) > 1 and keyword(options[0]) == b"TYPE":
         chosen = _of_type(chosen, options[1])
@@ -41,8 +41,12 @@ def client_list(host: Host, session: Session, args: Command) -> LongCommand:
         chosen = [each for each in chosen if each.id in ids]
     elif options:
         raise syntax_error()
+    return (yield from list_sessions(host, chosen))
+
+
+def list_sessions(host: Host, chosen: list[Session]) -> LongCommand:
     lines: list[str] = []
-    unsent = host.unsent_bytes()
+    context, unsent = host.context(), host.unsent_bytes()
     for begin in range(0, len(chosen), SESSIONS_PER_SLICE):
         lines += [_describe(host, each, context, unsent) for each in chosen[begin : begin + SESSIONS_PER_SLICE]]
         yield

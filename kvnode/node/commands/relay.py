@@ -9,9 +9,8 @@ from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from typing import Final
 
-from kvnode import versions
 from kvnode.access.permissions import Permissions, Selector
-from kvnode.access.relayed import RELAYED, is_relayed
+from kvnode.access.relayed import RELAYED, is_relayed, version_to_relay
 from kvnode.access.state import Access
 from kvnode.net.replies import RESP2, RESP3, encode_error, encode_in_slices
 from kvnode.node.context import NodeContext
@@ -102,8 +101,8 @@ class Relay:
         if member != me:
             if member not in self._peers.contacts.peers:
                 return f"ERR {me} knows no member {member!r}"
-            if self._node.keyspace.version < versions.RELAYS:
-                return f"ERR asking another member needs cluster version {versions.RELAYS}"
+            if self._node.keyspace.version < (needed := version_to_relay(command)):
+                return f"ERR asking another member needs cluster version {needed}"
             if not (self._peers.can_forward_to(member) and self._health.is_reachable(member)):
                 return f"TRYAGAIN {me} cannot reach {member}"
         return _BUSY if len(self.sent) >= REQUESTS_MAX else ""

@@ -26,7 +26,7 @@ def _later(host: NodeHost, session: Session) -> Callable[[Reply], None]:
 @command(
     "RELAY id command [arg [arg ...]]",
     "session sets_mode",
-    "Return another member's reply to INFO, CONFIG GET, CONFIG ORIGINS, ACL LIST or ACL ORIGINS",
+    "Return another member's reply to INFO, CONFIG GET, CONFIG ORIGINS, ACL LIST, ACL OLDLOGINS or ACL ORIGINS",
 )
 def relay(host: NodeHost, session: Session, args: Command) -> Reply:
     answer, login = _later(host, session), (session.login.username, session.login.password_hash)

@@ -68,6 +68,7 @@ class NodeStatus:
         checkpoints: Checkpoints,
         log_counters: Counters,
         disk_space: Callable[[], tuple[int, int]],
+        machine_memory: Callable[[], int],
     ) -> None:
         self.config, self.checkpoints, self.log_counters = node.config, checkpoints, log_counters
         self._sessions, self._clients = sessions, clients
@@ -80,6 +81,7 @@ class NodeStatus:
         self._checkpoint_receiver = repair.checkpoint_receiver
         self.turn, self._raft, self._applier = node.turn, node.raft, node.applier
         self._disk, self._disk_space, self._stats = node.disk, disk_space, node.stats
+        self._machine_memory = machine_memory
         self._started_ms = self._leader_ms = self._clock_agreed_ms = self.turn.now_ms
         self._has_told_leaderless = self._has_told_ahead = self._has_logged_skew = False
         self._checkpoint_due_ms = self.turn.now_ms
@@ -239,6 +241,7 @@ class NodeStatus:
         yield "memory_bytes", info.resident_bytes()
         yield "dataset_bytes", data.memory
         yield "maxmemory_bytes", self.config.maxmemory
+        yield "machine_memory_bytes", self._machine_memory()
         yield "redeliver_keys", self.config.redeliver_keys
         yield from self._membership_fields()
         yield "catch_up_entries_received", self._catch_up.entries_received

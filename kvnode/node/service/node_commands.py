@@ -30,6 +30,7 @@ COSTS: Final = {
     "ACL|GETUSER": 25,
     "ACL|LOAD": 10_000,
     "ACL|LOG": 250,
+    "ACL|OLDLOGINS": 250,
     "ACL|ORIGINS": 1_000,
 }
 """Worst-case costs, charged to the turn's budget (see turn.py). They limit the long replies per turn."""

@@ -10,7 +10,7 @@ from kvnode.store.command_table import find_full
 from kvnode.store.execution.arguments import keyword
 from kvnode.store.execution.spec import SESSION, Command, CommandSpec
 
-SHOWS_USERS: Final = frozenset(("ACL|DRYRUN", "ACL|GETUSER", "ACL|LIST", "ACL|ORIGINS", "ACL|USERS"))
+SHOWS_USERS: Final = frozenset(("ACL|DRYRUN", "ACL|GETUSER", "ACL|LIST", "ACL|OLDLOGINS", "ACL|ORIGINS", "ACL|USERS"))
 _NEVER_WAITS: Final = frozenset(("SCRIPT|KILL", "FUNCTION|KILL", "ROLE", "UNSUBSCRIBE", "PUNSUBSCRIBE", "SUNSUBSCRIBE"))
 """No read barrier is passed during the script that is to be killed. The others neither reveal nor change any data."""
 

@@ -16,6 +16,7 @@ from kvnode.admin.cluster.connector import Connector
 from tests.support.cli.users import FILE, files, run
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import Cluster, eventually
+from tests.support.releases import release_environment
 
 SECRET = "the-password-of-the-admin"
 LOCAL_USERS = f"user default off\nuser admin on >{SECRET} ~* &* +@all\n"
@@ -228,3 +229,18 @@ def test_after_a_restart_without_a_quorum_only_local_users_get_in(cluster):
     assert http_status("app:second") == 200
     cluster.kill("B")
     eventually(lambda: http_status("app:second") == 503, "an isolated node admits no cluster user", poll_s=0.2)
+
+
+def test_a_rotation_names_all_clients_of_the_user_at_a_node_of_0_5_0(tmp_path, clusters, monkeypatch):
+    class Released(Cluster):
+        def environment(self, id):
+            return super().environment(id) | release_environment("0.5.0")
+
+    clusters.append(cluster := Released(tmp_path, "A"))
+    started(cluster)
+    monkeypatch.delenv("KVNODE_ACL_FILE", raising=False)
+    cluster.client("A").execute_command("ACL SETUSER app on >old >new +@connection")
+    with cluster.client("A", username="app", password="old", client_name="worker") as client:
+        client.ping()
+        output = run("rotate", "app", "--finish", "--node", "{}:{}".format(*cluster.address("A"))).stderr
+    assert "if they use an old password: 127.0.0.1 name=worker lib-name=redis-py (1 connection)\n" in output

@@ -100,3 +100,11 @@ def test_a_member_has_resources_only_while_it_answers(cluster):
     finally:
         cluster.send_signal(peer, signal.SIGCONT)
     eventually(lambda: are_known(peer), "they return", poll_s=0.2)
+
+
+def test_a_limit_above_the_real_memory_is_reported(cluster):
+    admin(cluster, "A").config_set("maxmemory", 2**48)
+    try:
+        assert "maxmemory exceeds the memory" in str(warnings_of_tool(cluster, "admin"))
+    finally:
+        admin(cluster, "A").config_set("maxmemory", 64 * 2**20)

@@ -31,6 +31,7 @@ RELATIVES = {
     "config|origins": "config|get",
     "upgrade": "failover",
     "acl|import": "acl|setuser",
+    "acl|oldlogins": "acl|users",
     "acl|origins": "acl|users",
     "member|add": "failover",
     "member|help": "config|help",
