@@ -66,20 +66,16 @@ services:
       KVCLIENT_NODES: node-a:3000,node-b:3001,node-c:3002
     mem_limit: 512m
     healthcheck: {test: [CMD, "true"], interval: 10s} # The image's check is for nodes. `kvnode status` shows the lag.
-    # The rest of `operator`, such as the CA's key, stays outside. A restart mounts the current files.
+    # The rest of `operator`, such as ca.key and backup.key, stays outside. A restart mounts the current files.
     secrets:
       - {source: archive.env, target: /etc/kvnode/archive.env}
       - {source: archive.password, target: /etc/kvnode/archive.password}
       - {source: ca.crt, target: /etc/kvnode/ca.crt}
-      - {source: backup.crt, target: /etc/kvnode/backup.crt}
-      - {source: backup.key, target: /etc/kvnode/backup.key}
 
 secrets:
   archive.env: {file: ./kvnode-cluster/operator/archive.env}
   archive.password: {file: ./kvnode-cluster/operator/archive.password}
   ca.crt: {file: ./kvnode-cluster/operator/ca.crt}
-  backup.crt: {file: ./kvnode-cluster/operator/backup.crt}
-  backup.key: {file: ./kvnode-cluster/operator/backup.key}
 
 volumes:
   data-a:

@@ -40,3 +40,9 @@ def release_source(version):
 def release_environment(version):
     """Return the environment variables with which `python -m kvnode` runs the release."""
     return {"PYTHONPATH": str(release_source(version)), "PYTHONSAFEPATH": "1"}
+
+
+def release_file(version, path):
+    """Return the text of a file in the release."""
+    release_source(version)  # This skips the test if the history is not available.
+    return subprocess.check_output(["git", "-C", str(ROOT), "show", f"{COMMITS[version]}:{path}"], text=True)

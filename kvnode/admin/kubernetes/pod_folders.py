@@ -25,7 +25,10 @@ from kvnode.runtime.tls.contexts import TlsError, load_tls
 
 VALUES: Final = Path(OPERATOR, "values.yaml")
 _ARCHIVER_OWN: Final = "archive.env", "archive.password"
-ARCHIVER_FILES: Final = (*_ARCHIVER_OWN, CA_CERT, "backup.crt", "backup.key")
+ARCHIVER_FILES: Final = (*_ARCHIVER_OWN, CA_CERT)
+"""Safety: These grant no access once the user `archive` is removed. backup.key would still open the peer port."""
+_CLIENT_CERTIFICATE: Final = "archiver/client.crt", "archiver/client.key"
+_BACKUP_CERTIFICATE: Final = "backup.crt", "backup.key"
 _CONFIG: Final = "kvnode.toml"
 _USERS: Final = "users.acl"
 _NAMESPACE: Final = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
@@ -113,13 +116,14 @@ class PodFolders:
         ids = chain([pod_name(number)], (f"{pod_name(number)}-v{version}" for version in count(2)))
         return _member(next(id for id in ids if id not in removed and not self.knows(id)), self.namespace, number)
 
-    def archiver_data(self) -> dict[str, bytes]:
-        """Return those of ARCHIVER_FILES that exist, or none if the cluster has no archiver. Raises Refusal."""
+    def archiver_data(self, *, keeps_backup_key: bool) -> dict[str, bytes]:
+        """Return those of the archiver's files that exist, or none if the cluster has no archiver. Raises Refusal."""
         folder = self.root / OPERATOR
         if not any((folder / name).exists() for name in _ARCHIVER_OWN):
             return {}
+        names = *ARCHIVER_FILES, *_CLIENT_CERTIFICATE, *(_BACKUP_CERTIFICATE if keeps_backup_key else ())
         try:
-            return {name: (folder / name).read_bytes() for name in ARCHIVER_FILES if (folder / name).exists()}
+            return {Path(name).name: (folder / name).read_bytes() for name in names if (folder / name).exists()}
         except OSError as error:
             raise Refusal(f"cannot read {error.filename}: {error.strerror}") from None
 

@@ -38,8 +38,10 @@ class Pods:
         self._folders, self._say = PodFolders.read(root), say
         self._restore_file = root / OPERATOR / restore_file.NAME
         self._wanted = self._folders.secret_data()
-        self._archiver_files = self._folders.archiver_data()
         self._kubectl = Kubectl(self._folders.namespace)
+        # The image of 0.5.0 does not start without backup.key, so a Secret that has it keeps it.
+        has_backup_key = "backup.key" in self._kubectl.get("secret", ARCHIVER).get("data", {})
+        self._archiver_files = self._folders.archiver_data(keeps_backup_key=has_backup_key)
         self._retrier = Retrier(REAL_SYSTEM, pause_s=POLL_S)
         secret = self._kubectl.get("secret", NAME)
         self._version = secret.get("metadata", {}).get("resourceVersion", "")
@@ -143,6 +145,12 @@ class Pods:
             self._say("Pushed the archiver's files. It restarts if they have changed.")
         else:
             self._say("Pushed the archiver's files. To start it, set the value archive.replicas to 1.")
+        if "backup.key" in self._archiver_files:
+            self._say(
+                "The archiver still has backup.key, which cannot be revoked. Once its image is newer than 0.5.0, run "
+                f"`kubectl -n {self._folders.namespace} delete secret {ARCHIVER}`, and push again. If the nodes "
+                "require client certificates, first see docs/reference/ARCHIVER_ACCESS.md."
+            )
 
     def _replace_pods(self) -> None:
         """Wait by UID, because the StatefulSet recreates the pods under the same names."""

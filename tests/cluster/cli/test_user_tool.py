@@ -232,11 +232,8 @@ def test_after_a_restart_without_a_quorum_only_local_users_get_in(cluster):
 
 
 def test_a_rotation_names_all_clients_of_the_user_at_a_node_of_0_5_0(tmp_path, clusters, monkeypatch):
-    class Released(Cluster):
-        def environment(self, id):
-            return super().environment(id) | release_environment("0.5.0")
-
-    clusters.append(cluster := Released(tmp_path, "A"))
+    clusters.append(cluster := Cluster(tmp_path, "A"))
+    cluster.environments["A"] = release_environment("0.5.0")
     started(cluster)
     monkeypatch.delenv("KVNODE_ACL_FILE", raising=False)
     cluster.client("A").execute_command("ACL SETUSER app on >old >new +@connection")

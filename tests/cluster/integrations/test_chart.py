@@ -16,7 +16,7 @@ from threading import Event
 import pytest
 
 from tests.support.cluster.control_plane import needs_kubernetes
-from tests.support.cluster.deployed_archive import archive_greeting, write_archive_env
+from tests.support.cluster.deployed_archive import ACCESS_PAGE, archive_greeting, write_archive_env
 from tests.support.cluster.deployments import assert_is_secured, manual_commands
 from tests.support.cluster.harness import HANG_S, ROOT, Cluster, eventually
 from tests.support.cluster.pods import Kubernetes
@@ -245,15 +245,17 @@ def test_secrets_stay_private_and_files_and_backups_reach_the_pods(pods: Kuberne
     assert_serves(pods, 3, b"survivor")
 
 
+def archivers(pods: Kubernetes) -> set[str]:
+    return {name for name in pods.objects("pods") if name.startswith("kvnode-archive")}
+
+
+def restart_archiver_with(pods: Kubernetes, *lines: str) -> None:
+    old = archivers(pods)
+    pods.follow([*lines])
+    eventually(lambda: old.isdisjoint(archivers(pods)), "the archiver is replaced", poll_s=0.2)
+
+
 def test_the_pods_are_archived_and_restored_at_an_empty_site(s3: S3Server, pods: Kubernetes) -> None:
-    def archivers() -> set[str]:
-        return {name for name in pods.objects("pods") if name.startswith("kvnode-archive")}
-
-    def restart_with(line: str) -> None:
-        old = archivers()
-        pods.follow([line])
-        eventually(lambda: old.isdisjoint(archivers()), "the archiver is replaced", poll_s=0.2)
-
     members = pods.uids()
     write_archive_env(pods, s3.url, s3.variables())
     pods.check(f"{PUSH}  # prints archive.password is missing")
@@ -263,11 +265,11 @@ def test_the_pods_are_archived_and_restored_at_an_empty_site(s3: S3Server, pods:
     assert SECRET not in pods.run("helm get all kvnode -n kvnode").stdout + pods.log_text("archive")
 
     pods.check("kvnode user rotate archive --save-password kvnode-cluster/operator/archive.password")
-    restart_with(PUSH)
-    running = archivers()
+    restart_archiver_with(pods, PUSH)
+    running = archivers(pods)
     pods.follow([PUSH, "kvnode user rotate archive --finish", UPGRADE])
     archive_greeting(pods, "last")
-    assert archivers() == running
+    assert archivers(pods) == running
 
     pods.check("helm uninstall kvnode -n kvnode")
     delete(pods, "secret/kvnode{,-archive} pvc/data-kvnode-{0,1,2}")
@@ -282,9 +284,37 @@ def test_the_pods_are_archived_and_restored_at_an_empty_site(s3: S3Server, pods:
     pods.check("kubectl -n kvnode create serviceaccount own")
     (pods.operator / "archive.env").write_text("")
     pods.check(PUSH)
-    restart_with(f"{UPGRADE} --set archive.claim=data-archive,archive.secret=own,archive.serviceAccount=own")
+    restart_archiver_with(
+        pods, f"{UPGRADE} --set archive.claim=data-archive,archive.secret=own,archive.serviceAccount=own"
+    )
     archive_greeting(pods, "on a volume")
     pods.check(f"kvnode verify {pods.volume('archive').name}")
+
+
+def test_an_archiver_of_0_5_0_works_at_each_step_until_it_has_no_backup_key(s3: S3Server, pods: Kubernetes) -> None:
+    def files() -> set[str]:
+        return set(pods.objects("secrets")["kvnode-archive"]["data"])
+
+    set_image = "kubectl -n kvnode set image deploy/kvnode-archive archive=kvnode:"
+    write_archive_env(pods, s3.url, s3.variables())
+    pods.follow(manual_commands("Archive the pods"))
+    assert (needed := files()) == {"archive.env", "archive.password", "ca.crt"}
+    pods.releases[""] = "0.5.0"
+    restart_archiver_with(pods, PUSH)
+    del pods.releases[""]
+    pods.check(f"{PUSH}  # prints still has backup.key")
+    for tag in "0.5.0", "new":
+        restart_archiver_with(pods, set_image + tag)
+        archive_greeting(pods, tag)
+
+    restart_archiver_with(pods, *manual_commands("Upgrade from 0.5.0", ACCESS_PAGE)[3:])
+    archive_greeting(pods, "without the key")
+    assert files() == needed
+
+    pods.check(f"cd kvnode-cluster; {manual_commands('Client certificates', ACCESS_PAGE)[0]}")
+    restart_archiver_with(pods, PUSH)
+    archive_greeting(pods, "with a certificate")
+    assert files() == {*needed, "client.crt", "client.key"}
 
 
 def test_the_chart_adopts_the_manifests_of_0_4_0(tmp_path: Path, clusters: list[Cluster]) -> None:

@@ -7,21 +7,27 @@ import shutil
 from pathlib import Path
 
 import pytest
+import yaml
 
+from tests.support.cluster.containers import COMPOSE
 from tests.support.cluster.deployed_archive import (
+    ACCESS_PAGE,
     ARCHIVE_UNIT,
     ArchivedCompose,
     ArchivedMachines,
     archive_greeting,
     write_archive_env,
 )
-from tests.support.cluster.deployments import assert_unit_allows, manual_commands, needs_tracing
-from tests.support.cluster.harness import Cluster
+from tests.support.cluster.deployments import Deployment, assert_unit_allows, manual_commands, needs_tracing
+from tests.support.cluster.harness import Cluster, eventually
 from tests.support.cluster.restoring import follow_backup_page
 from tests.support.cluster.s3_server import SECRET, S3Server
+from tests.support.releases import release_file
 
 pytestmark = pytest.mark.slow
 RESTART = "systemctl restart kvnode-archive"
+FILES = {"archive.env", "archive.password", "ca.crt"}
+CERTIFICATE = {"client.crt", "client.key"}
 
 
 @needs_tracing
@@ -91,9 +97,76 @@ def test_compose_archives_and_restores_lost_volumes(tmp_path: Path, s3: S3Server
     write_archive_env(compose, s3.url, s3.variables())
     compose.follow(manual_commands("Archive with Compose"))
     archive_greeting(compose, "last")
+    assert compose.archiver.files() == FILES
     compose.kill(*compose.ids)
     shutil.rmtree(tmp_path / "data")
     compose.follow(manual_commands("Restore with Compose"))
     compose.check("kvclient get greeting  # prints last")
     archive_greeting(compose, "restored")
     assert "docker compose run --rm -T node-c restore -" in compose.printed
+
+
+def require_client_certificates(deployment: Deployment) -> None:
+    operator = deployment.operator
+    deployment.credentials |= {"ssl_certfile": operator / "backup.crt", "ssl_keyfile": operator / "backup.key"}
+    for id in deployment.ids:
+        file = deployment.config(id) / "kvnode.toml"
+        deployment.stop(id)
+        file.write_text('tls_client_certificates = "required"\n' + file.read_text())
+    deployment.start()
+    deployment.wait_for_leader()
+    (issue,) = manual_commands("Client certificates", ACCESS_PAGE)
+    deployment.check(f"cd {operator.parent.relative_to(deployment.working_directory)}; {issue}")
+
+
+@pytest.mark.parametrize("needs_certificate", [False, True])
+def test_the_unit_of_0_5_0_is_replaced_by_one_whose_access_can_be_revoked(
+    tmp_path: Path, clusters: list[Cluster], needs_certificate: bool
+) -> None:
+    clusters.append(machines := ArchivedMachines(tmp_path))
+    machines.follow()
+    if needs_certificate:
+        require_client_certificates(machines)
+    write_archive_env(machines, tmp_path / "archive", {"ARCHIVE_INTERVAL": "2s"})
+    add_user, *others, start = manual_commands("Run the archiver", "BACKUP.md")
+    machines.follow([add_user, *others])
+    (unit := tmp_path / ARCHIVE_UNIT.name).write_text(release_file("0.5.0", f"deploy/systemd/{ARCHIVE_UNIT.name}"))
+    machines.follow([start])
+    archive_greeting(machines, "old unit")
+
+    install, *restart = manual_commands("Upgrade from 0.5.0", ACCESS_PAGE)[:3]
+    machines.check(install)
+    if needs_certificate:
+        unit.write_text(unit.read_text() + "\n".join(manual_commands("Client certificates", ACCESS_PAGE, "ini")))
+    machines.follow(restart)
+    archive_greeting(machines, "new unit")
+    archiver = machines.archiver
+    assert archiver.files() == {*FILES, "env.sh", *(CERTIFICATE if needs_certificate else ())}
+    for secret in ("PRIVATE KEY", machines.credentials["password"]):
+        assert not [name for name in archiver.files() - CERTIFICATE if secret in (archiver.folder / name).read_text()]
+
+    machines.follow([*manual_commands("Revoke it", ACCESS_PAGE), "kvclient set greeting confidential"])
+    eventually(lambda: "password" in archiver.log.read_text(), "the archiver is refused", poll_s=0.2)
+    archived = b"".join(path.read_bytes() for path in (tmp_path / "archive").glob("*/log/*.log"))
+    assert (b"new unit" in archived, b"confidential" in archived) == (True, False)
+
+    (machines.operator / "archive.password").unlink()
+    machines.follow([add_user, RESTART])
+    archive_greeting(machines, "admitted again")
+
+
+def test_compose_of_0_5_0_moves_to_a_client_certificate(tmp_path: Path, clusters: list[Cluster]) -> None:
+    clusters.append(compose := ArchivedCompose(tmp_path))
+    compose.follow()
+    require_client_certificates(compose)
+    write_archive_env(compose, tmp_path / "archive", {"ARCHIVE_INTERVAL": "2s"})
+    compose.definitions = [yaml.safe_load(release_file("0.5.0", "deploy/compose/compose.yaml"))]
+    compose.follow(manual_commands("Archive with Compose"))
+    archive_greeting(compose, "old file")
+    assert "backup.key, which cannot be revoked" in compose.archiver.log.read_text()
+
+    override = "\n".join(manual_commands("Client certificates", ACCESS_PAGE, "yaml"))
+    compose.definitions = [COMPOSE, yaml.safe_load(override)]
+    compose.follow(["docker compose up --build --wait"])
+    archive_greeting(compose, "new file")
+    assert compose.archiver.files() == FILES | CERTIFICATE

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.admin.kubernetes.pod_folders import ARCHIVER_FILES
+from tests.support.cluster.deployed_archive import ACCESS_PAGE
 from tests.support.cluster.deployments import DEPLOY, manual_commands
 from tests.support.cluster.harness import node_environment, program
 
@@ -67,3 +68,9 @@ def test_compose_accepts_the_file(checkout: Path) -> None:
     assert not {"ports", "volumes"} & archiver.keys()
     operator = checkout / "deploy/compose/kvnode-cluster/operator"
     assert {Path(each["file"]) for each in config["secrets"].values()} == {operator / name for name in ARCHIVER_FILES}
+
+    override = "\n".join(manual_commands("Client certificates", ACCESS_PAGE, "yaml"))
+    (checkout / "deploy/compose/compose.override.yaml").write_text(override)
+    config = json.loads(output("cd deploy/compose; docker-compose config --format json", checkout))
+    mounted = {each["source"] for each in config["services"]["archive"]["secrets"]}
+    assert mounted == {*ARCHIVER_FILES, "client.crt", "client.key"}

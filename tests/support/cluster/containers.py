@@ -21,6 +21,7 @@ from tests.support.cluster.harness import (
 )
 from tests.support.cluster.preloaded_resolver import PreloadedResolver
 from tests.support.cluster.tunnels import tunnel
+from tests.support.releases import COMMITS, release_file
 
 DOCKERFILE = (DEPLOY / "docker/Dockerfile").read_text().replace("\\\n", "")
 COMPOSE = yaml.safe_load((DEPLOY / "compose/compose.yaml").read_text())
@@ -28,10 +29,12 @@ NODE_SERVICES = {name: service for name, service in COMPOSE["services"].items() 
 ARCHIVE_SCRIPT = "/opt/kvnode/archive.sh"
 
 
-def archive_script(folder: Path) -> str:
+def archive_script(folder: Path, tag: str = "") -> str:
     """Return the path of a copy of the image's script that has `folder` as /etc/kvnode."""
     copy = folder.with_suffix(".sh")
-    copy.write_text((DEPLOY / "docker/archive.sh").read_text().replace(CONFIG, str(folder)))
+    path = "docker/archive.sh"
+    script = release_file(tag, f"deploy/{path}") if tag in COMMITS else (DEPLOY / path).read_text()
+    copy.write_text(script.replace(CONFIG, str(folder)))
     return str(copy)
 
 

@@ -18,6 +18,7 @@ from tests.support.cluster.deployments import CONFIG, DEPLOY, Deployment, System
 from tests.support.cluster.harness import HANG_S, eventually
 
 ARCHIVE_UNIT = DEPLOY / "systemd/kvnode-archive.service"
+ACCESS_PAGE = "../reference/ARCHIVER_ACCESS.md"
 
 
 def write_archive_env(deployment: Deployment, location: object, variables: Mapping[str, str]) -> None:
@@ -51,7 +52,8 @@ class Archiver:
 
     def start(self, command: Sequence[str], environment: dict[str, str], files: Mapping[str, Path]) -> None:
         self.stop()
-        self.folder.mkdir(exist_ok=True)
+        shutil.rmtree(self.folder, ignore_errors=True)
+        self.folder.mkdir()
         stopping = Event()
 
         def run() -> None:
@@ -71,6 +73,9 @@ class Archiver:
     def stop(self) -> None:
         self._running.close()
 
+    def files(self) -> set[str]:
+        return {path.name for path in self.folder.iterdir()}
+
 
 class ArchivedMachines(Systemd):
     def __init__(self, directory: Path) -> None:
@@ -82,6 +87,8 @@ class ArchivedMachines(Systemd):
         return super().logs() | {"archive": self.archiver.log.read_text()}
 
     def perform(self, line: str) -> None:
+        if line == "systemctl daemon-reload":
+            return
         if line not in ("systemctl enable --now kvnode-archive", "systemctl restart kvnode-archive"):
             super().perform(line)
             return
@@ -101,6 +108,7 @@ class ArchivedCompose(Compose):
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)
         self.archiver = Archiver(directory, self._reservations)
+        self.definitions = [COMPOSE]  # compose.yaml, and any override of the archiver's secrets
 
     def logs(self) -> dict[str, str]:
         return super().logs() | {"archive": self.archiver.log.read_text()}
@@ -113,7 +121,11 @@ class ArchivedCompose(Compose):
             self.archiver.stop()
         elif line.startswith("docker compose up ") and is_on:
             script = archive_script(self.archiver.folder)
-            files = {each["target"]: COMPOSE["secrets"][each["source"]]["file"] for each in service["secrets"]}
+            files = {
+                each["target"]: definition["secrets"][each["source"]]["file"]
+                for definition in self.definitions
+                for each in definition["services"]["archive"]["secrets"]
+            }
             self.archiver.start(
                 [word.replace(ARCHIVE_SCRIPT, script) for word in service["entrypoint"]],
                 self._environment | self.inner_names.environment | IMAGE_VARIABLES | service["environment"],

@@ -243,7 +243,8 @@ class Kubernetes(Containers):
                     (folder / name).write_text(text)
                 pod.mounts = {ACCOUNT: str(folder)}
             else:
-                pod.mounts = {CONFIG: str(folder), ARCHIVE_SCRIPT: archive_script(folder)}
+                tag = pod.containers[0]["image"].rpartition(":")[2]
+                pod.mounts = {CONFIG: str(folder), ARCHIVE_SCRIPT: archive_script(folder, tag)}
             for path, each in at.items():
                 if "persistentVolumeClaim" in each:
                     volume = self._claim(each["persistentVolumeClaim"]["claimName"])
