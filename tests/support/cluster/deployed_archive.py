@@ -34,7 +34,8 @@ def archive_greeting(deployment: Deployment, greeting: str) -> None:
     """Write a value, and wait until the archiver has reported it."""
     id = deployment.ids[0]
     deployment.client(id, **deployment.credentials).set("greeting", greeting)
-    seq = deployment.info(id)["commit_seq"]
+    # A follower can pass on the reply before it learns of the commit.
+    seq = max(deployment.info(each).get("commit_seq", 0) for each in deployment.ids)
 
     def is_archived() -> bool:
         return any(deployment.info(each, "all").get("archive_seq", 0) >= seq for each in deployment.ids)
