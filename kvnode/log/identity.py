@@ -73,10 +73,14 @@ def is_restored_at(origin: str, seq: int, term: int) -> bool:
     return origin.startswith(f"seq {seq} (term {term},")
 
 
+def restored_end(origin: str) -> RecordEnd:
+    """Return the log position at which a cluster was restored, or the beginning if it started empty."""
+    found = re.match(r"seq ([0-9]+) \(term ([0-9]+), checksum ([0-9a-f]+)", origin)
+    return RecordEnd(int(found[1]), int(found[2]), int(found[3], 16)) if found else RecordEnd()
+
+
 def restored_seq(origin: str) -> int:
-    """Return the seq at which a cluster was restored, or 0 if it started empty."""
-    found = re.match(r"seq ([0-9]+) ", origin)
-    return int(found[1]) if found else 0
+    return restored_end(origin).seq
 
 
 def cluster_id(members: Iterable[str], name: str = "") -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -9,7 +10,7 @@ from functools import partial
 from pathlib import Path
 
 from kvclient.cluster.node_info import NodeInfo, newest_roster
-from kvclient.cluster.view import ClusterView
+from kvclient.cluster.view import Answer, ClusterView
 from kvnode.admin.backup.create import staging_directory
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.live_cluster import LiveCluster
@@ -19,13 +20,15 @@ from kvnode.admin.members import editing
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore.comparison import Comparison
 from kvnode.admin.restore.lineage import CONFIG, PIN, Installation
-from kvnode.admin.restore.own_archive import OwnArchive
+from kvnode.admin.restore.newer_writes import NewerWrites
+from kvnode.admin.restore.own_archive import OwnArchive, archived_end
 from kvnode.admin.restore.prepare import Prepared, Review, prepare
 from kvnode.admin.restore.restore import RestoreRequest
 from kvnode.admin.restore.restore_file import NewCluster, read_header
 from kvnode.admin.restore.settings_files import edit_files, revert_file, with_new_cluster
 from kvnode.admin.restore.survivors import fetch_logs
 from kvnode.admin.restore.swap import rename_durably, too_late_to_undo
+from kvnode.admin.restore.unfinished import has_run
 from kvnode.admin.restore.user_changes import lost_user_changes
 from kvnode.admin.security import push_script
 from kvnode.admin.security.cluster_acl import ClusterAcl
@@ -53,9 +56,14 @@ class AdminHost:
         self._addresses, self._reporter = addresses, reporter
 
     def _survey(self) -> ClusterView:
-        given = self._addresses or [config.me.client_address for config in self._configs.values()]
-        survey = Survey(self._connector, [*map(Seed, given)], TIMEOUT_S)
-        return ClusterView([*survey.ask_members().answers, *survey.outsiders])
+        """The shell's addresses may be from before a change of members, so the folders' own are tried next."""
+        answers: list[Answer] = []
+        own = [config.me.client_address for config in self._configs.values()]
+        for addresses in self._addresses, [each for each in own if each not in self._addresses]:
+            if addresses and all(each.is_silent for each in answers):
+                survey = Survey(self._connector, [*map(Seed, addresses)], TIMEOUT_S)
+                answers += [*survey.ask_members().answers, *survey.outsiders]
+        return ClusterView(answers)
 
     def _ask_nodes(self, *, must_know: bool) -> dict[str, NodeInfo]:
         """Return INFO raft of the cluster's running nodes by address. Releases up to 0.3.0 report no cluster id."""
@@ -119,6 +127,7 @@ class AdminHost:
     def apply(self, new: NewCluster, file: Path) -> list[str]:
         """Update the folders, and return the lines to print. Those that already have the new name stay as they are."""
         self._check(new)
+        self._warn_if_outdated(new)
         old = [config for config in self._configs.values() if config.cluster_name != new.name]
         lost = [config.me for config in old if config.id not in new.member_ids]
         edits = {self._config_file(each.id): partial(with_new_cluster, new=new) for each in old if each.me not in lost}
@@ -139,6 +148,16 @@ class AdminHost:
             )
         cancel = f"To cancel instead: kvnode restore {shell_path(file)} --undo"
         return [*lines, "", *self._server_steps(new, file), f"  . {shell_path(self._environment)}", "", cancel]
+
+    def _warn_if_outdated(self, new: NewCluster) -> None:
+        location, last_seq = archived_end(self._root, new.identity) or ("", 0)
+        if last_seq > new.seq and not any(
+            info.cluster_id == new.id and has_run(info) for info in self._ask_nodes(must_know=False).values()
+        ):
+            writes = NewerWrites(f"the archive {location}", new.seq + 1, last_seq, last_seq - new.seq, False, True)
+            self._reporter.warn(
+                f"{writes} if the members have lost their data. Then run `kvnode restore {shlex.quote(location)}`"
+            )
 
     def _with_cluster(self, text: str, new: NewCluster, lost: Sequence[Member]) -> str:
         text = editing.with_identity(PIN.sub(r"\1", text), new.identity)
@@ -190,6 +209,8 @@ class AdminHost:
         for info in self._ask_nodes(must_know=True).values():
             if info.cluster_id == new.id and info.durable_seq > new.seq:
                 raise too_late_to_undo(new)
+        if archived_end(self._root, new.identity):
+            raise too_late_to_undo(new)
         for folder in self._root.glob(new.kept(Path(_removed("*"))).name):
             rename_durably(folder, self._root / folder.stem.removeprefix("removed-"))
         for path in (*map(self._config_file, self._configs), self._root / "push.sh", self._environment):

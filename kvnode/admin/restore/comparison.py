@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
@@ -24,8 +24,12 @@ from kvnode.admin.restore.lineage import Lineage
 from kvnode.admin.restore.newer_writes import NewerWrites, Restored
 from kvnode.admin.restore.own_archive import VARIABLE, OwnArchive
 from kvnode.admin.restore.restore import Plan
+from kvnode.admin.restore.restore_file import NewCluster
 from kvnode.admin.restore.survivors import fetch_log
+from kvnode.admin.restore.unfinished import has_run
 from kvnode.admin.sources.places import Archive, DataDirectory, Place
+from kvnode.log.directory import owners
+from kvnode.log.files import REAL
 from kvnode.log.identity import restored_seq
 from kvnode.store.setting_names import config_in
 
@@ -49,6 +53,18 @@ class Comparison:
     silent: Collection[str] = ()
     """The members that did not answer, unless a leader speaks for them or the operator has given them up."""
     directories: Sequence[Path] = ()
+
+    def without(self, repeated: NewCluster) -> Comparison:
+        """A repeated restore keeps what its own cluster has written, as long as a member still has that."""
+        own = {at for at, node in self.answers.items() if node.cluster_id == repeated.id}
+        kept = [each for each in self.directories if any(id == repeated.id for id, _ in owners(REAL, each))]
+        has_data = kept or any(has_run(self.answers[at]) for at in own)
+        return replace(
+            self,
+            pins=[each for each in self.pins if each != repeated.identity or not has_data],
+            answers={at: node for at, node in self.answers.items() if at not in own},
+            directories=[each for each in self.directories if each not in kept],
+        )
 
     def newer_writes(self, plan: Plan, state: Summary) -> list[NewerWrites]:
         """Return what the restored `state` leaves out, and warn of the places that cannot be compared."""

@@ -48,7 +48,7 @@ class Installation:
         found = {file: load({}, {}, file) for file in sorted(root.glob(f"{folder_name('*')}/{CONFIG}"))}
         self.configs = {each.id: each for file, each in found.items() if file == self.config_file(each.id)}
         self.pin = _pin_in(self.environment)
-        current = set(map(_id_of, self.configs.values()))
+        current = set(map(id_of, self.configs.values()))
         earlier = self._ids_in(f"*/{CONFIG}.before-*")
         self.lineage = Lineage(dict.fromkeys(current, self.pin) | dict.fromkeys(earlier, ""), current)
 
@@ -64,7 +64,7 @@ class Installation:
         return self._ids_in(f"*/{CONFIG}.undone") - self.lineage.identities.keys()
 
     def _ids_in(self, pattern: str) -> set[str]:
-        return {_id_of(load({}, {}, file)) for file in self.root.glob(pattern)}
+        return {id_of(load({}, {}, file)) for file in self.root.glob(pattern)}
 
 
 def _pin_in(file: Path) -> str:
@@ -72,5 +72,5 @@ def _pin_in(file: Path) -> str:
     return clean(pin[2]).lower() if pin else ""
 
 
-def _id_of(config: Config) -> str:
+def id_of(config: Config) -> str:
     return config.join or cluster_id(config.member_ids, config.cluster_name)

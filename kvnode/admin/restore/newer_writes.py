@@ -14,7 +14,7 @@ from pathlib import Path
 from kvclient.cluster.node_info import NodeInfo
 from kvnode.admin.archive.catalog import MissingRange
 from kvnode.admin.archive.reader import ArchiveReader
-from kvnode.admin.backup.data_dir import scan_directory
+from kvnode.admin.backup.data_dir import DirectoryScan, scan_directory
 from kvnode.admin.backup.source import LogSource
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.errors import Failure
@@ -97,10 +97,20 @@ def in_directory(directory: Path, restored: Restored, lineage: Collection[str]) 
     with suppress(LogError, BadRecord, OSError):
         scan, where = scan_directory(REAL, directory), str(directory)
         if scan.source.cluster_id == restored.cluster_id:
+            if _has_committed_others(scan, restored.end):
+                return between(where, restored_seq(scan.restored_from), scan.known_seq)
             return _among(where, scan.source.records(), restored.end, scan.known_seq)
         if restored.cluster_id not in lineage or scan.source.end_ms > restored.time_ms:
             return between(where, shared_seq(restored, scan.restored_from, lineage), scan.known_seq)
     return None
+
+
+def _has_committed_others(scan: DirectoryScan, end: RecordEnd) -> bool:
+    """Whether a directory contradicts the restored state, as it does if the source is a clone's."""
+    log = scan.source
+    if scan.commit_seq < end.seq:
+        return False
+    return log.begin.term < end.term if log.begin.seq > end.seq else checksum_at(log, end.seq) != end.checksum
 
 
 def in_archive(archive: ArchiveReader, restored: Restored, commit_seq: int) -> NewerWrites | None:

@@ -5,12 +5,14 @@ from __future__ import annotations
 import os
 import shlex
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from kvnode.admin.archive.folder import Folder
 from kvnode.admin.archive.stores.opening import open_store
 from kvnode.admin.archive.stores.store import Store
-from kvnode.admin.errors import Refusal
+from kvnode.admin.errors import Failure, Refusal
 from kvnode.admin.security.init_folders import OPERATOR, shell_path
 from kvnode.config.members import ConfigError
 from kvnode.config.parsing import decode_file
@@ -38,6 +40,16 @@ class OwnArchive:
         """Raises Refusal."""
         variables = _read_variables(self.file) if self.file else self.variables
         return open_store(variables.get(VARIABLE, ""), variables, timeout_s=TIMEOUT_S)
+
+
+def archived_end(root: Path, identity: str) -> tuple[str, int] | None:
+    """Return a cluster's folder in the archive and its last seq, which prove that the cluster has served."""
+    with suppress(Failure):
+        if identity and (archive := OwnArchive.find(root)):
+            folder = Folder(archive.open(), identity, lambda _: None)
+            if last_seq := folder.newest().last_seq:
+                return folder.location, last_seq
+    return None
 
 
 def _read_variables(file: Path) -> dict[str, str]:

@@ -60,9 +60,7 @@ def prepare(
         time_ms=state.time_ms,
     )
     last = None if request.again else _same_restore(new, path, lineage)
-    newer = comparison.newer_writes(plan, state)
-    # A repeated restore keeps what its own cluster has written since.
-    newer = [each for each in newer if each.continues_source or last is None]
+    newer = (comparison.without(last) if last else comparison).newer_writes(plan, state)
     review(made := Prepared(last or new, plan, state, last is not None, newer))
     if last is None:
         write_restore_file(path, new, state.path)

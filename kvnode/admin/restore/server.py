@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import IO
 
 from kvnode.admin.errors import Refusal
+from kvnode.admin.restore.lineage import id_of
 from kvnode.admin.restore.restore import writing
 from kvnode.admin.restore.restore_file import NewCluster, read_header
 from kvnode.admin.restore.settings_files import edit_files, revert_file, with_new_cluster
@@ -28,7 +29,7 @@ def apply_to_server(
         new = read_header(stream)
         cluster = owner_of(REAL, config.data, config.id, config.member_ids, config.cluster_name, config.join).cluster_id
         is_switched = config.cluster_name == new.name
-        _check_member(new, config, is_switched or cluster in new.replaces)
+        _check_member(new, config, is_switched or not {cluster, id_of(config)}.isdisjoint(new.replaces))
         if (
             not is_switched
             and not undo

@@ -25,8 +25,7 @@ from kvnode.admin.restore.restore_file import NewCluster, unpack
 from kvnode.log.directory import LOCK, is_ignored_file, lock, owners, read_identity, replacement_of
 from kvnode.log.errors import LockedError
 from kvnode.log.files import REAL, make_directories
-from kvnode.log.identity import Identity
-from kvnode.log.mark import RecordEnd
+from kvnode.log.identity import Identity, restored_end
 from kvnode.log.record import BadRecord
 
 
@@ -65,7 +64,7 @@ def _former_identities(*directories: Path) -> tuple[str, ...]:
 
 def _left_out(kept: Path, new: NewCluster) -> str:
     """The old cluster may have served since the restore was prepared, or this member did not answer then."""
-    restored = Restored(new.source_id, RecordEnd(new.seq, new.term), new.time_ms)
+    restored = Restored(new.source_id, restored_end(new.origin), new.time_ms)
     writes = in_directory(kept, restored, new.replaces) if new.source_id else None
     if writes is None:
         return ""

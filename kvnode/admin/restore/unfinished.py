@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Sequence
 
 from kvclient.cluster.node_info import NodeInfo
 from kvclient.cluster.view import ClusterView
 from kvnode.admin.restore.lineage import Installation
+from kvnode.admin.restore.own_archive import archived_end
 from kvnode.admin.security.init_folders import shell_path
 from kvnode.log.identity import EMPTY_ORIGIN, restored_seq
 
@@ -47,18 +49,28 @@ def _server_step(installation: Installation, old: Sequence[NodeInfo], new: Seque
     if any(map(has_run, new)):
         late = _ids(node for node in old if node.node in installation.configs)
         return late and f"The restored cluster has run, but {late} still has the old one. Restore that server: {how}."
+    restored = {node.node for node in new if restored_seq(node.origin)}
+    pending = ", ".join(id for id in installation.configs if id not in restored)
+    if not pending or not (has_file or restored or old or any(node.origin == EMPTY_ORIGIN for node in new)):
+        return ""
+    # Safety: The restore file would take members that have lost their disks back to the cluster's first state.
+    if archived := archived_end(installation.root, installation.pin):
+        return (
+            "The restored cluster has served, but no running member has its data. Start its members. If their data is "
+            f"lost, run `kvnode restore {shlex.quote(archived[0])}`."
+        )
     if old and not new:
         return (
             f"A restore is prepared in the folders, but the old cluster still runs on {_ids(old)}. To go on, restore "
             f"the servers: {how}. If it was practice or a mistake, run `kvnode restore --undo`."
         )
-    restored = {node.node for node in new if restored_seq(node.origin)}
-    pending = ", ".join(id for id in installation.configs if id not in restored)
-    if pending and (restored or old or any(node.origin == EMPTY_ORIGIN for node in new)):
-        return f"A restore is unfinished. Next, stop, restore and start {pending}: {how}."
-    if pending and has_file:
-        return f"The folders have a restore. If it is unfinished, stop, restore and start {pending}: {how}."
-    return ""
+    step = f"Next, stop, restore and start {pending}: {how}."
+    if restored or old:
+        return f"A restore is unfinished. {step}"
+    return (
+        f"A restore seems unfinished. {step} If the restored cluster has already served, start its members instead, or "
+        "restore its newest data."
+    )
 
 
 def _ids(nodes: Iterable[NodeInfo]) -> str:

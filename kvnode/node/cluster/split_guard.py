@@ -57,8 +57,8 @@ def outdated_directory(config: Config, cause: str) -> SecondCluster:
 
 def _replaced(config: Config, notice: Notice, last_seq: int) -> SecondCluster:
     return SecondCluster(
-        f"A restore has replaced this cluster: {notice.member} now serves one that was restored from seq {notice.seq}. "
-        f"{config.id} stops so that only one cluster serves. Its files are kept, and its log ends at seq {last_seq}. "
+        f"A restore has replaced this cluster, and {notice.member} now serves the restored one. {config.id} stops so "
+        f"that only one cluster serves. Its files are kept, and its log ends at seq {last_seq}. "
         "To see and copy the keys that the restored cluster lacks, run `kvnode recover "
         f"{shlex.quote(str(config.data))} --other-cluster --until-seq {last_seq}`, on the admin host with a copy of "
         f"that directory. If {config.id} is a member of the restored cluster, apply cluster.restore here. Otherwise "

@@ -1,7 +1,7 @@
 """Recognizes the members of a cluster that a restore has replaced, and tells them so in the handshake.
 
 The restored cluster is the *successor*. *Old members* that start again still dial the addresses of its members, which
-refuse them with ["refused", REPLACED, member id, restored seq]. An old member that accepts this notice repeats it to
+refuse them with ["refused", REPLACED, member id]. An old member that accepts this notice repeats it to
 its own peers, and stops (node/cluster/split_guard.py).
 
 Safety: only a member whose own data directory belonged to the old cluster gives the notice, and only once the successor
@@ -26,18 +26,17 @@ REMEMBERED_MS: Final = 24 * 3_600_000.0
 
 @dataclass(frozen=True, slots=True)
 class Notice:
-    """Says that `member` now belongs to a successor, which was restored at `seq` and has served."""
+    """Says that `member` now belongs to a successor that has served."""
 
     member: str
-    seq: int
 
     @staticmethod
     def parse(answer: list[Any]) -> Notice | None:
-        is_valid = answer[:2] == ["refused", REPLACED] and [type(each) for each in answer[2:4]] == [str, int]
-        return Notice(answer[2], answer[3]) if is_valid else None
+        is_valid = answer[:2] == ["refused", REPLACED] and [type(each) for each in answer[2:3]] == [str]
+        return Notice(answer[2]) if is_valid else None
 
     def refusal(self) -> list[Any]:
-        return ["refused", REPLACED, self.member, self.seq]
+        return ["refused", REPLACED, self.member]
 
 
 class Succession:
@@ -51,7 +50,7 @@ class Succession:
         """Return the notice for a node with this identity, if it must stop."""
         seq = restored_seq(self._identity.origin)
         if cluster_identity in self._identity.former_identities and self._commit_seq() > seq:
-            return Notice(self._identity.node_id, seq)
+            return Notice(self._identity.node_id)
         return None
 
     def on_foreign_member(self, cluster_id: object, member: Member) -> None:

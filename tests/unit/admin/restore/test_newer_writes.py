@@ -114,6 +114,8 @@ def test_the_folder_from_before_a_restore_leaves_out_all_of_the_current_cluster(
     assert "leaves out" not in site.run(f"restore {old}")
     assert site.run(f"restore {old} --again", 1, answer="n").count(f"to {seq}), which this restore leaves out") == 2
     assert f"(seq 2 to {seq})" in site.run(f"restore {old} --until-seq 1", 1, answer="n")
+    for _ in range(2):
+        assert "member " in site.run(f"restore {old} --until-seq 1").partition("leaves out")[0]
 
 
 def test_a_backup_of_a_clone_does_not_hide_the_members_writes(site):
@@ -123,6 +125,8 @@ def test_a_backup_of_a_clone_does_not_hide_the_members_writes(site):
     clone.run(f"backup --with-log {site.directory}/backup")
     site.write(3)
     assert "whose history differs" in site.run("restore ../backup")
+    site.write(12)
+    assert "whose history differs" in site.restore_servers("A")
 
 
 def test_a_local_cluster_compares_its_own_directories(site):

@@ -113,6 +113,6 @@ def test_a_removed_members_machine_cannot_stop_the_cluster(site):
     site.wait(3)
     site.run("member remove C")
     # B stands for a member that has missed the removal, and has met a restored C.
-    site.cluster["B"].peers.links.retire(Notice("C", 1))
+    site.cluster["B"].peers.links.retire(Notice("C"))
     site.wait(4)
     assert "restore has replaced" in site.cluster["A"].peers.links.why_refused("B")

@@ -73,6 +73,23 @@ def test_new_servers_that_were_started_too_early_are_no_lost_quorum(site, restor
     assert site.ask("DBSIZE", at=site.wait_for_leader("ABC")) == 3
 
 
+def test_a_restore_that_has_served_is_not_taken_for_an_unfinished_one(site):
+    (site.folders / "operator/archive.env").write_text(f"export ARCHIVE_LOCATION={site.archive}")
+    site.run("restore ../archive --members C")
+    site.restore_servers("C")
+    site.source()
+    seq = site.write(2, at=site.wait_for_leader("C"))
+    site.archiver.start()
+    site.wait(2)
+    site.cluster.crash("C")
+    shutil.rmtree(site.servers["C"].directory)
+    site.cluster.start("C")
+    site.wait(4)
+    assert f"`kvnode restore {site.archive}/{site.shell['KVCLIENT_CLUSTER_IDENTITY']}`" in site.run("status", 1)
+    assert f"to {seq}), which this restore leaves out" in site.run("restore operator/cluster.restore")
+    assert "has already run" in site.run("restore --undo", 2)
+
+
 def test_an_undo_that_has_not_reached_a_server_is_reported(site):
     site.run("restore ../archive")
     site.restore_servers("A")
