@@ -131,7 +131,7 @@ docs: $(VENV)/docs/.python  ## build the manual in build/manual; fails on a brok
 	$(<D)/bin/mkdocs build --strict
 
 # tests/support/suites.py assigns each test to a suite. The paths here only save the time of collecting other tests.
-DETERMINISTIC := --suite deterministic tests/costs tests/crash tests/raft tests/simulation tests/unit
+DETERMINISTIC := --suite deterministic tests/careless tests/costs tests/crash tests/raft tests/simulation tests/unit
 SMOKE := tests/cluster/test_acceptance.py tests/cluster/test_crash_replay.py tests/crash/test_wal_replay.py
 
 # mypy and the smoke tests run beside the unit tests. Their output is held back, so that the three do not mix.

@@ -66,11 +66,22 @@ class Server(Host):
         opening.mark_outdated(self.config, error)
         super().stop_itself(error)
 
-    def receive_folder(self, folder):
+    def receive_folder(self, folder, *, overwrites):
         """Copy as push.sh does. Of the new settings, a running node takes only `join`."""
-        shutil.copytree(folder, self.config_file.parent, dirs_exist_ok=True)
+        held = [] if overwrites or not self._differs_by_restore(folder) else ["kvnode.toml*"]
+        shutil.copytree(folder, self.config_file.parent, ignore=shutil.ignore_patterns(*held), dirs_exist_ok=True)
         if self.node and (join := self.load_config().join) in ("", self.cluster_id):
             self.node.config.update(join=join)
+
+    def _differs_by_restore(self, folder):
+        if not self.config_file.exists():
+            return False
+        own_folder = self.config_file.parent
+        own, new = (
+            f"kvnode.toml.before-{load({}, {}, each / 'kvnode.toml').cluster_name}" for each in (own_folder, folder)
+        )
+        is_ahead = (own_folder / own).exists() and not (folder / own).exists()
+        return own != new and ((folder / new).exists() or is_ahead)
 
     def admin_client(self):
         client = Client(self)

@@ -94,7 +94,7 @@ class Site(VirtualTools):
     def invoke(self, command, *, answer=None, stdin=b"", cwd=None, variables=None):
         """Run `kvnode COMMAND` in the folders, and return click's Result. With `answer`, its input is a terminal."""
         warn.cache_clear()
-        inherited = dict.fromkeys(name for name in os.environ if name.startswith(("KVCLIENT_", "KVNODE_")))
+        inherited = dict.fromkeys(name for name in os.environ if name.startswith(("KV", "ARCHIVE_", "XDG_")))
         env = inherited | {"HOME": str(self.directory)} | (self.shell if variables is None else variables)
         stream = io.BytesIO(stdin) if answer is None else _Keyboard(f"{answer}\n".encode() * 5)
         with chdir(cwd or self.folders):
@@ -113,13 +113,22 @@ class Site(VirtualTools):
     def source(self):
         self.shell = self.read_env()
 
+    def set_up_archive(self):
+        """Write operator/archive.env and start the archiver, as BACKUP.md says."""
+        (self.folders / "operator/archive.env").write_text(
+            f"export ARCHIVE_LOCATION={shlex.quote(str(self.archive))}\n"
+        )
+        self.archiver.start()
+
     def folder_ids(self):
         return sorted(folder.name.removeprefix("node-") for folder in self.folders.glob("node-?"))
 
-    def push(self, ids=""):
-        """Copy these folders, or all, to their servers. A new id gets a new server."""
+    def push(self, ids="", *, with_own_script=False):
+        """Copy these folders, or all, to their servers. A new id gets a new server.
+
+        Unlike push.sh, an operator's own script also overwrites the settings during an unfinished restore."""
         for id in ids or self.folder_ids():
-            self.cluster.server(id).receive_folder(self.folders / f"node-{id}")
+            self.cluster.server(id).receive_folder(self.folders / f"node-{id}", overwrites=with_own_script)
 
     # The servers
 
@@ -186,6 +195,7 @@ def _detach_from_machine(monkeypatch, random):
     """Make names repeatable, and warnings independent of this machine's disk. No test here cuts the power."""
     monkeypatch.setattr(secrets, "token_hex", lambda size: random.randbytes(size).hex())
     monkeypatch.setattr(os, "statvfs", lambda path: HALF_EMPTY_DISK)
+    monkeypatch.setattr(os, "nice", lambda increment: 0)
     for owner, name in (portability, "fsync"), (portability, "fdatasync"), (portability, "drop_cache"), (os, "fsync"):
         monkeypatch.setattr(owner, name, lambda fd: None)
 
@@ -217,7 +227,8 @@ class ArchiverUnit:
         self.is_enabled, self._service = False, None
 
     def work(self):
-        with patch("kvnode.cli.data.archive.echo", self._log):
+        """Run one round. Nobody else can act meanwhile, so a node that does not answer at once causes a timeout."""
+        with patch("kvnode.cli.data.archive.echo", self._log), patch.object(self._site, "timeout_s_max", 0.02):
             try:
                 if self._service:
                     self._resume()

@@ -10,6 +10,7 @@ import shlex
 import socket
 from concurrent.futures import Future
 from itertools import cycle
+from math import inf
 
 from kvclient.nodes import parse_node
 from kvclient.replies import Reader
@@ -58,6 +59,7 @@ class VirtualTools(System):
         self.on_sleep = lambda: None  # runs after each pause
         self.on_send = lambda id, data: None  # runs when a request has reached a node, which has not handled it yet
         self.waited_s = 0.0  # the virtual time that the last `run` took
+        self.timeout_s_max = inf  # shortens the tools' timeouts
         self._tunnels = {}
         monkeypatch.setenv("KVCLIENT_NODES", ",".join(member.client_address for member in cluster.members))
         monkeypatch.setitem(main.context_settings, "obj", self)
@@ -194,7 +196,7 @@ class _Socket(Client):
         self._received += data
 
     def settimeout(self, seconds):
-        self._timeout_s = seconds
+        self._timeout_s = min(seconds, self._tools.timeout_s_max)
 
     def sendall(self, data):
         if not self.is_closed and self.host.id not in self._tools.frozen:

@@ -58,7 +58,7 @@ def test_new_servers_that_were_started_too_early_are_no_lost_quorum(site, restor
     site.cluster.crash(*"ABC")
     for server in site.servers.values():
         shutil.rmtree(server.home)
-    site.push()
+    site.push(with_own_script=True)
     site.source()
     site.restore_servers(restored)
     site.cluster.start(*"ABC")
