@@ -98,6 +98,12 @@ def test_the_checks_detect_an_outdated_setting(monkeypatch) -> None:
         run_calm_seeds(SETTINGS)
 
 
+def test_the_checks_detect_that_a_clones_record_is_confirmed(monkeypatch) -> None:
+    monkeypatch.setattr("kvnode.admin.archive.upstream.Upstream._confirm", lambda *_: None)
+    with pytest.raises(Violation, match=r"S35 .* clone's record"):
+        run_calm_seeds(ARCHIVE)
+
+
 def test_the_checks_detect_an_uncommitted_record_in_the_archive(monkeypatch) -> None:
     add = Batch.add
     monkeypatch.setattr(Batch, "add", lambda self, data, until_seq: add(self, data))

@@ -7,10 +7,17 @@ from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
+from itertools import cycle
+from pathlib import Path
 from random import Random
 from threading import Event
 from typing import Any
 
+from kvnode.admin.archive.contents import Batch
+from kvnode.admin.archive.folder import Folder
+from kvnode.admin.archive.histories import location_of
+from kvnode.admin.archive.stores.directory import DirectoryStore
+from kvnode.log.record import encode
 from tests.support.cluster.harness import HANG_S, Cluster, eventually, node_environment, parse_info, program
 from tests.torture.checks import require
 from tests.torture.mixed.application import RECONNECT_S
@@ -22,12 +29,13 @@ KEYS = 200
 
 
 class Backups:
-    """The tools write their output to archive.out, recover.out and restore.out."""
+    """The tools write their output to archive.out, recover.out, verify.out and restore.out."""
 
     def __init__(self, cluster: ChangingCluster, counts: Counter[str]) -> None:
         self._cluster, self._counts = cluster, counts
         self._location = str(cluster.directory / "archive")
-        self._archiver: subprocess.Popen[bytes] | None = None
+        self._archivers: list[subprocess.Popen[bytes]] = []
+        self._intervals = cycle(("1s", "3s"))
         self._processes: list[subprocess.Popen[bytes]] = []
 
     def close(self) -> None:
@@ -56,19 +64,23 @@ class Backups:
     # The archive
 
     def restart_archiver(self) -> None:
-        if self._archiver is not None:
-            self._check_archiver()
-            self._archiver.kill()
-        self._archiver = self._launch("archive", self._location, *self._connection_options())
+        """Replace the older of two archivers, which race for the same seqs."""
+        if self._archivers:
+            self._check_archivers()
+            self._archivers.pop(0).kill()
+        while len(self._archivers) < 2:
+            options = f"--interval={next(self._intervals)}", *self._connection_options()
+            self._archivers.append(self._launch("archive", self._location, *options))
 
-    def _check_archiver(self) -> None:
-        self._require(self._archiver is not None and self._archiver.poll() is None, "archive", "has failed")
+    def _check_archivers(self) -> None:
+        self._require(all(each.poll() is None for each in self._archivers), "archive", "has failed")
+        self._require(not any(Path(self._location).glob("*/conflicts")), "archive", "has taken a fault for a clone")
 
     def wait_for_archive(self) -> None:
         """Wait until every member reports that its committed log is archived. No client may be writing."""
 
         def is_archived() -> bool:
-            self._check_archiver()
+            self._check_archivers()
             infos = map(self._cluster.info, self._cluster.ids)
             return all(
                 (each.get("archive_seq"), each.get("archive_lag_ms")) == (each["commit_seq"], 0) for each in infos
@@ -80,13 +92,30 @@ class Backups:
         """Check that a node restored from the archive has the cluster's data, which must no longer change."""
         digest = self._cluster.wait_until_equal()
         self.wait_for_archive()
+        history = self._add_run_of_clone()
         with closing(Cluster(self._cluster.directory / "restored", "A", {"cluster_name": "restored"})) as restored:
             target = "--id=A", "--cluster-name=restored", f"--cluster={restored.spec}", f"--data={restored.data('A')}"
-            self._require(self._launch("restore", self._location, *target).wait(HANG_S) == 0, "restore", "has failed")
+            self._require(self._launch("restore", history, *target).wait(HANG_S) == 0, "restore", "has failed")
             restored.start()
             restored.wait_for_leader()
             require(restored.wait_until_equal() == digest, "the archive restores other data than the cluster has")
         self._counts["restores"] += 1
+
+    def _add_run_of_clone(self) -> str:
+        """Add a clone's run, which the tools must notice. Return the location of the cluster's history."""
+        cluster, store = self._cluster, DirectoryStore(Path(self._location))
+        folder = Folder(store, store.folders()[0], print)
+        last, batch = folder.catalog().log[-1], Batch()
+        end, time_ms = folder.read_end(last)
+        batch.add(encode(end.checksum, end.seq + 1, end.term, time_ms, end.seq, [("SET", b"clone", b"1")]).raw)
+        folder.create(batch.run().name, batch.data())
+
+        def is_reported() -> bool:
+            return all(cluster.info(id).get("archive_state") == "conflict" for id in cluster.ids)
+
+        eventually(is_reported, "every member reports the clone", poll_s=RECONNECT_S)
+        self._require(self._launch("verify", self._location).wait(HANG_S) == 1, "verify", "has missed the clone")
+        return location_of(folder, last.end)
 
     # Recovery
 

@@ -3,7 +3,7 @@
 A cluster with TLS serves the string workloads and the application of application.py. Every round pauses the clients,
 freezes a node, writes a checkpoint and adds or removes a member, among random faults. Nodes restart with their first
 member list. Once the cluster has recovered, an endless script is killed and one member loses its disk. The traffic
-then stops for the checks. An archiver runs throughout, and each round recovers deleted keys (backups.py).
+then stops for the checks. Two archivers run throughout, and each round recovers deleted keys (backups.py).
 In the end, the workers must empty the queues above `maxmemory`.
 """
 

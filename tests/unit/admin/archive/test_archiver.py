@@ -306,3 +306,56 @@ def test_the_user_needs_backup_and_all_keys(site, monkeypatch, rules, code):
 @pytest.mark.parametrize("keep", ["14", "6m", "0d", "-1d", "1.5d", ""])
 def test_an_unclear_retention_is_refused(keep):
     assert "such as 90min" in output_of("archive", "archive", "--keep", keep, code=2)
+
+
+def test_a_long_interval_saves_uploads_and_raises_no_alarm(site):
+    site.write("CONFIG CLUSTERSET archive_lag_warn_ms 2s")
+    uploads = []
+
+    def scenario():
+        for _ in range(3):
+            assert not site.warnings()
+            site.write()
+            yield
+            uploads.append(len(site.files(".log")))
+
+    site.serve(scenario(), "--interval", "25s")
+    assert uploads == [1, 1, 2]
+    site.assert_complete()
+
+
+def test_a_checkpoint_ends_a_long_interval_early(make_site):
+    site = make_site(retain_bytes=0)
+
+    def scenario():
+        site.compact()
+        yield
+
+    site.serve(scenario(), "--interval", "1d")
+    site.assert_complete()
+
+
+@pytest.mark.parametrize("options", [["0s"], ["5"], ["2d"], ["5s", "--once"]])
+def test_an_unusable_interval_is_refused(options):
+    assert "--interval" in output_of("archive", "archive", "--interval", *options, code=2)
+
+
+def test_status_warns_while_lost_objects_cannot_be_replaced(site, monkeypatch):
+    monkeypatch.setattr(service, "UPKEEP_S", 0)
+    site.runs(3)
+
+    def fail(*_):
+        raise StoreFailure("the bucket is full")
+
+    def scenario():
+        yield
+        site.files(".log")[1].unlink()
+        with monkeypatch.context() as patch:
+            patch.setattr(DirectoryStore, "create", fail)
+            yield from range(2)
+            assert "has lost objects" in site.warnings()
+        yield
+
+    site.serve(scenario())
+    assert not site.warnings()
+    site.assert_complete()

@@ -6,7 +6,7 @@ from kvclient.requests import parse_info
 from kvnode.diagnosis.archive import archive_lines, archive_warnings
 from kvnode.log.record import BadRecord, check_chain, encode, split
 from kvnode.node.monitoring import archive
-from kvnode.node.protocol.reports import ArchiveProgress
+from kvnode.node.protocol.reports import ArchiveProgress, ArchiverReport
 from tests.support.cli.views import node_info
 from tests.support.small_cluster import led_by
 
@@ -186,7 +186,7 @@ def test_nothing_is_logged_or_sent_below_version_4():
 
 def test_a_wrong_report_hides_no_later_lag():
     cluster = archived()
-    for arguments in "-1 1", "1 2", "x 1", "1":
+    for arguments in "-1 1", "1 2", "x 1", "1", "1 1 ok", "1 1 fine 0", "1 1 ok -1", "1 1 ok 86400001":
         assert cluster.client("A").ask(f"BACKUP ARCHIVED {arguments}").startswith("-ERR")
     report(cluster, "A", 2**63 - 1)
     write(cluster)
@@ -205,3 +205,35 @@ def test_all_members_keep_the_log_that_the_slower_archiver_needs(is_empty):
         write(cluster, "SAVE")
         cluster.run(200)
     assert [info(cluster, id)["oldest_seq"] > 1 for id in "ABC"] == [is_empty] * 3
+
+
+def test_a_missing_or_silent_archiver_is_reported_without_any_lag(monkeypatch):
+    monkeypatch.setattr("kvnode.diagnosis.archive.SILENCE_MS_MIN", 0)
+    cluster = led_by("A")
+    write(cluster, "CONFIG CLUSTERSET archive_lag_warn_ms 1s")
+    assert "No archiver has reported" in archive_warnings(node_info(cluster, "A"))[0]
+    report(cluster, "B")
+    assert not archive_warnings(node_info(cluster, "A"))
+    cluster.run(1000)
+    assert "No archiver has checked the archive for more than 1 s" in archive_warnings(node_info(cluster, "A"))[0]
+
+
+def test_a_problem_survives_a_restart_and_lasts_until_an_archive_has_caught_up():
+    cluster = archived()
+    assert cluster.client("B").ask("BACKUP ARCHIVED 0 1 conflict 0") == b"OK"
+    cluster.run(100)
+    cluster.crash("B")
+    cluster.start("B")
+    cluster.run(1200)
+    report(cluster, "B", 1)
+    assert field(cluster, "state") == ["conflict"] * 3
+    report(cluster, "C")
+    assert field(cluster, "state") == ["ok"] * 3
+
+
+def test_no_state_is_sent_below_version_5():
+    cluster = archived(cluster_version_max=4)
+    cluster.hold("B>A")
+    report(cluster, "B")
+    assert cluster.messages("B>A", ArchiveProgress)
+    assert not cluster.messages("B>A", ArchiverReport)
