@@ -23,6 +23,7 @@ from benchmarks.systems.processes import resident_bytes
 from kvnode.admin.archive.names import Base, Run
 from kvnode.log.checkpoint import DIGEST_BYTES, MAGIC
 from kvnode.log.record import frame
+from kvnode.versions import SUPPORTED
 from tests.support.cluster.harness import Cluster, eventually, node_environment, program
 from tests.support.cluster.s3_stand_in import MemoryBucket, serving
 
@@ -76,7 +77,7 @@ class LargeBucket(MemoryBucket):  # type: ignore[misc]
 
 
 def _empty_checkpoint(seq: int, time_ms: int) -> tuple[bytes, str]:
-    header = frame(msgpack.packb([MAGIC, 1, "0" * 16, seq, 1, 0, time_ms]))[0]
+    header = frame(msgpack.packb([MAGIC, 2, "0" * 16, seq, 1, 0, time_ms, SUPPORTED]))[0]
     digest = blake2b(header, digest_size=DIGEST_BYTES).digest()
     return header + frame(msgpack.packb(["end", 0, 0, digest]))[0], digest.hex()
 

@@ -79,10 +79,14 @@ class Folder:
 
     # Listing
 
-    def catalog(self) -> Catalog:
-        """List everything. Only readers do that."""
-        listings = self._checkpoints, self._log, self._conflicts
-        return _settled(lambda: Catalog(chain.from_iterable(each.objects() for each in listings), self.corrupt))
+    def catalog(self, from_seq: int = 0) -> Catalog:
+        """List everything from a seq on. An archiver never does that."""
+
+        def attempt() -> Catalog:
+            objects = chain(self._checkpoints.objects(from_seq), self._log.objects(from_seq), self._conflicts.objects())
+            return Catalog(objects, self.corrupt, from_seq)
+
+        return _settled(attempt)
 
     def newest(self, near_seq: int = 0) -> Catalog:
         """List the last checkpoints and runs, or all of a small archive. A good guess of its end saves requests."""
@@ -93,6 +97,15 @@ class Folder:
             return self._catalog_of(log, parts.objects)
 
         return _settled(attempt)
+
+    def newest_state(self, near_seq: int) -> Catalog:
+        """Like `newest`, but list all runs that the newest state needs, however many those are."""
+        found = self.newest(near_seq)
+        from_seq, step = found.from_seq, found.last_seq + 1 - found.from_seq
+        while found.bases and found.listed_after(seq := found.bases[-1].seq) > seq:
+            from_seq, step = max(0, min(from_seq, seq) - step), 4 * step  # A run may start before the checkpoint.
+            found = self.catalog(from_seq)
+        return found
 
     def window(self, from_seq: int) -> Catalog:
         """List the next runs that start at `from_seq` or later, and the checkpoints after the gaps among them."""

@@ -13,6 +13,7 @@ from kvclient.cluster.view import ClusterView
 from kvclient.identity import IDENTITY_VARIABLE
 from kvclient.nodes import clean
 from kvnode.admin.archive.folder import Folder
+from kvnode.admin.archive.histories import Histories
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.survey import survey
 from kvnode.admin.errors import Failure, NoAnswer
@@ -69,11 +70,13 @@ def archive_warnings(archive: OwnArchive, view: ClusterView, connector: Connecto
 
 def _check_folder(archive: OwnArchive, view: ClusterView, connector: Connector) -> list[str]:
     folder = Folder(archive.open(), view.identity, lambda _: None, connector.system)
-    found, reported_seq = folder.catalog(), view.main.archive_seq or 0
+    found, reported_seq = folder.newest_state(view.main.commit_seq), view.main.archive_seq or 0
+    if Histories(folder, found).are_several():
+        return [f"Clusters with different histories have used {folder.location}. `kvnode verify` describes them."]
     if not found.bases:
         return [f"{folder.location} cannot restore this cluster. {_START}. {_SKIP}."]
     runs = found.runs_after(found.bases[-1].seq)
-    end = folder.read_run(runs[-1]).end if runs else folder.read_base(found.bases[-1])[0].end
+    end, _ = folder.read_end(runs[-1] if runs else found.bases[-1])
     if end.seq < reported_seq:
         return [
             f"{folder.location} restores only seq {end.seq}, although an archiver has reported seq {reported_seq}. "

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from kvclient.cluster.node_info import NodeInfo
 from kvnode.admin.archive.folder import Folder, identities_in
+from kvnode.admin.archive.histories import split_history
 from kvnode.admin.archive.reader import ArchiveReader
 from kvnode.admin.archive.stores.opening import is_url
 from kvnode.admin.archive.stores.patient import PatientStore
@@ -140,7 +141,7 @@ class Comparison:
 
 def _archive_of(source: LogSource) -> OwnArchive | None:
     """Return the location that contains the source's folder, and so those of the clusters that have replaced it."""
-    found = re.fullmatch(r"(.+)/[0-9a-f]{32}", source.path) if isinstance(source.path, str) else None
+    found = re.fullmatch(r"(.+)/[0-9a-f]{32}", split_history(source.path)[0]) if isinstance(source.path, str) else None
     return OwnArchive(None, {**os.environ, VARIABLE: found[1]}) if found else None
 
 

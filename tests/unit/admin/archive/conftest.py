@@ -81,9 +81,11 @@ class Site(VirtualTools):
         self.cluster, self.digests = original, digests
         original.run(max(0, clone.now_ms - original.now_ms))
 
-    def warnings(self):
+    def warnings(self, *, is_strict=False):
+        """Return what `status` warns of the archive. With --strict, it always fails, because nothing is secured."""
         self.cluster.run(200)
-        return " ".join(each for each in json.loads(self.run("status --json"))["warnings"] if "archiv" in each)
+        output = self.run("status --json --strict", code=1) if is_strict else self.run("status --json")
+        return " ".join(each for each in json.loads(output)["warnings"] if "archiv" in each)
 
     def archive(self, *options, code=0):
         return output_of("archive", "archive", "--once", *options, code=code)

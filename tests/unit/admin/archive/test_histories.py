@@ -10,6 +10,7 @@ from kvnode.admin.archive import pruning
 from kvnode.admin.archive.catalog import Catalog
 from kvnode.admin.archive.upstream import Upstream
 from kvnode.admin.errors import Failure, Refusal
+from kvnode.admin.restore.own_archive import VARIABLE
 from tests.support.cli.running import output_of
 
 
@@ -98,6 +99,17 @@ def test_the_archiver_of_an_idle_cluster_notices_a_clone_at_its_next_look(site, 
     with pytest.raises(Refusal, match="another location"):
         upload()
     assert restorable(site) == [digest(site), staging]
+
+
+def test_a_strict_status_sees_a_conflict_before_the_archiver_does(site, monkeypatch):
+    monkeypatch.setenv(VARIABLE, "archive")
+    clone = site.clone()
+    site.runs(1)
+    site.archive()
+    assert not site.warnings(is_strict=True)
+    with site.at(clone):
+        site.archive(code=2)
+    assert "different histories" in site.warnings(is_strict=True)
 
 
 def test_all_members_learn_of_a_clone_of_the_whole_cluster(make_site):

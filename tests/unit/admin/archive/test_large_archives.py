@@ -14,6 +14,7 @@ from kvnode.admin.archive.names import LOG, Run
 from kvnode.admin.archive.stores.directory import DirectoryStore
 from kvnode.admin.archive.stores.store import StoreRefusal
 from kvnode.admin.archive.upstream import Upstream
+from kvnode.admin.restore.own_archive import VARIABLE
 from kvnode.cli.progress import REPORTER
 from tests.support.forms import size
 
@@ -103,6 +104,16 @@ def test_a_lost_run_is_noticed_and_replaced_in_any_window(site, lost):
     assert site.serve(scenario()).count("has lost objects") == 1
     site.assert_complete()
     assert not site.warnings()
+
+
+def test_a_strict_status_lists_all_runs_of_the_newest_state(site, monkeypatch):
+    monkeypatch.setenv(VARIABLE, "archive")
+    site.runs(8)
+    base, seqs = site.add_base(), site.runs(12)
+    site.archive()
+    assert not site.warnings(is_strict=True)
+    site.run_with(seqs[0]).unlink()
+    assert f"restores only seq {base}," in site.warnings(is_strict=True)
 
 
 def test_a_loss_before_the_newest_checkpoint_is_reported_once(site):
