@@ -91,7 +91,10 @@ def test_once_without_a_quorum_fails(make_site, monkeypatch):
 
 def test_a_member_that_restarts_with_another_history_is_not_archived(make_site):
     site = make_site("ABC")
-    site.runs(1)
+    upstream, running = Upstream(site.connector(), ["host:3000"]), Archiver(site.folder(), REPORTER)
+    upstream.identity()
+    running.upload_run(upstream, 0)
+    upstream.close()  # It will connect to A again.
     seq, cluster = site.write(), site.cluster
     site.write()
     records = cluster.hosts["A"].records[:-2]
@@ -103,6 +106,7 @@ def test_a_member_that_restarts_with_another_history_is_not_archived(make_site):
     cluster.hosts["A"].records = records
     cluster.partition("A")
     cluster.start("A")
+    running.upload_run(upstream, 0)
     site.uploader()()
     cluster.heal()
     cluster.run(3000)
