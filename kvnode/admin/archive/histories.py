@@ -11,6 +11,7 @@ import re
 from array import array
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import cached_property
 from itertools import islice
 
 from kvnode.admin.archive.catalog import Catalog
@@ -131,12 +132,22 @@ class Histories:
         runs = self._found.usable_runs
         indexes = [each for each in self._found.indexes_with(end.seq) if self._has(runs[each], end)]
         while indexes:
-            yield indexes[0]
-            run = runs[indexes[0]]
+            first = self._follows_alone.rindex(False, 0, indexes[0] + 1)
+            yield from range(indexes[0], first - 1, -1)
+            run = runs[first]
             indexes = self._found.indexes_with(seq := run.first_seq - 1)
             if len(indexes) > 1 or seq in self._gap_ends or (indexes and runs[indexes[0]].last_seq != seq):
                 start = Point(seq, self._folder.checksum_at(run, seq) or 0)
                 indexes = [each for each in indexes if self._has(runs[each], start)]
+
+    @cached_property
+    def _follows_alone(self) -> bytearray:
+        """For each usable run, whether the previous one ends right before it, and is the only object with that seq."""
+        flags, previous_seq, earlier_seq = bytearray(), -1, -1
+        for first_seq, last_seq in self._found.usable_runs.seqs():
+            flags.append(earlier_seq < previous_seq == first_seq - 1 and previous_seq not in self._gap_ends)
+            previous_seq, earlier_seq = last_seq, max(earlier_seq, previous_seq)
+        return flags
 
     def _has(self, stored: Run | Base, point: Point) -> bool:
         with suppress(UnusableError):
