@@ -1,8 +1,9 @@
-"""Runs `kvnode archive` and `kvnode recover` through the faults of a mixed run."""
+"""Runs `kvnode archive`, `recover` and `branch` through the faults of a mixed run."""
 
 from __future__ import annotations
 
 import subprocess
+import sys
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -26,10 +27,19 @@ from tests.torture.mixed.connection import Connection
 
 DATABASE = 2
 KEYS = 200
+USE_BRANCH = f"""
+import os, sys, redis
+client = redis.Redis.from_url(os.environ["REDIS_URL"], single_connection_client=True)
+client.select({DATABASE})
+values = client.mget(f"{{sys.argv[1]}}:{{number}}" for number in range({KEYS}))
+assert values == [b"old %d" % number for number in range({KEYS})], values
+client.flushall()
+"""
+"""Checks the deleted keys in a branch. Then it deletes everything, which the cluster's checks must not notice."""
 
 
 class Backups:
-    """The tools write their output to archive.out, recover.out, verify.out and restore.out."""
+    """Each tool writes its output to a file such as archive.out."""
 
     def __init__(self, cluster: ChangingCluster, counts: Counter[str]) -> None:
         self._cluster, self._counts = cluster, counts
@@ -45,7 +55,7 @@ class Backups:
 
     def _launch(self, tool: str, *arguments: str) -> subprocess.Popen[bytes]:
         directory = self._cluster.directory
-        environment = node_environment() | {"XDG_STATE_HOME": str(directory / "state")}
+        environment = node_environment() | {"XDG_STATE_HOME": str(directory / "state"), "TMPDIR": str(directory)}
         command = [*program("kvnode"), tool, *arguments]
         with self._cluster.output(tool).open("ab") as output:
             process = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
@@ -121,7 +131,9 @@ class Backups:
 
     @contextmanager
     def recovering(self, prefix: str, random: Random, within_s: float) -> Iterator[None]:
-        """Delete keys and write one again. Recover them during the block, which must leave the cluster healthy."""
+        """Delete keys and write one again. Recover them during the block, which must leave the cluster healthy.
+
+        Meanwhile, branches of the cluster and of the archive must have the old values."""
         values = {f"{prefix}:{number}": b"old %d" % number for number in range(KEYS)}
         *_, info = self._ask(
             ["MSET", *(word for pair in values.items() for word in pair)], ["DBSIZE"], ["INFO", "raft"]
@@ -132,23 +144,32 @@ class Backups:
         source = random.choice(([], [self._location]))
         arguments = [*source, f"--until-seq={seq}", f"--match={prefix}:*", "--yes", *self._connection_options()]
         is_over = Event()
-        with ThreadPoolExecutor(1) as thread:
-            recovery = thread.submit(self._recover, arguments, random.uniform(0, within_s), is_over)
+        branch = [f"--until-seq={seq}", "--", sys.executable, "-c", USE_BRANCH, prefix]
+        commands = [
+            ("recover", arguments),
+            ("branch", [*self._connection_options(), *branch]),
+            ("branch", [self._location, *branch]),
+        ]
+        with ThreadPoolExecutor(len(commands)) as threads:
+            tasks = [threads.submit(self._repeat, *each, random.uniform(0, within_s), is_over) for each in commands]
             try:
                 yield
-                eventually(recovery.done, "kvnode recover succeeds")
+                eventually(lambda: all(task.done() for task in tasks), "kvnode recover and branch succeed")
             except BaseException:
                 is_over.set()
                 self.close()
                 raise
-        recovery.result()
+        for task in tasks:
+            task.result()
         self._require(self._ask(["MGET", *values]) == [[*values.values()]], "recover", "has left wrong values")
         self._counts["recoveries"] += 1
+        self._counts["branches"] += 2
 
-    def _recover(self, arguments: list[str], wait_s: float, is_over: Event) -> None:
+    def _repeat(self, tool: str, arguments: list[str], wait_s: float, is_over: Event) -> None:
         """Repeat the command while faults make it fail, as its errors advise."""
-        while not is_over.wait(wait_s) and self._launch("recover", *arguments).wait(2 * HANG_S) != 0:
-            self._counts["recoveries repeated"] += 1
+        while not is_over.wait(wait_s) and self._launch(tool, *arguments).wait(2 * HANG_S) != 0:
+            self._require(True, tool, "has crashed, or served wrong values")
+            self._counts[f"{tool} repeated"] += 1
             wait_s = 1.0
 
     def _ask(self, *commands: list[Any]) -> list[Any]:
