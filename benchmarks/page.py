@@ -288,6 +288,16 @@ def archive(parts: Parts) -> Iterator[str]:
         )
 
 
+def branch(parts: Parts) -> Iterator[str]:
+    part = _part(parts, "branch")
+    rows = []
+    for source in ("cluster", "archive", "backup"):
+        for size in part.sizes(f"branch {source}"):
+            change = partial(_change, part, [f"{how} {source}/{size}" for how in ("restore", "branch")], "kvnode")
+            rows.append([source.capitalize(), f"{size:,}", *change("seconds", ".1f"), change("cpu_seconds", ".1f")[2]])
+    yield from table(["Source", "Keys", "Restore and start", "Branch", "Ratio", "Range", "Ratio of CPU time"], rows)
+
+
 def archive_memory(parts: Parts) -> Iterator[str]:
     part = _part(parts, "archive")
     rows = []
@@ -526,6 +536,7 @@ BLOCKS: dict[str, Block] = {
     "recover": recoveries,
     "archive": archive,
     "archive_memory": archive_memory,
+    "branch": branch,
     "collection_growth": collection_growth,
     "collection_memory": collection_memory,
     "throughput": set_throughput,

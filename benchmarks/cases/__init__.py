@@ -7,6 +7,7 @@ from collections.abc import Callable
 from benchmarks.bench import Bench, Measured
 from benchmarks.cases import (
     archiving,
+    branching,
     catch_up,
     checkpoints,
     cliffs,
@@ -43,6 +44,7 @@ CASES: dict[str, Callable[[Bench], Measured]] = {
     "import": importing.measure,
     "follow": following.measure,
     "archive": archiving.measure,
+    "branch": branching.measure,
     "expiry": expiry.measure,
     "start": start.measure,
     "shapes": shapes.measure,
