@@ -19,6 +19,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
+from kvnode.admin.archive.histories import split_history
 from kvnode.admin.backup.create import staging_directory
 from kvnode.admin.errors import Refusal
 from kvnode.admin.paths import path_of
@@ -74,7 +75,8 @@ def building_in(folder: Path, source: str | None) -> Iterator[Path]:
 def _refuse_nesting(folder: Path, source: str | None) -> None:
     """Safety: A branch writes neither to its source nor to any node's data directory."""
     place = Path(os.path.realpath(folder))
-    if source and place.is_relative_to(os.path.realpath(path_of(source.removeprefix("file://")))):
+    location = split_history(source)[0].removeprefix("file://") if source else ""
+    if location and place.is_relative_to(os.path.realpath(path_of(location))):
         raise Refusal(f"the branch would be in its source, {source}; choose a --data outside it")
     for path in (place, *place.parents):
         if (path / identity.NAME).is_file() and (path / hard_state.NAME).is_file():

@@ -108,7 +108,10 @@ def test_productions_variables_reach_neither_the_node_nor_the_command(spawn):
 
 @pytest.mark.root
 def test_a_disk_with_space_for_the_data_but_not_for_the_log_is_an_error(spawn):
-    mounted = 'mount -t tmpfs -o size=256k small tmp; exec "$@"'
+    mount = "mount -t tmpfs -o size=256k small tmp"
+    if subprocess.run(["sh", "-c", f"unshare --mount {mount}"], check=False).returncode:
+        pytest.skip("small disks are not available here")
+    mounted = f'{mount}; exec "$@"'
     tool = spawn("branch", BACKUP, setup=f'set -- unshare --mount sh -ec {shlex.quote(mounted)} sh "$@"')
     assert "too full for the node's log" in finish(tool, 1)[1]
 
