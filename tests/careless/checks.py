@@ -11,7 +11,7 @@ NEWER_WRITES = re.compile(
     r"(?:member (\w)|([./]\S+))(?:, [^\n]*?,)? has (?:up to )?(\d+) newer writes? \(seq (\d+)(?: to (\d+))?\)"
 )
 UNCOMPARED_HISTORY = re.compile(r"(\S+)/history-\S+\n.*\(seq \d+ to (\d+)\)")
-RETIRED = re.compile(r"log ends at seq (\d+)\. .*?`kvnode (recover .*?)`")
+RETIRED = re.compile(r"log ends at seq (\d+)\. .*`kvnode recover \S+ --other-cluster --until-seq \1`")
 
 
 class Checks:
@@ -87,10 +87,9 @@ class Checks:
                 is_warned, "a practice run is warned", "it does not ask, or does not point to `kvnode branch`"
             )
 
-    def resume_restore(self):
-        result = self._console.kvnode("restore operator/cluster.restore")
-        if result.exit_code == 0:
-            self._undone.discard(self._console.last_restore().identity)
+    def resume_restore(self, file):
+        result = self._console.kvnode(f"restore {file}")
+        self._undone.discard(self._site.read_env()[IDENTITY_VARIABLE])
         return result
 
     def undo(self):
@@ -109,14 +108,15 @@ class Checks:
     def account_for_writes(self, leader):
         """No tool can give the seqs of a write whose last copy was destroyed. Any other one needs a report."""
         ledger = self._ledger
-        status = self._console.kvnode("status").output
+        self.read_exit_messages()
         standing = [keys for identity, keys in ledger.reported.items() if identity not in self._undone]
         served = self._served_keys(leader)
         fates = {
             "served": served,
             "reported by restore": ledger.given_up,
             "reported by a superseded restore": set().union(*standing),
-            "counted by an old member's recover command": self._preview_recoveries(served, status),
+            "reported by a retired member": ledger.retired,
+            "on an old member that status names": self._on_named_old_members(),
             "destroyed with its machines": ledger.destroyed,
         }
         missing = set(ledger.writes)
@@ -125,22 +125,13 @@ class Checks:
             missing -= keys
         self._require(not missing, "every write is served or reported", f"nothing covers {ledger.describe(missing)}")
 
-    def _preview_recoveries(self, served, status):
-        """Run the command that an old member or `status` prints, and return the keys that it counts as missing."""
-        counted = set()
+    def _on_named_old_members(self):
+        """No tool reads an old member that gets no notice. `status` must name it, and the command that does."""
+        status, keys = self._console.kvnode("status").output, set()
         for id, server in self._site.servers.items():
-            if found := RETIRED.search(server.why_stopped):
-                command = found[2]
-            elif found := re.search(rf"before the restore .*\b{id} at .*`kvnode (recover .*?)`", status):
-                command = re.sub(r"\b(COPY|DIR)\b", str(server.directory), found[1])
-            else:
-                continue
-            if lacking := (keys_in(server.directory) & self._ledger.writes.keys()) - served - counted:
-                output = self._console.kvnode(command, answer="n").output
-                found = re.search(r"(\d+) keys? missing", output)
-                self._require(found and int(found[1]) >= len(lacking), "recover counts an old member's writes", output)
-                counted |= lacking
-        return counted
+            if not server.why_stopped and re.search(rf"before the restore .*\b{id} at .*`kvnode recover ", status):
+                keys |= keys_in(server.directory)
+        return keys
 
     def _served_keys(self, leader):
         return {key.decode() for key in self._site.ask("KEYS *", leader)}

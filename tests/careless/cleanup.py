@@ -23,8 +23,9 @@ class Cleanup:
         self._console, self._checks, self._site, self._random = console, checks, console.site, random
         self._remedies = {
             r"Run `\. \S+env\.sh`": console.source,
-            r"cluster has run on .*\. Run `kvnode restore|changed only some of the folders": self.finish_restore,
-            rf"undone in the folders, but not on {IDS}": self.undo_servers,
+            r"its cluster has run on .*\. Run `kvnode restore (\S+)`": self.resume,
+            r"changed only some of the folders": self.finish_restore,
+            rf"undone in the folders, but not on {IDS}(?:.* the file (\S+)\.)?": self.undo_servers,
             r"If their data is lost, run `kvnode restore (\S+)`": self.restore,
             r"To go on, restore the servers.*`kvnode restore --undo`": self.finish_or_undo,
             rf"(?:stop, restore and start|has run, but) {IDS}": self.finish_restore,
@@ -87,19 +88,23 @@ class Cleanup:
         self._console.source()
         return True
 
-    def undo_servers(self, ids):
+    def undo_servers(self, ids, file=None):
         console = self._console
         for id in ids_in(ids):
             if id in console.installed():
                 console.stop(id)
-                console.server_step(id, "--undo")
+                console.server_step(id, "--undo", file and self._site.folders / file)
                 console.start(id)
+
+    def resume(self, file):
+        result = self._checks.resume_restore(file)
+        self._console.source()
+        return result.exit_code == 0
 
     def finish_restore(self, ids=""):
         console = self._console
-        if self._checks.resume_restore().exit_code:
+        if not self.resume("operator/cluster.restore"):
             return False
-        console.source()
         for id in ids_in(ids) or console.last_restore().member_ids:
             if id not in console.installed():
                 console.push(id)

@@ -19,6 +19,7 @@ import secrets
 import shlex
 import shutil
 import signal
+import socket
 import sys
 from contextlib import chdir
 from random import Random
@@ -195,9 +196,16 @@ def _detach_from_machine(monkeypatch, random):
     """Make names repeatable, and warnings independent of this machine's disk. No test here cuts the power."""
     monkeypatch.setattr(secrets, "token_hex", lambda size: random.randbytes(size).hex())
     monkeypatch.setattr(os, "statvfs", lambda path: HALF_EMPTY_DISK)
+    for name in "connect", "connect_ex":
+        monkeypatch.setattr(socket.socket, name, _refuse_real_connection)
     monkeypatch.setattr(os, "nice", lambda increment: 0)
     for owner, name in (portability, "fsync"), (portability, "fdatasync"), (portability, "drop_cache"), (os, "fsync"):
         monkeypatch.setattr(owner, name, lambda fd: None)
+
+
+def _refuse_real_connection(sock, address):
+    """`kvnode recover` bypasses the System, and the servers' addresses may belong to somebody on the real network."""
+    raise AssertionError(f"a command of a virtual site has tried to open a real connection to {address}")
 
 
 class _RoundOver(BaseException):
