@@ -9,6 +9,10 @@ from kvclient.cluster.node_info import NodeInfo
 
 RUNNING_S = 5
 """A running node dials again within this time."""
+_BEFORE_ERASING = (
+    "Their files may have newer writes. Before you erase a machine, run `kvnode recover COPY --other-cluster "
+    "--until-time now` with a copy of its data directory."
+)
 
 
 class OldMember(NamedTuple):
@@ -37,7 +41,8 @@ def old_member_warnings(nodes: Sequence[NodeInfo]) -> list[str]:
         return []
     return [
         f"Members of the cluster from before the restore are running: {names}. A quorum of them would accept writes "
-        "that this cluster never gets. Stop those that do not stop by themselves, and restore or erase their machines."
+        "that this cluster never gets. Stop those that do not stop by themselves, and restore or erase their machines. "
+        + _BEFORE_ERASING
     ]
 
 
@@ -48,6 +53,5 @@ def old_member_lines(nodes: Sequence[NodeInfo]) -> list[str]:
         return []
     return [
         f"Members of the cluster from before the restore ran {min(each.age_s for each in gone) // 60} min ago, and "
-        f"have stopped or are out of reach: {', '.join(map(str, gone))}. Their files may have newer writes, so read "
-        "their server logs before you erase them."
+        f"have stopped or are out of reach: {', '.join(map(str, gone))}. {_BEFORE_ERASING}"
     ]

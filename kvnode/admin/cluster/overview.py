@@ -114,7 +114,9 @@ def _one_per_member(view: ClusterView, warn: Callable[[str], None]) -> Sequence[
         if answer.is_stranger and (earlier or not answer.expected_id):
             strangers.append(answer)
         elif earlier is None:
-            if answer.is_stranger or ((answer.expected_id or id in listed) and id not in view.roster.gone):
+            # A removed node that leads has an old data directory, and accepts writes that the cluster never gets.
+            is_gone = id in view.roster.gone and not answer.info.claims_to_lead
+            if answer.is_stranger or ((answer.expected_id or id in listed) and not is_gone):
                 members[id] = answer
         elif answer.info.node and not earlier.info.node and not earlier.is_stranger:
             warn(f"{id} answers at {answer.address}, not at {earlier.address}; update the member list")

@@ -24,7 +24,7 @@ from kvnode.admin.restore.newer_writes import NewerWrites
 from kvnode.admin.restore.own_archive import OwnArchive, archived_end
 from kvnode.admin.restore.prepare import Prepared, Review, prepare
 from kvnode.admin.restore.restore import RestoreRequest
-from kvnode.admin.restore.restore_file import NewCluster, read_header
+from kvnode.admin.restore.restore_file import NewCluster, past_restores, read_header
 from kvnode.admin.restore.settings_files import edit_files, revert_file, with_new_cluster
 from kvnode.admin.restore.survivors import fetch_logs
 from kvnode.admin.restore.swap import rename_durably, too_late_to_undo
@@ -49,7 +49,12 @@ class AdminHost:
         self._installation = installation
         self.file = installation.restore_file
         self._root, self._environment = root, installation.environment
-        self._configs, self._lineage = installation.configs, installation.lineage
+        self._configs, lineage = installation.configs, installation.lineage
+        past = past_restores(installation).values()
+        self._lineage = replace(lineage, identities={each.id: "" for each in past} | {**lineage.identities})
+        # env.sh may never have pinned the first cluster, or that of an abandoned restore.
+        self._pins = installation.pins() | {each.identity for each in past}
+        self._pins |= {each.source_identity for each in past if each.source_id in each.replaces}
         self._config_file = installation.config_file
         self._connector = connector.pinned_to("")  # The shell may have the pin from before or after a restore.
         self._has_pods = (root / OPERATOR / "values.yaml").exists()
@@ -96,7 +101,7 @@ class AdminHost:
         silent = self._configs.keys() - {info.node for info in ready.values()}
         if request.is_quorum_lost or any(info.claims_to_lead for info in ready.values()):
             silent.clear()
-        around = self._reporter, self._connector, OwnArchive.find(self._root), self._installation.pins()
+        around = self._reporter, self._connector, OwnArchive.find(self._root), self._pins
         with staging_directory(self.file) as work:
             if request.is_quorum_lost:
                 logs = fetch_logs(self._connector, answers, request, work, self._reporter)

@@ -31,7 +31,6 @@ from kvnode.admin.restore.unfinished import has_run
 from kvnode.admin.sources.places import Archive, DataDirectory, Place
 from kvnode.log.directory import owners
 from kvnode.log.files import REAL
-from kvnode.log.identity import restored_seq
 from kvnode.store.setting_names import config_in
 
 _Finding = tuple[NewerWrites | None, Callable[[], Place]]
@@ -78,13 +77,13 @@ class Comparison:
         is_archived |= any(node.archive_seq is not None for node in self.answers.values())
         if is_archived and self.archive is None and not isinstance(plan.source.path, str):
             self.reporter.warn(f"the archive may have newer writes; to compare it, set {VARIABLE} to its location")
-        restored = Restored(plan.source.cluster_id, state.end, state.time_ms)
+        restored = Restored(plan.source.cluster_id, identity_of(plan.source), state.end, state.time_ms)
         return [writes for writes, _ in self._findings(plan, restored) if writes]
 
     def newer_places(self, plan: Plan) -> list[Place]:
         """Return the places that continue the source. Raises Failure."""
         source = plan.source
-        findings = self._findings(plan, Restored(source.cluster_id, source.end, source.end_ms))
+        findings = self._findings(plan, Restored(source.cluster_id, identity_of(source), source.end, source.end_ms))
         return [place() for writes, place in findings if writes and writes.continues_source]
 
     def _findings(self, plan: Plan, restored: Restored) -> Iterator[_Finding]:
@@ -101,12 +100,11 @@ class Comparison:
         """Of each running cluster, only the node with the most newer writes is named."""
         best: dict[str, tuple[NewerWrites, str]] = {}
         for address, node in sorted(self.answers.items(), key=lambda item: not item[1].claims_to_lead):
-            writes = None
-            if node.cluster_id in ("", restored.cluster_id):
+            if restored.is_of(node.cluster_id, node.cluster_identity):
                 writes = newer_writes.on_member(
                     self.connector, address, node, plan.source, restored.end, plan.commit_seq
                 )
-            elif not self._is_replaced_by(node, restored.cluster_id):
+            else:
                 since_seq = newer_writes.shared_seq(restored, node.origin, self.lineage.identities)
                 writes = newer_writes.between(f"member {node.node}", since_seq, node.durable_seq)
             if writes and (node.cluster_id not in best or writes.last_seq > best[node.cluster_id][0].last_seq):
@@ -114,15 +112,10 @@ class Comparison:
         for writes, address in best.values():
             yield writes, partial(fetch_log, self.connector, address, self.work / writes.where, self.reporter)
 
-    def _is_replaced_by(self, node: NodeInfo, cluster_id: str) -> bool:
-        """An earlier restore has already left out the later writes of such a node."""
-        is_first = not restored_seq(node.origin)
-        return cluster_id in (self.lineage.identities if is_first else self.lineage.current)
-
     def _in_archive(self, plan: Plan, restored: Restored) -> Iterator[_Finding]:
         if (archive := self.archive or _archive_of(plan.source)) is None:
             return
-        store, own = archive.open(), identity_of(plan.source)
+        store, own = archive.open(), restored.identity
         if is_url(store.location):
             store = PatientStore(store, self.reporter.note, self.connector.system)
         if not (identities := identities_in(store)):

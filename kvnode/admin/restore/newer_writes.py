@@ -13,9 +13,10 @@ from pathlib import Path
 
 from kvclient.cluster.node_info import NodeInfo
 from kvnode.admin.archive.catalog import MissingRange
+from kvnode.admin.archive.contents import checkpoint_header
 from kvnode.admin.archive.reader import ArchiveReader
 from kvnode.admin.backup.data_dir import DirectoryScan, scan_directory
-from kvnode.admin.backup.source import LogSource
+from kvnode.admin.backup.source import LogSource, identity_of
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.errors import Failure
 from kvnode.admin.fetching.client_port import ClientPortTransport
@@ -57,8 +58,13 @@ class Restored:
     """The point in a cluster's history that a restore returns to."""
 
     cluster_id: str
+    identity: str
     end: RecordEnd
     time_ms: int
+
+    def is_of(self, cluster_id: str, identity: str) -> bool:
+        """Members that have all lost their disks found a cluster with the same id. "" stands for an unknown value."""
+        return cluster_id in ("", self.cluster_id) and (not self.identity or identity in ("", self.identity))
 
 
 def between(where: str, after_seq: int, last_seq: int) -> NewerWrites | None:
@@ -96,12 +102,11 @@ def in_directory(directory: Path, restored: Restored, lineage: Collection[str]) 
     """A restore must not depend on the old data, so a directory that cannot be read has no writes."""
     with suppress(LogError, BadRecord, OSError):
         scan, where = scan_directory(REAL, directory), str(directory)
-        if scan.source.cluster_id == restored.cluster_id:
+        if restored.is_of(scan.source.cluster_id, identity_of(scan.source)):
             if _has_committed_others(scan, restored.end):
                 return between(where, restored_seq(scan.restored_from), scan.known_seq)
             return _among(where, scan.source.records(), restored.end, scan.known_seq)
-        if restored.cluster_id not in lineage or scan.source.end_ms > restored.time_ms:
-            return between(where, shared_seq(restored, scan.restored_from, lineage), scan.known_seq)
+        return between(where, shared_seq(restored, scan.restored_from, lineage), scan.known_seq)
     return None
 
 
@@ -134,11 +139,21 @@ def on_member(
         yield from records_after(connector, address, node, start)
 
     try:
-        return _among(where, records(), end, node.durable_seq)
+        writes = _among(where, records(), end, node.durable_seq)
+        if writes is None or writes.is_exact or not _has_checkpoint_of_earlier_term(connector, address, end):
+            return writes
     except Differs:
         if node.applied_seq < seq:  # What it has there was never committed.
             return None
-        return between(where, restored_seq(node.origin), node.durable_seq)
+    return between(where, restored_seq(node.origin), node.durable_seq)
+
+
+def _has_checkpoint_of_earlier_term(connector: Connector, address: str, end: RecordEnd) -> bool:
+    """A compacted log has no checksum to compare. But a clone begins a new term, and terms never fall in one log."""
+    with suppress(Failure, BadRecord), closing(ClientPortTransport.open(connector, parse_address(address))) as member:
+        newest = checkpoint_header(bytes(member.fetch_checkpoint(0, 0).records)).end
+        return newest.seq >= end.seq and newest.term < end.term
+    return False
 
 
 class Differs(Exception):

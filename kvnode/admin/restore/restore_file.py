@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import os
 import shutil
+from contextlib import suppress
 from dataclasses import astuple, dataclass, fields
 from pathlib import Path
 from typing import IO, Final
@@ -17,7 +18,7 @@ from typing import IO, Final
 from kvnode.admin.backup.build import Summary, summarize
 from kvnode.admin.errors import Refusal
 from kvnode.admin.restore.bootstrap import origin_of
-from kvnode.admin.restore.lineage import RESTORE_FILE, Lineage
+from kvnode.admin.restore.lineage import RESTORE_FILE, Installation, Lineage
 from kvnode.config.members import Member, is_generated_name, parse_members
 from kvnode.log.checkpoint import checkpoint_path
 from kvnode.log.files import REAL, make_directories, read_piece, replace_durably, replacing
@@ -47,7 +48,8 @@ class NewCluster:
     """After a lost quorum, the id of the cluster of which no surviving entry may be left out. Otherwise ""."""
     source_id: str = ""
     time_ms: int = 0
-    """The id of the source's cluster, and the time of the restored state. Files of release 0.5.0 lack both."""
+    source_identity: str = ""
+    """The source's cluster, and the time of the restored state. Files of release 0.5.0 lack these fields."""
 
     @property
     def members(self) -> tuple[Member, ...]:
@@ -98,6 +100,17 @@ def read_header(stream: IO[bytes]) -> NewCluster:
             f"the input is not an intact {NAME} ({bad.reason}); `kvnode restore BACKUP` writes one on the admin host"
         ) from None
     return new
+
+
+def past_restores(installation: Installation) -> dict[Path, NewCluster]:
+    """Return the restores that were prepared for these folders, by the file that has their header.
+
+    One that is not in the lineage was *abandoned*: undone, or never applied to the folders. A server may have it."""
+    found = {}
+    for path in sorted(installation.restore_file.parent.glob(f"{NAME}*")):
+        with suppress(OSError, Refusal), path.open("rb") as file:
+            found[path] = read_header(file)
+    return {path: new for path, new in found.items() if installation.lineage.identities.keys() & new.replaces}
 
 
 def unpack(stream: IO[bytes], new: NewCluster, directory: Path) -> Summary:

@@ -23,10 +23,7 @@ def with_own_files(
     with suppress(ConfigError, OSError):  # A user who may not read the folders still gets the status.
         if root is not None:
             step = next_step(installation := Installation(root), view)
-            if view.leader and view.leader.cluster_id not in {
-                *installation.lineage.identities,
-                *installation.undone_ids(),
-            }:
+            if not step and view.leader and view.leader.cluster_id not in installation.lineage.identities:
                 return report  # --node names an unrelated cluster.
     if view.leader and (archive := OwnArchive.find(root)):
         warnings = archive_warnings(archive, view, connector, reads=reads_archive)

@@ -6,6 +6,7 @@ refuses to start after the first or second of these three steps, and repeating t
 
 from __future__ import annotations
 
+import glob
 import os
 import shlex
 import shutil
@@ -23,7 +24,7 @@ from kvnode.admin.restore.bootstrap import create_member
 from kvnode.admin.restore.newer_writes import Restored, in_directory
 from kvnode.admin.restore.restore_file import NewCluster, unpack
 from kvnode.log.directory import LOCK, is_ignored_file, lock, owners, read_identity, replacement_of
-from kvnode.log.errors import LockedError
+from kvnode.log.errors import LockedError, LogError
 from kvnode.log.files import REAL, make_directories
 from kvnode.log.identity import Identity, restored_end
 from kvnode.log.record import BadRecord
@@ -39,17 +40,28 @@ def swap_in(new: NewCluster, stream: IO[bytes], id: str, directory: Path, switch
             return f"{directory} is already restored, so its data is unchanged.{_left_out(new.kept(place), new)}"
         if found and found == new.continues:
             _refuse_later_entries(place, new)
+        moved = [] if found else _moved_directories(place, new)
         with _replacement(place) as made:
             identity = Identity(new.id, id, new.member_ids, may_vote=False, cluster_identity=new.identity)
-            former = _former_identities(new.kept(place), place)  # After an interruption, the old data has moved.
+            former = _former_identities(new.kept(place), place, *moved)
             identity = replace(identity, former_ids=tuple(new.replaces), former_identities=former)
             create_member(REAL, made, identity, lambda: unpack(stream, new, made))
             give_to_owner_of(place, made, *made.rglob("*"))
             switch_settings()
         kept = _vacate(place, new)
         rename_durably(made, place)
-    old_data = f" The old data is kept in {kept}.{_left_out(kept, new)}" if kept else ""
+    old_data = "".join(f" The old data is kept in {old}.{_left_out(old, new)}" for old in ([kept] if kept else moved))
     return f"Restored {directory} to seq {new.seq}.{old_data}"
+
+
+def _moved_directories(place: Path, new: NewCluster) -> list[Path]:
+    """An interrupted restore has left the old data under its own name, and another restore may take over."""
+    found = []
+    for kept in sorted(place.parent.glob(f"{glob.escape(place.name)}.before-*")):
+        with suppress(BadRecord, LogError, OSError):
+            if read_identity(REAL, kept).cluster_id in new.replaces:
+                found.append(kept)
+    return found
 
 
 def _former_identities(*directories: Path) -> tuple[str, ...]:
@@ -64,7 +76,7 @@ def _former_identities(*directories: Path) -> tuple[str, ...]:
 
 def _left_out(kept: Path, new: NewCluster) -> str:
     """The old cluster may have served since the restore was prepared, or this member did not answer then."""
-    restored = Restored(new.source_id, restored_end(new.origin), new.time_ms)
+    restored = Restored(new.source_id, new.source_identity, restored_end(new.origin), new.time_ms)
     writes = in_directory(kept, restored, new.replaces) if new.source_id else None
     if writes is None:
         return ""

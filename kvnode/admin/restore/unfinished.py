@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterable, Sequence
+from pathlib import Path
 
 from kvclient.cluster.node_info import NodeInfo
 from kvclient.cluster.view import ClusterView
 from kvnode.admin.restore.lineage import Installation
 from kvnode.admin.restore.own_archive import archived_end
+from kvnode.admin.restore.restore_file import past_restores
 from kvnode.admin.security.init_folders import shell_path
 from kvnode.log.identity import EMPTY_ORIGIN, restored_seq
 
@@ -20,19 +22,17 @@ def has_run(node: NodeInfo) -> bool:
 
 def next_step(installation: Installation, view: ClusterView) -> str:
     """Return "" unless a restore or its undo is unfinished. Either cluster's nodes may be the view's strangers."""
-    lineage, undone_ids = installation.lineage, installation.undone_ids()
-    nodes = [each.info for each in view.answers if each.info.node]
-    old, new, undone = (
-        [n for n in nodes if n.cluster_id in ids] for ids in (lineage.earlier, lineage.current, undone_ids)
-    )
+    lineage, nodes = installation.lineage, [each.info for each in view.answers if each.info.node]
+    past = past_restores(installation)
+    files = dict.fromkeys(installation.undone_ids(), installation.restore_file)
+    files |= {each.id: path for path, each in past.items() if each.id not in lineage.identities}
+    # The restore that the folders describe also replaces those that were abandoned before it.
+    replaced = lineage.earlier.union(*(each.replaces for each in past.values() if each.id in lineage.current))
+    old, new = ([node for node in nodes if node.cluster_id in ids] for ids in (replaced, lineage.current))
+    for id, file in files.items():
+        if id not in replaced and (undone := [node for node in nodes if node.cluster_id == id]):
+            return _undo_step(undone, file, can_resume=file == installation.restore_file)
     resume = f"`kvnode restore {shell_path(installation.restore_file)}`"
-    if undone and any(map(has_run, undone)):
-        return f"The restore was undone in the folders, but its cluster has run on {_ids(undone)}. Run {resume}."
-    if undone:
-        return (
-            f"The restore was undone in the folders, but not on {_ids(undone)}. Repeat the server's commands with "
-            f"--undo there, or resume the restore with {resume}."
-        )
     if len(lineage.current) > 1 and installation.restore_file.exists():
         return f"A restore or its undo has changed only some of the folders. Run {resume}, with or without --undo."
     if lineage.earlier and (step := _server_step(installation, old, new, resume)):
@@ -41,6 +41,18 @@ def next_step(installation: Installation, view: ClusterView) -> str:
     if is_source_due and installation.pin:
         return f"This shell does not name the current cluster. Run `. {shell_path(installation.environment)}`."
     return ""
+
+
+def _undo_step(undone: Sequence[NodeInfo], file: Path, *, can_resume: bool) -> str:
+    """Of an earlier restore, `file` has only the header, with which no further server can be restored."""
+    resume = f"`kvnode restore {shell_path(file)}`"
+    if any(map(has_run, undone)):
+        return f"The restore was undone in the folders, but its cluster has run on {_ids(undone)}. Run {resume}."
+    rest = f"or resume the restore with {resume}" if can_resume else f"but with the file {shell_path(file)}"
+    return (
+        f"The restore was undone in the folders, but not on {_ids(undone)}. Repeat the server's commands with "
+        f"--undo there, {rest}."
+    )
 
 
 def _server_step(installation: Installation, old: Sequence[NodeInfo], new: Sequence[NodeInfo], resume: str) -> str:

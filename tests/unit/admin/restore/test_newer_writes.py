@@ -134,3 +134,16 @@ def test_a_local_cluster_compares_its_own_directories(site):
     make(here["cwd"] / "data/C", "C")
     shutil.copytree(here["cwd"] / "data/C", here["cwd"] / "copy")
     assert re.search("data/C has . newer write", site.run("restore copy --until-seq 3", 1, answer="n", **here))
+
+
+def test_a_member_that_has_compacted_its_log_is_compared_with_a_clone(site):
+    clone = site.clone()
+    clone.cluster.start(*"ABC")
+    clone.write(3, at=clone.wait_for_leader("ABC"))
+    clone.archiver.start()
+    site.run("config set retain_bytes 0")
+    for _ in range(3):
+        site.write(70)
+        assert site.ask("SAVE") == b"OK"
+        site.cluster.run(200)
+    assert re.search(r"history differs .* \(seq 1 to", site.run("restore ../archive"))
