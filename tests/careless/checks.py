@@ -19,6 +19,7 @@ class Checks:
         self._console, self._site, self._ledger = console, console.site, console.ledger
         self._undone = set()  # the identities of the restores that were canceled
         self._exits_read = set()
+        self._on_old_members = {}  # id -> the keys that it had when `status` last named it
         self._identities = {}  # of the restores, by their cluster id
 
     def _require(self, condition, check, text):
@@ -106,7 +107,7 @@ class Checks:
                 self._ledger.retired |= covered
 
     def account_for_writes(self, leader):
-        """No tool can give the seqs of a write whose last copy was destroyed. Any other one needs a report."""
+        """The last three fates are those of writes that no tool can read, so no report has their seqs."""
         ledger = self._ledger
         self.read_exit_messages()
         standing = [keys for identity, keys in ledger.reported.items() if identity not in self._undone]
@@ -116,7 +117,8 @@ class Checks:
             "reported by restore": ledger.given_up,
             "reported by a superseded restore": set().union(*standing),
             "reported by a retired member": ledger.retired,
-            "on an old member that status names": self._on_named_old_members(),
+            "on an old member that status names": set().union(*self._on_old_members.values()),
+            "on a dropped machine that dials no member": self._on_lone_dropped_machines(leader),
             "destroyed with its machines": ledger.destroyed,
         }
         missing = set(ledger.writes)
@@ -125,12 +127,20 @@ class Checks:
             missing -= keys
         self._require(not missing, "every write is served or reported", f"nothing covers {ledger.describe(missing)}")
 
-    def _on_named_old_members(self):
+    def _note_old_members(self, status):
         """No tool reads an old member that gets no notice. `status` must name it, and the command that does."""
-        status, keys = self._console.kvnode("status").output, set()
         for id, server in self._site.servers.items():
-            if not server.why_stopped and re.search(rf"before the restore .*\b{id} at .*`kvnode recover ", status):
-                keys |= keys_in(server.directory)
+            if re.search(rf"before the restore .*\b{id} at .*`kvnode recover ", status):
+                self._on_old_members[id] = keys_in(server.directory)
+
+    def _on_lone_dropped_machines(self, leader):
+        """No node hears of an old member whose peers have all been replaced. A restore must have said to erase it."""
+        printed = "".join(output for _, output in self._console.transcript)
+        members, keys = {*self._site.cluster[leader].raft.members}, set()
+        for id in {*self._console.running()} - members:
+            is_dropped = re.search(rf"Erase or disable the machines of [A-Z, ]*{id}", printed)
+            if is_dropped and members.isdisjoint(self._site.cluster[id].contacts.peers):
+                keys |= keys_in(self._site.servers[id].directory)
         return keys
 
     def _served_keys(self, leader):
@@ -141,6 +151,7 @@ class Checks:
     def status(self):
         """Return the output of `status --strict`, and the leader if it passes."""
         result = self._console.kvnode("status --strict")
+        self._note_old_members(result.output)
         self._console.note_leaders()
         if result.exit_code:
             self._check_unfinished_restore(result.output)
@@ -175,9 +186,8 @@ class Checks:
     def _check_only_cluster(self, leader):
         """`status` can know of a node that has a folder, or that dials a member."""
         site = self._site
-        identity, reachable = identity_of(site.servers[leader]), [site.servers[id] for id in self._console.reachable()]
-        members = {server.id for server in reachable if identity_of(server) == identity}
-        others = [server for server in reachable if server.id not in members]
+        members = {*site.cluster[leader].raft.members}
+        others = [site.servers[id] for id in self._console.reachable() if id not in members]
         known = [each for each in others if each.id in site.folder_ids() or members & {*each.node.contacts.peers}]
         writing = [server.id for server in known if self._ledger.write(server)]
         self._require(not writing, "strict: no second cluster", f"{writing} acknowledge writes")

@@ -220,11 +220,13 @@ class Operator:
         """Make staging from snapshots, or shut it down. Its archiver has production's location."""
         if self._site.clones:
             return self._console.stop_clones()
+        if self._chance(0.5):  # The clone then uploads first.
+            self.stop_archiver()
         self._console.note("clone all machines, and start the clones with their archiver")
         clone = self._site.clone()
         clone.cluster.start(*self._console.running())
         clone.archiver.start()
-        self._planned += [self.idle, self.compact, self.idle, self.status]
+        self._planned += [self.idle, self.status, self.compact, self.idle, self.status]
         return True
 
     def restart_archiver(self):
