@@ -106,6 +106,8 @@ class Comparison:
                 )
             else:
                 since_seq = newer_writes.shared_seq(restored, node.origin, self.lineage.identities)
+                if since_seq and newer_writes.contradicts_origin(plan.source, node.origin):
+                    since_seq = 0
                 writes = newer_writes.between(f"member {node.node}", since_seq, node.durable_seq)
             if writes and (node.cluster_id not in best or writes.last_seq > best[node.cluster_id][0].last_seq):
                 best[node.cluster_id] = writes, address

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import closing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from kvclient.cluster.node_info import NodeInfo
@@ -18,6 +18,7 @@ from kvnode.admin.archive.reader import ArchiveReader
 from kvnode.admin.backup.data_dir import DirectoryScan, scan_directory
 from kvnode.admin.backup.source import LogSource, identity_of
 from kvnode.admin.cluster.connector import Connector
+from kvnode.admin.cluster.routes import Routes
 from kvnode.admin.errors import Failure
 from kvnode.admin.fetching.client_port import ClientPortTransport
 from kvnode.admin.formatting import count
@@ -25,7 +26,7 @@ from kvnode.admin.sources.conflicts import checksum_at
 from kvnode.config.members import parse_address
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL
-from kvnode.log.identity import restored_seq
+from kvnode.log.identity import restored_end, restored_seq
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord, Record, split
 from kvnode.node.disk_ops import DIFFERS
@@ -78,6 +79,12 @@ def shared_seq(restored: Restored, origin: str, lineage: Collection[str]) -> int
 
     `lineage` has cluster ids. After several restores, nothing shows which of those descends from which."""
     return min(restored_seq(origin), restored.end.seq) if restored.cluster_id in lineage and len(lineage) == 2 else 0
+
+
+def contradicts_origin(source: LogSource, origin: str) -> bool:
+    """Whether a cluster was restored from another history than the source's, as it is if the source is a clone's."""
+    start = restored_end(origin)
+    return source.begin.seq <= start.seq <= source.end.seq and checksum_at(source, start.seq) != start.checksum
 
 
 def _among(where: str, records: Iterable[Record], end: RecordEnd, last_seq: int) -> NewerWrites | None:
@@ -140,7 +147,7 @@ def on_member(
 
     try:
         writes = _among(where, records(), end, node.durable_seq)
-        if writes is None or writes.is_exact or not _has_checkpoint_of_earlier_term(connector, address, end):
+        if writes is None or writes.is_exact or not _has_checkpoint_of_earlier_term(connector, address, node, end):
             return writes
     except Differs:
         if node.applied_seq < seq:  # What it has there was never committed.
@@ -148,9 +155,9 @@ def on_member(
     return between(where, restored_seq(node.origin), node.durable_seq)
 
 
-def _has_checkpoint_of_earlier_term(connector: Connector, address: str, end: RecordEnd) -> bool:
+def _has_checkpoint_of_earlier_term(connector: Connector, address: str, node: NodeInfo, end: RecordEnd) -> bool:
     """A compacted log has no checksum to compare. But a clone begins a new term, and terms never fall in one log."""
-    with suppress(Failure, BadRecord), closing(ClientPortTransport.open(connector, parse_address(address))) as member:
+    with suppress(Failure, BadRecord), closing(_connect(connector, address, node)) as member:
         newest = checkpoint_header(bytes(member.fetch_checkpoint(0, 0).records)).end
         return newest.seq >= end.seq and newest.term < end.term
     return False
@@ -165,7 +172,7 @@ def records_after(connector: Connector, address: str, node: NodeInfo, after: Rec
     seq, checksum = after.seq, after.checksum
     if node.applied_seq == seq and node.log_checksum not in ("", f"{checksum:08x}"):  # At its end, it compares nothing.
         raise Differs
-    with suppress(Failure, BadRecord), closing(ClientPortTransport.open(connector, parse_address(address))) as member:
+    with suppress(Failure, BadRecord), closing(_connect(connector, address, node)) as member:
         while True:
             answer = member.fetch(seq, checksum)
             if answer.why == DIFFERS:
@@ -175,3 +182,11 @@ def records_after(connector: Connector, address: str, node: NodeInfo, after: Rec
                 yield record
             if not answer.records or seq >= node.durable_seq:
                 return
+
+
+def _connect(connector: Connector, address: str, node: NodeInfo) -> ClientPortTransport:
+    """During a restore, the connector's routes may be those of the other cluster."""
+    if address not in connector.routes.ids or connector.routes.why_foreign(node):
+        connector = replace(connector, routes=Routes())
+        connector.routes.ids[address] = node.node
+    return ClientPortTransport.open(connector, parse_address(address))

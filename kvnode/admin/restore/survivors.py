@@ -9,7 +9,7 @@ from kvclient.cluster.node_info import NodeInfo, newest_roster
 from kvnode.admin.backup.create import back_up_cluster
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.directory_info import require_data_directory
-from kvnode.admin.errors import Refusal
+from kvnode.admin.errors import OtherCluster, Refusal
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore.restore import RestoreRequest
 from kvnode.admin.sources.places import BackupFile, DataDirectory
@@ -37,7 +37,13 @@ def fetch_logs(
 
 def fetch_log(connector: Connector, address: str, path: Path, reporter: Reporter) -> BackupFile:
     """Only the records show which entries are committed, and so whether two logs that differ are in conflict."""
-    back_up_cluster(connector, [parse_address(address)], path, reporter, with_log=True, replace=False)
+    try:
+        back_up_cluster(connector, [parse_address(address)], path, reporter, with_log=True, replace=False)
+    except OtherCluster as error:
+        raise Refusal(
+            f"{error}. If a restore is unfinished, stop the node at {address} instead, and add a copy of its data "
+            "directory to this command"
+        ) from None
     return BackupFile(path, reporter)
 
 

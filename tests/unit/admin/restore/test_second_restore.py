@@ -90,3 +90,25 @@ def test_status_names_a_removed_member_that_was_restored_again(site):
     shutil.rmtree(site.servers["C"].directory)
     serve(site, "C")
     assert "C was removed from the cluster but is still running" in site.run("status --strict", 1)
+
+
+def test_it_reads_an_old_member_that_the_unfinished_restore_has_dropped(site):
+    site.write(2)
+    site.cluster.run(200)
+    site.run("restore ../backup --members A,B")
+    site.restore_servers("AB")
+    assert "member C has 2 newer writes" in site.run("restore ../backup --again")
+    assert "stop the node at 10.0.0.3:3000 instead, and add a copy" in site.run("restore ../backup --newest", 2)
+    site.cluster.crash("C")
+    assert "5 keys" in site.run(f"restore ../backup --newest {site.servers['C'].directory}")
+
+
+def test_the_inherited_writes_are_reported_if_the_source_is_a_clone(site):
+    clone = site.clone()
+    clone.cluster.start(*"ABC")
+    clone.write(5, at=clone.wait_for_leader("ABC"))
+    clone.archiver.start()
+    site.write(2)
+    site.run("restore ../backup --newest")
+    serve(site, "ABC")
+    assert "(seq 1 to" in site.run("restore ../archive")
