@@ -9,6 +9,8 @@ from kvclient.cluster.node_info import NodeInfo
 
 RUNNING_S = 5
 """A running node dials again within this time."""
+WARNED_S = 3600
+"""No node can tell when the operator has dealt with one that has stopped, so the warning then becomes a note."""
 _BEFORE_ERASING = (
     "Their files may have newer writes. Before you erase a machine, run `kvnode recover COPY --other-cluster "
     "--until-time now` with a copy of its data directory."
@@ -37,18 +39,23 @@ def old_members(nodes: Sequence[NodeInfo]) -> list[OldMember]:
 
 def old_member_warnings(nodes: Sequence[NodeInfo]) -> list[str]:
     names = ", ".join(str(each) for each in old_members(nodes) if each.age_s < RUNNING_S)
+    recent = _describe_stopped([each for each in old_members(nodes) if RUNNING_S <= each.age_s < WARNED_S])
+    stopped = [f"{text} This warning ends after an hour." for text in recent]
     if not names:
-        return []
+        return stopped
     return [
+        *stopped,
         f"Members of the cluster from before the restore are running: {names}. A quorum of them would accept writes "
         "that this cluster never gets. Stop those that do not stop by themselves, and restore or erase their machines. "
-        + _BEFORE_ERASING
+        + _BEFORE_ERASING,
     ]
 
 
 def old_member_lines(nodes: Sequence[NodeInfo]) -> list[str]:
-    """This is no warning, because no node can tell when the operator has dealt with it."""
-    gone = [each for each in old_members(nodes) if each.age_s >= RUNNING_S]
+    return _describe_stopped([each for each in old_members(nodes) if each.age_s >= WARNED_S])
+
+
+def _describe_stopped(gone: Sequence[OldMember]) -> list[str]:
     if not gone:
         return []
     return [

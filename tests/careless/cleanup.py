@@ -23,6 +23,7 @@ class Cleanup:
         self._console, self._checks, self._site, self._random = console, checks, console.site, random
         self._remedies = {
             r"Run `\. \S+env\.sh`": console.source,
+            r"add (\S+) to KVCLIENT_NODES": self.add_address,
             r"its cluster has run on .*\. Run `kvnode restore (\S+)`": self.resume,
             r"changed only some of the folders": self.finish_restore,
             rf"undone in the folders, but not on {IDS}(?:.* the file (\S+)\.)?": self.undo_servers,
@@ -39,7 +40,7 @@ class Cleanup:
             rf"run `sh push\.sh {IDS}`": self.push,
             r"Recover with `kvnode restore --survivors|Recover from a lost quorum": self.restore_survivors,
             r"Add a third with `kvnode member add`": self.add_member,
-            r"`kvnode archive (/\S+)`, and restore from there": self.move_archive,
+            r"`kvnode archive (/\S+)`, and put that in": self.move_archive,
             r"Start `kvnode archive`": self.restart_archiver,
         }
 
@@ -129,6 +130,11 @@ class Cleanup:
         return self._checks.prepare_restore(arguments, answer="y").exit_code == 0 and self.finish_restore()
 
     # Members
+
+    def add_address(self, address):
+        file = self._site.folders / "operator/env.sh"
+        file.write_text(file.read_text().replace("KVCLIENT_NODES=", f"KVCLIENT_NODES={address},"))
+        self._console.source()
 
     def stop_nodes(self, ids):
         self._console.wait(2)  # They may stop by themselves.

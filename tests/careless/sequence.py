@@ -5,6 +5,7 @@ from textwrap import indent
 
 import pytest
 
+from kvnode.diagnosis import old_members
 from tests.careless.checks import Checks
 from tests.careless.cleanup import Cleanup
 from tests.careless.console import Console
@@ -19,6 +20,7 @@ SETTINGS = {"retain_bytes": 0, "heartbeat_ms": 200, "election_timeout_ms": 600}
 def run_sequence(seed, directory, *, with_output=False):
     """Return the console. An error gets a note with the seed and the steps."""
     with pytest.MonkeyPatch.context() as monkeypatch, Site(monkeypatch, directory, seed=seed, **SETTINGS) as site:
+        monkeypatch.setattr(old_members, "WARNED_S", 10)  # The cleanup waits for the end of that warning.
         console = Console(site)
         checks = Checks(console)
         random = Random(seed)

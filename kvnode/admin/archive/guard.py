@@ -71,7 +71,7 @@ class HistoryGuard:
         return (
             f"{location} is used by clusters with different histories, as happens when one is cloned or rolled back "
             "from snapshots. If this cluster is a clone, stop its archiver. Otherwise archive it to another location, "
-            f"as with `kvnode archive {new}`, and restore from there in future"
+            f"as with `kvnode archive {new}`, and put that in ARCHIVE_LOCATION for future restores"
         )
 
     def warning(self, upstream: Upstream) -> str:

@@ -77,6 +77,11 @@ class Service:
             raise Refusal(archiver.guard.warning(self._upstream))
         return archiver
 
+    def upload_rest(self) -> None:
+        """Archive the writes that were waiting for the end of an interval, before an exit. Raises Failure."""
+        self._catch_up(archiver := self._open(), self._upstream.acknowledged_seq())
+        self._reporter.note(f"stopping; {archiver.folder.location} has seq {archiver.end.seq}")
+
     def _catch_up(self, archiver: Archiver, target_seq: int) -> None:
         is_behind = True
         while archiver.end.seq < target_seq or archiver.state == ARCHIVE_LOST:

@@ -82,7 +82,10 @@ class Folders:
         configs, folder = self._configs(), self._folder(new.id)
         own = [config for config in _of_members(configs, roster) if config.id != new.id]
         if not own:
-            raise Refusal(f"{self.root} has no folder of a member of this cluster; pass the right one with --folders")
+            raise Refusal(
+                f"{self.root} has no folder of a member of this cluster; pass the right one with --folders. If a "
+                "restore is prepared there, first finish it, or run `kvnode restore --undo`"
+            )
         earlier = configs.get(new.id)
         if self.has(new.id) and (earlier is None or earlier.join != roster.cluster_id):
             raise Refusal(f"{folder} is invalid or belongs to another cluster; move it away, or choose another id")

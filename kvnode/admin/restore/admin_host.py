@@ -9,7 +9,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from kvclient.cluster.node_info import NodeInfo, newest_roster
+from kvclient.cluster.node_info import NO_INFO, NodeInfo, newest_roster
 from kvclient.cluster.view import Answer, ClusterView
 from kvnode.admin.backup.create import staging_directory
 from kvnode.admin.cluster.connector import Connector
@@ -20,11 +20,11 @@ from kvnode.admin.members import editing
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.restore.comparison import Comparison
 from kvnode.admin.restore.lineage import CONFIG, PIN, Installation
-from kvnode.admin.restore.newer_writes import NewerWrites
+from kvnode.admin.restore.newer_writes import NewerWrites, between
 from kvnode.admin.restore.own_archive import OwnArchive, archived_end
 from kvnode.admin.restore.prepare import Prepared, Review, prepare
 from kvnode.admin.restore.restore import RestoreRequest
-from kvnode.admin.restore.restore_file import NewCluster, past_restores, read_header
+from kvnode.admin.restore.restore_file import NewCluster, past_restores
 from kvnode.admin.restore.settings_files import edit_files, revert_file, with_new_cluster
 from kvnode.admin.restore.survivors import fetch_logs
 from kvnode.admin.restore.swap import rename_durably, too_late_to_undo
@@ -78,21 +78,22 @@ class AdminHost:
         # During a restore, the nodes belong to two clusters, so the lineage decides which of them count.
         return {each.address: each.info for each in view.answers if each.info.node and each.info.cluster_id in known}
 
-    def why_confirm(self, new: NewCluster) -> str:
-        """Return a warning if the operator may be practicing, and not mean to replace this cluster, or ""."""
-        if {*self._lineage.current} == {new.id}:
-            return ""
-        may_serve, root = (
-            any(each.info.leader or each.is_denied for each in self._survey().answers),
-            self._root.resolve(),
-        )
-        if not may_serve and (Path.cwd().is_relative_to(root) or root.parent == Path.cwd()):
-            return ""
-        state = ", which seems to be serving" if may_serve else ""
-        return (
-            f"this restore rewrites the folders in {root} to replace their cluster{state}. To practice a restore or to "
-            "look at old data, use `kvnode branch`, which changes nothing"
-        )
+    def why_confirm(self, new: NewCluster, *, is_resumed: bool = False) -> list[str]:
+        """Return warnings if the operator may be practicing, or resumes a restore that has become outdated."""
+        if {*self._lineage.current} == {new.id} or not new.fits(self._lineage):
+            return []
+        answers, root = self._survey().answers, self._root.resolve()
+        warnings = _written_since(new, [each.info for each in answers]) if is_resumed else []
+        may_serve = any(each.info.leader or each.is_denied for each in answers)
+        if may_serve or not (Path.cwd().is_relative_to(root) or root.parent == Path.cwd()):
+            state = ", which seems to be serving" if may_serve else ""
+            warnings.append(
+                f"this restore rewrites the folders in {root} to replace their cluster{state}. To practice a restore "
+                "or to look at old data, use `kvnode branch`, which changes nothing"
+            )
+        if is_resumed and (dropped := ", ".join(sorted(self._configs.keys() - new.member_ids))):
+            warnings.append(f"this restore drops the members {dropped}")
+        return warnings
 
     def prepare(self, request: RestoreRequest, review: Review) -> Prepared:
         answers = self._ask_nodes(must_know=request.is_quorum_lost)
@@ -198,18 +199,22 @@ class AdminHost:
                 lines += [f"  ssh root@{member.host} {step}" for step in steps]
         return lines
 
-    def prepared_cluster(self) -> NewCluster:
+    def prepared_cluster(self) -> tuple[NewCluster, Path | None]:
         """Return the restore that the folders describe. Without its file, the members must show that it is unused."""
-        with suppress(FileNotFoundError), self.file.open("rb") as stream:
-            return read_header(stream)
+        last = past_restores(self._installation).get(self.file)
+        if last and last.id in self._lineage.current:
+            return last, self.file
         running = {info.cluster_id for info in self._ask_nodes(must_know=True).values() if info.node in self._configs}
-        if not running or not running <= self._lineage.earlier:
+        if not running or not running <= self._installation.lineage.earlier:
+            if last:  # An undo that was interrupted may not have reached env.sh.
+                return last, self.file
             raise Refusal(f"no restore is prepared: {self.file} is missing, and the members run no older cluster")
         config = next(iter(self._configs.values()))
         members = ",".join(map(str, config.members))
-        return NewCluster(config.cluster_name, self._installation.pin, members, "", 0, 0, [*self._lineage.earlier], "")
+        new = NewCluster(config.cluster_name, self._installation.pin, members, "", 0, 0, [*self._lineage.earlier], "")
+        return new, None
 
-    def undo(self, new: NewCluster, file: Path) -> list[str]:
+    def undo(self, new: NewCluster, file: Path | None) -> list[str]:
         self._check(new)
         for info in self._ask_nodes(must_know=True).values():
             if info.cluster_id == new.id and info.durable_seq > new.seq:
@@ -226,7 +231,7 @@ class AdminHost:
             if self._has_pods
             else "On each server that was restored or has received its folder, repeat its three commands with --undo.",
         ]
-        if file.exists():
+        if file is not None:
             lines.append(f"To resume the restore instead: kvnode restore {shell_path(file)}")
         if (earlier := new.kept(self.file)).exists():
             lines.append(
@@ -237,6 +242,15 @@ class AdminHost:
     def _check(self, new: NewCluster) -> None:
         if not new.fits(self._lineage):
             raise Refusal("the folders belong to another cluster or to a later restore. Nothing was changed")
+
+
+def _written_since(new: NewCluster, nodes: Sequence[NodeInfo]) -> list[str]:
+    node = max(
+        (each for each in nodes if each.cluster_id in new.replaces), key=lambda each: each.durable_seq, default=NO_INFO
+    )
+    is_source = new.source_id in ("", node.cluster_id)
+    writes = between(f"member {node.node}", new.seq if is_source else 0, node.durable_seq)
+    return [f"{replace(writes, continues_source=is_source)}. To keep them, prepare it again"] if writes else []
 
 
 def _removed(id: str) -> str:

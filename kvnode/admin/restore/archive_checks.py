@@ -14,6 +14,7 @@ from kvclient.identity import IDENTITY_VARIABLE
 from kvclient.nodes import clean
 from kvnode.admin.archive.folder import Folder
 from kvnode.admin.archive.histories import Histories
+from kvnode.admin.archive.reader import ArchiveReader
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.survey import survey
 from kvnode.admin.errors import Failure, NoAnswer
@@ -23,15 +24,28 @@ from kvnode.admin.restore.own_archive import VARIABLE, OwnArchive
 from kvnode.config.members import ConfigError
 from kvnode.log.damage import FAILURE, WARNING
 from kvnode.log.identity import restored_seq
+from kvnode.log.mark import RecordEnd
 
 TIMEOUT_S = 2.0
 _START = "Start `kvnode archive`, or restart it with the current env.sh"
+_FOREIGN = "has writes that this cluster never made. Stop the archivers of its clones, and start its own"
 _SKIP = f"If this machine has no access to it, set {VARIABLE} to an empty value"
 
 
-def serving_leader(connector: Connector, addresses: Sequence[str]) -> NodeInfo | None:
-    """The shell may still pin the cluster from before a restore, so the pin is ignored. Raises Failure."""
-    return survey(connector.pinned_to(""), addresses, TIMEOUT_S).leader
+def with_confirmation(
+    report: dict[str, Any], archive: ArchiveReader, connector: Connector, addresses: Sequence[str]
+) -> tuple[dict[str, Any], NodeInfo | None]:
+    """Fail the report of `kvnode verify` if the leader contradicts the archive. Also return that leader.
+
+    The shell may still pin the cluster from before a restore, so the pin is ignored. Raises Failure or NoAnswer."""
+    view = survey(connector := connector.pinned_to(""), addresses, TIMEOUT_S)
+    is_own = view.leader and view.identity == report["cluster_identity"] and archive.history is None
+    if is_own and (last := archive.catalog.last_object()):
+        try:
+            _is_confirmed(archive.folder.read_end(last)[0], view, connector)
+        except Differs:
+            report = _with_problem(report, FAILURE, f"the archive {_FOREIGN}")
+    return report, view.leader
 
 
 def pinned_identity(root: Path | None) -> str:
@@ -53,6 +67,10 @@ def with_current_cluster(report: dict[str, Any], location: str, leader: NodeInfo
     status = FAILURE if leader and restored_seq(leader.origin) and not is_chosen else WARNING
     text = f"the current cluster ({current}) is not in this {'folder' if is_chosen else 'archive'}"
     text += "" if is_chosen else f". {_START}"
+    return _with_problem(report, status, text)
+
+
+def _with_problem(report: dict[str, Any], status: str, text: str) -> dict[str, Any]:
     problems = [*report["problems"], {"status": status, "summary": text, "check": "cluster"}]
     return report | {"status": FAILURE if report["status"] == FAILURE else status, "problems": problems}
 
@@ -82,12 +100,18 @@ def _check_folder(archive: OwnArchive, view: ClusterView, connector: Connector) 
             f"{folder.location} restores only seq {end.seq}, although an archiver has reported seq {reported_seq}. "
             "Check the archiver's location, and run `kvnode verify`."
         ]
+    try:
+        if _is_confirmed(end, view, connector) or end.seq == reported_seq:
+            return []
+    except Differs:
+        return [f"{folder.location} {_FOREIGN}."]
+    return [f"The leader cannot confirm seq {end.seq} of {folder.location}. This check needs +backup."]
+
+
+def _is_confirmed(end: RecordEnd, view: ClusterView, connector: Connector) -> bool:
+    """Return False if the leader has compacted that record, or does not show it to this user. Raises Differs."""
     address = next(each.address for each in view.up if each.info is view.main)
     leader = connector.info(address, "raft", TIMEOUT_S)  # The archive may have grown since the view was taken.
-    with suppress(Differs):
-        is_continued = next(records_after(connector, address, leader, end), None) is not None
-        if is_continued or end.seq in (leader.applied_seq, reported_seq):
-            return []
-        if end.seq <= leader.last_seq:
-            return [f"The leader cannot confirm seq {end.seq} of {folder.location}. This check needs +backup."]
-    return [f"{folder.location} has writes that this cluster never made. Stop the archivers of its clones."]
+    if end.seq > leader.last_seq:
+        raise Differs
+    return next(records_after(connector, address, leader, end), None) is not None or end.seq == leader.applied_seq

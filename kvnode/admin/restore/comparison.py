@@ -53,6 +53,8 @@ class Comparison:
     silent: Collection[str] = ()
     """The members that did not answer, unless a leader speaks for them or the operator has given them up."""
     directories: Sequence[Path] = ()
+    unchecked: list[str] = field(default_factory=list)
+    """Collects a warning for each place that cannot be compared."""
 
     def without(self, repeated: NewCluster) -> Comparison:
         """A repeated restore keeps what its own cluster has written, as long as a member still has that."""
@@ -67,16 +69,18 @@ class Comparison:
         )
 
     def newer_writes(self, plan: Plan, state: Summary) -> list[NewerWrites]:
-        """Return what the restored `state` leaves out, and warn of the places that cannot be compared."""
+        """Return what the restored `state` leaves out."""
         if unread := ", ".join(sorted({*self.silent} - {copy.node_id for copy in plan.copies})):
-            self.reporter.warn(
+            self.unchecked.append(
                 f"{unread} did not answer, and may have newer writes. To keep those, add copies of the data "
                 "directories to this command"
             )
         is_archived = "archive_lag_warn_ms" in config_in(dict(state.settings))
         is_archived |= any(node.archive_seq is not None for node in self.answers.values())
         if is_archived and self.archive is None and not isinstance(plan.source.path, str):
-            self.reporter.warn(f"the archive may have newer writes; to compare it, set {VARIABLE} to its location")
+            self.unchecked.append(f"the archive may have newer writes; to compare it, set {VARIABLE} to its location")
+        if self.archive and self.archive.overridden:
+            self.unchecked.append(f"{self.archive.overridden} names another archive than this shell; source it again")
         restored = Restored(plan.source.cluster_id, identity_of(plan.source), state.end, state.time_ms)
         return [writes for writes, _ in self._findings(plan, restored) if writes]
 
@@ -94,7 +98,7 @@ class Comparison:
         try:
             yield from self._in_archive(plan, restored)
         except Failure as error:
-            self.reporter.warn(f"the archive may have newer writes, but cannot be compared: {error}")
+            self.unchecked.append(f"the archive may have newer writes, but cannot be compared: {error}")
 
     def _on_members(self, plan: Plan, restored: Restored) -> Iterator[_Finding]:
         """Of each running cluster, only the node with the most newer writes is named."""

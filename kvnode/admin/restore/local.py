@@ -55,15 +55,15 @@ class LocalCluster:
         give_to_owner_of(self._data, self.file)
         return prepared
 
-    def why_confirm(self, new: NewCluster) -> str:
+    def why_confirm(self, new: NewCluster, *, is_resumed: bool = False) -> list[str]:
         """The operator has stopped this cluster, and so means it."""
-        return ""
+        return []
 
-    def prepared_cluster(self) -> NewCluster:
+    def prepared_cluster(self) -> tuple[NewCluster, Path]:
         if not self.file.exists():
             raise Refusal(f"no restore is prepared: {self.file} is missing")
         with self.file.open("rb") as stream:
-            return read_header(stream)
+            return read_header(stream), self.file
 
     def _read_lineage(self) -> Lineage:
         identities: dict[str, str] = {}
@@ -99,7 +99,7 @@ class LocalCluster:
         give_to_owner_of(self._data, path)
         edit_files({path: lambda _: f"{new.name} {new.id}\n"}, new)
 
-    def undo(self, new: NewCluster, file: Path) -> list[str]:
+    def undo(self, new: NewCluster, file: Path | None) -> list[str]:
         for id in new.member_ids:
             refuse_undo_after_use(new, id, self._data / id)
         revert = partial(revert_file, self._data / CLUSTER_NAME, new)

@@ -27,14 +27,21 @@ class OwnArchive:
 
     file: Path | None
     variables: Mapping[str, str] = field(repr=False)
+    overridden: Path | None = None
+    """archive.env, if it names another location than the shell."""
 
     @staticmethod
     def find(root: Path | None) -> OwnArchive | None:
         """The shell's variable overrides operator/archive.env, and an empty one means that there is no archive."""
-        if VARIABLE in os.environ:
-            return OwnArchive(None, os.environ) if os.environ[VARIABLE].strip() else None
         file = root and root / OPERATOR / "archive.env"
-        return OwnArchive(file, {}) if file and os.path.lexists(file) else None
+        if VARIABLE not in os.environ:
+            return OwnArchive(file, {}) if file and os.path.lexists(file) else None
+        if not (location := os.environ[VARIABLE].strip()):
+            return None
+        with suppress(Refusal):
+            if file and os.path.expanduser(_read_variables(file).get(VARIABLE, location)) != location:  # noqa: PTH111 - It may be a URL.
+                return OwnArchive(None, os.environ, overridden=file)
+        return OwnArchive(None, os.environ)
 
     def open(self) -> Store:
         """Raises Refusal."""

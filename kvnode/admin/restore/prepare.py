@@ -31,6 +31,8 @@ class Prepared:
     state: Summary
     is_repeated: bool
     newer: Sequence[NewerWrites]
+    unchecked: Sequence[str]
+    """The warnings about places that may have newer writes too."""
 
 
 Review = Callable[[Prepared], None]
@@ -62,7 +64,7 @@ def prepare(
     )
     last = None if request.again else _same_restore(new, path, lineage)
     newer = (comparison.without(last) if last else comparison).newer_writes(plan, state)
-    review(made := Prepared(last or new, plan, state, last is not None, newer))
+    review(made := Prepared(last or new, plan, state, last is not None, newer, comparison.unchecked))
     if last is None:
         write_restore_file(path, new, state.path)
     return made

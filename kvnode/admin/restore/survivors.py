@@ -70,7 +70,8 @@ def choose_logs(answers: Mapping[str, NodeInfo], survivors: set[str], copied: se
     if silent := ", ".join(sorted(survivors - nodes.keys() - copied)):
         raise Refusal(
             f"cannot read the log of {silent}, which is stopped, not ready or unreachable. Start it, or copy its data "
-            "directory to this machine and add the copy to this command"
+            "directory to this machine and add the copy to this command. Without a quorum, a node answers only "
+            "local users, such as admin"
         )
     # A log cannot be relayed. If a shorter one is newer after all, its member refuses the restore (swap.py).
     direct = {id: address for id, address in with_data.items() if not answers[address].via}

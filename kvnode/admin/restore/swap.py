@@ -29,6 +29,8 @@ from kvnode.log.files import REAL, make_directories
 from kvnode.log.identity import Identity, restored_end
 from kvnode.log.record import BadRecord
 
+_USERS = "Any changes of users or settings among them must be repeated."
+
 
 def swap_in(new: NewCluster, stream: IO[bytes], id: str, directory: Path, switch_settings: Callable[[], None]) -> str:
     """Return a line for the operator. Raises Failure, LogError, BadRecord or OSError."""
@@ -81,7 +83,7 @@ def _left_out(kept: Path, new: NewCluster) -> str:
     if writes is None:
         return ""
     command = f"kvnode recover {shlex.quote(str(kept))} --other-cluster --until-seq {writes.last_seq}"
-    return f" {writes}. Once the cluster serves, `{command}` shows and copies the missing keys."
+    return f" {writes}. Once the cluster serves, `{command}` shows and copies the missing keys. {_USERS}"
 
 
 def swap_back(new: NewCluster, id: str, directory: Path, revert_settings: Callable[[], None]) -> str:

@@ -40,7 +40,16 @@ def next_step(installation: Installation, view: ClusterView) -> str:
     is_source_due = any(each.is_stranger and each.info.cluster_identity == installation.pin for each in view.answers)
     if is_source_due and installation.pin:
         return f"This shell does not name the current cluster. Run `. {shell_path(installation.environment)}`."
-    return ""
+    return _unasked_members(installation, view)
+
+
+def _unasked_members(installation: Installation, view: ClusterView) -> str:
+    """An interrupted replacement of the only member leaves env.sh with an address that no longer answers."""
+    own = {config.me.client_address for config in installation.configs.values()}
+    unasked = ",".join(sorted(own - {each.address for each in view.answers}))
+    if not unasked or not all(each.is_silent and each.address in own for each in view.answers):
+        return ""
+    return f"The folders have more members. If env.sh lacks them, add {unasked} to KVCLIENT_NODES there."
 
 
 def _undo_step(undone: Sequence[NodeInfo], file: Path, *, can_resume: bool) -> str:
@@ -56,7 +65,10 @@ def _undo_step(undone: Sequence[NodeInfo], file: Path, *, can_resume: bool) -> s
 
 
 def _server_step(installation: Installation, old: Sequence[NodeInfo], new: Sequence[NodeInfo], resume: str) -> str:
-    has_file = installation.restore_file.exists()
+    last = past_restores(installation).get(installation.restore_file)
+    has_file = last is not None and last.id in installation.lineage.current
+    if last and has_file and not old and {*last.member_ids} < installation.configs.keys():
+        return ""  # Only a cluster that has served can have gained a member.
     how = f"{resume} prints the commands" if has_file else "first prepare it again, because its file is gone"
     if any(map(has_run, new)):
         late = _ids(node for node in old if node.node in installation.configs)

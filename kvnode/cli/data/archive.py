@@ -27,7 +27,7 @@ def duration_ms(text: str) -> int:
     for unit, seconds in SECONDS.items():
         if found := re.fullmatch(rf"0*([1-9][0-9]{{0,8}}) ?(?:{unit})", clean(text).lower()):
             return int(found[1]) * seconds * 1000
-    raise click.BadParameter(f"{text!r} is not a whole number above 0 with a unit, such as 90min, 36h, 14d or 8w")
+    raise click.BadParameter(f"{text!r} is not a whole number above 0 with a unit, such as 30s, 90min, 36h or 14d")
 
 
 class LogReporter(StderrReporter):
@@ -98,5 +98,9 @@ def archive(
         else:
             return_large_buffers()  # Otherwise the process grows with each hourly merge.
             signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
-            with suppress(KeyboardInterrupt):
+            with suppress(KeyboardInterrupt, SystemExit):
                 Service(store, upstream, keep, LogReporter(), interval / 1000 if interval else UPLOAD_S).run()
+            if interval:
+                upstream.close()  # The signal may have come between a request and its reply.
+                with interruptible("the last writes were not archived"):
+                    Service(store, upstream, None, LogReporter()).upload_rest()

@@ -151,7 +151,7 @@ def serve(made: Branch, member: Member, command: Sequence[str], *, is_temporary:
     with run_branch(made, member, REPORTER.note, is_temporary=is_temporary) as running, caught_signals() as caught:
         try:
             if command:
-                echo(f"The branch serves at redis://{member.client_address} for {command[0]}.", err=True)
+                echo(f"The branch serves at redis://{member.client_address} while `{command[0]}` runs.", err=True)
                 return run_command(command, command_environment(made, member), running.node, caught)
             echo(f"The branch serves at this URL. Ctrl-C {'deletes' if is_temporary else 'stops'} it.", err=True)
             echo(url_of(made, member))

@@ -60,7 +60,9 @@ def print_preview(job: Job, preview: Preview | None, *, replace: bool) -> None:
     if preview.expired.count:
         echo(f"  {_counted(preview.expired, 'expired and skipped')}")
     if preview.existing.count and not replace:
-        echo(f"For the old jobs of a queue that exists, wait until it is empty, then use {job.option} --match QUEUE.")
+        again = running_command(undo=None, until_seq=None, until_time=None, patterns=None)
+        echo("For the old jobs of a queue that exists, wait until it is empty, and then run:")
+        echo(f"  {again} {job.option} --match QUEUE")
     if not (preview.missing.count or preview.existing.count or preview.expired.count):
         echo("The source has no matching key at that point, so there is nothing to write. Check any --match or --db.")
     elif job.keys:

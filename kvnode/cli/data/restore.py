@@ -164,7 +164,7 @@ def restore(
         if is_one_member:
             lines = _restore_server(None if "-" in sources else paths[0], options, file, given, undo=undo)
         elif is_prepared:
-            lines = _use_prepared(_find_cluster(connect, folders, nodes, options), paths, undo=undo)
+            lines = _use_prepared(_find_cluster(connect, folders, nodes, options), paths, undo=undo, yes=yes)
         else:
             lines = _restore_cluster(_find_cluster(connect, folders, nodes, options), request, yes=yes)
     echo("\n".join(lines))
@@ -216,13 +216,17 @@ def _find_cluster(
     return AdminHost(root, connect(texts), addresses, REPORTER)
 
 
-def _use_prepared(cluster: AdminHost | LocalCluster, paths: Sequence[Path], *, undo: bool) -> list[str]:
+def _use_prepared(cluster: AdminHost | LocalCluster, paths: Sequence[Path], *, undo: bool, yes: bool) -> list[str]:
     from kvnode.admin.restore.restore_file import read_header
 
     if not paths:
-        return cluster.undo(cluster.prepared_cluster(), cluster.file)
+        return cluster.undo(*cluster.prepared_cluster())
     with paths[0].open("rb") as stream:
-        return (cluster.undo if undo else cluster.apply)(read_header(stream), paths[0])
+        new = read_header(stream)
+    if undo:
+        return cluster.undo(new, paths[0])
+    _confirm(cluster.why_confirm(new, is_resumed=True), leaves_out=False, yes=yes)
+    return cluster.apply(new, paths[0])
 
 
 def _restore_cluster(cluster: AdminHost | LocalCluster, request: RestoreRequest, *, yes: bool) -> list[str]:
@@ -234,12 +238,17 @@ def _restore_cluster(cluster: AdminHost | LocalCluster, request: RestoreRequest,
         if made.is_repeated:
             warn("this repeats the last restore, so members that have it keep their data. To start over, pass --again")
         print_newer_writes(made.newer, request, made.new.seq)
-        if doubt := cluster.why_confirm(made.new):
-            warn(doubt)
-        if doubt or made.newer:
-            ask_on_terminal("Restore without the newer writes?" if made.newer else "Replace this cluster?", yes=yes)
+        _confirm([*made.unchecked, *cluster.why_confirm(made.new)], leaves_out=bool(made.newer), yes=yes)
 
     return ["", *cluster.apply(cluster.prepare(request, review).new, cluster.file)]
+
+
+def _confirm(warnings: Sequence[str], *, leaves_out: bool, yes: bool) -> None:
+    for text in warnings:
+        warn(text)
+    if warnings or leaves_out:
+        with interruptible("nothing was changed"):
+            ask_on_terminal("Restore without the newer writes?" if leaves_out else "Replace this cluster?", yes=yes)
 
 
 def _restore_server(path: Path | None, options: Options, file: Path | None, given: Options, *, undo: bool) -> list[str]:

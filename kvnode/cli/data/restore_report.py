@@ -55,7 +55,7 @@ def print_newer_writes(newer: Sequence[NewerWrites], request: RestoreRequest, se
         echo(f"To keep them, {first}run this instead:\n  {running_command(newest=True)}", err=True)
     elif newer:
         source = [str(place) for place in request.sources[:1]]
-        point = ["--until-seq", str(seq)]
+        point = ["--until-seq", str(seq)] if has_point else ["--until-time", "now"]
         other = [] if all(writes.continues_source for writes in newer) else ["--other-cluster"]
         command = shlex.join(["kvnode", "recover", *source, *point, *other])
         echo(

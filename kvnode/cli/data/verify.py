@@ -12,7 +12,7 @@ from typing import Any
 import click
 
 from kvclient.cli.terminal import echo, joined, styled
-from kvnode.admin.errors import Failure
+from kvnode.admin.errors import Failure, NoAnswer
 from kvnode.admin.formatting import count, moment, named
 from kvnode.admin.paths import path_of
 from kvnode.cli.common import FAILED, interruptible
@@ -48,7 +48,7 @@ def verify(
       2  invalid usage, or DATA is not a readable data directory, backup or archive
     """
     from kvnode.admin.archive.checking import verify_archive
-    from kvnode.admin.restore.archive_checks import pinned_identity, serving_leader, with_current_cluster
+    from kvnode.admin.restore.archive_checks import pinned_identity, with_confirmation, with_current_cluster
     from kvnode.admin.sources.places import Archive
     from kvnode.admin.verify import seems_backup, verify_backup, verify_directory
     from kvnode.cli.places import place_of
@@ -59,8 +59,10 @@ def verify(
             report = verify_archive(place.reader, REPORTER)
             leader = None
             if nodes or cluster or file or nodes_in_environment(cluster, file):
-                with suppress(Failure):  # An archive must be verifiable when the cluster is gone.
-                    leader = serving_leader(*find_addresses(connect, cluster, file, nodes))
+                with suppress(Failure, NoAnswer):  # An archive must be verifiable when the cluster is gone.
+                    report, leader = with_confirmation(
+                        report, place.reader, *find_addresses(connect, cluster, file, nodes)
+                    )
         report = with_current_cluster(report, data, leader, pinned_identity(sourced_root()))
         lines = _archive_lines(report)
     elif seems_backup(place.path):

@@ -57,8 +57,9 @@ def test_the_archive_is_ahead_of_the_survivor(site):
         ("'", "quotation"),
     ):
         file.write_text(f"ARCHIVE_LOCATION={text}")
-        assert reason in site.run(command)
+        assert reason in site.run(command, 1, answer="n")
     file.write_text(f"\ufeff# It's ours\r\nexport ARCHIVE_LOCATION='{site.archive}'\r\n")
+    assert "source it again" in site.run(command, variables=site.shell | {"ARCHIVE_LOCATION": "earlier"})
     output = site.run(command, 1, answer="")
     assert re.search(r"the archive \S+ has 150 newer writes", output), output
     assert follow_advice(site, output, "C") == 155

@@ -3,6 +3,7 @@
 import json
 import shutil
 
+from kvnode.diagnosis import old_members
 from kvnode.log.directory import replacement_of
 from kvnode.node.peers.succession import Notice
 
@@ -30,7 +31,7 @@ def boot_old_members(site):
     return "".join(id for id in "AB" if REPLACED in site.servers[id].why_stopped)
 
 
-def test_old_members_stop_for_good_and_status_names_them(site):
+def test_old_members_stop_for_good_and_status_names_them(site, monkeypatch):
     prepare_without_a_and_b(site)
     serve_on_c(site)
     site.cluster.start("A", "B")
@@ -38,7 +39,9 @@ def test_old_members_stop_for_good_and_status_names_them(site):
     assert "are running: A at 10.0.0.1, B at 10.0.0.2" in site.run("status --strict", 1)
     assert site.ask("SET lost 1", at="A") != b"OK"
     site.wait(7)
-    assert "have stopped or are out of reach: A at 10.0.0.1, B at 10.0.0.2" in site.run("status --strict")
+    assert "have stopped or are out of reach: A at 10.0.0.1, B at 10.0.0.2" in site.run("status --strict", 1)
+    monkeypatch.setattr(old_members, "WARNED_S", old_members.RUNNING_S)
+    assert "have stopped" in site.run("status --strict")
     assert [each["id"] for each in json.loads(site.run("status --json"))["old_members"]] == ["A", "B"]
     site.cluster.crash("C")
     assert boot_old_members(site) == "AB"

@@ -29,3 +29,16 @@ def test_a_sole_survivor_grows_again(site):
     site.cluster.start("D")
     site.run("member add D=10.0.0.4:3000")
     assert site.ask("DBSIZE", at="D") == 3
+
+
+def test_an_archiver_with_a_long_interval_uploads_before_it_exits(site, monkeypatch):
+    def write_and_interrupt(seconds):
+        monkeypatch.setattr(site, "sleep", lambda seconds: site.cluster.run(1000 * seconds))
+        site.write(3)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("signal.signal", lambda number, handler: None)
+    monkeypatch.setattr("kvnode.runtime.tuning.allocator.return_large_buffers", lambda: None)
+    monkeypatch.setattr(site, "sleep", write_and_interrupt)
+    site.run("archive ../archive --interval 5min")
+    assert "3 keys at seq" in site.run("verify ../archive")

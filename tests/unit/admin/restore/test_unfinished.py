@@ -119,6 +119,36 @@ def test_the_archive_of_the_replaced_cluster_does_not_pass(site):
     assert "is not in this archive" in site.run("verify ../archive")
 
 
+def test_verify_asks_the_leader_whether_the_archived_writes_are_its_own(site):
+    site.run("verify ../archive")
+    site.archiver.stop()
+    clone = site.clone()
+    clone.cluster.start(*"ABC")
+    clone.write(3, at=clone.wait_for_leader("ABC"))
+    clone.archiver.start()
+    for _ in range(3):  # The leader's log is shorter, as long, and longer.
+        assert "never made" in site.run("verify ../archive", 1)
+        site.write(4)
+
+
+def test_resuming_an_undone_restore_asks_again(site):
+    site.run("restore ../archive --members A,B")
+    site.run("restore --undo")
+    site.write(2)
+    output = site.run("restore operator/cluster.restore", 1, answer="n")
+    assert ("up to 2 newer writes" in output, "drops the members C" in output) == (True, True)
+    site.run("status --strict")
+
+
+def test_two_prepared_restores_are_undone_by_the_same_command(site):
+    for source in ("archive", "backup"):
+        site.run(f"restore ../{source}")
+    for _ in range(2):
+        assert "`kvnode restore --undo`" in site.run("status")
+        site.run("restore --undo")
+    site.run("status --strict")
+
+
 def test_strict_fails_if_a_member_is_down(site):
     site.cluster.crash("ABC".replace(site.cluster.leader, "")[0])
     site.run("status --writes")
