@@ -10,6 +10,7 @@ from itertools import islice
 
 import pytest
 
+from kvnode.admin.archive.pruning import MERGE_MS
 from kvnode.admin.archive.stores import patient
 from kvnode.admin.archive.stores.opening import open_store
 from kvnode.admin.archive.stores.store import TIMEOUT_VARIABLE, StoreFailure, StoreRefusal
@@ -186,6 +187,15 @@ def test_a_stray_key_that_cannot_be_skipped_is_named(tools, bucket, name):
 def test_a_locked_bucket_holds_an_archive(tools, bucket):
     bucket.is_locked = True
     archive(tools)
+    assert archive(tools) == verified(tools)
+
+
+def test_uploads_go_on_after_a_locked_bucket_has_refused_a_deletion(tools, bucket, monkeypatch):
+    bucket.is_locked = True
+    for _ in range(2):
+        archive(tools)
+    monkeypatch.setattr(tools, "wall_ms", lambda: VirtualTools.wall_ms(tools) + MERGE_MS)
+    assert "merging is postponed" in tools.run(f"archive {URL} --once")
     assert archive(tools) == verified(tools)
 
 
