@@ -23,6 +23,8 @@ class Servers(Cluster):
         subprocess.run([*program("kvnode"), *init], env=environment, check=True, capture_output=True)
         password, ca = ((directory / "admin/operator" / name).read_text() for name in ("admin.password", "ca.crt"))
         self.credentials = {"username": "admin", "password": password.strip(), "ssl": True, "ssl_ca_data": ca}
+        for file in directory.glob("admin/*/kvnode.toml"):  # Any outgoing connection could take those high ports.
+            file.write_text(re.sub(r"(?m)^.*sentinel_port_offset = .*\n", "", file.read_text()))
         self.shell("cp -r . ../etc")
 
     def command(self, id, **options):
