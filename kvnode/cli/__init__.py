@@ -20,7 +20,6 @@ import click
 from kvclient.cli.help_command import help_command
 from kvclient.cli.streams import standard_streams
 from kvclient.cli.terminal import echo
-from kvnode.admin.branch.inside import refuse_inside_branch
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.cli.common import FAILED, REFUSED
 from kvnode.config.config import ConfigError
@@ -92,4 +91,7 @@ def main() -> None:
     Run `kvnode COMMAND --help` for a command's options and exit codes. Every command exits with 74 if it cannot write
     to standard output.
     """
-    refuse_inside_branch(click.get_current_context().invoked_subcommand, os.environ)
+    if (tool := click.get_current_context().invoked_subcommand) in PACKAGES["data"]:
+        from kvnode.admin.branch.inside import refuse_inside_branch
+
+        refuse_inside_branch(tool, os.environ)
