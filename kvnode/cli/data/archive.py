@@ -27,7 +27,7 @@ def duration_ms(text: str) -> int:
     for unit, seconds in SECONDS.items():
         if found := re.fullmatch(rf"0*([1-9][0-9]{{0,8}}) ?(?:{unit})", clean(text).lower()):
             return int(found[1]) * seconds * 1000
-    raise click.BadParameter(f"{text!r} is not a whole number above 0 with a unit, such as 30s, 90min, 36h or 14d")
+    raise click.BadParameter(f"{text!r} is not a whole number above 0 with a unit, such as 90min, 36h, 14d or 8w")
 
 
 class LogReporter(StderrReporter):
