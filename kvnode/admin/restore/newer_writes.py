@@ -61,7 +61,8 @@ class Restored:
     cluster_id: str
     identity: str
     end: RecordEnd
-    time_ms: int
+    time_ms: int = 0
+    """Only the comparison with an archive needs this."""
 
     def is_of(self, cluster_id: str, identity: str) -> bool:
         """Members that have all lost their disks found a cluster with the same id. "" stands for an unknown value."""
@@ -142,7 +143,8 @@ def on_member(
     start = RecordEnd(seq, 0, checksum_at(source, seq))
 
     def records() -> Iterator[Record]:
-        yield from (record for record in source.records() if record.last_seq <= seq)
+        if seq > end.seq:
+            yield from (record for record in source.records() if record.last_seq <= seq)
         yield from records_after(connector, address, node, start)
 
     try:

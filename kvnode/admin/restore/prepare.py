@@ -59,7 +59,6 @@ def prepare(
         replaces=sorted(lineage.identities),
         continues=source.cluster_id if request.is_quorum_lost and state.end.seq == source.end.seq else "",
         source_id=source.cluster_id,
-        time_ms=state.time_ms,
         source_identity=identity_of(source),
     )
     last = None if request.again else _same_restore(new, path, lineage)

@@ -47,9 +47,8 @@ class NewCluster:
     continues: str
     """After a lost quorum, the id of the cluster of which no surviving entry may be left out. Otherwise ""."""
     source_id: str = ""
-    time_ms: int = 0
     source_identity: str = ""
-    """The source's cluster, and the time of the restored state. Files of release 0.5.0 lack these fields."""
+    """The source's cluster. Files of release 0.5.0 lack these fields."""
 
     @property
     def members(self) -> tuple[Member, ...]:

@@ -78,7 +78,7 @@ def _former_identities(*directories: Path) -> tuple[str, ...]:
 
 def _left_out(kept: Path, new: NewCluster) -> str:
     """The old cluster may have served since the restore was prepared, or this member did not answer then."""
-    restored = Restored(new.source_id, new.source_identity, restored_end(new.origin), new.time_ms)
+    restored = Restored(new.source_id, new.source_identity, restored_end(new.origin))
     writes = in_directory(kept, restored, new.replaces) if new.source_id else None
     if writes is None:
         return ""

@@ -10,7 +10,7 @@ from kvclient.cluster.node_info import NodeInfo
 from kvclient.cluster.view import ClusterView
 from kvnode.admin.restore.lineage import Installation
 from kvnode.admin.restore.own_archive import archived_end
-from kvnode.admin.restore.restore_file import past_restores
+from kvnode.admin.restore.restore_file import NewCluster, past_restores
 from kvnode.admin.security.init_folders import shell_path
 from kvnode.log.identity import EMPTY_ORIGIN, restored_seq
 
@@ -35,7 +35,7 @@ def next_step(installation: Installation, view: ClusterView) -> str:
     resume = f"`kvnode restore {shell_path(installation.restore_file)}`"
     if len(lineage.current) > 1 and installation.restore_file.exists():
         return f"A restore or its undo has changed only some of the folders. Run {resume}, with or without --undo."
-    if lineage.earlier and (step := _server_step(installation, old, new, resume)):
+    if lineage.earlier and (step := _server_step(installation, past.get(installation.restore_file), old, new, resume)):
         return step
     is_source_due = any(each.is_stranger and each.info.cluster_identity == installation.pin for each in view.answers)
     if is_source_due and installation.pin:
@@ -64,8 +64,9 @@ def _undo_step(undone: Sequence[NodeInfo], file: Path, *, can_resume: bool) -> s
     )
 
 
-def _server_step(installation: Installation, old: Sequence[NodeInfo], new: Sequence[NodeInfo], resume: str) -> str:
-    last = past_restores(installation).get(installation.restore_file)
+def _server_step(
+    installation: Installation, last: NewCluster | None, old: Sequence[NodeInfo], new: Sequence[NodeInfo], resume: str
+) -> str:
     has_file = last is not None and last.id in installation.lineage.current
     if last and has_file and not old and {*last.member_ids} < installation.configs.keys():
         return ""  # Only a cluster that has served can have gained a member.
