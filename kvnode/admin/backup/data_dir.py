@@ -11,11 +11,12 @@ were copied. The copy itself does not show whether that happened.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from kvnode.admin.backup.source import LogSource, membership_after
+from kvnode.admin.backup.source import IndexedRecords, LogSource, membership_after
 from kvnode.log.checkpoint import (
     RECEIVED,
     WHOLE,
@@ -120,7 +121,7 @@ def scan_directory(
             sum(run.end - run.start for run in runs) + (origin.checkpoint.size if origin.checkpoint else 0),
             has_log=True,
             state=None if origin.checkpoint is None else StoredState(files, origin.checkpoint.path),
-            records=lambda: _records(files, runs),
+            records=IndexedRecords(lambda seq: _records(files, runs, seq)),
         ),
         _why(found, end),
         max(end.seq, found.last_seq, found.layout.commit_seq, notes.mark.seq if notes.mark else 0),
@@ -206,11 +207,14 @@ def _why(found: Survey, end: RecordEnd) -> str:
     return "" if is_well or found.tail is None else found.tail.reason
 
 
-def _records(files: Files, runs: Sequence[Run]) -> Iterator[Record]:
+def _records(files: Files, runs: Sequence[Run], after_seq: int = 0) -> Iterator[Record]:
     for run in runs:
+        skipped = bisect_right(run.last_seqs, after_seq)
         fd = files.open_read(run.path)
         try:
             window, offset, checksum = Window(files, fd, run.end), run.start, run.prev_checksum
+            if skipped:
+                offset, checksum = run.ends[skipped - 1], run.checksums[skipped - 1]
             while offset < run.end:
                 record = window.record_at(offset)
                 yield record

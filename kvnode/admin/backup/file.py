@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterator
 from pathlib import Path
 
-from kvnode.admin.backup.source import LogSource
+from kvnode.admin.backup.source import IndexedRecords, LogSource
 from kvnode.log.backup_format import HEAD, HEAD_BYTES_MAX, START, open_backup, trailer
 from kvnode.log.checkpoint import Checkpoint, StoredState, read_checkpoint, write_state
 from kvnode.log.files import Files, file_size
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord, Record, why_not_next
 from kvnode.log.window import Window
+
+INDEX_STEP_BYTES = 256 * 1024
+"""The distance between the positions in a backup's log at which reading can start."""
 
 
 def read_backup(files: Files, path: Path) -> LogSource:
@@ -22,9 +26,19 @@ def read_backup(files: Files, path: Path) -> LogSource:
     backup = open_backup(files, path)
     start, found = backup.start, backup.state
     end, end_ms = found.end, found.time_ms
+    offset = start + found.size
+    index = [(offset, end)]
     if start:
-        for record in _records(files, path, found):
+        for record in _records(files, path, offset, end):
             end, end_ms = RecordEnd(record.last_seq, record.term, record.checksum), record.time_ms
+            offset += record.size
+            if offset - index[-1][0] >= INDEX_STEP_BYTES:
+                index.append((offset, end))
+
+    def seek(seq: int) -> Iterator[Record]:
+        nearest = index[bisect_right(index, seq, lo=1, key=lambda each: each[1].seq) - 1]
+        return _records(files, path, *nearest) if start else iter(())
+
     return LogSource(
         path,
         found.cluster_id,
@@ -35,14 +49,15 @@ def read_backup(files: Files, path: Path) -> LogSource:
         file_size(files, path),
         has_log=start > 0,
         state=StoredState(files, path, start),
-        records=lambda: _records(files, path, found) if start else iter(()),
+        records=IndexedRecords(seek),
     )
 
 
-def _records(files: Files, path: Path, state: Checkpoint) -> Iterator[Record]:
+def _records(files: Files, path: Path, offset: int, end: RecordEnd) -> Iterator[Record]:
+    """Yield the records from `offset` on, which must continue `end`."""
     fd = files.open_read(path)
     try:
-        size, offset, end = files.size(fd), START + state.size, state.end
+        size = files.size(fd)
         window = Window(files, fd, size)
         while size - offset > HEAD_BYTES_MAX or files.pread(fd, size - offset, offset) != trailer(end):
             if offset == size:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from itertools import chain, takewhile
+from itertools import chain, dropwhile, takewhile
 from pathlib import Path
 
 from kvnode.admin.logged_members import last_membership
@@ -37,6 +37,21 @@ class LogSource:
     has_log: bool
     state: StoredState | None
     records: Callable[[], Iterator[Record]]
+
+    def records_after(self, seq: int) -> Iterator[Record]:
+        """Yield the records that end after `seq`. The first one may have earlier entries too."""
+        records = self.records.seek(seq) if isinstance(self.records, IndexedRecords) else self.records()
+        return dropwhile(lambda record: record.last_seq <= seq, records)
+
+
+@dataclass(frozen=True, slots=True)
+class IndexedRecords:
+    """A value for `LogSource.records` whose `seek(seq)` skips most or all of the records that end by `seq`."""
+
+    seek: Callable[[int], Iterator[Record]]
+
+    def __call__(self) -> Iterator[Record]:
+        return self.seek(0)
 
 
 def identity_of(source: LogSource) -> str:

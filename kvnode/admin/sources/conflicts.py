@@ -67,7 +67,7 @@ def contradicts(best: LogSource, other: LogSource, commit_seq: int) -> bool:
 def checksum_at(source: LogSource, seq: int) -> int:
     if seq == source.begin.seq:
         return source.begin.checksum
-    return next((record.checksum for record in source.records() if record.last_seq >= seq), source.end.checksum)
+    return next((record.checksum for record in source.records_after(seq - 1)), source.end.checksum)
 
 
 def committed_seq(found: Reading) -> int:

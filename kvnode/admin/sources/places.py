@@ -29,7 +29,7 @@ from kvnode.admin.archive.stores.opening import is_url, open_store
 from kvnode.admin.archive.stores.patient import PatientStore
 from kvnode.admin.backup.data_dir import DirectoryScan, scan_directory
 from kvnode.admin.backup.file import read_backup
-from kvnode.admin.backup.source import LogSource
+from kvnode.admin.backup.source import IndexedRecords, LogSource
 from kvnode.admin.directory_info import require_data_directory
 from kvnode.admin.errors import Refusal
 from kvnode.admin.paths import path_of
@@ -204,16 +204,17 @@ class Archive(Place):
         start = archive.source(first_seq)
         until_seq, last_seq = last_seq, min(last_seq, archive.catalog.last_seq)
 
-        def records() -> Iterator[Record]:
-            yield from start.records()
-            for item in archive.items(start.end.seq + 1, last_seq):
+        def seek(seq: int) -> Iterator[Record]:
+            yield from start.records_after(seq)
+            for item in archive.items(max(start.end.seq, seq) + 1, last_seq):
                 if isinstance(item, MissingRange):  # Safety: The later states would lack the writes in that range.
                     raise archive.refusal(f"seq {last_seq}", str(item))
                 yield item.record
 
         runs = archive.catalog.runs_after(start.end.seq).starting_by(last_seq)
         size, end_ms = start.size + runs.size(), runs[-1].latest_ms if runs else start.end_ms
-        return Reading(replace(start, end=RecordEnd(last_seq), end_ms=end_ms, size=size, records=records), until_seq)
+        source = replace(start, end=RecordEnd(last_seq), end_ms=end_ms, size=size, records=IndexedRecords(seek))
+        return Reading(source, until_seq)
 
     def read_recent(self) -> LogSource:
         catalog = self.reader.catalog

@@ -99,4 +99,4 @@ def record_after(source: LogSource, seq: int) -> Record | None:
     """Return the record that contains the entry after `seq`, or None if the source has no such entry."""
     if not source.begin.seq <= seq < source.end.seq:
         return None
-    return next((record for record in source.records() if record.last_seq > seq), None)
+    return next(source.records_after(seq), None)

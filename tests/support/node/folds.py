@@ -15,13 +15,14 @@ from kvnode.log.files import Files
 from kvnode.log.mark import RecordEnd
 from kvnode.node.checkpoint_builder import fold, runs
 from kvnode.node.checkpoint_builder.fold import Folding
-from kvnode.store.effects import Entry
+from kvnode.store.effects import Entry, wrap
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.types.registry import effects_of
 
 KIB = 1024
 MIB = 1024 * KIB
 NAMES = [b"", *(b"key %d" % number for number in range(7))]
+NUMBERS = [0, 1, 7, 15]
 
 
 def set_limits(monkeypatch: pytest.MonkeyPatch, run: int, step: int, block: int, merged: int) -> None:
@@ -67,3 +68,19 @@ def random_effect(random: Random, keyspace: KeySpace) -> Entry:
     effect = ("FLUSHALL",) if random.random() < 0.005 else random.choice(choices)
     keyspace.apply([effect])
     return effect
+
+
+def random_entry(random: Random, databases: dict[int, KeySpace]) -> tuple:
+    """Return a possible entry and apply it. Each database is modelled by a key space of its own."""
+    number, kind = random.choice(NUMBERS), random.random()
+    if kind < 0.005:
+        for keyspace in databases.values():
+            keyspace.flush()
+        return ("FLUSHALL",)
+    if kind < 0.02:
+        databases[number].flush()
+        return wrap(number, ("FLUSHDB",))
+    if kind < 0.05:
+        return random.choice(("PUBLISH", "SPUBLISH")), random.choice(NAMES), b"message"
+    effect = random_effect(random, databases[number])
+    return wrap(number, ("FLUSHDB",) if effect == ("FLUSHALL",) else effect)

@@ -42,6 +42,25 @@ def test_a_backup_returns_the_records_of_its_log() -> None:
     assert raws(list(source.records())) == raws(RECORDS)
 
 
+@pytest.mark.parametrize("step_bytes", [1, 300, 10_000])
+def test_reading_can_start_after_any_seq(step_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvnode.admin.backup.file.INDEX_STEP_BYTES", step_bytes)
+    disk = made(with_log=True)
+    for source in (read_backup(disk, FILE), scan_directory(disk, DIRECTORY).source):
+        for seq in range(38):
+            assert raws(list(source.records_after(seq))) == raws(RECORDS[seq // 3 :])
+
+
+def test_reading_after_a_seq_skips_the_earlier_records(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvnode.admin.backup.file.INDEX_STEP_BYTES", 300)
+    disk = made(with_log=True)
+    source = read_backup(disk, FILE)
+    disk.put(FILE, bytes(disk.file(FILE).data).replace(RECORDS[1].raw, bytes(RECORDS[1].size)))
+    assert raws(list(source.records_after(30))) == raws(RECORDS[10:])
+    with pytest.raises(BadRecord):
+        list(source.records_after(3))
+
+
 @pytest.mark.parametrize("with_log", [False, True])
 def test_every_truncation_and_corrupt_byte_is_detected(with_log: bool) -> None:
     disk = made(with_log=with_log)

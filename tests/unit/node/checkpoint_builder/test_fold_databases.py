@@ -19,25 +19,7 @@ from kvnode.store.effects import wrap
 from kvnode.store.keyspace import KeySpace
 from tests.support.forms import size
 from tests.support.log.memory_disk import MemoryDisk
-from tests.support.node.folds import KIB, MIB, NAMES, folded, random_effect, set_limits, state_of, stored
-
-NUMBERS = [0, 1, 7, 15]
-
-
-def random_entry(random: Random, databases: dict[int, KeySpace]) -> tuple:
-    """Return a possible entry and apply it. Each database is modelled by a key space of its own."""
-    number, kind = random.choice(NUMBERS), random.random()
-    if kind < 0.005:
-        for keyspace in databases.values():
-            keyspace.flush()
-        return ("FLUSHALL",)
-    if kind < 0.02:
-        databases[number].flush()
-        return wrap(number, ("FLUSHDB",))
-    if kind < 0.05:
-        return random.choice(("PUBLISH", "SPUBLISH")), random.choice(NAMES), b"message"
-    effect = random_effect(random, databases[number])
-    return wrap(number, ("FLUSHDB",) if effect == ("FLUSHALL",) else effect)
+from tests.support.node.folds import KIB, MIB, NAMES, NUMBERS, folded, random_entry, set_limits, state_of, stored
 
 
 @pytest.mark.parametrize("first_seed", [0, 30])
