@@ -26,10 +26,10 @@ def running_command(**changes: object) -> str:
         if value is not None and value is not False and value != ():
             words += parameter.opts[:1] if isinstance(parameter, click.Option) else []
             words += [] if value is True else value if isinstance(value, tuple) else [str(value)]
-    return " ".join(map(_shell_word, words))
+    return " ".join(map(shell_word, words))
 
 
-def _shell_word(word: str) -> str:
+def shell_word(word: str) -> str:
     if word.isprintable():
         return shlex.quote(word)
     return "$'" + "".join(f"\\x{byte:02x}" for byte in word.encode(errors="surrogateescape")) + "'"

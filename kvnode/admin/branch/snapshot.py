@@ -19,8 +19,8 @@ from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.survey import members_of, pinned_to_view, survey
 from kvnode.admin.errors import Denied, Refusal
 from kvnode.admin.formatting import moment
-from kvnode.admin.recover.deletions import Scope
 from kvnode.admin.recover.history import Wanted, find_point
+from kvnode.admin.recover.selection import Scope
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.sources.places import BackupFile, Place
 from kvnode.config.members import Member, parse_address

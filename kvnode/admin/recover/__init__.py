@@ -1,11 +1,31 @@
-"""Brings keys back into a running cluster.
+"""Brings keys and elements back into a running cluster.
 
-recovery.py   the steps of `kvnode recover`
-folder.py     keeps saved logs and plans, so that a recovery can be continued
-history.py    finds the requested point in a source
-deletions.py  lists the flushes and deletions in a log
-undo.py       replays a log without some of its deletions
-plan.py       chooses the keys to write
-values.py     converts a key's entries into a command, or into the pieces of an import
-writer.py     writes each key at most once
+recovery.py     the steps of `kvnode recover`
+folder.py       keeps saved logs, plans and jobs, so that a recovery can be continued
+
+Finding the mistake:
+selection.py    the keys and entries that the operator selects
+removals.py     tells what an entry removes
+deletions.py    lists the flushes and deletions in a log
+sketch.py       the little that this list needs to know about each key
+history.py      finds the requested point in a source
+
+Working out what is lost:
+timeline.py     sorts the log after the point by key
+undo.py         replays each key, and collects what the undone entries removed
+list_replay.py  does that for a list, whose elements have no names
+loss.py         the removed elements of one key
+earlier.py      what earlier recoveries have written
+
+Writing it:
+plan.py         chooses what to write, and in which order
+differences.py  compares old values with the cluster's
+bullmq.py       the rules for BullMQ's queues
+frames.py       the format of plans and other private files
+values.py       converts a key's entries into a command, or into the pieces of an import
+merging.py      the commands that add elements to a live hash, set, sorted set or list
+streams.py      adds entries to a live stream
+markers.py      the keys that record a recovery's progress
+feed.py         asks the change feed about later flushes and recoveries
+writer.py       writes each step of a plan at most once
 """

@@ -1,7 +1,8 @@
 """Lists the flushes and deletions in a log.
 
-The log does not say which client deleted a key. Deletions therefore count as one burst if they follow each other
-closely and their keys have the same prefix, which separates a runaway script from the application's routine.
+The log does not say which client removed something. Entries therefore count as one burst if they follow each other
+closely, are of the same Kind, and their keys have the same prefix. That separates a mistake from the application's
+routine.
 """
 
 from __future__ import annotations
@@ -9,67 +10,77 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
+from enum import Enum, auto
 from itertools import chain
 
-from kvclient.migration.pieces import TEMPORARY_PATTERN, is_temporary
-from kvclient.migration.servers.receipts import RECEIPTS
 from kvnode.admin.backup.source import LogSource
+from kvnode.admin.recover.removals import BULK, Effects, Removal, added_count, effects_in, removed_by, removed_count
+from kvnode.admin.recover.selection import Name, Scope, Undone
+from kvnode.admin.recover.sketch import Sketch
 from kvnode.store.database import DATABASES
-from kvnode.store.effects import Entry, unwrap
-from kvnode.store.glob import matcher
-from kvnode.store.keyspace import KEY_EFFECTS
-
-Name = tuple[int, bytes]
-"""The number of a database and a key in it."""
+from kvnode.store.effects import unwrap
 
 KEY_MS, PAUSE_MS_MAX = 250, 3000
-"""Each deleted key extends its burst by KEY_MS, to at most PAUSE_MS_MAX after that deletion."""
-LARGE_KEYS = 100
-LISTED_MAX = 5
-"""The limit for each of flushes, large deletions and small deletions."""
+"""Each removed key or element extends its burst by KEY_MS, to at most PAUSE_MS_MAX after that removal."""
+LARGE = 100
+LISTED_MAX, ROUTINE_LISTED_MAX = 5, 2
+"""The limit for flushes, and for the deletions of each size."""
+SPANS_MAX = 10
+CAPPED_MAX = 1000
+"""An entry that adds to a key and removes up to this many elements from it keeps it at its usual length."""
 _PREFIX = re.compile(rb"[A-Za-z_-]{1,40}[:/.]")
+_REMOVING = re.compile(rb"DEL|FLUSH|REM|POP|LSPLICE|XTRIM")
 
 
-class Scope:
-    """The keys that --match and --db allow."""
-
-    def __init__(self, pattern: bytes | None, db: int | None) -> None:
-        self.pattern, self.db = pattern, db
-        self._matches = None if pattern is None else matcher(pattern)
-
-    def among(self, db: int, keys: list[bytes]) -> list[bytes]:
-        if self.db not in (None, db):
-            return []
-        if TEMPORARY_PATTERN.strip(b"*") in b"".join(keys):
-            keys = [key for key in keys if not is_temporary(key)]
-        # Safety: Old receipts would make the leader redeliver jobs, or displace those of the running ones.
-        return [key for key in (filter(self._matches, keys) if self._matches else keys) if key != RECEIPTS]
+class Kind(Enum):
+    KEYS = auto()
+    ROUTINE = auto()
+    """Each entry deletes a few keys and writes others, as when a job finishes."""
+    ELEMENTS = auto()
+    FEW_ELEMENTS = auto()
+    """Each entry removes a few elements. The burst is listed if their key is not refilled meanwhile."""
 
 
-def effects_in(entry: Entry) -> list[tuple[int, Entry]]:
-    return [*map(unwrap, entry[1])] if entry[0] == "TX" else [unwrap(entry)]
+@dataclass(slots=True)
+class Deletion:
+    """A flush, or a burst of entries that deleted `keys` keys and removed `elements` elements."""
 
+    spans: list[range]
+    """Between two of these, another entry has removed something. Above SPANS_MAX, the last one has such entries too."""
+    time_ms: int
+    flush: str = ""
+    kind: Kind = Kind.KEYS
+    pattern: bytes | None = None
+    """A pattern that all its keys match."""
+    example: Name = (0, b"")
+    largest: Name = (0, b"")
+    """The key that lost the most elements in one entry."""
+    has_several: bool = False
+    """Other keys have lost elements too."""
+    keys: int = 0
+    elements: int = 0
+    weight: int = 0
+    """An estimate of all keys and elements that are gone."""
+    others: int = 0
+    """The number of other entries that removed something meanwhile."""
 
-def removed_by(effects: Iterable[tuple[int, Entry]]) -> tuple[set[int], list[Name]]:
-    """Return the databases that an entry flushes, and the keys that it deletes without creating them again."""
-    flushed: set[int] = set()
-    deleted: dict[Name, None] = {}
-    for db, effect in effects:
-        verb = effect[0]
-        if verb == "DEL":
-            deleted[db, effect[1]] = None
-        elif verb in ("FLUSHALL", "FLUSHDB"):
-            flushed.update([db] if verb == "FLUSHDB" else range(DATABASES))
-        elif deleted and (verb in KEY_EFFECTS or verb == "RENAME"):
-            deleted.pop((db, effect[2 if verb == "RENAME" else 1]), None)
-    return flushed, [*deleted]
+    @property
+    def is_exact(self) -> bool:
+        return len(self.spans) <= SPANS_MAX
+
+    @property
+    def undone(self) -> Undone:
+        """Safety: The entries in between may be workers' steps, and undoing those would repeat finished jobs."""
+        if self.is_exact:
+            return Undone(tuple(self.spans))
+        return Undone((range(self.spans[0].start, self.spans[-1].stop),), deletions_only=bool(self.keys))
 
 
 def flush_seqs(source: LogSource, scope: Scope) -> Iterator[int]:
     for record in source.records():
         if b"FLUSH" in record.raw:
             for seq, entry in enumerate(record.entries, record.first_seq):
-                if _flush_name(removed_by(effects_in(entry))[0], scope):
+                if _flush_name(removed_by(effects_in(entry)).flushed, scope):
                     yield seq
 
 
@@ -79,98 +90,136 @@ def _flush_name(flushed: set[int], scope: Scope) -> str:
     return "FLUSHALL" if len(flushed) == DATABASES else f"FLUSHDB of database {', '.join(map(str, sorted(flushed)))}"
 
 
-@dataclass(slots=True)
-class Deletion:
-    """A flush, or a burst of `keys` deletions with one `prefix`, during which `others` keys were deleted too."""
-
-    first_seq: int
-    last_seq: int
-    time_ms: int
-    flush: str = ""
-    prefix: bytes = b""
-    example: Name = (0, b"")
-    keys: int = 0
-    others: int = 0
-    deleted_before: int = 0
-    open_until_ms: int = 0
-
-
 def recent_deletions(source: LogSource, scope: Scope, report: Callable[[int], None]) -> tuple[list[Deletion], int]:
     """Return the latest deletions of each size in log order, and the number of those that are left out."""
-    latest: dict[tuple[bool, bool], list[Deletion]] = {}
+    latest: dict[tuple[bool, ...], list[Deletion]] = {}
     total = 0
-    for deletion in _bursts(source, scope, report):
+    for deletion in _Finder(source, scope).deletions(report):
+        if deletion.kind is Kind.FEW_ELEMENTS and deletion.weight < BULK and scope.pattern is None:
+            continue
         total += 1
-        similar = latest.setdefault((bool(deletion.flush), deletion.keys >= LARGE_KEYS), [])
-        similar[:] = sorted([*similar, deletion], key=lambda each: each.last_seq)[-LISTED_MAX:]
-    listed = sorted(chain.from_iterable(latest.values()), key=lambda each: each.first_seq)
+        is_usual = deletion.kind in (Kind.ROUTINE, Kind.FEW_ELEMENTS)
+        group = bool(deletion.flush), is_usual, deletion.weight >= LARGE, deletion.weight >= BULK
+        similar = sorted([*latest.get(group, ()), deletion], key=lambda each: each.spans[-1].stop)
+        latest[group] = similar[-(ROUTINE_LISTED_MAX if is_usual else LISTED_MAX) :]
+    listed = sorted(chain.from_iterable(latest.values()), key=lambda each: each.spans[0].start)
     return listed, total - len(listed)
 
 
-def _bursts(source: LogSource, scope: Scope, report: Callable[[int], None]) -> Iterator[Deletion]:
-    bursts: dict[bytes, Deletion] = {}
-    deleted = checked_ms = 0
-    for seq, time_ms, flush, keys in _removals(source, scope, report):
-        if flush or time_ms != checked_ms:
-            checked_ms = time_ms
-            ended = [prefix for prefix, burst in bursts.items() if flush or burst.open_until_ms < time_ms]
-            yield from map(bursts.pop, ended)
-        if flush:
-            yield Deletion(seq, seq, time_ms, flush)
-            continue
-        found = _PREFIX.match(keys[0][1]) if scope.pattern is None else None
-        prefix = found[0] if found and all(key.startswith(found[0]) for _, key in keys) else b""
-        if prefix not in bursts:
-            bursts[prefix] = Deletion(seq, seq, time_ms, prefix=prefix, example=keys[0], deleted_before=deleted)
-        burst = bursts[prefix]
-        deleted += len(keys)
-        burst.keys += len(keys)
-        burst.last_seq, burst.others = seq, deleted - burst.deleted_before - burst.keys
-        burst.open_until_ms = min(max(burst.open_until_ms, time_ms) + KEY_MS * len(keys), time_ms + PAUSE_MS_MAX)
-    yield from bursts.values()
+@dataclass(slots=True)
+class _Burst:
+    """A deletion that later entries may still join. `number` counts the entries with removals up to its last one."""
+
+    deletion: Deletion
+    number: int
+    open_until_ms: int = 0
+    most_elements: int = 0
+
+    def add_entry(self, seq: int, number: int) -> None:
+        deletion, spans = self.deletion, self.deletion.spans
+        others, self.number = number - self.number - 1, number
+        deletion.others += others
+        start = seq if not spans or (others and deletion.is_exact) else spans.pop().start
+        spans.append(range(start, seq + 1))
 
 
-def _removals(
-    source: LogSource, scope: Scope, report: Callable[[int], None]
-) -> Iterator[tuple[int, int, str, list[Name]]]:
-    """Yield the seq, time, flush and deleted keys of each entry that has any, apart from keys that had expired."""
-    expiries = _Expiries(source.end_ms)
-    for block in source.state.blocks() if source.state else ():
-        expiries.apply(map(unwrap, block))
-    for record in source.records():
-        report(record.size)
-        may_remove = b"DEL" in record.raw or b"FLUSH" in record.raw
-        for seq, entry in enumerate(record.entries, record.first_seq):
-            effects = effects_in(entry)
-            if may_remove:
-                flushed, keys = removed_by(effects)
-                keys = [
-                    key for key in keys if not expiries.is_due(key, record.time_ms) and scope.among(key[0], [key[1]])
-                ]
-                if (flush := _flush_name(flushed, scope)) or keys:
-                    yield seq, record.time_ms, flush, keys
-            expiries.apply(effects)
+class _Finder:
+    """One pass over a log."""
+
+    def __init__(self, source: LogSource, scope: Scope) -> None:
+        self._source, self._scope = source, scope
+        self._sketch = Sketch(source.end_ms)
+        self._bursts: dict[tuple[Kind, bytes | None], _Burst] = {}
+        self._draining: dict[Name, Deletion] = {}
+        self._number = self._time_ms = 0
+
+    def deletions(self, report: Callable[[int], None]) -> Iterator[Deletion]:
+        for block in self._source.state.blocks() if self._source.state else ():
+            self._sketch.apply(map(unwrap, block))
+        for record in self._source.records():
+            report(record.size)
+            if may_remove := _REMOVING.search(record.raw):
+                self._time_ms = record.time_ms
+                yield from self._end([id for id, each in self._bursts.items() if each.open_until_ms < record.time_ms])
+            for seq, entry in enumerate(record.entries, record.first_seq):
+                effects = effects_in(entry)
+                if may_remove:
+                    removal = removed_by(
+                        [each for each in effects if not self._sketch.is_expiry(*each, record.time_ms)]
+                    )
+                    if flush := _flush_name(removal.flushed, self._scope):
+                        yield from self._end([*self._bursts])
+                        yield Deletion([range(seq, seq + 1)], record.time_ms, flush)
+                    elif removal.keys or removal.elements:
+                        self._add(seq, removal, effects)
+                self._sketch.apply(effects)
+                for db, effect in effects if self._draining else ():
+                    if (count := added_count(effect)) and (deletion := self._draining.get((db, effect[1]))):
+                        deletion.weight -= count
+        yield from self._end([*self._bursts])
+
+    def _end(self, ids: Iterable[tuple[Kind, bytes | None]]) -> Iterator[Deletion]:
+        for id in ids:
+            deletion = self._bursts.pop(id).deletion
+            if deletion.kind is Kind.FEW_ELEMENTS:
+                self._draining.pop(deletion.example, None)
+            yield deletion
+
+    def _add(self, seq: int, removal: Removal, effects: Effects) -> None:
+        keys = [name for name in removal.keys if self._scope.has(*name)]
+        removed = {} if removal.is_handover else removal.elements
+        elements = {name: count for name, count in removed.items() if self._scope.has(*name)}
+        self._number += bool(keys or elements)
+        elements = {
+            name: count for name, count in elements.items() if name not in removal.written or count > CAPPED_MAX
+        }
+        elements |= {name: length for name in keys if (length := self._sketch.list_length(name))}
+        weight = sum(elements.values()) + sum(max(1, self._sketch.size(name)) for name in keys if name not in elements)
+        is_routine = weight < BULK and bool(removal.written)
+        if not keys and (not elements or is_routine):
+            return
+        names = keys or [*elements]
+        pattern = _pattern_of(names, is_own=not keys or weight >= BULK)
+        if keys:
+            kind = Kind.ROUTINE if is_routine else Kind.KEYS
+        else:
+            kind = Kind.ELEMENTS if weight >= BULK or self._is_last_batch(pattern, effects) else Kind.FEW_ELEMENTS
+        id = kind, pattern if self._scope.pattern is None or not keys else None
+        if id not in self._bursts:
+            self._bursts[id] = _Burst(Deletion([], self._time_ms, "", kind, id[1], names[0]), self._number - 1)
+            if kind is Kind.FEW_ELEMENTS:
+                self._draining[names[0]] = self._bursts[id].deletion
+        burst = self._bursts[id]
+        burst.add_entry(seq, self._number)
+        burst.open_until_ms = min(
+            max(burst.open_until_ms, self._time_ms) + KEY_MS * weight, self._time_ms + PAUSE_MS_MAX
+        )
+        deletion = burst.deletion
+        deletion.keys += len(keys)
+        deletion.weight += weight
+        for name, count in elements.items():
+            deletion.has_several |= bool(deletion.elements) and name != deletion.largest
+            deletion.elements += count
+            if count > burst.most_elements:
+                burst.most_elements, deletion.largest = count, name
+        if elements and pattern != _pattern_of([*names, *elements], is_own=True):
+            deletion.pattern = None
+
+    def _is_last_batch(self, pattern: bytes | None, effects: Effects) -> bool:
+        """A script that removes in batches ends with a short one. A worker takes one element from a queue."""
+        burst = self._bursts.get((Kind.ELEMENTS, pattern))
+        return burst is not None and all(
+            (db, effect[1]) == burst.deletion.example and (count > 1 or effect[0] in ("HDEL", "SREM"))
+            for db, effect in effects
+            if (count := removed_count(effect))
+        )
 
 
-class _Expiries:
-    """An expiry is logged as a DEL. This holds the expiry times up to `end_ms`, by the hash of the key."""
-
-    def __init__(self, end_ms: int) -> None:
-        self._end_ms = end_ms
-        self._times: list[dict[int, int]] = [{} for _ in range(DATABASES)]
-
-    def is_due(self, name: Name, time_ms: int) -> bool:
-        return 0 < self._times[name[0]].get(hash(name[1]), 0) <= time_ms
-
-    def apply(self, effects: Iterable[tuple[int, Entry]]) -> None:
-        for db, effect in effects:
-            verb, times = effect[0], self._times[db]
-            if verb == "EXPIREAT" and effect[2] <= self._end_ms:
-                times[hash(effect[1])] = effect[2]
-            elif verb in ("SET", "DEL", "PERSIST", "EXPIREAT"):
-                times.pop(hash(effect[1]), None)
-            elif verb == "RENAME":
-                times[hash(effect[2])] = times.pop(hash(effect[1]), 0)
-            elif verb in ("FLUSHDB", "FLUSHALL"):
-                for each in [times] if verb == "FLUSHDB" else self._times:
-                    each.clear()
+def _pattern_of(names: list[Name], *, is_own: bool) -> bytes | None:
+    """Return a pattern for the keys' common prefix. With `is_own`, a single key without a prefix gets one too."""
+    first = names[0][1]
+    if (found := _PREFIX.match(first)) and all(key.startswith(found[0]) for _, key in names):
+        return found[0] + b"*"
+    if is_own and b"\0" not in first and all(key == first for _, key in names):
+        return re.sub(rb"[*?[\\]", rb"\\\g<0>", first)
+    return None

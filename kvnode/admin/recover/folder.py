@@ -1,8 +1,10 @@
 """The private files of one cluster's recoveries, in $XDG_STATE_HOME/kvnode/recover/IDENTITY.
 
 FROM-TO-SUM.backup  the retained log, with the seqs of its first and last state and its last checksum
-ID.plan             the keys that an unfinished recovery writes
+ID.plan             the steps of an unfinished recovery
 ID.job              its Job, as one frame of JSON. The file's time is that of its last progress.
+RUN.ledger          the names of the keys that a recovery has written, and digests of their elements
+queues-*            the BullMQ queues that a recovery has left to a branch, and that branch's directory
 work.unfinished/    the lock and temporary files
 """
 
@@ -14,7 +16,7 @@ import re
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from kvnode.admin.backup.create import staging_directory
@@ -44,6 +46,34 @@ class Job:
     keys: int
     failed: int = 0
     finished_ms: int = 0
+    run: str = ""
+    """A random id for its plan, which names its markers. A job of release 0.5.0 has none."""
+    identity: str = ""
+    source: str = ""
+    """The cluster identity and the name of its source."""
+    seq: int = 0
+    """The cluster's seq when it was planned."""
+    prefix: str = ""
+    """The common start of its keys, in hexadecimal."""
+    steps: int = 0
+    counters: int = 0
+    attempted: int = 0
+    """No later step than this has been sent."""
+    skipped: list[int] = field(default_factory=list)
+    """The steps that failed or were left out."""
+    refused_ids: list[str] = field(default_factory=list)
+    """The last part of the name of each refused key, in hexadecimal."""
+    mergeable: int = 0
+    """The number of collections that exist and were left alone."""
+    unmerged_lists: int = 0
+    has_unmerged_stream: bool = False
+    queues_file: str = ""
+    queues_branch: str = ""
+    """The backup with the BullMQ queues that were left alone, and a directory for their branch."""
+
+    @property
+    def is_incomplete(self) -> bool:
+        return bool(self.failed or self.unmerged_lists or self.queues_file)
 
 
 class Folder:
@@ -79,8 +109,18 @@ class Folder:
         return self.path / f"{job.id}.plan"
 
     def keep_plan(self, job: Job, plan: Path) -> None:
+        self.save(job)  # Safety: An earlier job with this id must never be paired with the new plan.
         self._keep(plan, self.plan_of(job))
-        self.save(job)
+
+    def unsettled(self) -> list[Job]:
+        """Return the jobs that still have their plans."""
+        return [job for path in sorted(self.path.glob("*.plan")) if (job := self.job(path.stem))]
+
+    def ledger_of(self, job: Job) -> Path:
+        return self.path / f"{job.run}.ledger"
+
+    def ledgers(self) -> list[Path]:
+        return sorted(self.path.glob("*.ledger"))
 
     def _keep(self, temporary: Path, path: Path) -> None:
         REAL.rename(temporary, path)
@@ -88,9 +128,6 @@ class Folder:
 
     def save(self, job: Job) -> None:
         replace_durably(REAL, self.path / f"{job.id}.job", frame(json.dumps(asdict(job)).encode())[0])
-
-    def note_progress(self, job: Job) -> None:
-        os.utime(self.path / f"{job.id}.job")
 
     def job(self, id: str) -> Job | None:
         path = self.path / f"{id}.job"

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass
+from functools import cache, cached_property
 
 from kvnode.admin.backup.data_dir import NoStateError
 from kvnode.admin.backup.source import LogSource
 from kvnode.admin.errors import Refusal
 from kvnode.admin.formatting import moment
-from kvnode.admin.recover.deletions import Scope, flush_seqs
+from kvnode.admin.recover.deletions import flush_seqs
+from kvnode.admin.recover.selection import DELETIONS_ONLY, Scope, Undone
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.sources.places import Place
 from kvnode.log.record import SEQ_MAX
@@ -22,25 +24,44 @@ class Wanted:
     seq: int | None = None
     time_ms: int | None = None
     age_ms: int | None = None
-    undone: range = range(0)
+    undone: Undone | None = None
     is_last_flush: bool = False
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Point:
-    """The keys as they were at `seq`, or only those that the entries `undone` have deleted."""
+    """The keys as they were at `seq`, or only what the entries `undone` have removed. Those start right after `seq`."""
 
     source: LogSource
     seq: int
-    undone: range
+    undone: Undone | None
+
+    @cached_property
+    def last_seq(self) -> int:
+        return self.undone.last_seq if self.undone else self.seq
 
     @property
     def option(self) -> str:
-        return undo_option(self.undone.start, self.seq) if self.undone else f"--until-seq {self.seq}"
+        return self.undone.option if self.undone else f"--until-seq {self.seq}"
+
+    def time_ms(self) -> int:
+        if self.last_seq == self.source.begin.seq:
+            return self.source.begin_ms
+        return next(self.source.records_after(self.last_seq - 1)).time_ms
 
 
-def undo_option(first_seq: int, last_seq: int) -> str:
-    return f"--undo {first_seq}" if first_seq == last_seq else f"--undo {first_seq}-{last_seq}"
+def wanted_by(option: str) -> Wanted:
+    """The reverse of `Point.option`. Other text stands for no point."""
+    flag, _, text = option.removesuffix(DELETIONS_ONLY).partition(" ")
+    undone = Undone.parse(text, deletions_only=option.endswith(DELETIONS_ONLY))
+    return Wanted(seq=undone.first_seq) if undone and flag == "--until-seq" else Wanted(undone=undone)
+
+
+@cache
+def undone_by(option: str) -> Undone:
+    """A recovery to a seq undoes every removal after it."""
+    wanted = wanted_by(option)
+    return wanted.undone or Undone((range((wanted.seq or 0) + 1, SEQ_MAX),))
 
 
 def find_point(place: Place, wanted: Wanted, scope: Scope, reporter: Reporter) -> Point:
@@ -53,17 +74,17 @@ def find_point(place: Place, wanted: Wanted, scope: Scope, reporter: Reporter) -
         seq = latest.pop()
         if latest:
             reporter.warn(f"this undoes only the flush at seq {seq}; for the one before it, use --undo {latest[0]}")
-        undone = range(seq, seq + 1)
+        undone = Undone((range(seq, seq + 1),))
     else:
         if undone:
-            found = place.read_range(undone.start - 1, undone[-1])
+            found = place.read_range(undone.first_seq - 1, undone.last_seq)
         else:
             found = place.read(wanted.seq or SEQ_MAX, wanted.time_ms)
         source, seq, scan = found.source, found.until_seq, found.scan
-    point = Point(source, source.end.seq if seq == SEQ_MAX else seq, undone)
-    if (undone.start - 1 if undone else point.seq) < source.begin.seq:
+    point = Point(source, undone.first_seq - 1 if undone else source.end.seq if seq == SEQ_MAX else seq, undone)
+    if point.seq < source.begin.seq:
         raise NoStateError(f"{point.option} is too early for {place}, which covers {extent(source)}.")
-    if point.seq > source.end.seq:
+    if point.last_seq > source.end.seq:
         gap = f" and then has a gap: {scan.why}. Use another member's log" if scan and scan.why else ""
         raise Refusal(f"{point.option} is too late for {place}, which covers {extent(source)}{gap}")
     if scan and not undone:

@@ -1,102 +1,170 @@
-"""Chooses the keys that a recovery will write, and saves them in the format of a backup.
+"""Chooses what a recovery will write, and saves it as a plan: batches of steps, each of which is a StoredKey.
 
-A key that exists during the preview is left out for good. If a client deletes or consumes it later, it stays deleted.
+A key that is left alone during the preview is left out of the plan. If a client deletes it later, it stays deleted.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from contextlib import ExitStack
 from dataclasses import dataclass, field
-from itertools import chain
+from itertools import chain, starmap
 from pathlib import Path
 
-from kvclient.migration.reading.server_source import for_each
+from kvclient.migration.pieces import HASH, LIST, SET, STREAM, STRING, ZSET
 from kvclient.migration.servers.server import Server
-from kvnode.admin.backup.build import State
-from kvnode.admin.errors import Refusal
-from kvnode.admin.recover.deletions import Name, Scope
-from kvnode.admin.recover.history import Point
-from kvnode.admin.recover.undo import undoing
-from kvnode.admin.recover.values import StoredKey, batches_in, ends_ms
-from kvnode.admin.reporter import Reporter
-from kvnode.log.checkpoint import key_entries, write_state
-from kvnode.log.files import REAL, replacing
-from kvnode.store.effects import Entry, wrap
+from kvnode.admin.recover.bullmq import Queues
+from kvnode.admin.recover.differences import Change, change_of, differing, live_types, lowered_integers
+from kvnode.admin.recover.frames import read_frames, writing_frames
+from kvnode.admin.recover.merging import steps_of
+from kvnode.admin.recover.selection import Name, Tally
+from kvnode.admin.recover.undo import Undo
+from kvnode.admin.recover.values import StoredKey, batches_of, ends_ms
 
-EXAMPLES = 5
-
-
-@dataclass(slots=True)
-class Tally:
-    """A number of keys, with the first few as examples."""
-
-    count: int = 0
-    examples: list[Name] = field(default_factory=list)
-
-    def add(self, db: int, keys: list[bytes]) -> None:
-        self.count += len(keys)
-        self.examples += [(db, key) for key in keys[: EXAMPLES - len(self.examples)]]
+STAGES = {STRING: 0, HASH: 0, SET: 1, ZSET: 2, STREAM: 3, LIST: 4}
+"""Safety: A job's data is written before the key that makes a worker run it. A worker drops a job that has no data."""
+CHANGES_SHOWN = 10
 
 
 @dataclass(slots=True)
 class Preview:
-    """What a recovery would do, which the operator confirms.
+    """What a recovery would do, which the operator confirms. `databases` are those that it writes."""
 
-    `time_ms` is the time of the point, and `databases` are those that get keys."""
-
-    time_ms: int
     missing: Tally = field(default_factory=Tally)
+    merged: Tally = field(default_factory=Tally)
+    replaced: Tally = field(default_factory=Tally)
     existing: Tally = field(default_factory=Tally)
+    """The keys that are left alone."""
+    mergeable: int = 0
+    """How many of those `--merge` would take."""
+    unmerged_lists: Tally = field(default_factory=Tally)
+    equal: int = 0
     expired: Tally = field(default_factory=Tally)
+    recovered: Tally = field(default_factory=Tally)
+    superseded: Tally = field(default_factory=Tally)
+    changes: list[Change] = field(default_factory=list)
+    lowered: int = 0
+    integers: list[tuple[Name, int, int]] = field(default_factory=list)
+    """The first few of the `lowered` integers, with their old and live values."""
+    resumed: set[Name] = field(default_factory=set)
+    colliding: set[Name] = field(default_factory=set)
+    types: set[bytes] = field(default_factory=set)
     databases: set[int] = field(default_factory=set)
+    counters: int = 0
+    """The number of steps at the start of the plan that write BullMQ's counters."""
+    steps: int = 0
+
+    @property
+    def keys(self) -> int:
+        return self.missing.count + self.merged.count + self.replaced.count
 
 
-def write_plan(path: Path, point: Point, scope: Scope, server: Server, reporter: Reporter, *, replace: bool) -> Preview:
-    """Temporary files are left next to `path`. Raises Refusal, and the errors of State and Server."""
-    with undoing(point.source, point.undone) as undo:
-        with reporter.progress("replaying", point.source.size) as progress:
-            state = State(REAL, undo.source if point.undone else point.source, path, point.seq, progress.add)
-            if point.undone and undo.is_empty:
-                raise Refusal(f"{point.option}: no key was deleted there. To undo another change, use --until-seq")
-            batches = batches_in(key_entries(state.entries()))
-            keys = (undo.deleted_among(batch) if point.undone else batch for batch in batches)
-            preview = Preview(state.time_ms)
-            with replacing(REAL, path) as fd:
-                chosen = _choose(keys, scope, server, preview, replace)
-                write_state(
-                    REAL, path, fd, point.source.cluster_id, state.end, state.time_ms, chain.from_iterable(chosen)
-                )
-        return preview
+def read_batches(path: Path) -> Iterator[list[StoredKey]]:
+    return ([*starmap(StoredKey, batch)] for batch in read_frames(path))
 
 
-def _choose(
-    batches: Iterable[list[StoredKey]], scope: Scope, server: Server, preview: Preview, replace: bool
-) -> Iterator[list[Entry]]:
-    for batch in filter(None, batches):
-        db, now_ms = batch[0].db, server.now_ms()
-        expired = {row.name for row in batch if 0 < ends_ms(row) <= now_ms}
-        keys = scope.among(db, [row.name for row in batch if row.name not in expired])
-        existing = _existing(server, db, keys) if keys else set()
-        missing = [key for key in keys if key not in existing]
-        preview.expired.add(db, scope.among(db, sorted(expired)))
-        preview.existing.add(db, sorted(existing))
-        preview.missing.add(db, missing)
-        chosen, entries = set(keys if replace else missing), []
-        for _, key, expires_ms, effects in batch:
-            if key in chosen:
-                entries += effects
-                if expires_ms:
-                    entries.append(("EXPIREAT", key, expires_ms))
-        if entries:
-            preview.databases.add(db)
-            yield [wrap(db, effect) for effect in entries] if db else entries
+class Planner:
+    """Makes one plan. Its methods raise the errors of Server and Undo, and leave temporary files in `work`."""
 
+    def __init__(self, server: Server, undo: Undo, work: Path, *, merge: bool) -> None:
+        self._server, self._undo, self._merge = server, undo, merge
+        self._stages = [work / f"stage-{number}" for number in sorted(set(STAGES.values()))]
+        self._queues = Queues(self._was_deleted)
+        self.preview = Preview(recovered=undo.recovered, superseded=undo.superseded)
 
-def _existing(server: Server, db: int, keys: list[bytes]) -> set[bytes]:
-    count = server.ask(db, b"EXISTS", *keys)
-    server.check([count])
-    if count in (0, len(keys)):
-        return set(keys[:count])
-    replies = server.each(db, for_each(keys, b"EXISTS"))
-    server.check(replies)
-    return {key for key, exists in zip(keys, replies, strict=True) if exists}
+    def _was_deleted(self, db: int) -> bool:
+        undone = self._undo.point.undone
+        return undone is not None and not any(seq in undone for seq in self._undo.timeline.flushes[db])
+
+    def write(self, path: Path, lost: Iterable[StoredKey]) -> None:
+        preview, queues = self.preview, self._queues
+        self._sort(map(queues.examine, lost))
+        if not self._undo.replaces:
+            queues.find_collisions(self._server, self._undo.timeline.restarted, is_undo=bool(self._undo.point.undone))
+        preview.resumed = queues.resumed - queues.colliding
+        with writing_frames(path) as append:
+            # Safety: Once its counter is back, a queue's new jobs cannot take the ids of the old ones.
+            for counter in queues.counters.values():
+                for steps in self._steps([counter]):
+                    append(steps)
+            preview.counters = preview.steps
+            for batch in chain.from_iterable(map(read_batches, self._stages)):
+                rest = [row for row in batch if not queues.is_counter(row)] if queues.counters else batch
+                for steps in self._steps(rest):
+                    append(steps)
+
+    def save_queues(self, path: Path, time_ms: int) -> None:
+        parts = [chain.from_iterable(read_batches(stage)) for stage in self._stages]
+        self._queues.save_colliding(path, self._undo.point, time_ms, parts)
+
+    def _sort(self, lost: Iterable[StoredKey]) -> None:
+        with ExitStack() as stack:
+            files = [stack.enter_context(writing_frames(path)) for path in self._stages]
+            for batch in batches_of(lost):
+                parts: list[list[StoredKey]] = [[] for _ in files]
+                for row in batch:
+                    parts[STAGES[row.type]].append(row)
+                for append, part in zip(files, parts, strict=True):
+                    if part:
+                        append(part)
+
+    def _steps(self, batch: list[StoredKey]) -> Iterator[list[StoredKey]]:
+        preview, queues = self.preview, self._queues
+        if queues.colliding:
+            preview.colliding.update(filter(None, map(queues.collision_of, batch)))
+            batch = [row for row in batch if not queues.collision_of(row)]
+        if not batch or not (chosen := self._choose(batch)):
+            return
+        preview.databases.add(chosen[0].db)
+        preview.types.add(chosen[0].type)
+        divided = (steps_of(row) if row.merges and row.type != STREAM else [row] for row in chosen)
+        for steps in batches_of(chain.from_iterable(divided)) if any(row.merges for row in chosen) else [chosen]:
+            preview.steps += len(steps)
+            yield steps
+
+    def _choose(self, batch: list[StoredKey]) -> list[StoredKey]:
+        preview, db, now_ms = self.preview, batch[0].db, self._server.now_ms()
+        types = live_types(self._server, db, [row.name for row in batch])
+        # A key that has only lost elements may have a later expiry time by now.
+        batch = [row._replace(expires_ms=0) if row.merges and row.name in types else row for row in batch]
+        if expired := {row.name for row in batch if 0 < ends_ms(row) <= now_ms}:
+            preview.expired.add(db, sorted(expired))
+            batch = [row for row in batch if row.name not in expired]
+        missing = [row for row in batch if row.name not in types]
+        preview.missing.add(db, [row.name for row in missing])
+        if self._merge:  # A queue with idle workers is missing most of the time, and may exist when it is written.
+            missing = [
+                row._replace(merges=row.merges or (row.type != STREAM and self._can_merge(row))) for row in missing
+            ]
+        existing = [row for row in batch if row.name in types]
+        return [*missing, *self._choose_existing(existing, types)] if existing else missing
+
+    def _can_merge(self, row: StoredKey) -> bool:
+        """Safety: A list as it was at some time also has the jobs that have run since, or are still in it."""
+        return row.type != STRING and (row.type != LIST or self._undo.point.undone is not None)
+
+    def _choose_existing(self, rows: list[StoredKey], types: dict[bytes, bytes]) -> Iterator[StoredKey]:
+        preview, server, replaces = self.preview, self._server, self._undo.replaces
+        for key, old, live in () if replaces else lowered_integers(server, rows):
+            preview.lowered += 1
+            preview.integers = [*preview.integers, ((rows[0].db, key), old, live)][:CHANGES_SHOWN]
+        reasons = differing(server, rows) if replaces or self._merge else None
+        for row in rows:
+            is_mergeable = types[row.name] == row.type and self._can_merge(row)
+            is_equal = reasons is not None and row.name not in reasons
+            # The new elements of a list may equal the old ones.
+            if is_mergeable and (row.merges or (self._merge and (row.type == LIST or not is_equal))):
+                preview.merged.add(row.db, [row.name])
+                yield row._replace(merges=True)
+            elif is_equal:
+                preview.equal += 1
+            elif self._merge and types[row.name] == row.type == LIST:
+                preview.unmerged_lists.add(row.db, [row.name])
+            else:
+                if reasons and len(preview.changes) < CHANGES_SHOWN:
+                    preview.changes.append(change_of(server, row, reasons[row.name]))
+                (preview.replaced if replaces else preview.existing).add(row.db, [row.name])
+                if replaces:
+                    yield row._replace(merges=False)
+                else:
+                    preview.mergeable += is_mergeable

@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
+import secrets
 import shlex
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from hashlib import sha256
 from itertools import chain
+from pathlib import Path
 
-from kvclient.migration.follow.other_writers import seq_of
 from kvclient.migration.pieces import MigrationError, Report
 from kvclient.migration.servers.checks import SKEW_MS_MAX, check_pause
 from kvclient.migration.servers.connection import Endpoint
 from kvclient.migration.servers.server import Rejected, Server
 from kvclient.nodes import Node
-from kvclient.replies import ErrorReply
 from kvnode import versions
 from kvnode.admin.archive.folder import IDENTITY
 from kvnode.admin.backup.choose_node import REQUEST_TIMEOUT_S
@@ -26,21 +27,22 @@ from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.survey import ask_each, pinned_to_view
 from kvnode.admin.errors import Failure, OtherCluster, Refusal
 from kvnode.admin.formatting import moment
-from kvnode.admin.recover.deletions import Name, Scope
+from kvnode.admin.recover.earlier import Ledger
+from kvnode.admin.recover.feed import current_seq, has_flushed, runs_since
 from kvnode.admin.recover.folder import Folder, Job, open_folder
-from kvnode.admin.recover.history import Point, Wanted, find_point
-from kvnode.admin.recover.plan import Preview, write_plan
-from kvnode.admin.recover.values import batches_in
-from kvnode.admin.recover.writer import Markers, Outcome, Writer
+from kvnode.admin.recover.history import Point, Wanted, find_point, wanted_by
+from kvnode.admin.recover.markers import Markers, remove_markers
+from kvnode.admin.recover.plan import Planner, Preview, read_batches
+from kvnode.admin.recover.selection import Name, Scope
+from kvnode.admin.recover.timeline import Affected, open_timeline
+from kvnode.admin.recover.undo import Undo
+from kvnode.admin.recover.writer import Outcome, OutdatedPlan, Writer
 from kvnode.admin.reporter import Reporter
-from kvnode.admin.sources.places import BackupFile, Place
+from kvnode.admin.sources.places import RECENT_MS, Archive, BackupFile, Place
 from kvnode.config.config import parse_address
 from kvnode.config.members import Address
-from kvnode.log.checkpoint import blocks
 from kvnode.log.errors import LogError
-from kvnode.log.files import REAL
-from kvnode.log.record import BadRecord
-from kvnode.store.database import DATABASES
+from kvnode.log.record import SEQ_MAX, BadRecord, Record
 
 NAMED_LOGS_MAX = 3
 
@@ -54,12 +56,17 @@ class RecoveryRequest:
     source: Place | None
     wanted: Wanted
     scope: Scope
+    merge: bool
     replace: bool
     other_cluster: bool
     again: bool
 
     def digest(self, *about: object) -> str:
-        return sha256(repr((*about, self.scope.pattern, self.scope.db, self.replace)).encode()).hexdigest()[:16]
+        return _digest(*about, self.scope.pattern, self.scope.db, "merge" if self.merge else self.replace)
+
+
+def _digest(*about: object) -> str:
+    return sha256(repr(about).encode()).hexdigest()[:16]
 
 
 class Recovery:
@@ -71,6 +78,8 @@ class Recovery:
         self._connector, self._addresses, self._server, self._reporter = connector, addresses, server, reporter
         self._new_plan = folder.work / "plan"
         self._folder = folder
+        self._newest: BackupFile | None = None
+        self._other_markers: set[Name] = set()
 
     def save_log(self) -> BackupFile:
         """Safety: The recovery's own writes can compact the log, so it is saved before the first of them."""
@@ -88,10 +97,11 @@ class Recovery:
         asked = request.digest(str(source), request.wanted, request.again)
         job = self._folder.recent(asked)
         # Safety: By now the same age may name a point after the mistake, whose values would replace the recovered ones.
-        stays_finished = request.wanted.age_ms is not None and not request.again
-        if job and (stays_finished if job.finished_ms else self._can_continue(job, request)):
+        keeps_point = request.wanted.age_ms is not None and not (request.again and job and job.finished_ms)
+        if job and (self._can_continue(job) or (keeps_point and _is_done(job, request))):
             return job, None
-        point = self._find_point(request)
+        seq = current_seq(self._server)
+        point = self._find_point(replace(request, wanted=wanted_by(job.option)) if job and keeps_point else request)
         identity = identity_of(point.source)
         # Safety: A mistyped path must not mix another cluster's keys into this one.
         if identity != self._connector.cluster_identity and not request.other_cluster:
@@ -101,12 +111,70 @@ class Recovery:
             )
         id = request.digest(identity, point.option)
         job = None if request.again else self._folder.job(id)
-        if job and (job.finished_ms or self._can_continue(job, request)):
+        if job and (_is_done(job, request) or self._can_continue(job)):
             return job, None
         self._check_pause()
-        found = write_plan(self._new_plan, point, request.scope, self._server, self._reporter, replace=request.replace)
-        keys = found.missing.count + (found.existing.count if request.replace else 0)
-        return Job(id, asked, point.option, found.time_ms, sorted(found.databases), keys), found
+        job = Job(id, asked, point.option, point.time_ms(), [], 0, run=secrets.token_hex(8), identity=identity, seq=seq)
+        job.source, job.prefix = source or str(point.source.path), request.scope.prefix.hex()
+        preview = self._plan(job, point, request)
+        job.databases, job.keys = sorted(preview.databases), preview.keys
+        job.steps, job.counters = preview.steps, preview.counters
+        job.mergeable, job.unmerged_lists = preview.mergeable, preview.unmerged_lists.count
+        return job, preview
+
+    def _plan(self, job: Job, point: Point, request: RecoveryRequest) -> Preview:
+        work, affected = self._folder.work, Affected.by(point, request.scope)
+        if not affected.has_removal:
+            raise Refusal(
+                f"{point.option}: no key was deleted there, and no element removed. To undo another change, use "
+                "--until-seq"
+            )
+        with open_timeline(point, affected, job.identity) as timeline:
+            if request.source or point.source.end.seq < job.seq:
+                for ledger in () if request.again else self._ledgers(point, request.scope):
+                    timeline.add_ledger(ledger)
+            undo = Undo(point, affected, timeline, replace=request.replace, again=request.again)
+            planner = Planner(self._server, undo, work, merge=request.merge)
+            with self._reporter.progress("replaying", point.source.size) as progress:
+                planner.write(self._new_plan, undo.lost(self._records_after(point, request), work, progress.add))
+        self._other_markers = timeline.markers
+        if colliding := planner.preview.colliding:
+            # Safety: A narrower command names the same directory, where no second branch can repeat the jobs.
+            branch = self._folder.path / f"queues-{_digest(job.identity, point.seq, sorted(colliding))[:8]}"
+            path = Path(f"{branch}-{_digest(point.option, request.scope.pattern)[:8]}.backup")
+            planner.save_queues(path, job.time_ms)
+            job.queues_file, job.queues_branch = str(path), str(branch)
+        return planner.preview
+
+    def _records_after(self, point: Point, request: RecoveryRequest) -> Iterator[Record]:
+        """An archive is read for a day after the point. An earlier saved log is followed by the newest one."""
+        seq = point.source.end.seq
+        yield from point.source.records_after(point.seq)
+        if isinstance(request.source, Archive):
+            with suppress(Refusal):  # The archive has a gap.
+                for record in request.source.read_range(point.seq, SEQ_MAX).source.records_after(seq):
+                    if record.time_ms > point.source.end_ms + RECENT_MS:
+                        return
+                    if record.first_seq > seq:
+                        yield record
+        elif self._newest and self._newest.path != point.source.path:
+            yield from self._newest.read_recent().records_after(seq)
+
+    def _ledgers(self, point: Point, scope: Scope) -> Iterator[Ledger]:
+        unwritten = [self._ledger(job) for job in self._folder.unsettled() if self._needs_ledger(job)]
+        for ledger in chain(map(Ledger.read, self._folder.ledgers()), unwritten):
+            # A recovery to a seq or a time starts over after a flush.
+            if point.undone or not has_flushed(self._server, ledger.seq, scope.db):
+                is_own = ledger.identity == self._connector.cluster_identity
+                yield replace(ledger, seq=ledger.seq + 1 if is_own else SEQ_MAX)
+
+    def _needs_ledger(self, job: Job) -> bool:
+        return bool(job.attempted) and not self._folder.ledger_of(job).exists()
+
+    def _ledger(self, job: Job) -> Ledger:
+        """Safety: Without its marker, every step that was sent counts as done."""
+        steps = dict.fromkeys(job.databases, job.attempted) | Markers(self._server, job).steps()
+        return Ledger.of(job, self._folder.plan_of(job), steps)
 
     def _find_point(self, request: RecoveryRequest) -> Point:
         wanted, now_ms = request.wanted, self._server.now_ms()
@@ -119,13 +187,13 @@ class Recovery:
             if identity_of(point.source) == self._connector.cluster_identity:
                 self._check_lag(point, wanted, request.scope)
             return point
-        newest = self.save_log()
+        newest = self._newest = self.save_log()
         try:
             return find_point(newest, wanted, request.scope, self._reporter)
         except NoStateError as error:
             problem = f"{error} For an earlier point, give an archive, a backup or an earlier log as SOURCE"
         for path, (first_seq, last_seq) in self._folder.logs().items():
-            seq = wanted.undone[-1] if wanted.undone else wanted.seq or first_seq
+            seq = wanted.undone.last_seq if wanted.undone else wanted.seq or first_seq
             if path != newest.path and not wanted.is_last_flush and first_seq <= seq <= last_seq:
                 with suppress(NoStateError):
                     point = find_point(BackupFile(path, self._reporter), wanted, request.scope, self._reporter)
@@ -138,7 +206,7 @@ class Recovery:
         source = point.source
         ends = f"{source.path} ends at seq {source.end.seq} ({moment(source.end_ms)})"
         # Safety: The keys from before an older flush are outdated, and would keep the right ones from being written.
-        if wanted.is_last_flush and self._may_have_flushed(source.end.seq, scope):
+        if wanted.is_last_flush and has_flushed(self._server, source.end.seq, scope.db) is not False:
             raise Refusal(
                 f"{ends}, and the cluster may have been flushed since. Run `kvnode recover --undo flush` without "
                 f"SOURCE, or pass {point.option} for the last flush in the source"
@@ -146,61 +214,62 @@ class Recovery:
         if (wanted.time_ms or 0) > source.end_ms and point.seq == source.end.seq:
             self._reporter.warn(f"{ends}, before that time, and lacks any later writes; omit SOURCE to include them")
 
-    def _may_have_flushed(self, after_seq: int, scope: Scope) -> bool:
-        """The change feed shows flushes whatever the prefix, so one that few keys have keeps its pages short."""
-        cursor, end = b"%d" % after_seq, self._server.ask(0, b"CHANGES", b"$")
-        if isinstance(end, ErrorReply):
-            return True
-        while seq_of(cursor) < seq_of(end[0]):
-            page = self._server.ask(0, b"CHANGES", cursor, b"KEYSONLY", b"PREFIX", b"kvnode-recover-")
-            if isinstance(page, ErrorReply):
-                return True
-            cursor, changes = page
-            for _, _, db, verb, *_ in changes:
-                if verb == b"FLUSHALL" or (verb == b"FLUSHDB" and scope.db in (None, db)):
-                    return True
-        return False
-
-    def _markers(self, job: Job, request: RecoveryRequest) -> Markers:
-        return Markers(self._server, job.id, request.scope.pattern)
-
-    def _can_continue(self, job: Job, request: RecoveryRequest) -> bool:
-        """After another flush, the markers are gone, and more keys may be missing than the plan has."""
+    def _can_continue(self, job: Job) -> bool:
+        """After another flush or recovery, the plan is outdated."""
+        if job.finished_ms or not job.run or not self._folder.plan_of(job).exists():
+            return False
         self._check_pause()
-        return self._folder.plan_of(job).exists() and all(map(self._markers(job, request).find, job.databases))
+        has_markers = len(Markers(self._server, job).steps()) == len(job.databases)
+        return has_markers and not self._folder.ledger_of(job).exists() and not self._has_rival(job)
+
+    def _has_rival(self, job: Job) -> bool:
+        return bool(runs_since(self._server, job.seq, Markers(self._server, job).prefixes) - {job.run})
 
     def _check_pause(self) -> None:
         check_pause(self._server, Report(lambda text: self._reporter.warn(str(text))))
 
     def write(self, job: Job, request: RecoveryRequest, show_failure: Callable[[Name, str], None]) -> Outcome:
-        def fail(name: Name, reason: str) -> None:
-            job.failed += 1
-            self._folder.save(job)
-            show_failure(name, reason)
-
-        def advance(keys: int) -> None:
-            progress.add(keys)
-            self._folder.note_progress(job)
-
-        markers, plan = self._markers(job, request), self._folder.plan_of(job)
-        if self._new_plan.exists():
-            if request.again:
-                markers.remove(job.databases)
-            self._folder.keep_plan(job, self._new_plan)
-        writer = Writer(self._server, {db: markers.create(db) for db in job.databases}, fail, replace=request.replace)
+        """Raises OutdatedPlan if the command has to be repeated."""
+        save = partial(self._folder.save, job)
         try:
-            with self._reporter.progress("recovering", job.keys) as progress:
-                writer.write(batches_in(chain.from_iterable(blocks(REAL, plan))), advance)
-        except BadRecord as bad:
-            raise Failure(f"{plan} is corrupt ({bad}); delete it, then repeat the command") from None
+            if self._new_plan.exists():
+                self._start(job)
+            writer = Writer(self._server, job, save, show_failure, replace=request.replace)
+            with self._reporter.progress("recovering", job.steps) as progress:
+                writer.write(read_batches(self._folder.plan_of(job)), progress.add)
+        except OutdatedPlan:
+            self.settle(job)
+            raise
         job.finished_ms = self._server.now_ms()
-        self._folder.save(job)  # Safety: Without the markers, only this keeps a repeated run from writing again.
-        self.clean_up(job, request)
+        save()
+        self.settle(job)
         return writer.outcome
 
-    def clean_up(self, job: Job, request: RecoveryRequest) -> None:
-        self._markers(job, request).remove(range(DATABASES))
-        self._folder.plan_of(job).unlink(missing_ok=True)
+    def _start(self, job: Job) -> None:
+        """Safety: Two plans may have the same elements. This stops all others, which then have to be made again."""
+        outdated = OutdatedPlan("another recovery has written since the preview; wait until it has ended")
+        if self._has_rival(job):
+            raise outdated
+        for other in self._folder.unsettled():
+            self.settle(other)
+        remove_markers(self._server, self._other_markers)
+        self._folder.keep_plan(job, self._new_plan)
+        Markers(self._server, job).create()
+        if self._has_rival(job):
+            raise outdated
+
+    def settle(self, job: Job) -> None:
+        """Replace the plan and the markers of the saved job with this one's id by a ledger."""
+        if (saved := self._folder.job(job.id)) and (plan := self._folder.plan_of(saved)).exists():
+            if self._needs_ledger(saved):
+                self._ledger(saved).write(self._folder.ledger_of(saved))
+            Markers(self._server, saved).remove()
+            plan.unlink()
+
+
+def _is_done(job: Job, request: RecoveryRequest) -> bool:
+    """Otherwise a repeated command plans what is left."""
+    return bool(job.finished_ms) and not job.is_incomplete and not (request.merge and job.mergeable)
 
 
 @contextmanager

@@ -20,9 +20,19 @@ from kvnode.store.types.stream_dumps import COUNTS
 
 BATCH_WEIGHT, _FIELD_WEIGHT = 2 * 1024 * 1024, 64
 """A batch becomes a transaction, for which other clients wait. Its weight is its bytes plus some for each field."""
-_TYPES = {"SET": "string", "RPUSH": "list", "SADD": "set", "HSET": "hash", "ZADD": "zset", "XSETID": "stream"}
-_TABLES = _ENTRIES, _GROUPS, _CONSUMERS, _PENDING = range(4)
-_SMALL_EFFECTS_MAX = 8
+_MERGE_FACTOR = 4
+"""A merge may take a command for each element."""
+_TYPES = {
+    "SET": pieces.STRING,
+    "LPUSH": pieces.LIST,
+    "RPUSH": pieces.LIST,
+    "SADD": pieces.SET,
+    "HSET": pieces.HASH,
+    "ZADD": pieces.ZSET,
+    "XSETID": pieces.STREAM,
+}
+_TABLES = ENTRIES, GROUPS, CONSUMERS, PENDING = range(4)
+SMALL_EFFECTS_MAX = 8
 """An effect has at most 64 KiB or one element, so this stays below the number of items that RESTORE accepts."""
 
 
@@ -35,6 +45,14 @@ class StoredKey(NamedTuple):
     """The expiry time in Unix milliseconds, or 0."""
     effects: list[Entry]
     """The effects that create the value."""
+    merges: bool = False
+    """The elements are to be added to those that the key has."""
+    tail: int = 0
+    """How many of a list's elements a merge puts at the tail. The others go to the head."""
+
+    @property
+    def type(self) -> bytes:
+        return _TYPES[self.effects[0][0]]
 
     @property
     def plain_string(self) -> bytes | None:
@@ -43,24 +61,37 @@ class StoredKey(NamedTuple):
         return first[2] if first[0] == "SET" and not self.expires_ms else None
 
 
-def batches_in(entries: Iterable[Entry]) -> Iterator[list[StoredKey]]:
-    """Group the key entries of a checkpoint by key, and the keys into batches of one database."""
-    batch: list[StoredKey] = []
-    db, key, weight = -1, b"", 0
+def keys_in(entries: Iterable[Entry]) -> Iterator[StoredKey]:
+    """Group the key entries of a checkpoint by key."""
+    db, key, expires_ms = -1, b"", 0
+    effects: list[Entry] = []
     for entry in entries:
         number, effect = entry[1:] if entry[0] == "IN" else (0, entry)
         if effect[1] != key or number != db:
-            if batch and (weight >= BATCH_WEIGHT or number != db):
-                yield batch
-                batch, weight = [], 0
-            db, key = number, effect[1]
-            batch.append(StoredKey(db, key, 0, [effect]))
+            if effects:
+                yield StoredKey(db, key, expires_ms, effects)
+            db, key, expires_ms, effects = number, effect[1], 0, [effect]
         elif effect[0] == "EXPIREAT":
-            batch[-1] = StoredKey(db, key, effect[2], batch[-1].effects)
+            expires_ms = effect[2]
         else:
-            batch[-1].effects.append(effect)
-        weight += _FIELD_WEIGHT * len(effect)
-        weight += len(key) + len(effect[2]) if effect[0] == "SET" else sum(map(length_hint, effect))
+            effects.append(effect)
+    if effects:
+        yield StoredKey(db, key, expires_ms, effects)
+
+
+def batches_of(rows: Iterable[StoredKey]) -> Iterator[list[StoredKey]]:
+    """Group keys into batches of one database."""
+    batch: list[StoredKey] = []
+    weight = 0
+    for row in rows:
+        if batch and (weight >= BATCH_WEIGHT or row.db != batch[0].db):
+            yield batch
+            batch, weight = [], 0
+        batch.append(row)
+        weight += 3 * _FIELD_WEIGHT if row.expires_ms else 0
+        for effect in row.effects:
+            weight += _FIELD_WEIGHT * len(effect) * (_MERGE_FACTOR if row.merges else 1)
+            weight += len(row.name) + len(effect[2]) if effect[0] == "SET" else sum(map(length_hint, effect))
     if batch:
         yield batch
 
@@ -82,8 +113,8 @@ def as_command(row: StoredKey, bytes_max: int, *, replace: bool) -> bytes | None
     """Return one packed command that writes the key, or None if the value is too large for that.
 
     Safety: Without `replace`, the command itself checks that the key is missing."""
-    _, key, expires_ms, effects = row
-    if len(effects) > _SMALL_EFFECTS_MAX:
+    key, expires_ms, effects = row[1:4]
+    if len(effects) > SMALL_EFFECTS_MAX:
         return None
     verb = effects[0][0]
     if verb == "SET":
@@ -94,7 +125,7 @@ def as_command(row: StoredKey, bytes_max: int, *, replace: bool) -> bytes | None
         items = _stream_dump(effects) if verb == "XSETID" else [item for effect in effects for item in effect[2:]]
         if effects[-1][0] == "HEXPIREAT":
             items.append(b"%d" % _field_count(effects, "HEXPIREAT"))
-        value = encode_payload(_TYPES[verb], items)
+        value = encode_payload(row.type.decode(), items)
         command = (b"RESTORE", key, b"%d" % expires_ms, value)
         options = (b"ABSTTL", b"REPLACE") if replace else (b"ABSTTL",)
     return pack(command + options) if len(value) <= bytes_max else None
@@ -112,8 +143,8 @@ def _stream_dump(effects: list[Entry]) -> list[bytes]:
 
 
 def as_large(row: StoredKey) -> Large:
-    db, key, expires_ms, effects = row
-    type = _TYPES[effects[0][0]].encode()
+    db, key, expires_ms, effects = row[:4]
+    type = row.type
     parts: Iterator[Any]
     length = None
     if type == pieces.STREAM:
@@ -144,14 +175,14 @@ def _stream_pieces(effects: list[Entry]) -> Iterator[Group | Entries | StreamEnd
                 yield from zip(effect[3::2], effect[4::2], strict=True)
 
     consumers = defaultdict(list)
-    for name, _ in rows(_CONSUMERS):
+    for name, _ in rows(CONSUMERS):
         group, consumer = _split_scope(name)
         consumers[group].append(consumer)
-    for group, row in rows(_GROUPS):
+    for group, row in rows(GROUPS):
         last_id, read = stream.GROUP.unpack(row)
         yield Group(group, stream.format_id(last_id), None if read == stream.UNKNOWN else read, consumers[group])
-    entries: Iterator[Any] = ((id, None, row) for id, row in rows(_ENTRIES))
-    pending = sorted((*reversed(_split_scope(name)), row) for name, row in rows(_PENDING))
+    entries: Iterator[Any] = ((id, None, row) for id, row in rows(ENTRIES))
+    pending = sorted((*reversed(_split_scope(name)), row) for name, row in rows(PENDING))
     for packed_id, same in groupby(merge(entries, pending, key=itemgetter(0)), key=itemgetter(0)):
         id, piece = stream.format_id(packed_id), Entries([], [])
         for _, owner, row in same:
@@ -163,6 +194,11 @@ def _stream_pieces(effects: list[Entry]) -> Iterator[Group | Entries | StreamEnd
                 )
         yield piece
     yield StreamEnd(*effects[0][2:])
+
+
+def group_of(table: int, name: bytes) -> bytes | None:
+    """Return the consumer group to which a row of a stream belongs."""
+    return name if table == GROUPS else _split_scope(name)[0] if table in (CONSUMERS, PENDING) else None
 
 
 def _split_scope(name: bytes) -> tuple[bytes, bytes]:

@@ -33,20 +33,25 @@ GC_THRESHOLD = 1_000_000
 
 @click.command(short_help="Bring deleted or overwritten keys back into the running cluster.")
 @click.argument("source", required=False)
-@click.option("--undo", metavar="SEQ[-SEQ]|flush", help="Recover what these entries, or the latest flush, deleted.")
+@click.option(
+    "--undo", metavar="SEQS|flush", help="Recover what these entries (such as 42-50,61), or the latest flush, removed."
+)
+@click.option("--deletions-only", is_flag=True, help="Among those entries, undo only the ones that deleted a key.")
 @click.option("--until-seq", type=click.IntRange(1), metavar="SEQ", help="Recover keys as they were after this entry.")
 @click.option("--until-time", metavar="TIME", help="Recover keys as they were at this time (default zone: UTC).")
 @click.option("--match", "patterns", multiple=True, metavar="PATTERN", help="Only keys that match, as in SCAN.")
 @click.option("--db", type=click.IntRange(0, 15), metavar="N", help="Only this database (default: all).")
+@click.option("--merge", is_flag=True, help="Also add the old elements to keys that exist again. Live values win.")
 @click.option("--replace", is_flag=True, help="Also overwrite keys that exist, which discards their later writes.")
 @click.option("--yes", is_flag=True, help="Write without asking.")
-@click.option("--again", is_flag=True, help="Start over, although the same recovery was finished or interrupted.")
+@click.option("--again", is_flag=True, help="Also write what was recovered before or removed since. Jobs run again.")
 @click.option("--other-cluster", is_flag=True, help="Accept a source from another cluster, or from before a restore.")
 @cluster_options
 def recover(
     connect: Connect,
     source: str | None,
     undo: str | None,
+    deletions_only: bool,
     until_seq: int | None,
     until_time: str | None,
     patterns: tuple[str, ...],
@@ -61,11 +66,11 @@ def recover(
 
     \b
       kvnode recover
-      kvnode recover --undo flush
+      kvnode recover --undo flush --merge
       kvnode recover --until-time '10 minutes ago' --match 'order:*'
 
     Without a point, this lists the recent flushes and deletions, with the command that undoes each. With one, it shows
-    the keys that are missing, asks, and writes them. It never deletes a key. If it is interrupted, repeat it.
+    what is missing, asks, and writes it. It never deletes a key. If it is interrupted, repeat it.
 
     SOURCE is a backup, a data directory or an archive. A backup without a log needs no point. The default is the
     cluster's retained log, which is first saved under $XDG_STATE_HOME/kvnode/recover (~/.local/state).
@@ -75,18 +80,20 @@ def recover(
     \b
     Exit codes:
       0    the keys were recovered, none was missing, or the list was printed
-      1    the recovery failed or was declined, or the cluster refused some keys
+      1    the recovery failed or was declined, or some keys could not be recovered
       2    invalid usage, access was denied, an unusable source, or no terminal and no --yes
       130  interrupted by Ctrl-C (143: by SIGTERM)
     """
-    from kvnode.admin.recover.deletions import Scope
     from kvnode.admin.recover.history import Wanted
     from kvnode.admin.recover.recovery import RecoveryRequest, explained, open_recovery
+    from kvnode.admin.recover.selection import Scope
     from kvnode.cli.data.recover_report import print_deletions
     from kvnode.cli.places import place_of
 
-    wanted = _parse_point(undo, until_seq, until_time)
-    if source and re.fullmatch(r"flush(all|db)?|[0-9]+(-[0-9]+)?", source.lower()) and not Path(source).exists():
+    wanted = _parse_point(undo, until_seq, until_time, deletions_only=deletions_only)
+    if flags["merge"] and flags["replace"]:
+        raise Refusal("--merge and --replace are mutually exclusive")
+    if source and re.fullmatch(r"flush(all|db)?|[0-9]+([-,][0-9]+)*", source.lower()) and not Path(source).exists():
         raise Refusal(f"there is no file {source}; did you mean --undo {source if source[0].isdigit() else 'flush'}?")
     if len(patterns) > 1:
         raise Refusal("--match takes one pattern; run the command once for each")
@@ -118,40 +125,48 @@ def _tuned_interpreter() -> Iterator[None]:
         sys.setswitchinterval(interval_s)
 
 
-def _parse_point(undo: str | None, until_seq: int | None, until_time: str | None) -> Wanted:
+def _parse_point(undo: str | None, until_seq: int | None, until_time: str | None, *, deletions_only: bool) -> Wanted:
     from kvnode.admin.recover.history import Wanted
+    from kvnode.admin.recover.selection import Undone
     from kvnode.cli.data.points import parse_until
 
     if [undo, until_seq, until_time].count(None) < 2:
         raise Refusal("--undo, --until-seq and --until-time are mutually exclusive")
     if undo is None:
+        if deletions_only:
+            raise Refusal("--deletions-only needs --undo")
         return parse_until(until_seq, until_time)
     if undo.lower() == "flush":
         return Wanted(is_last_flush=True)
-    found = re.fullmatch(r"([1-9][0-9]{0,17})(?:-([0-9]{1,18}))?", undo)
-    if not found or not (seqs := range(int(found[1]), int(found[2] or found[1]) + 1)):
-        raise Refusal(f"--undo: {undo!r} is not a seq (42), a range of seqs (42-50) or `flush`")
-    return Wanted(undone=seqs)
+    if not (undone := Undone.parse(undo, deletions_only=deletions_only)):
+        raise Refusal(f"--undo: {undo!r} is not a seq (42), a range of seqs (42-50), a list of those or `flush`")
+    return Wanted(undone=undone)
 
 
 def _recover(recovery: Recovery, request: RecoveryRequest, yes: bool) -> None:
-    from kvnode.cli.data.recover_report import command_line, print_failure, print_outcome, print_preview
+    from kvnode.admin.recover.writer import OutdatedPlan
+    from kvnode.cli.data import recover_report as report
 
     job, preview = recovery.prepare(request)
-    print_preview(job, preview, replace=request.replace)
+    report.print_preview(job, preview, request)
+    is_unsure = False
     if job.finished_ms or not job.keys:
-        recovery.clean_up(job, request)
+        recovery.settle(job)
     else:
-        if not yes and not sys.stdin.isatty():
-            command = command_line(f"{job.option} --yes")
-            raise Refusal(f"nothing was written, because there is no terminal to ask. To write, run:\n  {command}")
         if not yes:
+            report.print_merge_command(job)
+            if not sys.stdin.isatty():
+                command = report.command_line(f"{job.option} --yes")
+                raise Refusal(f"nothing was written, because there is no terminal to ask. To write, run:\n  {command}")
             echo(f"Write {count(job.keys, 'key') if preview else 'the rest'}? [y/N] ", nl=False, err=True)
             if sys.stdin.readline().strip().lower() not in ("y", "yes"):
                 raise Failure("nothing was written")
-        print_outcome(recovery.write(job, request, print_failure))
-    if job.failed:
-        raise Failure(
-            f"the cluster refused {count(job.failed, 'key')}. Correct the cause, and repeat the command with --again "
-            "and a --match for those keys"
-        )
+        try:
+            outcome = recovery.write(job, request, report.print_failure)
+        except OutdatedPlan as error:
+            raise Failure(f"{error}. To continue, run:\n  {report.command_line(job.option)}") from None
+        report.print_outcome(outcome)
+        is_unsure = bool(outcome.earlier) and not (request.merge or request.replace)
+    report.print_merge_command(job, is_unsure=is_unsure)
+    if job.is_incomplete:
+        raise Failure("\nkvnode: ".join(report.remaining_work(job, again=request.again)))

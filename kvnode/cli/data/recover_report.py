@@ -2,24 +2,32 @@
 
 from __future__ import annotations
 
+import os
+from collections.abc import Iterator
+
 from kvclient.cli.render import quoted
 from kvclient.cli.terminal import echo
+from kvclient.migration.pieces import LIST, ZSET
 from kvnode.admin.backup.source import LogSource
 from kvnode.admin.formatting import count, moment
-from kvnode.admin.recover.deletions import Deletion, Name, Scope, recent_deletions
+from kvnode.admin.recover.deletions import Deletion, Kind, recent_deletions
+from kvnode.admin.recover.differences import Change
 from kvnode.admin.recover.folder import Job
-from kvnode.admin.recover.history import extent, undo_option
-from kvnode.admin.recover.plan import Preview, Tally
+from kvnode.admin.recover.history import extent, undone_by
+from kvnode.admin.recover.plan import Preview
+from kvnode.admin.recover.recovery import RecoveryRequest
+from kvnode.admin.recover.selection import Name, Scope, Tally
 from kvnode.admin.recover.writer import Outcome
-from kvnode.cli.command_line import running_command
+from kvnode.cli.command_line import running_command, shell_word
 from kvnode.cli.progress import REPORTER, Bar
 
-KEY_BYTES_SHOWN = 100
+BYTES_SHOWN = 100
+ELEMENTS_SHOWN = 3
 
 
-def command_line(point: str) -> str:
+def command_line(point: str, **changes: object) -> str:
     """Return the running command with another point."""
-    return f"{running_command(undo=None, until_seq=None, until_time=None)} {point}"
+    return f"{running_command(undo=None, deletions_only=None, until_seq=None, until_time=None, **changes)} {point}"
 
 
 def print_deletions(source: LogSource, scope: Scope) -> None:
@@ -27,23 +35,31 @@ def print_deletions(source: LogSource, scope: Scope) -> None:
         deletions, omitted = recent_deletions(source, scope, bar.add)
     echo(f"{'Flushes and' if deletions else 'There are no flushes or'} deletions from {extent(source)}.")
     for deletion in deletions:
-        _print_deletion(deletion)
+        _print_deletion(deletion, scope)
     if omitted:
         echo(f"\nThe list omits {count(omitted, 'earlier one')}; a narrower --match finds them.")
     echo("\nTo recover keys as they were at a time, use --until-time; `now` stands for the source's newest state.")
 
 
-def _print_deletion(deletion: Deletion) -> None:
-    point = undo_option(deletion.first_seq, deletion.last_seq)
-    keys = deletion.keys + (0 if deletion.prefix else deletion.others)
-    text = deletion.flush or _counted(Tally(keys, [deletion.example]), "deleted")
-    if deletion.prefix and deletion.others:
-        point += f" --match '{deletion.prefix.decode()}*'"
-        text += f" (without --match, {deletion.others:,} more)"
-    echo(f"\n{moment(deletion.time_ms)}  {text}\n  {command_line(point)}")
+def _print_deletion(deletion: Deletion, scope: Scope) -> None:
+    point, parts = deletion.undone.option, [deletion.flush]
+    if deletion.keys:
+        parts.append(_counted(Tally(deletion.keys, [deletion.example]), "deleted"))
+    if deletion.elements:
+        keys = _shown(deletion.largest) + ", ..." * deletion.has_several
+        parts.append(f"{count(deletion.elements, 'element')} removed from {keys}")
+    if deletion.kind is Kind.ROUTINE:
+        parts.append("this may be the application's own work, because it also wrote other keys")
+    elif deletion.kind is Kind.FEW_ELEMENTS:
+        parts.append("this may be the application's own work, because it removed a few at a time")
+    if not deletion.is_exact and deletion.pattern and scope.pattern is None:
+        point += f" --match {shell_word(os.fsdecode(deletion.pattern))}"
+    elif not deletion.is_exact:
+        parts.append(f"the range also has {count(deletion.others, 'other removal')}")
+    echo(f"\n{moment(deletion.time_ms)}  {'; '.join(filter(None, parts))}\n  {command_line(point)}")
 
 
-def print_preview(job: Job, preview: Preview | None, *, replace: bool) -> None:
+def print_preview(job: Job, preview: Preview | None, request: RecoveryRequest) -> None:
     point = f"{job.option} ({moment(job.time_ms)})"
     if job.finished_ms:
         echo(f"The recovery {point} finished at {moment(job.finished_ms)}, so nothing is written.")
@@ -52,23 +68,99 @@ def print_preview(job: Job, preview: Preview | None, *, replace: bool) -> None:
     if preview is None:
         echo(f"Continuing the recovery {point} of {count(job.keys, 'key')}.")
         return
+    lines = [*_other_keys(preview)]
     echo(f"Recovery {point}:")
-    echo(f"  {_counted(preview.missing, 'missing')}")
-    if preview.existing.count:
-        fate = "to be OVERWRITTEN" if replace else "left alone (--replace overwrites)"
-        echo(f"  {_counted(preview.existing, f'in the cluster and {fate}')}")
-    if preview.expired.count:
-        echo(f"  {_counted(preview.expired, 'expired and skipped')}")
-    if preview.existing.count and not replace:
-        again = running_command(undo=None, until_seq=None, until_time=None, patterns=None)
-        echo("For the old jobs of a queue that exists, wait until it is empty, and then run:")
-        echo(f"  {again} {job.option} --match QUEUE")
-    if not (preview.missing.count or preview.existing.count or preview.expired.count):
+    for line in (_counted(preview.missing, "missing"), *lines):
+        echo(f"  {line}")
+    if not job.keys and not lines:
         echo("The source has no matching key at that point, so there is nothing to write. Check any --match or --db.")
-    elif job.keys:
-        echo("Recovered queues repeat their jobs, and keys that were deleted on purpose return too.")
-    else:
+    elif not job.keys:
         echo("There is nothing to write. Without a point, the command lists the recent deletions.")
+    elif request.again or not job.option.startswith("--undo"):
+        echo("Recovered queues repeat their jobs, and keys that were deleted on purpose return too.")
+    _warn(preview, request)
+
+
+def _other_keys(preview: Preview) -> Iterator[str]:
+    for tally, state in (
+        (preview.merged, "in the cluster and to get old elements back"),
+        (preview.replaced, "in the cluster and to be OVERWRITTEN"),
+        (preview.existing, "in the cluster and left alone (--replace overwrites)"),
+    ):
+        if tally.count:
+            yield _counted(tally, state)
+    for change in preview.changes:
+        yield from _described(change)
+    for tally, state in (
+        (preview.unmerged_lists, "left alone, because a list is merged only with --undo"),
+        (preview.expired, "expired and skipped"),
+        (preview.recovered, "recovered before, which only --again repeats"),
+        (preview.superseded, "with elements that clients have changed or removed since, which stay that way"),
+    ):
+        if tally.count:
+            yield _counted(tally, state)
+    if preview.equal:
+        yield f"{count(preview.equal, 'key')} unchanged"
+    for db, queue in sorted(preview.resumed):
+        yield f"The BullMQ queue {_shown((db, queue[:-1]))} is resumed, because obliterate() pauses it."
+    for db, queue in sorted(preview.colliding):
+        yield f"The BullMQ queue {_shown((db, queue[:-1]))} is left alone, because new jobs have the old jobs' ids."
+
+
+def _described(change: Change) -> Iterator[str]:
+    _, reason, old, live = change
+    yield f"  {_shown(change.name)}: {reason}"
+    names = [name for name in old | live if old.get(name) != live.get(name)]
+    for name in names[:ELEMENTS_SHOWN]:
+        what = "the string" if name is None else f"element {name}" if isinstance(name, int) else _text(name)
+        then, now = (_text(each[name]) if name in each else "missing" for each in (old, live))
+        yield f"    {what} was {then}, and is now {now}"
+    if len(names) > ELEMENTS_SHOWN:
+        yield f"    and {len(names) - ELEMENTS_SHOWN:,} more"
+
+
+def _warn(preview: Preview, request: RecoveryRequest) -> None:
+    if preview.lowered:
+        values = ", ".join(f"{_shown(name)} from {old} to {live}" for name, old, live in preview.integers)
+        REPORTER.warn(
+            f"{count(preview.lowered, 'integer has', 'integers have')} dropped: {values}. A counter that hands "
+            "out ids now repeats old ones, so raise it with INCRBY"
+        )
+    if request.scope.pattern and preview.types and preview.types <= {LIST, ZSET}:
+        REPORTER.warn("if these are queues of RQ or BullMQ, workers drop each job whose own key is still missing")
+
+
+def print_merge_command(job: Job, *, is_unsure: bool = False) -> None:
+    """`is_unsure` says that the replies to some writes are lost."""
+    if job.mergeable:
+        echo(f"{count(job.mergeable, 'key exists', 'keys exist')} and may lack old elements. To add those too, run:")
+    elif is_unsure:
+        echo("Clients may have created some keys meanwhile. To add the old elements to those too, run:")
+    else:
+        return
+    echo(f"  {command_line(f'{job.option} --merge', merge=None, again=None)}")
+
+
+def remaining_work(job: Job, *, again: bool) -> Iterator[str]:
+    if job.failed:
+        narrowed = " with a --match for those keys" if again else ""
+        yield f"the cluster refused {count(job.failed, 'key')}. Correct the cause, and repeat the command{narrowed}"
+    if job.has_unmerged_stream:
+        yield (
+            "a consumer can read the old entries of a stream from a branch:\n"
+            f"  kvnode branch {shell_word(job.source)} --until-seq {undone_by(job.option).first_seq - 1}"
+        )
+    if job.unmerged_lists:
+        yield (
+            f"{count(job.unmerged_lists, 'list was', 'lists were')} not merged, because a time does not tell lost jobs "
+            "from finished ones. Run the command without a point, and undo the deletion that it lists"
+        )
+    if job.queues_file:
+        yield (
+            "BullMQ's old jobs are not in the cluster, because new jobs have their ids. Start this branch, which has "
+            "only the old jobs, and run a worker at its URL until they are done:\n"
+            f"  kvnode branch {shell_word(job.queues_file)} --data {shell_word(job.queues_branch)}"
+        )
 
 
 def print_failure(name: Name, reason: str) -> None:
@@ -92,4 +184,8 @@ def _counted(tally: Tally, state: str) -> str:
 
 def _shown(name: Name) -> str:
     db, key = name
-    return quoted(key[:KEY_BYTES_SHOWN]) + "..." * (len(key) > KEY_BYTES_SHOWN) + (f" (database {db})" if db else "")
+    return _text(key) + (f" (database {db})" if db else "")
+
+
+def _text(value: bytes) -> str:
+    return quoted(value[:BYTES_SHOWN]) + "..." * (len(value) > BYTES_SHOWN)

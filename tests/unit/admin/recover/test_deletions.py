@@ -1,47 +1,19 @@
-"""Tests which deletions `kvnode recover` lists, and the values that undoing them gives."""
+"""Tests which deletions `kvnode recover` lists."""
 
-from dataclasses import replace
-
-import msgpack
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from kvclient.migration.pieces import temporary_name
-from kvnode.admin.backup.build import State
-from kvnode.admin.backup.download import empty_source
-from kvnode.admin.recover.deletions import LISTED_MAX, Scope, flush_seqs, recent_deletions
-from kvnode.admin.recover.undo import undoing
-from kvnode.admin.recover.values import batches_in
+from kvnode.admin.recover.deletions import LISTED_MAX, Kind, flush_seqs, recent_deletions
+from kvnode.admin.recover.selection import Scope
 from kvnode.cli.timestamps import parse_age
-from kvnode.log.checkpoint import key_entries
-from kvnode.log.files import REAL
-from kvnode.log.mark import RecordEnd
-from kvnode.log.record import Record
+from tests.unit.admin.recover.logs import log
 
 ALL = Scope(None, None)
 
 
-def log(*timed):
-    """Return a source with a record for each pair of a time and an entry."""
-
-    def records():
-        for seq, (time_ms, entry) in enumerate(timed, 1):
-            yield Record(msgpack.packb(entry), 0, 0, seq, 1, time_ms, 0, [entry], None)
-
-    return replace(empty_source(""), end=RecordEnd(len(timed)), end_ms=timed[-1][0], has_log=True, records=records)
-
-
 def listed(*timed, scope=ALL):
     found, _ = recent_deletions(log(*timed), scope, lambda _: None)
-    return [(each.first_seq, each.last_seq, each.flush or each.keys) for each in found]
-
-
-def undone(entries, first_seq):
-    source = log(*((1, entry) for entry in entries))
-    with undoing(source, range(first_seq, len(entries) + 1)) as undo:
-        batches = batches_in(key_entries(State(REAL, undo.source, source.path / "unused").entries()))
-        return {(db, key): effects[0][2] for batch in batches for db, key, _, effects in undo.deleted_among(batch)}
+    return [(each.undone.first_seq, each.undone.last_seq, each.flush or each.keys or each.elements) for each in found]
 
 
 def test_flushes_and_deletions_are_found_in_transactions():
@@ -82,41 +54,62 @@ def test_a_burst_stands_out_from_routine_deletions():
     routine = [(1000 * second, ("DEL", b"lock:%d" % second)) for second in range(60)]
     burst = [(10_001 + 20 * number, ("DEL", b"order:%d" % number)) for number in range(200)]
     (large, *small), omitted = recent_deletions(log(*sorted(routine + burst)), ALL, lambda _: None)
-    assert (large.first_seq, large.last_seq, large.prefix, large.keys, large.others) == (12, 214, b"order:", 200, 3)
+    assert (large.undone.option, large.keys, large.others) == ("--undo 12-61,63-112,114-163,165-214", 200, 3)
     assert (len(small), omitted) == (LISTED_MAX, 60 - LISTED_MAX)
 
 
-def test_each_key_returns_as_it_was_just_before_its_first_deletion():
-    before = [("SET", key, b"old") for key in (b"a", b"b", b"kept")]
-    burst = [
-        ("DEL", b"a"),
-        ("SET", b"a", b"recreated"),
-        ("APPEND", b"b", b"er"),
-        ("IN", 2, ("SET", b"c", b"new")),
-        ("TX", [("SET", b"scratch", b""), ("DEL", b"scratch"), ("DEL", b"a"), ("DEL", b"b")]),
-        ("IN", 2, ("FLUSHDB",)),
-        ("IN", 2, ("SET", b"c", b"recreated")),
+NAMES = [b"%d" % number for number in range(200)]
+DELIVERY = "TX", [("RPOP", b"celery", 1), ("HSET", b"kvnode:receipts", b"1", b"")]
+
+
+@pytest.mark.parametrize(
+    "effect",
+    [
+        *((verb, b"k", *NAMES) for verb in ("HDEL", "SREM", "ZREM", "XDEL")),
+        *((verb, b"k", 200) for verb in ("LPOP", "RPOP", "XTRIM")),
+        *((verb, b"k", 3, 200) for verb in ("LSPLICE", "LREM", "ZREMRANGE")),
+    ],
+    ids=lambda effect: effect[0],
+)
+def test_a_large_removal_of_elements_is_listed(effect):
+    assert listed((1, effect)) == [(1, 1, 200)]
+
+
+def test_a_removal_in_batches_or_one_by_one_is_one_burst():
+    batches = [(1, ("HDEL", b"k", *NAMES[at : at + 99])) for at in (0, 99, 198)]
+    assert listed(*batches) == [(1, 3, 200)]
+    assert listed(*((1, ("HDEL", b"k", name)) for name in NAMES)) == [(1, 200, 200)]
+    assert listed((1, ("LPOP", b"k", 200)), (1, ("LPOP", b"k", 1))) == [(1, 1, 200)]
+    assert listed((1, ("HDEL", b"k", b"f")), scope=Scope(b"k", None)) == [(1, 1, 1)]
+
+
+def test_the_routine_of_workers_and_expiry_is_not_listed():
+    routine = [
+        DELIVERY,
+        ("TX", [("LPUSH", b"active", b"1"), ("RPOP", b"wait", 1)]),
+        ("HSET", b"unacked", b"1", b""),
+        ("HDEL", b"unacked", b"1"),
+        ("TX", [("XADD", b"events", b"1-1", b"", b""), ("XTRIM", b"events", 100)]),
+        ("HEXPIREAT", b"h", *(each for name in NAMES for each in (name, b"1"))),
+        ("HDEL", b"h", *NAMES),
     ]
-    assert undone(before + burst, 4) == {(0, b"a"): b"old", (0, b"b"): b"older", (2, b"c"): b"new"}
+    assert listed(*((2, entry) for entry in routine * 30)) == []
 
 
-KEYS = st.sampled_from([b"a", b"b", b"c"])
+def test_a_purge_of_one_key_stays_in_the_list_among_many_later_deletions():
+    timed = [(1, ("LPUSH", b"celery", *NAMES)), (1, DELIVERY), (1, ("DEL", b"celery"))]
+    found, _ = recent_deletions(
+        log(*timed, *((1000 * at, ("DEL", b"a%d" % at)) for at in range(50))), ALL, lambda _: None
+    )
+    assert (found[0].undone.option, found[0].elements) == ("--undo 3", 199)
 
 
-@given(st.lists(st.tuples(st.sampled_from(["APPEND", "DEL", "RENAME"]), KEYS, KEYS), min_size=10, max_size=30))
-def test_renames_during_a_burst_never_give_a_wrong_value(steps):
-    values, expected, entries = {}, {}, []
-    for number, (verb, key, target) in enumerate(steps):
-        if verb == "APPEND" or key not in values:
-            entries.append(("APPEND" if key in values else "SET", key, b"%d," % number))
-            values[key] = values.get(key, b"") + b"%d," % number
-        elif verb == "DEL" or key == target:
-            entries.append(("DEL", key))
-            expected.setdefault((0, key), values.pop(key))
-        else:
-            entries.append(("RENAME", key, target))
-            values[target] = values.pop(key)
-    assert undone(entries, 1).items() <= expected.items()
+def test_the_command_for_a_burst_leaves_out_the_workers_entries():
+    finish = "TX", [("DEL", b"q:lock"), ("HSET", b"q:stats", b"done", b"1")]
+    for rounds, option in ((2, "--undo 1,4"), (20, "--undo 1-58 --deletions-only")):
+        entries = [("DEL", b"q:job"), ("LPOP", b"q:wait", 1), finish] * rounds
+        found, _ = recent_deletions(log(*((1, entry) for entry in entries)), ALL, lambda _: None)
+        assert [each.undone.option for each in found if each.kind is Kind.KEYS] == [option]
 
 
 def test_an_age_needs_a_number_a_unit_and_ago():

@@ -1,4 +1,4 @@
-"""Tests `kvnode recover` on real nodes. The command runs in this process, so that a test can act between its steps."""
+"""Tests `kvnode recover` on real nodes."""
 
 import os
 import pty
@@ -7,96 +7,31 @@ import shlex
 import shutil
 import subprocess
 import time
-from contextlib import contextmanager
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
 from kvclient.migration.servers.server import Interrupted, Server
-from kvnode.admin.backup import create
 from kvnode.admin.recover import folder, writer
 from tests.support.certificates import Authority
+from tests.support.cli.recovering import (
+    LARGE,
+    UNDO,
+    at_transaction,
+    commands_in,
+    compact,
+    interrupt,
+    recover,
+    saved,
+    seq_of,
+    write_keys,
+)
 from tests.support.cli.running import output_of
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import HANG_S, HOST, eventually, node_environment, program
 from tests.support.cluster.migration import fill, losing_replies, nodes, raw, snapshot
 from tests.support.cluster.tunnels import FarCluster, tunnel
-
-UNDO = "--undo", "flush", "--yes"
-LARGE = [b"%06d" % number * 200 for number in range(2000)]
-
-
-@pytest.fixture(autouse=True)
-def _in_process(monkeypatch, tmp_path):
-    monkeypatch.setattr(create, "NICENESS", 0)
-    monkeypatch.chdir(tmp_path)
-    for name in [name for name in os.environ if name.startswith(("KVNODE_", "KVCLIENT_"))]:
-        monkeypatch.delenv(name)
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-
-
-@pytest.fixture
-def client(single, monkeypatch):
-    monkeypatch.setenv("KVCLIENT_NODES", nodes(single)[1])
-    return single.client("A")
-
-
-def recover(*words, code=0):
-    return output_of("recover", *words, code=code)
-
-
-def commands_in(output):
-    return [shlex.split(line) for line in re.findall(r"^  kvnode recover (.*)", output, re.MULTILINE)]
-
-
-def seq_of(client):
-    return client.info("raft")["commit_seq"]
-
-
-def saved(pattern):
-    return sorted(Path("state").glob(f"kvnode/recover/*/{pattern}"))
-
-
-def write_keys(client, *names):
-    """The name of a key starts with its kind."""
-    for name in names:
-        if name.startswith("string"):
-            client.set(name, "old")
-        else:
-            client.rpush(name, *(LARGE if name.startswith("large") else ["old"]))
-
-
-@contextmanager
-def at_transaction(word, act):
-    """Call `act` in place of sending the first transaction that contains `word`. It gets the function that sends."""
-    exchange, acts = Server.exchange, [act]
-
-    def intercept(server, db, commands, bytes_max=None):
-        if acts and commands[-1].endswith(b"EXEC\r\n") and any(word in each for each in commands):
-            return acts.pop()(lambda: exchange(server, db, commands))
-        return exchange(server, db, commands, bytes_max)
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Server, "exchange", intercept)
-        yield
-    assert not acts
-
-
-def interrupt(send):
-    send()
-    raise KeyboardInterrupt
-
-
-def compact(client):
-    last_seq = seq_of(client)
-
-    def is_gone():
-        client.set("filler", "x" * 5000)
-        return client.info("everything")["earliest_restorable_seq"] > last_seq
-
-    eventually(is_gone, "the log is compacted")
-    client.delete("filler")
 
 
 @pytest.mark.parametrize("bytes_max", [writer.PIECE_BYTES, 0], ids=["whole", "in pieces"])
@@ -162,15 +97,15 @@ def test_only_replace_overwrites_and_nothing_is_deleted(single, client):
 
 
 def test_an_expired_key_does_not_replace_the_current_one(client, monkeypatch):
-    write_keys(client, "a list", "large", "string", "string that expires first")
-    for name, seconds in (("large", 2000), ("string", 2000), ("string that expires first", 500)):
+    write_keys(client, "large", "list", "string", "string that expires first")
+    for name, seconds in (("large", 2000), ("list", 2000), ("string that expires first", 500)):
         client.expire(name, seconds)
     seq, now_ms = seq_of(client), [int(time.time() + 1000) * 1000]
     client.mset(dict.fromkeys(client.keys(), "new"))
     monkeypatch.setattr(Server, "now_ms", lambda _: sum(now_ms))
-    with at_transaction(b"a list", lambda send: now_ms.append(2_000_000) or send()):
+    with at_transaction(b"string", lambda send: now_ms.append(2_000_000) or send()):
         output = recover("--until-seq", seq, "--replace", "--yes")
-    assert client.mget("large", "string", "string that expires first") == [b"new"] * 3
+    assert client.mget("large", "list", "string that expires first") == [b"new"] * 3
     assert "1 key expired and skipped" in output
     assert "2 keys expired meanwhile" in output
 
@@ -299,7 +234,7 @@ def test_a_queue_with_a_new_job_returns_once_it_is_empty(client):
     write_keys(client, "queue", "string")
     client.flushall()
     client.rpush("queue", "new")
-    assert "--match QUEUE" in recover(*UNDO)
+    assert "--merge" in recover(*UNDO)
     assert client.lpop("queue") == b"new"
     recover(*UNDO, "--match", "queue")
     assert client.lrange("queue", 0, -1) == [b"old"]
@@ -336,7 +271,7 @@ def test_an_unfinished_large_value_is_invisible_and_expires(client):
 
 def test_a_pause_or_a_limit_is_named_and_the_recovery_continues_afterwards(client):
     write_keys(client, "a list", "large")
-    client.set("long", "x" * 5000)
+    client.rpush("long", "x" * 5000)
     client.flushall()
     for mode in ("WRITE", "ALL"):
         client.execute_command("CLIENT", "PAUSE", 600_000, mode)

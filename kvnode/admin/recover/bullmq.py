@@ -1,0 +1,99 @@
+"""The rules for BullMQ's queues. A queue is named by the common start of its keys, such as `bull:mail:`.
+
+BullMQ numbers its jobs with the counter `id`. If a producer runs while that key is missing, the new jobs get the ids of
+old ones. Writing the old keys would then lose some jobs and repeat others, so they go into a file for a branch instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from heapq import merge
+from pathlib import Path
+
+import msgpack
+
+from kvclient.migration.pieces import HASH, LIST, STRING
+from kvclient.migration.servers.server import Server
+from kvnode import versions
+from kvnode.admin.recover.history import Point
+from kvnode.admin.recover.loss import effects_from, elements_of
+from kvnode.admin.recover.removals import Effects
+from kvnode.admin.recover.selection import Name
+from kvnode.admin.recover.values import StoredKey
+from kvnode.log.checkpoint import write_state
+from kvnode.log.files import REAL, replacing
+from kvnode.log.mark import RecordEnd
+from kvnode.store.effects import Entry, wrap
+
+FIRST_ID = b":id" + msgpack.packb(b"1")
+"""A record has these bytes if it sets a counter to 1."""
+_META_FIELD = b"opts.maxLenEvents"
+
+
+def restarted_queues(effects: Effects) -> set[Name]:
+    """Return the queues to which an entry adds a first job."""
+    counters = {(db, each[1][:-2]) for db, each in effects if each[::2] == ("SET", b"1") and each[1].endswith(b":id")}
+    return counters & {(db, each[1].removesuffix(b"events")) for db, each in effects if each[0] == "XADD"}
+
+
+class Queues:
+    """The queues among the lost keys. `resumed` were paused by `obliterate()`, and `colliding` have reused ids."""
+
+    def __init__(self, was_deleted: Callable[[int], bool]) -> None:
+        """`was_deleted` tells whether the keys of a database were lost to deletions, rather than to a flush."""
+        self._was_deleted = was_deleted
+        self._last_counter: StoredKey | None = None
+        self.counters: dict[Name, StoredKey] = {}
+        self.resumed: set[Name] = set()
+        self.colliding: set[Name] = set()
+
+    def examine(self, row: StoredKey) -> StoredKey:
+        """Call this for the lost keys in order. Return the key as it was before `obliterate()` paused its queue."""
+        if not row.name.endswith((b":id", b":meta", b":paused")):
+            return row
+        start, _, last = row.name.rpartition(b":")
+        queue, counter = (row.db, start + b":"), self._last_counter
+        if last == b"id" and row.type == STRING and row.effects[0][2].isdigit():
+            self._last_counter = row
+        elif last == b"meta" and row.type == HASH and _META_FIELD in (fields := elements_of(row.effects)):
+            if counter and counter[:2] == (row.db, start + b":id"):
+                self.counters[queue] = counter
+            if self._was_deleted(row.db) and fields.pop(b"paused", None):
+                self.resumed.add(queue)
+                return row._replace(effects=effects_from(HASH, row.name, fields))
+        elif last == b"paused" and row.type == LIST and queue in self.resumed:
+            wait = start + b":wait"
+            return row._replace(name=wait, effects=[(each[0], wait, *each[2:]) for each in row.effects])
+        return row
+
+    def find_collisions(self, server: Server, restarted: set[Name], *, is_undo: bool) -> None:
+        """Safety: A counter that was deleted and exists again has restarted, even if it has passed its old value."""
+        self.colliding |= restarted
+        for queue, row in self.counters.items():
+            live = server.ask(row.db, b"GET", row.name)
+            if isinstance(live, bytes) and (is_undo or (live.isdigit() and int(live) < int(row.effects[0][2]))):
+                self.colliding.add(queue)
+
+    def is_counter(self, row: StoredKey) -> bool:
+        return row.name.endswith(b":id") and (row.db, row.name[:-2]) in self.counters
+
+    def collision_of(self, row: StoredKey) -> Name | None:
+        """Return the key's queue, if that is among `colliding`."""
+        end = 0
+        while end := row.name.find(b":", end) + 1:
+            if (queue := (row.db, row.name[:end])) in self.colliding:
+                return queue
+        return None
+
+    def save_colliding(self, path: Path, point: Point, time_ms: int, parts: Sequence[Iterable[StoredKey]]) -> None:
+        """Write a backup with only the colliding queues. Each of `parts` has lost keys in order."""
+
+        def entries() -> Iterator[Entry]:
+            yield "VERSION", versions.SUPPORTED
+            for row in merge(*(filter(self.collision_of, part) for part in parts), key=lambda row: row[:2]):
+                yield from (wrap(row.db, effect) for effect in row.effects)
+                if row.expires_ms:
+                    yield wrap(row.db, ("EXPIREAT", row.name, row.expires_ms))
+
+        with replacing(REAL, path) as fd:
+            write_state(REAL, path, fd, point.source.cluster_id, RecordEnd(point.seq, 1), time_ms, entries())
