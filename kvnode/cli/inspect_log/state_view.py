@@ -28,7 +28,7 @@ def show_state(data: Path, seq: int, key: bytes | None, db: int | None, *, as_js
         raise LogError(f"{data} is a single log file; --state-at needs a data directory or a backup.")
     found, width = 0, terminal_width()
     with tempfile.TemporaryDirectory(prefix="kvnode-state-") as place, Bar("reading", log.size) as bar:
-        time_ms, state = state_at(log, seq, Path(place) / "log", bar)
+        time_ms, state = state_at(log, seq, Path(place) / "log", bar, key)
         preamble, entries = split_preamble(state)
         membership = last_membership(preamble)
         if only_members:

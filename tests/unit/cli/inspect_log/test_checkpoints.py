@@ -88,9 +88,22 @@ def test_the_state_at_a_seq(data: Path) -> None:
     ]
 
 
+@pytest.mark.parametrize("seq", [54, 55, 80])
+def test_the_state_of_one_key_needs_an_intact_checkpoint(data: Path, seq: int) -> None:
+    arguments = "inspect-log", data, "--state-at", seq, "--json"
+    expected = run(*arguments).stdout.splitlines()[0]
+    for corrupted in (54, 36):
+        assert run(*arguments, "--key", "key 0001").stdout.splitlines() == [expected]
+        path = checkpoint_path(data, corrupted)
+        flip(path, path.stat().st_size - 1)
+    result = run(*arguments, "--key", "key 0001")
+    assert (result.exit_code, result.stdout) == (2, "")
+
+
 @pytest.mark.parametrize(("seq", "reason"), [(35, "the log begins with seq 19"), (81, "the log ends at seq 80")])
-def test_a_state_outside_the_retained_log_is_refused(data: Path, seq: int, reason: str) -> None:
-    result = run("inspect-log", data, "--state-at", seq)
+@pytest.mark.parametrize("only", [(), ("--key", "key 0005")], ids=["all", "one key"])
+def test_a_state_outside_the_retained_log_is_refused(data: Path, seq: int, reason: str, only: tuple[str, ...]) -> None:
+    result = run("inspect-log", data, "--state-at", seq, *only)
     assert (result.exit_code, result.stdout) == (2, "")
     assert f"Cannot rebuild the state at seq {seq} from" in result.stderr
     assert reason in result.stderr
