@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from kvnode.admin.backup.file import BackupWriter
-from kvnode.admin.backup.source import LogSource
+from kvnode.admin.backup.source import LogSource, end_of
 from kvnode.admin.fetching.errors import (
     FetchError,
 )
@@ -117,11 +117,11 @@ def _fetch_log(
         try:
             while True:
                 members.pause()
-                records = _records_after(client, _end_of(unconfirmed[-1]) if unconfirmed else end)
+                records = _records_after(client, end_of(unconfirmed[-1]) if unconfirmed else end)
                 unconfirmed.extend(record for record in records if record.first_seq <= target.seq)
                 last = unconfirmed[-1]
                 if last.last_seq >= target.seq:
-                    if is_committed and _end_of(last) != target:
+                    if is_committed and end_of(last) != target:
                         raise FetchError(
                             f"{client.address}: its log differs from the committed log at seq {target.seq} (term "
                             f"{last.term}, checksum {last.checksum:08x}; expected {target.term}, {target.checksum:08x})"
@@ -135,15 +135,11 @@ def _fetch_log(
             raise
 
     while end.seq < target.seq:
-        for record in members.ask(fetch_confirmed):
-            writer.add(record.raw)
-            end = _end_of(record)
+        records = members.ask(fetch_confirmed)
+        writer.add(b"".join([record.raw for record in records]))
+        end = end_of(records[-1])
         report(writer.size, writer.size)
     writer.finish(end)
-
-
-def _end_of(record: Record) -> RecordEnd:
-    return RecordEnd(record.last_seq, record.term, record.checksum)
 
 
 def _records_after(client: Transport, end: RecordEnd) -> list[Record]:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
-from kvnode.admin.backup.source import IndexedRecords, LogSource
+from kvnode.admin.backup.source import IndexedRecords, LogSource, end_of
 from kvnode.log.backup_format import HEAD, HEAD_BYTES_MAX, START, open_backup, trailer
 from kvnode.log.checkpoint import Checkpoint, StoredState, read_checkpoint, write_state
 from kvnode.log.files import Files, file_size
@@ -19,38 +20,45 @@ INDEX_STEP_BYTES = 256 * 1024
 
 
 def read_backup(files: Files, path: Path) -> LogSource:
-    """Verify a whole backup file and return it as a source.
+    """Verify a whole backup file and return it as a source. Raises the errors of VerifiedBackup."""
+    return VerifiedBackup(files, path).source(path)
 
-    Raises BadRecord, OSError, or ForeignLogError for a newer file format.
-    """
-    backup = open_backup(files, path)
-    start, found = backup.start, backup.state
-    end, end_ms = found.end, found.time_ms
-    offset = start + found.size
-    index = [(offset, end)]
-    if start:
-        for record in _records(files, path, offset, end):
-            end, end_ms = RecordEnd(record.last_seq, record.term, record.checksum), record.time_ms
-            offset += record.size
-            if offset - index[-1][0] >= INDEX_STEP_BYTES:
-                index.append((offset, end))
 
-    def seek(seq: int) -> Iterator[Record]:
-        nearest = index[bisect_right(index, seq, lo=1, key=lambda each: each[1].seq) - 1]
-        return _records(files, path, *nearest) if start else iter(())
+class VerifiedBackup:
+    """What reading a whole backup file has shown. It remains valid if the file is renamed."""
 
-    return LogSource(
-        path,
-        found.cluster_id,
-        found.end,
-        found.time_ms,
-        end,
-        end_ms,
-        file_size(files, path),
-        has_log=start > 0,
-        state=StoredState(files, path, start),
-        records=IndexedRecords(seek),
-    )
+    def __init__(self, files: Files, path: Path) -> None:
+        """Raises BadRecord, OSError, or ForeignLogError for a newer file format."""
+        self._files, self._size = files, file_size(files, path)
+        self._backup = backup = open_backup(files, path)
+        offset, last = backup.start + backup.state.size, None
+        self._index = [(offset, backup.state.end)]
+        """Offsets in the log, each with the end of the record before it."""
+        for last in self._seek(path, 0):
+            offset += last.size
+            if offset - self._index[-1][0] >= INDEX_STEP_BYTES:
+                self._index.append((offset, end_of(last)))
+        self._end, self._end_ms = (end_of(last), last.time_ms) if last else (backup.state.end, backup.state.time_ms)
+
+    def source(self, path: Path) -> LogSource:
+        """`path` is the file's current name."""
+        state = self._backup.state
+        return LogSource(
+            path,
+            state.cluster_id,
+            state.end,
+            state.time_ms,
+            self._end,
+            self._end_ms,
+            self._size,
+            has_log=self._backup.has_log,
+            state=StoredState(self._files, path, self._backup.start),
+            records=IndexedRecords(partial(self._seek, path)),
+        )
+
+    def _seek(self, path: Path, seq: int) -> Iterator[Record]:
+        nearest = self._index[bisect_right(self._index, seq, lo=1, key=lambda each: each[1].seq) - 1]
+        return _records(self._files, path, *nearest) if self._backup.has_log else iter(())
 
 
 def _records(files: Files, path: Path, offset: int, end: RecordEnd) -> Iterator[Record]:
@@ -67,7 +75,7 @@ def _records(files: Files, path: Path, offset: int, end: RecordEnd) -> Iterator[
             if reason is not None:
                 raise BadRecord(reason, offset)
             yield record
-            end = RecordEnd(record.last_seq, record.term, record.checksum)
+            end = end_of(record)
             offset += record.size
     finally:
         files.close(fd)

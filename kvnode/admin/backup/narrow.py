@@ -8,6 +8,8 @@ The reduced state and log are stored in two temporary files, both in the format 
 
 from __future__ import annotations
 
+from bisect import bisect_right
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
@@ -16,12 +18,12 @@ from pathlib import Path
 
 import msgpack
 
-from kvnode.admin.backup.source import IndexedRecords, LogSource
-from kvnode.log.checkpoint import StoredState, write_state
+from kvnode.admin.backup.source import IndexedRecords, LogSource, end_of
+from kvnode.log.checkpoint import PREAMBLE, StoredState, place_of, write_state
 from kvnode.log.files import REAL, file_size
-from kvnode.log.mark import RecordEnd
 from kvnode.log.record import SEQ_MAX, Record
 from kvnode.packing import Packing
+from kvnode.store.database import DATABASES
 from kvnode.store.effects import Entry
 from kvnode.store.keyspace import KEY_EFFECTS, MESSAGE_EFFECTS
 
@@ -60,9 +62,7 @@ def narrowed(
             return source
         selection.add_renamed_keys()
         log = _store(source, log.path, rows)
-    blocks = source.state.blocks() if source.state else ()
-    entries = (entry for block in blocks for entry in selection.among(block).values())
-    state = _store(source, Path(f"{place}.state.tmp"), entries)
+    state = _store(source, Path(f"{place}.state.tmp"), selection.in_state(source.state) if source.state else ())
     return replace(
         source,
         end=rows.end,
@@ -79,12 +79,29 @@ class _Selection:
     def __init__(self, prefix: bytes, names: Collection[Name] | None) -> None:
         self.renames: set[tuple[int, bytes, bytes]] = set()
         self.lacks_a_renamed_key = False
-        # A key is kept if it has one of the prefixes or is one of the names.
-        self._prefixes = (prefix,) if names is None else ()
-        self._names = {name for name in names or () if name[1].startswith(prefix)}
+        self._prefix = prefix if names is None else None
+        self._keys: defaultdict[int, set[bytes]] = defaultdict(set)
+        self._add(name for name in names or () if name[1].startswith(prefix))
+
+    def _add(self, names: Iterable[Name]) -> None:
+        for db, key in names:
+            self._keys[db].add(key)
 
     def _has(self, db: int, key: bytes) -> bool:
-        return (db, key) in self._names or key.startswith(self._prefixes)
+        return key in self._keys[db] or (self._prefix is not None and key.startswith(self._prefix))
+
+    def in_state(self, state: StoredState) -> Iterator[Entry]:
+        """Keys are sorted, so the first and last one decide for most blocks. All blocks are still verified."""
+        starts = [(db, key) for db, keys in self._keys.items() for key in keys]
+        if self._prefix is not None:
+            starts += [(db, self._prefix) for db in range(DATABASES)]
+        starts.sort()
+        for block in state.blocks():
+            if block[0][0] not in PREAMBLE:
+                first, last = place_of(block[0]), place_of(block[-1])
+                if not self._has(*first) and bisect_right(starts, first) == bisect_right(starts, last):
+                    continue
+            yield from self.among(block).values()
 
     def among(self, entries: Sequence[Entry]) -> dict[int, Entry]:
         """Return what remains of the entries, by their position."""
@@ -119,7 +136,7 @@ class _Selection:
         pending = [name for name in sources if self._has(*name)]
         while pending:
             found = sources.pop(pending.pop(), [])
-            self._names.update(found)
+            self._add(found)
             pending += found
 
 
@@ -137,7 +154,7 @@ class _Rows:
             head = record.checksum, record.prev_checksum, record.first_seq, record.term, record.time_ms
             yield "RECORD", pack(kept) if kept else b"", record.last_seq, *head, record.commit_seq
             if record.last_seq >= self._until_seq:
-                self.end, self.end_ms = RecordEnd(record.last_seq, record.term, record.checksum), record.time_ms
+                self.end, self.end_ms = end_of(record), record.time_ms
                 return
 
 

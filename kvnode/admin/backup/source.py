@@ -54,6 +54,10 @@ class IndexedRecords:
         return self.seek(0)
 
 
+def end_of(record: Record) -> RecordEnd:
+    return RecordEnd(record.last_seq, record.term, record.checksum)
+
+
 def identity_of(source: LogSource) -> str:
     """Return the cluster identity in a source, or "" if it has none. Raises BadRecord or OSError."""
     return first_identity(_without_stored_keys(source.state, source.records()))

@@ -28,7 +28,7 @@ from kvnode.admin.archive.reader import ArchiveReader, download_directory, find_
 from kvnode.admin.archive.stores.opening import is_url, open_store
 from kvnode.admin.archive.stores.patient import PatientStore
 from kvnode.admin.backup.data_dir import DirectoryScan, scan_directory
-from kvnode.admin.backup.file import read_backup
+from kvnode.admin.backup.file import VerifiedBackup
 from kvnode.admin.backup.source import IndexedRecords, LogSource
 from kvnode.admin.directory_info import require_data_directory
 from kvnode.admin.errors import Refusal
@@ -144,15 +144,22 @@ class LocalPlace(Place):
 
 
 class BackupFile(LocalPlace):
-    """A file of `kvnode backup`, or a checkpoint."""
+    """A file of `kvnode backup`, or a checkpoint. The first `read` verifies all of it, unless it is `verified`.
+
+    Each later use of a source still checks what it reads."""
+
+    def __init__(self, path: Path, reporter: Reporter, verified: VerifiedBackup | None = None) -> None:
+        super().__init__(path, reporter)
+        self._verified = verified
 
     def read(self, until_seq: int = SEQ_MAX, time_ms: int | None = None) -> Reading:
-        self._refuse_other_files()
-        try:
-            source = read_backup(REAL, self.path)
-        except BadRecord as bad:
-            raise Refusal(f"{self} is corrupt: {bad}. Copy the file again or use another backup") from None
-        return Reading(source, self._seq_at(until_seq, time_ms))
+        if self._verified is None:
+            self._refuse_other_files()
+            try:
+                self._verified = VerifiedBackup(REAL, self.path)
+            except BadRecord as bad:
+                raise Refusal(f"{self} is corrupt: {bad}. Copy the file again or use another backup") from None
+        return Reading(self._verified.source(self.path), self._seq_at(until_seq, time_ms))
 
     def _refuse_other_files(self) -> None:
         """Raise Refusal unless the file is a backup, even a corrupt one."""

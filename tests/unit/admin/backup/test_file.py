@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.admin.backup.build import State, Summary, summarize, write_backup
 from kvnode.admin.backup.data_dir import scan_directory
-from kvnode.admin.backup.file import read_backup
+from kvnode.admin.backup.file import VerifiedBackup, read_backup
 from kvnode.log.backup_format import HEAD, is_backup
 from kvnode.log.errors import ForeignLogError, LogError
 from kvnode.log.record import BadRecord, frame
@@ -40,6 +40,13 @@ def test_backups_with_and_without_the_log_have_the_same_state() -> None:
 def test_a_backup_returns_the_records_of_its_log() -> None:
     source = read_backup(made(with_log=True), FILE)
     assert raws(list(source.records())) == raws(RECORDS)
+
+
+def test_a_verified_backup_can_be_read_under_a_new_name() -> None:
+    disk, renamed = made(with_log=True), DIRECTORY / "renamed"
+    verified = VerifiedBackup(disk, FILE)
+    disk.rename(FILE, renamed)
+    assert len(list(State(disk, verified.source(renamed), FILE).entries())) == 36
 
 
 @pytest.mark.parametrize("step_bytes", [1, 300, 10_000])

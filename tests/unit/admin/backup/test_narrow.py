@@ -10,7 +10,7 @@ from kvnode.admin.backup.build import State, write_backup
 from kvnode.admin.backup.download import empty_source
 from kvnode.admin.backup.file import read_backup
 from kvnode.admin.backup.narrow import EMPTY, narrowed
-from kvnode.log.checkpoint import key_entries, place_of
+from kvnode.log.checkpoint import BLOCK_BYTES, key_entries, place_of
 from kvnode.log.files import REAL
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord, encode
@@ -90,6 +90,19 @@ def test_only_other_keys_and_messages_are_left_out(wanted, tmp_path):
     assert list(result.state.blocks()) == [(("IDENTITY", b"one"), mine)]
     assert entries_of(result) == [EMPTY, EMPTY, EMPTY, ("TX", (mine,)), *kept]
     assert [b"FLUSH" in record.raw for record in result.records()] == [False, True]
+
+
+def test_keys_are_found_at_any_position_in_the_blocks_of_a_state(tmp_path):
+    every = [(db, key) for db in (0, 1, 15) for key in (b"", b"a", b"aa", b"ab", b"ac", b"ad", b"b", b"ba")]
+    source = backup(tmp_path, [wrap(db, ("SET", key, bytes(BLOCK_BYTES // 3))) for db, key in every])
+
+    def found(**wanted):
+        blocks = narrowed(source, tmp_path / "narrow", **wanted).state.blocks()
+        return [place_of(entry) for block in blocks for entry in block]
+
+    for name in every:
+        assert found(names=[name]) == [name]
+        assert found(prefix=name[1]) == [each for each in every if each[1].startswith(name[1])]
 
 
 @pytest.mark.parametrize("renames_max", [1, 2, 3])
