@@ -196,7 +196,8 @@ class _Finder:
         )
         deletion = burst.deletion
         deletion.keys += len(keys)
-        deletion.weight += weight
+        # An entry may remove one job from several keys, of which only the first is checked for additions.
+        deletion.weight += elements[names[0]] if kind is Kind.FEW_ELEMENTS else weight
         for name, count in elements.items():
             deletion.has_several |= bool(deletion.elements) and name != deletion.largest
             deletion.elements += count

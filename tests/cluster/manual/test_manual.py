@@ -7,8 +7,6 @@ import signal
 import subprocess
 from contextlib import suppress
 
-import pytest
-
 from kvnode.cli.timestamps import parse_moment
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import ROOT, Cluster, free_ports, program
@@ -121,10 +119,28 @@ def test_a_local_cluster_is_restored(tmp_path):
     assert {"hello", saved, restored} <= set(output.splitlines())
 
 
-@pytest.mark.parametrize("page", ["RECOVER.md", "BRANCH.md"])
-def test_the_past_returns_as_the_manual_says(tmp_path, page):
+def test_the_runbook_undoes_each_mistake(tmp_path):
+    save, undo, merge, replace, from_backup = (block.strip() for block in blocks("docs/operate/RECOVER.md", "sh"))
+    assert all(re.fullmatch("kvnode recover.*", each) for each in (save, undo, merge, replace, from_backup))
+    is_paid = 'test "$(kvclient get order:1)" = paid'
+    script = f"""
+        kvnode cluster > cluster.log &
+        {WAIT_FOR_ALL}
+        kvclient set order:1 paid; kvclient raw RPUSH queue old; kvclient raw FLUSHALL; kvclient raw RPUSH queue new
+        {save} | grep FLUSHALL
+        {undo} --yes; {is_paid}
+        {merge} --yes; test "$(kvclient raw LPOP queue)" = old
+        before=@$(date +%s.%3N); kvclient set order:1 garbage
+        {replace.replace("'10 minutes ago'", "$before")} --yes; {is_paid}
+        kvnode backup monday.backup; kvclient del order:1
+        {from_backup} --yes; {is_paid}
+    """
+    run_script(tmp_path, script)
+
+
+def test_the_past_returns_as_the_manual_says(tmp_path):
     port, peer_port = free_ports(2)
-    script = "".join(blocks(f"docs/operate/{page}", "sh"))
+    script = "".join(blocks("docs/operate/BRANCH.md", "sh"))
     script = script.replace("--port 6380", f"--port {port}/{peer_port}").replace(":6380", f":{port}")
     checked = re.sub(r"# prints (.*)", lambda found: f"> printed; grep -F {shlex.quote(found[1])} printed", script)
     run_script(tmp_path, f"kvnode cluster > cluster.log &\n{WAIT_FOR_ALL}\n{checked}")

@@ -126,30 +126,33 @@ def test_a_list_from_a_point_in_time_is_not_merged(client):
     assert drain(client) == [b"waiting"]
 
 
-@pytest.mark.parametrize("evidence", ["log", "ledger"])
+@pytest.mark.parametrize("evidence", ["log", "ledger", pytest.param("compacted", marks=pytest.mark.slow)])
 def test_no_job_is_delivered_twice_however_the_command_is_repeated(make_cluster, monkeypatch, tmp_path, evidence):
     monkeypatch.setattr(merging, "PIECE_ELEMENTS", 20)
     monkeypatch.setattr(values, "BATCH_WEIGHT", 1)
-    options = {"retain_bytes": 0, "checkpoint_min_bytes": 4096} if evidence == "ledger" else {}
+    options = {"retain_bytes": 0, "checkpoint_min_bytes": 4096} if evidence == "compacted" else {}
     cluster = started(make_cluster("A", options))
     monkeypatch.setenv("KVCLIENT_NODES", nodes(cluster)[1])
     client = cluster.client("A")
     client.rpush("queue", *OLD)
     client.flushall()
     undo = "--undo", seq_of(client), "--yes"
+    if evidence == "ledger":
+        output_of("backup", "saved", "--with-log")
+        undo = *undo, "saved"
     with at_transaction(b"LPUSH", interrupt):
         recover(*undo, "--merge", code=130)
     delivered = drain(client)
     assert 0 < len(delivered) < len(OLD)
-    if evidence == "ledger":
+    if evidence == "compacted":
         compact(client)
     with monkeypatch.context() as elsewhere:
         if evidence == "log":
             elsewhere.setenv("XDG_STATE_HOME", str(tmp_path / "another machine"))
         recover(*undo, "--match", "q*")
-    if evidence == "ledger":
+    if evidence == "compacted":
         compact(client)
-    for words in ((*undo, "--merge"), (*undo, "--match", "queue"), ("--until-seq", undo[1] - 1, "--yes")):
+    for words in ((*undo, "--merge"), (*undo, "--match", "queue"), ("--until-seq", undo[1] - 1, *undo[2:])):
         delivered += drain(client)
         assert "recovered before" in recover(*words)
     assert (sorted(delivered), client.keys()) == (OLD, [])

@@ -88,7 +88,7 @@ def test_the_routine_of_workers_and_expiry_is_not_listed():
         DELIVERY,
         ("TX", [("LPUSH", b"active", b"1"), ("RPOP", b"wait", 1)]),
         ("HSET", b"unacked", b"1", b""),
-        ("HDEL", b"unacked", b"1"),
+        ("TX", [("HDEL", b"unacked", b"1"), ("ZREM", b"unacked_index", b"1")]),
         ("TX", [("XADD", b"events", b"1-1", b"", b""), ("XTRIM", b"events", 100)]),
         ("HEXPIREAT", b"h", *(each for name in NAMES for each in (name, b"1"))),
         ("HDEL", b"h", *NAMES),
