@@ -20,6 +20,7 @@ earlier.py      what earlier recoveries have written
 Writing it:
 plan.py         chooses what to write, and in which order
 differences.py  compares old values with the cluster's
+job_data.py     recognizes the queues whose jobs' data is not written
 bullmq.py       the rules for BullMQ's queues
 frames.py       the format of plans and other private files
 values.py       converts a key's entries into a command, or into the pieces of an import

@@ -61,8 +61,6 @@ class Job:
     """No later step than this has been sent."""
     skipped: list[int] = field(default_factory=list)
     """The steps that failed or were left out."""
-    refused_ids: list[str] = field(default_factory=list)
-    """The last part of the name of each refused key, in hexadecimal."""
     mergeable: int = 0
     """The number of collections that exist and were left alone."""
     unmerged_lists: int = 0

@@ -16,6 +16,7 @@ from kvclient.migration.servers.server import Server
 from kvnode.admin.recover.bullmq import Queues
 from kvnode.admin.recover.differences import Change, change_of, differing, live_types, lowered_integers
 from kvnode.admin.recover.frames import read_frames, writing_frames
+from kvnode.admin.recover.job_data import MissingData
 from kvnode.admin.recover.merging import steps_of
 from kvnode.admin.recover.selection import Name, Tally
 from kvnode.admin.recover.undo import Undo
@@ -37,6 +38,8 @@ class Preview:
     """The keys that are left alone."""
     mergeable: int = 0
     """How many of those `--merge` would take."""
+    held_back: Tally = field(default_factory=Tally)
+    """The queues whose jobs' data is in one of those."""
     unmerged_lists: Tally = field(default_factory=Tally)
     equal: int = 0
     expired: Tally = field(default_factory=Tally)
@@ -70,6 +73,7 @@ class Planner:
         self._server, self._undo, self._merge = server, undo, merge
         self._stages = [work / f"stage-{number}" for number in sorted(set(STAGES.values()))]
         self._queues = Queues(self._was_deleted)
+        self._missing_data = MissingData()
         self.preview = Preview(recovered=undo.recovered, superseded=undo.superseded)
 
     def _was_deleted(self, db: int) -> bool:
@@ -130,6 +134,9 @@ class Planner:
         if expired := {row.name for row in batch if 0 < ends_ms(row) <= now_ms}:
             preview.expired.add(db, sorted(expired))
             batch = [row for row in batch if row.name not in expired]
+        if preview.mergeable and (held := {row.name for row in batch if self._missing_data.is_needed_by(row)}):
+            preview.held_back.add(db, sorted(held))
+            batch = [row for row in batch if row.name not in held]
         missing = [row for row in batch if row.name not in types]
         preview.missing.add(db, [row.name for row in missing])
         if self._merge:  # A queue with idle workers is missing most of the time, and may exist when it is written.
@@ -166,5 +173,7 @@ class Planner:
                 (preview.replaced if replaces else preview.existing).add(row.db, [row.name])
                 if replaces:
                     yield row._replace(merges=False)
-                else:
-                    preview.mergeable += is_mergeable
+                elif is_mergeable:
+                    preview.mergeable += 1
+                    if self._undo.point.undone:
+                        self._missing_data.add(row, is_refused=False)

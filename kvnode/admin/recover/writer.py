@@ -16,12 +16,10 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 from kvclient.migration.pieces import (
-    LIST,
     PIECE_BYTES,
     STEP_SUFFIX,
     STREAM,
     STRING,
-    ZSET,
     MigrationError,
     Uncopyable,
     temporary_name,
@@ -35,6 +33,7 @@ from kvclient.wire import pack
 from kvnode.admin.errors import Failure
 from kvnode.admin.recover.differences import live_types
 from kvnode.admin.recover.folder import Job
+from kvnode.admin.recover.job_data import MissingData
 from kvnode.admin.recover.markers import MARKER_S, Markers, step_in
 from kvnode.admin.recover.merging import merge_commands
 from kvnode.admin.recover.selection import Name, Tally
@@ -55,6 +54,7 @@ class Outcome:
     earlier: int = 0
     expired: int = 0
     existing: Tally = field(default_factory=Tally)
+    held_back: Tally = field(default_factory=Tally)
 
 
 class OutdatedPlan(Failure):
@@ -98,6 +98,7 @@ class Writer:
         self._markers = Markers(server, job)
         self._names = self._markers.names()
         self._skipped = set(job.skipped)
+        self._missing_data = MissingData()
         self._last_failed: Name | None = None
         self.outcome = Outcome()
         limit = server.ask(server.selected_db, b"CONFIG", b"GET", b"value_bytes_max")
@@ -173,13 +174,12 @@ class Writer:
 
     def _write_each(self, steps: list[_Step]) -> None:
         small: list[_Step] = []
-        refused = set(map(bytes.fromhex, self._job.refused_ids))
         for step in steps:
             row = step.row
             if step.number in self._skipped:
-                continue
-            if refused and row.type in (LIST, ZSET) and any(refused.intersection(each[2:]) for each in row.effects):
-                self._fail(step, "it has the id of a job whose data was refused, and a worker would drop that job")
+                self._missing_data.add(row, is_refused=bool(self._job.failed))
+            elif self._missing_data.is_needed_by(row):
+                self._hold_back(step)
             elif step.command or (row.merges and row.type != STREAM):
                 small.append(step)
             else:
@@ -225,20 +225,27 @@ class Writer:
             else:
                 self._fail(step, self._server.refusal(errors[0]))
 
+    def _hold_back(self, step: _Step) -> None:
+        if self._job.failed:
+            self._fail(step, "it has the id of a job whose data was refused, and a worker would drop that job")
+        else:
+            self.outcome.held_back.add(step.row.db, [step.row.name] * step.keys)
+            self._job.skipped.append(step.number)
+
     def _leave_alone(self, step: _Step) -> None:
         self.outcome.existing.add(step.row.db, [step.row.name] * step.keys)
         self._job.skipped.append(step.number)
         self._job.mergeable += not step.row.merges and step.row.type != STRING
+        self._missing_data.add(step.row, is_refused=False)
 
     def _fail(self, step: _Step, reason: str) -> None:
         job, row = self._job, step.row
         job.skipped.append(step.number)
+        self._missing_data.add(row, is_refused=True)
         if row[:2] != self._last_failed:
             self._last_failed = row[:2]
             job.failed += 1
             job.has_unmerged_stream |= row.merges and row.type == STREAM
-            if row.type not in (LIST, ZSET, STREAM):
-                job.refused_ids.append(row.name.rpartition(b":")[2].hex())
             self._show_failure(row[:2], reason)
         self._save()
 

@@ -23,6 +23,7 @@ from kvnode.cli.progress import REPORTER, Bar
 
 BYTES_SHOWN = 100
 ELEMENTS_SHOWN = 3
+HELD_BACK = "held back until --merge has recovered the data of their jobs"
 
 
 def command_line(point: str, **changes: object) -> str:
@@ -92,6 +93,7 @@ def _other_keys(preview: Preview) -> Iterator[str]:
     for change in preview.changes:
         yield from _described(change)
     for tally, state in (
+        (preview.held_back, HELD_BACK),
         (preview.unmerged_lists, "left alone, because a list is merged only with --undo"),
         (preview.expired, "expired and skipped"),
         (preview.recovered, "recovered before, which only --again repeats"),
@@ -173,6 +175,8 @@ def print_outcome(outcome: Outcome) -> None:
         echo(f"  {count(outcome.earlier, 'more key')} handled before an interruption or a failover")
     if outcome.existing.count:
         echo(f"  {_counted(outcome.existing, 'created by clients meanwhile and left alone')}")
+    if outcome.held_back.count:
+        echo(f"  {_counted(outcome.held_back, HELD_BACK)}")
     if outcome.expired:
         echo(f"  {count(outcome.expired, 'key')} expired meanwhile")
 

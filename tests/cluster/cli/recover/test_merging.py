@@ -200,6 +200,21 @@ def test_a_jobs_data_is_written_before_its_queue(single, client):
     assert "Recovered 3 keys." in recover(*UNDO)
 
 
+@pytest.mark.parametrize("is_in_preview", [True, False])
+def test_a_queue_waits_for_the_hash_with_its_jobs_data(client, is_in_preview):
+    client.hset("messages", mapping=dict.fromkeys(OLD, "data"))
+    client.rpush("queue", *OLD)
+    client.set("other", "old")
+    client.flushall()
+    if is_in_preview:
+        client.hset("messages", "early", "data")
+    with at_transaction(b"other", lambda send: client.hset("messages", "late", "data") and send()):
+        (command,) = commands_in(recover(*UNDO))
+    assert drain(client) == []
+    recover(*command)
+    assert client.hmget("messages", drain(client)) == [b"data"] * 100
+
+
 def old_stream(client):
     """Each group has finished the first entry and has the second one pending."""
     for id in ("1-0", "2-0", "3-0"):
