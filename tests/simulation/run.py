@@ -40,6 +40,7 @@ from tests.simulation.split_checks import refused_members
 from tests.simulation.stale_founders import StaleFounders
 from tests.simulation.time_checks import SETTLE_MS, check_settled_time, check_timestamps
 from tests.simulation.topology import TopologyClient
+from tests.simulation.undo_checks import check_undo
 from tests.simulation.users import Users
 from tests.simulation.world import Violation, World
 
@@ -154,6 +155,8 @@ class Simulation:
             self.jobs.finish(self._has_converged)
             self.jobs.check(self._committed_records())
         check_history(self._committed_records(), self.history, world.rolled_back_at)
+        if self.options.archives:
+            check_undo(world, self._committed_records())
         version = max(host.node.applier.keyspace.version for host in self.hosts if host.node)
         world.count(f"runs from version {self.options.first_version} to {version}")
         if world.were_clocks_ahead or self.options.clock_drift:

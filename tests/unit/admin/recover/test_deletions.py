@@ -6,7 +6,7 @@ from kvclient.migration.pieces import temporary_name
 from kvnode.admin.recover.deletions import LISTED_MAX, Kind, flush_seqs, recent_deletions
 from kvnode.admin.recover.selection import Scope
 from kvnode.cli.timestamps import parse_age
-from tests.unit.admin.recover.logs import log
+from tests.support.undoing import log
 
 ALL = Scope(None, None)
 

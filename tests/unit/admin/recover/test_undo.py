@@ -6,35 +6,15 @@ from random import Random
 import pytest
 
 from kvclient.migration.pieces import temporary_name
-from kvnode.admin.recover.history import Point, wanted_by
-from kvnode.admin.recover.loss import elements_of
-from kvnode.admin.recover.selection import Scope
-from kvnode.admin.recover.timeline import Affected, open_timeline
-from kvnode.admin.recover.undo import Undo
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.types.registry import effects_of
 from tests.support.forms import size
-from tests.unit.admin.recover.logs import log
-
-
-def contents(effects):
-    """Return the elements of a value, without a stream's header."""
-    if effects[0][0] == "RPUSH":
-        return [element for effect in effects for element in effect[2:]]
-    return [pair for pair in elements_of(effects).items() if pair[0] != (-1, b"")]
+from tests.support.undoing import contents, log, lost_keys
 
 
 @pytest.fixture
 def rows(tmp_path):
-    def find(entries, option, *, again=False, replace=False):
-        source, wanted = log(*((1, entry) for entry in entries)), wanted_by(option)
-        point = Point(source, wanted.seq or wanted.undone.first_seq - 1, wanted.undone)
-        affected = Affected.by(point, Scope(None, None))
-        with open_timeline(point, affected, "identity") as timeline:
-            undo = Undo(point, affected, timeline, replace=replace, again=again)
-            return [*undo.lost(source.records_after(point.seq), tmp_path, lambda _: None)]
-
-    return find
+    return lambda entries, option, **flags: lost_keys(log(*((1, each) for each in entries)), option, tmp_path, **flags)
 
 
 @pytest.fixture
