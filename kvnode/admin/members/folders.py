@@ -34,8 +34,8 @@ from kvnode.admin.security.issuing import member_hosts, read_summaries, write_ce
 from kvnode.admin.security.secret_files import write_files
 from kvnode.config.config import Config, load
 from kvnode.config.members import Address, ConfigError, Member, is_loopback, parse_address
-from kvnode.config.memory import machine_of
-from kvnode.config.parsing import decode_file
+from kvnode.config.memory import auto_maxmemory, machine_of
+from kvnode.config.parsing import MIB, decode_file
 from kvnode.log.identity import cluster_id
 
 _CONFIG = "kvnode.toml"
@@ -194,6 +194,7 @@ class Folders:
         try:
             text = decode_file(_read(source / _CONFIG))
             settings = _own_settings(others, new, str(tomllib.loads(text).get("data", ""))) | {"join": join}
+            settings |= _same_memory_limit(others[0], new, members)
             text = editing.with_settings(editing.with_members(text, members), settings)
         except (ValueError, ConfigError) as error:
             raise Refusal(f"cannot adapt {source / _CONFIG}: {error}; write its `cluster` as one string") from None
@@ -346,6 +347,14 @@ def _own_settings(others: Sequence[Config], new: Member, data: str) -> dict[str,
         port = next(port for port in count(first) if port not in taken)
         settings["http"] = str(Address(host if host in _WILDCARDS or is_loopback(host) else new.host, port))
     return settings
+
+
+def _same_memory_limit(model: Config, new: Member, members: Sequence[Member]) -> dict[str, str]:
+    """`auto` divides this machine among the members in a node's own list, which only the new folder has in full."""
+    is_local = is_loopback(model.me.peer_host) and is_loopback(new.peer_host)
+    if is_local and model.maxmemory == auto_maxmemory(model.members, model.id) != auto_maxmemory(members, new.id):
+        return {"maxmemory": f"{model.maxmemory // MIB}MiB"}
+    return {}
 
 
 def _certified_hosts(folder: Path) -> set[str]:

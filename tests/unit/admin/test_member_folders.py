@@ -198,3 +198,11 @@ def test_a_port_that_leaves_no_room_for_the_sentinel_port_is_refused(folders):
     with pytest.raises(Refusal, match="above 65535"):
         folders.prepare(BEFORE, new, [A, B, new], "")
     assert contents(folders) == written
+
+
+def test_a_new_member_on_loopback_gets_the_memory_limit_of_the_others(tmp_path):
+    a, b, d = parse_members("A=127.0.0.1:3000,B=127.0.0.1:3001,D=127.0.0.1:3002")
+    write_folders(tmp_path, configure(f"{a},{b}", str(tmp_path), "", "shop", ""), [], 9, 9)
+    folders = Folders(tmp_path, REPORTER, print, (), 9)
+    folders.prepare(replace(BEFORE, member_list=f"{a},{b}"), d, [a, b, d], "")
+    assert config(folders, "D").maxmemory == config(folders, "A").maxmemory > 0
