@@ -216,10 +216,8 @@ class AdminHost:
 
     def undo(self, new: NewCluster, file: Path | None) -> list[str]:
         self._check(new)
-        for info in self._ask_nodes(must_know=True).values():
-            if info.cluster_id == new.id and info.durable_seq > new.seq:
-                raise too_late_to_undo(new)
-        if archived_end(self._root, new.identity):
+        nodes = list(self._ask_nodes(must_know=True).values())
+        if self._has_run(new, nodes):
             raise too_late_to_undo(new)
         for folder in self._root.glob(new.kept(Path(_removed("*"))).name):
             rename_durably(folder, self._root / folder.stem.removeprefix("removed-"))
@@ -233,11 +231,24 @@ class AdminHost:
         ]
         if file is not None:
             lines.append(f"To resume the restore instead: kvnode restore {shell_path(file)}")
-        if (earlier := new.kept(self.file)).exists():
+        if earlier := self._undoable_before(new, nodes):
             lines.append(
                 f"If the restore before it is unfinished too, also run: kvnode restore {shell_path(earlier)} --undo"
             )
         return lines
+
+    def _undoable_before(self, undone: NewCluster, nodes: Sequence[NodeInfo]) -> Path | None:
+        """Return the file of the restore that the folders describe again, unless its cluster is known to have run."""
+        reverted, file = Installation(self._root), undone.kept(self.file)
+        earlier = past_restores(reverted).get(file)
+        if earlier is None or earlier.id not in reverted.lineage.current:
+            return None
+        has_later_source = undone.source_id == earlier.id and undone.seq > earlier.seq
+        return None if has_later_source or self._has_run(earlier, nodes) else file
+
+    def _has_run(self, new: NewCluster, nodes: Sequence[NodeInfo]) -> bool:
+        has_written = any(info.cluster_id == new.id and info.durable_seq > new.seq for info in nodes)
+        return has_written or archived_end(self._root, new.identity) is not None
 
     def _check(self, new: NewCluster) -> None:
         if not new.fits(self._lineage):

@@ -112,3 +112,20 @@ def test_the_inherited_writes_are_reported_if_the_source_is_a_clone(site):
     site.run("restore ../backup --newest")
     serve(site, "ABC")
     assert "(seq 1 to" in site.run("restore ../archive")
+
+
+def test_an_undo_offers_to_undo_an_unfinished_restore_before_it(site):
+    site.run("restore ../backup")
+    site.run("restore ../backup --again")
+    site.run(re.search("also run: kvnode (.*)", site.run("restore --undo"))[1])
+    site.run("status --strict")
+
+
+@pytest.mark.parametrize(("source", "stopped"), [("backup --again", ""), ("later", "ABC")])
+def test_an_undo_does_not_offer_to_undo_a_finished_restore(site, source, stopped):
+    site.run("restore ../backup")
+    serve(site, "ABC")
+    site.run("backup ../later")
+    site.cluster.crash(*stopped)
+    site.run(f"restore ../{source}")
+    assert "also run" not in site.run("restore --undo")
