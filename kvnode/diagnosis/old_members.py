@@ -41,14 +41,15 @@ def old_member_warnings(nodes: Sequence[NodeInfo]) -> list[str]:
     names = ", ".join(str(each) for each in old_members(nodes) if each.age_s < RUNNING_S)
     recent = _describe_stopped([each for each in old_members(nodes) if RUNNING_S <= each.age_s < WARNED_S])
     stopped = [f"{text} This warning ends after an hour." for text in recent]
-    if not names:
-        return stopped
-    return [
-        *stopped,
+    return [*stopped, describe_running(names)] if names else stopped
+
+
+def describe_running(names: str) -> str:
+    return (
         f"Members of the cluster from before the restore are running: {names}. A quorum of them would accept writes "
         "that this cluster never gets. Stop those that do not stop by themselves, and restore or erase their machines. "
-        + _BEFORE_ERASING,
-    ]
+        + _BEFORE_ERASING
+    )
 
 
 def old_member_lines(nodes: Sequence[NodeInfo]) -> list[str]:

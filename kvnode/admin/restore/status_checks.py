@@ -8,6 +8,7 @@ from pathlib import Path
 
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.restore.archive_checks import archive_warnings
+from kvnode.admin.restore.dropped_members import dropped_member_warnings
 from kvnode.admin.restore.lineage import Installation
 from kvnode.admin.restore.own_archive import OwnArchive
 from kvnode.admin.restore.unfinished import next_step
@@ -23,8 +24,10 @@ def with_own_files(
     with suppress(ConfigError, OSError):  # A user who may not read the folders still gets the status.
         if root is not None:
             step = next_step(installation := Installation(root), view)
-            if not step and view.leader and view.leader.cluster_id not in installation.lineage.identities:
-                return report  # --node names an unrelated cluster.
+            if not step and view.leader:
+                if view.leader.cluster_id not in installation.lineage.identities:
+                    return report  # --node names an unrelated cluster.
+                warnings += dropped_member_warnings(installation, view, connector)
     if view.leader and (archive := OwnArchive.find(root)):
-        warnings = archive_warnings(archive, view, connector, reads=reads_archive)
+        warnings += archive_warnings(archive, view, connector, reads=reads_archive)
     return replace(report, warnings=[*filter(None, [step]), *report.warnings, *warnings], restore_step=step)

@@ -119,3 +119,23 @@ def test_a_removed_members_machine_cannot_stop_the_cluster(site):
     site.cluster["B"].peers.links.retire(Notice("C"))
     site.wait(4)
     assert "restore has replaced" in site.cluster["A"].peers.links.why_refused("B")
+
+
+def test_status_finds_an_old_member_that_dials_nobody_and_sends_it_no_password(site):
+    prepare_without_a_and_b(site)
+    serve_on_c(site)
+    site.run("member replace C D=10.0.0.4:3000 --no-wait")
+    site.source()
+    site.push("D")
+    site.cluster.start("D")
+    site.cluster.run_until(lambda: site.servers["C"].is_removed)
+    site.run("member remove C")
+    site.source()
+    assert not boot_old_members(site)
+    site.write(at="A")
+    password, receivers = (site.folders / "operator/admin.password").read_bytes().strip(), set()
+    site.on_send = lambda id, data: password in data and receivers.add(id)
+    assert "are running: A at 10.0.0.1:3000, B at 10.0.0.2:3000." in site.run("status --strict", 1)
+    assert receivers == {"D"}
+    site.cluster.crash("A", "B")
+    site.run("status --strict")
