@@ -51,6 +51,7 @@ FIELD_EXPIRY: Final = 4
 LUA_SERVER: Final = 4
 REDIS_7_4: Final = 4
 
+ARCHIVE_CLAIMS: Final = 5
 ARCHIVE_STATE: Final = 5
 OLD_LOGINS: Final = 5
 RECEIPT_CHECKSUMS: Final = 5

@@ -7,6 +7,9 @@ USER: Final = b"user:"
 """A user's name follows. The value holds the user's rules, with password hashes."""
 CONFIG: Final = b"config:"
 """A setting's name follows. The value starts with `=`, so that an empty string is no deletion."""
+CLAIMS: Final = b"archive:claims"
+"""The value holds the claims of the last CLAIMS_MAX archived terms (node/commands/archive_claims.py)."""
+CLAIMS_MAX: Final = 64
 
 
 def is_deletion(name: bytes, value: bytes) -> bool:
@@ -23,3 +26,18 @@ def config_in(settings: Mapping[bytes, bytes]) -> dict[str, str]:
     """Return the cluster settings among a keyspace's `settings`, sorted by name."""
     found = sorted((name.removeprefix(CONFIG), settings[name][1:]) for name in settings if name.startswith(CONFIG))
     return {name.decode(errors="replace"): value.decode(errors="replace") for name, value in found}
+
+
+def parse_claims(value: bytes) -> dict[int, int]:
+    """Return the checksum of each claimed term."""
+    pairs = [word.split(b":") for word in value.split()]
+    return {int(term): int(checksum, 16) for term, checksum in pairs}
+
+
+def format_claims(claims: Mapping[int, int]) -> bytes:
+    return " ".join(f"{term}:{checksum:08x}" for term, checksum in claims.items()).encode()
+
+
+def is_foreign_claim(term: int, checksum: int, own: Mapping[int, int]) -> bool:
+    """Whether the cluster with the claims `own` has not made this one, rather than forgotten it."""
+    return own.get(term) != checksum and (len(own) < CLAIMS_MAX or term >= min(own))

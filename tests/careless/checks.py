@@ -107,7 +107,7 @@ class Checks:
                 self._ledger.retired |= covered
 
     def account_for_writes(self, leader):
-        """The last three fates are those of writes that no tool can read, so no report has their seqs."""
+        """The last two fates are those of writes that no tool can read, so no report has their seqs."""
         ledger = self._ledger
         self.read_exit_messages()
         standing = [keys for identity, keys in ledger.reported.items() if identity not in self._undone]
@@ -118,7 +118,6 @@ class Checks:
             "reported by a superseded restore": set().union(*standing),
             "reported by a retired member": ledger.retired,
             "on an old member that status names": set().union(*self._on_old_members.values()),
-            "on a dropped machine that dials no member": self._on_lone_dropped_machines(leader),
             "destroyed with its machines": ledger.destroyed,
         }
         missing = set(ledger.writes)
@@ -132,16 +131,6 @@ class Checks:
         for id, server in self._site.servers.items():
             if re.search(rf"before the restore .*\b{id} at .*`kvnode recover ", status):
                 self._on_old_members[id] = keys_in(server.directory)
-
-    def _on_lone_dropped_machines(self, leader):
-        """No node hears of an old member whose peers have all been replaced. A restore must have said to erase it."""
-        printed = "".join(output for _, output in self._console.transcript)
-        members, keys = {*self._site.cluster[leader].raft.members}, set()
-        for id in {*self._console.running()} - members:
-            is_dropped = re.search(rf"Erase or disable the machines of [A-Z, ]*{id}", printed)
-            if is_dropped and members.isdisjoint(self._site.cluster[id].contacts.peers):
-                keys |= keys_in(self._site.servers[id].directory)
-        return keys
 
     def _served_keys(self, leader):
         return {key.decode() for key in self._site.ask("KEYS *", leader)}
@@ -180,16 +169,16 @@ class Checks:
         restored, served = keys_in(data), self._served_keys(leader)
         shutil.rmtree(data)
         require(restored <= served, check, f"it has {sorted(restored - served)}, which the cluster lacks")
+        foreign = {key for key in keys_in(folder) if key.startswith("<s")} - served
+        require(not foreign, check, f"its earlier times have a clone's {sorted(foreign)}")
         missing = self._ledger.between(served, 0, int(found[1])) - restored
         self._require(not missing, check, f"it lacks {self._ledger.describe(missing)}")
 
     def _check_only_cluster(self, leader):
-        """`status` can know of a node that has a folder, or that dials a member."""
         site = self._site
         members = {*site.cluster[leader].raft.members}
         others = [site.servers[id] for id in self._console.reachable() if id not in members]
-        known = [each for each in others if each.id in site.folder_ids() or members & {*each.node.contacts.peers}]
-        writing = [server.id for server in known if self._ledger.write(server)]
+        writing = [server.id for server in others if self._ledger.write(server)]
         self._require(not writing, "strict: no second cluster", f"{writing} acknowledge writes")
 
     def verify(self, location):

@@ -19,6 +19,7 @@ WEIGHTS = {
     "back_up": 2,
     "branch": 3,
     "clone": 2,
+    "clone_during_outage": 2,
     "restart_archiver": 3,
     "stop_archiver": 2,
     "compact": 3,
@@ -227,6 +228,27 @@ class Operator:
         clone.cluster.start(*self._console.running())
         clone.archiver.start()
         self._planned += [self.idle, self.status, self.compact, self.idle, self.status]
+        return True
+
+    def clone_during_outage(self):
+        """Only staging is archived for a while. Then production compacts the seqs that would contradict it."""
+        if self._site.clones or not leaders(self._site):
+            return False
+        self.stop_archiver()
+        self._console.note("clone all machines, and start the clones without their archiver")
+        clone = self._site.clone()
+        clone.cluster.start(*self._console.running())
+        self._console.wait(3)
+        if self._chance(0.7):
+            self.compact()
+        self._console.note("start the clones' archiver")
+        clone.archiver.start()
+        self._console.stop_clones()
+        running = self._console.running()  # A restart ends the members' hold on the unarchived log.
+        self._console.stop(*running)
+        self._console.start(*running)
+        self._console.wait(3)
+        self._planned += [self.compact, self.compact, self.restart_archiver, self.status]
         return True
 
     def restart_archiver(self):

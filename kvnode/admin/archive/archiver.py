@@ -8,7 +8,7 @@ from kvnode.admin.archive import catalog
 from kvnode.admin.archive.catalog import Catalog
 from kvnode.admin.archive.contents import Header
 from kvnode.admin.archive.folder import Folder, UnusableError
-from kvnode.admin.archive.guard import HistoryGuard
+from kvnode.admin.archive.guard import HistoryGuard, check_claims
 from kvnode.admin.archive.names import Base, Run, SkipMarker
 from kvnode.admin.archive.patrol import Patrol
 from kvnode.admin.archive.upstream import CompactedError, ContradictedError, Download, Upstream
@@ -37,6 +37,7 @@ class Archiver:
         self._must_resume = True  # whether `end` must first be read from the folder
         self._lost_after: Run | Base | None = None  # the object before a loss that `review` has found
         self._reached_seq = 0  # how far the folder reached before it lost objects
+        self._claimed_term = 0  # the last term whose claim this archiver has stored
         # Another archiver may share the folder, so this one lists it from time to time (LOOK_S).
         self._looked_seq = 0  # where the next listing starts
         self._looked_s = -inf  # the time of the last one, or -inf to list before the next upload
@@ -73,11 +74,20 @@ class Archiver:
             return True
         if not batch.size:
             return False
+        if self._claim(upstream):
+            return self._upload_run(upstream, now_s, may_wait)  # The run should include the claim's entry.
         run, looked_s = batch.run(), self._looked_s
         self._looked_s = -inf  # An upload that fails may still have arrived.
         self.folder.create(run.name, batch.data())
         self.end, self.end_ms, self._looked_s = batch.end, run.latest_ms, looked_s
         return batch.size >= catalog.OBJECT_BYTES
+
+    def _claim(self, upstream: Upstream) -> bool:
+        """Before a term's first upload, record in the folder whose it is. Return whether a claim was stored."""
+        if claim := upstream.claim_after(self._claimed_term):
+            self.folder.create(claim.name, b"")
+            self._claimed_term = claim.term
+        return claim is not None
 
     def _continue_after_others(self, upstream: Upstream, now_s: float) -> bool:
         if self._met_other_s + LOOK_S < now_s < self._looked_s + LOOK_S:
@@ -99,6 +109,7 @@ class Archiver:
 
     def _resume(self, upstream: Upstream) -> None:
         """Continue after the newest restorable state, so that objects which are missing after it are uploaded again."""
+        self._claimed_term = 0  # The claim may be lost too.
         found = self.folder.newest(upstream.commit_seq)
         self.guard.check(upstream, found, self.end)
         self._reached_seq = max(self._reached_seq, self.end.seq, found.log[-1].last_seq if found.log else 0)
@@ -119,6 +130,7 @@ class Archiver:
             raise
 
     def _skip_gap(self, upstream: Upstream, seq: int, time_ms: int) -> None:
+        check_claims(self.folder, upstream)  # Safety: The objects that the cluster cannot confirm may be a clone's.
         self._start_from(upstream, seq, upstream.newest_checkpoint(seq))
         if seq:
             self._reporter.warn(
@@ -134,6 +146,7 @@ class Archiver:
         if download is None:
             raise Failure(f"no member has the log after seq {after_seq}, or a later checkpoint")
         if download.seq:
+            self._claim(upstream)
             self.folder.create(SkipMarker(after_seq + 1, download.seq).name, b"")
         _, self.end, self.end_ms = self._upload_base(upstream, download)
 

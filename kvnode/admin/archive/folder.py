@@ -16,9 +16,11 @@ from kvnode.admin.archive.listing import Listing, Window
 from kvnode.admin.archive.names import (
     ANY_VERSION,
     CHECKPOINTS,
+    CLAIMS,
     CONFLICTS,
     LOG,
     Base,
+    Claim,
     Listed,
     Point,
     Run,
@@ -129,6 +131,10 @@ class Folder:
         log = chain(first.objects, self._log.objects(listed_seq + 1) if last_seq > listed_seq else ())
         objects = (takewhile(lambda each: leading_seq(each) <= last_seq, kind) for kind in (parts, log))
         return Catalog(chain(*objects, self._conflicts.objects()), self.corrupt)
+
+    def claims(self) -> list[Claim]:
+        names = (f"{CLAIMS}/{name}" for name, _ in self._store.objects(self._prefix + CLAIMS))
+        return [claim for name in names if (claim := Claim.parse(name))]
 
     def _catalog_of(self, log: Window, parts: list[Listed]) -> Catalog:
         return Catalog(chain(parts, log.objects, self._conflicts.objects()), self.corrupt, log.from_seq, log.has_more)

@@ -1,4 +1,8 @@
-"""Compares an archiver's folder with its cluster, and records a contradiction for other archivers and for readers."""
+"""Compares an archiver's folder with its cluster, and records a contradiction for other archivers and for readers.
+
+While the cluster has its log, checksums show whose the objects are. After compaction, only the claims do
+(node/commands/archive_claims.py).
+"""
 
 from __future__ import annotations
 
@@ -13,8 +17,19 @@ from kvnode.admin.archive.names import CONFLICTS, Base, Conflict, Point, Run
 from kvnode.admin.archive.upstream import ContradictedError, Upstream
 from kvnode.admin.errors import Failure, Refusal
 from kvnode.log.mark import RecordEnd
+from kvnode.store.setting_names import is_foreign_claim
 
 _UNKNOWN = Point(0, 0)
+
+
+def check_claims(folder: Folder, upstream: Upstream) -> None:
+    """Raise ContradictedError if the folder has a claim that the cluster never made. Raises Failure."""
+    # A claim is committed before it is stored, so in this order another archiver's new one is never taken as foreign.
+    stored = folder.claims()
+    own = upstream.claims() if stored else {}
+    for claim in stored:
+        if is_foreign_claim(claim.term, claim.checksum, own):
+            raise ContradictedError(f"{claim.name} shows uploads from a term that this cluster never archived")
 
 
 class HistoryGuard:

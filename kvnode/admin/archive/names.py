@@ -13,13 +13,14 @@ from typing import NamedTuple
 
 from kvnode.admin.errors import Refusal
 
-LOG, CHECKPOINTS, CONFLICTS = "log", "checkpoints", "conflicts"
+LOG, CHECKPOINTS, CONFLICTS, CLAIMS = "log", "checkpoints", "conflicts", "claims"
 ANY_VERSION = re.compile(r"(?:.*/)?[0-9]{20}-[^/]*\.v([0-9]+)\.(?:log|gap|checkpoint)")
 _SEQ, _NUMBER, _CHECKSUM = "(0[0-9]{19})", "(0|[1-9][0-9]{0,18})", "([0-9a-f]{8})"
 _RUN = re.compile(rf"{LOG}/{_SEQ}-{_NUMBER}-{_NUMBER}-{_NUMBER}-{_CHECKSUM}\.v1\.log")
 _SKIP_MARKER = re.compile(rf"{LOG}/{_SEQ}-{_NUMBER}\.v1\.gap")
 _PART = re.compile(rf"{CHECKPOINTS}/{_SEQ}-{_NUMBER}-([0-9a-f]{{32}})-{_NUMBER}of{_NUMBER}\.v1\.checkpoint")
 _CONFLICT = re.compile(rf"{CONFLICTS}/{_SEQ}-{_CHECKSUM}\.v1\.conflict")
+_CLAIM = re.compile(rf"{CLAIMS}/{_SEQ}-{_CHECKSUM}\.v1\.claim")
 
 
 class Point(NamedTuple):
@@ -98,6 +99,22 @@ class Conflict:
     @property
     def name(self) -> str:
         return f"{CONFLICTS}/{self.shared.seq:020}-{self.shared.checksum:08x}.v1.conflict"
+
+
+@dataclass(frozen=True, slots=True)
+class Claim:
+    """An empty object, which says that the cluster with this claim in its log has used the folder in that term."""
+
+    term: int
+    checksum: int
+
+    @property
+    def name(self) -> str:
+        return f"{CLAIMS}/{self.term:020}-{self.checksum:08x}.v1.claim"
+
+    @staticmethod
+    def parse(name: str) -> Claim | None:
+        return Claim(int(found[1]), int(found[2], 16)) if (found := _CLAIM.fullmatch(name)) else None
 
 
 Listed = Run | SkipMarker | Part | Conflict

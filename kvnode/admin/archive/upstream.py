@@ -14,6 +14,7 @@ from kvclient.requests import command
 from kvnode.admin.archive import catalog
 from kvnode.admin.archive.contents import Batch, empty_checkpoint
 from kvnode.admin.archive.folder import IDENTITY
+from kvnode.admin.archive.names import Claim
 from kvnode.admin.cluster.connection import info_request
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.routes import Routes
@@ -32,7 +33,8 @@ from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord
 from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS
 from kvnode.node.protocol.reports import ARCHIVE_OK
-from kvnode.versions import ARCHIVE_STATE, IDENTITIES
+from kvnode.store.setting_names import parse_claims
+from kvnode.versions import ARCHIVE_CLAIMS, ARCHIVE_STATE, IDENTITIES
 
 T = TypeVar("T")
 
@@ -155,6 +157,30 @@ class Upstream:
         elif not (answer := connection.fetch(seq, checksum)).records:
             raise _why_nothing(answer.why, seq, info)
 
+    def claim_after(self, term: int) -> Claim | None:
+        """Return the committed claim of the current term, if that is later than `term` and can be claimed now."""
+
+        def send(connection: ClientPortTransport) -> Claim | None:
+            info = self._info_after_read(connection)  # The checksum then covers a record of this term.
+            request = command("BACKUP", "CLAIM", info.term, int(info.log_checksum, 16))
+            claims = parse_claims(connection.execute(request, TIMEOUT_S))
+            return Claim(info.term, claims[info.term]) if info.term in claims else None
+
+        if self._last_info.term > term and self._last_info.cluster_version >= ARCHIVE_CLAIMS:
+            with suppress(Failure):  # A cluster that cannot write needs its archive all the more.
+                return self._ask(send)
+        return None
+
+    def claims(self) -> dict[int, int]:
+        """Return the checksum of each claimed term that the cluster remembers. The read is linearizable."""
+
+        def read(connection: ClientPortTransport) -> dict[int, int]:
+            if self._info_after_read(connection).cluster_version < ARCHIVE_CLAIMS:
+                return {}
+            return read_claims(connection)
+
+        return self._ask(read)
+
     def checkpoint_seq(self) -> int:
         self._move_to_leader()
         return self._ask(self._info).checkpoint_seq or 0
@@ -270,6 +296,11 @@ class Upstream:
     def _learn(self, roster: Roster) -> None:
         self._connector.routes.learn(roster)
         self._fetcher.set_members([*map(parse_address, roster.addresses.values())])
+
+
+def read_claims(connection: ClientPortTransport) -> dict[int, int]:
+    """Return the claims that one member has applied. No term is 0, so this logs nothing."""
+    return parse_claims(connection.execute(command("BACKUP", "CLAIM", 0, 0), TIMEOUT_S))
 
 
 def _for_operator(error: Failure) -> Failure:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -13,8 +13,10 @@ from kvclient.cluster.view import ClusterView
 from kvclient.identity import IDENTITY_VARIABLE
 from kvclient.nodes import clean
 from kvnode.admin.archive.folder import Folder
+from kvnode.admin.archive.guard import check_claims
 from kvnode.admin.archive.histories import Histories
 from kvnode.admin.archive.reader import ArchiveReader
+from kvnode.admin.archive.upstream import ContradictedError, Upstream
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.survey import survey
 from kvnode.admin.errors import Failure, NoAnswer
@@ -42,7 +44,7 @@ def with_confirmation(
     is_own = view.leader and view.identity == report["cluster_identity"] and archive.history is None
     if is_own and (last := archive.catalog.last_object()):
         try:
-            _is_confirmed(archive.folder.read_end(last)[0], view, connector)
+            _is_confirmed(archive.folder, archive.folder.read_end(last)[0], view, connector)
         except Differs:
             report = _with_problem(report, FAILURE, f"the archive {_FOREIGN}")
     return report, view.leader
@@ -101,17 +103,25 @@ def _check_folder(archive: OwnArchive, view: ClusterView, connector: Connector) 
             "Check the archiver's location, and run `kvnode verify`."
         ]
     try:
-        if _is_confirmed(end, view, connector) or end.seq == reported_seq:
+        if _is_confirmed(folder, end, view, connector) or end.seq == reported_seq:
             return []
     except Differs:
         return [f"{folder.location} {_FOREIGN}."]
     return [f"The leader cannot confirm seq {end.seq} of {folder.location}. This check needs +backup."]
 
 
-def _is_confirmed(end: RecordEnd, view: ClusterView, connector: Connector) -> bool:
+def _is_confirmed(folder: Folder, end: RecordEnd, view: ClusterView, connector: Connector) -> bool:
     """Return False if the leader has compacted that record, or does not show it to this user. Raises Differs."""
     address = next(each.address for each in view.up if each.info is view.main)
     leader = connector.info(address, "raft", TIMEOUT_S)  # The archive may have grown since the view was taken.
     if end.seq > leader.last_seq:
         raise Differs
-    return next(records_after(connector, address, leader, end), None) is not None or end.seq == leader.applied_seq
+    if next(records_after(connector, address, leader, end), None) is not None or end.seq == leader.applied_seq:
+        return True
+    with suppress(Failure), closing(Upstream(connector.pinned_to(view.identity), [address])) as upstream:
+        upstream.identity()
+        try:
+            check_claims(folder, upstream)
+        except ContradictedError:
+            raise Differs from None
+    return False

@@ -5,15 +5,16 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 
 from kvclient.cluster.node_info import NodeInfo
 from kvnode.admin.archive.folder import Folder, identities_in
 from kvnode.admin.archive.histories import split_history
 from kvnode.admin.archive.reader import ArchiveReader
-from kvnode.admin.archive.stores.opening import is_url
+from kvnode.admin.archive.stores.opening import is_url, open_store
 from kvnode.admin.archive.stores.patient import PatientStore
 from kvnode.admin.backup.build import Summary
 from kvnode.admin.backup.source import LogSource, identity_of
@@ -31,6 +32,7 @@ from kvnode.admin.restore.unfinished import has_run
 from kvnode.admin.sources.places import Archive, DataDirectory, Place
 from kvnode.log.directory import owners
 from kvnode.log.files import REAL
+from kvnode.log.mark import RecordEnd
 from kvnode.store.setting_names import config_in
 
 _Finding = tuple[NewerWrites | None, Callable[[], Place]]
@@ -81,14 +83,26 @@ class Comparison:
             self.unchecked.append(f"the archive may have newer writes; to compare it, set {VARIABLE} to its location")
         if self.archive and self.archive.overridden:
             self.unchecked.append(f"{self.archive.overridden} names another archive than this shell; source it again")
-        restored = Restored(plan.source.cluster_id, identity_of(plan.source), state.end, state.time_ms)
+        restored = self._restored(plan.source, state.end, state.time_ms)
         return [writes for writes, _ in self._findings(plan, restored) if writes]
 
     def newer_places(self, plan: Plan) -> list[Place]:
         """Return the places that continue the source. Raises Failure."""
         source = plan.source
-        findings = self._findings(plan, Restored(source.cluster_id, identity_of(source), source.end, source.end_ms))
+        findings = self._findings(plan, self._restored(source, source.end, source.end_ms))
         return [place() for writes, place in findings if writes and writes.continues_source]
+
+    def _restored(self, source: LogSource, end: RecordEnd, time_ms: int) -> Restored:
+        return Restored(source.cluster_id, identity_of(source), end, cache(partial(self._claims_of, source)), time_ms)
+
+    def _claims_of(self, source: LogSource) -> dict[int, int]:
+        """A download may end before the entry with its last term's claim, which an undisputed folder has too."""
+        claims = newer_writes.claims_of(source)
+        if isinstance(source.path, str) and split_history(source.path)[1] is None:
+            with suppress(Failure):
+                folder = Folder(open_store(source.path, os.environ), "", self.reporter.note, self.connector.system)
+                return {claim.term: claim.checksum for claim in folder.claims()} | claims
+        return claims
 
     def _findings(self, plan: Plan, restored: Restored) -> Iterator[_Finding]:
         for directory in self.directories:
@@ -105,9 +119,7 @@ class Comparison:
         best: dict[str, tuple[NewerWrites, str]] = {}
         for address, node in sorted(self.answers.items(), key=lambda item: not item[1].claims_to_lead):
             if restored.is_of(node.cluster_id, node.cluster_identity):
-                writes = newer_writes.on_member(
-                    self.connector, address, node, plan.source, restored.end, plan.commit_seq
-                )
+                writes = newer_writes.on_member(self.connector, address, node, plan.source, restored, plan.commit_seq)
             else:
                 since_seq = newer_writes.shared_seq(restored, node.origin, self.lineage.identities)
                 if since_seq and newer_writes.contradicts_origin(plan.source, node.origin):

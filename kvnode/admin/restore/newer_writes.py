@@ -6,17 +6,19 @@ cluster that has replaced the source's shares at most the entries from before th
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
+from itertools import chain
 from pathlib import Path
 
 from kvclient.cluster.node_info import NodeInfo
 from kvnode.admin.archive.catalog import MissingRange
 from kvnode.admin.archive.contents import checkpoint_header
 from kvnode.admin.archive.reader import ArchiveReader
+from kvnode.admin.archive.upstream import read_claims
 from kvnode.admin.backup.data_dir import DirectoryScan, scan_directory
-from kvnode.admin.backup.source import LogSource, identity_of
+from kvnode.admin.backup.source import LogSource, identity_of, settings_in, split_preamble
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.routes import Routes
 from kvnode.admin.errors import Failure
@@ -30,7 +32,9 @@ from kvnode.log.identity import restored_end, restored_seq
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord, Record, split
 from kvnode.node.disk_ops import DIFFERS
+from kvnode.store.effects import Entry
 from kvnode.store.keyspace import MARKERS
+from kvnode.store.setting_names import CLAIMS, is_foreign_claim, parse_claims
 
 COUNTED_BYTES_MAX = 64 * 2**20
 """Beyond this much log, the number of entries stands in for that of the writes."""
@@ -61,12 +65,26 @@ class Restored:
     cluster_id: str
     identity: str
     end: RecordEnd
+    claims: Callable[[], Mapping[int, int]]
+    """Reads the archivers' claims of this history. They are needed only if the other log is compacted."""
     time_ms: int = 0
     """Only the comparison with an archive needs this."""
 
     def is_of(self, cluster_id: str, identity: str) -> bool:
         """Members that have all lost their disks found a cluster with the same id. "" stands for an unknown value."""
         return cluster_id in ("", self.cluster_id) and (not self.identity or identity in ("", self.identity))
+
+    def has_foreign_claim(self, own: Mapping[int, int]) -> bool:
+        """Whether it includes a clone's term, as seen from a later state with the claims `own`."""
+        claims = self.claims().items()
+        return any(is_foreign_claim(term, checksum, own) for term, checksum in claims if term <= self.end.term)
+
+
+def claims_of(source: LogSource) -> dict[int, int]:
+    """Return the archivers' claims at the end of a source. Raises BadRecord or OSError."""
+    preamble, _ = split_preamble(chain.from_iterable(source.state.blocks() if source.state else ()))
+    logged = (entry for record in source.records() for entry in record.entries)
+    return parse_claims(settings_in(chain(preamble, logged)).get(CLAIMS, b""))
 
 
 def between(where: str, after_seq: int, last_seq: int) -> NewerWrites | None:
@@ -98,7 +116,7 @@ def _among(where: str, records: Iterable[Record], end: RecordEnd, last_seq: int)
                 break
             size += record.size
             for seq, entry in enumerate(record.entries, record.first_seq):
-                if (record.term, seq) > (end.term, end.seq) and entry[0] not in MARKERS:
+                if (record.term, seq) > (end.term, end.seq) and _is_write(entry):
                     first, last, number = first or seq, seq, number + 1
         seen_seq = max(seen_seq, record.last_seq)
     if seen_seq < last_seq:
@@ -106,24 +124,30 @@ def _among(where: str, records: Iterable[Record], end: RecordEnd, last_seq: int)
     return NewerWrites(where, first, last, number, True, True) if number else None
 
 
+def _is_write(entry: Entry) -> bool:
+    return entry[0] not in MARKERS and tuple(entry[:2]) != ("SETTING", CLAIMS)
+
+
 def in_directory(directory: Path, restored: Restored, lineage: Collection[str]) -> NewerWrites | None:
     """A restore must not depend on the old data, so a directory that cannot be read has no writes."""
     with suppress(LogError, BadRecord, OSError):
         scan, where = scan_directory(REAL, directory), str(directory)
         if restored.is_of(scan.source.cluster_id, identity_of(scan.source)):
-            if _has_committed_others(scan, restored.end):
+            if _has_committed_others(scan, restored):
                 return between(where, restored_seq(scan.restored_from), scan.known_seq)
             return _among(where, scan.source.records(), restored.end, scan.known_seq)
         return between(where, shared_seq(restored, scan.restored_from, lineage), scan.known_seq)
     return None
 
 
-def _has_committed_others(scan: DirectoryScan, end: RecordEnd) -> bool:
+def _has_committed_others(scan: DirectoryScan, restored: Restored) -> bool:
     """Whether a directory contradicts the restored state, as it does if the source is a clone's."""
-    log = scan.source
+    log, end = scan.source, restored.end
     if scan.commit_seq < end.seq:
         return False
-    return log.begin.term < end.term if log.begin.seq > end.seq else checksum_at(log, end.seq) != end.checksum
+    if log.begin.seq > end.seq:
+        return log.begin.term < end.term or restored.has_foreign_claim(claims_of(log))
+    return checksum_at(log, end.seq) != end.checksum
 
 
 def in_archive(archive: ArchiveReader, restored: Restored, commit_seq: int) -> NewerWrites | None:
@@ -134,13 +158,13 @@ def in_archive(archive: ArchiveReader, restored: Restored, commit_seq: int) -> N
 
 
 def on_member(
-    connector: Connector, address: str, node: NodeInfo, source: LogSource, end: RecordEnd, commit_seq: int
+    connector: Connector, address: str, node: NodeInfo, source: LogSource, restored: Restored, commit_seq: int
 ) -> NewerWrites | None:
     """The node is of the source's cluster. Its log may differ from the source after that one's `commit_seq`."""
     where, seq = f"member {node.node}", max(min(commit_seq, node.applied_seq), source.begin.seq)
     if node.durable_seq < source.begin.seq:
         return None
-    start = RecordEnd(seq, 0, checksum_at(source, seq))
+    start, end = RecordEnd(seq, 0, checksum_at(source, seq)), restored.end
 
     def records() -> Iterator[Record]:
         if seq > end.seq:
@@ -149,7 +173,7 @@ def on_member(
 
     try:
         writes = _among(where, records(), end, node.durable_seq)
-        if writes is None or writes.is_exact or not _has_checkpoint_of_earlier_term(connector, address, node, end):
+        if writes is None or writes.is_exact or not _has_compacted_others(connector, address, node, restored):
             return writes
     except Differs:
         if node.applied_seq < seq:  # What it has there was never committed.
@@ -157,11 +181,14 @@ def on_member(
     return between(where, restored_seq(node.origin), node.durable_seq)
 
 
-def _has_checkpoint_of_earlier_term(connector: Connector, address: str, node: NodeInfo, end: RecordEnd) -> bool:
-    """A compacted log has no checksum to compare. But a clone begins a new term, and terms never fall in one log."""
+def _has_compacted_others(connector: Connector, address: str, node: NodeInfo, restored: Restored) -> bool:
+    """A compacted log has no checksum to compare. But a clone begins a new term, and terms never fall in one log.
+
+    If the member has reached that term too, the claims tell the two apart."""
     with suppress(Failure, BadRecord), closing(_connect(connector, address, node)) as member:
         newest = checkpoint_header(bytes(member.fetch_checkpoint(0, 0).records)).end
-        return newest.seq >= end.seq and newest.term < end.term
+        if newest.seq >= restored.end.seq:
+            return newest.term < restored.end.term or restored.has_foreign_claim(read_claims(member))
     return False
 
 

@@ -21,7 +21,7 @@ from kvnode.admin.backup.data_dir import NoStateError, scan_directory
 from kvnode.admin.directory_info import require_data_directory
 from kvnode.admin.errors import Refusal
 from kvnode.admin.restore.bootstrap import create_member
-from kvnode.admin.restore.newer_writes import Restored, in_directory
+from kvnode.admin.restore.newer_writes import Restored, claims_of, in_directory
 from kvnode.admin.restore.restore_file import NewCluster, unpack
 from kvnode.log.directory import LOCK, is_ignored_file, lock, owners, read_identity, replacement_of
 from kvnode.log.errors import LockedError, LogError
@@ -39,7 +39,8 @@ def swap_in(new: NewCluster, stream: IO[bytes], id: str, directory: Path, switch
         # Safety: A repeated command must not take back the writes that the new cluster has accepted since.
         if found == new.id and not _was_started_empty(place, new):
             switch_settings()
-            return f"{directory} is already restored, so its data is unchanged.{_left_out(new.kept(place), new)}"
+            left_out = _left_out(new.kept(place), place, new)
+            return f"{directory} is already restored, so its data is unchanged.{left_out}"
         if found and found == new.continues:
             _refuse_later_entries(place, new)
         moved = [] if found else _moved_directories(place, new)
@@ -52,7 +53,8 @@ def swap_in(new: NewCluster, stream: IO[bytes], id: str, directory: Path, switch
             switch_settings()
         kept = _vacate(place, new)
         rename_durably(made, place)
-    old_data = "".join(f" The old data is kept in {old}.{_left_out(old, new)}" for old in ([kept] if kept else moved))
+    old_places = [kept] if kept else moved
+    old_data = "".join(f" The old data is kept in {old}.{_left_out(old, place, new)}" for old in old_places)
     return f"Restored {directory} to seq {new.seq}.{old_data}"
 
 
@@ -76,9 +78,10 @@ def _former_identities(*directories: Path) -> tuple[str, ...]:
     return tuple(sorted(found - {""}))
 
 
-def _left_out(kept: Path, new: NewCluster) -> str:
+def _left_out(kept: Path, place: Path, new: NewCluster) -> str:
     """The old cluster may have served since the restore was prepared, or this member did not answer then."""
-    restored = Restored(new.source_id, new.source_identity, restored_end(new.origin))
+    end = restored_end(new.origin)
+    restored = Restored(new.source_id, new.source_identity, end, lambda: claims_of(scan_directory(REAL, place).source))
     writes = in_directory(kept, restored, new.replaces) if new.source_id else None
     if writes is None:
         return ""

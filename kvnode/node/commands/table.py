@@ -7,6 +7,7 @@ from typing import Final
 from kvnode import versions
 from kvnode.node.commands import (
     acl,
+    archive_claims,
     changes,
     clients,
     cluster_config,
@@ -49,7 +50,7 @@ register(
     *declared_in("server", cluster_config),
     *declared_in("generic", changes),
     *declared_in("scripting", scripts),
-    *declared_in("server", tools),
+    *declared_in("server", tools, archive_claims),
     *declared_in("pubsub", pubsub),
     *declared_in("sentinel", sentinel),
     *declared_in("cluster", cluster_protocol),

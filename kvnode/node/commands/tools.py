@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from kvnode.node.commands.archive_claims import claim
 from kvnode.node.commands.cluster_config import expect_archive
 from kvnode.node.commands.connection import LATER
 from kvnode.node.commands.host import NodeHost
@@ -35,17 +36,17 @@ def relay(host: NodeHost, session: Session, args: Command) -> Reply:
 
 
 @command(
-    "BACKUP <LOG|CHECKPOINT|ARCHIVED> seq:int position:int [state interval:int]",
+    "BACKUP <LOG|CHECKPOINT|ARCHIVED|CLAIM> seq:int position:int [state interval:int]",
     "session sets_mode",
-    "Return a piece of this node's log or checkpoint, or note the end of the archive",
+    "Return a piece of this node's log or checkpoint, or note what has been archived",
 )
 def backup(host: NodeHost, session: Session, args: Command) -> Reply:
     """LOG and CHECKPOINT are the peer port's Fetch and FetchCheckpoint, whose `position` is a checksum or an offset.
 
     Their reply has the fields of Fetched or CheckpointPiece after the token. ARCHIVED reports that the archive ends at
     `seq`. Its `position` is 1 if the archiver keeps running, and otherwise 0. Only it takes the archive's `state`
-    and the `interval` of its uploads in milliseconds."""
-    if keyword(args[1]) not in (b"LOG", b"CHECKPOINT", b"ARCHIVED"):
+    and the `interval` of its uploads in milliseconds. CLAIM takes a term and a checksum (archive_claims.py)."""
+    if keyword(args[1]) not in (b"LOG", b"CHECKPOINT", b"ARCHIVED", b"CLAIM"):
         raise syntax_error()
     seq, position = parse_int64(args[2]), parse_int64(args[3])
     if seq < 0 or position < 0:
@@ -60,6 +61,9 @@ def backup(host: NodeHost, session: Session, args: Command) -> Reply:
     if len(args) > 4:
         raise syntax_error()
     answer = _later(host, session)
+    if keyword(args[1]) == b"CLAIM":
+        claim(host, seq, position, answer)
+        return LATER
 
     def on_piece(piece: Fetched | CheckpointPiece) -> None:
         place = [piece.seq, piece.size] if isinstance(piece, CheckpointPiece) else []

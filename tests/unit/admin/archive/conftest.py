@@ -27,6 +27,7 @@ class Site(VirtualTools):
         super().__init__(monkeypatch, led_by(ids[0], ids, **settings))
         self.cluster.run_until(lambda: self.identity)
         self.store, self.digests = DirectoryStore(Path("archive")), {}
+        self.ask(f"BACKUP CLAIM {self.cluster[ids[0]].raft.term} 0")  # The first upload then adds no seq.
 
     @property
     def identity(self):
@@ -143,7 +144,8 @@ class Site(VirtualTools):
         merge(folder := self.folder(), folder.newest(), now_ms)
 
     def files(self, suffix=""):
-        return sorted(Path("archive").glob(f"*/*/*{suffix}"))
+        """Return the objects except for the claims, which are never deleted."""
+        return sorted(path for path in Path("archive").glob(f"*/*/*{suffix}") if path.suffix != ".claim")
 
     def run_with(self, seq):
         run = next(run for run in self.folder().catalog().log if run.last_seq >= seq)

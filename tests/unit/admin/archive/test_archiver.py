@@ -44,7 +44,7 @@ def test_an_uncommitted_record_is_not_archived(make_site):
     cluster.run_until(lambda: cluster.leaders and "A" not in cluster.leaders)
     seq = site.write()
     upload()  # It learns that A has no leader.
-    assert upload() == seq
+    assert upload() == seq + 1, "the new term's claim follows the write"
     assert "lost" not in output_of("inspect-log", "archive")
     site.assert_complete()
 

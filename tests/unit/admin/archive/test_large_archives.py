@@ -147,7 +147,7 @@ def test_refused_deletions_neither_stop_uploads_nor_multiply_objects(site, reque
     with monkeypatch.context() as patch:
         patch.setattr(DirectoryStore, "delete", refuse)
         output = site.serve(scenario(), "--keep", "1s")
-        assert (output.count("is locked"), requests["refused"], requests["create"]) == (2, 2, 8 + 1)
+        assert (output.count("is locked"), requests["refused"], requests["create"]) == (2, 2, 8 + 1 + 1)
         assert "pruning is postponed" in site.archive("--keep", "1s")
     site.assert_complete()
     site.archive("--keep", "1s")

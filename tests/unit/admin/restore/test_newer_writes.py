@@ -110,7 +110,7 @@ def test_the_folder_from_before_a_restore_leaves_out_all_of_the_current_cluster(
     site.run("restore ../archive")
     site.restore_servers("ABC")
     site.source()
-    seq = site.write(3, at=site.wait_for_leader("ABC"))
+    seq = site.write(3, at=site.wait_for_leader("ABC")) + 1  # The archiver adds its claim.
     archive_all(site)
     assert "leaves out" not in site.run(f"restore {old}")
     assert site.run(f"restore {old} --again", 1, answer="n").count(f"to {seq}), which this restore leaves out") == 2
@@ -148,3 +148,23 @@ def test_a_member_that_has_compacted_its_log_is_compared_with_a_clone(site):
         assert site.ask("SAVE") == b"OK"
         site.cluster.run(200)
     assert re.search(r"history differs .* \(seq 1 to", site.run("restore ../archive"))
+
+
+@pytest.mark.parametrize("is_before_claim", [False, True])
+def test_a_clones_archive_does_not_hide_writes_that_were_compacted_in_the_same_term(site, is_before_claim):
+    clone = site.clone()
+    clone.cluster.start(*"ABC")
+    seq = clone.write(3, at=clone.wait_for_leader("ABC"))
+    clone.archiver.start()
+    site.cluster.settings["retain_bytes"] = 0
+    site.cluster.crash(*"ABC")
+    site.cluster.start(*"ABC")
+    assert site.cluster[site.wait_for_leader("ABC")].raft.term == clone.cluster["A"].raft.term
+    for _ in range(4):
+        site.write(5)
+        site.ask("SAVE")
+        site.wait(1)
+    assert site.cluster["A"].raft.index.base_seq > seq + 2
+    assert "history differs" in site.run("restore ../archive" + f" --until-seq {seq - 1}" * is_before_claim)
+    if not is_before_claim:
+        assert "history differs" in site.restore_servers("A")

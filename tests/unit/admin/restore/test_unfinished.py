@@ -78,7 +78,7 @@ def test_a_restore_that_has_served_is_not_taken_for_an_unfinished_one(site):
     site.run("restore ../archive --members C")
     site.restore_servers("C")
     site.source()
-    seq = site.write(2, at=site.wait_for_leader("C"))
+    seq = site.write(2, at=site.wait_for_leader("C")) + 1  # The archiver adds its claim.
     site.archiver.start()
     site.wait(2)
     site.cluster.crash("C")
