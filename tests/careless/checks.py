@@ -62,6 +62,8 @@ class Checks:
         result, lacking = console.server_step(id), held - keys_in(self._site.restore_file)
         check = "the server step reports what it leaves out" if result.exit_code == 0 else ""
         self._read_reports(new.identity, lacking, result.output, check)
+        if result.exit_code == 0:  # Its report stands, even if the restore was undone in the folders before.
+            self._undone.discard(new.identity)
         return result
 
     def _read_reports(self, identity, lacking, output, check):

@@ -121,7 +121,8 @@ class Cleanup:
     def restore_survivors(self):
         console = self._console
         ids = [id for id in console.running() if id in self._site.folder_ids()]
-        return self.restore(f"--survivors {','.join(ids)} --newest")
+        advised = f"--survivors {','.join(ids)}"
+        return self.restore(f"{advised} --newest") or self.restore(advised)  # --newest refuses a clone's archive.
 
     def _restore_copies(self, id):
         return self.restore(f"{self._site.servers[id].directory}")

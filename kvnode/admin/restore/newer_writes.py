@@ -69,6 +69,8 @@ class Restored:
     """Reads the archivers' claims of this history. They are needed only if the other log is compacted."""
     time_ms: int = 0
     """Only the comparison with an archive needs this."""
+    term_seq: int = 0
+    """A seq from which all its entries have the last term, or 0. A server has no other knowledge of its log."""
 
     def is_of(self, cluster_id: str, identity: str) -> bool:
         """Members that have all lost their disks found a cluster with the same id. "" stands for an unknown value."""
@@ -136,7 +138,10 @@ def in_directory(directory: Path, restored: Restored, lineage: Collection[str]) 
             if _has_committed_others(scan, restored):
                 return between(where, restored_seq(scan.restored_from), scan.known_seq)
             return _among(where, scan.source.records(), restored.end, scan.known_seq)
-        return between(where, shared_seq(restored, scan.restored_from, lineage), scan.known_seq)
+        since_seq = shared_seq(restored, scan.restored_from, lineage)
+        if since_seq and restored_seq(scan.restored_from) > restored.end.seq and _has_committed_others(scan, restored):
+            since_seq = 0
+        return between(where, since_seq, scan.known_seq)
     return None
 
 
@@ -144,10 +149,15 @@ def _has_committed_others(scan: DirectoryScan, restored: Restored) -> bool:
     """Whether a directory contradicts the restored state, as it does if the source is a clone's."""
     log, end = scan.source, restored.end
     if scan.commit_seq < end.seq:
-        return False
+        return 0 < restored.term_seq <= scan.commit_seq and _term_from(log, restored.term_seq) < end.term
     if log.begin.seq > end.seq:
         return log.begin.term < end.term or restored.has_foreign_claim(claims_of(log))
     return checksum_at(log, end.seq) != end.checksum
+
+
+def _term_from(log: LogSource, seq: int) -> int:
+    """Return the term at a seq, or that of the checkpoint which covers it."""
+    return log.begin.term if log.begin.seq >= seq else next(log.records_after(seq - 1), log.end).term
 
 
 def in_archive(archive: ArchiveReader, restored: Restored, commit_seq: int) -> NewerWrites | None:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvnode.admin.backup.build import Summary, write_initial_checkpoint
-from kvnode.admin.backup.source import identity_of
+from kvnode.admin.backup.source import LogSource, identity_of
 from kvnode.admin.errors import Refusal
 from kvnode.admin.restore.bootstrap import origin_of
 from kvnode.admin.restore.comparison import Comparison
@@ -60,6 +60,7 @@ def prepare(
         continues=source.cluster_id if request.is_quorum_lost and state.end.seq == source.end.seq else "",
         source_id=source.cluster_id,
         source_identity=identity_of(source),
+        term_seq=_first_seq_of(source, state.end.term),
     )
     last = None if request.again else _same_restore(new, path, lineage)
     newer = (comparison.without(last) if last else comparison).newer_writes(plan, state)
@@ -67,6 +68,12 @@ def prepare(
     if last is None:
         write_restore_file(path, new, state.path)
     return made
+
+
+def _first_seq_of(source: LogSource, term: int) -> int:
+    if source.begin.term == term:
+        return source.begin.seq
+    return next((record.first_seq for record in source.records() if record.term == term), 0)
 
 
 def _plan(request: RestoreRequest, comparison: Comparison) -> Plan:

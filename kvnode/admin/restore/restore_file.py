@@ -48,7 +48,9 @@ class NewCluster:
     """After a lost quorum, the id of the cluster of which no surviving entry may be left out. Otherwise ""."""
     source_id: str = ""
     source_identity: str = ""
-    """The source's cluster. Files of release 0.5.0 lack these fields."""
+    """The source's cluster. Files of release 0.5.0 lack these fields, and the next one."""
+    term_seq: int = 0
+    """The first seq that the source shows to be of `term`."""
 
     @property
     def members(self) -> tuple[Member, ...]:

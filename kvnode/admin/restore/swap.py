@@ -80,8 +80,13 @@ def _former_identities(*directories: Path) -> tuple[str, ...]:
 
 def _left_out(kept: Path, place: Path, new: NewCluster) -> str:
     """The old cluster may have served since the restore was prepared, or this member did not answer then."""
-    end = restored_end(new.origin)
-    restored = Restored(new.source_id, new.source_identity, end, lambda: claims_of(scan_directory(REAL, place).source))
+    restored = Restored(
+        new.source_id,
+        new.source_identity,
+        restored_end(new.origin),
+        lambda: claims_of(scan_directory(REAL, place).source),
+        term_seq=new.term_seq,
+    )
     writes = in_directory(kept, restored, new.replaces) if new.source_id else None
     if writes is None:
         return ""

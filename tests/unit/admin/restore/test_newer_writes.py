@@ -168,3 +168,14 @@ def test_a_clones_archive_does_not_hide_writes_that_were_compacted_in_the_same_t
     assert "history differs" in site.run("restore ../archive" + f" --until-seq {seq - 1}" * is_before_claim)
     if not is_before_claim:
         assert "history differs" in site.restore_servers("A")
+
+
+def test_a_server_reports_its_writes_although_the_clones_log_is_longer(site):
+    clone = site.clone()
+    clone.cluster.start(*"ABC")
+    clone.write(9, at=clone.wait_for_leader("ABC"))
+    clone.archiver.start()
+    seq = site.write(4)
+    site.cluster.crash(*"ABC")
+    site.run("restore ../archive")
+    assert f"(seq 1 to {seq})" in site.restore_servers("A")
