@@ -15,18 +15,17 @@ import os
 import re
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from kvnode.admin.backup.create import staging_directory
-from kvnode.admin.backup.file import read_backup
-from kvnode.admin.backup.source import identity_of
+from kvnode.admin.backup.source import LogSource, identity_of
 from kvnode.admin.errors import OtherCluster, Refusal
-from kvnode.admin.sources.conflicts import contradicts
+from kvnode.admin.sources.conflicts import checksum_at
 from kvnode.log.errors import LockedError
 from kvnode.log.files import REAL, make_directories, replace_durably
-from kvnode.log.record import HEADER_BYTES, BadRecord, frame
+from kvnode.log.record import HEADER_BYTES, frame
 
 REPEAT_S = 3600
 """For this long after a run, the same arguments mean the same point, even if they are relative."""
@@ -86,18 +85,17 @@ class Folder:
         found = [(self.path / name[0], (int(name[1]), int(name[2]))) for name in names]
         return dict(sorted(found, key=lambda each: each[0].stat().st_mtime, reverse=True))
 
-    def keep_log(self, fetched: Path) -> Path:
+    def keep_log(self, fetched: Path, source: LogSource) -> Path:
         """Safety: An older file may be the only copy of the deleted keys, so it stays unless this one contains it."""
-        source = read_backup(REAL, fetched)
         if identity_of(source) != self.path.name:
             raise OtherCluster("the cluster's identity has changed while its log was being saved")
         path = self.path / f"{source.begin.seq}-{source.end.seq}-{source.end.checksum:08x}.backup"
         contained = []
         for other, (first_seq, last_seq) in self.logs().items():
             if other != path and source.begin.seq <= first_seq and last_seq <= source.end.seq:
-                with suppress(BadRecord):  # A cluster that was rolled back to a snapshot reuses seqs.
-                    if not contradicts(source, read_backup(REAL, other), last_seq):
-                        contained.append(other)
+                checksum = checksum_at(source, last_seq)  # A cluster that was rolled back to a snapshot reuses seqs.
+                if other.stem.endswith(f"-{checksum:08x}"):
+                    contained.append(other)
         self._keep(fetched, path)
         for other in contained:
             other.unlink()

@@ -22,6 +22,7 @@ from kvnode.admin.archive.folder import IDENTITY
 from kvnode.admin.backup.choose_node import REQUEST_TIMEOUT_S
 from kvnode.admin.backup.create import fetch_committed_log
 from kvnode.admin.backup.data_dir import NoStateError
+from kvnode.admin.backup.file import VerifiedBackup
 from kvnode.admin.backup.source import identity_of
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.survey import ask_each, pinned_to_view
@@ -42,6 +43,7 @@ from kvnode.admin.sources.places import RECENT_MS, Archive, BackupFile, Place
 from kvnode.config.config import parse_address
 from kvnode.config.members import Address
 from kvnode.log.errors import LogError
+from kvnode.log.files import REAL
 from kvnode.log.record import SEQ_MAX, BadRecord, Record
 
 NAMED_LOGS_MAX = 3
@@ -84,12 +86,14 @@ class Recovery:
     def save_log(self) -> BackupFile:
         """Safety: The recovery's own writes can compact the log, so it is saved before the first of them."""
         self._server.ask(0, b"DBSIZE")  # This waits for a leader.
-        fetch_committed_log(self._connector, self._addresses, self._folder.work / "log", self._reporter)
-        path = self._folder.keep_log(self._folder.work / "log")
+        fetched = self._folder.work / "log"
+        fetch_committed_log(self._connector, self._addresses, fetched, self._reporter)
+        verified = VerifiedBackup(REAL, fetched)
+        path = self._folder.keep_log(fetched, verified.source(fetched))
         self._reporter.note(f"the log is saved as {path}. It has all data, so delete it when you are done")
         for earlier in [each for each in self._folder.logs() if each != path][:NAMED_LOGS_MAX]:
             self._reporter.note(f"to search an earlier log, run: kvnode recover {shlex.quote(str(earlier))}")
-        return BackupFile(path, self._reporter)
+        return BackupFile(path, self._reporter, verified)
 
     def prepare(self, request: RecoveryRequest) -> tuple[Job, Preview | None]:
         """Return the job, and its preview unless an earlier run has started or finished it."""

@@ -7,10 +7,8 @@ from dataclasses import dataclass, field
 
 from kvclient.migration.pieces import TEMPORARY_PATTERN, is_temporary
 from kvclient.migration.servers.receipts import RECEIPTS
+from kvnode.admin.backup.narrow import Name as Name
 from kvnode.store.glob import literals_of, matcher
-
-Name = tuple[int, bytes]
-"""The number of a database and a key in it."""
 
 EXAMPLES = 5
 DELETIONS_ONLY = "--deletions-only"
