@@ -8,7 +8,7 @@ The reduced state and log are stored in two temporary files, both in the format 
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
@@ -25,6 +25,7 @@ from kvnode.log.record import SEQ_MAX, Record
 from kvnode.packing import Packing
 from kvnode.store.database import DATABASES
 from kvnode.store.effects import Entry
+from kvnode.store.glob import literals_of, matcher
 from kvnode.store.keyspace import KEY_EFFECTS, MESSAGE_EFFECTS
 
 Name = tuple[int, bytes]
@@ -40,11 +41,11 @@ def narrowed(
     source: LogSource,
     place: Path,
     *,
-    prefix: bytes = b"",
+    pattern: bytes | None = None,
     names: Collection[Name] | None = None,
     until_seq: int = SEQ_MAX,
 ) -> LogSource:
-    """Return a source with the same history up to `until_seq` for the keys that have `prefix` and are among `names`.
+    """Return a source with the same history up to `until_seq` for the keys among `names` that match `pattern`.
 
     It may have other keys too, whose values may be wrong, and may end with the record of `until_seq`. Its records keep
     their positions and times, and all effects without a key except messages. Their `raw` bytes can be searched for a
@@ -52,9 +53,9 @@ def narrowed(
 
     Temporary files are named `<place>.*.tmp`, and the caller must delete them. Raises BadRecord or OSError.
     """
-    if not prefix and names is None:
+    if pattern in (None, b"*") and names is None:
         return source
-    selection = _Selection(prefix, names)
+    selection = _Selection(b"*" if pattern is None else pattern, names)
     rows = _Rows(source, selection, until_seq)
     log = _store(source, Path(f"{place}.log.tmp"), rows)
     if selection.lacks_a_renamed_key:
@@ -76,19 +77,21 @@ def narrowed(
 class _Selection:
     """The keys to keep. `renames` has the database, source and target of each RENAME of another key seen so far."""
 
-    def __init__(self, prefix: bytes, names: Collection[Name] | None) -> None:
+    def __init__(self, pattern: bytes, names: Collection[Name] | None) -> None:
         self.renames: set[tuple[int, bytes, bytes]] = set()
         self.lacks_a_renamed_key = False
-        self._prefix = prefix if names is None else None
+        self._matches = matcher(pattern)
+        self._prefix = literals_of(pattern)[0] if names is None else None
+        """The start of every kept key that is not in `_keys`, or None if there is no such key."""
         self._keys: defaultdict[int, set[bytes]] = defaultdict(set)
-        self._add(name for name in names or () if name[1].startswith(prefix))
+        self._add(name for name in names or () if self._matches(name[1]))
 
     def _add(self, names: Iterable[Name]) -> None:
         for db, key in names:
             self._keys[db].add(key)
 
     def _has(self, db: int, key: bytes) -> bool:
-        return key in self._keys[db] or (self._prefix is not None and key.startswith(self._prefix))
+        return key in self._keys[db] or (self._prefix is not None and self._matches(key) is not None)
 
     def in_state(self, state: StoredState) -> Iterator[Entry]:
         """Keys are sorted, so the first and last one decide for most blocks. All blocks are still verified."""
@@ -99,7 +102,8 @@ class _Selection:
         for block in state.blocks():
             if block[0][0] not in PREAMBLE:
                 first, last = place_of(block[0]), place_of(block[-1])
-                if not self._has(*first) and bisect_right(starts, first) == bisect_right(starts, last):
+                has_prefix = self._prefix is not None and first[1].startswith(self._prefix)
+                if not has_prefix and bisect_left(starts, first) == bisect_right(starts, last):
                     continue
             yield from self.among(block).values()
 

@@ -68,8 +68,8 @@ def _written(plan: Path, steps: dict[int, int], skipped: set[int]) -> Iterator[l
     done = 0
     for batch in read_frames(plan):
         yield [
-            (db, key, digests_in(effects))
-            for step, (db, key, _, effects, *_) in enumerate(batch, done + 1)
+            (db, key, None if effects[0][0] == "SET" else digests_in(effects))
+            for step, (db, key, _, effects, _, _) in enumerate(batch, done + 1)
             if step <= steps[db] and step not in skipped
         ]
         done += len(batch)

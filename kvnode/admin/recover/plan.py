@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, field
-from itertools import chain, starmap
+from itertools import chain
 from pathlib import Path
 
 from kvclient.migration.pieces import HASH, LIST, SET, STREAM, STRING, ZSET
@@ -20,7 +20,7 @@ from kvnode.admin.recover.job_data import MissingData
 from kvnode.admin.recover.merging import steps_of
 from kvnode.admin.recover.selection import Name, Tally
 from kvnode.admin.recover.undo import Undo
-from kvnode.admin.recover.values import StoredKey, batches_of, ends_ms
+from kvnode.admin.recover.values import StoredKey, batches_of, ends_ms, stored_key
 
 STAGES = {STRING: 0, HASH: 0, SET: 1, ZSET: 2, STREAM: 3, LIST: 4}
 """Safety: A job's data is written before the key that makes a worker run it. A worker drops a job that has no data."""
@@ -63,7 +63,7 @@ class Preview:
 
 
 def read_batches(path: Path) -> Iterator[list[StoredKey]]:
-    return ([*starmap(StoredKey, batch)] for batch in read_frames(path))
+    return ([*map(stored_key, batch)] for batch in read_frames(path))
 
 
 class Planner:

@@ -32,6 +32,7 @@ RENAMED = "RENAMED"
 """Stands for one side of a RENAME. The key's value is gone, but it was not deleted."""
 _LATER_VERBS = LIST_VERBS | {"DEL", RENAMED, "HDEL", "SREM", "ZADD", "XDEL", "XDELGROUP"}
 """The effects that still matter after the last undone entry."""
+_IGNORED_LATER = KEY_EFFECTS.keys() - _LATER_VERBS
 
 
 class Event(NamedTuple):
@@ -129,7 +130,9 @@ class Timeline:
                 for seq, entry in enumerate(record.entries, record.first_seq):
                     if seq > point.seq:
                         effects = effects_in(entry)
-                        self._insert(self._events(seq, effects, self._marker_in(effects) if may_be_recovery else None))
+                        marker = self._marker_in(effects) if may_be_recovery else None
+                        if marker or seq <= point.last_seq or {each[0] for _, each in effects} - _IGNORED_LATER:
+                            self._insert(self._events(seq, effects, marker))
                         self.restarted.update(restarted_queues(effects) if may_restart else ())
 
     def by_key(self) -> Iterator[tuple[Name, Iterator[Event]]]:
@@ -159,12 +162,12 @@ class Timeline:
             # Safety: A job that a worker took is not lost, and would run twice.
             undoes_elements = (is_named or not removal.is_handover) and bool(removal.keys or not undone.deletions_only)
         option = None if marker is None else self._option_in(marker)
+        has_ledger = marker is not None and run_of(marker[1]) in self._runs_with_ledgers
         for name, own in self._split(seq, effects).items():
-            digests = None if option is None else digests_in(own)
+            # The elements in a ledger must not count twice.
+            digests = b"" if has_ledger else None if option is None else digests_in(own)
             if seq > self._point.last_seq:
                 own = [effect for effect in own if undone and effect[0] in _LATER_VERBS]
-            if marker and run_of(marker[1]) in self._runs_with_ledgers:
-                digests = b""  # Its elements must not count twice.
             if own or option is not None:
                 yield name, Event(seq, tuple(own), undoes_deletion, undoes_elements, option, digests)
 

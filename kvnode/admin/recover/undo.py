@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
-from itertools import chain
+from itertools import chain, islice
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +19,7 @@ from kvclient.migration.pieces import HASH, LIST, SET, STREAM, ZSET, id_order
 from kvnode.admin.backup.build import State
 from kvnode.admin.backup.narrow import narrowed
 from kvnode.admin.backup.source import LogSource
+from kvnode.admin.recover.earlier import digests_in
 from kvnode.admin.recover.history import Point, undone_by
 from kvnode.admin.recover.list_replay import LIST_VERBS, Item, ListReplay, Rank
 from kvnode.admin.recover.loss import STREAM_HEADER, Loss, effects_from, elements_of
@@ -57,7 +58,8 @@ class Undo:
         point, affected = self.point, self._affected
         self.timeline.add_log(later, self._renamed_keys(work / "renamed"))
         place = work / "state"
-        source = narrowed(point.source, place, prefix=affected.scope.prefix, names=affected.names, until_seq=point.seq)
+        pattern = affected.scope.pattern
+        source = narrowed(point.source, place, pattern=pattern, names=affected.names, until_seq=point.seq)
         counted = replace(source, records=lambda: map(self._count_pushes, source.records()))
         rows = (row for row in keys_in(_state(counted, point.seq, place, report)) if affected.has(row[:2]))
         is_flushed = [point.undone is None or (seqs and seqs[0] in point.undone) for seqs in self.timeline.flushes]
@@ -66,8 +68,21 @@ class Undo:
                 continue
             if row and events is None and row.effects[0][0] != "RPUSH":
                 yield row
+                continue
+            first = [*islice(events or (), 1)]
+            if row and first and is_flushed[row.db] and self._brings_back(first[0], row):
+                self.recovered.add(row.db, [row.name])
             else:
-                yield from _KeyReplay(self, name, row).run(events or (), self._left_pushes[hash(name)])
+                yield from _KeyReplay(self, name, row).run(chain(first, events or ()), self._left_pushes[hash(name)])
+
+    def _brings_back(self, first: Event, row: StoredKey) -> bool:
+        """Return whether the first event of a flushed key is a recovery of all of it, so that it needs no replay.
+
+        After a first run, this is true of nearly every key."""
+        if first.recovery is None or self.again or not self.point.undone or first.seq <= self.point.last_seq:
+            return False
+        flush_seq = self.timeline.flushes[row.db][0]
+        return first.digests == digests_in(row.effects) and self.was_undone(first.recovery, row.type, flush_seq)
 
     def _renamed_keys(self, place: Path) -> Iterator[Entry]:
         if names := self._affected.renamed:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from heapq import merge
 from itertools import groupby
 from operator import itemgetter, length_hint
@@ -61,6 +62,10 @@ class StoredKey(NamedTuple):
         return first[2] if first[0] == "SET" and not self.expires_ms else None
 
 
+stored_key: Callable[[tuple[Any, ...]], StoredKey] = partial(tuple.__new__, StoredKey)
+"""Makes a StoredKey from a tuple of all its fields, several times faster than the constructor."""
+
+
 def keys_in(entries: Iterable[Entry]) -> Iterator[StoredKey]:
     """Group the key entries of a checkpoint by key."""
     db, key, expires_ms = -1, b"", 0
@@ -69,7 +74,7 @@ def keys_in(entries: Iterable[Entry]) -> Iterator[StoredKey]:
         number, effect = entry[1:] if entry[0] == "IN" else (0, entry)
         if effect[1] != key or number != db:
             if effects:
-                yield StoredKey(db, key, expires_ms, effects)
+                yield stored_key((db, key, expires_ms, effects, False, 0))
             db, key, expires_ms, effects = number, effect[1], 0, [effect]
         elif effect[0] == "EXPIREAT":
             expires_ms = effect[2]

@@ -1,6 +1,7 @@
 """Tests that a narrowed source has the same history as the whole one for the wanted keys."""
 
 from dataclasses import replace
+from fnmatch import fnmatchcase
 from random import Random
 
 import pytest
@@ -64,12 +65,12 @@ def test_the_wanted_keys_have_the_values_of_a_full_replay_at_every_seq(seed, tmp
     random = Random(seed)
     source = random_backup(tmp_path, random)
     every = [(number, key) for number in NUMBERS for key in NAMES]
-    prefix, names = random.choice(
-        [(b"key 3", None), (b"key", None), (b"", random.sample(every, 3)), (b"key 1", random.sample(every, 20))]
+    pattern, names = random.choice(
+        [(b"key 3", None), (b"*[12]", None), (b"*", random.sample(every, 3)), (b"key [1-3]", random.sample(every, 20))]
     )
-    wanted = [name for name in names or every if name[1].startswith(prefix)]
+    wanted = [name for name in names or every if fnmatchcase(name[1], pattern)]
     until_seq = random.choice((source.end.seq, random.randint(1, source.end.seq)))
-    result = narrowed(source, tmp_path / "narrow", prefix=prefix, names=names, until_seq=until_seq)
+    result = narrowed(source, tmp_path / "narrow", pattern=pattern, names=names, until_seq=until_seq)
     for seq in range(1, until_seq + 1):
         assert replayed(result, seq, wanted) == replayed(source, seq, wanted), f"{seq=}"
     for seq in range(1, until_seq):
@@ -80,7 +81,7 @@ def test_rename_is_the_only_effect_that_involves_two_keys():
     assert DATABASE_EFFECTS.keys() - KEY_EFFECTS.keys() == {"RENAME", "FLUSHDB"}, "narrow.py must handle the new effect"
 
 
-@pytest.mark.parametrize("wanted", [{"prefix": b"a"}, {"names": [(0, b"a")]}])
+@pytest.mark.parametrize("wanted", [{"pattern": b"a"}, {"names": [(0, b"a")]}])
 def test_only_other_keys_and_messages_are_left_out(wanted, tmp_path):
     mine, other = ("SET", b"a", b"1"), ("SET", b"b", b"a")
     kept = [("RENAME", b"a", b"c"), ("IN", 2, ("FLUSHDB",)), ("FLUSHALL",), ("SETTING", b"name", b"value")]
@@ -102,7 +103,8 @@ def test_keys_are_found_at_any_position_in_the_blocks_of_a_state(tmp_path):
 
     for name in every:
         assert found(names=[name]) == [name]
-        assert found(prefix=name[1]) == [each for each in every if each[1].startswith(name[1])]
+        assert found(pattern=name[1] + b"*") == [each for each in every if each[1].startswith(name[1])]
+        assert found(pattern=b"*" + name[1]) == [each for each in every if each[1].endswith(name[1])]
 
 
 @pytest.mark.parametrize("renames_max", [1, 2, 3])
@@ -110,10 +112,10 @@ def test_a_value_is_traced_through_several_renames(renames_max, tmp_path, monkey
     monkeypatch.setattr(narrow, "RENAMES_MAX", renames_max)
     log = [("RENAME", b"a", b"b"), ("APPEND", b"b", b"2"), ("RENAME", b"b", b"c"), ("RENAME", b"c", b"d")]
     source = backup(tmp_path, [("SET", b"a", b"1")], log)
-    result = narrowed(source, tmp_path / "narrow", prefix=b"d")
+    result = narrowed(source, tmp_path / "narrow", pattern=b"d")
     assert replayed(result, 5, [(0, b"d")])[2] == [("SET", b"d", b"12")]
     assert (result is source) == (renames_max < 3)
-    assert narrowed(source, tmp_path / "unrelated", prefix=b"e") is not source
+    assert narrowed(source, tmp_path / "unrelated", pattern=b"e") is not source
 
 
 def test_no_filter_keeps_the_source_and_an_empty_one_keeps_no_key(tmp_path):
@@ -127,4 +129,4 @@ def test_corruption_in_another_key_is_detected(value, tmp_path):
     source = backup(tmp_path, [("SET", b"b", b"stored")], [("SET", b"c", b"logged")])
     source.path.write_bytes(source.path.read_bytes().replace(value, value.upper()))
     with pytest.raises(BadRecord):
-        narrowed(source, tmp_path / "narrow", prefix=b"a")
+        narrowed(source, tmp_path / "narrow", pattern=b"a")
