@@ -22,6 +22,8 @@ plan.py         chooses what to write, and in which order
 differences.py  compares old values with the cluster's
 job_data.py     recognizes the queues whose jobs' data is not written
 bullmq.py       the rules for BullMQ's queues
+rq.py           finds the recovered jobs of RQ that are in no queue
+for_branch.py   saves the queues and streams that cannot return
 frames.py       the format of plans and other private files
 values.py       converts a key's entries into a command, or into the pieces of an import
 merging.py      the commands that add elements to a live hash, set, sorted set or list

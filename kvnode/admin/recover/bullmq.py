@@ -6,24 +6,16 @@ old ones. Writing the old keys would then lose some jobs and repeat others, so t
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from heapq import merge
-from pathlib import Path
+from collections.abc import Callable
 
 import msgpack
 
 from kvclient.migration.pieces import HASH, LIST, STRING
 from kvclient.migration.servers.server import Server
-from kvnode import versions
-from kvnode.admin.recover.history import Point
 from kvnode.admin.recover.loss import effects_from, elements_of
 from kvnode.admin.recover.removals import Effects
 from kvnode.admin.recover.selection import Name
 from kvnode.admin.recover.values import StoredKey
-from kvnode.log.checkpoint import write_state
-from kvnode.log.files import REAL, replacing
-from kvnode.log.mark import RecordEnd
-from kvnode.store.effects import Entry, wrap
 
 FIRST_ID = b":id" + msgpack.packb(b"1")
 """A record has these bytes if it sets a counter to 1."""
@@ -34,6 +26,14 @@ def restarted_queues(effects: Effects) -> set[Name]:
     """Return the queues to which an entry adds a first job."""
     counters = {(db, each[1][:-2]) for db, each in effects if each[::2] == ("SET", b"1") and each[1].endswith(b":id")}
     return counters & {(db, each[1].removesuffix(b"events")) for db, each in effects if each[0] == "XADD"}
+
+
+def queue_among(queues: set[Name], db: int, key: bytes) -> Name | None:
+    end = 0
+    while queues and (end := key.find(b":", end) + 1):
+        if (db, key[:end]) in queues:
+            return db, key[:end]
+    return None
 
 
 class Queues:
@@ -79,21 +79,4 @@ class Queues:
 
     def collision_of(self, row: StoredKey) -> Name | None:
         """Return the key's queue, if that is among `colliding`."""
-        end = 0
-        while end := row.name.find(b":", end) + 1:
-            if (queue := (row.db, row.name[:end])) in self.colliding:
-                return queue
-        return None
-
-    def save_colliding(self, path: Path, point: Point, time_ms: int, parts: Sequence[Iterable[StoredKey]]) -> None:
-        """Write a backup with only the colliding queues. Each of `parts` has lost keys in order."""
-
-        def entries() -> Iterator[Entry]:
-            yield "VERSION", versions.SUPPORTED
-            for row in merge(*(filter(self.collision_of, part) for part in parts), key=lambda row: row[:2]):
-                yield from (wrap(row.db, effect) for effect in row.effects)
-                if row.expires_ms:
-                    yield wrap(row.db, ("EXPIREAT", row.name, row.expires_ms))
-
-        with replacing(REAL, path) as fd:
-            write_state(REAL, path, fd, point.source.cluster_id, RecordEnd(point.seq, 1), time_ms, entries())
+        return queue_among(self.colliding, row.db, row.name)

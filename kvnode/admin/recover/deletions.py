@@ -63,17 +63,22 @@ class Deletion:
     """An estimate of all keys and elements that are gone."""
     others: int = 0
     """The number of other entries that removed something meanwhile."""
+    has_routine: bool = False
+    has_dequeues: bool = False
+    """Another entry removed a few elements just before one of its own, as when a job is dequeued and then deleted."""
 
     @property
     def is_exact(self) -> bool:
-        return len(self.spans) <= SPANS_MAX
+        return len(self.spans) <= SPANS_MAX and (self.has_routine or not self.has_dequeues)
 
     @property
     def undone(self) -> Undone:
         """Safety: The entries in between may be workers' steps, and undoing those would repeat finished jobs."""
         if self.is_exact:
             return Undone(tuple(self.spans))
-        return Undone((range(self.spans[0].start, self.spans[-1].stop),), deletions_only=bool(self.keys))
+        return Undone(
+            (range(self.spans[0].start, self.spans[-1].stop),), deletions_only=bool(self.keys) and not self.has_routine
+        )
 
 
 def flush_seqs(source: LogSource, scope: Scope) -> Iterator[int]:
@@ -95,11 +100,11 @@ def recent_deletions(source: LogSource, scope: Scope, report: Callable[[int], No
     latest: dict[tuple[bool, ...], list[Deletion]] = {}
     total = 0
     for deletion in _Finder(source, scope).deletions(report):
-        if deletion.kind is Kind.FEW_ELEMENTS and deletion.weight < BULK and scope.pattern is None:
+        if deletion.kind is Kind.FEW_ELEMENTS and deletion.weight < (BULK if scope.pattern is None else 1):
             continue
         total += 1
         is_usual = deletion.kind in (Kind.ROUTINE, Kind.FEW_ELEMENTS)
-        group = bool(deletion.flush), is_usual, deletion.weight >= LARGE, deletion.weight >= BULK
+        group = bool(deletion.flush), is_usual, deletion.weight >= LARGE and not is_usual, deletion.weight >= BULK
         similar = sorted([*latest.get(group, ()), deletion], key=lambda each: each.spans[-1].stop)
         latest[group] = similar[-(ROUTINE_LISTED_MAX if is_usual else LISTED_MAX) :]
     listed = sorted(chain.from_iterable(latest.values()), key=lambda each: each.spans[0].start)
@@ -119,7 +124,7 @@ class _Burst:
         deletion, spans = self.deletion, self.deletion.spans
         others, self.number = number - self.number - 1, number
         deletion.others += others
-        start = seq if not spans or (others and deletion.is_exact) else spans.pop().start
+        start = seq if not spans or (others and len(spans) <= SPANS_MAX) else spans.pop().start
         spans.append(range(start, seq + 1))
 
 
@@ -131,6 +136,8 @@ class _Finder:
         self._sketch = Sketch(source.end_ms)
         self._bursts: dict[tuple[Kind, bytes | None], _Burst] = {}
         self._draining: dict[Name, Deletion] = {}
+        self._dequeues: dict[bytes | None, int] = {}
+        """The last entry of each open burst of FEW_ELEMENTS, until a deletion adopts it."""
         self._number = self._time_ms = 0
 
     def deletions(self, report: Callable[[int], None]) -> Iterator[Deletion]:
@@ -163,6 +170,7 @@ class _Finder:
             deletion = self._bursts.pop(id).deletion
             if deletion.kind is Kind.FEW_ELEMENTS:
                 self._draining.pop(deletion.example, None)
+                self._dequeues.pop(id[1], None)
             yield deletion
 
     def _add(self, seq: int, removal: Removal, effects: Effects) -> None:
@@ -191,6 +199,11 @@ class _Finder:
                 self._draining[names[0]] = self._bursts[id].deletion
         burst = self._bursts[id]
         burst.add_entry(seq, self._number)
+        burst.deletion.has_routine |= removal.is_routine
+        if kind is Kind.FEW_ELEMENTS:
+            self._dequeues[pattern] = seq
+        elif kind is Kind.KEYS and weight < BULK:
+            self._adopt_dequeue(burst.deletion, pattern)
         burst.open_until_ms = min(
             max(burst.open_until_ms, self._time_ms) + KEY_MS * weight, self._time_ms + PAUSE_MS_MAX
         )
@@ -205,6 +218,12 @@ class _Finder:
                 burst.most_elements, deletion.largest = count, name
         if elements and pattern != _pattern_of([*names, *elements], is_own=True):
             deletion.pattern = None
+
+    def _adopt_dequeue(self, deletion: Deletion, pattern: bytes | None) -> None:
+        if pattern and (seq := self._dequeues.pop(pattern, 0)):
+            self._bursts[Kind.FEW_ELEMENTS, pattern].deletion.weight -= 1
+            deletion.spans[0] = range(min(seq, deletion.spans[0].start), deletion.spans[0].stop)
+            deletion.has_dequeues = True
 
     def _is_last_batch(self, pattern: bytes | None, effects: Effects) -> bool:
         """A script that removes in batches ends with a short one. A worker takes one element from a queue."""

@@ -24,7 +24,9 @@ def has_flushed(server: Server, after_seq: int, db: int | None) -> bool | None:
 
 
 def runs_since(server: Server, after_seq: int, prefixes: list[bytes]) -> set[str]:
-    """Return the recoveries that are known to have written, among those whose markers have one of `prefixes`."""
+    """Return the recoveries that have written in the retained log, among those whose markers have one of `prefixes`."""
+    server.refresh_info()
+    after_seq = max(after_seq, int(server.info.get("oldest_seq", 1)) - 1)
     changes = [change for prefix in prefixes for change in _changes(server, after_seq, prefix) or ()]
     return {run for change in changes if change[3] == b"SET" and (run := run_of(change[4]))}
 

@@ -4,7 +4,7 @@ FROM-TO-SUM.backup  the retained log, with the seqs of its first and last state 
 ID.plan             the steps of an unfinished recovery
 ID.job              its Job, as one frame of JSON. The file's time is that of its last progress.
 RUN.ledger          the names of the keys that a recovery has written, and digests of their elements
-queues-*            the BullMQ queues that a recovery has left to a branch, and that branch's directory
+queues-*, streams-* the keys that a recovery has left to a branch, and that branch's directory
 work.unfinished/    the lock and temporary files
 """
 
@@ -48,12 +48,12 @@ class Job:
     run: str = ""
     """A random id for its plan, which names its markers. A job of release 0.5.0 has none."""
     identity: str = ""
-    source: str = ""
-    """The cluster identity and the name of its source."""
+    cluster_id: str = ""
+    """The cluster of its source."""
     seq: int = 0
     """The cluster's seq when it was planned."""
-    prefix: str = ""
-    """The common start of its keys, in hexadecimal."""
+    pattern: str = ""
+    """The pattern of --match, in hexadecimal."""
     steps: int = 0
     counters: int = 0
     attempted: int = 0
@@ -63,14 +63,16 @@ class Job:
     mergeable: int = 0
     """The number of collections that exist and were left alone."""
     unmerged_lists: int = 0
-    has_unmerged_stream: bool = False
-    queues_file: str = ""
-    queues_branch: str = ""
-    """The backup with the BullMQ queues that were left alone, and a directory for their branch."""
+    unqueued: int = 0
+    """The number of RQ's jobs that are in no queue."""
+    unmerged_streams: list[int] = field(default_factory=list)
+    """Their steps."""
+    branches: dict[str, list[str]] = field(default_factory=dict)
+    """For "queues" and "streams": the backup with those that were left alone, and a directory for their branch."""
 
     @property
     def is_incomplete(self) -> bool:
-        return bool(self.failed or self.unmerged_lists or self.queues_file)
+        return bool(self.failed or self.unmerged_lists or self.unqueued or self.branches)
 
 
 class Folder:

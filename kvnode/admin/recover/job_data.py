@@ -10,6 +10,10 @@ from kvclient.migration.pieces import HASH, LIST, STRING, ZSET
 from kvnode.admin.recover.values import StoredKey
 
 
+def id_in(key: bytes) -> bytes:
+    return key.rpartition(b":")[2]
+
+
 class MissingData:
     """The possible job ids in the keys that were left out, by their hashes."""
 
@@ -20,7 +24,7 @@ class MissingData:
     def add(self, row: StoredKey, *, is_refused: bool) -> None:
         """A key that was not refused exists again, and may lack only some fields."""
         if is_refused and row.type in (STRING, HASH):
-            self._endings.add(hash(row.name.rpartition(b":")[2]))
+            self._endings.add(hash(id_in(row.name)))
         if row.type == HASH and (is_refused or not row.merges):
             self._fields.update(hash(field) for effect in row.effects for field in effect[2::2])
 

@@ -7,6 +7,7 @@ it among all elements that the key has ever had.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from kvnode.store.effects import Entry
@@ -56,11 +57,14 @@ class ListReplay:
         items.rotate(at)
         return taken
 
-    def tail_count(self, ranks: list[Rank], *, is_pushed_left: bool) -> int:
-        """Return how many of these removed elements belong at the tail. The others belong at the head.
+    def tail_count(self, ranks: list[Rank], seq: int, *, is_pushed_left: bool) -> int:
+        """Return how many of the elements that were removed from `seq` on belong at the tail, and not at the head.
 
         An element returns to the end from which it was removed, or else to the end opposite to the pushes."""
-        if not self.items:
+        kept = [item.rank for item in self.items if item.seq <= seq]
+        if not kept:
             return len(ranks) if is_pushed_left else 0
-        boundary = self.items[0 if is_pushed_left else -1].rank
-        return sum(rank > boundary for rank in ranks)
+        return sum(rank > kept[0 if is_pushed_left else -1] for rank in ranks)
+
+    def surrounds(self, ranks: Iterable[Rank]) -> bool:
+        return bool(self.items) and any(self.items[0].rank < rank < self.items[-1].rank for rank in ranks)

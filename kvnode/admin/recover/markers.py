@@ -15,6 +15,7 @@ from kvclient.migration.servers.server import NoDatabase, Rejected, Server
 from kvclient.replies import ErrorReply
 from kvnode.admin.recover.folder import Job
 from kvnode.admin.recover.selection import Name
+from kvnode.store.glob import literals_of
 
 MARKER_S = 7 * 24 * 3600
 """How long a marker outlives a recovery that is never continued."""
@@ -44,7 +45,7 @@ class Markers:
 
     def __init__(self, server: Server, job: Job) -> None:
         self._server, self._job = server, job
-        self.prefixes = [prefix + STEM for prefix in dict.fromkeys([b"", bytes.fromhex(job.prefix)])]
+        self.prefixes = [prefix + STEM for prefix in dict.fromkeys([b"", literals_of(bytes.fromhex(job.pattern))[0]])]
         self._names = [temporary_name(prefix + (job.run or job.id).encode()) for prefix in self.prefixes]
 
     def value(self, step: int) -> bytes:

@@ -5,6 +5,7 @@ A key that is left alone during the preview is left out of the plan. If a client
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, field
@@ -18,6 +19,7 @@ from kvnode.admin.recover.differences import Change, change_of, differing, live_
 from kvnode.admin.recover.frames import read_frames, writing_frames
 from kvnode.admin.recover.job_data import MissingData
 from kvnode.admin.recover.merging import steps_of
+from kvnode.admin.recover.rq import WaitingJobs
 from kvnode.admin.recover.selection import Name, Tally
 from kvnode.admin.recover.undo import Undo
 from kvnode.admin.recover.values import StoredKey, batches_of, ends_ms, stored_key
@@ -45,6 +47,10 @@ class Preview:
     expired: Tally = field(default_factory=Tally)
     recovered: Tally = field(default_factory=Tally)
     superseded: Tally = field(default_factory=Tally)
+    reordered: Tally = field(default_factory=Tally)
+    unqueued: Tally = field(default_factory=Tally)
+    queued: int = 0
+    """The number of elements that lists get."""
     changes: list[Change] = field(default_factory=list)
     lowered: int = 0
     integers: list[tuple[Name, int, int]] = field(default_factory=list)
@@ -74,7 +80,7 @@ class Planner:
         self._stages = [work / f"stage-{number}" for number in sorted(set(STAGES.values()))]
         self._queues = Queues(self._was_deleted)
         self._missing_data = MissingData()
-        self.preview = Preview(recovered=undo.recovered, superseded=undo.superseded)
+        self.preview = Preview(recovered=undo.recovered, superseded=undo.superseded, reordered=undo.reordered)
 
     def _was_deleted(self, db: int) -> bool:
         undone = self._undo.point.undone
@@ -82,7 +88,10 @@ class Planner:
 
     def write(self, path: Path, lost: Iterable[StoredKey]) -> None:
         preview, queues = self.preview, self._queues
-        self._sort(map(queues.examine, lost))
+        waiting = WaitingJobs()
+        self._sort(map(waiting.examine, map(queues.examine, lost)))
+        if self._undo.point.undone:
+            preview.unqueued = waiting.in_no_queue(self._server)
         if not self._undo.replaces:
             queues.find_collisions(self._server, self._undo.timeline.restarted, is_undo=bool(self._undo.point.undone))
         preview.resumed = queues.resumed - queues.colliding
@@ -97,9 +106,9 @@ class Planner:
                 for steps in self._steps(rest):
                     append(steps)
 
-    def save_queues(self, path: Path, time_ms: int) -> None:
-        parts = [chain.from_iterable(read_batches(stage)) for stage in self._stages]
-        self._queues.save_colliding(path, self._undo.point, time_ms, parts)
+    def colliding_keys(self) -> Iterator[StoredKey]:
+        parts = [filter(self._queues.collision_of, chain.from_iterable(read_batches(path))) for path in self._stages]
+        return iter(heapq.merge(*parts, key=lambda row: row[:2]))
 
     def _sort(self, lost: Iterable[StoredKey]) -> None:
         with ExitStack() as stack:
@@ -121,6 +130,8 @@ class Planner:
             return
         preview.databases.add(chosen[0].db)
         preview.types.add(chosen[0].type)
+        if chosen[0].type == LIST:
+            preview.queued += sum(len(effect) - 2 for row in chosen for effect in row.effects)
         divided = (steps_of(row) if row.merges and row.type != STREAM else [row] for row in chosen)
         for steps in batches_of(chain.from_iterable(divided)) if any(row.merges for row in chosen) else [chosen]:
             preview.steps += len(steps)

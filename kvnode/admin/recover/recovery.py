@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import secrets
 import shlex
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -31,12 +31,14 @@ from kvnode.admin.formatting import moment
 from kvnode.admin.recover.earlier import Ledger
 from kvnode.admin.recover.feed import current_seq, has_flushed, runs_since
 from kvnode.admin.recover.folder import Folder, Job, open_folder
-from kvnode.admin.recover.history import Point, Wanted, find_point, wanted_by
+from kvnode.admin.recover.for_branch import save_for_branch
+from kvnode.admin.recover.history import Point, Wanted, find_point, undone_by, wanted_by
 from kvnode.admin.recover.markers import Markers, remove_markers
 from kvnode.admin.recover.plan import Planner, Preview, read_batches
 from kvnode.admin.recover.selection import Name, Scope
 from kvnode.admin.recover.timeline import Affected, open_timeline
 from kvnode.admin.recover.undo import Undo
+from kvnode.admin.recover.values import StoredKey
 from kvnode.admin.recover.writer import Outcome, OutdatedPlan, Writer
 from kvnode.admin.reporter import Reporter
 from kvnode.admin.sources.places import RECENT_MS, Archive, BackupFile, Place
@@ -119,11 +121,12 @@ class Recovery:
             return job, None
         self._check_pause()
         job = Job(id, asked, point.option, point.time_ms(), [], 0, run=secrets.token_hex(8), identity=identity, seq=seq)
-        job.source, job.prefix = source or str(point.source.path), request.scope.prefix.hex()
+        job.cluster_id, job.pattern = point.source.cluster_id, (request.scope.pattern or b"").hex()
         preview = self._plan(job, point, request)
         job.databases, job.keys = sorted(preview.databases), preview.keys
         job.steps, job.counters = preview.steps, preview.counters
         job.mergeable, job.unmerged_lists = preview.mergeable, preview.unmerged_lists.count
+        job.unqueued = preview.unqueued.count
         return job, preview
 
     def _plan(self, job: Job, point: Point, request: RecoveryRequest) -> Preview:
@@ -140,28 +143,37 @@ class Recovery:
             undo = Undo(point, affected, timeline, replace=request.replace, again=request.again)
             planner = Planner(self._server, undo, work, merge=request.merge)
             with self._reporter.progress("replaying", point.source.size) as progress:
-                planner.write(self._new_plan, undo.lost(self._records_after(point, request), work, progress.add))
+                planner.write(self._new_plan, undo.lost(self._records_after(point, request, job), work, progress.add))
         self._other_markers = timeline.markers
         if colliding := planner.preview.colliding:
-            # Safety: A narrower command names the same directory, where no second branch can repeat the jobs.
-            branch = self._folder.path / f"queues-{_digest(job.identity, point.seq, sorted(colliding))[:8]}"
-            path = Path(f"{branch}-{_digest(point.option, request.scope.pattern)[:8]}.backup")
-            planner.save_queues(path, job.time_ms)
-            job.queues_file, job.queues_branch = str(path), str(branch)
+            self._leave_to_branch(job, "queues", sorted(colliding), planner.colliding_keys())
         return planner.preview
 
-    def _records_after(self, point: Point, request: RecoveryRequest) -> Iterator[Record]:
-        """An archive is read for a day after the point. An earlier saved log is followed by the newest one."""
+    def _leave_to_branch(self, job: Job, kind: str, names: list[Name], rows: Iterable[StoredKey]) -> None:
+        """Safety: A narrower command names the same directory, where no second branch can repeat the jobs."""
+        branch = self._folder.path / f"{kind}-{_digest(job.identity, undone_by(job.option).first_seq, names)[:8]}"
+        file = f"{branch}-{_digest(job.option, job.pattern)[:8]}.backup"
+        save_for_branch(Path(file), job, rows)
+        job.branches[kind] = [file, str(branch)]
+
+    def _records_after(self, point: Point, request: RecoveryRequest, job: Job) -> Iterator[Record]:
+        """An archive is read for a day after the point. The cluster's log follows, if it was saved or is needed."""
         seq = point.source.end.seq
         yield from point.source.records_after(point.seq)
         if isinstance(request.source, Archive):
             with suppress(Refusal):  # The archive has a gap.
                 for record in request.source.read_range(point.seq, SEQ_MAX).source.records_after(seq):
                     if record.time_ms > point.source.end_ms + RECENT_MS:
-                        return
+                        break
                     if record.first_seq > seq:
+                        seq = record.last_seq
                         yield record
-        elif self._newest and self._newest.path != point.source.path:
+        if request.source and not request.again and job.identity == self._connector.cluster_identity:
+            own = {path.stem for path in self._folder.ledgers()} | {each.run for each in self._folder.unsettled()}
+            # Safety: Only the cluster's log shows what a colleague has recovered since the source ends.
+            if runs_since(self._server, seq, Markers(self._server, job).prefixes) - own:
+                self._newest = self.save_log()
+        if self._newest and self._newest.path != point.source.path:
             yield from self._newest.read_recent().records_after(seq)
 
     def _ledgers(self, point: Point, scope: Scope) -> Iterator[Ledger]:
@@ -244,6 +256,10 @@ class Recovery:
         except OutdatedPlan:
             self.settle(job)
             raise
+        if unmerged := set(job.unmerged_streams):
+            steps = enumerate(chain.from_iterable(read_batches(self._folder.plan_of(job))), 1)
+            rows = sorted(row for number, row in steps if number in unmerged)
+            self._leave_to_branch(job, "streams", [row[:2] for row in rows], rows)
         job.finished_ms = self._server.now_ms()
         save()
         self.settle(job)

@@ -54,6 +54,11 @@ class Removal:
     is_handover: bool = False
     """Its elements are not lost: it gives them to a worker, or moves a few of them to another queue."""
 
+    @property
+    def is_routine(self) -> bool:
+        """It removes little and also writes, as when a job finishes."""
+        return bool(self.written) and not self.flushed and len(self.keys) + sum(self.elements.values()) < BULK
+
 
 def removed_by(effects: Effects) -> Removal:
     found = Removal()

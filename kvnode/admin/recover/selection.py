@@ -45,7 +45,10 @@ class Scope:
 
 @dataclass(frozen=True, slots=True)
 class Undone:
-    """The entries to undo, as sorted ranges of seqs. With `deletions_only`, those that delete no key are excepted."""
+    """The entries to undo, as sorted ranges of seqs.
+
+    With `deletions_only`, the application's routine is excepted. So is an entry that deletes no key, apart from the
+    ids of deleted keys that it removes from a queue."""
 
     spans: tuple[range, ...]
     deletions_only: bool = False

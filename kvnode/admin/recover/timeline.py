@@ -16,10 +16,11 @@ from kvclient.migration.name_set import temporary_table
 from kvnode.admin.recover.bullmq import FIRST_ID, restarted_queues
 from kvnode.admin.recover.earlier import Ledger, digests_in
 from kvnode.admin.recover.history import Point
+from kvnode.admin.recover.job_data import id_in
 from kvnode.admin.recover.list_replay import LIST_VERBS
 from kvnode.admin.recover.markers import STEM, run_of
 from kvnode.admin.recover.removals import Effects, effects_in, flushed_by, removed_by
-from kvnode.admin.recover.selection import Name, Scope
+from kvnode.admin.recover.selection import Name, Scope, Undone
 from kvnode.log.record import Record
 from kvnode.store.database import DATABASES
 from kvnode.store.effects import Entry, wrap
@@ -44,6 +45,7 @@ class Event(NamedTuple):
     effects: tuple[Entry, ...]
     undoes_deletion: bool = False
     undoes_elements: bool = False
+    undoes_only_ids: bool = False
     recovery: str | None = None
     digests: bytes | None = None
 
@@ -56,6 +58,8 @@ class Affected:
     names: set[Name] | None = None
     renamed: set[Name] = field(default_factory=set)
     """The sources and targets of all renames between the first and the last undone entry."""
+    ids: set[int] = field(default_factory=set)
+    """With `deletions_only`, the hash of the id in each deleted key's name."""
     has_removal: bool = False
 
     @classmethod
@@ -66,15 +70,17 @@ class Affected:
         for record in point.source.records_after(point.seq):
             for seq, entry in enumerate(record.entries, record.first_seq):
                 if point.seq < seq <= point.last_seq:
-                    found._add(effects_in(entry), is_undone=seq in point.undone)
+                    found._add(effects_in(entry), point.undone if seq in point.undone else None)
             if record.last_seq >= point.last_seq:
                 break
         return found
 
-    def _add(self, effects: Effects, *, is_undone: bool) -> None:
+    def _add(self, effects: Effects, undone: Undone | None) -> None:
         self.renamed.update((db, key) for db, effect in effects if effect[0] == "RENAME" for key in effect[1:])
-        if is_undone:
+        if undone:
             removal = removed_by(effects)
+            if undone.deletions_only and not removal.is_routine:
+                self.ids.update(hash(id_in(key)) for db, key in removal.keys if self.scope.has(db, key))
             self.has_removal |= bool(removal.flushed or removal.keys or removal.elements)
             if self.names is not None:
                 self.names.update(name for name in (*removal.keys, *removal.elements) if self.scope.has(*name))
@@ -156,11 +162,15 @@ class Timeline:
     def _events(self, seq: int, effects: Effects, marker: Entry | None) -> Iterator[tuple[Name, Event]]:
         undone = self._point.undone
         undoes_deletion = undoes_elements = undone is not None and seq <= self._point.last_seq and seq in undone
+        only_ids = False
         if undone and undoes_elements:
             removal = removed_by(effects)
             is_named = undone.spans == (range(seq, seq + 1),) and not removal.keys
             # Safety: A job that a worker took is not lost, and would run twice.
-            undoes_elements = (is_named or not removal.is_handover) and bool(removal.keys or not undone.deletions_only)
+            undoes_elements = is_named or not removal.is_handover
+            only_ids = undone.deletions_only and not removal.keys
+            if undone.deletions_only and removal.is_routine:
+                undoes_deletion = undoes_elements = False
         option = None if marker is None else self._option_in(marker)
         has_ledger = marker is not None and run_of(marker[1]) in self._runs_with_ledgers
         for name, own in self._split(seq, effects).items():
@@ -169,7 +179,7 @@ class Timeline:
             if seq > self._point.last_seq:
                 own = [effect for effect in own if undone and effect[0] in _LATER_VERBS]
             if own or option is not None:
-                yield name, Event(seq, tuple(own), undoes_deletion, undoes_elements, option, digests)
+                yield name, Event(seq, tuple(own), undoes_deletion, undoes_elements, only_ids, option, digests)
 
     def _option_in(self, marker: Entry) -> str | None:
         """A marker of release 0.5.0 has no option. The seqs of another cluster's source mean nothing in this one."""

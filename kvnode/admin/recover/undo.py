@@ -19,6 +19,7 @@ from kvclient.migration.pieces import HASH, LIST, SET, STREAM, ZSET, id_order
 from kvnode.admin.backup.build import State
 from kvnode.admin.backup.narrow import narrowed
 from kvnode.admin.backup.source import LogSource
+from kvnode.admin.recover.bullmq import queue_among
 from kvnode.admin.recover.earlier import digests_in
 from kvnode.admin.recover.history import Point, undone_by
 from kvnode.admin.recover.list_replay import LIST_VERBS, Item, ListReplay, Rank
@@ -46,16 +47,18 @@ class Undo:
     that clients have written or removed since."""
 
     def __init__(self, point: Point, affected: Affected, timeline: Timeline, *, replace: bool, again: bool) -> None:
-        self.point, self._affected, self.timeline = point, affected, timeline
+        self.point, self.affected, self.timeline = point, affected, timeline
         self.replaces, self.again = replace, again
         self.recovered, self.superseded = Tally(), Tally()
+        self.reordered = Tally()
+        """The lists whose lost elements were between two that remain."""
         self.scratch = KeySpace()
         self._left_pushes: Counter[int] = Counter()
         """By the hash of a list's name, its pushes at the head less those at the tail, up to the point."""
 
     def lost(self, later: Iterable[Record], work: Path, report: Callable[[int], None]) -> Iterator[StoredKey]:
         """Yield keys in order. `later` has the records after the point. Temporary files are left in `work`."""
-        point, affected = self.point, self._affected
+        point, affected = self.point, self.affected
         self.timeline.add_log(later, self._renamed_keys(work / "renamed"))
         place = work / "state"
         pattern = affected.scope.pattern
@@ -85,7 +88,7 @@ class Undo:
         return first.digests == digests_in(row.effects) and self.was_undone(first.recovery, row.type, flush_seq)
 
     def _renamed_keys(self, place: Path) -> Iterator[Entry]:
-        if names := self._affected.renamed:
+        if names := self.affected.renamed:
             source = narrowed(self.point.source, place, names=names, until_seq=self.point.seq)
             yield from (
                 each for each in _state(source, self.point.seq, place, lambda _: None) if place_of(each) in names
@@ -140,6 +143,8 @@ class _KeyReplay:
         self._list = ListReplay()
         self._loss = Loss()
         self._seq = undo.point.seq
+        # Safety: In a queue whose ids have restarted, an equal element is another job.
+        self._ignores_clients = undo.again or undo.replaces or queue_among(undo.timeline.restarted, *name)
         self._left_pushes = 0
         self._ranks: dict[bytes, Rank | None] = {}
         """The rank of each element that a list has lost, or None if it has lost several equal ones."""
@@ -155,7 +160,9 @@ class _KeyReplay:
         loss, tail = self._loss, 0
         if loss.type == LIST:
             is_left = (self._left_pushes or earlier_left_pushes) > 0
-            tail = (ListReplay() if loss.is_whole else self._list).tail_count([*loss.elements], is_pushed_left=is_left)
+            remaining = ListReplay() if loss.is_whole else self._list
+            tail = remaining.tail_count([*loss.elements], min(loss.seqs.values()), is_pushed_left=is_left)
+            undo.reordered.add(self._db, [self._key] * remaining.surrounds(loss.elements))
         self._clear()
         undo.recovered.add(self._db, [self._key] * loss.was_recovered)
         undo.superseded.add(self._db, [self._key] * bool(loss.superseded))
@@ -187,7 +194,7 @@ class _KeyReplay:
             loss.cancel(event.digests, partial(undo.was_undone, event.recovery, loss.type))
         self._load()
         is_undone = event.undoes_elements and bool(self._list.items or undo.scratch.lookup(self._key) is not None)
-        supersedes = not (is_undone or undo.again or undo.replaces) and event.recovery is None
+        supersedes = not (is_undone or self._ignores_clients) and event.recovery is None
         for effect in event.effects:
             verb = effect[0]
             if verb in ("DEL", RENAMED, "SET"):
@@ -200,14 +207,14 @@ class _KeyReplay:
                 if supersedes:
                     _supersede(loss, effect)
                 if event.seq <= undo.point.last_seq:
-                    self._apply_to_scratch(event.seq, effect, is_undone=is_undone)
+                    self._apply_to_scratch(event, effect, is_undone=is_undone)
 
     def _apply_to_list(self, event: Event, effect: Entry, *, is_undone: bool, supersedes: bool) -> None:
         is_clients = event.recovery is None
         self._left_pushes += is_clients * ((effect[0] == "LPUSH") - (effect[0] == "RPUSH"))
         removed = self._list.apply(effect, event.seq * is_clients)
-        if removed and is_undone:
-            self._lose_items(event.seq, removed, is_whole=False)
+        if is_undone and (lost := [item for item in removed if self._undoes(event, item.value)]):
+            self._lose_items(event.seq, lost, is_whole=False)
         for item in removed if supersedes else ():
             # Safety: Somebody has queued this job again, and it has run.
             if item.seq > self._loss.seqs.get(rank := self._ranks.get(item.value), item.seq):
@@ -215,14 +222,18 @@ class _KeyReplay:
         if not self._list.items:
             self._expires_ms = 0
 
-    def _apply_to_scratch(self, seq: int, effect: Entry, *, is_undone: bool) -> None:
+    def _apply_to_scratch(self, event: Event, effect: Entry, *, is_undone: bool) -> None:
         scratch = self._undo.scratch
         if is_undone and removed_count(effect):
             value = scratch.lookup(self._key)
-            self._loss.add(seq, type_name(value).encode(), self._expires_ms, _removed(value, effect), is_whole=False)
+            if lost := {name: each for name, each in _removed(value, effect).items() if self._undoes(event, name)}:
+                self._loss.add(event.seq, type_name(value).encode(), self._expires_ms, lost, is_whole=False)
         scratch.apply([effect])
         if scratch.lookup(self._key) is None:
             self._expires_ms = 0
+
+    def _undoes(self, event: Event, element: object) -> bool:
+        return not event.undoes_only_ids or hash(element) in self._undo.affected.ids
 
     def _load(self) -> None:
         row, self._unchanged = self._unchanged, None

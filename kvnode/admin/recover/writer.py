@@ -244,8 +244,10 @@ class Writer:
         self._missing_data.add(row, is_refused=True)
         if row[:2] != self._last_failed:
             self._last_failed = row[:2]
-            job.failed += 1
-            job.has_unmerged_stream |= row.merges and row.type == STREAM
+            if row.merges and row.type == STREAM:
+                job.unmerged_streams.append(step.number)
+            else:
+                job.failed += 1
             self._show_failure(row[:2], reason)
         self._save()
 

@@ -36,7 +36,11 @@ GC_THRESHOLD = 1_000_000
 @click.option(
     "--undo", metavar="SEQS|flush", help="Recover what these entries (such as 42-50,61), or the latest flush, removed."
 )
-@click.option("--deletions-only", is_flag=True, help="Among those entries, undo only the ones that deleted a key.")
+@click.option(
+    "--deletions-only",
+    is_flag=True,
+    help="Undo only the keys that those entries deleted, and skip the workers' routine.",
+)
 @click.option("--until-seq", type=click.IntRange(1), metavar="SEQ", help="Recover keys as they were after this entry.")
 @click.option("--until-time", metavar="TIME", help="Recover keys as they were at this time (default zone: UTC).")
 @click.option("--match", "patterns", multiple=True, metavar="PATTERN", help="Only keys that match, as in SCAN.")

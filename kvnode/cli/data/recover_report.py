@@ -13,7 +13,7 @@ from kvnode.admin.formatting import count, moment
 from kvnode.admin.recover.deletions import Deletion, Kind, recent_deletions
 from kvnode.admin.recover.differences import Change
 from kvnode.admin.recover.folder import Job
-from kvnode.admin.recover.history import extent, undone_by
+from kvnode.admin.recover.history import extent
 from kvnode.admin.recover.plan import Preview
 from kvnode.admin.recover.recovery import RecoveryRequest
 from kvnode.admin.recover.selection import Name, Scope, Tally
@@ -23,6 +23,16 @@ from kvnode.cli.progress import REPORTER, Bar
 
 BYTES_SHOWN = 100
 ELEMENTS_SHOWN = 3
+BRANCH_ADVICE = {
+    "queues": (
+        "BullMQ's old jobs are not in the cluster, because new jobs have their ids. Start this branch, which has only "
+        "the old jobs, and run a worker at its URL until they are done"
+    ),
+    "streams": (
+        "the old entries of the streams above are not in the cluster. Start this branch, which has those entries and "
+        "the old groups, and run a consumer at its URL"
+    ),
+}
 HELD_BACK = "held back until --merge has recovered the data of their jobs"
 
 
@@ -55,7 +65,7 @@ def _print_deletion(deletion: Deletion, scope: Scope) -> None:
         parts.append("this may be the application's own work, because it removed a few at a time")
     if not deletion.is_exact and deletion.pattern and scope.pattern is None:
         point += f" --match {shell_word(os.fsdecode(deletion.pattern))}"
-    elif not deletion.is_exact:
+    elif not deletion.is_exact and deletion.others:
         parts.append(f"the range also has {count(deletion.others, 'other removal')}")
     echo(f"\n{moment(deletion.time_ms)}  {'; '.join(filter(None, parts))}\n  {command_line(point)}")
 
@@ -64,14 +74,17 @@ def print_preview(job: Job, preview: Preview | None, request: RecoveryRequest) -
     point = f"{job.option} ({moment(job.time_ms)})"
     if job.finished_ms:
         echo(f"The recovery {point} finished at {moment(job.finished_ms)}, so nothing is written.")
-        echo("To recover from a later mistake, pass --again.")
+        if job.option.startswith("--undo"):
+            echo("To find a later mistake, run the command without a point.")
+        else:
+            echo("To recover from a later mistake, pass --again.")
         return
     if preview is None:
         echo(f"Continuing the recovery {point} of {count(job.keys, 'key')}.")
         return
-    lines = [*_other_keys(preview)]
+    lines = [*_preview_lines(preview)]
     echo(f"Recovery {point}:")
-    for line in (_counted(preview.missing, "missing"), *lines):
+    for line in lines:
         echo(f"  {line}")
     if not job.keys and not lines:
         echo("The source has no matching key at that point, so there is nothing to write. Check any --match or --db.")
@@ -82,19 +95,24 @@ def print_preview(job: Job, preview: Preview | None, request: RecoveryRequest) -
     _warn(preview, request)
 
 
-def _other_keys(preview: Preview) -> Iterator[str]:
+def _preview_lines(preview: Preview) -> Iterator[str]:
     for tally, state in (
-        (preview.merged, "in the cluster and to get old elements back"),
+        (preview.missing, "missing"),
+        (preview.merged, "to be merged with old elements"),
         (preview.replaced, "in the cluster and to be OVERWRITTEN"),
         (preview.existing, "in the cluster and left alone (--replace overwrites)"),
     ):
         if tally.count:
             yield _counted(tally, state)
+    if preview.queued:
+        yield f"{count(preview.queued, 'element')} to be written to lists"
     for change in preview.changes:
         yield from _described(change)
     for tally, state in (
         (preview.held_back, HELD_BACK),
         (preview.unmerged_lists, "left alone, because a list is merged only with --undo"),
+        (preview.reordered, "whose old elements return at an end of the list, and not at their old positions"),
+        (preview.unqueued, "of RQ jobs that are in no queue"),
         (preview.expired, "expired and skipped"),
         (preview.recovered, "recovered before, which only --again repeats"),
         (preview.superseded, "with elements that clients have changed or removed since, which stay that way"),
@@ -147,22 +165,19 @@ def remaining_work(job: Job, *, again: bool) -> Iterator[str]:
     if job.failed:
         narrowed = " with a --match for those keys" if again else ""
         yield f"the cluster refused {count(job.failed, 'key')}. Correct the cause, and repeat the command{narrowed}"
-    if job.has_unmerged_stream:
+    if job.unqueued:
         yield (
-            "a consumer can read the old entries of a stream from a branch:\n"
-            f"  kvnode branch {shell_word(job.source)} --until-seq {undone_by(job.option).first_seq - 1}"
+            f"{count(job.unqueued, 'job')} of RQ with the status `queued` will not run yet. If --match has left out "
+            "the queue, repeat the command without it. Otherwise workers have dropped the ids: pass each such job to "
+            "Queue.enqueue_job(), and remove its id from the queue's `intermediate` list"
         )
     if job.unmerged_lists:
         yield (
             f"{count(job.unmerged_lists, 'list was', 'lists were')} not merged, because a time does not tell lost jobs "
             "from finished ones. Run the command without a point, and undo the deletion that it lists"
         )
-    if job.queues_file:
-        yield (
-            "BullMQ's old jobs are not in the cluster, because new jobs have their ids. Start this branch, which has "
-            "only the old jobs, and run a worker at its URL until they are done:\n"
-            f"  kvnode branch {shell_word(job.queues_file)} --data {shell_word(job.queues_branch)}"
-        )
+    for kind, (file, directory) in job.branches.items():
+        yield f"{BRANCH_ADVICE[kind]}:\n  kvnode branch {shell_word(file)} --data {shell_word(directory)}"
 
 
 def print_failure(name: Name, reason: str) -> None:

@@ -2,6 +2,7 @@
 
 import re
 import shlex
+import subprocess
 import time
 
 import pytest
@@ -24,6 +25,7 @@ from tests.support.cli.recovering import (
 )
 from tests.support.cli.running import output_of
 from tests.support.cluster.fixtures import started
+from tests.support.cluster.harness import HANG_S, node_environment, program
 from tests.support.cluster.migration import nodes
 
 MERGE = *UNDO, "--merge"
@@ -126,7 +128,9 @@ def test_a_list_from_a_point_in_time_is_not_merged(client):
     assert drain(client) == [b"waiting"]
 
 
-@pytest.mark.parametrize("evidence", ["log", "ledger", pytest.param("compacted", marks=pytest.mark.slow)])
+@pytest.mark.parametrize(
+    "evidence", ["log", "log after the source", "ledger", pytest.param("compacted", marks=pytest.mark.slow)]
+)
 def test_no_job_is_delivered_twice_however_the_command_is_repeated(make_cluster, monkeypatch, tmp_path, evidence):
     monkeypatch.setattr(merging, "PIECE_ELEMENTS", 20)
     monkeypatch.setattr(values, "BATCH_WEIGHT", 1)
@@ -137,7 +141,7 @@ def test_no_job_is_delivered_twice_however_the_command_is_repeated(make_cluster,
     client.rpush("queue", *OLD)
     client.flushall()
     undo = "--undo", seq_of(client), "--yes"
-    if evidence == "ledger":
+    if evidence in ("ledger", "log after the source"):
         output_of("backup", "saved", "--with-log")
         undo = *undo, "saved"
     with at_transaction(b"LPUSH", interrupt):
@@ -147,7 +151,7 @@ def test_no_job_is_delivered_twice_however_the_command_is_repeated(make_cluster,
     if evidence == "compacted":
         compact(client)
     with monkeypatch.context() as elsewhere:
-        if evidence == "log":
+        if evidence.startswith("log"):
             elsewhere.setenv("XDG_STATE_HOME", str(tmp_path / "another machine"))
         recover(*undo, "--match", "q*")
     if evidence == "compacted":
@@ -215,6 +219,39 @@ def test_a_queue_waits_for_the_hash_with_its_jobs_data(client, is_in_preview):
     assert client.hmget("messages", drain(client)) == [b"data"] * 100
 
 
+def test_jobs_that_were_dequeued_and_deleted_one_by_one_return(client):
+    pipeline = client.pipeline(transaction=False).rpush("rq:queue:q", *OLD)
+    for id in OLD:
+        pipeline.hset(b"rq:job:" + id, mapping={"status": "queued", "origin": "q"})
+    for taken, deleted in zip(OLD[:50], OLD[50:], strict=True):
+        pipeline.lpop("rq:queue:q").lrem("rq:queue:q", 1, deleted).delete(b"rq:job:" + deleted)
+        pipeline.eval("redis.call('DEL', KEYS[1]) redis.call('INCR', 'done')", 1, b"rq:job:" + taken)
+    pipeline.execute()
+    (command,) = [each for each in commands_in(recover()) if "--deletions-only" in each]
+    recover(*command, "--yes")
+    assert (client.lrange("rq:queue:q", 0, -1), len(client.keys("rq:job:*"))) == (OLD[50:], 50)
+
+
+def test_a_job_whose_id_a_worker_has_dropped_is_no_success(client):
+    for id in "12":
+        client.pipeline().hset(f"rq:job:{id}", mapping={"status": "queued", "origin": "q"}).rpush(
+            "rq:queue:q", id
+        ).execute()
+    client.delete("rq:job:1", "rq:job:2")
+    seq = seq_of(client)
+    client.lpop("rq:queue:q")
+    assert 'in no queue: "rq:job:1"\n' in recover("--undo", seq, "--yes", code=1)
+
+
+def test_trimmed_elements_return_to_their_ends_after_a_later_push(client):
+    client.rpush("queue", *OLD)
+    client.ltrim("queue", 10, 14)
+    seq = seq_of(client)
+    client.rpush("queue", "new")
+    assert "not at their old positions" in recover("--undo", seq, "--yes")
+    assert drain(client) == [*OLD[:15], b"new", *OLD[15:]]
+
+
 def old_stream(client):
     """Each group has finished the first entry and has the second one pending."""
     for id in ("1-0", "2-0", "3-0"):
@@ -252,7 +289,13 @@ def test_a_stream_that_cannot_be_merged_is_left_to_a_branch(client, id, reason):
     client.xadd("stream", {"age": "new"}, id)
     read(client, "recreated")
     output = recover(*MERGE, code=1)
-    assert re.search(f"{reason}.*\n  kvnode branch .*backup --until-seq", output, re.DOTALL)
+    command = re.search(f"{reason}.*\n  kvnode (branch .*)", output, re.DOTALL)[1]
+    recover()
+    consume = *program("kvclient"), "raw", "XREADGROUP", "GROUP", "recreated", "worker", "STREAMS", "stream", ">"
+    words = [*program("kvnode"), *shlex.split(command), "--", *consume]
+    assert (
+        subprocess.check_output(words, env=node_environment(), timeout=HANG_S).split() == b"stream 3-0 age old".split()
+    )
     assert (client.xlen("stream"), client.dbsize()) == (1, 1)
 
 
@@ -293,14 +336,16 @@ def test_a_queue_whose_ids_have_restarted_is_left_to_a_branch(client, moment):
     else:
         add_job(client, "new")
     add_job(client, "new")
+    assert client.rpop("bull:q:wait") == b"1"
     file = shlex.split(re.search("^  kvnode branch (.*)", recover(*words, code=1), re.MULTILINE)[1])[0]
     if moment == "in the log":
         recover(*words, "--match", "bull:q:wait", code=1)
-    assert (client.lrange("bull:q:wait", 0, -1), client.get("other")) == ([b"2", b"1"], b"old")
+    assert (client.lrange("bull:q:wait", 0, -1), client.get("other")) == ([b"2"], b"old")
     entries = [
         entry for block in read_backup(REAL, saved(file.rpartition("/")[2])[0]).state.blocks() for entry in block
     ]
     assert ("HSET", b"bull:q:1", b"data", b"old") in entries
+    assert ("RPUSH", b"bull:q:wait", b"1") in entries
     assert ("SET", b"other", b"old") not in entries
 
 

@@ -107,7 +107,7 @@ def test_a_purge_of_one_key_stays_in_the_list_among_many_later_deletions():
 def test_the_command_for_a_burst_leaves_out_the_workers_entries():
     finish = "TX", [("DEL", b"q:lock"), ("HSET", b"q:stats", b"done", b"1")]
     for rounds, option in ((2, "--undo 1,4"), (20, "--undo 1-58 --deletions-only")):
-        entries = [("DEL", b"q:job"), ("LPOP", b"q:wait", 1), finish] * rounds
+        entries = [("DEL", b"q:job"), ("LPOP", b"wait", 1), finish] * rounds
         found, _ = recent_deletions(log(*((1, entry) for entry in entries)), ALL, lambda _: None)
         assert [each.undone.option for each in found if each.kind is Kind.KEYS] == [option]
 
