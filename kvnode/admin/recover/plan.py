@@ -91,7 +91,7 @@ class Planner:
         waiting = WaitingJobs()
         self._sort(map(waiting.examine, map(queues.examine, lost)))
         if self._undo.point.undone:
-            preview.unqueued = waiting.in_no_queue(self._server)
+            preview.unqueued = waiting.in_no_queue(self._server, self._undo.affected.scope)
         if not self._undo.replaces:
             queues.find_collisions(self._server, self._undo.timeline.restarted, is_undo=bool(self._undo.point.undone))
         preview.resumed = queues.resumed - queues.colliding

@@ -52,23 +52,25 @@ class Removal:
     elements: dict[Name, int] = field(default_factory=dict)
     written: set[Name] = field(default_factory=set)
     is_handover: bool = False
-    """Its elements are not lost: it gives them to a worker, or moves a few of them to another queue."""
+    """Its elements are not lost: it gives them to a worker, or moves them to another queue."""
 
     @property
     def is_routine(self) -> bool:
         """It removes little and also writes, as when a job finishes."""
-        return bool(self.written) and not self.flushed and len(self.keys) + sum(self.elements.values()) < BULK
+        lost = [count for name, count in self.elements.items() if not self.is_handover and name not in self.written]
+        return bool(self.written) and not self.flushed and len(self.keys) + sum(lost) < BULK
 
 
 def removed_by(effects: Effects) -> Removal:
     found = Removal()
-    queues = set()
+    queues, dequeued = set(), 0
     for db, effect in effects:
         verb = effect[0]
         if verb == "DEL":
             found.keys[db, effect[1]] = None
         elif count := removed_count(effect):
             found.elements[db, effect[1]] = found.elements.get((db, effect[1]), 0) + count
+            dequeued += 0 if verb == "XTRIM" else count
         elif verb in KEY_EFFECTS or verb == "RENAME":
             name = db, effect[2 if verb == "RENAME" else 1]
             found.keys.pop(name, None)
@@ -76,8 +78,10 @@ def removed_by(effects: Effects) -> Removal:
             found.is_handover |= name[1] == RECEIPTS
             if verb in _ENQUEUEING:
                 queues.add(name)
+                dequeued -= added_count(effect)
         else:
             found.flushed.update(flushed_by(db, effect))
-    if queues and len(queues | found.elements.keys()) > 1 and 0 < sum(found.elements.values()) < BULK:
+    # A scheduler moves any number of due jobs at once, so only the balance counts.
+    if queues and found.elements and len(queues | found.elements.keys()) > 1 and dequeued < BULK:
         found.is_handover = True
     return found

@@ -10,7 +10,7 @@ from collections import defaultdict
 from kvclient.migration.pieces import HASH, LIST
 from kvclient.migration.servers.server import Server
 from kvnode.admin.recover.loss import elements_of
-from kvnode.admin.recover.selection import Name, Tally
+from kvnode.admin.recover.selection import Name, Scope, Tally
 from kvnode.admin.recover.values import StoredKey
 
 _JOB, _QUEUE = b"rq:job:", b"rq:queue:"
@@ -34,9 +34,10 @@ class WaitingJobs:
             ids.difference_update(*(effect[2:] for effect in row.effects))
         return row
 
-    def in_no_queue(self, server: Server) -> Tally:
+    def in_no_queue(self, server: Server, scope: Scope) -> Tally:
+        """A queue outside `scope` may still be recovered by another run."""
         found = Tally()
         for (db, queue), ids in self._ids.items():
-            if ids and isinstance(live := server.ask(db, b"LRANGE", queue, 0, -1), list):
+            if ids and scope.has(db, queue) and isinstance(live := server.ask(db, b"LRANGE", queue, 0, -1), list):
                 found.add(db, [_JOB + id for id in sorted(ids.difference(live))])
         return found

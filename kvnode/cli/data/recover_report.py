@@ -88,6 +88,8 @@ def print_preview(job: Job, preview: Preview | None, request: RecoveryRequest) -
         echo(f"  {line}")
     if not job.keys and not lines:
         echo("The source has no matching key at that point, so there is nothing to write. Check any --match or --db.")
+    elif not job.keys and job.mergeable:
+        echo("There is nothing to write without --merge.")
     elif not job.keys:
         echo("There is nothing to write. Without a point, the command lists the recent deletions.")
     elif request.again or not job.option.startswith("--undo"):
@@ -167,9 +169,9 @@ def remaining_work(job: Job, *, again: bool) -> Iterator[str]:
         yield f"the cluster refused {count(job.failed, 'key')}. Correct the cause, and repeat the command{narrowed}"
     if job.unqueued:
         yield (
-            f"{count(job.unqueued, 'job')} of RQ with the status `queued` will not run yet. If --match has left out "
-            "the queue, repeat the command without it. Otherwise workers have dropped the ids: pass each such job to "
-            "Queue.enqueue_job(), and remove its id from the queue's `intermediate` list"
+            f"{count(job.unqueued, 'job')} of RQ will not run, because workers dropped the ids while the data was "
+            "missing. Pass each job that has the status `queued` and is in no queue to Queue.enqueue_job(), and remove "
+            "its id from the queue's `intermediate` list"
         )
     if job.unmerged_lists:
         yield (

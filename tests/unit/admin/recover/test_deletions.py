@@ -86,6 +86,7 @@ def test_a_removal_in_batches_or_one_by_one_is_one_burst():
 def test_the_routine_of_workers_and_expiry_is_not_listed():
     routine = [
         DELIVERY,
+        ("TX", [("ZREM", b"delayed", *NAMES), ("LPUSH", b"wait", *NAMES)]),
         ("TX", [("LPUSH", b"active", b"1"), ("RPOP", b"wait", 1)]),
         ("HSET", b"unacked", b"1", b""),
         ("TX", [("HDEL", b"unacked", b"1"), ("ZREM", b"unacked_index", b"1")]),
