@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
-from benchmarks.cases import cliffs
+from benchmarks.cases import cliffs, one_key
 from benchmarks.plots import PLOTS
 from benchmarks.results import Part, percentile
 from benchmarks.tables import MIB, cell_text, mebibytes, quotient, span, table
@@ -266,6 +266,21 @@ def recoveries(parts: Parts) -> Iterator[str]:
         name, size = work.split("/")
         rows.append([name.capitalize(), f"{int(size):,}", *_durations(part, work, "recover", "jsonl")])
     yield from table(["Data", "Keys", "Recovery (s)", "Import (s)", "Ratio"], rows)
+
+
+def one_key_recoveries(parts: Parts) -> Iterator[str]:
+    """Show the highest memory use of all rounds, not their median."""
+    part = _part(parts, "one_key")
+    rows = []
+    for work in dict.fromkeys(sample.work for sample in part.samples):
+        layout = one_key.LAYOUTS[work.partition("/")[0]]
+        for tool, command in one_key.TOOLS.items():
+            times = [cell_text(part.median(work, each, "cpu_seconds"), ".2f") for each in (tool, "restart")]
+            elapsed = cell_text(part.ratio("seconds", (work, tool), (work, "restart")), ".2f")
+            memory = mebibytes(max(part.values(work, tool, "peak_bytes")))
+            rows.append([layout, command, *times, quotient(*times), elapsed, memory])
+    head = ["Keys are in", "Command", "CPU (s)", "Restart (s)", "Ratio", "Elapsed ratio", "Peak (MiB)"]
+    yield from table(head, rows, text_columns=2)
 
 
 def _durations(part: Part, work: str, way: str, baseline: str) -> list[str]:
@@ -534,6 +549,7 @@ BLOCKS: dict[str, Block] = {
     "import": imports,
     "follow": follows,
     "recover": recoveries,
+    "one_key": one_key_recoveries,
     "archive": archive,
     "archive_memory": archive_memory,
     "branch": branch,

@@ -21,6 +21,7 @@ from benchmarks.cases import (
     importing,
     joining,
     missed,
+    one_key,
     queues,
     scaling,
     security,
@@ -43,6 +44,7 @@ CASES: dict[str, Callable[[Bench], Measured]] = {
     "security": security.measure,
     "import": importing.measure,
     "follow": following.measure,
+    "one_key": one_key.measure,
     "archive": archiving.measure,
     "branch": branching.measure,
     "expiry": expiry.measure,
@@ -61,5 +63,5 @@ CASES: dict[str, Callable[[Bench], Measured]] = {
 }
 
 DEFAULT_ROUNDS = 3
-ROUNDS = {"valkey": 5, "import": 1, "follow": 1}
-"""The README cites `valkey`. A round of the other two takes minutes, which evens out most of the noise."""
+ROUNDS = {"valkey": 5, "import": 1, "follow": 1, "one_key": 1}
+"""The README cites `valkey`. A round of the others takes minutes."""

@@ -29,9 +29,9 @@ class Kvnode(Servers):
     def __init__(self, home: Path, tools: Path, options: Sequence[str] = WHOLE_LOG) -> None:
         super().__init__(home, tools)
         self._options = options
-        ports = free_ports(6)
+        ports = free_ports(2 * len(self.names))
         self.ports = dict(zip(self.names, ports, strict=False))
-        self.peer_ports = dict(zip(self.names, ports[3:], strict=True))
+        self.peer_ports = dict(zip(self.names, ports[len(self.names) :], strict=True))
         self._join_options: dict[str, Sequence[str]] = {}
 
     def peer_host(self, dialer: str, target: str) -> str:
