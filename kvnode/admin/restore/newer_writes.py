@@ -6,7 +6,7 @@ cluster that has replaced the source's shares at most the entries from before th
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from itertools import chain
@@ -69,8 +69,8 @@ class Restored:
     """Reads the archivers' claims of this history. They are needed only if the other log is compacted."""
     time_ms: int = 0
     """Only the comparison with an archive needs this."""
-    term_seq: int = 0
-    """A seq from which all its entries have the last term, or 0. A server has no other knowledge of its log."""
+    samples: Sequence[RecordEnd] = ()
+    """Some of its earlier records, with which a server compares a log that ends before `end`."""
 
     def is_of(self, cluster_id: str, identity: str) -> bool:
         """Members that have all lost their disks found a cluster with the same id. "" stands for an unknown value."""
@@ -147,17 +147,13 @@ def in_directory(directory: Path, restored: Restored, lineage: Collection[str]) 
 
 def _has_committed_others(scan: DirectoryScan, restored: Restored) -> bool:
     """Whether a directory contradicts the restored state, as it does if the source is a clone's."""
-    log, end = scan.source, restored.end
-    if scan.commit_seq < end.seq:
-        return 0 < restored.term_seq <= scan.commit_seq and _term_from(log, restored.term_seq) < end.term
+    log = scan.source
+    end = next((each for each in (restored.end, *reversed(restored.samples)) if each.seq <= scan.commit_seq), None)
+    if end is None:
+        return False
     if log.begin.seq > end.seq:
-        return log.begin.term < end.term or restored.has_foreign_claim(claims_of(log))
+        return log.begin.term < end.term or (end == restored.end and restored.has_foreign_claim(claims_of(log)))
     return checksum_at(log, end.seq) != end.checksum
-
-
-def _term_from(log: LogSource, seq: int) -> int:
-    """Return the term at a seq, or that of the checkpoint which covers it."""
-    return log.begin.term if log.begin.seq >= seq else next(log.records_after(seq - 1), log.end).term
 
 
 def in_archive(archive: ArchiveReader, restored: Restored, commit_seq: int) -> NewerWrites | None:

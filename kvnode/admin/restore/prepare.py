@@ -6,10 +6,12 @@ import secrets
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import chain
+from math import log2
 from pathlib import Path
 
 from kvnode.admin.backup.build import Summary, write_initial_checkpoint
-from kvnode.admin.backup.source import LogSource, identity_of
+from kvnode.admin.backup.source import LogSource, end_of, identity_of
 from kvnode.admin.errors import Refusal
 from kvnode.admin.restore.bootstrap import origin_of
 from kvnode.admin.restore.comparison import Comparison
@@ -20,6 +22,7 @@ from kvnode.admin.restore.restore_file import NewCluster, read_header, write_res
 from kvnode.config.members import Member, generate_name
 from kvnode.log.files import REAL
 from kvnode.log.identity import cluster_id
+from kvnode.log.mark import RecordEnd
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +63,7 @@ def prepare(
         continues=source.cluster_id if request.is_quorum_lost and state.end.seq == source.end.seq else "",
         source_id=source.cluster_id,
         source_identity=identity_of(source),
-        term_seq=_first_seq_of(source, state.end.term),
+        samples=_samples_of(source, state.end),
     )
     last = None if request.again else _same_restore(new, path, lineage)
     newer = (comparison.without(last) if last else comparison).newer_writes(plan, state)
@@ -70,10 +73,15 @@ def prepare(
     return made
 
 
-def _first_seq_of(source: LogSource, term: int) -> int:
-    if source.begin.term == term:
-        return source.begin.seq
-    return next((record.first_seq for record in source.records() if record.term == term), 0)
+def _samples_of(source: LogSource, last: RecordEnd) -> list[list[int]]:
+    """Take the first record of the last term, and up to 32 each time that the distance to `last` halves."""
+    found: dict[tuple[bool, int], list[int]] = {}
+    for end in chain([source.begin], map(end_of, source.records())):
+        if end.seq >= last.seq:
+            break
+        step = int(32 * log2(last.seq - end.seq))
+        found.setdefault((end.term == last.term, step), [end.seq, end.term, end.checksum])
+    return [*found.values()]
 
 
 def _plan(request: RestoreRequest, comparison: Comparison) -> Plan:

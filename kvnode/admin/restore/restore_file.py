@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import os
 import shutil
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import astuple, dataclass, fields
 from pathlib import Path
@@ -49,8 +50,8 @@ class NewCluster:
     source_id: str = ""
     source_identity: str = ""
     """The source's cluster. Files of release 0.5.0 lack these fields, and the next one."""
-    term_seq: int = 0
-    """The first seq that the source shows to be of `term`."""
+    samples: Sequence[Sequence[int]] = ()
+    """The last seq, the term and the checksum of some of the source's records, in order."""
 
     @property
     def members(self) -> tuple[Member, ...]:

@@ -27,6 +27,7 @@ from kvnode.log.directory import LOCK, is_ignored_file, lock, owners, read_ident
 from kvnode.log.errors import LockedError, LogError
 from kvnode.log.files import REAL, make_directories
 from kvnode.log.identity import Identity, restored_end
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord
 
 _USERS = "Any changes of users or settings among them must be repeated."
@@ -85,7 +86,7 @@ def _left_out(kept: Path, place: Path, new: NewCluster) -> str:
         new.source_identity,
         restored_end(new.origin),
         lambda: claims_of(scan_directory(REAL, place).source),
-        term_seq=new.term_seq,
+        samples=[RecordEnd(*each) for each in new.samples],
     )
     writes = in_directory(kept, restored, new.replaces) if new.source_id else None
     if writes is None:

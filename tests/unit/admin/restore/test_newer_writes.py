@@ -170,12 +170,16 @@ def test_a_clones_archive_does_not_hide_writes_that_were_compacted_in_the_same_t
         assert "history differs" in site.restore_servers("A")
 
 
-def test_a_server_reports_its_writes_although_the_clones_log_is_longer(site):
+@pytest.mark.parametrize("has_same_term", [False, True])
+def test_a_server_reports_its_writes_although_the_clones_log_is_longer(site, has_same_term):
     clone = site.clone()
     clone.cluster.start(*"ABC")
     clone.write(9, at=clone.wait_for_leader("ABC"))
     clone.archiver.start()
-    seq = site.write(4)
+    if has_same_term:
+        site.cluster.crash(*"ABC")
+        site.cluster.start(*"ABC")
+    seq = site.write(4, at=site.wait_for_leader("ABC"))
     site.cluster.crash(*"ABC")
     site.run("restore ../archive")
     assert f"(seq 1 to {seq})" in site.restore_servers("A")
