@@ -1,6 +1,8 @@
 // A BullMQ producer or worker. job_application.py describes the arguments and the output.
 
+import { existsSync } from 'node:fs'
 import { createInterface } from 'node:readline'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { Queue, Worker } from 'bullmq'
 import { nodesOf, repeat, report } from './failover.mjs'
 
@@ -8,7 +10,8 @@ const concurrency = 10
 const [role, nodes] = [process.argv[2], nodesOf(process.argv[3])]
 const generated = process.env.CLIENT_CONFIG && (await import(process.env.CLIENT_CONFIG))
 const cluster = process.env.CLUSTER_CLIENT && (await import('./cluster.mjs')).connectIoredis(nodes)
-const connection = cluster ?? generated?.connection ?? (nodes.length === 1 ? nodes[0] : { name: 'mymaster', sentinels: nodes })
+const branch = process.env.BRANCH_URL && { url: process.env.BRANCH_URL }
+const connection = branch ?? cluster ?? generated?.connection ?? (nodes.length === 1 ? nodes[0] : { name: 'mymaster', sentinels: nodes })
 const name = cluster ? '{jobs}' : 'jobs'
 const age = Number(process.env.RESULT_TTL)
 const retention = age ? { defaultJobOptions: { removeOnComplete: { age } }, streams: { events: { maxLen: 200 } } } : {}
@@ -19,8 +22,8 @@ async function produce() {
   const jobs = []
   async function send() {
     for (let line; !(line = await lines.next()).done; ) {
-      const number = Number(line.value)
-      jobs.push([number, (await repeat(() => queue.add('double', { number }))).id])
+      const [number, delayS = 0] = line.value.split(' ').map(Number)
+      jobs.push([number, (await repeat(() => queue.add('double', { number }, { delay: 1000 * delayS }))).id])
       console.log(`sent ${number}`)
     }
   }
@@ -30,10 +33,19 @@ async function produce() {
   cluster?.disconnect()
 }
 
+async function purge(how) {
+  const queue = new Queue(name, { connection })
+  await how(queue)
+  await queue.close()
+}
+
 async function double({ data: { number } }) {
+  if (existsSync(process.env.SLOW_WHILE_EXISTS ?? '')) await sleep(500)
   console.log(`ran ${number}`)
   return 2 * number
 }
 
 if (role === 'produce') await produce()
+else if (role === 'purge') await purge((queue) => queue.drain(true))
+else if (role === 'obliterate') await purge((queue) => queue.obliterate({ force: true }))
 else new Worker(name, double, { connection, concurrency }).on('error', report)

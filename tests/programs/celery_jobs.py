@@ -6,7 +6,7 @@ import json
 import os
 
 from celery import Celery
-from job_driver import NODES, ROLE, produce, report
+from job_driver import NODES, ROLE, produce, report, run
 
 if "CLIENT_CONFIG" in os.environ:
     app = Celery("jobs")
@@ -32,19 +32,25 @@ if RESULT_TTL := os.environ.get("RESULT_TTL"):
 
 @app.task
 def double(number: int) -> int:
-    report(f"ran {number}")
+    run(number)
     return 2 * number
+
+
+def send(number: int, delay_s: int | None = None) -> None:
+    double.apply_async([number], task_id=f"job-{number}", countdown=delay_s)
 
 
 if ROLE == "produce" and RESULT_TTL:
     produce(lambda number: double.delay(number).get(timeout=120))
 elif ROLE == "produce":
-    for number in produce(lambda number: double.apply_async([number], task_id=f"job-{number}")):
+    for number in produce(send):
         if app.AsyncResult(f"job-{number}").result == 2 * number:
             report(f"result {number}")
 elif ROLE == "wait":
     number = int(input())
     assert app.AsyncResult(f"job-{number}").get(on_interval=lambda: report(f"waiting {number}")) == 2 * number
     report(f"result {number}")
+elif ROLE == "purge":
+    app.start(["purge", "--force"])
 else:
     app.worker_main(["--quiet", "worker", "--concurrency", "2", "--hostname", f"{os.getpid()}@test"])

@@ -4,6 +4,9 @@ A program gets its role and a JSON list of [host, port]. It connects to a single
 as Sentinels. In the role `work`, it prints `ran N` whenever it runs job N. In the role `produce`, it reads job numbers
 from standard input and prints `sent N` for each. After a failed attempt it prints `error <text>` and tries again. At
 the end of its input, a program in WITH_RESULTS prints `result N` for each job whose stored result is correct.
+
+The programs for Celery, RQ, Sidekiq and BullMQ also accept a delay in seconds after a job's number, and empty their
+queue in the role `purge`. Their jobs take half a second while the file named by SLOW_WHILE_EXISTS exists.
 """
 
 from __future__ import annotations
@@ -68,28 +71,35 @@ class Application:
         self._command = [interpreter(program, libraries), HERE / program]
         self._nodes = json.dumps(nodes)
         self._directory = directory
+        (directory / "work.out").touch()
         self._producer = self._start("produce", subprocess.PIPE)
         self._workers = [self._start("work") for _ in range(workers)]
         self._waiters: list[subprocess.Popen] = []
         self.worker_exits = self._submitted = 0
 
-    def _start(self, role: str, stdin: int = subprocess.DEVNULL) -> subprocess.Popen:
+    def _start(self, role: str, stdin: int = subprocess.DEVNULL, **variables: str) -> subprocess.Popen:
         command = [*self._command, role, self._nodes]
         with (self._directory / f"{role}.out").open("ab") as out, (self._directory / f"{role}.log").open("ab") as log:
             return subprocess.Popen(
-                command, stdin=stdin, stdout=out, stderr=log, env=self._environment, process_group=0
+                command, stdin=stdin, stdout=out, stderr=log, env=self._environment | variables, process_group=0
             )
 
-    def add_worker(self) -> None:
-        self._workers.append(self._start("work"))
+    def add_worker(self, **variables: str) -> None:
+        self._workers.append(self._start("work", **variables))
+
+    def run_role(self, role: str) -> None:
+        """Run the program to its end in a role such as `purge`."""
+        self._waiters.append(process := self._start(role))
+        assert process.wait(RECOVERY_S) == 0, (self._directory / f"{role}.log").read_text()[-4000:]
 
     def lines(self, role: str, word: str) -> list[str]:
         return re.findall(rf"^{word} (.*)\n", (self._directory / f"{role}.out").read_text(), re.MULTILINE)
 
-    def submit(self, count: int) -> range:
+    def submit(self, count: int, delay_s: int = 0) -> range:
         numbers = range(self._submitted, self._submitted + count)
         self._submitted += count
-        self._producer.stdin.write("".join(f"{number}\n" for number in numbers).encode())
+        delay = f" {delay_s}" if delay_s else ""
+        self._producer.stdin.write("".join(f"{number}{delay}\n" for number in numbers).encode())
         self._producer.stdin.flush()
         return numbers
 

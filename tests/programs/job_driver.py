@@ -7,6 +7,7 @@ import os
 import sys
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 from redis import Redis, Sentinel
 
@@ -24,13 +25,20 @@ def report(line: str) -> None:
     os.write(1, f"{line}\n".encode())  # A worker may redirect sys.stdout to its log.
 
 
-def produce(send: Callable[[int], object]) -> list[int]:
-    """Send a job for each number on standard input, and return the numbers."""
+def run(number: int) -> None:
+    if (file := os.environ.get("SLOW_WHILE_EXISTS")) and Path(file).exists():
+        time.sleep(0.5)
+    report(f"ran {number}")
+
+
+def produce(send: Callable[..., object]) -> list[int]:
+    """Send a job for each line of standard input, and return the numbers. `send` also gets a line's delay."""
     numbers = []
-    for number in map(int, sys.stdin):
+    for line in sys.stdin:
+        number, *delay_s = map(int, line.split())
         while True:
             try:
-                send(number)
+                send(number, *delay_s)
                 break
             except Exception as error:
                 report(f"error {error!r}")

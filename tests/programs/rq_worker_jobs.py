@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import os
+from datetime import timedelta
 
-from job_driver import ROLE, connect, produce
+from job_driver import NODES, ROLE, connect, produce
 from rq import Queue, Retry, Worker
 from rq.cli import main
 
@@ -15,12 +16,24 @@ else:
     connection = connect(socket_timeout=415)
 queue = Queue(connection=connection)
 
-if ROLE == "produce":
+
+def send(number: int, delay_s: int = 0) -> None:
     # A worker that loses its connection after it has started a job leaves it behind. RQ retries such a job on request.
-    produce(lambda number: queue.enqueue("job_driver.report", f"ran {number}", retry=Retry(max=10), job_timeout=10))
+    options = {"retry": Retry(max=10), "job_timeout": 10}
+    if delay_s:
+        queue.enqueue_in(timedelta(seconds=delay_s), "job_driver.run", number, **options)
+    else:
+        queue.enqueue("job_driver.run", number, **options)
+
+
+if ROLE == "produce":
+    produce(send)
+elif ROLE == "purge":
+    main(["empty", "--url=redis://{}:{}".format(*NODES[0]), queue.name])
 elif IS_GENERATED:
     main(
         ["worker", "--config=rq_config", "--with-scheduler", "--maintenance-interval=10", "--worker-ttl=45", "--quiet"]
     )
 else:
-    Worker([queue], connection=queue.connection, maintenance_interval=10, worker_ttl=25).work(logging_level="WARNING")
+    worker = Worker([queue], connection=queue.connection, maintenance_interval=10, worker_ttl=25)
+    worker.work(logging_level="WARNING", with_scheduler="WITH_SCHEDULER" in os.environ)

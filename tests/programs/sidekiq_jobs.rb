@@ -18,17 +18,25 @@ DRIVER_ERROR = defined?(RedisClient) ? RedisClient::Error : Redis::BaseError # S
 class Job
   include Sidekiq::Worker
 
-  def perform(number) = $stdout.write("ran #{number}\n")
+  def perform(number)
+    sleep 0.5 if File.exist?(ENV.fetch("SLOW_WHILE_EXISTS", ""))
+    $stdout.write("ran #{number}\n")
+  end
 end
 
 if Sidekiq.server?
   Sidekiq.configure_server { |config| config.logger = Sidekiq::Logger.new($stderr, level: :warn) }
 elsif ARGV[0] == "work"
   exec "sidekiq", "--require", __FILE__, "--concurrency", "5"
+elsif ARGV[0] == "purge"
+  require "sidekiq/api"
+  Sidekiq::Queue.new.clear
+  Sidekiq::ScheduledSet.new.clear
 else
   $stdin.each_line do |line|
-    Job.perform_async(line.to_i)
-    puts "sent #{line}"
+    number, delay_s = line.split.map(&:to_i)
+    delay_s ? Job.perform_in(delay_s, number) : Job.perform_async(number)
+    puts "sent #{number}"
   rescue DRIVER_ERROR, Errno::ECONNRESET => error # redis-rb does not wrap a reset while it connects.
     puts "error #{error.inspect}"
     sleep 0.1
