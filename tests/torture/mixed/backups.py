@@ -27,6 +27,7 @@ from tests.torture.mixed.connection import Connection
 
 DATABASE = 2
 KEYS = 200
+ELEMENTS = [b"%03d" % number for number in range(200)]
 USE_BRANCH = f"""
 import os, sys, redis
 client = redis.Redis.from_url(os.environ["REDIS_URL"], single_connection_client=True)
@@ -36,6 +37,10 @@ assert values == [b"old %d" % number for number in range({KEYS})], values
 client.flushall()
 """
 """Checks the deleted keys in a branch. Then it deletes everything, which the cluster's checks must not notice."""
+
+
+def _collections(prefix: str) -> list[str]:
+    return [f"{prefix}:{kind}" for kind in ("list", "hash", "set", "zset")]
 
 
 class Backups:
@@ -131,9 +136,10 @@ class Backups:
 
     @contextmanager
     def recovering(self, prefix: str, random: Random, within_s: float) -> Iterator[None]:
-        """Delete keys and write one again. Recover them during the block, which must leave the cluster healthy.
+        """Delete keys and elements, and write some again. Recover them during the block.
 
-        Meanwhile, branches of the cluster and of the archive must have the old values."""
+        Meanwhile, branches of the cluster and of the archive must have the old values. The block must leave the
+        cluster healthy."""
         values = {f"{prefix}:{number}": b"old %d" % number for number in range(KEYS)}
         *_, info = self._ask(
             ["MSET", *(word for pair in values.items() for word in pair)], ["DBSIZE"], ["INFO", "raft"]
@@ -144,9 +150,13 @@ class Backups:
         source = random.choice(([], [self._location]))
         arguments = [*source, f"--until-seq={seq}", f"--match={prefix}:*", "--yes", *self._connection_options()]
         is_over = Event()
+        undo = [*source, "--yes", *self._connection_options()]
+        trimmed, recreated = f"{prefix}-trimmed", f"{prefix}-recreated"
         branch = [f"--until-seq={seq}", "--", sys.executable, "-c", USE_BRANCH, prefix]
         commands = [
             ("recover", arguments),
+            ("recover", [*undo, *self._remove_elements(trimmed, is_whole=False)]),
+            ("recover", [*undo, *self._remove_elements(recreated, is_whole=True), "--merge"]),
             ("branch", [*self._connection_options(), *branch]),
             ("branch", [self._location, *branch]),
         ]
@@ -162,8 +172,52 @@ class Backups:
         for task in tasks:
             task.result()
         self._require(self._ask(["MGET", *values]) == [[*values.values()]], "recover", "has left wrong values")
-        self._counts["recoveries"] += 1
+        self._check_elements(trimmed)
+        self._check_elements(recreated)
+        self._counts["recoveries"] += 3
         self._counts["branches"] += 2
+
+    def _remove_elements(self, prefix: str, *, is_whole: bool) -> list[str]:
+        """Remove half or all of four collections, and write to each again. Return the options that undo the removal."""
+        keys = list_key, hash_key, set_key, sorted_key = _collections(prefix)
+        half = ELEMENTS[: len(ELEMENTS) // 2]
+        trims = [
+            ["LTRIM", list_key, len(half), -1],
+            ["HDEL", hash_key, *half],
+            ["SREM", set_key, *half],
+            ["ZREM", sorted_key, *half],
+        ]
+        replies = self._ask(
+            ["DEL", *keys],
+            ["RPUSH", list_key, *ELEMENTS],
+            ["HSET", hash_key, *(word for each in ELEMENTS for word in (each, "old"))],
+            ["SADD", set_key, *ELEMENTS],
+            ["ZADD", sorted_key, *(word for each in ELEMENTS for word in (1, each))],
+            ["DBSIZE"],
+            ["INFO", "raft"],
+            *([["DEL", *keys]] if is_whole else trims),
+            ["DBSIZE"],
+            ["INFO", "raft"],
+            ["RPUSH", list_key, "new"],
+            ["HSET", hash_key, ELEMENTS[0], "new"],
+            ["SADD", set_key, "new"],
+            ["ZADD", sorted_key, 2, ELEMENTS[0]],
+        )
+        before, after = (parse_info(info.decode())["applied_seq"] for info in (replies[6], replies[-5]))
+        return [f"--undo={before + 1}-{after}", f"--match={prefix}:*"]
+
+    def _check_elements(self, prefix: str) -> None:
+        """Check that each removed element has returned once, and that the later writes have stayed."""
+        list_key, hash_key, set_key, sorted_key = _collections(prefix)
+        first, *others = ELEMENTS
+        for command, expected in (
+            (["LRANGE", list_key, 0, -1], [*ELEMENTS, b"new"]),
+            (["HMGET", hash_key, *ELEMENTS], [b"new", *[b"old"] * len(others)]),
+            (["SMISMEMBER", set_key, *ELEMENTS, "new"], [1] * (len(ELEMENTS) + 1)),
+            (["ZRANGE", sorted_key, 0, -1], [*others, first]),
+        ):
+            [found] = self._ask(command)
+            self._require(found == expected, "recover", f"has left {found} in {command[1]}")
 
     def _repeat(self, tool: str, arguments: list[str], wait_s: float, is_over: Event) -> None:
         """Repeat the command while faults make it fail, as its errors advise."""
