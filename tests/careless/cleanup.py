@@ -25,6 +25,7 @@ class Cleanup:
             r"Run `\. \S+env\.sh`": console.source,
             r"add (\S+) to KVCLIENT_NODES": self.add_address,
             r"its cluster has run on .*\. Run `kvnode restore (\S+)`": self.resume,
+            r"Run `kvnode restore --undo` again": self._undo,
             r"changed only some of the folders": self.finish_restore,
             rf"undone in the folders, but not on {IDS}(?:.* the file (\S+)\.)?": self.undo_servers,
             r"If their data is lost, run `kvnode restore (\S+)`": self.restore,

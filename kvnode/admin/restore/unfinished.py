@@ -35,7 +35,10 @@ def next_step(installation: Installation, view: ClusterView) -> str:
     resume = f"`kvnode restore {shell_path(installation.restore_file)}`"
     if len(lineage.current) > 1 and installation.restore_file.exists():
         return f"A restore or its undo has changed only some of the folders. Run {resume}, with or without --undo."
-    if lineage.earlier and (step := _server_step(installation, past.get(installation.restore_file), old, new, resume)):
+    last = past.get(installation.restore_file)
+    if last and last.identity == installation.pin and last.id not in lineage.current:
+        return "The undo of a restore was interrupted before it changed env.sh. Run `kvnode restore --undo` again."
+    if lineage.earlier and (step := _server_step(installation, last, old, new, resume)):
         return step
     is_source_due = any(each.is_stranger and each.info.cluster_identity == installation.pin for each in view.answers)
     if is_source_due and installation.pin:

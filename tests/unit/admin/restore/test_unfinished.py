@@ -153,3 +153,16 @@ def test_strict_fails_if_a_member_is_down(site):
     site.cluster.crash("ABC".replace(site.cluster.leader, "")[0])
     site.run("status --writes")
     site.run("status --strict", 1)
+
+
+def test_an_undo_that_has_not_reached_the_environment_is_named(site):
+    site.run("restore ../backup")
+    untouched = {path: path.read_bytes() for path in site.folders.glob("operator/env.sh*")}
+    site.run("restore --undo")
+    for path, content in untouched.items():
+        path.write_bytes(content)
+    site.source()
+    assert "Run `kvnode restore --undo` again" in site.run("status", 1)
+    site.run("restore --undo")
+    site.source()
+    site.run("status --strict")
