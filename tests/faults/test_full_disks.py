@@ -6,14 +6,17 @@ when space is freed.
 
 from __future__ import annotations
 
+import re
+import subprocess
 from contextlib import suppress
 
 import pytest
 import redis
 
 from kvnode.log.record import BadRecord
-from tests.support.cluster.harness import Cluster, eventually
+from tests.support.cluster.harness import HANG_S, Cluster, eventually, node_environment, program
 from tests.support.cluster.load import load
+from tests.support.cluster.migration import nodes
 from tests.support.cluster.recovery import check_everywhere
 from tests.support.faults import corruption
 from tests.support.faults.cluster import (
@@ -294,3 +297,23 @@ def test_a_setting_lets_workers_empty_a_queue_that_has_filled_the_disks(small_di
     )
     eventually(work, "the workers have taken every job", 120)
     wait_for_free_space(cluster, *cluster.ids)
+
+
+def test_a_recovery_stops_on_full_disks_and_continues_when_space_is_freed(small_disks: SmallDisks, tmp_path) -> None:
+    cluster, jobs = small_disks, [b"%0500d" % number for number in range(1000)]
+    cluster.client("A").pipeline(transaction=False).rpush("queue", *jobs).flushall().rpush("queue", "new").execute()
+    command = [*program("kvnode"), "recover", *nodes(cluster)]
+    options = {"env": node_environment() | {"XDG_STATE_HOME": str(tmp_path / "state")}, "timeout": HANG_S}
+    listed = subprocess.check_output(command, text=True, **options)  # This saves the history, which a full node drops.
+    command += [*re.search(r"--undo \d+", listed)[0].split(), "--merge", "--yes"]
+    for id in cluster.ids:
+        cluster.fill(id, FREE_BYTES)
+    for id in cluster.ids:
+        eventually(lambda: cluster.ask(id, "SET", "probe", "x") == "MISCONF", f"{id} refuses writes")  # noqa: B023
+    refused = subprocess.run(command, capture_output=True, text=True, check=False, **options)
+    assert (refused.returncode, "free some disk space" in refused.stderr) == (1, True), refused.stderr
+    for id in cluster.ids:
+        cluster.free_space(id)
+    wait_for_free_space(cluster, *cluster.ids)
+    subprocess.run(command, check=True, **options)
+    assert cluster.client("A").lrange("queue", 0, -1) == [*jobs, b"new"]
