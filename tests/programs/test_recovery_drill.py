@@ -186,7 +186,9 @@ def test_every_job_of_a_running_application_runs(
             ran_before = drill.numbers("work", "ran")
             drill.make(mistake)
             sent_before = set(drill.numbers("produce", "sent"))
-            time.sleep(UNNOTICED_S)
+            time.sleep(UNNOTICED_S / 2)
+            finished_unaided = drill.application.jobs_run()
+            time.sleep(UNNOTICED_S / 2)
             ran_unaided = drill.application.jobs_run()
             assert ran_unaided - sent_before, "the application has stopped"
             assert waiting - ran_unaided, "the mistake has removed no job"
@@ -200,7 +202,8 @@ def test_every_job_of_a_running_application_runs(
     print(f"{len(runs)} jobs, {drill.operator.faults} faults, repeated: {sorted(repeated)}")
     assert max(runs.values()) <= 2
     if (library, mistake) == ("celery", "flushall"):
-        repeated -= scheduled_first  # A Celery worker takes a scheduled job at once, and holds it until it is due.
+        assert not repeated & finished_unaided
+        repeated -= scheduled_first  # A Celery worker holds these, and may finish them between preview and write.
     in_flight_max = 0 if mistake == "purge" else drill.library.in_flight_max  # A purge spares the jobs in flight.
     acknowledged_before = set(ran_before[::-1][in_flight_max:])
     assert repeated <= (sent_before & ran_unaided) - acknowledged_before

@@ -22,6 +22,7 @@ plan.py         chooses what to write, and in which order
 differences.py  compares old values with the cluster's
 job_data.py     recognizes the queues whose jobs' data is not written
 bullmq.py       the rules for BullMQ's queues
+celery.py       leaves out the tasks of Celery that have finished since a flush
 rq.py           finds the recovered jobs of RQ that are in no queue
 for_branch.py   saves the queues and streams that cannot return
 frames.py       the format of plans and other private files

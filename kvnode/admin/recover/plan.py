@@ -15,6 +15,7 @@ from pathlib import Path
 from kvclient.migration.pieces import HASH, LIST, SET, STREAM, STRING, ZSET
 from kvclient.migration.servers.server import Server
 from kvnode.admin.recover.bullmq import Queues
+from kvnode.admin.recover.celery import without_finished_tasks
 from kvnode.admin.recover.differences import Change, change_of, differing, live_types, lowered_integers
 from kvnode.admin.recover.frames import read_frames, writing_frames
 from kvnode.admin.recover.job_data import MissingData
@@ -89,6 +90,8 @@ class Planner:
     def write(self, path: Path, lost: Iterable[StoredKey]) -> None:
         preview, queues = self.preview, self._queues
         waiting = WaitingJobs()
+        if self._undo.point.undone and not self._undo.again:
+            lost = without_finished_tasks(self._server, lost)
         self._sort(map(waiting.examine, map(queues.examine, lost)))
         if self._undo.point.undone:
             preview.unqueued = waiting.in_no_queue(self._server, self._undo.affected.scope)

@@ -1,5 +1,6 @@
 """Tests recoveries into keys that the application has gone on writing."""
 
+import json
 import re
 import shlex
 import subprocess
@@ -250,6 +251,15 @@ def test_trimmed_elements_return_to_their_ends_after_a_later_push(client):
     client.rpush("queue", "new")
     assert "not at their old positions" in recover("--undo", seq, "--yes")
     assert drain(client) == [*OLD[:15], b"new", *OLD[15:]]
+
+
+def test_a_celery_task_that_has_finished_since_the_flush_does_not_return(client):
+    tasks = {id: json.dumps([{"headers": {"id": id}}, "", "celery"]) for id in ("SUCCESS", "RETRY", "held")}
+    client.hset("unacked", mapping=tasks | {"other": b"\xff"})
+    client.flushall()
+    client.mset({f"celery-task-meta-{status}": json.dumps({"status": status}) for status in ("SUCCESS", "RETRY")})
+    recover(*UNDO)
+    assert sorted(client.hkeys("unacked")) == [b"RETRY", b"held", b"other"]
 
 
 def old_stream(client):
