@@ -87,7 +87,7 @@ class Folder:
         found = [(self.path / name[0], (int(name[1]), int(name[2]))) for name in names]
         return dict(sorted(found, key=lambda each: each[0].stat().st_mtime, reverse=True))
 
-    def keep_log(self, fetched: Path, source: LogSource) -> Path:
+    def keep_log(self, fetched: Path, source: LogSource, *, in_use: str) -> Path:
         """Safety: An older file may be the only copy of the deleted keys, so it stays unless this one contains it."""
         if identity_of(source) != self.path.name:
             raise OtherCluster("the cluster's identity has changed while its log was being saved")
@@ -100,7 +100,8 @@ class Folder:
                     contained.append(other)
         self._keep(fetched, path)
         for other in contained:
-            other.unlink()
+            if str(other.resolve()) != in_use:
+                other.unlink()
         return path
 
     def plan_of(self, job: Job) -> Path:

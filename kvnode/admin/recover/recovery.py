@@ -85,13 +85,13 @@ class Recovery:
         self._newest: BackupFile | None = None
         self._other_markers: set[Name] = set()
 
-    def save_log(self) -> BackupFile:
+    def save_log(self, *, in_use: str = "") -> BackupFile:
         """Safety: The recovery's own writes can compact the log, so it is saved before the first of them."""
         self._server.ask(0, b"DBSIZE")  # This waits for a leader.
         fetched = self._folder.work / "log"
         fetch_committed_log(self._connector, self._addresses, fetched, self._reporter)
         verified = VerifiedBackup(REAL, fetched)
-        path = self._folder.keep_log(fetched, verified.source(fetched))
+        path = self._folder.keep_log(fetched, verified.source(fetched), in_use=in_use)
         self._reporter.note(f"the log is saved as {path}. It has all data, so delete it when you are done")
         for earlier in [each for each in self._folder.logs() if each != path][:NAMED_LOGS_MAX]:
             self._reporter.note(f"to search an earlier log, run: kvnode recover {shlex.quote(str(earlier))}")
@@ -172,7 +172,7 @@ class Recovery:
             own = {path.stem for path in self._folder.ledgers()} | {each.run for each in self._folder.unsettled()}
             # Safety: Only the cluster's log shows what a colleague has recovered since the source ends.
             if runs_since(self._server, seq, Markers(self._server, job).prefixes) - own:
-                self._newest = self.save_log()
+                self._newest = self.save_log(in_use=request.source.absolute)
         if self._newest and self._newest.path != point.source.path:
             yield from self._newest.read_recent().records_after(seq)
 

@@ -76,7 +76,7 @@ def test_each_listed_command_undoes_only_its_deletion(single, client):
     assert len(saved("*.backup")) == 1
 
 
-@pytest.mark.parametrize(("name", "word"), [("string", b"string"), ("list", b"list"), ("large", b"RENAME")])
+@pytest.mark.parametrize(("name", "word"), [("string", b"string"), ("list", b"list"), ("large", b"PERSIST")])
 def test_a_key_that_a_client_creates_at_the_last_moment_stays(client, name, word):
     write_keys(client, name, "string beside it")
     client.flushall()
@@ -138,7 +138,7 @@ def test_receipts_are_not_copied(make_cluster):
     assert '1 key missing: "jobs"\n' in recover("--until-seq", seq, "--yes", *nodes(cluster))
 
 
-@pytest.mark.parametrize(("name", "word"), [("string", b"string"), ("list", b"list"), ("large", b"RENAME")])
+@pytest.mark.parametrize(("name", "word"), [("string", b"string"), ("list", b"list"), ("large", b"PERSIST")])
 def test_a_consumed_key_is_not_written_twice(client, name, word):
     for failure, code in ((Interrupted, 0), (KeyboardInterrupt, 130)):
 
