@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from kvnode.admin.errors import Refusal
-from kvnode.admin.recover.deletions import Scope
-from kvnode.admin.recover.history import Wanted, find_point
+from kvnode.admin.recover.history import find_point, wanted_by
+from kvnode.admin.recover.selection import Scope
 from kvnode.admin.sources.places import DataDirectory
 from kvnode.cli.progress import REPORTER
 from tests.support.cli.small_logs import FIRST, flip
@@ -31,4 +31,4 @@ def test_a_backup_with_the_log_warns_that_it_starts_later(tools):
 def test_recover_names_the_gap(tools):
     assert "only a part of A is searched, because it has a gap" in tools.run("recover A")
     with pytest.raises(Refusal, match=f"and then has a gap: .*{FIRST}"):
-        find_point(DataDirectory(Path("A"), REPORTER), Wanted(undone=range(10, 11)), Scope(None, None), REPORTER)
+        find_point(DataDirectory(Path("A"), REPORTER), wanted_by("--undo 10"), Scope(None, None), REPORTER)

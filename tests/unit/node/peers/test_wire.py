@@ -15,6 +15,7 @@ from kvnode.log.record import encode as encode_record
 from kvnode.net.frames import FrameError, Frames
 from kvnode.node.disk_ops import DAMAGED, DIFFERS, ENDS
 from kvnode.node.peers import wire
+from kvnode.node.protocol.reports import ARCHIVE_STATES
 from kvnode.raft import messages as m
 
 KINDS = [kind for kind in wire._TYPES if kind is not m.Append]
@@ -65,6 +66,7 @@ def message_of(kind: type[Any]) -> st.SearchStrategy[Any]:
     values |= {name: TERMS for name in values if "term" in name or name.endswith("_ms")}
     values |= {name: CHECKSUMS for name in values if name.endswith("checksum")}
     values |= {name: VALUES[bytes].map(bytes.hex) for name in values if name == "password_hash"}
+    values |= {name: st.sampled_from(ARCHIVE_STATES) for name in values if name == "archive_state"}
     if kind in (wire.StatusQuery, wire.StatusReport):
         values |= {name: STATUS_VALUES[hints[name]] for name in values if hints[name] in STATUS_VALUES}
     if kind is not wire.Fetched:
@@ -116,6 +118,7 @@ JUNK = [None, True, False, 0, -1, 2**63, 2**64 - 1, 1.0, "1", b"1", [], [1], {},
 @given(data=st.data())
 def test_a_field_of_a_wrong_type_or_out_of_range_is_refused(kind: type[Any], data: st.DataObject) -> None:
     good, hints = array(data.draw(message_of(kind))), get_type_hints(kind)
+    assert type(wire.decode(msgpack.packb(good))) is kind
     for position, field in enumerate(fields(kind), start=1):
         for junk in (value for value in JUNK if not _fits(value, hints[field.name])):
             # A long message is scanned for maps before its kind is read.
