@@ -27,7 +27,7 @@ PULSE_BYTES: Final = 16 * 1024
 STEP_EFFECTS: Final = 32
 QUICK_VERBS: Final = frozenset(
     {"SET", "UPD", "DEL", "EXPIREAT", "HSET", "HDEL", "SADD", "SREM", "ZADD", "ZREM", "LPUSH", "RPUSH", "XADD"}
-    | {"HEXPIREAT"}
+    | {"HEXPIREAT", "EVICT"}
 )
 """Up to STEP_EFFECTS of these are timed together, if each has few fields. Any other effect ends a step, because its
 size in the log says nothing about its cost."""

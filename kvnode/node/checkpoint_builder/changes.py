@@ -178,7 +178,7 @@ class KeyChanges:
         """Add the next entry if it is an effect on keys, and return whether it is."""
         if verb == "SET":
             self._changes[entry[1]] = entry[2]
-        elif verb == "DEL":
+        elif verb == "DEL" or verb == "EVICT":
             self._changes[entry[1]] = None
         elif verb in KEY_EFFECTS:
             self._edit(verb, entry)
