@@ -212,6 +212,26 @@ groups:
             The archive is {{ $value | humanizeDuration }} behind. Start `kvnode archive`, or read its errors. If you no
             longer archive this cluster, run `kvnode config unset archive_lag_warn_ms`.
 
+  - name: kvnode-queues
+    rules:
+      # Only the leader counts, because a partitioned member sees no pops. A worker with a long job is busy.
+      # A queue has no series until its first job, so one that was not there 30 minutes ago has grown too.
+      - alert: KvnodeQueueNotConsumed
+        expr: >-
+          max by (job, namespace, cluster, db, library, queue, group) (
+            (kvnode_queue_depth > min_over_time(kvnode_queue_depth[30m])
+              or (kvnode_queue_depth unless kvnode_queue_depth offset 30m))
+            and kvnode_queue_unconsumed_seconds > 300
+            and kvnode_queue_busy_workers == 0
+            and on (job, namespace, cluster, instance) kvnode_is_leader == 1
+          )
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            A {{ $labels.library }} queue in database {{ $labels.db }} has grown to {{ $value }} jobs, and no worker
+            takes them. Run `kvnode usage`, and start its workers or resume it.
+
   - name: kvnode-security
     rules:
       - alert: KvnodeCertificateExpiring

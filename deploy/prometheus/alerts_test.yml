@@ -367,3 +367,35 @@ tests:
         eval_time: 6m
         exp_samples:
           - {labels: '{alertname="KvnodeReloadFailed",cluster="bad",instance="a"}', value: 1}
+
+  - name: a queue grows and is not consumed, unlike one with slow or busy workers, an old one and a follower's view
+    interval: 1m
+    input_series:
+      - {series: 'kvnode_is_leader{job="kvnode",cluster="bad",instance="a"}', values: 1x60}
+      - {series: 'kvnode_is_leader{job="kvnode",cluster="ok",instance="a"}', values: 1x60}
+      - {series: 'kvnode_is_leader{job="kvnode",cluster="ok",instance="b"}', values: 0x60}
+      - {series: 'kvnode_queue_depth{job="kvnode",cluster="bad",instance="a",queue="down"}', values: 0x39 0+50x20}
+      - {series: 'kvnode_queue_unconsumed_seconds{job="kvnode",cluster="bad",instance="a",queue="down"}', values: 0x39 0+60x20}
+      - {series: 'kvnode_queue_busy_workers{job="kvnode",cluster="bad",instance="a",queue="down"}', values: 0x60}
+      - {series: 'kvnode_queue_depth{job="kvnode",cluster="bad",instance="a",queue="new"}', values: _x40 20000x20}
+      - {series: 'kvnode_queue_unconsumed_seconds{job="kvnode",cluster="bad",instance="a",queue="new"}', values: _x40 0+60x20}
+      - {series: 'kvnode_queue_busy_workers{job="kvnode",cluster="bad",instance="a",queue="new"}', values: _x40 0x20}
+      - {series: 'kvnode_queue_depth{job="kvnode",cluster="ok",instance="a",queue="slow"}', values: 0+50x60}
+      - {series: 'kvnode_queue_unconsumed_seconds{job="kvnode",cluster="ok",instance="a",queue="slow"}', values: 20x60}
+      - {series: 'kvnode_queue_busy_workers{job="kvnode",cluster="ok",instance="a",queue="slow"}', values: 0x60}
+      - {series: 'kvnode_queue_depth{job="kvnode",cluster="ok",instance="a",queue="busy"}', values: 0+50x60}
+      - {series: 'kvnode_queue_unconsumed_seconds{job="kvnode",cluster="ok",instance="a",queue="busy"}', values: 0+60x60}
+      - {series: 'kvnode_queue_busy_workers{job="kvnode",cluster="ok",instance="a",queue="busy"}', values: 4x60}
+      - {series: 'kvnode_queue_depth{job="kvnode",cluster="ok",instance="a",queue="old"}', values: 7x60}
+      - {series: 'kvnode_queue_unconsumed_seconds{job="kvnode",cluster="ok",instance="a",queue="old"}', values: 0+60x60}
+      - {series: 'kvnode_queue_busy_workers{job="kvnode",cluster="ok",instance="a",queue="old"}', values: 0x60}
+      - {series: 'kvnode_queue_depth{job="kvnode",cluster="ok",instance="b",queue="stale"}', values: 0+50x60}
+      - {series: 'kvnode_queue_unconsumed_seconds{job="kvnode",cluster="ok",instance="b",queue="stale"}', values: 0+60x60}
+      - {series: 'kvnode_queue_busy_workers{job="kvnode",cluster="ok",instance="b",queue="stale"}', values: 0x60}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 49m, exp_samples: []}
+      - expr: count by (alertname, cluster, queue) (ALERTS{alertstate="firing"})
+        eval_time: 52m
+        exp_samples:
+          - {labels: '{alertname="KvnodeQueueNotConsumed",cluster="bad",queue="down"}', value: 1}
+          - {labels: '{alertname="KvnodeQueueNotConsumed",cluster="bad",queue="new"}', value: 1}

@@ -31,6 +31,7 @@ PACKAGES = {
         "start",
         "cluster",
         "status",
+        "usage",
         "transfer-leader",
         "member",
         "replace-member",

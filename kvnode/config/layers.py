@@ -24,6 +24,7 @@ CLUSTER_SETTINGS: Final = (
     "close_when_unavailable",
     "cluster_protocol",
     "cluster_version_max",
+    "http_key_names",
     "key_bytes_max",
     "pattern_bytes_max",
     "report_as_master",

@@ -80,6 +80,7 @@ class Config:
         "", "host to bind all ports but HTTP to, such as 0.0.0.0 or ::; if empty, this member's own hosts"
     )
     http: str = _setting("", "address for metrics, probes and the live page: HOST:PORT, or :PORT for loopback")
+    http_key_names: int = _setting(0, "show the names of keys and queues on the HTTP port even without a login", 0, 1)
     protected: int = _setting(0, "refuse to run with an unprotected port that is not on loopback", 0, 1)
     password_file: str = _setting("", "file with the password of the default user; or set KVNODE_PASSWORD")
     acl_file: str = _setting("", "file with users and their permissions, in Redis's ACL syntax")

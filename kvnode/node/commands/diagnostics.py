@@ -1,13 +1,15 @@
-"""Commands that diagnose a running node: MONITOR, SLOWLOG, LATENCY, MEMORY STATS, MODULE LIST and DEBUG DIGEST."""
+"""Commands that diagnose a node: MONITOR, SLOWLOG, LATENCY, MEMORY STATS, USAGE, MODULE LIST and DEBUG DIGEST."""
 
 from __future__ import annotations
 
+import json
 from itertools import islice
 from typing import Any, Final
 
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.monitoring import info
 from kvnode.node.sessions.session import Session
+from kvnode.node.usage.report import usage_report
 from kvnode.reply import OK, CommandError, Reply, Verbatim
 from kvnode.store.digest import digest
 from kvnode.store.execution.arguments import parse_int64
@@ -105,6 +107,20 @@ def memory_stats(host: NodeHost, session: Session, args: Command) -> Reply:
         "keys.count": len(host.store.keyspace),
         "dataset.bytes": host.store.keyspace.memory,
     }
+
+
+@command(
+    "USAGE max-age-ms:int",
+    "session no_multi retryable @dangerous",
+    "Return this node's report for `kvnode usage` as JSON, or null if it is still examining its keys",
+    complexity="O(N) for N keys in the store, unless they were examined within max-age-ms",
+)
+def usage(host: NodeHost, session: Session, args: Command) -> LongCommand:
+    age_ms_max = parse_int64(args[1])
+    if age_ms_max < 0:
+        raise CommandError("ERR the age must not be negative")
+    is_ready = yield from host.usage.hurry(age_ms_max)
+    return json.dumps(usage_report(host.usage, session.login.permissions)).encode() if is_ready else None
 
 
 @command("MODULE|LIST", "session", "Return an empty list, because kvnode has no modules")

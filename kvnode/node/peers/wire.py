@@ -42,6 +42,8 @@ from kvnode.node.protocol.peers import (
     IdentityAdopted,
     OriginAdopted,
     UnprotectedQueues,
+    WorkerCounts,
+    WorkerCountsWanted,
     WorkerHosts,
 )
 from kvnode.node.protocol.pubsub import KINDS, SubscriberCounts
@@ -142,6 +144,8 @@ Message = (
     | ArchiveProgress
     | WorkerHosts
     | ArchiverReport
+    | WorkerCountsWanted
+    | WorkerCounts
 )
 RecordsMessage = Fetch | Fetched | FetchCheckpoint | CheckpointPiece
 _RECORDS: Final = (Fetch, FetchCheckpoint, Fetched, CheckpointPiece)
@@ -164,6 +168,7 @@ _DATA: Final[tuple[type[Any], ...]] = (
     RelayReply,
     UnprotectedQueues,
     WorkerHosts,
+    WorkerCounts,
 )
 _CHANNELS: Final[dict[type[Any], str]] = {
     kind: DATA if issubclass(kind, _DATA) else RECORDS if issubclass(kind, _RECORDS) else CONTROL for kind in _TYPES
@@ -222,6 +227,7 @@ _BY_NAME: Final[dict[str, Rule]] = {
     "command": some(is_a(bytes), 1),
     "password_hash": lambda value: type(value) is str and value.isascii(),
     "hosts": some(is_a(str), 1),
+    "workers": some(row_of(number(bits=4), is_a(str), is_a(bytes), is_a(bytes), is_number, is_number)),
     "sources": some(is_a(bytes)),
     "outcomes": some(row_of(is_number, is_number, is_a(bytes), is_number)),
     "request_ids": some(is_number, 1, REQUESTS_MAX),

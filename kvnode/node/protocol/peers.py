@@ -61,3 +61,18 @@ class WorkerHosts:
     """IP addresses from which the sender's clients fetch jobs. It needs cluster version 5."""
 
     hosts: list[str]
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerCountsWanted:
+    """Asks for WorkerCounts. It needs cluster version 5."""
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerCounts:
+    """The workers among the sender's clients. Unless `is_complete`, they serve more queues than fit in one message.
+
+    `workers` has rows of [database, library, queue, stream group, waiting workers, busy workers]."""
+
+    workers: list[list[Any]]
+    is_complete: bool

@@ -10,13 +10,13 @@ from collections.abc import Iterator
 from typing import Final
 
 from kvnode import versions
+from kvnode.access.key_names import may_see_name
 from kvnode.access.patterns import PatternSet
 from kvnode.access.permissions import Permissions
 from kvnode.config.parsing import key_patterns
 from kvnode.node.context import NodeContext
 from kvnode.node.peers.peers import Peers
 from kvnode.node.protocol.peers import UnprotectedQueues
-from kvnode.store.command_table import resolve
 from kvnode.store.execution.blocking import AnyElement, Wait
 
 CELERY: Final = b"@celery"
@@ -37,12 +37,17 @@ Queue = tuple[int, bytes, bool]
 
 def is_celery_pop(name: bytes, keys: list[bytes]) -> bool:
     """Whether a BRPOP names some queues, and then all of them again with a separator and each of rising priorities."""
+    return count_celery_queues(name, keys) > 0
+
+
+def count_celery_queues(name: bytes, keys: list[bytes]) -> int:
+    """Return how many queues a pop of Celery names, or 0 for any other command."""
     if len(keys) < CELERY_PRIORITIES_MIN or name.upper() != b"BRPOP":
-        return False
+        return 0
     for count in range(1, len(keys) // CELERY_PRIORITIES_MIN + 1):
         if len(keys) % count == 0 and keys[count].startswith(keys[0]) and _repeats_by_priority(keys, keys[:count]):
-            return True
-    return False
+            return count
+    return 0
 
 
 def _repeats_by_priority(keys: list[bytes], queues: list[bytes]) -> bool:
@@ -157,9 +162,5 @@ class Queues:
 
 
 def _may_read(permissions: Permissions, queue: Queue) -> bool:
-    """Safety: A key's name is data, which permission for INFO alone does not reveal."""
     database, key, is_sorted_set = queue
-    commands = [[b"ZRANGE" if is_sorted_set else b"LRANGE", key, b"0", b"0"]]
-    if database:
-        commands.append([b"SELECT", b"%d" % database])
-    return all(permissions.check(resolve(command), command) is None for command in commands)
+    return may_see_name(permissions, database, key, "zset" if is_sorted_set else "list")

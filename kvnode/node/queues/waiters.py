@@ -44,6 +44,9 @@ STALE_TIMERS_MAX: Final = 1_000
 DEMAND_BYTES: Final = 800
 """The memory that a waiter takes for each of its keys."""
 MANY_DEMANDS: Final = 100
+LAST_WAIT_BYTES_MAX: Final = 64 * 1024
+ARGUMENT_BYTES: Final = 100
+"""A connection's last blocking command is kept if its arguments, each with this overhead, are within the limit."""
 
 
 class Waiter:
@@ -92,6 +95,8 @@ class Waiters:
         self, node: NodeContext, sessions: Sessions, protection: Queues, receipts: Receipts, workers: Workers
     ) -> None:
         self.count = 0
+        self.last_waits: dict[Session, tuple[int, Wait]] = {}
+        """Each connection's last blocking command, with its database. It shows which queues a busy worker serves."""
         self.protection = protection
         self._receipts = receipts
         self.workers = workers
@@ -126,7 +131,15 @@ class Waiters:
             self._add_timer(waiter)
         if wait.question is None:
             self._join_queues(waiter)
+        self._remember(waiter)
         self._attempt(waiter)
+
+    def _remember(self, waiter: Waiter) -> None:
+        size = 0
+        for argument in waiter.wait.attempt:
+            size += ARGUMENT_BYTES + len(argument)
+        if size <= LAST_WAIT_BYTES_MAX:
+            self.last_waits[waiter.session] = waiter.database, waiter.wait
 
     # Queues
 
@@ -353,6 +366,7 @@ class Waiters:
 
     def disconnect(self, session: Session) -> None:
         """Safety: The end of a client's input ends its wait. Otherwise a dead client would take an element."""
+        self.last_waits.pop(session, None)
         waiter = self._waiters.get(session.id)
         if waiter is not None:
             self._stop(waiter, CLOSE)

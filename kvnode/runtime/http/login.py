@@ -13,6 +13,7 @@ from ipaddress import ip_address
 from typing import Final
 
 from kvnode.access.denials import AUTH, Denial
+from kvnode.access.permissions import Permissions
 from kvnode.access.state import TOO_MANY_GUESSES, Access, Throttled
 from kvnode.access.users import DEFAULT, User, hash_password
 from kvnode.config.config import Config
@@ -60,6 +61,13 @@ def admit(request: HttpRequest, access: Access, config: Config, *, is_cut_off: b
             return NO_LOGIN
         user = anonymous
     return FOREIGN_HOST if not user.needs_password and _may_be_rebound(request, config) else user
+
+
+def permissions_for_names(user: User, config: Config) -> Permissions | None:
+    """Return the permissions that decide which key names an admitted user sees, or None if it sees none.
+
+    Safety: A user without a password has not logged in, even if the request has credentials, because any would do."""
+    return user.permissions if user.needs_password or config.http_key_names else None
 
 
 def _log_in(request: HttpRequest, access: Access, encoded: bytes) -> User | HttpResponse:

@@ -2,6 +2,8 @@
 
 A scrape reads counters that the node keeps anyway, so its cost does not depend on the amount of data. A value that is
 unknown, such as a log position during loading, is left out rather than reported as 0.
+
+Only the queues need more work, which the node does in the background (node/usage/usage.py).
 """
 
 from __future__ import annotations
@@ -15,12 +17,14 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
+from kvnode.access.permissions import Permissions
 from kvnode.config.config import Config
 from kvnode.latencies import BOUNDS_US, Latencies
 from kvnode.node.node import Node
 from kvnode.node.repair.repair_mode import RepairMode
+from kvnode.node.usage.report import queue_rows
 from kvnode.runtime.connections import Hub
-from kvnode.runtime.http.metrics_table import DEFINITIONS, HISTOGRAMS, INFO_HELP, STATES
+from kvnode.runtime.http.metrics_table import DEFINITIONS, HISTOGRAMS, INFO_HELP, QUEUE_LABELS, QUEUE_METRICS, STATES
 from kvnode.runtime.http.process_metrics import ProcessMetrics
 from kvnode.runtime.loading import PROGRESS
 from kvnode.versions import RELEASE
@@ -35,6 +39,16 @@ Values = Iterator[tuple[str, float | Mapping[str, float]]]
 """Metric names without the prefix, each with its value or with one value for each value of its label."""
 
 
+class _Scrape(Collector):
+    """The metrics of one request, which depend on its user."""
+
+    def __init__(self, metrics: Iterator[Metric]) -> None:
+        self._metrics = metrics
+
+    def collect(self) -> Iterator[Metric]:
+        return self._metrics
+
+
 class Metrics(Collector):
     """The source of /metrics. Create one for each process."""
 
@@ -45,12 +59,13 @@ class Metrics(Collector):
         self._registry.register(self)
         self._registry.register(ProcessMetrics())
 
-    def render(self, accept: str) -> tuple[bytes, str]:
+    def render(self, accept: str, names: Permissions | None) -> tuple[bytes, str]:
         """Return the body and its content type: OpenMetrics if the Accept header lists it, or else the text format."""
         accepted = (each.partition(";")[0].strip().lower() for each in accept.split(","))
         # The library would copy parameters of the header into the content type.
         encode, content_type = choose_encoder(OPENMETRICS if OPENMETRICS in accepted else "")
-        return encode(self._registry), content_type
+        node = self._hub.running_node()
+        return encode(_Scrape(chain(self._registry.collect(), _queues(node, names) if node else ()))), content_type
 
     def collect(self) -> Iterator[Metric]:
         hub = self._hub
@@ -167,6 +182,19 @@ def _usage(node: Node) -> Values:
     yield "commands_total", {name: calls.calls for name, calls in commands.items()}
     yield "command_errors_total", {name: calls.failed + calls.rejected for name, calls in commands.items()}
     yield "limit_errors_total", node.context.stats.errors.limits
+
+
+def _queues(node: Node, names: Permissions | None) -> Iterator[Metric]:
+    """The values are those of the last measurement, so the first scrape after a long pause has none."""
+    node.usage.watch()
+    rows = queue_rows(node.usage, names)
+    for name, (description, field) in QUEUE_METRICS.items():
+        family = GaugeMetricFamily(PREFIX + name, description, labels=QUEUE_LABELS)
+        for row in rows if node.usage.headcount.is_complete or not field.endswith("_workers") else ():
+            queue = f"(hidden {row['number']})" if row["name"] is None else row["name"]
+            value = row[field] / 1000 if field.endswith("_ms") else row[field]
+            family.add_metric((str(row["db"]), row["library"], queue, row["group"] or ""), value)
+        yield family
 
 
 def _security(hub: Hub) -> Values:

@@ -23,6 +23,14 @@ HISTOGRAMS: Final = {
     "fsync_duration_seconds": "Duration of the fsyncs of the log and its metadata files.",
     "commit_duration_seconds": "Time from append to commit of the batches that this node committed as leader.",
 }
+QUEUE_LABELS: Final = ("db", "library", "queue", "group")
+QUEUE_METRICS: Final = {
+    "queue_depth": ("Jobs that wait in a queue.", "depth"),
+    "queue_unconsumed_seconds": ("How long this node has seen jobs wait in a queue, and none leave.", "unconsumed_ms"),
+    "queue_waiting_workers": ("Connections at all members that are blocked on a queue.", "waiting_workers"),
+    "queue_busy_workers": ("Connections at all members that fetch from a queue, and are not blocked.", "busy_workers"),
+}
+"""Each has its help text and its field in node/usage/report.py."""
 STATES: Final = {
     "loading": "loading",
     "repairing": "repairing",

@@ -10,10 +10,11 @@ from pathlib import Path
 from typing import Any, Final
 
 from kvnode import log_events
+from kvnode.access.permissions import Permissions
 from kvnode.access.users import User
 from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.connections import Hub
-from kvnode.runtime.http.login import admit
+from kvnode.runtime.http.login import admit, permissions_for_names
 from kvnode.runtime.http.messages import Deferred, HttpRequest, HttpResponse, error_response, json_response
 from kvnode.runtime.http.metrics import Metrics
 from kvnode.runtime.http.status import ClusterStatus
@@ -22,7 +23,7 @@ from kvnode.runtime.http.survey import login_for_users
 REUSE_S: Final = 0.1
 """A rendered body is reused for this long."""
 REUSED_MAX: Final = 8
-"""Limit on the bodies that are kept. /metrics has one for each Accept header."""
+"""Limit on the bodies that are kept. /metrics has one for each Accept header and user."""
 ERROR_INTERVAL_S: Final = 60.0
 """Minimum interval between log lines about errors at the same path."""
 CONTENT_TYPES: Final = {".html": "text/html", ".js": "text/javascript", ".css": "text/css"}
@@ -38,10 +39,11 @@ class Routes:
     def __init__(self, hub: Hub, status: ClusterStatus, logger: Any) -> None:
         self._hub = hub
         self._logger = logger
-        self._reused: dict[tuple[str, str], tuple[float, HttpResponse]] = {}
+        self._reused: dict[tuple[str, str, Permissions | None], tuple[float, HttpResponse]] = {}
         self._next_error_s: dict[str, float] = {}
         self._probes: dict[str, Handler] = {"/healthz": self._health, "/readyz": self._readiness}
-        self._pages: dict[str, Handler] = {"/metrics": self._get_metrics, **_read_files()}
+        self._pages: dict[str, Handler] = _read_files()
+        self._reports = {"/metrics": self._get_metrics, "/status": self._get_status}
         self._metrics = Metrics(hub)
         self._status = status
 
@@ -50,14 +52,14 @@ class Routes:
         try:
             if path in self._probes:
                 return self._probes[path](request)
-            if path not in self._pages and path != "/status":
+            if path not in self._pages and path not in self._reports:
                 return NOT_FOUND
             node = self._hub.running_node()
             is_cut_off = node is not None and node.sessions.deadlines.is_cut_off
             user = admit(request, self._hub.access, self._hub.config, is_cut_off=is_cut_off)
             if isinstance(user, HttpResponse):
                 return user
-            return self._get_status(user) if path == "/status" else self._pages[path](request)
+            return self._reports[path](request, user) if path in self._reports else self._pages[path](request)
         except Exception as error:  # A handler only reads the node's state, so the node can go on.
             return self._failed(path, error)
 
@@ -67,30 +69,35 @@ class Routes:
             self._logger.error(log_events.HTTP_REQUEST_FAILED, path=path, reason=repr(error))
         return FAILED
 
-    def _reuse(self, path: str, variant: str, render: Callable[[], HttpResponse]) -> HttpResponse:
-        expires_s, response = self._reused.get((path, variant), (0.0, None))
+    def _reuse(
+        self, path: str, variant: str, names: Permissions | None, render: Callable[[], HttpResponse]
+    ) -> HttpResponse:
+        """Safety: A body is reused only for users who may see the same key names."""
+        key = path, variant, names
+        expires_s, response = self._reused.get(key, (0.0, None))
         if response is None or time.monotonic() >= expires_s:
             response = render()
             if len(self._reused) >= REUSED_MAX:
                 self._reused.clear()
-            self._reused[path, variant] = (time.monotonic() + REUSE_S, response)
+            self._reused[key] = (time.monotonic() + REUSE_S, response)
         return response
 
-    def _get_metrics(self, request: HttpRequest) -> HttpResponse:
+    def _get_metrics(self, request: HttpRequest, user: User) -> HttpResponse | Deferred:
         accept = request.headers.get(b"accept", b"").decode("latin-1")
-        return self._reuse(request.path, accept, lambda: HttpResponse(HTTPStatus.OK, *self._metrics.render(accept)))
+        names = permissions_for_names(user, self._hub.config)
+        render = partial(self._metrics.render, accept, names)
+        return self._reuse(request.path, accept, names, lambda: HttpResponse(HTTPStatus.OK, *render()))
 
-    def _get_status(self, user: User) -> HttpResponse | Deferred:
+    def _get_status(self, request: HttpRequest, user: User) -> HttpResponse | Deferred:
         answered = self._status.refresh(login_for_users(user))
         return self._render_status(user) if answered is None else Deferred(answered, partial(self._render_status, user))
 
     def _render_status(self, user: User) -> HttpResponse:
-        """Safety: A body is reused only for users who may see the same keys and users."""
+        """Safety: A body is reused only for users who may see the same users."""
         try:
-            node = self._hub.running_node()
-            shown = node.services.queues.unprotected(user.permissions) if node else [], login_for_users(user)
-            document = partial(self._status.document, *shown)
-            return self._reuse("/status", str(shown), lambda: json_response(HTTPStatus.OK, document()))
+            names, login = permissions_for_names(user, self._hub.config), login_for_users(user)
+            document = partial(self._status.document, names, login)
+            return self._reuse("/status", str(login), names, lambda: json_response(HTTPStatus.OK, document()))
         except Exception as error:  # A deferred response is rendered outside `respond`.
             return self._failed("/status", error)
 

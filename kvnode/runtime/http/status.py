@@ -1,4 +1,4 @@
-"""Builds the document of /status: the state of all members, the warnings and the recent events.
+"""Builds the document of /status: the state of all members, the warnings, the usage and the recent events.
 
 Peers are queried only on behalf of a request, and at most once per ROUND_MS however many requests there are.
 """
@@ -10,11 +10,13 @@ import time
 from math import inf
 from typing import Final
 
+from kvnode.access.permissions import UNRESTRICTED, Permissions
 from kvnode.node import events as ev
 from kvnode.node.monitoring.reports.reporter import REPORTED_FIELDS
 from kvnode.node.monitoring.reports.timeline import TimelineEvent
 from kvnode.node.peers.wire import CONTROL
 from kvnode.node.protocol.reports import StatusQuery, StatusReport
+from kvnode.node.usage.report import usage_report
 from kvnode.raft import Raft
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.http.status_peer import PeerStatus
@@ -28,6 +30,9 @@ WAIT_MS_MAX: Final = 150.0
 CLOCK_STEP_MS: Final = 20.0
 """A smaller change of the wall clock is ignored, so that an event has the same time in every document."""
 FORMER_MEMBERS_MAX: Final = 5
+UNNAMED_QUEUES: Final = (
+    "A node's crash can lose an element that a client pops from the keys that `kvnode status` names."
+)
 
 
 class ClusterStatus:
@@ -101,7 +106,7 @@ class ClusterStatus:
 
     # The document
 
-    def document(self, queues: list[str], login: Login) -> dict[str, object]:
+    def document(self, names: Permissions | None, login: Login) -> dict[str, object]:
         """Return what is known now, as far as the viewer may see it. This never waits for a peer."""
         config, node, now_ms = self._hub.config, self._hub.running_node(), _now_ms()
         wall_ms = time.time() * 1000
@@ -117,6 +122,12 @@ class ClusterStatus:
             fields["is_learner"] = id == node.raft.membership.learner if node and is_known else None
             fields["resources"] = self._survey.resources(id)
         leader = None if node is None else node.raft.leader
+        queues = [] if node is None else node.services.queues.unprotected(names)
+        warnings = self._survey.warnings(self._members, queues, login)
+        if node is not None and names is None and node.services.queues.unprotected(UNRESTRICTED):
+            warnings.append(UNNAMED_QUEUES)
+        if node is not None:
+            node.usage.watch()
         return {
             "node": config.id,
             "cluster_name": config.cluster_name,
@@ -125,8 +136,10 @@ class ClusterStatus:
             "leader": leader,
             "term": None if node is None else node.raft.term,
             "why_no_writes": PROGRESS.why if node is None else node.status.why_no_writes(),
-            "warnings": self._survey.warnings(self._members, queues, login),
+            "warnings": warnings,
             "unprotected_queues": queues,
+            "hides_key_names": names is None,
+            "usage": None if node is None else usage_report(node.usage, names),
             "members": [{"id": each.id, "address": each.client_address, **members[each.id]} for each in self._members],
             "events": self._events(),
         }

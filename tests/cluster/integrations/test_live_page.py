@@ -20,6 +20,7 @@ from tests.support.cluster.browser import CHROMEDRIVER, CHROMIUM, Browser, HttpC
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import HANG_S, HOST, eventually, free_ports
 from tests.support.cluster.load import load
+from tests.support.node.usage import HOSTILE_NAMES
 
 pytestmark = pytest.mark.skipif(not (CHROMIUM and CHROMEDRIVER), reason="chromium or chromedriver is not installed")
 
@@ -480,3 +481,38 @@ def test_an_open_page_follows_the_members(page, make):
     page.open(cluster.url("E"))
     page.wait_for("#headline", "E is joining the cluster")
     page.wait_for("#summary", "kvnode member add E=")
+
+
+def test_jobs_without_a_worker_are_the_headline_until_one_connects_to_any_member(page, make):
+    cluster = started(make("AB"))
+    client = cluster.client("B")
+    client.rpush("rq:queue:secret", *range(20_000))
+    client.set("cache:secret", bytes(3 * 2**20), ex=1000)
+    page.open(cluster.url("A"))
+    page.wait_for("#headline", "20,000 jobs have no worker")
+    assert page.texts("#queues :is(.label, .tag, strong)") == ["(hidden 1)", "no workers", "20,000 jobs"]
+    assert page.texts("#prefixes strong") == page.texts("#largest strong") == ["3 MiB", "1 MiB"]
+    assert "26% without a TTL" in page.text("#databases")
+    assert "secret" not in page.driver.page_source
+    assert "kvnode config set http_key_names true" in page.text("#names-need-login")
+
+    client.execute_command("CONFIG", "CLUSTERSET", "http_key_names", "true")
+    page.wait_for("#queues", "rq:queue:secret")
+    assert page.texts("#prefixes .label") == ["cache:*", "rq:*"]
+    client.blpop("rq:queue:secret")
+    page.wait_for("#queues", "0 workers waiting, 1 busy")
+    page.wait_for("#headline", "Healthy")
+    assert page.console() == []
+
+
+def test_hostile_key_names_stay_text_and_fit_a_phone(page, make):
+    cluster = started(make("A", http_key_names=1))
+    for name in HOSTILE_NAMES:
+        cluster.client("A").xgroup_create(name, name, mkstream=True)
+    page.emulate(width=360)
+    page.open(cluster.url("A"))
+    for text in HOSTILE_NAMES.values():
+        page.wait_for("#queues .label", f"(group {text}")
+    assert page.run("return document.querySelectorAll('img, .label *').length") == 0
+    assert page.run("return document.documentElement.scrollWidth") == 360
+    assert page.console() == []

@@ -15,11 +15,13 @@ import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families as parse_text
 
+from kvnode.node.usage.census import QUEUES_MAX
 from kvnode.runtime.http.metrics_table import DEFINITIONS
 from tests.support.certificates import Authority
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import HANG_S, HOST, ROOT, Cluster, eventually, free_ports
 from tests.support.cluster.web import ask, basic, fetch
+from tests.support.node.usage import HOSTILE_NAMES
 
 SHIPPED = ROOT / "deploy" / "prometheus"
 MANUAL = (ROOT / "docs/reference/METRICS.md").read_text()
@@ -115,6 +117,25 @@ def test_promtool_accepts_the_metrics_the_config_and_the_rules(node):
     promtool("check", "metrics", input=metrics(node))
     promtool("check", "config", str(node.directory.parent / "prometheus.yml"))
     promtool("test", "rules", str(SHIPPED / "alerts_test.yml"))
+
+
+@needs_promtool
+def test_hostile_queue_names_make_valid_labels_whose_number_is_bounded(make_cluster):
+    cluster = started(make_cluster("A", http_key_names=1).with_http())
+    with cluster.client("A").pipeline() as pipeline:
+        for name in HOSTILE_NAMES:
+            pipeline.rpush(b"rq:queue:" + name, "a", "b")
+        for number in range(2 * QUEUES_MAX):
+            pipeline.rpush(f"rq:queue:{number}", "a")
+        pipeline.execute()
+    eventually(lambda: "busy_workers{" in fetch(cluster, "A", "/metrics").text, "the queues appear", poll_s=0.1)
+    text = fetch(cluster, "A", "/metrics").text
+    promtool("check", "metrics", input=text)
+    (samples,) = (family.samples for family in parse_text(text) if family.name == "kvnode_queue_depth")
+    depths = {sample.labels["queue"]: sample.value for sample in samples}
+    assert len(depths) == len(samples) == QUEUES_MAX
+    assert all(name.isprintable() for name in depths)
+    assert list(depths.values()).count(2) == len(HOSTILE_NAMES)
 
 
 def ask_prometheus(port, path):

@@ -73,6 +73,30 @@ def test_status_names_unprotected_queues_only_to_users_who_may_read_them(node):
         assert b"secret-jobs" not in fetch(node, "A", "/status", SCRAPER).body
 
 
+def shows_names(node, headers=None):
+    """Return whether /status and /metrics have the secret names. Both must have the queue."""
+    status, metrics = (fetch(node, "A", path, headers) for path in ("/status", "/metrics"))
+    assert status.json()["usage"]["queues"]
+    assert "kvnode_queue_depth{" in metrics.text
+    return "secret" in status.text, "secret" in metrics.text
+
+
+def test_key_names_need_a_login_or_the_operators_consent_and_always_the_right_to_read(node):
+    client = admin(node)
+    client.set("secret:1", 1), client.rpush("rq:queue:secret", "job"), client.brpop("secret-jobs", 0.01)
+    eventually(lambda: client.execute_command("USAGE", 0), "the census ends")
+    load_users(node, USERS + DEFAULT_OPEN)
+    for headers in 3 * [SCRAPER, None, basic("default", "anything")]:  # A body is reused for a short time.
+        assert shows_names(node, basic("admin", "admin-pw")) == (True, True)
+        assert shows_names(node, headers) == (False, False)
+    assert "keys that `kvnode status` names" in str(fetch(node, "A", "/status").json()["warnings"])
+    client.execute_command("CONFIG", "CLUSTERSET", "http_key_names", "true")
+    assert (shows_names(node), shows_names(node, SCRAPER)) == ((True, True), (False, False))
+    load_users(node, USERS + "user default on nopass +info\n")
+    assert shows_names(node) == (False, False)
+    client.execute_command("CONFIG", "CLUSTERUNSET", "http_key_names")
+
+
 def test_only_the_probes_answer_without_a_login(node):
     assert statuses(node, SCRAPER) == {200}  # A body that is kept for reuse needs a login too.
     assert statuses(node) == {401}

@@ -30,6 +30,7 @@ RELATIVES = {
     "config|clusterunset": "config|set",
     "config|origins": "config|get",
     "upgrade": "failover",
+    "usage": "info",
     "acl|import": "acl|setuser",
     "acl|oldlogins": "acl|users",
     "acl|origins": "acl|users",

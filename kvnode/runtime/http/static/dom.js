@@ -4,6 +4,7 @@ export const UNKNOWN = "–";
 export const TIME = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 
 const INTEGER = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
+const UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
 const LIST = new Intl.ListFormat("en-GB");
 
 export const byId = (id) => document.getElementById(id);
@@ -12,6 +13,12 @@ export const integer = (value) => (isNumber(value) ? INTEGER.format(value) : UNK
 export const entries = (count) => `${integer(count)} ${count === 1 ? "entry" : "entries"}`;
 export const list = (words) => LIST.format(words);
 export const fromTemplate = (id) => byId(id).content.cloneNode(true);
+
+export function size(bytes) {
+  if (!isNumber(bytes)) return UNKNOWN;
+  const power = Math.max(0, UNITS.findLastIndex((_, each) => bytes >= 1024 ** each));
+  return `${Number((bytes / 1024 ** power).toFixed(1))} ${UNITS[power]}`;
+}
 
 /** Unchanged text is left alone, because replacing it would clear the user's selection. */
 export function setText(element, text) {

@@ -6,6 +6,7 @@ import { drawMembers, drawTicks } from "./members.js";
 import { drawResources } from "./resources.js";
 import { hint, summarize } from "./summary.js";
 import { drawTimeline } from "./timeline.js";
+import { drawUsage } from "./usage.js";
 
 const POLL_MS = 500;
 const SLOW_POLL_MS = 2000;
@@ -49,6 +50,7 @@ function show(status) {
   const rate = drawCharts(status, now);
   drawMembers(status, rate, now);
   drawResources(status);
+  drawUsage(status);
   showHint(hint(status, rate < IDLE_RATE));
   drawTimeline(status.events);
   document.body.classList.remove("stale");

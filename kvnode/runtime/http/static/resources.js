@@ -1,15 +1,8 @@
 // Draws each member's memory, disk and clients against their limits.
 
-import { UNKNOWN, byId, fromTemplate, integer, isNumber, setText, syncChildren } from "./dom.js";
+import { UNKNOWN, byId, fromTemplate, integer, isNumber, setText, size, syncChildren } from "./dom.js";
 
-const UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
 const WARNING_SHARE = 0.9;
-
-function size(bytes) {
-  if (!isNumber(bytes)) return UNKNOWN;
-  const power = Math.max(0, UNITS.findLastIndex((_, each) => bytes >= 1024 ** each));
-  return `${Number((bytes / 1024 ** power).toFixed(1))} ${UNITS[power]}`;
-}
 
 /** A gauge's `share` is not a number if its limit is unknown or absent. */
 function gaugesOf(info) {

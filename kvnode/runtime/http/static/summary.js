@@ -1,6 +1,6 @@
 // Describes a status document in words: the headline, each member's state, and a hint on what to try.
 
-import { list } from "./dom.js";
+import { integer, list } from "./dom.js";
 
 // /status has the names of INFO. The page uses those of `kvnode status`.
 const STATE_LABELS = new Map([
@@ -10,6 +10,8 @@ const STATE_LABELS = new Map([
   ["damage", "corrupt"],
   ["strays", "diverged"],
 ]);
+const BACKLOG_JOBS = 1000; // Even a queue with workers gets a headline if it is this deep, and does not shrink for this long.
+const BACKLOG_MS = 30_000;
 const LOOPBACK = /^(127\.|localhost:|\[::1\]:)/;
 
 const isOffline = (member) => /^(loading|set aside)/.test(member.state ?? "");
@@ -35,8 +37,28 @@ export function ownStateOf(member, status) {
   return member.state === "loading" && status.why_no_writes?.includes("repairing") ? "repairing" : stateOf(member);
 }
 
+/** Return the worst problem of the queues as a clause, or "". */
+function queueProblem(queues) {
+  const jobs = (test) => queues.filter(test).reduce((sum, queue) => sum + queue.depth, 0);
+  const unserved = jobs((queue) => queue.state === "no workers");
+  if (unserved) return `${integer(unserved)} ${unserved === 1 ? "job has" : "jobs have"} no worker`;
+  const paused = jobs((queue) => queue.state === "paused");
+  if (paused) return `${integer(paused)} ${paused === 1 ? "job is" : "jobs are"} paused`;
+  const waiting = jobs((queue) => queue.depth >= BACKLOG_JOBS && queue.observed_ms >= BACKLOG_MS && queue.growth_per_s >= 0);
+  return waiting ? `${integer(waiting)} jobs are waiting` : "";
+}
+
 /** Return the level (good, warning or bad), the headline and its explanation. */
 export function summarize(status) {
+  const [level, headline, explanation] = summarizeMembers(status);
+  const problem = queueProblem(status.usage?.queues ?? []);
+  if (level === "good" && !status.usage) return [level, headline, `${explanation} The queues are still being counted.`];
+  if (!problem) return [level, headline, explanation];
+  if (level !== "good") return [level, headline, `${explanation} ${problem}.`];
+  return ["warning", problem, `See the queues below. The cluster itself is healthy. ${explanation}`];
+}
+
+function summarizeMembers(status) {
   const { members, node, leader } = status;
   const voters = members.filter((member) => !member.is_learner);
   const learner = members.find((member) => member.is_learner);

@@ -77,6 +77,8 @@ GOOD: list[tuple[str, Any]] = [
     ("data", wire.StampsWanted([7])),
     ("data", wire.Stamps(7, 0, [[5, 1, True, True, [b"k"]]])),
     ("control", wire.ClientsDelayed(3, 2, 1)),
+    ("control", wire.WorkerCountsWanted()),
+    ("data", wire.WorkerCounts([[0, "rq", b"rq:queue:mail", b"", 1, 0]], True)),
     ("data", wire.WorkerHosts(["10.0.0.9"])),
     ("data", wire.UnprotectedQueues([[0, b"jobs", False]])),
     ("data", wire.Forward(1, [[7, 2, False, 0, 1000, [[b"GET", b"k"]]]])),

@@ -43,6 +43,9 @@ LISTS = {
     wire.MembersTarget: st.lists(st.sampled_from("ABC"), min_size=1, max_size=3),
     wire.WorkerHosts: st.lists(VALUES[str], min_size=1, max_size=3),
     wire.UnprotectedQueues: st.lists(st.tuples(st.integers(0, 15), VALUES[bytes], VALUES[bool]).map(list), max_size=3),
+    wire.WorkerCounts: st.lists(
+        st.tuples(st.integers(0, 15), VALUES[str], VALUES[bytes], VALUES[bytes], NUMBERS, NUMBERS).map(list), max_size=3
+    ),
     wire.RelayRequest: st.lists(VALUES[bytes], min_size=1, max_size=3),
     wire.AbsentMembers: st.lists(st.sampled_from("ABC"), max_size=3),
     wire.StampsWanted: st.lists(NUMBERS, min_size=1, max_size=3),
@@ -289,6 +292,7 @@ def test_every_message_type_uses_the_expected_channel() -> None:
     forwarding = wire.Forward, wire.LoggedForward, wire.ForwardReplies, wire.ForwardScripts, wire.Fence
     channels = dict.fromkeys((m.Append, *forwarding, wire.ReplyPart, wire.SubscriberCounts), "data")
     channels |= dict.fromkeys((wire.StampsWanted, wire.Stamps, wire.UnprotectedQueues, wire.WorkerHosts), "data")
+    channels[wire.WorkerCounts] = "data"
     channels |= dict.fromkeys((wire.RelayRequest, wire.RelayReply), "data")
     channels |= dict.fromkeys((wire.Fetch, wire.Fetched, wire.FetchCheckpoint, wire.CheckpointPiece), "records")
     for kind in wire._TYPES:
@@ -304,6 +308,6 @@ def test_messages_keep_their_codes() -> None:
         ClockRequest ClockReply LoggedForward Fence TransferRequest TransferReply ShuttingDown SubscriberCounts
         StatusQuery StatusReport Busy ReplyPart IdentityAdopted MembersTarget MemberRequest MemberReply CommitsWanted
         StampsWanted Stamps ClientsDelayed UnprotectedQueues AbsentMembers ScriptRunning KillScript ScriptEnded
-        RelayRequest RelayReply ArchiveProgress WorkerHosts ArchiverReport
+        RelayRequest RelayReply ArchiveProgress WorkerHosts ArchiverReport WorkerCountsWanted WorkerCounts
     """
     assert [kind.__name__ for kind in wire._TYPES] == names.split(), "append a new message to both lists"

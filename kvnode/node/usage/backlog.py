@@ -1,0 +1,112 @@
+"""Follows the depth of one queue, and notices when jobs leave it.
+
+Pushes and pops count nothing, so that they cost nothing. A job has left if the one that was next is gone.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Any, Final, NamedTuple
+
+from kvnode.node.usage.libraries import BULLMQ, RQ, STREAM, Queue
+from kvnode.store.commands.streams.reads import UndeliveredEntry
+from kvnode.store.database import Database
+from kvnode.store.sequence import ListValue
+from kvnode.store.table import Map
+from kvnode.store.types.registry import type_name
+from kvnode.store.types.sorted_sets import SORTED_SET
+from kvnode.store.types.stream_value import Stream
+
+MEASURE_MS: Final = 1000.0
+HISTORY_MAX: Final = 60
+"""Growth is taken over this many measurements."""
+OVERTAKING_MAX: Final = 1000
+"""If more jobs than this are put at the front of a list between two measurements, it appears to be consumed."""
+ACTIVE_JOBS_MAX: Final = 16
+"""Limit on the active jobs of BullMQ whose locks are looked up."""
+
+
+class Part(NamedTuple):
+    """The jobs in one key. `front` is the next job, or the last id that a stream has delivered."""
+
+    depth: int
+    front: bytes
+
+
+def depth_of(queue: Queue, db: Database | None) -> int:
+    return sum(part.depth for part in _parts(queue, db).values())
+
+
+def _parts(queue: Queue, db: Database | None) -> dict[bytes, Part]:
+    parts = {}
+    for key in queue.keys:
+        value: Any = None if db is None else db.get(key)
+        if queue.library == STREAM:
+            if isinstance(value, Stream) and value.groups.get(queue.group) is not None:
+                parts[key] = Part(UndeliveredEntry(key, queue.group).supply(value), value.group(queue.group)[0])
+        elif isinstance(value, ListValue):
+            parts[key] = Part(value.count, _next_jobs(queue, value, 1)[0])
+        elif type(value) in SORTED_SET.classes:
+            parts[key] = Part(value.count, value.names_between(0, 1)[0])
+    return parts
+
+
+def _next_jobs(queue: Queue, jobs: ListValue, count: int) -> list[bytes]:
+    """Only RQ pops from the left."""
+    return jobs.read(0, count) if queue.library == RQ else jobs.read(jobs.count - count, jobs.count)
+
+
+class Backlog:
+    """The measurements of one queue. `number` stands for its name where that is hidden."""
+
+    def __init__(self, queue: Queue, number: int, now_ms: float) -> None:
+        self.queue = queue
+        self.number = number
+        self.type = "stream" if queue.library == STREAM else "list"  # of its main key, when that last existed
+        self.depth = 0
+        self.is_paused = self.has_running_job = False
+        self.used_ms = now_ms  # when it last had jobs or workers
+        self.moved_ms = now_ms  # when it was found, was last empty or last lost a job
+        self.consumed_ms: float | None = None  # when it last lost a job
+        self.measured_ms = now_ms
+        self.history: deque[tuple[float, int]] = deque(maxlen=HISTORY_MAX)  # times and depths
+        self._parts: dict[bytes, Part] = {}
+
+    def measure(self, db: Database | None, now_ms: float) -> None:
+        parts = _parts(self.queue, db)
+        if db is not None and any(self._has_lost_job(db.get(key), key, parts.get(key)) for key in self._parts):
+            self.moved_ms = self.consumed_ms = now_ms
+        if db is not None and self.queue.name in parts:
+            self.type = type_name(db.get(self.queue.name))
+        self._parts, self.measured_ms = parts, now_ms
+        self.depth = sum(part.depth for part in parts.values())
+        if self.depth:
+            self.used_ms = now_ms
+        else:
+            self.moved_ms = now_ms
+        if not self.history or now_ms - self.history[-1][0] >= MEASURE_MS:
+            self.history.append((now_ms, self.depth))
+        self.is_paused = self.has_running_job = False
+        if self.queue.library == BULLMQ and db is not None:
+            self._examine_bullmq(db)
+
+    def _has_lost_job(self, value: Any, key: bytes, now: Part | None) -> bool:
+        """A new job with a higher priority changes the front too, but the former one is then still there."""
+        before = self._parts[key]
+        if now is None:
+            return True
+        if self.queue.library == STREAM:
+            return now.front != before.front
+        if now.depth < before.depth:
+            return True
+        if isinstance(value, ListValue):
+            return before.front not in _next_jobs(self.queue, value, min(now.depth - before.depth, OVERTAKING_MAX) + 1)
+        return value.get(before.front) is None
+
+    def _examine_bullmq(self, db: Database) -> None:
+        """A worker that starts with a backlog never blocks. Only the lock that it keeps renewing shows it."""
+        name = self.queue.name
+        meta, active = db.get(name + b":meta"), db.get(name + b":active")
+        self.is_paused = isinstance(meta, Map) and meta.get(b"paused") is not None
+        ids = active.read(0, min(active.count, ACTIVE_JOBS_MAX)) if isinstance(active, ListValue) else []
+        self.has_running_job = any(db.get(b"%b:%.1024b:lock" % (name, id)) is not None for id in ids)

@@ -1,0 +1,131 @@
+"""Visits every key of this node, in slices, to find what fills the memory and which keys are queues.
+
+A sample alone would miss one huge key among millions, so the census looks at the type and size of every value. Only
+the costly step, grouping by prefix, uses a sample. That has every large key, and every nth of the others.
+
+Writes continue meanwhile, so the result is not a snapshot.
+"""
+
+from __future__ import annotations
+
+from heapq import nlargest
+from typing import Any, Final, NamedTuple
+
+from kvnode.node.usage.backlog import depth_of
+from kvnode.node.usage.libraries import QUEUE_CLASSES, Queue, candidates, queues_in
+from kvnode.node.usage.prefixes import Group, Key, group_by_prefix
+from kvnode.store.database import Database
+from kvnode.store.execution.slicing import Work
+from kvnode.store.keyspace import KeySpace
+from kvnode.store.table import memory_of
+from kvnode.store.types.registry import type_name
+
+SAMPLE_KEYS: Final = 10_000
+"""The size of the sample, which the databases share in proportion to their keys."""
+DATABASE_SAMPLE_KEYS_MIN: Final = 1_000
+LARGEST_MAX: Final = 10
+QUEUES_MAX: Final = 100
+BATCH_KEYS: Final = 500
+"""The values of a batch stay in the CPU's cache between the passes over them."""
+SAMPLED_WORK: Final = 10
+QUEUE_WORK: Final = 50
+
+
+class DatabaseUsage(NamedTuple):
+    """`keys` and `memory` are exact, and `groups` come from `sampled_keys` of the keys."""
+
+    number: int
+    keys: int
+    memory: int
+    sampled_keys: int
+    groups: list[Group]
+
+
+class Census:
+    """One pass over the keys. Its results are complete when `run` has ended.
+
+    It holds no database between slices. After a flush, it would otherwise free all those keys in one step."""
+
+    def __init__(self, keyspace: KeySpace) -> None:
+        self.databases: list[DatabaseUsage] = []
+        self.largest: list[Key] = []
+        self.queues: dict[Queue, int] = {}  # the deepest queues, with their depths
+        self.is_sampled = False
+        self._keyspace = keyspace
+        self._largest_bytes_min = 0  # A smaller value cannot be among the largest.
+        # The state for the current database
+        self._number = 0
+        self._sample: list[Key] = []
+        self._stride = 1
+        self._large_bytes = 0  # A value of this size is always in the sample.
+        self._visited = 0
+
+    @property
+    def _db(self) -> Database:
+        db = self._keyspace.databases.get(self._number)
+        return Database([]) if db is None else db
+
+    def run(self) -> Work:
+        for number in sorted(self._keyspace.databases):
+            self._number = number
+            yield from self._visit_database()
+            count, memory = self._db.count, self._db.memory
+            groups = yield from group_by_prefix(self._sample)
+            if count:
+                self.databases.append(DatabaseUsage(number, count, memory, len(self._sample), groups))
+                self.is_sampled |= self._stride > 1
+        self._sample = []
+
+    def _visit_database(self) -> Work:
+        wanted = max(DATABASE_SAMPLE_KEYS_MIN, SAMPLE_KEYS * self._db.count // max(1, len(self._keyspace)))
+        self._sample, self._visited = [], 0
+        self._stride = max(1, self._db.count // wanted)
+        self._large_bytes = 2 * self._db.memory // wanted
+        for at in range(len(self._db.dicts)):
+            if at >= len(self._db.dicts):  # Nearly all keys were deleted, and the rest are now in one dict.
+                self.largest = [key for key in self.largest if key.database != self._number]
+                self._largest_bytes_min = 0
+                yield from self._visit_database()
+                return
+            keys, values = list(self._db.dicts[at]), list(self._db.dicts[at].values())
+            yield len(keys)
+            while keys:
+                yield from self._visit(keys[-BATCH_KEYS:], values[-BATCH_KEYS:])
+                del keys[-BATCH_KEYS:], values[-BATCH_KEYS:]
+
+    def _visit(self, keys: list[bytes], values: list[Any]) -> Work:
+        """Most batches have no large value and no queue. The built-in functions find that out without a Python loop."""
+        classes = set(map(type, values))
+        sizes = list(map(len if classes == {bytes} else memory_of, values))
+        size_max = max(sizes)
+        weights = dict.fromkeys(range(-self._visited % self._stride, len(keys), self._stride), self._stride)
+        self._visited += len(keys)
+        if size_max >= self._large_bytes:
+            weights |= {at: 1 for at, size in enumerate(sizes) if size >= self._large_bytes}
+        self._sample += [self._describe(keys[at], values[at], weight) for at, weight in weights.items()]
+        if size_max >= self._largest_bytes_min:
+            places = nlargest(LARGEST_MAX, range(len(keys)), key=sizes.__getitem__)
+            self._add_largest([self._describe(keys[at], values[at]) for at in places])
+        yield len(keys) + SAMPLED_WORK * len(weights)
+        if not classes.isdisjoint(QUEUE_CLASSES):
+            for key, value in candidates(keys, values):
+                for queue in queues_in(self._number, self._db, key, value):
+                    self._add_queue(queue)
+                    yield QUEUE_WORK
+                yield SAMPLED_WORK
+
+    def _describe(self, name: bytes, value: Any, weight: int = 1) -> Key:
+        has_ttl = self._db.expiries.time_of(name) > 0
+        return Key(memory_of(value), self._number, name, type_name(value), has_ttl, weight)
+
+    def _add_largest(self, keys: list[Key]) -> None:
+        self.largest = nlargest(LARGEST_MAX, self.largest + keys)
+        if len(self.largest) == LARGEST_MAX:
+            self._largest_bytes_min = self.largest[-1].value_bytes + 1
+
+    def _add_queue(self, queue: Queue) -> None:
+        if queue.separator:
+            self.queues.pop(queue, None)  # The equal queue that is there may lack the separator.
+        self.queues.setdefault(queue, depth_of(queue, self._db))
+        if len(self.queues) > 2 * QUEUES_MAX:
+            self.queues = dict(nlargest(QUEUES_MAX + 1, self.queues.items(), key=lambda each: each[1]))

@@ -1,0 +1,74 @@
+"""Tests that `kvnode usage` finds each library's queue without a worker, and then counts a worker at another member."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+
+import pytest
+
+from tests.programs.launching import ENVIRONMENT, HERE, SERVER, interpreter, kill_group
+from tests.support.cli.running import done
+from tests.support.cluster.fixtures import started
+from tests.support.cluster.harness import Cluster, eventually
+
+pytestmark = pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")
+
+NAMES = {
+    "celery": "mail",
+    "celery-prefix": "shop:mail",
+    "celery-separator": "mail",
+    "celery-no-priorities": "mail",
+    "rq": "rq:queue:mail",
+    "huey": "huey.redis.mail",
+    "huey-priorities": "huey.redis.mail",
+    "sidekiq": "queue:mail",
+    "bullmq": "{shop}:mail",
+}
+PROGRAMS = {"sidekiq": "usage-sidekiq.rb", "bullmq": "usage-bullmq.mjs"}
+
+
+@pytest.fixture
+def cluster(tmp_path, clusters) -> Cluster:
+    """A reused cluster would still list the queues of earlier tests."""
+    clusters.append(Cluster(tmp_path / "cluster", "AB"))
+    return started(clusters[-1])
+
+
+def command(cluster: Cluster, case: str, action: str) -> list[str]:
+    """The library uses the leader, whereas the tool asks the follower."""
+    program = PROGRAMS.get(case, "usage_queues.py")
+    url = "redis://{}:{}/0".format(*cluster.address(cluster.wait_for_leader()))
+    return [interpreter(program, "" if case in PROGRAMS else "queues"), str(HERE / program), url, case, action]
+
+
+def wait_for_queue(cluster: Cluster, **expected: object) -> dict:
+    def matching() -> dict | None:
+        queues = json.loads(done("usage", "--json", "--timeout=30", "--cluster", cluster.spec))["queues"]
+        print(queues)
+        return queues[0] if len(queues) == 1 and expected.items() <= queues[0].items() else None
+
+    return eventually(matching, f"the only queue has {expected}")
+
+
+@pytest.mark.parametrize("case", NAMES)
+def test_a_queue_is_found_with_no_worker_a_busy_one_and_a_waiting_one(cluster: Cluster, case: str) -> None:
+    client = cluster.client("A")
+    subprocess.run(command(cluster, case, "fill"), env=ENVIRONMENT, check=True)
+    wait_for_queue(cluster, library=case.partition("-")[0], name=NAMES[case], depth=12, state="no workers")
+    worker = subprocess.Popen(command(cluster, case, "work"), env=ENVIRONMENT, process_group=0)
+    try:
+        eventually(lambda: client.exists("started"), "a job starts")
+        row = wait_for_queue(cluster, waiting_workers=0, busy_workers=1, state="draining")
+        assert row["unconsumed_ms"] < row["observed_ms"]
+        client.set("go", 1)
+        # Without priorities and messages, nothing shows that a pop is Celery's.
+        wait_for_queue(cluster, depth=0, waiting_workers=int(case != "celery-no-priorities"))
+    finally:
+        kill_group(worker)
+    wait_for_queue(cluster, waiting_workers=0, busy_workers=0)
+
+
+def test_a_paused_queue_keeps_its_depth(cluster: Cluster) -> None:
+    subprocess.run(command(cluster, "bullmq", "pause"), env=ENVIRONMENT, check=True)
+    assert wait_for_queue(cluster, state="paused")["depth"] == 12

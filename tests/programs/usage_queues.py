@@ -1,0 +1,64 @@
+"""Fills or serves a queue of Celery, RQ or huey for test_usage.py: `usage_queues.py URL LIBRARY fill|work`.
+
+There are 12 jobs, each of which runs until the key `go` exists.
+"""
+
+import sys
+import time
+from functools import partial
+
+import redis
+
+URL, LIBRARY, ACTION = sys.argv[1:]
+JOBS = 12
+
+
+def job():
+    with redis.Redis.from_url(URL) as connection:
+        connection.set("started", 1)
+        while not connection.exists("go"):
+            time.sleep(0.1)
+
+
+def celery(**options):
+    from celery import Celery
+
+    app = Celery(broker=URL, broker_transport_options=options, worker_prefetch_multiplier=1)
+    task = app.task(name="job")(job)
+    if ACTION == "work":
+        app.worker_main(["-q", "worker", "-Q", "mail", "-c", "1", "--without-mingle"])
+    for number in range(JOBS):
+        task.apply_async(queue="mail", priority=number % 10)
+
+
+def rq():
+    from rq import Queue, Worker
+
+    queue = Queue("mail", connection=redis.Redis.from_url(URL))
+    if ACTION == "work":
+        Worker([queue], connection=queue.connection).work()
+    for _ in range(JOBS):
+        queue.enqueue("usage_queues.job")
+
+
+def huey(kind):
+    import huey
+
+    app = getattr(huey, kind)("mail", url=URL)
+    task = app.task()(job)
+    if ACTION == "work":
+        app.create_consumer().run()
+    for _ in range(JOBS):
+        task()
+
+
+if __name__ == "__main__":
+    {
+        "celery": celery,
+        "celery-prefix": partial(celery, global_keyprefix="shop:"),
+        "celery-separator": partial(celery, sep=":", priority_steps=list(range(10))),
+        "celery-no-priorities": partial(celery, priority_steps=[0]),
+        "rq": rq,
+        "huey": partial(huey, "RedisHuey"),
+        "huey-priorities": partial(huey, "PriorityRedisHuey"),
+    }[LIBRARY]()
