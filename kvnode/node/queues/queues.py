@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from kvnode import versions
+from kvnode import log_events, versions
 from kvnode.access.key_names import may_see_name
 from kvnode.access.patterns import PatternSet
 from kvnode.access.permissions import Permissions
@@ -30,6 +30,7 @@ LISTED_KEY_BYTES_MAX: Final = 512
 LISTED_MS: Final = 86_400_000.0
 """A key stays listed for this long after its last pop."""
 REPORT_MS: Final = 1_000.0
+MIXED_POP_REPEAT_MS: Final = 3_600_000.0
 
 Queue = tuple[int, bytes, bool]
 """A database, a key, and whether it is a sorted set."""
@@ -79,6 +80,7 @@ class Queues:
         self._protected = self._exempt = PatternSet(())
         self._signals = PatternSet(SIGNALS)
         self._is_on = self._protects_celery = False
+        self._mixed_pop_due_ms = 0.0
         self._listed: dict[Queue, tuple[float, list[bytes]]] = {}  # the time and the keys of each last pop, in order
         self._reports: dict[str, tuple[float, list[Queue]]] = {}  # each peer's list, and when it arrived
         self._report_due_ms = 0.0
@@ -110,6 +112,8 @@ class Queues:
         name, keys = wait.attempt[0], [demand.key for demand in wait.demands]
         verdict = self.verdict(keys)
         if verdict is not None:
+            if not verdict and len(keys) > 1:
+                self._warn_if_mixed(keys)
             return verdict
         if self._protects_celery and is_celery_pop(name, keys):
             return True
@@ -118,6 +122,12 @@ class Queues:
         return False
 
     # Unprotected keys
+
+    def _warn_if_mixed(self, keys: list[bytes]) -> None:
+        """Report a job queue that loses its protection because the same pop names an exempt key."""
+        if self._turn.now_ms >= self._mixed_pop_due_ms and any(self.verdict([key]) for key in keys[:LISTED_MAX]):
+            self._mixed_pop_due_ms = self._turn.now_ms + MIXED_POP_REPEAT_MS
+            self._turn.log_event("warning", log_events.POP_UNPROTECTED, advice="pop them with separate commands")
 
     def _list(self, database: int, keys: list[bytes], is_sorted_set: bool) -> None:
         keys = [key for key in keys[:LISTED_MAX] if 0 < len(key) <= LISTED_KEY_BYTES_MAX]

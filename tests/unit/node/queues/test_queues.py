@@ -5,6 +5,7 @@ import pytest
 from kvclient import redelivery
 from kvclient.diagnosis import queue_warnings
 from kvclient.requests import parse_info
+from kvnode import log_events
 from kvnode.node.protocol.peers import UnprotectedQueues
 from kvnode.node.queues import queues
 from kvnode.node.queues.queues import LISTED_MAX, LISTED_MS, REPORT_MS
@@ -73,6 +74,16 @@ def test_a_pop_is_protected_or_listed_as_kvclient_predicts(settings, pop, expect
     assert (client.ask("HLEN kvnode:receipts") == 1, bool(listed(client))) == expected
     predicted = redelivery.Rules(info(client) if settings else {}).unprotected(name, keys)
     assert list(map(redelivery.pattern_of, sorted(predicted))) == listed(client)
+
+
+@pytest.mark.parametrize(("keys", "count"), [("queue:q", 1), ("queue:lock2", 0), ("other", 0)])
+def test_a_pop_of_both_a_queue_and_an_exempt_key_is_logged_once(keys, count):
+    cluster = led_by("A", "A", redeliver_exempt_keys="queue:lock*")
+    client = cluster.client("A")
+    client.ask("RPUSH queue:lock token token")
+    for _ in range(2):
+        assert client.ask(f"BLPOP queue:lock {keys} 0") == [b"queue:lock", b"token"]
+    assert len(cluster.hosts["A"].logged(log_events.POP_UNPROTECTED)) == count
 
 
 def test_kvclient_knows_the_defaults():
