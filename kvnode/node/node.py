@@ -447,6 +447,8 @@ class Node:
             self.peers.catch_up.expect(peer, message.catch_up_to)
             self.peers.catch_up.note_lag(message.term, message.commit_seq)
         self.raft.step(peer, message, self.current_turn.now_ms)  # type: ignore[arg-type]
+        if isinstance(message, m.Heartbeat):
+            self.restart.resync_if_rolled_back(peer, message)
         if self.raft.output.disk:
             self._take_raft_output()
 

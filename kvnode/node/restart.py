@@ -17,6 +17,7 @@ from kvnode.node.protocol.checkpoints import Behind
 from kvnode.node.repair.transfer import CheckpointReceiver
 from kvnode.node.service.scheduler import Scheduler
 from kvnode.node.sessions.sessions import Sessions
+from kvnode.raft.messages import Heartbeat
 
 INTERVAL_MS: Final = 1000.0
 """The turn interval of a stopped node, which only waits for its disk."""
@@ -51,8 +52,27 @@ class Restart:
         self._leave(RESYNCS)
         self._turn.outputs.disk.append(TruncateDivergedLog(after_seq, reason))
 
+    def resync_if_rolled_back(self, peer: str, heartbeat: Heartbeat) -> None:
+        """Give up voting if this log lacks entries that this member has acknowledged, as an old copy of it does.
+
+        A heartbeat's commit seq never exceeds what the member has acknowledged to that leader. A later leader knows
+        nothing of those acknowledgments, so its heartbeats reveal no old copy.
+
+        Safety: as a voter, this node could elect a leader that lacks those entries, or vote twice in a term. One of two
+        voters keeps its vote, because the other is in every quorum and could not admit it again."""
+        raft, last_seq = self._raft, self._raft.index.last_seq
+        if heartbeat.commit_seq <= last_seq or peer != raft.leader or heartbeat.term != raft.term:
+            return
+        if raft.may_vote and len(raft.membership.voters) > 2:
+            self.resync(
+                last_seq,
+                f"the data directory is an old copy, or its disk has lost writes: the log ends at seq {last_seq}, but "
+                f"this member has acknowledged seq {heartbeat.commit_seq}",
+            )
+
     def on_diverged_log_truncated(self, after_seq: int) -> None:
-        self._turn.log_event("warning", log_events.RECORDS_DISCARDED, after_seq=after_seq)
+        if after_seq < self._raft.index.last_seq:
+            self._turn.log_event("warning", log_events.RECORDS_DISCARDED, after_seq=after_seq)
         self._turn.outputs.restart = True
 
     def on_behind(self, peer: str, behind: Behind) -> None:

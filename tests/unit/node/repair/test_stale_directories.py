@@ -243,3 +243,57 @@ def test_resync_message_is_compatible_with_earlier_releases(comes: str) -> None:
         assert has[request.after_seq] == request.after_checksum
         assert has[request.seq] != request.checksum
     assert requests
+
+
+def start_from(cluster: Cluster, member: str, disk: Any) -> None:
+    cluster.crash(member)
+    cluster.hosts[member].disk = disk
+    cluster.start(member)
+
+
+def test_a_member_on_an_old_copy_says_so_and_votes_again_once_it_has_caught_up() -> None:
+    cluster = led_by("A")
+    write(cluster, OLD, 3, 1)
+    copy = cluster.hosts["B"].disk.copy()
+    write(cluster, LOST, 3, 1)
+    start_from(cluster, "B", copy)
+    cluster.run(2000)
+    (event,) = cluster.hosts["B"].logged("set aside: this log is not the cluster's")
+    assert event["reason"] == (
+        "the data directory is an old copy, or its disk has lost writes: the log ends at seq 4, but this member has "
+        "acknowledged seq 7"
+    )
+    assert not cluster.hosts["B"].logged("records cut, kept in discarded/")
+    assert have_converged(cluster, "A", "B", "C")
+
+
+def test_a_member_on_an_old_copy_elects_no_leader_that_lacks_its_acknowledged_writes() -> None:
+    cluster = led_by("A")
+    write(cluster, OLD, 3, 1)
+    copy = cluster.hosts["B"].disk.copy()
+    cluster.crash("C")
+    write(cluster, LOST, 3, 1)
+    cluster.hosts["A"].up.peers._send_append = lambda *_: None  # Only its heartbeats arrive before A crashes.
+    start_from(cluster, "B", copy)
+    cluster.run(300)
+    cluster.crash("A")
+    cluster.start("C")
+    cluster.run(5000)
+    assert cluster.leaders == []
+    cluster.start("A")
+    cluster.run_until(lambda: have_converged(cluster, "A", "B", "C"))
+    assert cluster.client("C").wait_for("GET k") == LOST
+
+
+@pytest.mark.parametrize("ids", ["AB", "ABC"], ids=["one of two on an old copy", "one of three that was only down"])
+def test_a_member_keeps_its_vote_if_no_commit_depends_on_what_it_lacks(ids: str) -> None:
+    cluster = led_by("A", ids)
+    write(cluster, OLD, 3, 1)
+    if ids == "ABC":
+        cluster.crash("B")
+    copy = cluster.hosts["B"].disk.copy()
+    write(cluster, LOST, 3, 1)
+    start_from(cluster, "B", copy)
+    cluster.run(3000)
+    assert not cluster.hosts["B"].logged("set aside: this log is not the cluster's")
+    assert have_converged(cluster, *ids)
