@@ -1,7 +1,6 @@
 """Passwords and ACL files at real nodes: reloading, nodes that load or repair their log, and secrets."""
 
 import os
-import signal
 
 import pytest
 import redis
@@ -145,7 +144,7 @@ def test_the_config_file_can_add_users_to_a_running_node(make_cluster, tmp_path)
     config.write_text("")
     eventually(lambda: "would open this node" in cluster.log_text("A"), "the reload is refused")
     assert first_reply(cluster, b"PING").startswith("-NOAUTH")
-    assert cluster.stop("A", signal.SIGHUP) == 0
+    assert cluster.stop("A") == 0
 
 
 def test_a_password_may_come_from_a_pipe(make_cluster, tmp_path):

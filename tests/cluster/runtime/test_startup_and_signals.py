@@ -13,7 +13,11 @@ from pathlib import Path
 
 import pytest
 
+from kvnode import log_events
 from tests.support.cluster.harness import HANG_S, Cluster, eventually
+
+NEW_SESSION = ["setsid", "env", "--default-signal=HUP"]
+"""The test runner itself may have a terminal, or ignore SIGHUP."""
 
 
 @pytest.fixture
@@ -49,17 +53,33 @@ def test_loopback_address_with_remote_members_logs_a_warning(one: Cluster) -> No
     assert "listens on a loopback" not in one.log_text("A")
 
 
-def test_sighup_stops_the_node_unless_it_is_ignored(one: Cluster) -> None:
-    one.prefixes["A"] = ["env", "--default-signal=HUP"]  # The test runner itself may ignore SIGHUP.
+def start_in_a_terminal(one: Cluster, *prefix: str) -> int:
+    """Start the node with a controlling terminal. Closing the returned descriptor hangs that up."""
+    window, terminal = os.openpty()
+    one.prefixes["A"] = [*NEW_SESSION, "sh", "-c", f'exec "$@" < {os.ttyname(terminal)}', "sh", *prefix]
     one.start()
+    os.close(terminal)
+    return window
+
+
+def test_closing_its_terminal_stops_the_node_unless_sighup_is_ignored(one: Cluster) -> None:
+    window = start_in_a_terminal(one)
     lock = one.data("A") / "lock"
     assert lock.read_text() == f"{one.pid('A')}\n"
-    assert one.stop("A", signal.SIGHUP) == 0
+    os.close(window)
+    assert one.wait_for_exit("A") == 0
     assert lock.read_text() == ""
-    one.prefixes["A"] = ["nohup"]
+    os.close(start_in_a_terminal(one, "nohup"))
+    one.client("A").set("key", "value")
+    assert one.stop("A") == 0
+
+
+def test_a_service_keeps_serving_after_sighup(one: Cluster) -> None:
+    one.prefixes["A"] = NEW_SESSION
     one.start()
     one.send_signal("A", signal.SIGHUP)
     one.client("A").set("key", "value")
+    assert log_events.STOPPING not in one.log_text("A")
     assert one.stop("A") == 0
 
 
