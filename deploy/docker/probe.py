@@ -41,6 +41,7 @@ def main(path: str = "/healthz") -> int:
         print(response.status, response.read().decode(errors="replace").strip())
     except (ConfigError, HTTPException, OSError) as error:
         print(f"cannot get {path}: {error}")
+        print("This check cannot see the options of `kvnode start`; use KVNODE_* variables or the configuration file.")
         return 1
     return 0 if response.status == 200 else 1
 

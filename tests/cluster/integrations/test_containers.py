@@ -52,6 +52,7 @@ def test_compose(tmp_path: Path, clusters: list[Cluster]) -> None:
     failed = compose.run(image_check, "A")
     assert (failed.returncode, failed.stderr) == (1, "")
     assert "Connection refused" in failed.stdout
+    assert "cannot see the options of `kvnode start`" in failed.stdout
 
 
 def test_the_archiver_refuses_a_missing_or_temporary_location(tmp_path: Path) -> None:
