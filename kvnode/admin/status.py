@@ -33,9 +33,8 @@ class StatusReport:
 
     def is_flawless(self) -> bool:
         """Whether every member is up and in order, writes are accepted, and nothing causes a warning."""
-        view = self.overview.view
-        are_all_well = all(each.is_up and not view.state_of(each) for each in view.answers)
-        return are_all_well and self.is_healthy(needs_writes=True) and not (self.warnings or self.overview.omitted)
+        overview = self.overview
+        return overview.is_ready and self.is_healthy(needs_writes=True) and not (self.warnings or overview.omitted)
 
 
 def report_status(connector: Connector, overview: Overview, timeout: float) -> StatusReport:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +12,7 @@ from kvclient.nodes import NODES_VARIABLE
 from kvclient.tls import CA_VARIABLE
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.live_cluster import LiveCluster
-from kvnode.admin.cluster.overview import Overview, take_overview
+from kvnode.admin.cluster.overview import Overview, take_overview, wait_until_ready
 from kvnode.admin.cluster.survey import Seed
 from kvnode.cli.common import cluster_option, config_option, warn
 from kvnode.cli.connecting import Connect, connection_options
@@ -54,10 +55,11 @@ def find_addresses(
 
 
 def find_overview(
-    connect: Connect, cluster: str | None, file: Path | None, nodes: Sequence[str], timeout: float
+    connect: Connect, cluster: str | None, file: Path | None, nodes: Sequence[str], timeout: float, wait_s: float = 0
 ) -> tuple[Connector, Overview]:
     connector, seeds = _find_seeds(connect, cluster, file, nodes)
-    return connector, take_overview(connector, seeds, timeout, warn, is_selection=bool(nodes))
+    look = partial(take_overview, connector, seeds, timeout, warn, is_selection=bool(nodes))
+    return connector, wait_until_ready(connector, look, wait_s)
 
 
 def _find_seeds(

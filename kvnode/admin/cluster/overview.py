@@ -12,6 +12,7 @@ from kvclient.cluster.strangers import describe_strangers
 from kvclient.cluster.view import Answer, ClusterView
 from kvnode import versions
 from kvnode.admin.cluster.connector import Connector
+from kvnode.admin.cluster.retrying import Retrier
 from kvnode.admin.cluster.survey import Seed, Survey
 from kvnode.admin.errors import Failure, Refusal
 
@@ -51,6 +52,12 @@ class Overview:
     @property
     def is_silent(self) -> bool:
         return not any(each.info.node or each.is_denied or each.is_stranger for each in self.view.answers)
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether there is a leader, and every member that was asked is up and `ok`."""
+        view = self.view
+        return bool(self.leader) and all(each.is_up and not view.state_of(each) for each in view.answers)
 
     @property
     def why_no_writes(self) -> str:
@@ -99,6 +106,15 @@ def take_overview(
     view = replace(view, answers=_one_per_member(view, warn))
     given = {seed.id for seed in seeds if seed.id}
     return Overview(view, {each.id for each in view.answers} - given if is_selection or given else ())
+
+
+def wait_until_ready(connector: Connector, look: Callable[[], Overview], wait_s: float) -> Overview:
+    """Return the first overview that is ready or denies access, or else the last one within `wait_s`."""
+    for _ in Retrier(connector.system, wait_s).polls():
+        overview = look()
+        if overview.is_ready or overview.is_denied:
+            break
+    return overview
 
 
 def _one_per_member(view: ClusterView, warn: Callable[[str], None]) -> Sequence[Answer]:

@@ -14,7 +14,7 @@ A tool retries what may pass without the operator, and gives up at once on every
 
 It retries every POLL_S for PATIENCE_S, and then fails with the last reason. These commands differ:
 
-- `status`, `client-config` and the `list` commands need no leader, and ask once.
+- `status`, `client-config` and the `list` commands need no leader, and ask once. `status --wait` polls.
 - `checkpoint` and `transfer-leader` send their request once, and then poll for its effect. `checkpoint` fails as soon
   as a member falls silent, or does not begin within 30 s.
 - `member` waits for a new node and for its catch-up until --timeout.

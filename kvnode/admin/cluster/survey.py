@@ -78,7 +78,9 @@ class Survey:
         self._answers: list[Answer] = []
         self.outsiders: list[Answer] = []  # the seeds that have another cluster id, and are not at a listed address
         # The members for which every way has been tried. The connector does that for an address that it knows.
-        self._tried = {Seed(each.address, self._routes.ids.get(each.address, "")) for each in seeds}
+        # An overview asks again, because it would leave out a silent seed that has no member's id.
+        known_ids = {} if for_overview else self._routes.ids
+        self._tried = {Seed(each.address, known_ids.get(each.address, "")) for each in seeds}
 
     def ask_seeds(self) -> ClusterView:
         self._answers = self._connector.system.in_parallel(self._ask, self._seeds)

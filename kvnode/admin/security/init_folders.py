@@ -219,7 +219,7 @@ def next_steps(out: Path, configs: Sequence[Config]) -> bytes:
         "",
         "Check the cluster and connect as the user admin:",
         f"  . {shell_path(out / OPERATOR / 'env.sh')}",
-        "  kvnode status",
+        "  kvnode status --wait 60",
         "  kvclient shell",
         "",
         *_http_steps(out, configs[0]),

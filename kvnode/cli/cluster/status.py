@@ -12,6 +12,7 @@ from pathlib import Path
 import click
 
 from kvclient.cli.terminal import echo, joined
+from kvnode.admin.errors import Failure
 from kvnode.admin.status import report_status
 from kvnode.cli.cluster.status_text import status_object, summary, table
 from kvnode.cli.common import REFUSED, cluster_option, config_option
@@ -26,6 +27,8 @@ from kvnode.cli.finding import find_overview, members_option, sourced_root
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object instead of the table.")
 @click.option("--writes", "wants_writes", is_flag=True, help="Also exit with 1 if the cluster refuses writes.")
 @click.option("--strict", is_flag=True, help="Also exit with 1 on any warning or if a member is down.")
+@click.option("--wait", "wait_s", type=click.IntRange(0, 86_400), metavar="SECONDS",
+              help="First wait up to this long until there is a leader and every member is ok.")  # fmt: skip
 @click.option("--timeout", type=click.FloatRange(0.01, 60), default=1.0, show_default=True, metavar="SECONDS",
               help="Time to wait for each node.")  # fmt: skip
 @connection_options
@@ -37,6 +40,7 @@ def status(
     as_json: bool,
     wants_writes: bool,
     strict: bool,
+    wait_s: int | None,
     timeout: float,
 ) -> None:
     """Show each member's role, log position and state, and any problems.
@@ -52,10 +56,11 @@ def status(
     Exit codes:
       0  the cluster has a leader
       1  there is no leader, a node belongs to another cluster,
+         (with --wait) a member is still not ok,
          (with --writes) writes are refused, or (with --strict) anything is wrong
       2  invalid usage or configuration, or no member granted access
     """
-    connector, overview = find_overview(connect, cluster, file, nodes, timeout)
+    connector, overview = find_overview(connect, cluster, file, nodes, timeout, wait_s or 0)
     report = report_status(connector, overview, timeout)
     if (root := sourced_root()) or strict:
         from kvnode.admin.restore.status_checks import with_own_files
@@ -75,5 +80,7 @@ def status(
         )
     if report.overview.is_denied:
         sys.exit(REFUSED)
+    if wait_s is not None and not overview.is_ready:
+        raise Failure(f"the members are not all ok after {wait_s} s")
     is_well = report.is_flawless() if strict else report.is_healthy(needs_writes=wants_writes)
     sys.exit(0 if is_well else 1)

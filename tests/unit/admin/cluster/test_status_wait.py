@@ -1,0 +1,35 @@
+"""`kvnode status --wait`, which takes the place of a pause after a start."""
+
+import pytest
+
+
+def test_a_ready_cluster_needs_no_wait(tools):
+    assert "3 of 3 members up" in tools.run("status --wait 60")
+    assert tools.waited_s < 0.2
+
+
+@pytest.mark.parametrize("ids", ["C", "A", "ABC"])
+def test_it_waits_for_starting_members_and_their_election(tools, ids):
+    tools.cluster.crash(*ids)
+    tools.after_first_pause(lambda: tools.cluster.start(*ids))
+    assert tools.run("status --wait 60").count(" ok\n") == 3
+    assert 0 < tools.waited_s < 10
+
+
+def test_it_waits_until_an_empty_member_votes(tools):
+    tools.cluster.crash("C")
+    tools.cluster.wipe("C")
+    tools.after_first_pause(lambda: tools.cluster.start("C"))
+    tools.run("status --wait 60")
+    assert tools.cluster["C"].raft.may_vote
+
+
+@pytest.mark.parametrize("fault", ["crash", "partition"])
+def test_it_fails_if_a_member_stays_away(tools, fault):
+    getattr(tools.cluster, fault)("C")
+    tools.cluster.run(2000)
+    tools.run("status")
+    output = tools.run("status --wait 2", code=1)
+    assert "the members are not all ok after 2 s" in output
+    assert output.count(" ok\n") == 2
+    assert 2 <= tools.waited_s < 4
