@@ -17,7 +17,7 @@ from tests.programs.job_application import RECOVERY_S, Application
 from tests.programs.launching import SERVER
 from tests.support.cluster.deployments import Systemd, assert_is_secured, manual_commands
 from tests.support.cluster.harness import eventually
-from tests.support.cluster.restoring import follow_backup_page
+from tests.support.cluster.restoring import follow_backup_page, restore_command, restore_servers
 
 pytestmark = pytest.mark.skipif(bool(SERVER), reason="this test needs a kvnode cluster")
 
@@ -38,12 +38,6 @@ class Machines(Systemd):
             del self.releases[id]
         else:
             super().systemctl(id, command)
-
-    def perform(self, line):
-        if line.startswith("sleep "):
-            eventually(lambda: self.run("kvnode status").stdout.count(" ok\n") == len(self.ids), "all members are ok")
-        else:
-            super().perform(line)
 
     def password(self, file):
         return (self.working_directory / file).read_text().strip()
@@ -103,14 +97,17 @@ def create_with_the_old_release(machines):
     machines.follow(manual_commands("Create the configuration", "THREE_MACHINES.md"))
     machines.write_old_script()
     machines.check("kvnode user add app --acl-file operator/users.acl --save-password app.password")
-    machines.follow(manual_commands("Start and check", "THREE_MACHINES.md"))
+    start = manual_commands("Start and check", "THREE_MACHINES.md")
+    machines.follow([line.replace(" --wait 60", "") for line in start])  # The old release lacks this option.
     machines.check("kvclient set greeting hello")
     assert {machines.info(id)["kvnode_version"] for id in machines.ids} == {OLD_RELEASE}
 
 
 def upgrade(machines):
     machines.starts = 0
-    machines.follow(manual_commands("Rolling upgrade", "UPGRADES.md"))
+    for line in machines.unrolled(manual_commands("Rolling upgrade", "UPGRADES.md")):
+        shows_hold = machines.starts and line.startswith("kvnode status")
+        machines.follow([f"{line}  # prints holds version" if shows_hold else line])
     assert {machines.info(id)["cluster_version_max"] for id in machines.ids} == {3}
     machines.follow(manual_commands("Finish", "UPGRADES.md"))
     assert ({machines.info(id)["cluster_version"] for id in machines.ids}, machines.starts) == ({SUPPORTED}, 3)
@@ -137,8 +134,8 @@ def assert_has_all_changes(machines):
 
 def test_a_cluster_of_the_last_release_goes_through_every_task(tmp_path, clusters):
     clusters.append(machines := Machines(tmp_path))
-    add, show, revoke, add_password, drop_password, *import_users = manual_commands("Users", "SECURITY.md")
-    *set_limit, _ = manual_commands("Change a setting", "../reference/CONFIGURATION.md")
+    add, show, add_password, drop_password, *import_users = manual_commands("Users", "SECURITY.md")
+    set_limit, list_settings, _ = manual_commands("Change a setting", "../reference/CONFIGURATION.md")
     create_with_the_old_release(machines)
     del machines.releases[""]  # The admin host is upgraded first.
 
@@ -147,10 +144,12 @@ def test_a_cluster_of_the_last_release_goes_through_every_task(tmp_path, cluster
     with celery(machines, "users", is_undisturbed=True):
         machines.follow(import_users)
         before = machines.files("ABC")
-        machines.follow([*set_limit, add, show, add_password])
+        machines.check(set_limit)
+        assert "4GiB" in machines.run(list_settings).stdout
+        machines.follow([add, show, add_password])
         assert machines.accepting("shop", "shop.password") == "ABC"
     with celery(machines, "new password", is_undisturbed=True):
-        machines.follow([drop_password, revoke])
+        machines.follow([drop_password, "kvnode user remove shop"])
     assert machines.files("ABC") == before
     with celery(machines, "members"):
         machines.check("kvnode transfer-leader C")
@@ -159,16 +158,16 @@ def test_a_cluster_of_the_last_release_goes_through_every_task(tmp_path, cluster
 
     follow_backup_page(machines, "Take a backup")
     machines.check("kvclient del greeting")
-    machines.check("kvnode restore monday.backup")
-    follow_backup_page(machines, "Restore the servers")
+    machines.check(restore_command("backup file"))
+    restore_servers(machines)
     with celery(machines, "restored", is_undisturbed=True):
         assert_has_all_changes(machines)
 
     machines.lose_machine("A")
     machines.lose_machine("B")
     machines.wait_for_info("E", leader="")
-    steps = "\n".join(manual_commands("Recover from a lost quorum", "BACKUP.md"))
-    machines.follow(steps.replace(" C", " E").replace("10.0.0.3", "10.0.0.9").splitlines())
+    machines.check(restore_command("quorum is lost").replace(" C", " E"))
+    restore_servers(machines)
     with celery(machines, "recovered", is_undisturbed=True):
         assert_has_all_changes(machines)
     assert len(list(tmp_path.glob("data/E.before-*"))) == 2

@@ -28,7 +28,8 @@ pytestmark = [needs_kubernetes, pytest.mark.slow]
 (INSTALL,) = [line for line in manual_commands("Kubernetes") if line.startswith("helm ")]
 (UPGRADE,) = manual_commands("Update the pods")
 START_UPGRADE = UPGRADE.partition(" --wait")[0]
-GROW, SHRINK = manual_commands("Scale the pods")
+(GROW,) = manual_commands("Scale the pods")
+SHRINK = GROW.replace("5", "3")
 PUSH = "kvnode kubernetes push"
 
 

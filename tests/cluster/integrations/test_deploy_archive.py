@@ -20,7 +20,7 @@ from tests.support.cluster.deployed_archive import (
 )
 from tests.support.cluster.deployments import Deployment, assert_unit_allows, manual_commands, needs_tracing
 from tests.support.cluster.harness import Cluster, eventually
-from tests.support.cluster.restoring import follow_backup_page
+from tests.support.cluster.restoring import follow_backup_page, restore_command, restore_servers
 from tests.support.cluster.s3_server import SECRET, S3Server
 from tests.support.releases import release_file
 
@@ -49,13 +49,15 @@ def test_a_site_and_its_folders_are_lost(tmp_path: Path, s3: S3Server, clusters:
     new.follow(manual_commands("Create the configuration", new.page))
     new.log_in()
     write_archive_env(new, s3.url, s3.variables())
-    follow_backup_page(new, "Rebuild a lost site", "Restore the servers")
+    new.follow(manual_commands("1. Prepare the restore", "RESTORE.md"))
+    new.follow([restore_command("The site is lost"), "sh push.sh"])
+    restore_servers(new)
     new.check("kvclient --user app --password-file ../../old/kvnode-cluster/app.password get greeting  # prints last")
     add_user, *others = manual_commands("Run the archiver", "BACKUP.md")
     new.follow([f"{add_user} --replace", *others])
     archive_greeting(new, "rebuilt")
     identity = new.info("A")["cluster_identity"]
-    assert identity in new.run('kvnode restore "$ARCHIVE_LOCATION"').stderr
+    assert identity in new.run(restore_command("all servers")).stderr
     new.check(f'kvnode verify "$ARCHIVE_LOCATION/{identity}"')
 
 
@@ -71,11 +73,11 @@ def test_the_unit_outlives_a_restore_its_credentials_and_its_addresses(tmp_path:
     machines.check("kvclient set greeting wrong")
     archive_greeting(machines, "worse")
 
-    (command,) = manual_commands("Restore to a time", "BACKUP.md")
+    command = restore_command("point in time")
     machines.check(re.sub("'.*'", f"{seconds * 1000 + microseconds // 1000} --members C  # prints wrong", command))
     machines.lose_machine("A")
     machines.lose_machine("B")
-    follow_backup_page(machines, "Restore the servers")
+    restore_servers(machines)
     machines.check("kvclient get greeting  # prints right")
     archive_greeting(machines, "restored")
 

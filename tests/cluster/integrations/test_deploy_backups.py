@@ -8,7 +8,7 @@ from pathlib import Path
 
 from tests.support.cluster.deployments import DEPLOY, Systemd, manual_commands
 from tests.support.cluster.harness import Cluster
-from tests.support.cluster.restoring import follow_backup_page
+from tests.support.cluster.restoring import follow_backup_page, restore_command, restore_servers
 
 
 def test_a_secured_cluster_undoes_a_flushall_and_returns_to_a_backup(tmp_path: Path, clusters: list[Cluster]) -> None:
@@ -19,10 +19,10 @@ def test_a_secured_cluster_undoes_a_flushall_and_returns_to_a_backup(tmp_path: P
     seq = machines.info(machines.wait_for_leader())["commit_seq"]
     machines.check("kvclient raw FLUSHALL && kvnode backup incident.backup --with-log")
     machines.check(f"kvnode restore incident.backup --until-seq {seq}  # prints FLUSHALL")
-    follow_backup_page(machines, "Restore the servers")
+    restore_servers(machines)
     machines.check("kvclient --user app --password-file app.password get order:1  # prints paid")
     machines.check("kvnode restore monday.backup")
-    follow_backup_page(machines, "Restore the servers")
+    restore_servers(machines)
     machines.check(f'test "$KVCLIENT_CLUSTER_IDENTITY" = {machines.info("A")["cluster_identity"]}')
     assert machines.client("A", **machines.credentials).mget("greeting", "order:1") == [b"goodbye", None]
     assert len(list(tmp_path.glob("data/*.before-*"))) == 6
@@ -38,7 +38,8 @@ def test_a_secured_cluster_recovers_from_a_lost_quorum(tmp_path: Path, clusters:
     machines.lose_machine("A")
     machines.lose_machine("B")
     machines.wait_for_info("C", leader="")
-    follow_backup_page(machines, "Recover from a lost quorum")
+    machines.check(restore_command("quorum is lost"))
+    restore_servers(machines)
     machines.add_machine("D", "10.0.0.4")
     machines.follow(manual_commands("Add a member", "MEMBERS.md"))
     machines.check("kvclient --node 10.0.0.4:3000 get greeting  # prints goodbye")

@@ -10,17 +10,10 @@ from contextlib import suppress
 from kvnode.cli.timestamps import parse_moment
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import ROOT, Cluster, free_ports, program
-from tests.support.cluster.manual import blocks
+from tests.support.cluster.manual import blocks, with_ports_of
 
 SHELL_PROMPT = "127.0.0.1:3000> "
 WAIT_FOR_ALL = "until [ $(kvnode status | grep -c ' 0  ok$') = 3 ]; do sleep 0.5; done"
-
-
-def with_ports_of(cluster, text):
-    for port, id in enumerate(cluster.ids, 3000):
-        text = text.replace(f"127.0.0.1:{port}", f"{cluster.host}:{cluster.client_ports[id]}")
-        text = text.replace(f"port={port}", f"host={cluster.host!r}, port={cluster.client_ports[id]}")
-    return text
 
 
 def run_script(tmp_path, script):
@@ -113,8 +106,17 @@ def test_the_python_examples_work(make_cluster):
 
 
 def test_a_local_cluster_is_restored(tmp_path):
-    (script,) = [block for block in blocks("docs/operate/BACKUP.md", "sh") if block.startswith("kvnode cluster")]
-    output = run_script(tmp_path, f"{script}kvclient raw DEBUG DIGEST")
+    restore_and_start = blocks("docs/operate/RESTORE.md", "sh")[-1].strip()
+    script = f"""
+        kvnode cluster > cluster.log &
+        kvnode status --wait 200
+        kvclient set greeting hello; kvnode backup monday.backup; kvclient del greeting
+        kill $!; wait
+        {restore_and_start} > cluster.log &
+        kvnode status --wait 200
+        kvclient get greeting; kvclient raw DEBUG DIGEST
+    """
+    output = run_script(tmp_path, script)
     saved, restored = re.findall(r"^digest (\w+)", output, re.MULTILINE)
     assert {"hello", saved, restored} <= set(output.splitlines())
 
@@ -140,13 +142,24 @@ def test_the_runbook_undoes_each_mistake(tmp_path):
 
 def test_the_past_returns_as_the_manual_says(tmp_path):
     port, peer_port = free_ports(2)
-    script = "".join(blocks("docs/operate/BRANCH.md", "sh"))
-    script = script.replace("--port 6380", f"--port {port}/{peer_port}").replace(":6380", f":{port}")
-    checked = re.sub(r"# prints (.*)", lambda found: f"> printed; grep -F {shlex.quote(found[1])} printed", script)
-    run_script(tmp_path, f"kvnode cluster > cluster.log &\n{WAIT_FOR_ALL}\n{checked}")
+    examples = blocks("docs/operate/BRANCH.md", "sh")
+    look, rehearse, stage = (block.strip().replace("s3://bucket/prod", "archive") for block in examples)
+    script = f"""
+        kvnode cluster > cluster.log &
+        {WAIT_FOR_ALL}
+        kvclient set order:1 paid; before=@$(date +%s.999); sleep 1; kvclient set order:1 refunded
+        {look.replace("'10 minutes ago'", "$before")} > printed; grep paid printed
+        test "$(kvclient get order:1)" = refunded
+        kvnode archive archive --once
+        {rehearse.replace("pytest checks/", "kvclient get order:1")} > printed; grep refunded printed
+        {stage.replace("6380", f"{port}/{peer_port}")} > staging.url &
+        until test -s staging.url; do sleep 1; done
+        test "$(kvclient --node :{port} --password-file staging/password get order:1)" = refunded
+    """
+    run_script(tmp_path, script)
 
 
 def test_the_time_examples_are_the_same_time():
-    page = (ROOT / "docs/operate/BACKUP.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/reference/RECOVERY.md").read_text(encoding="utf-8")
     table = page.partition("Examples of the same time")[2].partition("\n\n")[0]
     assert {parse_moment(text) for text in re.findall(r"`(.*?)`", table)} == {1798192680000}

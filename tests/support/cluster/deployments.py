@@ -40,14 +40,35 @@ CONFIG, DATA = "/etc/kvnode", "/var/lib/kvnode"
 needs_tracing = pytest.mark.skipif(
     not (shutil.which("strace") and shutil.which("systemd-analyze")), reason="needs strace and systemd"
 )
+PRINTED = {
+    ("BACKUP.md", "Check the archive"): {"kvnode status": "Archive"},
+    ("DEPLOYMENT.md", "Kubernetes"): {"kvnode status --wait 60": "3 of 3 members up"},
+    ("MEMBERS.md", "Remove a member"): {"kvnode member remove D": "Removed D"},
+    ("THREE_MACHINES.md", "Start and check"): {"kvnode status --wait 60": "3 of 3 members up"},
+    ("THREE_MACHINES.md", "Kill a node"): {
+        "kvclient get greeting": "hello",
+        "kvnode status": "2 of 3 members up",
+        "kvclient --node 10.0.0.1:3000 get greeting": "goodbye",
+    },
+    ("UPGRADES.md", "Finish"): {"kvnode upgrade finish": "has risen"},
+    ("../reference/CONTAINERS.md", "Adopt the manifests of 0.4.0"): {"kvnode upgrade finish": "from 3 to 4"},
+}
+"""What the shell commands of a page's section must print."""
 
 
 def manual_commands(heading: str, page: str = "DEPLOYMENT.md", language: str = "sh") -> list[str]:
-    """Return the commands of a section, or of the whole page if `heading` is empty."""
+    """Return the commands of a section, or of all sections if `heading` is empty.
+
+    Those in PRINTED get the comment `# prints TEXT`, which `Deployment.check` asserts."""
     text = (ROOT / "docs/operate" / page).read_text()
-    if heading:
-        text = text.split(f"\n## {heading}\n")[1].partition("\n## ")[0]
-    return "".join(re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL)).replace("\\\n", "").splitlines()
+    if not heading:
+        return [line for each in re.findall(r"(?m)^## (.*)", text) for line in manual_commands(each, page, language)]
+    text = text.split(f"\n## {heading}\n")[1].partition("\n## ")[0]
+    lines = "".join(re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL)).replace("\\\n", "").splitlines()
+    if language == "sh":
+        for command, printed in PRINTED.get((page, heading), {}).items():
+            lines[lines.index(command)] += f"  # prints {printed}"
+    return lines
 
 
 def unit_values(name: str, unit: Path = UNIT) -> list[str]:
@@ -235,6 +256,15 @@ class Systemd(Deployment):
         (id,) = [id for id in self.ids if self.hosts[id] == self.local(host)]
         return id
 
+    def unrolled(self, commands: list[str]) -> list[str]:
+        """Repeat the body of a loop over hosts for each current machine. A `break` becomes a failure of the test."""
+
+        def unroll(loop: re.Match[str]) -> str:
+            return "".join(loop[1].replace("$host", self.hosts[id]) for id in self.ids)
+
+        text = "\n".join(line.strip().removesuffix(" || break") for line in commands)
+        return re.sub(r"(?s)for host in .*?; do\n(.*?)done\n", unroll, text).splitlines()
+
     def write_old_script(self) -> None:
         """Write the push.sh from the manual of release 0.4.0."""
         lines = ['for folder in node-*; do cp operator/users.acl "$folder"; done']
@@ -309,7 +339,7 @@ class Systemd(Deployment):
             self.push(line)
         elif found := re.fullmatch(r"ssh root@(\S+) (.*)", line):
             self.systemctl(self.member_at(found[1]), found[2])
-        elif not line.startswith(("ufw allow ", "sleep ")):
+        elif not line.startswith("ufw allow "):
             assert line in (
                 "python3 -m venv /opt/kvnode",
                 "/opt/kvnode/bin/pip install '.[archive]'",

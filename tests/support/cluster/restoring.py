@@ -6,7 +6,7 @@ import re
 import subprocess
 
 from tests.support.cluster.deployments import Systemd, manual_commands
-from tests.support.cluster.harness import HANG_S, Cluster, node_environment, program
+from tests.support.cluster.harness import HANG_S, ROOT, Cluster, node_environment, program
 
 NAME = "second life"
 
@@ -29,17 +29,17 @@ def restore(cluster: Cluster, id: str, *sources: object) -> str:
     return kvnode_output("restore", *sources, *about)
 
 
-def follow_backup_page(machines: Systemd, *headings: str) -> None:
-    """Run sections of BACKUP.md. Their loops go over the current machines, and `sleep` waits for the election."""
+def follow_backup_page(machines: Systemd, heading: str) -> None:
+    machines.follow(manual_commands(heading, "BACKUP.md"))
 
-    def unroll(loop: re.Match[str]) -> str:
-        return "".join(loop[1].replace("$host", machines.hosts[id]) for id in machines.ids)
 
-    text = "\n".join(line.strip() for heading in headings for line in manual_commands(heading, "BACKUP.md"))
-    text = text.replace("3 of 3 members up", f"{len(machines.ids)} of {len(machines.ids)}")
-    for line in re.sub(r"(?s)for host in .*?; do\n(.*?)done\n", unroll, text).splitlines():
-        if line.startswith("sleep "):
-            machines.wait_until_all_vote()
-            machines.wait_for_leader()
-        else:
-            machines.follow([line])
+def restore_command(situation: str) -> str:
+    """Return the command in step 1 of RESTORE.md whose situation contains these words."""
+    (command,) = re.findall(rf"(?m)^\| .*{situation}.* \| `(.*)` \|$", (ROOT / "docs/operate/RESTORE.md").read_text())
+    return command
+
+
+def restore_servers(machines: Systemd) -> None:
+    """Run step 2 of RESTORE.md on the current machines."""
+    *steps, status = machines.unrolled(manual_commands("2. Restore the servers", "RESTORE.md"))
+    machines.follow([*steps, f"{status}  # prints {len(machines.ids)} of {len(machines.ids)}"])
