@@ -36,6 +36,7 @@ COMPILED = {
     "kvnode/net": "fields frames replies requests",
     "kvnode/node": "applying committed_settings context disk_health disk_ops events long_turns node read_barriers "
     "restart storage turn",
+    "kvnode/node/cache": "cache hand rules sizes",
     "kvnode/node/checkpoint_builder": "changes fold renames runs",
     "kvnode/node/cluster": "cluster cluster_time cluster_users voter_admission",
     "kvnode/node/feed": "blocked page readers request scope source",
@@ -44,7 +45,7 @@ COMPILED = {
     "kvnode/node/protocol": "checkpoints cluster forwarding peers repair",
     "kvnode/node/pubsub": "counts order subscriptions",
     "kvnode/node/queues": "delays margin queues receipts replica_waits waiters workers",
-    "kvnode/node/service": "active_expiry batches common_steps executor follower leader long_writes pipelines "
+    "kvnode/node/service": "active_expiry batches common_steps eviction executor follower leader long_writes pipelines "
     "read_queues reads receiver scheduler services transactions",
     "kvnode/node/sessions": "clearance client_pause clients deadlines gate intake logins memory parts placeholders "
     "requests session sessions",
@@ -58,7 +59,7 @@ COMPILED = {
     "kvnode/scripting": "clock machine memory scripts source stopped_calls values",
     "kvnode/store": "command_table contents database digits effects evaluation events expiries field_expiry host "
     "journal key_batches keyspace libraries limits memory_limit nested_calls running scan_order script_sources "
-    "sequence table view watches",
+    "sequence table use_counts view watches",
     "kvnode/store/commands": "functions lists receipts scripts transactions",
     "kvnode/store/commands/hashes": "field_requests field_ttls hashes",
     "kvnode/store/commands/keys": "expiry",

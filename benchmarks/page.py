@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
-from benchmarks.cases import cliffs, one_key
+from benchmarks.cases import cliffs, eviction, one_key
 from benchmarks.plots import PLOTS
 from benchmarks.results import Part, percentile
 from benchmarks.tables import MIB, cell_text, mebibytes, quotient, span, table
@@ -266,6 +266,21 @@ def recoveries(parts: Parts) -> Iterator[str]:
         name, size = work.split("/")
         rows.append([name.capitalize(), f"{int(size):,}", *_durations(part, work, "recover", "jsonl")])
     yield from table(["Data", "Keys", "Recovery (s)", "Import (s)", "Ratio"], rows)
+
+
+def evictions(parts: Parts) -> Iterator[str]:
+    part = _part(parts, "eviction")
+    names = {"database": "kvnode, `cache_databases`", "pattern": "kvnode, `cache_keys`", "valkey": "Valkey"}
+    rows = []
+    for label, name in names.items():
+        row = [name, cell_text(part.median("zipf", label, "keys"), ",.0f")]
+        row.append(cell_text(part.median("zipf", label, "hits_percent"), ".1f"))
+        for depth in eviction.PIPELINES:
+            row.append(
+                cell_text(part.ratio("per_second", (f"evicting/{depth}", label), (f"plain/{depth}", label)), ".2f")
+            )
+        rows.append(row)
+    yield from table(["System", "Keys held", "Hits (%)", "Evicting ÷ plain SET", "In pipelines of 16"], rows)
 
 
 def one_key_recoveries(parts: Parts) -> Iterator[str]:
@@ -549,6 +564,7 @@ BLOCKS: dict[str, Block] = {
     "import": imports,
     "follow": follows,
     "recover": recoveries,
+    "eviction": evictions,
     "one_key": one_key_recoveries,
     "archive": archive,
     "archive_memory": archive_memory,

@@ -53,6 +53,7 @@ REDIS_7_4: Final = 4
 
 ARCHIVE_CLAIMS: Final = 5
 ARCHIVE_STATE: Final = 5
+EVICTION: Final = 5
 OLD_LOGINS: Final = 5
 RECEIPT_CHECKSUMS: Final = 5
 WORKER_COUNTS: Final = 5

@@ -86,7 +86,8 @@ def _memory_usage(node: NodeInfo) -> list[str]:
     if not (limit := node.maxmemory_bytes):
         return []
     used = node.dataset_bytes
-    return [f"Data: {size(used)} of {size(limit)} maxmemory ({used / limit:.0%})."]
+    cache = f", of which about {size(node.cache_bytes)} is cache" if node.cache_bytes else ""
+    return [f"Data: {size(used)} of {size(limit)} maxmemory ({used / limit:.0%}){cache}."]
 
 
 def _restorable(node: NodeInfo) -> list[str]:

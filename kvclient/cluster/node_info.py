@@ -131,6 +131,8 @@ class NodeInfo:
     # Data and space
     keys: int = 0
     dataset_bytes: int = 0
+    cache_bytes: int = 0
+    cache_queues: int = 0
     maxmemory_bytes: int = 0
     machine_memory_bytes: int = 0
     memory_bytes: int = 0

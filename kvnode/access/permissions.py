@@ -32,8 +32,9 @@ _BUCKETS: Final = 64
 _ADMIN_REQUEST: Final = [b"CONFIG", b"SET", b"redeliver_keys", b""]
 CHANGES_USERS: Final = frozenset(("ACL|SETUSER", "ACL|DELUSER", "ACL|IMPORT"))
 """Safety: These need all rights. They failed up to release 0.4.0, so `~shop:* +@all` was never meant to allow them."""
-CHANGES_CLUSTER: Final = frozenset(("CONFIG|CLUSTERSET", "CONFIG|CLUSTERUNSET", "UPGRADE"))
-"""Safety: So do these. Up to release 0.4.0, `+config` changed fewer settings, and a restart undid its changes."""
+CHANGES_CLUSTER: Final = frozenset(("CONFIG|CACHEKEYS", "CONFIG|CLUSTERSET", "CONFIG|CLUSTERUNSET", "UPGRADE"))
+"""Safety: So do these. Up to release 0.4.0, `+config` changed fewer settings, and a restart undid its changes.
+CONFIG CACHEKEYS previews such a change, and names keys."""
 _ALSO_NEEDS: Final = {
     "CONFIG|ORIGINS": [[b"CONFIG", b"GET", b"*"]],
     "MEMBER|REPLACE": [[b"MEMBER", b"ADD", b"new"], [b"MEMBER", b"REMOVE", b"old"]],

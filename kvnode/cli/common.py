@@ -18,6 +18,7 @@ from click.decorators import FC
 
 from kvclient.cli.terminal import echo
 from kvnode.admin.errors import Failure
+from kvnode.config.cache_settings import CACHE_SETTINGS
 from kvnode.config.config import DEFAULT_CLUSTER, MIB, SETTINGS, WITHOUT_EFFECT
 
 FAILED = 1
@@ -91,7 +92,6 @@ PLACEHOLDERS = {
     "log_format": "FORMAT",
     "log_level": "LEVEL",
     "maxmemory": "BYTES",
-    "maxmemory_policy": "POLICY",
     "redeliver_keys": "PATTERNS",
     "redeliver_extra_keys": "PATTERNS",
     "redeliver_exempt_keys": "PATTERNS",
@@ -118,7 +118,7 @@ def setting_options(command: FC) -> FC:
         if key.default != "":
             text += f" [default: {describe_default(name, key.default)}]"
         kind = _placeholder(name)
-        is_hidden = summary == WITHOUT_EFFECT
+        is_hidden = summary == WITHOUT_EFFECT or name in CACHE_SETTINGS
         command = click.option("--" + name.replace("_", "-"), name, metavar=kind, help=text, hidden=is_hidden)(command)
     return command
 

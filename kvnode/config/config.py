@@ -26,7 +26,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from kvnode.config import parsing, redis_conf, single_node
+from kvnode.config import cache_settings, parsing, redis_conf, single_node
 from kvnode.config.members import (
     DEFAULT_CLUSTER,
     PEER_PORT_OFFSET,
@@ -349,10 +349,13 @@ class _Sources:
             return key.default
         value, source = self.given[name]
         try:
-            return parse_value(name, value)
+            parsed = parse_value(name, value)
+            if name in cache_settings.CACHE_SETTINGS and parsed != key.default:
+                raise ValueError(cache_settings.why_not_local(name, parsed))
         except ValueError as error:
             self.faults.append(f"{source}: {error}")
             return key.default
+        return parsed
 
 
 def _faults_of(settings: dict[str, object]) -> list[str]:
@@ -419,7 +422,7 @@ _TEXTS: dict[str, Callable[[object], str]] = {
     "sentinel_service_name": parsing.parse_service_name,
     "log_level": partial(parsing.parse_choice, LOG_LEVELS),
     "log_format": partial(parsing.parse_choice, LOG_FORMATS),
-    "maxmemory_policy": parsing.parse_policy,
+    **cache_settings.PARSERS,
     "tls_clients": partial(parsing.parse_choice, TLS_CLIENT_MODES),
     "tls_client_certificates": partial(parsing.parse_choice, TLS_CLIENT_MODES),
     "tls_peers": partial(parsing.parse_choice, TLS_PEER_MODES),

@@ -20,6 +20,9 @@ from kvnode.config.settings import SETTINGS, WITHOUT_EFFECT, Config
 CLUSTER_SETTINGS: Final = (
     *[name for name in CHANGEABLE if SETTINGS[name].metadata["summary"] != WITHOUT_EFFECT],
     "archive_lag_warn_ms",
+    "cache_databases",
+    "cache_exempt_keys",
+    "cache_keys",
     "clients_max",
     "close_when_unavailable",
     "cluster_protocol",

@@ -127,12 +127,6 @@ def parse_choice(names: tuple[str, ...], value: object) -> str:
     return name
 
 
-def parse_policy(value: object) -> str:
-    if str(value).lower() != "noeviction":
-        raise ValueError(f"{value!r} is not supported: kvnode never evicts keys, so the only policy is noeviction")
-    return "noeviction"
-
-
 def parse_service_name(value: object) -> str:
     """Accept only characters that need no escaping in a URL or in INFO."""
     if not isinstance(value, str) or not re.fullmatch(r"[A-Za-z0-9_.-]{1,256}", value):

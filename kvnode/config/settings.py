@@ -124,7 +124,12 @@ class Config:
     huge_pages: int = _setting(1, "use transparent huge pages if the kernel allows it; 0 disables them", 0, 1)
     fsync_warn_ms: int = _setting(1_000, "log a warning if an fsync takes longer than this", 1, 600_000)
     maxmemory: int = _setting(0, "data size above which the leader refuses to add data; 0 disables it", 0, 2**30 * MIB)
-    maxmemory_policy: str = _setting("noeviction", "action at maxmemory; only noeviction is supported")
+    maxmemory_policy: str = _setting(
+        "noeviction", "declare all keys (allkeys-*) or those with a TTL (volatile-*) as cache"
+    )
+    cache_databases: str = _setting("", "numbers of the databases whose keys may be evicted at maxmemory")
+    cache_keys: str = _setting("", "patterns of the keys that may be evicted at maxmemory")
+    cache_exempt_keys: str = _setting("", "patterns of the keys that are never evicted")
     key_bytes_max: int = _setting(64 * KIB, "maximum size of a key", 1, 16 * MIB)
     value_bytes_max: int = _setting(60 * MIB, "maximum size of a value", 1, 64 * MIB)
     request_bytes_max: int = _setting(64 * MIB, "maximum size of a request", KIB, 64 * MIB)

@@ -7,7 +7,7 @@ from kvclient.diagnosis import common_warnings
 from kvnode.diagnosis.archive import archive_warnings
 from kvnode.diagnosis.jobs import job_warnings
 from kvnode.diagnosis.members import member_warnings
-from kvnode.diagnosis.memory import machine_warnings, memory_warnings
+from kvnode.diagnosis.memory import cache_warnings, machine_warnings, memory_warnings
 from kvnode.diagnosis.old_members import old_member_warnings
 from kvnode.diagnosis.security import security_warnings
 from kvnode.diagnosis.settings import settings_warnings, upgrade_warnings
@@ -25,6 +25,7 @@ def diagnose(view: ClusterView, users: UsersByMember, now_s: float) -> list[str]
         *upgrade_warnings(view),
         *common_warnings(view),
         *memory_warnings(view.nodes, view.main),
+        *cache_warnings(view.nodes, view.main),
         *machine_warnings(view.nodes, view.main),
         *job_warnings(view.nodes, view.main),
         *archive_warnings(view.main),

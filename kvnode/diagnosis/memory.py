@@ -1,4 +1,4 @@
-"""The warnings that precede OOM errors."""
+"""The warnings that precede OOM errors, or evictions that lose jobs."""
 
 from __future__ import annotations
 
@@ -9,27 +9,46 @@ from kvclient.diagnosis import size
 
 WARNING_SHARE = 0.9
 """The threshold of the alert KvnodeNearMaxmemory."""
+NO_LIMIT = "The cache grows without limit, because maxmemory is not set. Run `kvnode config set maxmemory SIZE`."
+
+
+def _kept_bytes(member: NodeInfo) -> int:
+    """Return the size of the data that cannot be evicted."""
+    return member.dataset_bytes - member.cache_bytes
 
 
 def memory_warnings(alive: Sequence[NodeInfo], leader: NodeInfo) -> list[str]:
     """Only the leader's limit applies. Another release may count more for the same data, and may be elected."""
-    used, limit = leader.dataset_bytes, leader.maxmemory_bytes
+    used, limit = _kept_bytes(leader), leader.maxmemory_bytes
     if not limit:
         return []
     if used <= WARNING_SHARE * limit:
         return [
-            f"On {member.node}, the data takes {100 * member.dataset_bytes // limit}% of maxmemory, because its "
+            f"On {member.node}, the data takes {100 * _kept_bytes(member) // limit}% of maxmemory, because its "
             "release needs more memory than the leader's. It may run out of memory, or refuse writes if it is elected. "
             "Delete keys, or run the leader's release on it."
             for member in alive
-            if member.dataset_bytes > WARNING_SHARE * limit
+            if _kept_bytes(member) > WARNING_SHARE * limit
             and member.cluster_version_supported != leader.cluster_version_supported
         ]
+    data = "The data outside the cache" if leader.cache_bytes else "The data"
     return [
-        f"The data takes {100 * used // limit}% of maxmemory, and writes stop at 100%. Delete keys, or raise "
-        "the limit with `kvnode config set maxmemory SIZE` if every member has the memory. If waiting jobs fill it, "
-        "start their workers instead, which may exceed the limit by a margin."
+        f"{data} takes {100 * used // limit}% of maxmemory, and writes stop at 100%. `kvnode usage` shows what fills "
+        "it. Delete keys, declare a cache, or raise the limit with `kvnode config set maxmemory SIZE` if every member "
+        "has the memory. If waiting jobs fill it, start their workers instead, which may exceed the limit by a margin."
     ]
+
+
+def cache_warnings(alive: Sequence[NodeInfo], leader: NodeInfo) -> list[str]:
+    warnings = []
+    if ids := [member.node for member in alive if member.cache_queues]:
+        warnings.append(
+            f"Clients of {', '.join(ids)} wait for queues that are declared as cache, so jobs can be evicted. Find the "
+            "queues with `kvnode usage`, and narrow the declaration that `kvnode config list` shows."
+        )
+    if leader.cache_bytes and not leader.maxmemory_bytes:
+        warnings.append(NO_LIMIT)
+    return warnings
 
 
 def machine_warnings(alive: Sequence[NodeInfo], leader: NodeInfo) -> list[str]:

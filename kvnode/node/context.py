@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from kvnode.config.config import Config
 from kvnode.node.applying import Applier, DeferredApplier
+from kvnode.node.cache.cache import Cache
 from kvnode.node.committed_settings import CommittedSettings
 from kvnode.node.disk_health import DiskHealth
 from kvnode.node.nonces import Nonces
@@ -27,6 +28,7 @@ class NodeContext:
         self.deferred_applier = DeferredApplier(turn, raft, applier)
         self.keyspace = applier.keyspace
         self.settings = CommittedSettings(applier.keyspace)
+        self.cache = Cache(applier.keyspace, turn)
         self.evaluation = applier.evaluation
         self.disk = DiskHealth(turn, raft)
         self.stats = stats

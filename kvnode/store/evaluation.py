@@ -64,7 +64,7 @@ class Evaluation(View):
         self.event_bytes = 0
         """The part of `bytes` that keyspace notifications take."""
         self._dropped_at = 0  # what `bytes` was when the open batch ran out of space for notifications
-        self.expired_keys = self.expired_fields = 0
+        self.expired_keys = self.expired_fields = self.evicted_keys = 0
         self.memory_limit = MemoryLimit(keyspace)
         self.nested = NestedCalls()
         self.script_seconds = 0.0
@@ -129,6 +129,8 @@ class Evaluation(View):
 
     def set(self, key: bytes, value: bytes, expires_ms: int = 0) -> None:
         """The hot path of SET, followed by EXPIREAT if there is an expiry time. That needs `require_version_1`."""
+        if self.keyspace.uses is not None:
+            self.keyspace.uses.note(key, False)
         if self.keyspace.number or self.keyspace.event_classes & events.NEW:
             self.apply(("SET", key, value))
             if expires_ms:
@@ -199,6 +201,17 @@ class Evaluation(View):
             self.expire(keys)
         finally:
             self.keyspace.select(selected)
+
+    def evict(self, number: int, key: bytes) -> None:
+        """Evict an existing key. No command may be running."""
+        self.keyspace.select(number)
+        if self.keyspace.is_expired(key):
+            self._expire(key)
+        else:
+            self.apply(("EVICT", key))
+            self.notify(events.EVICTED, b"evicted", key)
+            self.evicted_keys += 1
+        self.keyspace.select(0)
 
     def finish(self, first: int) -> bool:
         """Combine a command's effects, from number `first` on, into one entry. Return whether there were any."""

@@ -11,7 +11,7 @@ from typing import Final
 SETTING: Final = b"notify-keyspace-events"
 
 LETTERS: Final = b"g$lshzxetdnKE"
-"""The letter of each bit, in Redis's order. `e` (eviction) and `d` (modules) never have events."""
+"""The letter of each bit, in Redis's order. `d` (modules) never has events."""
 GENERIC: Final = 1 << 0
 STRING: Final = 1 << 1
 LIST: Final = 1 << 2
@@ -19,6 +19,7 @@ SET: Final = 1 << 3
 HASH: Final = 1 << 4
 SORTED_SET: Final = 1 << 5
 EXPIRED: Final = 1 << 6
+EVICTED: Final = 1 << 7
 STREAM: Final = 1 << 8
 NEW: Final = 1 << 10
 BY_KEY: Final = 1 << 11

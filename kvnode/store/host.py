@@ -19,6 +19,7 @@ class EvaluationHost:
     why_not_settings: Callable[[dict[str, str], dict[str, str]], str]  # gets the old and the new cluster settings
     admit_events: Callable[[int], bool]  # whether the disk has space for notifications of this size
     admits_above_maxmemory: Callable[[Any, list[bytes]], bool]  # gets a spec and a request; may raise CommandError
+    eviction_ceiling: Callable[[], int]  # the size above which writes wait for evictions, or 0 if there will be none
     check_script_call: Callable[[Any, list[bytes]], None]  # gets a spec and a request; raises CommandError to deny it
     count_subscribers: Callable[[bytes, bool], int]  # of a channel, or of a shard channel
     stopwatch: Callable[[], float]  # returns seconds, and decides when long work yields
@@ -31,6 +32,6 @@ def _fail(*arguments: object) -> NoReturn:
 
 
 REPLAY: Final = EvaluationHost(
-    _fail, _fail, _fail, _fail, _fail, _fail, stopwatch=float, pulse=lambda: None, scripts=None
+    _fail, _fail, _fail, _fail, _fail, _fail, _fail, stopwatch=float, pulse=lambda: None, scripts=None
 )
 """The host while the log is replayed, which applies effects but evaluates no command."""

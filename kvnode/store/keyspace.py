@@ -19,6 +19,7 @@ from kvnode.store.limits import DEFAULT_LIMITS, Limits
 from kvnode.store.script_sources import sha_of
 from kvnode.store.setting_names import is_deletion
 from kvnode.store.types.registry import TYPES
+from kvnode.store.use_counts import UseCounts
 
 
 class KeySpace(Contents):
@@ -32,6 +33,8 @@ class KeySpace(Contents):
         self.identity = ""
         self.membership: Membership | None = None
         self.on_script_flush: Callable[[], None] = lambda: None
+        self.uses: UseCounts | None = None
+        """This exists only while keys can be evicted."""
 
     def raise_version(self, version: int) -> None:
         """Safety: the cluster version never decreases."""
@@ -181,6 +184,7 @@ KEY_EFFECTS: Final[dict[str, Effect]] = {
     "EXPIREAT": Effect(_expireat, "key deadline_ms:int", version=versions.HASHES_AND_EXPIRY),
     "PERSIST": Effect(_persist, "key", version=versions.HASHES_AND_EXPIRY),
     "DEL": Effect(_del, "key"),
+    "EVICT": Effect(_del, "key", version=versions.EVICTION),
 }
 """Safety: each of these changes one key and depends only on that key, so checkpoints can fold keys separately."""
 DATABASE_EFFECTS: Final[dict[str, Effect]] = {

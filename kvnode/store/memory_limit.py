@@ -1,9 +1,11 @@
-"""Enforces `maxmemory` on the leader, by refusing commands that add data. Nothing is evicted.
+"""Enforces `maxmemory` on the leader, by refusing commands that add data.
 
 Safety: only commands declared with `grows` are refused. Reads, deletes and expiry always work, so a full cluster can be
 emptied. Replay does not come here, so a member with a lower limit still applies everything that is committed.
 
 The workers of job queues are the exception. node/queues/margin.py lets their writes use a margin, and holds their pops.
+
+While there are cache keys, a command waits instead, until node/service/eviction.py has made room.
 """
 
 from __future__ import annotations
@@ -23,6 +25,15 @@ OVERSHOOT_VALUE_BYTES: Final = 16 * 1024 * 1024
 """A command may exceed the limit by this fraction of it, or by one value of up to this size if that is more."""
 
 
+class NeedsRoom(Expiring):
+    """The command has not started, and runs again once cache keys have been evicted."""
+
+
+def _waits_for_room(spec: Any) -> bool:
+    """Safety: A pop waits too. The cache may turn out to be empty, and the job would then have no room to write."""
+    return bool(spec.may_grow or spec.blocks is not None or "POP" in spec.name)
+
+
 class MemoryLimit:
     """Decides whether a command may add data under `maxmemory`.
 
@@ -37,6 +48,8 @@ class MemoryLimit:
         self.refuses_script = False
         self.hides_jobs = False
         """Whether the pops in the current script find nothing, because its worker must not fetch a job."""
+        self.has_had_room = False
+        """Whether a write was admitted without the margin, and may have added a cache key. Eviction resets this."""
         self.padding = 0
         """The zeros that the current command has added to strings. The journal holds them even if it deletes those."""
         self._contents = contents
@@ -62,13 +75,28 @@ class MemoryLimit:
     def is_exceeded_by(self, size: int) -> bool:
         return 0 < self.bytes_max < size
 
+    def needs_room(self, host: EvaluationHost, spec: Any) -> bool:
+        """Return whether `admit` would raise NeedsRoom."""
+        size = self._contents.memory
+        return self.is_exceeded_by(size) and 0 < host.eviction_ceiling() < size and _waits_for_room(spec)
+
+    def on_evicted(self) -> None:
+        """The workers' margin must not grow by what eviction frees below its start."""
+        self._margin_start = min(self._margin_start, max(self.bytes_max, self._contents.memory))
+
     def admit(self, host: EvaluationHost, spec: Any, command: list[bytes]) -> None:
         """Begin a client's command, which may be a transaction or script. Raises CommandError if it is refused."""
         self._bytes_before, self.padding = self._contents.memory, 0
         self._contents.created_bytes = 0
         self.was_exceeded = self._uses_margin = self.hides_jobs = False
         if not 0 < self.bytes_max < self._bytes_before:
-            self._margin_start = 0
+            self._margin_start, self.has_had_room = 0, True
+            return
+        if ceiling := host.eviction_ceiling():
+            if self._bytes_before <= ceiling:
+                self.has_had_room = True
+            elif _waits_for_room(spec):
+                raise NeedsRoom(OOM)
             return
         self._uses_margin = host.admits_above_maxmemory(spec, command)
         self.was_exceeded = not self._uses_margin
@@ -85,12 +113,15 @@ class MemoryLimit:
         receipts = self._contents.lookup(RECEIPTS)
         return HASH.extent(receipts)[1] if type(receipts) in HASH.classes else 0
 
-    def check_overshoot(self) -> None:
+    def check_overshoot(self, host: EvaluationHost) -> None:
         """Raise CommandAborted if the current command has added data and is now far above the limit.
 
         Receipts do not count, because they would keep a worker from recording a large job."""
         allowed = max((self._bytes_before if self._uses_margin else self.bytes_max) + self.margin, self._bytes_before)
         used = max(self._contents.memory, self._bytes_before + self.padding + self._contents.created_bytes)
+        if used > allowed and (ceiling := host.eviction_ceiling()):
+            # A cache keeps the memory full, so a retry would fail too. The cache pays for the excess afterwards.
+            allowed = ceiling + max(self.margin, min(self.bytes_max, self._contents.limits.transaction_bytes_max))
         if used > allowed and used > allowed + self._receipt_bytes():
             raise self.refusal(CommandAborted(OOM))
 

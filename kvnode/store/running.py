@@ -238,7 +238,7 @@ def _checked(store: Evaluation, spec: CommandSpec, long_command: LongCommand) ->
 
 def _check_overshoot(store: Evaluation, spec: CommandSpec) -> None:
     if spec.grows and store.memory_limit.bytes_max:
-        store.memory_limit.check_overshoot()
+        store.memory_limit.check_overshoot(store.host)
 
 
 def _resolve_for_script(store: Evaluation, command: list[bytes], may_write: bool) -> CommandSpec:

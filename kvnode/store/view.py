@@ -49,7 +49,10 @@ class View:
             self._see(keyspace.journal.seq_of(key))
         if self.hides_expired and keyspace.is_expired(key):
             return None
-        return keyspace.db.get(key)
+        value = keyspace.db.get(key)
+        if keyspace.uses is not None:
+            keyspace.uses.note(key, value is not None)
+        return value
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a string, or None. Raises CommandError for another type."""

@@ -353,7 +353,8 @@ DIFFERENCES = (
     Difference(
         "CONFIG|SET",
         "Changes [some settings](CONFIGURATION.md) on this node until it restarts, "
-        "or [`notify-keyspace-events`](../use/NOTIFICATIONS.md) for the whole cluster.",
+        "or [`notify-keyspace-events`](../use/NOTIFICATIONS.md) or [`maxmemory-policy`](../use/CACHE.md) "
+        "for the whole cluster.",
     ),
     Difference("DEBUG|DIGEST", "Covers this node's data, which may lag. Digests cannot be compared with Redis's."),
     Difference("INFO", "The [fields](METRICS.md#info) differ."),

@@ -138,9 +138,9 @@ def _changed(old: Any, verb: str, operands: list[Any]) -> Any:
     """Return a key's value after an effect. Raises ValueError if the effect makes no sense."""
     if verb in ("SET", "APPEND", "SETRANGE"):
         return b""
-    if old is None and verb in ("UPD", "DEL", "RENAME", "HDEL", "SREM", "ZREM", "ZREMRANGE", "LPOP", "RPOP"):
+    if old is None and verb in ("UPD", "DEL", "EVICT", "RENAME", "HDEL", "SREM", "ZREM", "ZREMRANGE", "LPOP", "RPOP"):
         raise ValueError("the log changes a missing key")
-    if verb in ("UPD", "DEL"):
+    if verb in ("UPD", "DEL", "EVICT"):
         return b"" if verb == "UPD" else None
     if verb in ("HSET", "SADD"):
         return (old or frozenset()).union(operands[:: 2 if verb == "HSET" else 1])

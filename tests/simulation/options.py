@@ -20,7 +20,7 @@ from kvnode.node.feed import readers as feed_readers
 from kvnode.node.forwarding import sender
 from kvnode.node.peers import tail
 from kvnode.node.pubsub import subscriptions
-from kvnode.node.service import batches, common_steps, executor, follower, reads
+from kvnode.node.service import batches, common_steps, eviction, executor, follower, reads
 from kvnode.node.sessions import intake, memory, session, sessions
 from kvnode.node.tracking import changes as recent_changes
 from kvnode.node.tracking import tracking
@@ -164,6 +164,7 @@ class Options:
     archives: bool = False
     job_workers: int = 0
     fills_memory: bool = False
+    evicts: bool = False
     client_pause_every_ms: float = NEVER
     script_every_ms: float = NEVER
     close_when_unavailable: bool = False
@@ -223,6 +224,7 @@ class Options:
                 (module, "SMALL_BYTES", min(reply_bytes_max // 5, memory.SMALL_BYTES))
                 for module in (intake, memory, reads)
             ],
+            (eviction, "VISITS_MAX", 1 + self.commands_per_turn // 5),
             (turn, "COMMANDS_PER_TURN", self.commands_per_turn),
             (batches, "RECORDS_IN_FLIGHT_MAX", self.records_in_flight_max),
             (cluster_version, "RAISE_DELAY_MS", 300.0),
@@ -263,7 +265,7 @@ def draw(
     """By default, every fifth seed changes the members, every fourth has readers and every seventh has caches.
 
     A mixed seed has all three by default, and adds users, jobs, pauses and stale settings. Every fourth one
-    exceeds `maxmemory` instead of having readers and caches."""
+    exceeds `maxmemory` instead of having readers and caches, and half of those evict keys."""
     variant, seed = divmod(seed, VARIANT_STEP)
     if fills_memory := mixed and seed % 4 == 0 and not feed and not caches:
         feed = caches = False
@@ -404,6 +406,7 @@ def _with_full_memory(options: Options) -> Options:
     return replace(
         options,
         fills_memory=True,
+        evicts=options.seed % 8 == 4,
         first_version=versions.SUPPORTED,
         fill_every_ms=Random(f"memory {options.seed}").choice((NEVER, 1000, 2500)),
         **dict.fromkeys(("clients", "bank_clients", "expiry_clients", "fuzzers", "workers"), 0),

@@ -21,6 +21,7 @@ from tests.simulation.bank_clients import BankClient
 from tests.simulation.caches import Caches
 from tests.simulation.checks import Checks
 from tests.simulation.clients import Client, DeposedLeaderReader, Request
+from tests.simulation.eviction import Evictions
 from tests.simulation.expiry_clients import ExpiryClient
 from tests.simulation.fault_model import FaultModel
 from tests.simulation.faults import Fault, Faults, FaultsWithChanges, plan
@@ -94,6 +95,7 @@ class Simulation:
         self.fields = Fields(self.checks) if options.field_clients else None
         self.topology = TopologyClient(self.checks) if options.cluster_protocol or options.changes_settings else None
         self.jobs = (JobsInFullMemory if options.fills_memory else Jobs)(self.checks) if options.job_workers else None
+        self.evictions = Evictions(self.checks) if options.evicts else None
         self.users = Users(self.checks) if options.users else None
         self.settings = SettingsAdmin(self.checks) if options.changes_settings else None
         self.archiver = Archiver(self.checks) if options.archives else None
@@ -129,7 +131,7 @@ class Simulation:
         for client in self.clients:
             world.after(random.random() * 1500, client.connect)
         workloads = self.queues, self.feed, self.caches, self.jobs, self.users, self.settings, self.archiver
-        for part in (*workloads, self.fields, self.topology, self.operator, self.stale_founders):
+        for part in (*workloads, self.evictions, self.fields, self.topology, self.operator, self.stale_founders):
             if part:
                 part.start()
         world.run_until(self.options.begin_ms + self.options.safety_ms)
@@ -154,6 +156,8 @@ class Simulation:
         if self.jobs:
             self.jobs.finish(self._has_converged)
             self.jobs.check(self._committed_records())
+        if self.evictions:
+            self.evictions.check(self._committed_records())
         check_history(self._committed_records(), self.history, world.rolled_back_at)
         if self.options.archives:
             check_undo(world, self._committed_records())

@@ -21,6 +21,8 @@ LIMITS = {
 """These change what the nodes do, within the bounds that the other checks allow."""
 MAXMEMORY_MIN = 1 << 40
 """No run reaches this. Each change adds a unique number to it, or to 0 in a run that fills the memory."""
+CACHE_BYTES = 20_000
+"""With a cache, the limit holds about half of its keys."""
 
 
 class SettingsAdmin(SynchronousClient):
@@ -31,6 +33,8 @@ class SettingsAdmin(SynchronousClient):
         # Each new limit renews the margin, which needs time to fill.
         super().__init__("settings admin", checks, options.safety_ms / (20 if options.fills_memory else 60))
         self._maxmemory_min = 0 if options.fills_memory else MAXMEMORY_MIN
+        if options.evicts:
+            self._maxmemory_min = CACHE_BYTES
         self._acknowledged = 0
         self._unknown: list[int] = []
         # If the nodes start with `cluster_protocol`, the checks of READONLY clients rely on it.

@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from kvnode.admin.archive.contents import Batch
+from kvnode.node.cache.cache import Cache
 from kvnode.node.cluster import split_guard
 from kvnode.node.cluster.split_guard import SplitGuard
 from kvnode.node.commands.host import NodeHost
@@ -33,6 +34,7 @@ CALM = {
     "changes_settings": False,
     "archives": False,
     "fills_memory": False,
+    "evicts": False,
 }
 PAUSES = {"client_pause_every_ms": 1000}
 USERS = {"job_workers": 0, "members": 3, "users": 3, "safety_ms": 3000}
@@ -41,6 +43,7 @@ ARCHIVE = SETTINGS | {"archives": True, "network_ms": 10}
 STALE = {"job_workers": 0, "change_every_ms": 300, "stale_every_ms": 2000, "safety_ms": 10_000, "is_named": True}
 UNNAMED = STALE | {"is_named": False}
 MEMORY = {"fills_memory": True, "changes_settings": True, "client_pause_every_ms": NEVER}
+EVICTION = MEMORY | {"evicts": True, "job_workers": 0, "safety_ms": 4000}
 
 
 def run_calm_seeds(changed: dict[str, int], count: int = 20) -> set[str]:
@@ -92,6 +95,12 @@ def test_the_checks_detect_an_endless_or_missing_margin(monkeypatch, admits, vio
         run_calm_seeds(MEMORY)
 
 
+def test_the_checks_detect_the_eviction_of_an_undeclared_key(monkeypatch) -> None:
+    monkeypatch.setattr(Cache, "has", lambda *_: True)
+    with pytest.raises(Violation, match="S40 seq"):
+        run_calm_seeds(EVICTION)
+
+
 def test_the_checks_detect_an_outdated_setting(monkeypatch) -> None:
     monkeypatch.setattr(NodeHost, "on_settings_committed", lambda *_: None)
     with pytest.raises(Violation, match="S34"):
@@ -135,6 +144,7 @@ def test_the_checks_detect_a_founder_that_does_not_wait_for_its_listed_members(m
     [
         (PAUSES, {"client pauses", "jobs recorded", "jobs dropped by workers", "receipts returned"}),
         (USERS, {"commands of cluster users allowed", "commands of cluster users denied"}),
+        (EVICTION, {"keys evicted"}),
         *size([], [(SETTINGS, {"cluster settings changed", "cluster settings checked"})]),
         *size([], [(MEMORY, {"writes refused at maxmemory", "turns with a full margin"})]),
         *size([], [({"script_every_ms": 500}, {"scripts killed"})]),

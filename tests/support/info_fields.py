@@ -15,7 +15,7 @@ _GAUGES = """
     pubsubshard_channels rdb_bgsave_in_progress rdb_changes_since_last_save rdb_last_save_time server_time_usec serving
     paused_timeout_milliseconds term tls total_system_memory waiting_clients watching_clients
     tracking_clients tracking_total_items tracking_total_keys tracking_total_prefixes machine_memory_bytes
-    checkpoint_digest cluster_id cluster_identity origin run_id
+    checkpoint_digest cluster_id cluster_identity origin run_id cache_bytes cache_databases cache_queues
     .*_port .*_seq instantaneous_.* master_.* rdb_.*_time_sec slave_.* uptime_.* used_cpu_.* used_memory.*
 """
 NOT_RESET = re.compile("|".join(_GAUGES.split()))

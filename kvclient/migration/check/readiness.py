@@ -11,6 +11,7 @@ from threading import Lock
 from typing import Any
 
 from kvclient.migration.check import rehearsal
+from kvclient.migration.check.cache_advice import CacheAdvice
 from kvclient.migration.check.capabilities import (
     ALL_LIBRARIES_BYTES_MAX,
     DATABASES,
@@ -27,6 +28,7 @@ from kvclient.migration.check.capabilities import (
 from kvclient.migration.check.footprint import Footprint
 from kvclient.migration.check.queues import QueueFinder
 from kvclient.migration.pieces import (
+    NO_EXPIRY,
     STEP_SUFFIX,
     STREAM,
     Batch,
@@ -48,6 +50,7 @@ from kvclient.migration.reading.field_expiry import EXPIRES
 from kvclient.migration.reading.paging import Vanished
 from kvclient.migration.reading.server_source import AN_ARRAY, OF_A_MODULE, USES_IDMP
 from kvclient.migration.servers.activity import command_calls
+from kvclient.migration.servers.cache import DeclaredCache
 from kvclient.migration.servers.checks import check_notifications, event_classes
 from kvclient.migration.servers.libraries import list_functions
 from kvclient.migration.servers.server import Server
@@ -102,6 +105,9 @@ class Readiness:
         self.libraries = self.dataset_bytes = 0
         self.report = Report(self._note)
         self.queues = QueueFinder({} if cluster is None else cluster.info)
+        self._cache, self._cache_advice = DeclaredCache({} if cluster is None else cluster.info), CacheAdvice()
+        self._cache_bytes = 0  # the part of `dataset_bytes` that the cluster may evict
+        self._policy, self._evicted = "", 0  # the source's, if it may evict keys
         self._lock = Lock()  # The source is read in another thread.
         self._target = of_this_release() if cluster is None else of_cluster(cluster, self.report)
 
@@ -184,11 +190,7 @@ class Readiness:
         if "maxmemory_policy" not in info:
             self.report.cannot_check("eviction", f"whether {server.name} evicts keys; allow INFO, or see its metrics")
         elif info.get("maxmemory") and (policy := info["maxmemory_policy"]) != "noeviction":
-            advice = "kvnode never evicts, and refuses writes when it is full"
-            if evicted := info.get("evicted_keys"):
-                self._add("eviction", f"the source has evicted {evicted:,} keys ({policy}); {advice}")
-            else:
-                warn(f"the source may evict keys ({policy}), but has not done so; {advice}")
+            self._policy, self._evicted = policy, self._evicted + info.get("evicted_keys", 0)
         text = server.ask(0, b"INFO", b"modules")
         modules = re.findall(rb"^module:name=([^,]+)", text, re.MULTILINE) if isinstance(text, bytes) else []
         if names := b", ".join(name for name in modules if name != b"lua").decode(errors="replace"):
@@ -233,15 +235,35 @@ class Readiness:
             for key, type, expires_ms, value in item.keys:
                 self._examine_key(item.db, key, type, expires_ms, value if type == STREAM else (value,), None)
         self.warnings += self.queues.warnings()
+        self._examine_eviction()
         for db in sorted(db for db in self.keys if db >= DATABASES):
             self._add("limits", f"it has keys, but kvnode has only the databases 0 to {DATABASES - 1}", db)
         if 0 < (limit := self._target.settings["maxmemory"]) < self.dataset_bytes + self._target.used_bytes:
             sizes = map(size_text, (self.dataset_bytes, limit, self._target.used_bytes))
-            self._add("memory", "the data needs {}, but maxmemory is {}, of which {} are in use".format(*sizes))
+            text = "the data needs {}, but maxmemory is {}, of which {} are in use".format(*sizes)
+            if self.dataset_bytes - self._cache_bytes + self._target.used_bytes > limit:
+                self._add("memory", text)
+            elif self._plan.verify:
+                self._add("verify", f"{text}, so --verify would miss evicted keys; omit it, or raise the limit")
+            else:
+                self.report.warn(f"{text}, so the cluster will evict some of the cache keys")
         if self._cluster is not None:
             self._cluster.refresh_info()  # The first INFO may only start the measurement.
             if 0 < (free := self._cluster.info.get("disk_free_bytes", 0)) < self.dataset_bytes:
                 self._add("target", f"a node has only {size_text(free)} of free disk space")
+
+    def _examine_eviction(self) -> None:
+        """The keys must have been read, because they show what the cache is."""
+        if not self._policy or self._cache_bytes or (self._cache.is_declared and not self.keys):
+            return
+        advice = (
+            "kvnode evicts only keys that are declared as cache, and otherwise refuses writes when it is full. If the "
+            f"application can lose these keys, run `{self._cache_advice.command(self._policy)}`"
+        )
+        if self._evicted:
+            self._add("eviction", f"the source has evicted {self._evicted:,} keys ({self._policy}); {advice}")
+        else:
+            self.report.warn(f"the source may evict keys ({self._policy}), but has not done so; {advice}")
 
     def _examine_key(
         self, db: int, key: bytes, type: bytes, expires_ms: int, pieces: Iterable[Any], length: int | None
@@ -260,7 +282,12 @@ class Readiness:
             self.report.problem(str(error), db, key)
         self.keys[db] += 1
         self.queues.examine_key(key, type)
-        self.dataset_bytes += footprint.total(key, expires_ms, length)
+        size = footprint.total(key, expires_ms, length)
+        self.dataset_bytes += size
+        if self._cache.covers(db, key, has_ttl=expires_ms != NO_EXPIRY):
+            self._cache_bytes += size
+        if self._policy:
+            self._cache_advice.examine_key(db, key, type, expires_ms)
         if len(key) > (limit := self._target.settings["key_bytes_max"]):
             excess = f"its name has {len(key):,} bytes, but key_bytes_max is {limit:,}"
         elif footprint.largest > (limit := self._target.settings["value_bytes_max"]):

@@ -198,7 +198,7 @@ class Follower:
             # A hash disappears with its last field, although it has no TTL.
             *their_hashes, our_hashes = (_expiring_hashes(info.get(f"db{db}", "")) for info in infos)
             theirs, hashes = sum(parts), max(sum(their_hashes), our_hashes)
-            if not -hashes <= theirs - ours <= hashes + excluded_max:
+            if not -hashes <= theirs - ours <= hashes + excluded_max + self._others.evicted[db]:
                 report.incomplete(
                     f"database {db} has {theirs:,} keys without a TTL in the source, but {ours:,} in the target. Has "
                     "another client written to the target? --verify-only names the keys"

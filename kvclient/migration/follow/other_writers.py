@@ -1,13 +1,15 @@
 """Finds what other clients have written to the target of --follow, in the cluster's change feed.
 
 The import's own log entries set the marker key, or change only temporary keys. The feed shows an expiry as a DEL or an
-HDEL, so the expiry times of the copied keys and fields are kept in a table.
+HDEL, so the expiry times of the copied keys and fields are kept in a table. It shows an eviction as a DEL too, so the
+deletion of a cache key is no sign of another client.
 """
 
 from __future__ import annotations
 
 import json
 import sqlite3
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import groupby
@@ -16,6 +18,7 @@ from typing import Any
 
 from kvclient.migration.name_set import temporary_table
 from kvclient.migration.pieces import NO_EXPIRY, MigrationError, Report, field_expiry, is_temporary, temporary_name
+from kvclient.migration.servers.cache import DeclaredCache
 from kvclient.migration.servers.server import Interrupted, Server
 from kvclient.replies import ErrorReply
 from kvclient.wire import pack
@@ -24,6 +27,7 @@ MARKER = temporary_name(b"follow")
 EXAMPLES = 5
 KEY_BYTES_SHOWN = 100
 _OF_FIELD_EXPIRY = (b"HDEL", b"EXPIREAT")
+_NEVER = 2**63 - 1
 _WHOLE_KEY = 0
 """Takes the place of a field's name in the table."""
 
@@ -50,12 +54,14 @@ class OtherWriters:
 
     `own_entries` counts the import's acknowledged transactions after it. Each has logged one entry.
     `shrinking` holds the hashes in which the latest check has seen a field expire.
+    `evicted` counts the keys without a TTL that each database has lost to eviction.
     """
 
     def __init__(self, server: Server, databases: Collection[int] | None, table: sqlite3.Connection) -> None:
         self._server, self._databases, self._table = server, databases, table
         self.cursor = b""
         self.own_entries = 0
+        self.evicted: Counter[int] = Counter()
         self.shrinking: set[tuple[int, bytes]] = set()
 
     def note_expiries(self, db: int, keys: Iterable[tuple[bytes, int]]) -> None:
@@ -77,6 +83,13 @@ class OtherWriters:
         query = "SELECT 1 FROM expiries WHERE db = ? AND key = ? AND field = ? AND ms <= ?"
         return self._table.execute(query, (db, key, field, time_ms)).fetchone() is not None
 
+    def _note_eviction(self, cache: DeclaredCache, db: int, key: bytes) -> bool:
+        """Count the deletion of a key if it may be an eviction, and return whether it may."""
+        has_ttl = self._has_expired(db, key, _WHOLE_KEY, _NEVER)
+        is_cache = cache.covers(db, key, has_ttl=has_ttl)
+        self.evicted[db] += is_cache and not has_ttl
+        return is_cache
+
     def current_cursor(self) -> bytes:
         return self._read(b"$")[0]
 
@@ -97,6 +110,7 @@ class OtherWriters:
         self._server.retry(lambda: self._examine(cursor, self.current_cursor(), lambda *_: True))
 
     def _examine(self, cursor: bytes, end: bytes, has_expired: Callable[[int, bytes, bytes | int, int], bool]) -> None:
+        cache = DeclaredCache(self._server.info)
         while seq_of(cursor) < seq_of(end):
             cursor, changes = self._read(cursor)
             own = {change[0] for change in changes if change[4] == MARKER and change[3] == b"SET"}
@@ -110,7 +124,11 @@ class OtherWriters:
                     self.shrinking.add((db, key))
                 elif verb == b"EXPIREAT" and arguments and int(arguments[0]) <= time_ms:
                     self.note_expiries(db, [(key, time_ms)])  # The last fields have expired, and a DEL follows.
-                elif not (verb == b"DEL" and has_expired(db, key, _WHOLE_KEY, time_ms)) and not is_temporary(key):
+                elif verb == b"DEL" and (
+                    has_expired(db, key, _WHOLE_KEY, time_ms) or self._note_eviction(cache, db, key)
+                ):
+                    continue
+                elif not is_temporary(key):
                     name = json.dumps(key[:KEY_BYTES_SHOWN].decode(errors="replace"))
                     found.setdefault(f"{name} in database {db}", seq)
             if found:

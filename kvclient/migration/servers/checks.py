@@ -6,6 +6,7 @@ Safety: a check that cannot run is reported as its failure would be, as an error
 from __future__ import annotations
 
 from kvclient.migration.pieces import MigrationError, Outcome, Report
+from kvclient.migration.servers.cache import DeclaredCache
 from kvclient.migration.servers.server import PATIENCE, Server
 
 SKEW_MS_MAX = 5000
@@ -87,7 +88,8 @@ def check_pause(target: Server, report: Report) -> None:
 
 
 def check_eviction(target: Server, report: Report) -> None:
-    if target.info.get("maxmemory") == 0 or target.info.get("maxmemory_policy") == "noeviction":
+    keeps_all = target.info.get("maxmemory_policy") == "noeviction" and not DeclaredCache(target.info).is_declared
+    if target.info.get("maxmemory") == 0 or keeps_all:
         return
     doubt = "" if "maxmemory" in target.info else "cannot check whether "
     report.warn(f"{doubt}{target.name} evicts keys when its memory is full; check the copy with --verify")

@@ -11,21 +11,25 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from enum import Enum, auto
+from heapq import heappop, heappush
 from itertools import chain
 
 from kvnode.admin.backup.source import LogSource
 from kvnode.admin.recover.removals import BULK, Effects, Removal, added_count, effects_in, removed_by, removed_count
 from kvnode.admin.recover.selection import Name, Scope, Undone
 from kvnode.admin.recover.sketch import Sketch
+from kvnode.node.cache.rules import CacheRules
 from kvnode.store.database import DATABASES
 from kvnode.store.effects import unwrap
+from kvnode.store.setting_names import config_in
 
 KEY_MS, PAUSE_MS_MAX = 250, 3000
 """Each removed key or element extends its burst by KEY_MS, to at most PAUSE_MS_MAX after that removal."""
 LARGE = 100
 LISTED_MAX, ROUTINE_LISTED_MAX = 5, 2
 """The limit for flushes, and for the deletions of each size."""
-SPANS_MAX = 10
+SPANS_MAX, ELEMENT_SPANS_MAX = 10, 500
+"""The ranges of seqs in a command. For deleted keys, --deletions-only can skip the entries in between instead."""
 CAPPED_MAX = 1000
 """An entry that adds to a key and removes up to this many elements from it keeps it at its usual length."""
 _PREFIX = re.compile(rb"[A-Za-z_-]{1,40}[:/.]")
@@ -46,7 +50,7 @@ class Deletion:
     """A flush, or a burst of entries that deleted `keys` keys and removed `elements` elements."""
 
     spans: list[range]
-    """Between two of these, another entry has removed something. Above SPANS_MAX, the last one has such entries too."""
+    """Between two of these, another entry has removed something. Above `spans_max`, the last has such entries too."""
     time_ms: int
     flush: str = ""
     kind: Kind = Kind.KEYS
@@ -63,13 +67,18 @@ class Deletion:
     """An estimate of all keys and elements that are gone."""
     others: int = 0
     """The number of other entries that removed something meanwhile."""
+    is_cache: bool = False
     has_routine: bool = False
     has_dequeues: bool = False
     """Another entry removed a few elements just before one of its own, as when a job is dequeued and then deleted."""
 
     @property
+    def spans_max(self) -> int:
+        return SPANS_MAX if self.keys else ELEMENT_SPANS_MAX
+
+    @property
     def is_exact(self) -> bool:
-        return len(self.spans) <= SPANS_MAX and (self.has_routine or not self.has_dequeues)
+        return len(self.spans) <= self.spans_max and (self.has_routine or not self.has_dequeues)
 
     @property
     def undone(self) -> Undone:
@@ -103,7 +112,7 @@ def recent_deletions(source: LogSource, scope: Scope, report: Callable[[int], No
         if deletion.kind is Kind.FEW_ELEMENTS and deletion.weight < (BULK if scope.pattern is None else 1):
             continue
         total += 1
-        is_usual = deletion.kind in (Kind.ROUTINE, Kind.FEW_ELEMENTS)
+        is_usual = deletion.is_cache or deletion.kind in (Kind.ROUTINE, Kind.FEW_ELEMENTS)
         group = bool(deletion.flush), is_usual, deletion.weight >= LARGE and not is_usual, deletion.weight >= BULK
         similar = sorted([*latest.get(group, ()), deletion], key=lambda each: each.spans[-1].stop)
         latest[group] = similar[-(ROUTINE_LISTED_MAX if is_usual else LISTED_MAX) :]
@@ -124,8 +133,16 @@ class _Burst:
         deletion, spans = self.deletion, self.deletion.spans
         others, self.number = number - self.number - 1, number
         deletion.others += others
-        start = seq if not spans or (others and len(spans) <= SPANS_MAX) else spans.pop().start
+        start = seq if not spans or (others and len(spans) <= deletion.spans_max) else spans.pop().start
         spans.append(range(start, seq + 1))
+
+    def add_elements(self, elements: dict[Name, int]) -> None:
+        deletion = self.deletion
+        for name, count in elements.items():
+            deletion.has_several |= bool(deletion.elements) and name != deletion.largest
+            deletion.elements += count
+            if count > self.most_elements:
+                self.most_elements, deletion.largest = count, name
 
 
 class _Finder:
@@ -138,16 +155,23 @@ class _Finder:
         self._draining: dict[Name, Deletion] = {}
         self._dequeues: dict[bytes | None, int] = {}
         """The last entry of each open burst of FEW_ELEMENTS, until a deletion adopts it."""
+        self._ends: list[tuple[int, int, tuple[Kind, bytes | None]]] = []
+        """A heap with one item for each open burst: a time before which it does not end, its first seq and its id."""
         self._number = self._time_ms = 0
+        self._settings: dict[bytes, bytes] = {}
+        self._cache = CacheRules({})
 
     def deletions(self, report: Callable[[int], None]) -> Iterator[Deletion]:
         for block in self._source.state.blocks() if self._source.state else ():
-            self._sketch.apply(map(unwrap, block))
+            self._sketch.apply(effects := [*map(unwrap, block)])
+            self._note_settings(effects)
         for record in self._source.records():
             report(record.size)
             if may_remove := _REMOVING.search(record.raw):
                 self._time_ms = record.time_ms
-                yield from self._end([id for id, each in self._bursts.items() if each.open_until_ms < record.time_ms])
+                yield from self._end(self._due())
+            if b"SETTING" in record.raw:
+                self._note_settings([effect for entry in record.entries for effect in effects_in(entry)])
             for seq, entry in enumerate(record.entries, record.first_seq):
                 effects = effects_in(entry)
                 if may_remove:
@@ -156,6 +180,7 @@ class _Finder:
                     )
                     if flush := _flush_name(removal.flushed, self._scope):
                         yield from self._end([*self._bursts])
+                        self._ends.clear()
                         yield Deletion([range(seq, seq + 1)], record.time_ms, flush)
                     elif removal.keys or removal.elements:
                         self._add(seq, removal, effects)
@@ -165,12 +190,28 @@ class _Finder:
                         deletion.weight -= count
         yield from self._end([*self._bursts])
 
+    def _note_settings(self, effects: Effects) -> None:
+        if changed := {effect[1]: effect[2] for _, effect in effects if effect[0] == "SETTING"}:
+            self._settings = {name: value for name, value in (self._settings | changed).items() if value}
+            self._cache = CacheRules(config_in(self._settings))
+
+    def _due(self) -> Iterator[tuple[Kind, bytes | None]]:
+        while self._ends and self._ends[0][0] < self._time_ms:
+            _, seq, id = heappop(self._ends)
+            if (until_ms := self._bursts[id].open_until_ms) < self._time_ms:
+                yield id
+            else:
+                heappush(self._ends, (until_ms, seq, id))
+
     def _end(self, ids: Iterable[tuple[Kind, bytes | None]]) -> Iterator[Deletion]:
         for id in ids:
             deletion = self._bursts.pop(id).deletion
             if deletion.kind is Kind.FEW_ELEMENTS:
                 self._draining.pop(deletion.example, None)
                 self._dequeues.pop(id[1], None)
+            if not deletion.keys and not deletion.has_several and deletion.pattern:
+                # Safety: Workers remove elements from other keys with the same prefix.
+                deletion.pattern = _exact_pattern(deletion.largest[1]) or deletion.pattern
             yield deletion
 
     def _add(self, seq: int, removal: Removal, effects: Effects) -> None:
@@ -192,12 +233,7 @@ class _Finder:
             kind = Kind.ROUTINE if is_routine else Kind.KEYS
         else:
             kind = Kind.ELEMENTS if weight >= BULK or self._is_last_batch(pattern, effects) else Kind.FEW_ELEMENTS
-        id = kind, pattern if self._scope.pattern is None or not keys else None
-        if id not in self._bursts:
-            self._bursts[id] = _Burst(Deletion([], self._time_ms, "", kind, id[1], names[0]), self._number - 1)
-            if kind is Kind.FEW_ELEMENTS:
-                self._draining[names[0]] = self._bursts[id].deletion
-        burst = self._bursts[id]
+        burst = self._burst_for(seq, kind, pattern if self._scope.pattern is None or not keys else None, names[0])
         burst.add_entry(seq, self._number)
         burst.deletion.has_routine |= removal.is_routine
         if kind is Kind.FEW_ELEMENTS:
@@ -211,13 +247,20 @@ class _Finder:
         deletion.keys += len(keys)
         # An entry may remove one job from several keys, of which only the first is checked for additions.
         deletion.weight += elements[names[0]] if kind is Kind.FEW_ELEMENTS else weight
-        for name, count in elements.items():
-            deletion.has_several |= bool(deletion.elements) and name != deletion.largest
-            deletion.elements += count
-            if count > burst.most_elements:
-                burst.most_elements, deletion.largest = count, name
+        deletion.is_cache &= all(self._cache.covers(db, key, False) for db, key in names)
+        burst.add_elements(elements)
         if elements and pattern != _pattern_of([*names, *elements], is_own=True):
             deletion.pattern = None
+
+    def _burst_for(self, seq: int, kind: Kind, pattern: bytes | None, example: Name) -> _Burst:
+        id = kind, pattern
+        if id not in self._bursts:
+            deletion = Deletion([], self._time_ms, "", kind, pattern, example, is_cache=True)
+            self._bursts[id] = _Burst(deletion, self._number - 1)
+            heappush(self._ends, (self._time_ms, seq, id))
+            if kind is Kind.FEW_ELEMENTS:
+                self._draining[example] = deletion
+        return self._bursts[id]
 
     def _adopt_dequeue(self, deletion: Deletion, pattern: bytes | None) -> None:
         if pattern and (seq := self._dequeues.pop(pattern, 0)):
@@ -240,6 +283,9 @@ def _pattern_of(names: list[Name], *, is_own: bool) -> bytes | None:
     first = names[0][1]
     if (found := _PREFIX.match(first)) and all(key.startswith(found[0]) for _, key in names):
         return found[0] + b"*"
-    if is_own and b"\0" not in first and all(key == first for _, key in names):
-        return re.sub(rb"[*?[\\]", rb"\\\g<0>", first)
-    return None
+    return _exact_pattern(first) if is_own and all(key == first for _, key in names) else None
+
+
+def _exact_pattern(key: bytes) -> bytes | None:
+    """A command line cannot hold a NUL."""
+    return None if b"\0" in key else re.sub(rb"[*?[\\]", rb"\\\g<0>", key)

@@ -24,6 +24,7 @@ from kvnode.admin.recover.rq import WaitingJobs
 from kvnode.admin.recover.selection import Name, Tally
 from kvnode.admin.recover.undo import Undo
 from kvnode.admin.recover.values import StoredKey, batches_of, ends_ms, stored_key
+from kvnode.node.cache.rules import CacheRules
 
 STAGES = {STRING: 0, HASH: 0, SET: 1, ZSET: 2, STREAM: 3, LIST: 4}
 """Safety: A job's data is written before the key that makes a worker run it. A worker drops a job that has no data."""
@@ -46,6 +47,7 @@ class Preview:
     unmerged_lists: Tally = field(default_factory=Tally)
     equal: int = 0
     expired: Tally = field(default_factory=Tally)
+    cached: Tally = field(default_factory=Tally)
     recovered: Tally = field(default_factory=Tally)
     superseded: Tally = field(default_factory=Tally)
     reordered: Tally = field(default_factory=Tally)
@@ -76,7 +78,8 @@ def read_batches(path: Path) -> Iterator[list[StoredKey]]:
 class Planner:
     """Makes one plan. Its methods raise the errors of Server and Undo, and leave temporary files in `work`."""
 
-    def __init__(self, server: Server, undo: Undo, work: Path, *, merge: bool) -> None:
+    def __init__(self, server: Server, undo: Undo, work: Path, skipped: CacheRules, *, merge: bool) -> None:
+        self._skipped = skipped
         self._server, self._undo, self._merge = server, undo, merge
         self._stages = [work / f"stage-{number}" for number in sorted(set(STAGES.values()))]
         self._queues = Queues(self._was_deleted)
@@ -90,6 +93,8 @@ class Planner:
     def write(self, path: Path, lost: Iterable[StoredKey]) -> None:
         preview, queues = self.preview, self._queues
         waiting = WaitingJobs()
+        if self._skipped.is_declared:
+            lost = self._without_cache(lost)
         if self._undo.point.undone and not self._undo.again:
             lost = without_finished_tasks(self._server, lost)
         self._sort(map(waiting.examine, map(queues.examine, lost)))
@@ -109,6 +114,14 @@ class Planner:
                 for steps in self._steps(rest):
                     append(steps)
 
+    def _without_cache(self, lost: Iterable[StoredKey]) -> Iterator[StoredKey]:
+        """Safety: Deleting a missing key logs nothing, so the log does not show that a value was invalidated since."""
+        for row in lost:
+            if self._skipped.covers(row.db, row.name, row.expires_ms > 0):
+                self.preview.cached.add(row.db, [row.name])
+            else:
+                yield row
+
     def colliding_keys(self) -> Iterator[StoredKey]:
         parts = [filter(self._queues.collision_of, chain.from_iterable(read_batches(path))) for path in self._stages]
         return iter(heapq.merge(*parts, key=lambda row: row[:2]))
@@ -127,8 +140,9 @@ class Planner:
     def _steps(self, batch: list[StoredKey]) -> Iterator[list[StoredKey]]:
         preview, queues = self.preview, self._queues
         if queues.colliding:
-            preview.colliding.update(filter(None, map(queues.collision_of, batch)))
-            batch = [row for row in batch if not queues.collision_of(row)]
+            collisions = [*map(queues.collision_of, batch)]
+            preview.colliding.update(filter(None, collisions))
+            batch = [row for row, collision in zip(batch, collisions, strict=True) if not collision]
         if not batch or not (chosen := self._choose(batch)):
             return
         preview.databases.add(chosen[0].db)

@@ -47,6 +47,7 @@ from kvnode.config.members import Address
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL
 from kvnode.log.record import SEQ_MAX, BadRecord, Record
+from kvnode.node.cache.rules import CacheRules
 
 NAMED_LOGS_MAX = 3
 
@@ -64,8 +65,10 @@ class RecoveryRequest:
     replace: bool
     other_cluster: bool
     again: bool
+    include_cache: bool = False
 
     def digest(self, *about: object) -> str:
+        about += ("cache",) * self.include_cache  # The digests of release 0.5.0 stay valid.
         return _digest(*about, self.scope.pattern, self.scope.db, "merge" if self.merge else self.replace)
 
 
@@ -141,7 +144,8 @@ class Recovery:
                 for ledger in () if request.again else self._ledgers(point, request.scope):
                     timeline.add_ledger(ledger)
             undo = Undo(point, affected, timeline, replace=request.replace, again=request.again)
-            planner = Planner(self._server, undo, work, merge=request.merge)
+            skipped = CacheRules({} if request.include_cache else self._server.info)
+            planner = Planner(self._server, undo, work, skipped, merge=request.merge)
             with self._reporter.progress("replaying", point.source.size) as progress:
                 planner.write(self._new_plan, undo.lost(self._records_after(point, request, job), work, progress.add))
         self._other_markers = timeline.markers

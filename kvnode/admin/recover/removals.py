@@ -71,6 +71,8 @@ def removed_by(effects: Effects) -> Removal:
         elif count := removed_count(effect):
             found.elements[db, effect[1]] = found.elements.get((db, effect[1]), 0) + count
             dequeued += 0 if verb == "XTRIM" else count
+        elif verb == "EVICT":
+            continue  # Safety: An eviction is no mistake, and the application may have invalidated the value since.
         elif verb in KEY_EFFECTS or verb == "RENAME":
             name = db, effect[2 if verb == "RENAME" else 1]
             found.keys.pop(name, None)

@@ -41,7 +41,7 @@ class Sketch:
         for db, effect in effects:
             verb, tables = effect[0], self._tables[db]
             times, lengths, sizes = tables
-            if verb in ("SET", "DEL"):
+            if verb in ("SET", "DEL", "EVICT"):
                 for table in tables:
                     table.pop(hash(effect[1]), None)
             elif verb == "EXPIREAT" and effect[2] <= self._end_ms:

@@ -31,7 +31,7 @@ NAMES_MAX = 100_000
 SEARCHED_NAMES_MAX = 20
 RENAMED = "RENAMED"
 """Stands for one side of a RENAME. The key's value is gone, but it was not deleted."""
-_LATER_VERBS = LIST_VERBS | {"DEL", RENAMED, "HDEL", "SREM", "ZADD", "XDEL", "XDELGROUP"}
+_LATER_VERBS = LIST_VERBS | {"DEL", "EVICT", RENAMED, "HDEL", "SREM", "ZADD", "XDEL", "XDELGROUP"}
 """The effects that still matter after the last undone entry."""
 _IGNORED_LATER = KEY_EFFECTS.keys() - _LATER_VERBS
 

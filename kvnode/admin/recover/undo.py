@@ -197,13 +197,13 @@ class _KeyReplay:
         supersedes = not (is_undone or self._ignores_clients) and event.recovery is None
         for effect in event.effects:
             verb = effect[0]
-            if verb in ("DEL", RENAMED, "SET"):
+            if verb in ("DEL", "EVICT", RENAMED, "SET"):
                 self._clear()
             if verb in LIST_VERBS:
                 self._apply_to_list(event, effect, is_undone=is_undone, supersedes=supersedes)
             elif verb in ("EXPIREAT", "PERSIST"):
                 self._expires_ms = effect[2] if verb == "EXPIREAT" else 0
-            elif verb not in ("DEL", RENAMED):
+            elif verb not in ("DEL", "EVICT", RENAMED):
                 if supersedes:
                     _supersede(loss, effect)
                 if event.seq <= undo.point.last_seq:

@@ -13,13 +13,19 @@ import click
 
 from kvclient.cli.terminal import aligned, echo
 from kvnode.admin.errors import Failure, Refusal
-from kvnode.cli.common import interruptible, warn
+from kvnode.cli.common import ask_on_terminal, interruptible, warn
 from kvnode.cli.finding import cluster_options, find_cluster
+from kvnode.config.cache_settings import CACHE_SETTINGS
 from kvnode.config.parsing import GIB, KIB, MIB, SIZES, clean, units_of
+from kvnode.config.settings import SETTINGS
 from kvnode.diagnosis.jobs import DRAINING
 
 if TYPE_CHECKING:
+    from kvnode.admin.cluster.live_cluster import LiveCluster
     from kvnode.admin.cluster_config import Listing, Setting
+
+EXAMPLES_MAX = 5
+yes_option = click.option("--yes", is_flag=True, help="Declare a cache without asking. Only a terminal is asked.")
 
 
 @click.group(short_help="Change and list the settings of the whole cluster.")
@@ -40,28 +46,37 @@ def config() -> None:
 
 @config.command("set", short_help="Change settings for good.")
 @click.argument("words", metavar="NAME VALUE [NAME VALUE]...", nargs=-1, required=True)
+@yes_option
 @cluster_options
-def set_settings(words: Sequence[str], **options: Any) -> None:
+def set_settings(words: Sequence[str], yes: bool, **options: Any) -> None:
     """Change all the given settings or none, as in `kvnode config set maxmemory 4GiB`.
 
-    This also ends what CONFIG SET has done to them on single nodes."""
+    This also ends what CONFIG SET has done to them on single nodes.
+
+    To let the leader evict keys at maxmemory, declare them as cache, as in `kvnode config set cache_databases 15` or
+    `kvnode config set cache_keys 'cache:* views/*'`. The command first shows what that covers."""
     if len(words) % 2 or any("=" in name for name in words[::2]):
-        raise Refusal("give each name and its value as two words, as in `kvnode config set maxmemory 4GiB`")
+        example = "cache_keys 'cache:* views/*'" if _name(words[0]).startswith("cache_") else "maxmemory 4GiB"
+        raise Refusal(f"give each name and its value as two words, as in `kvnode config set {example}`")
     names = list(map(_name, words[::2]))
-    if re.fullmatch(r"[1-9][0-9]{0,5}", size := dict(zip(names, words[1::2], strict=True)).get("maxmemory", "")):
+    values = dict(zip(names, words[1::2], strict=True))
+    if re.fullmatch(r"[1-9][0-9]{0,5}", size := values.get("maxmemory", "")):
         raise Refusal(
             f"maxmemory {size} would mean bytes and stop the writes; add a unit: {size}GiB, {size}MiB or {size}B"
         )
-    _change("CLUSTERSET", [word for pair in zip(names, words[1::2], strict=True) for word in pair], names, options)
+    _change(
+        "CLUSTERSET", [word for pair in zip(names, words[1::2], strict=True) for word in pair], values, yes, options
+    )
 
 
 @config.command(short_help="Return settings to each node's own value.")
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
+@yes_option
 @cluster_options
-def unset(names: Sequence[str], **options: Any) -> None:
+def unset(names: Sequence[str], yes: bool, **options: Any) -> None:
     """Delete the cluster's values and those of CONFIG SET. Each node then uses its flag, variable, file or default."""
     names = list(map(_name, names))
-    _change("CLUSTERUNSET", names, names, options)
+    _change("CLUSTERUNSET", names, dict.fromkeys(names), yes, options)
 
 
 @config.command("list", short_help="Show each value, its source, and members that differ.")
@@ -96,11 +111,44 @@ def _name(text: str) -> str:
     return clean(text).lower().replace("-", "_")
 
 
-def _change(action: str, words: Sequence[str], names: Sequence[str], options: Mapping[str, Any]) -> None:
-    with interruptible("the change may have been made; run the command again, or see `kvnode config list`"):
+def _preview_cache(cluster: LiveCluster, values: Mapping[str, str | None], yes: bool) -> None:
+    from kvclient.diagnosis import size
+    from kvnode.admin.cache_preview import coverage_of, may_widen
+    from kvnode.diagnosis.memory import NO_LIMIT
+
+    changes = {name: values[name] or str(SETTINGS[name].default) for name in CACHE_SETTINGS if name in values}
+    if not may_widen(changes):
+        return
+    found = coverage_of(cluster, changes)
+    echo(f"The cache would cover {found.keys:,} of {found.total:,} keys ({size(found.memory)}).")
+    advice = "Narrow the declaration, or add them to cache_exempt_keys"
+    if found.queues:
+        warn(f"it covers keys that look like queues, whose jobs can be lost: {_examples(found.queues)}. {advice}")
+    if found.locks:
+        warn(f"it covers keys that look like locks or logins: {_examples(found.locks)}. {advice}")
+    if not found.has_limit and "maxmemory" not in values:
+        warn(NO_LIMIT)
+    ask_on_terminal("Allow the cluster to evict such keys?", yes=yes)
+
+
+def _examples(names: set[tuple[int, bytes]]) -> str:
+    from kvclient.cli.render import quoted
+
+    shown = [quoted(key) + (f" (database {db})" if db else "") for db, key in sorted(names)[:EXAMPLES_MAX]]
+    return ", ".join(shown) + " and others" * (len(names) > EXAMPLES_MAX)
+
+
+def _change(
+    action: str, words: Sequence[str], values: Mapping[str, str | None], yes: bool, options: Mapping[str, Any]
+) -> None:
+    """`values` has None for a setting that is unset."""
+    names = list(values)
+    with interruptible("nothing was changed"):
         from kvnode.admin.cluster_config import change, maxmemory_warnings, read
 
         cluster = find_cluster(timeout=inf, **options)
+        _preview_cache(cluster, values, yes)
+    with interruptible("the change may have been made; run the command again, or see `kvnode config list`"):
         change(cluster, action, words)
         echo("The change is committed. Members that are down or behind get it when they catch up.")
         try:

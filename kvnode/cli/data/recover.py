@@ -49,6 +49,7 @@ GC_THRESHOLD = 1_000_000
 @click.option("--replace", is_flag=True, help="Also overwrite keys that exist, which discards their later writes.")
 @click.option("--yes", is_flag=True, help="Write without asking.")
 @click.option("--again", is_flag=True, help="Also write what was recovered before or removed since. Jobs run again.")
+@click.option("--include-cache", is_flag=True, help="Also write cache keys, whose values may be outdated.")
 @click.option("--other-cluster", is_flag=True, help="Accept a source from another cluster, or from before a restore.")
 @cluster_options
 def recover(

@@ -59,13 +59,16 @@ def _print_deletion(deletion: Deletion, scope: Scope) -> None:
     if deletion.elements:
         keys = _shown(deletion.largest) + ", ..." * deletion.has_several
         parts.append(f"{count(deletion.elements, 'element')} removed from {keys}")
-    if deletion.kind is Kind.ROUTINE:
+    if deletion.is_cache:
+        parts.append("these are cache keys, which only --include-cache recovers")
+    elif deletion.kind is Kind.ROUTINE:
         parts.append("this may be the application's own work, because it also wrote other keys")
     elif deletion.kind is Kind.FEW_ELEMENTS:
         parts.append("this may be the application's own work, because it removed a few at a time")
-    if not deletion.is_exact and deletion.pattern and scope.pattern is None:
-        point += f" --match {shell_word(os.fsdecode(deletion.pattern))}"
-    elif not deletion.is_exact and deletion.others:
+    pattern = None if deletion.is_exact or scope.pattern is not None else deletion.pattern
+    if pattern:
+        point += f" --match {shell_word(os.fsdecode(pattern))}"
+    if not deletion.is_exact and deletion.others and not (pattern and deletion.keys):
         parts.append(f"the range also has {count(deletion.others, 'other removal')}")
     echo(f"\n{moment(deletion.time_ms)}  {'; '.join(filter(None, parts))}\n  {command_line(point)}")
 
@@ -116,6 +119,7 @@ def _preview_lines(preview: Preview) -> Iterator[str]:
         (preview.reordered, "whose old elements return at an end of the list, and not at their old positions"),
         (preview.unqueued, "of RQ jobs that are in no queue"),
         (preview.expired, "expired and skipped"),
+        (preview.cached, "declared as cache and skipped (--include-cache writes them)"),
         (preview.recovered, "recovered before, which only --again repeats"),
         (preview.superseded, "with elements that clients have changed or removed since, which stay that way"),
     ):

@@ -11,17 +11,20 @@ from typing import Final
 
 from kvnode import versions
 from kvnode.config import layers
+from kvnode.config.cache_settings import CACHE_SETTINGS, NO_EVICTION_YET
 from kvnode.config.members import ConfigError
+from kvnode.config.settings import SETTINGS
 from kvnode.node.commands.host import WORDS_MAX, Host, NodeHost
 from kvnode.node.monitoring import info
 from kvnode.node.sessions.session import Session
 from kvnode.reply import OK, CommandError, Reply
+from kvnode.store.commands.settings import CLUSTER_SET
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import printable
 from kvnode.store.execution.spec import Command, command
 from kvnode.store.setting_names import config_entry, config_in
 
-SET: Final = b"\0CLUSTERSET"
+SET: Final = CLUSTER_SET
 UNSET: Final = b"\0CLUSTERUNSET"
 EXPECT_ARCHIVE: Final = b"\0EXPECTARCHIVE"
 CHANGE_BYTES_MAX: Final = 16 * 1024
@@ -49,9 +52,13 @@ def upgrade(host: NodeHost, session: Session, args: Command) -> Reply:
     return OK
 
 
-def _internal(name: bytes, args: Command) -> Command:
+def check_size(args: Command) -> None:
     if len(args) > WORDS_MAX or sum(map(len, args)) > CHANGE_BYTES_MAX:
         raise CommandError(f"ERR the change is too long (the limit is {WORDS_MAX} words and {CHANGE_BYTES_MAX} bytes)")
+
+
+def _internal(name: bytes, args: Command) -> Command:
+    check_size(args)
     return [name, *args[2:]]
 
 
@@ -93,10 +100,20 @@ def expect_archive(host: NodeHost) -> None:
     version=versions.CLUSTER_CONFIG,
 )
 def _set(store: Evaluation, args: Command) -> Reply:
-    if len(args) % 2 == 0:
-        raise CommandError("ERR wrong number of arguments for 'config|clusterset' command")
+    values = parse_pairs(args[1:], "clusterset")
+    for name in [name for name in CACHE_SETTINGS if name in values]:
+        # Safety: A declaration leads to EVICT entries, which release 0.5.0 cannot apply.
+        if store.keyspace.version < versions.EVICTION and values[name] != SETTINGS[name].default:
+            raise CommandError(f"ERR {name}: {NO_EVICTION_YET}")
+    return _log(store, values)
+
+
+def parse_pairs(words: Command, subcommand: str) -> dict[str, str]:
+    """Return cluster settings in the form in which they are logged. Raises CommandError."""
+    if len(words) % 2:
+        raise CommandError(f"ERR wrong number of arguments for 'config|{subcommand}' command")
     texts: dict[str, str] = {}
-    for name, value in zip(map(_name, args[1::2]), args[2::2], strict=True):
+    for name, value in zip(map(_name, words[::2]), words[1::2], strict=True):
         if name in texts:
             raise CommandError(f"ERR {name} is given twice")
         try:
@@ -107,7 +124,7 @@ def _set(store: Evaluation, args: Command) -> Reply:
         values = layers.parse_values(texts)
     except ConfigError as error:
         raise CommandError(f"ERR {'; '.join(error.faults)}") from None
-    return _log(store, {name: str(value) for name, value in values.items()})
+    return {name: str(value) for name, value in values.items()}
 
 
 @command(

@@ -7,6 +7,7 @@ from itertools import chain
 from typing import Final
 
 from kvnode import versions
+from kvnode.config.cache_settings import NO_EVICTION_YET, POLICIES
 from kvnode.config.config import CHANGEABLE, ConfigError
 from kvnode.config.layers import CLUSTER_SETTINGS, override
 from kvnode.config.members import parse_new_addresses
@@ -28,6 +29,8 @@ from kvnode.store.glob import Subject, matcher
 _BACKUP: Final = [b"BACKUP", b"LOG", b"0", b"0"]
 """INFO says whether this is allowed, because a denied attempt before each backup would raise an alert."""
 _PAUSE_COMMANDS: Final = {"CLIENT|PAUSE": pause.PAUSE, "CLIENT|UNPAUSE": pause.UNPAUSE}
+_ALONE: Final = "it applies to the whole cluster, so set it with a CONFIG SET of its own"
+_POLICY: Final = (b"maxmemory-policy", b"maxmemory_policy")
 
 
 def names_cluster_setting(name: str, args: Command) -> bool:
@@ -42,10 +45,26 @@ def names_cluster_setting(name: str, args: Command) -> bool:
     return any(word.startswith(b"notify") and Subject(events.SETTING).matches(word) for word in words)
 
 
-def replicated(host: NodeHost, name: str, args: Command) -> Command | None:
+def sets_policy(name: str, args: Command) -> bool:
+    return name == "CONFIG|SET" and len(args) == 4 and keyword(args[2]).lower() in _POLICY
+
+
+def gets_policy(name: str, args: Command) -> bool:
+    return name == "CONFIG|GET" and any(keyword(word).lower() in _POLICY for word in args[2:WORDS_MAX])
+
+
+def _has_all_rights(session: Session) -> bool:
+    return session.login.permissions is not None and session.login.permissions.is_unrestricted
+
+
+def replicated(host: NodeHost, session: Session, name: str, args: Command) -> Command | None:
     """Return the internal command that reads or changes a cluster setting, or None if this node answers alone.
 
     Safety: The read is linearizable. Libraries add their classes to its reply and write that back."""
+    if sets_policy(name, args) and printable(args[3]).lower() in POLICIES:
+        # Safety: A policy deletes other users' keys, so it needs the rights of CONFIG CLUSTERSET.
+        is_logged = _has_all_rights(session) and host.store.keyspace.version >= versions.EVICTION
+        return [cluster_settings.CLUSTER_SET, *args[2:]] if is_logged else None
     if not names_cluster_setting(name, args) or host.store.keyspace.version < versions.SETTINGS:
         return None
     if name in _PAUSE_COMMANDS:
@@ -82,7 +101,7 @@ def _matching(host: Host, args: Command) -> dict[bytes, bytes]:
 @command(
     "CONFIG|SET parameter value [parameter value ...]",
     "session loading",
-    "Change settings on this node until it restarts, or notify-keyspace-events for the whole cluster",
+    "Change settings on this node until it restarts, or notify-keyspace-events or maxmemory-policy for the cluster",
 )
 def config_set(host: Host, session: Session, args: Command) -> Reply:
     """An immutable setting is accepted only if the new value equals its current value.
@@ -109,6 +128,10 @@ def config_set(host: Host, session: Session, args: Command) -> Reply:
             continue
         if key in thresholds.NAMES:
             new_thresholds[thresholds.NAMES[key]] = thresholds.parse(key, value)
+            continue
+        if setting == "maxmemory_policy":
+            if (policy := printable(value).lower()) != config.maxmemory_policy:
+                raise _why_not_policy(host, session, args, policy)
             continue
         if key in ("requirepass", "aclfile"):
             reason = "set password_file or acl_file in the node's config file, which it reloads"
@@ -140,9 +163,22 @@ def config_set(host: Host, session: Session, args: Command) -> Reply:
     return OK
 
 
+def _why_not_policy(host: Host, session: Session, args: Command, policy: str) -> CommandError:
+    if policy not in POLICIES:
+        reason = f"argument(s) must be one of the following: {', '.join(POLICIES)}"
+    elif not _has_all_rights(session):
+        return CommandError("NOPERM maxmemory-policy applies to the whole cluster, so it needs a user with all rights")
+    elif len(args) > 4:
+        reason = _ALONE
+    else:
+        host.cluster_settings()  # This raises if the cluster version is not known either.
+        reason = NO_EVICTION_YET
+    return CommandError(f"ERR CONFIG SET failed (possibly related to argument 'maxmemory-policy') - {reason}")
+
+
 def _why_not_replicated(host: Host, args: Command) -> CommandError:
     if len(args) > 4:  # A commit and a change on this node cannot be made atomic.
-        return cluster_settings.refusal("it applies to the whole cluster, so set it with a CONFIG SET of its own")
+        return cluster_settings.refusal(_ALONE)
     host.cluster_settings()  # This raises if the cluster version is not known either.
     return cluster_settings.refusal(f"it needs cluster version {versions.SETTINGS}; see `kvnode status`")
 
@@ -171,7 +207,8 @@ def info_(host: Host, session: Session, args: Command) -> Reply:
     if isinstance(host, NodeHost):
         rights = session.login.permissions
         queues = host.waiters.protection.info_fields(rights)
-        sections["Raft"] = chain(sections["Raft"], queues, host.margin.info_fields())
+        cached = [("cache_queues", host.node.cache.count_queues(host.waiters.awaited_keys()))]
+        sections["Raft"] = chain(sections["Raft"], queues, cached, host.margin.info_fields())
         may_back_up = rights is not None and rights.check(resolve(_BACKUP), _BACKUP) is None
         sections["Security"] = chain(sections["Security"], [("backup_allowed", int(may_back_up))])
     # Ray and monitoring tools take any server with this section for a Sentinel, which has no data.

@@ -8,6 +8,7 @@ from kvnode import versions
 from kvnode.node.commands import (
     acl,
     archive_claims,
+    cache_preview,
     changes,
     clients,
     cluster_config,
@@ -47,7 +48,7 @@ def _transaction(syntax: str, summary: str, flags: str) -> CommandSpec:
 register(
     *declared_in("connection", connection, clients, discovery, tracking),
     *declared_in("server", acl, user_changes, server, diagnostics, command_docs, failover, members),
-    *declared_in("server", cluster_config),
+    *declared_in("server", cluster_config, cache_preview),
     *declared_in("generic", changes),
     *declared_in("scripting", scripts),
     *declared_in("server", tools, archive_claims),

@@ -22,6 +22,7 @@ WORK_SHIFT: Final = 7
 FLUSHES: Final = ("FLUSHALL", "FLUSHDB")
 
 _VERBS: Final = {verb: encode(verb, 2) for verb in (*KEY_EFFECTS, *FLUSHES, "RENAME", "RELOAD", "READY")}
+_VERBS["EVICT"] = _VERBS["DEL"]  # Released readers know no eviction.
 
 
 class Page:

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from kvnode import portability
+from kvnode.config.cache_settings import CACHE_SETTINGS
 from kvnode.config.config import SETTINGS, Config, Member
 from kvnode.reply import Reply
 from kvnode.store.database import DATABASES
@@ -82,7 +83,8 @@ def memory(config: Config) -> Fields:
     yield "used_memory_peak_perc", f"{used / peak:.2%}"
     yield from size_fields("total_system_memory", os.sysconf("SC_PHYS_PAGES") * resource.getpagesize())
     yield from size_fields("maxmemory", config.maxmemory)
-    yield "maxmemory_policy", config.maxmemory_policy
+    for name in CACHE_SETTINGS:
+        yield name, getattr(config, name)
 
 
 def size_fields(name: str, size: int) -> Fields:

@@ -81,7 +81,7 @@ class NodeStatus:
         self._checkpoint_receiver = repair.checkpoint_receiver
         self.turn, self._raft, self._applier = node.turn, node.raft, node.applier
         self._disk, self._disk_space, self._stats = node.disk, disk_space, node.stats
-        self._machine_memory = machine_memory
+        self._machine_memory, self._cache = machine_memory, node.cache
         self._started_ms = self._leader_ms = self._clock_agreed_ms = self.turn.now_ms
         self._has_told_leaderless = self._has_told_ahead = self._has_logged_skew = False
         self._checkpoint_due_ms = self.turn.now_ms
@@ -198,7 +198,7 @@ class NodeStatus:
         yield "expired_subkeys", self._applier.evaluation.expired_fields
         yield "redelivered_elements", self._sessions.redelivered
         yield "receipts", data.receipts
-        yield "evicted_keys", 0
+        yield "evicted_keys", self._applier.evaluation.evicted_keys
         yield "evicted_clients", self._sessions.memory.evicted
         yield "keyspace_hits", self._stats.hits
         yield "keyspace_misses", self._stats.misses
@@ -240,6 +240,7 @@ class NodeStatus:
         yield "keys", data.keys
         yield "memory_bytes", info.resident_bytes()
         yield "dataset_bytes", data.memory
+        yield "cache_bytes", min(data.memory, self._cache.memory())
         yield "maxmemory_bytes", self.config.maxmemory
         yield "machine_memory_bytes", self._machine_memory()
         yield "redeliver_keys", self.config.redeliver_keys
@@ -535,7 +536,8 @@ class NodeStatus:
             return f"the leader {raft.id} has no quorum: {', '.join(lacking)} may be unreachable, behind or non-voting"
         if disk.uncommitted_ms > raft.options.election_timeout_ms:
             return f"nothing has been committed for {disk.uncommitted_ms / 1000:.1f} s: check the nodes for slow disks"
-        if self._applier.evaluation.memory_limit.is_exceeded_by((data or self._applier.keyspace).memory):
+        evaluation, used = self._applier.evaluation, (data or self._applier.keyspace).memory
+        if evaluation.memory_limit.is_exceeded_by(used) and not evaluation.host.eviction_ceiling():
             return (
                 f"the data exceeds maxmemory on the leader {raft.id}: delete keys or raise the limit with "
                 "`kvnode config set`"

@@ -122,8 +122,7 @@ class WorkerMargin:
             return not is_script or used <= STEPS * step
         if tag == WORKER or is_bookkeeping(spec, command):
             return used <= STEPS * step
-        may_grow = spec.grows or spec.runs_script or spec.name == "EXEC"
-        if is_outsider or not may_grow:
+        if is_outsider or not spec.may_grow:
             return False
         size = sum(map(len, command))
         # A producer of huge jobs could otherwise stop all fetching before a break has found it.
@@ -169,7 +168,8 @@ class WorkerMargin:
             self._retries.clear()
         if not self._node.applier.is_halfway and not self._limit.used_margin():
             self._end_break(0)
-            is_tight = self._limit.is_exceeded_by(int(self._node.keyspace.memory / RELAXED_SHARE))
+            kept_bytes = self._node.keyspace.memory - self._node.cache.memory()
+            is_tight = self._limit.is_exceeded_by(int(kept_bytes / RELAXED_SHARE))
             if not is_tight and self._node.raft.has_disk_space:
                 self._producers.clear()
                 self._workers.forget_refusals()

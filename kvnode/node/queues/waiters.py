@@ -14,7 +14,7 @@ Such an attempt does not time out while its outcome is unknown, unless a receipt
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from heapq import heapify, heappop, heappush
 from math import inf
 from typing import Final
@@ -143,8 +143,14 @@ class Waiters:
 
     # Queues
 
+    def awaited_keys(self) -> Iterator[tuple[int, bytes]]:
+        for key, queues in self._queues.items():
+            for queue in queues.values():
+                yield queue.database, key
+
     def _join_queues(self, waiter: Waiter) -> None:
         for demand in waiter.wait.demands:
+            self._node.cache.note_pop(waiter.database, demand.key)
             queues = self._queues.setdefault(demand.key, {})
             name = waiter.database, demand.queue
             queue = queues.get(name)

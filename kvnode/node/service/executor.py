@@ -28,6 +28,7 @@ from kvnode.store.execution.slicing import finish
 from kvnode.store.execution.spec import READ, SESSION, WRITE, Command, CommandSpec, is_common_reply
 from kvnode.store.expiries import Expiring
 from kvnode.store.journal import OPEN
+from kvnode.store.memory_limit import NeedsRoom
 from kvnode.store.running import check_collection_changes, expire_for
 
 NEVER: Final = 1 << 60
@@ -43,6 +44,7 @@ class Stop(Enum):
     LONG = 3  # It must run in slices, or wait for memory.
     CUT_SHORT = 4  # The forwarded request must end here (see UNLOGGED_BYTES_MAX).
     EXPIRING = 5  # The next command waits until expired keys or hash fields are deleted.
+    EVICTING = 6  # The next command runs once cache keys are evicted.
 
 
 class Executor:
@@ -294,6 +296,8 @@ class Executor:
 
     def _stop_for(self, error: CommandError, batch: RequestBatch) -> Stop:
         """Return why the command that raised `error` is tried again, or DONE if it fails."""
+        if isinstance(error, NeedsRoom):
+            return Stop.EVICTING
         if isinstance(error, Expiring) and batch.deadline_ms > self._node.turn.now_ms:
             self._evaluation.nested.clear()
             return Stop.EXPIRING

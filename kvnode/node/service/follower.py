@@ -16,7 +16,7 @@ from typing import Final
 from kvnode import versions
 from kvnode.net.refused import Refused
 from kvnode.node.commands.scripts import replicated
-from kvnode.node.commands.server import names_cluster_setting
+from kvnode.node.commands.server import gets_policy, names_cluster_setting, sets_policy
 from kvnode.node.context import NodeContext
 from kvnode.node.forwarding.sender import FORWARD_BYTES_MAX, ForwardSender
 from kvnode.node.peers.peers import Peers
@@ -102,8 +102,14 @@ class FollowerService:
             if spec.group == "scripting" and not is_version_known and batch.deadline_ms > self._turn.now_ms:
                 return False  # The cluster version decides whether SCRIPT LOAD is replicated.
             host, may_wait = self._common.commands.host, batch.deadline_ms > self._turn.now_ms
-            if may_wait and not is_version_known and names_cluster_setting(spec.name, command):
+            if (
+                may_wait
+                and not is_version_known
+                and (names_cluster_setting(spec.name, command) or sets_policy(spec.name, command))
+            ):
                 return False
+            if may_wait and self._node.applier.applied_seq < session.last_write_seq and gets_policy(spec.name, command):
+                return False  # The connection may have just set it.
             if may_wait and spec.waits_for_election and host.status.expects_leader():
                 return False
             is_subscription = spec.subscribes and spec.group == "pubsub"  # CLIENT TRACKING waits for its own probe.

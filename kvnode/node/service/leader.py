@@ -17,6 +17,7 @@ from kvnode.node.context import NodeContext
 from kvnode.node.service.active_expiry import ActiveExpiry
 from kvnode.node.service.batches import Batches
 from kvnode.node.service.common_steps import CommonSteps
+from kvnode.node.service.eviction import Eviction
 from kvnode.node.service.executor import NEVER, Executor, Stop
 from kvnode.node.service.long_writes import LongWrites
 from kvnode.node.sessions.placeholders import PLACEHOLDER
@@ -46,7 +47,8 @@ class LeaderService:
         self._executor = Executor(
             node, sessions, batches, common.reads.barriers, common.commands.host.slow_log, common.waiters.workers
         )
-        self.long_writes = LongWrites(node, sessions, batches, self._executor, self.can_serve)
+        self.eviction = Eviction(node, sessions, batches, self.can_serve)
+        self.long_writes = LongWrites(node, sessions, batches, self._executor, self.eviction, self.can_serve)
         self.expiry = ActiveExpiry(node, sessions, batches, self._can_evaluate)
         self._has_freed = False
 
@@ -116,8 +118,10 @@ class LeaderService:
             if stop is Stop.EXPIRING:
                 sessions.wait_for_expiry(session)
                 return
-            if stop is Stop.STUCK:
-                if session.batches and sessions.memory.delays(session):
+            if stop is Stop.EVICTING and self.eviction.evict_some():
+                continue
+            if stop is Stop.STUCK or stop is Stop.EVICTING:
+                if session.batches and (stop is Stop.EVICTING or sessions.memory.delays(session)):
                     sessions.deadlines.wait_for_commits(session)
                 sessions.wait(session)
                 return

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from kvnode.net.replies import encode_in_slices
 from kvnode.node.context import NodeContext
 from kvnode.node.service.batches import Batches
+from kvnode.node.service.eviction import Eviction
 from kvnode.node.service.executor import Executor
 from kvnode.node.sessions.session import Attempt, PendingReply, RemoteSession
 from kvnode.node.sessions.sessions import Sessions, may_write
@@ -22,7 +23,13 @@ from kvnode.store.running import run_in_slices
 
 class LongWrites:
     def __init__(
-        self, node: NodeContext, sessions: Sessions, batches: Batches, executor: Executor, can_serve: Callable[[], bool]
+        self,
+        node: NodeContext,
+        sessions: Sessions,
+        batches: Batches,
+        executor: Executor,
+        eviction: Eviction,
+        can_serve: Callable[[], bool],
     ) -> None:
         self.queue: list[PendingReply] = []  # oldest first
         self.running: LongCommand | None = None
@@ -32,6 +39,7 @@ class LongWrites:
         self._sessions = sessions
         self._batches = batches
         self._executor = executor
+        self._eviction = eviction
         self._can_serve = can_serve
         self._ended_turn = 0  # the turn in which the last one finished
 
@@ -81,12 +89,26 @@ class LongWrites:
         if self._ended_turn == turn.number:  # The commands that waited for the previous write run first.
             turn.outputs.wants_turn = True
             return
+        if not self._make_room(pending):
+            turn.outputs.wants_turn = True
+            return
         if evaluation.effects:
             self._batches.propose()
         evaluation.seen = 0
         evaluation.is_partial = True
         self._sessions.evaluate_for(session)
         self.running = self._executor.slow_log.timed(session, pending.commands[0], self._slices_of(pending))
+
+    def _make_room(self, pending: PendingReply) -> bool:
+        """Return whether the write has room. If it returned to its session instead, short writes would take it all."""
+        limit, host = self._node.evaluation.memory_limit, self._node.evaluation.host
+        spec = resolve(pending.commands[0])
+        if not limit.needs_room(host, spec):
+            return True
+        if self._eviction.evict_some():
+            for each in self.queue:
+                self._sessions.deadlines.wait_in_queue(each, self._node.turn.now_ms)
+        return not limit.needs_room(host, spec)
 
     def _slices_of(self, pending: PendingReply) -> LongCommand:
         slices = run_in_slices(self._node.evaluation, pending.commands[0])

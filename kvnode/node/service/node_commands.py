@@ -80,7 +80,7 @@ class NodeCommands:
                 self._sessions.answer_next(session, batch, error)
             return True
         internal = replicated(self.host.store, session, spec.name, command)
-        internal = internal or server.replicated(self.host, spec.name, command)
+        internal = internal or server.replicated(self.host, session, spec.name, command)
         if internal is not None:
             self._turn.budget -= COSTS.get(spec.name, 0)
             batch.replace_next(internal)

@@ -129,6 +129,7 @@ class Services:
             why_not_settings=partial(why_not_logged, node.config),
             admit_events=node.disk.admit_events,
             admits_above_maxmemory=self._margin.admits_above_maxmemory,
+            eviction_ceiling=self.leader.eviction.ceiling,
             check_script_call=sessions.check_script_call,
             count_subscribers=self.counts.receivers,
             stopwatch=process.stopwatch,
@@ -190,6 +191,8 @@ class Services:
             self.leader.long_writes.run()
         if self.leader.expiry.is_earning:
             self.leader.expiry.earn()
+        if self.leader.eviction.is_on:
+            self.leader.eviction.run()
         if self._monitored:
             self._sessions.bytes_sent += self._sessions.monitors.deliver()
         if self.counts.has_changes:
@@ -265,6 +268,7 @@ class Services:
         """Check all timeouts."""
         self.batches.expire()
         self.leader.long_writes.expire()
+        self.leader.eviction.sweep()
         self.sender.sweep()
         self.reads.expire()
         if self.relay.sent:

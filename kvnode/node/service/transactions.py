@@ -186,7 +186,7 @@ class Transactions:
     def _run_locally(self, session: Session, spec: CommandSpec, command: Command, follows_flush: bool) -> Command:
         """Return an internal command that stands for a session command. Most carry only this node's reply."""
         internal = replicated(self._store, session, spec.name, command, follows_flush=follows_flush)
-        internal = internal or server.replicated(self._host, spec.name, command)
+        internal = internal or server.replicated(self._host, session, spec.name, command)
         if internal is not None:
             return internal
         try:

@@ -12,7 +12,9 @@ from kvnode.store.view import View
 
 SET: Final = b"\0CONFIGSET"
 GET: Final = b"\0CONFIGGET"
-INTERNAL_COMMANDS: Final[tuple[bytes, ...]] = (SET, GET)
+CLUSTER_SET: Final = b"\0CLUSTERSET"
+"""The node declares this one. In a transaction, it stands for CONFIG SET maxmemory-policy."""
+INTERNAL_COMMANDS: Final[tuple[bytes, ...]] = (SET, GET, CLUSTER_SET)
 
 
 def refusal(reason: str) -> CommandError:

@@ -134,6 +134,11 @@ class CommandSpec:
         except CommandError:
             return None
 
+    @property
+    def may_grow(self) -> bool:
+        """Whether the command, or one that it runs, may add data."""
+        return self.grows or self.runs_script or self.name == "EXEC"
+
     def is_wide(self, args: list[bytes]) -> bool:
         """Whether the request has so many arguments that it must run in slices."""
         return len(args) > ARGUMENTS_PER_SLICE and self.splits is not False

@@ -21,6 +21,7 @@ def new_evaluation(keyspace):
         why_not_settings=lambda before, after: "",
         admit_events=lambda size: True,
         admits_above_maxmemory=lambda spec, command: False,
+        eviction_ceiling=lambda: 0,
         check_script_call=lambda spec, command: None,
         count_subscribers=lambda channel, is_shard: 0,
         stopwatch=float,

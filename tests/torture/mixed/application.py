@@ -1,4 +1,4 @@
-"""The application of a mixed run: a job queue, client-side caches, readers of the change feed and admins.
+"""The application of a mixed run: jobs, a declared cache, client-side caches, readers of the feed and admins.
 
 Each client has a thread. After a timeout or a temporary error, it closes its connections and picks a random member.
 The keys are in a database of their own, which the checks of the string workloads ignore.
@@ -31,6 +31,7 @@ COUNTERS = [COUNTER_PREFIX + b"%d" % number for number in range(8)]
 PUSHES = (("LPUSH", LIST), ("LPUSH", LIST), ("ZADD", SORTED_SET, 0))
 POPS = (("BRPOP", LIST, 1), ("BLPOP", LIST, 1), ("BZPOPMIN", SORTED_SET, 1))
 TRACKING_MODES = ((), (), ("BCAST", "PREFIX", COUNTER_PREFIX))
+PAGE_PREFIX, PAGES, PAGE_BYTES = b"page:", 16, 256 * 1024
 STEP_S = 0.03
 RECONNECT_S = 0.2
 WORK_S_MAX = 0.1
@@ -67,6 +68,7 @@ class Application:
         self._cluster = cluster
         self._prompt_s = (min(HOLD_MS, request_timeout_ms / 4) - NOTICE_MS) / 1000
         self._kept: set[bytes] = set()
+        self._pages: set[bytes] = set()
         self._numbers = count()
         self._is_done = Event()
         self._admins = Admins(self.counts)
@@ -79,7 +81,7 @@ class Application:
     @contextmanager
     def running(self, seed: str, *, only_workers: bool = False) -> Iterator[None]:
         workers: list[Role] = [partial(self._work, pop) for pop in POPS * 2]
-        roles: list[Role] = [self._produce, self._count, self._follow, self._copy, *workers]
+        roles: list[Role] = [self._produce, self._count, self._follow, self._copy, self._fill, *workers]
         roles += [partial(self._cache, mode) for mode in TRACKING_MODES]
         roles += [
             partial(self._administer, task) for task in (self._admins.grant_and_revoke, self._admins.change_setting)
@@ -152,6 +154,22 @@ class Application:
             raise
 
     # Caches
+
+    def _fill(self, connect: Connect, random: Random) -> None:
+        """Write pages, which a leader must evict, and change which of them are exempt. No write may get -OOM."""
+        connection = connect()
+        connection.ask("CONFIG", "CLUSTERSET", "cache_exempt_keys", b"%b%d" % (PAGE_PREFIX, random.randrange(PAGES)))
+        while not self._is_done.wait(3 * STEP_S):
+            key = b"%b%d" % (PAGE_PREFIX, random.randrange(PAGES))
+            try:
+                # The log holds only the last byte of the page.
+                evicted = key in self._pages and not connection.ask("EXISTS", key)
+                connection.ask("SETRANGE", key, PAGE_BYTES, "x")
+            except ConnectionError as error:
+                require(not str(error).startswith("OOM"), f"{key!r} got {error}")
+                raise
+            self._pages.add(key)
+            self.counts["evictions"] += evicted
 
     def _count(self, connect: Connect, random: Random) -> None:
         connection = connect()

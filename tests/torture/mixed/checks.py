@@ -11,7 +11,7 @@ import redis
 
 from kvnode.store.commands.receipts import RECEIPTS
 from tests.torture.checks import FAULTS_SHOWN, Entries, require
-from tests.torture.mixed.application import COUNTERS, LIST, RECORDED, SORTED_SET
+from tests.torture.mixed.application import COUNTERS, LIST, PAGE_PREFIX, RECORDED, SORTED_SET
 
 KEYLESS = {"NOOP", "CHECKPOINT", "IDENTITY", "VERSION", "MEMBERS", "SETTING", "SCRIPTLOAD"}
 
@@ -40,10 +40,24 @@ def _effects(entry: Sequence[Any], database: int = 0) -> Iterator[tuple[Any, ...
 
 def check_feed(changes: Changes, entries: Entries) -> None:
     """Check that a reader got each change of the log once, in order. It may have read further."""
-    logged = [(seq, *effect) for seq, entry in entries for effect in _effects(entry)]
+    logged = [
+        (seq, database, b"DEL" if verb == b"EVICT" else verb, *rest)
+        for seq, entry in entries
+        for database, verb, *rest in _effects(entry)
+    ]
     read = [(seq, *effect) for seq, _, *effect in changes if seq <= entries[-1][0]]
     for expected, found in zip_longest(logged, read):
         require(found == expected, f"the feed has {found} where the log has {expected}")
+
+
+def check_evictions(entries: Entries) -> None:
+    """Check that only pages are evicted, apart from the one that is exempt at that point."""
+    exempt = b""
+    for seq, entry in entries:
+        if tuple(entry[:2]) == ("SETTING", b"config:cache_exempt_keys"):
+            exempt = entry[2][1:]
+        for _, verb, key, *_ in _effects(entry):
+            require(verb != b"EVICT" or (key.startswith(PAGE_PREFIX) and key != exempt), f"seq {seq} evicts {key!r}")
 
 
 def check_copies(copies: Sequence[tuple[int, dict[bytes, bytes]]], entries: Entries) -> None:

@@ -23,9 +23,18 @@ from kvnode.store.commands.receipts import RECEIPTS
 from tests.support.cluster.harness import HANG_S, PRODUCT_TIMEOUTS, STABLE_TIMEOUTS, eventually
 from tests.torture import checks
 from tests.torture.clients import CLOSED, BalancedClient, Clients, Shared, Spec, all_workloads
-from tests.torture.mixed.application import DATABASE, LIST, SORTED_SET, Application, seq_of
+from tests.torture.mixed.application import (
+    DATABASE,
+    LIST,
+    PAGE_BYTES,
+    PAGE_PREFIX,
+    PAGES,
+    SORTED_SET,
+    Application,
+    seq_of,
+)
 from tests.torture.mixed.backups import Backups
-from tests.torture.mixed.checks import check_copies, check_feed, check_jobs, check_pauses
+from tests.torture.mixed.checks import check_copies, check_evictions, check_feed, check_jobs, check_pauses
 from tests.torture.mixed.cluster import MACHINES, ChangingCluster
 from tests.torture.mixed.connection import Connection
 from tests.torture.mixed.nemesis import IN_EVERY_ROUND, KINDS, MEMBERS_MAX, SCRIPT_KEY, Operator
@@ -39,7 +48,7 @@ OVERTIME_S = 1.0
 """How much longer than the socket timeout a pause or a freeze lasts."""
 CLIENT_PAUSE_MS = 100.0
 BACKLOG = [b"backlog%d" % number for number in range(200)]
-PROGRESS = ("jobs recorded", "invalidations", "changes", "copies", "revocations", "settings")
+PROGRESS = ("jobs recorded", "invalidations", "changes", "copies", "evictions", "revocations", "settings")
 
 
 class MixedRounds(Rounds):
@@ -73,6 +82,7 @@ class MixedRounds(Rounds):
         faults += [Fault(random.uniform(0, PLAN_S), kind, OVERTIME_S, 0) for kind in IN_EVERY_ROUND]
         self.faults = [*map(str, sorted(faults))]
         new_from = len(self.shared.recorder.history())
+        self._limit_cache()
         with self._string_clients(), self.application.running(name):
             self._wait_for_progress()
             with self.backups.recovering(f"deleted{self.rounds}", Random(f"recover {name}"), PLAN_S):
@@ -93,6 +103,12 @@ class MixedRounds(Rounds):
         totals.faults += Counter(fault.kind for fault in faults)
         self._check(new_from)
         totals.add_round(self.shared.recorder.history()[new_from:], faults_s, healed_s, recovery_s)
+
+    def _limit_cache(self) -> None:
+        """Leave room for half of the pages. The other data grows from round to round."""
+        fields = self.cluster.client(self.cluster.wait_for_leader()).info("raft")
+        limit = fields["dataset_bytes"] - fields["cache_bytes"] + PAGES // 2 * PAGE_BYTES
+        self._ask("CONFIG", "CLUSTERSET", "cache_keys", PAGE_PREFIX + b"*", "maxmemory", limit)
 
     def finish(self, totals: Totals) -> None:
         """Until now, a job in a receipt has counted as queued. Each of them must return."""
@@ -176,6 +192,7 @@ class MixedRounds(Rounds):
         check_feed(application.changes, self.entries)
         checks.require(all(change[4] != SCRIPT_KEY.encode() for change in application.changes), "a killed script wrote")
         check_copies(application.copies, self.entries)
+        check_evictions(self.entries)
         check_pauses(application.changes, self.entries)
         self.backups.wait_for_archive()
 

@@ -28,6 +28,7 @@ RELATIVES = {
     "member": "config",
     "config|clusterset": "config|set",
     "config|clusterunset": "config|set",
+    "config|cachekeys": "config|get",
     "config|origins": "config|get",
     "upgrade": "failover",
     "usage": "info",

@@ -41,7 +41,13 @@ def random_effect(random: Random, keyspace: KeySpace) -> Entry:
     set_, setrange = ("SET", key, data), ("SETRANGE", key, random.choice(LENGTHS), data)
     hset = ("HSET", key, *(item for field in FIELDS[:count] for item in (field, value)))
     hdel = ("HDEL", key, *random.choice([FIELDS[:count], FIELDS[count - 1 :]]))
-    generic = [set_, ("DEL", key), ("EXPIREAT", key, random.randint(1, 3)), ("PERSIST", key), ("RENAME", key, other)]
+    generic = [
+        set_,
+        ("DEL" if key < other else "EVICT", key),
+        ("EXPIREAT", key, random.randint(1, 3)),
+        ("PERSIST", key),
+        ("RENAME", key, other),
+    ]
     choices: dict[str, list[Entry]] = {
         "none": [set_, setrange, hset, hset],
         "string": [*generic, ("UPD", key, data), ("APPEND", key, data), setrange, setrange],

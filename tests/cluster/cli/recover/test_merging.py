@@ -365,3 +365,13 @@ def test_an_obliterated_queue_is_resumed(client):
     client.delete(*client.keys())
     recover("--undo", seq_of(client), "--yes")
     assert (client.hget("bull:q:meta", "paused"), client.lrange("bull:q:wait", 0, -1)) == (None, [b"1"])
+
+
+def test_cache_keys_return_only_on_request(client):
+    client.execute_command("CONFIG CLUSTERSET cache_keys page:*")
+    client.mset({"page:1": "old price", "order:1": "paid"})
+    client.flushall()
+    assert '1 key declared as cache and skipped (--include-cache writes them): "page:1"' in recover(*MERGE)
+    assert client.keys() == [b"order:1"]
+    recover(*MERGE, "--include-cache")
+    assert client.get("page:1") == b"old price"

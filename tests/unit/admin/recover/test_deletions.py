@@ -3,7 +3,7 @@
 import pytest
 
 from kvclient.migration.pieces import temporary_name
-from kvnode.admin.recover.deletions import LISTED_MAX, Kind, flush_seqs, recent_deletions
+from kvnode.admin.recover.deletions import ELEMENT_SPANS_MAX, LISTED_MAX, Kind, flush_seqs, recent_deletions
 from kvnode.admin.recover.selection import Scope
 from kvnode.cli.timestamps import parse_age
 from tests.support.undoing import log
@@ -117,3 +117,20 @@ def test_an_age_needs_a_number_a_unit_and_ago():
     assert {parse_age(text) for text in ("90 minutes ago", "1.5h ago", " 5400  Sec AGO ")} == {5_400_000}
     assert parse_age("now") == 0
     assert {parse_age(text) for text in ("10 minutes", "10 ago", "-1 h ago", "1 month ago", "5 ms ago")} == {None}
+
+
+def test_evictions_are_not_listed_and_invalidations_displace_no_other_deletion():
+    assert listed(*((1, ("EVICT", b"page:" + name)) for name in NAMES)) == []
+    invalidations = [(5000 * number, ("DEL", b"page:%d" % number)) for number in range(1, 20)]
+    found = listed((1, ("SETTING", b"config:cache_keys", b"=page:*")), (1, ("DEL", b"order:1")), *invalidations)
+    assert [seq for seq, *_ in found] == [2, 20, 21]
+
+
+@pytest.mark.parametrize("batches", [30, ELEMENT_SPANS_MAX + 5])
+def test_the_command_for_a_long_removal_of_elements_undoes_no_step_of_a_worker(batches):
+    steps = ("ZREM", b"rq:scheduled:default", *NAMES[:20]), ("LSPLICE", b"rq:queue:default:intermediate", 0, 1)
+    found, _ = recent_deletions(log(*((1, step) for step in steps * batches)), ALL, lambda _: None)
+    purge = found[0]
+    scope = Scope(None if purge.is_exact else purge.pattern, None)
+    undone = [step for seq, step in enumerate(steps * batches, 1) if seq in purge.undone and scope.has(0, step[1])]
+    assert undone == [steps[0]] * batches

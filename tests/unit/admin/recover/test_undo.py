@@ -152,3 +152,8 @@ def test_another_point_repeats_no_job_but_may_replace_a_value(lost):
     assert lost(entries, "--until-seq 1").keys() == {b"s"}
     assert lost(entries, "--until-seq 1", replace=True).keys() == {b"q", b"s"}
     assert lost(entries, "--until-seq 2", replace=True) == {}
+
+
+def test_an_evicted_key_does_not_return(lost):
+    entries = [("SADD", b"a", b"old"), ("SET", b"b", b""), ("EVICT", b"a"), ("EVICT", b"b"), ("SADD", b"a", b"new")]
+    assert lost([*entries, ("FLUSHALL",)], "--undo 3-6") == {b"a": contents([entries[-1]])}

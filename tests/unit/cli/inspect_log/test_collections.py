@@ -77,6 +77,7 @@ def test_the_listing_names_the_operands_of_every_effect(history):
         *TYPES["string"].effects,
         *TYPES["hash"].effects,
         "PERSIST",
+        "EVICT",
     }
     assert all("key" in effect and effect.get("db", 0) == history.number for effect in effects)
     shown = [" ".join(words[3:]) for words in entries(inspect(history.data, "--key", "s", "--db", history.number))]

@@ -148,7 +148,7 @@ def test_config_set_changes_the_limit():
     assert info_fields(client, "memory")["maxmemory_human"] == "100.00M"
     assert info_fields(client, "raft")["why_no_writes"] == ""
     assert client.ask("INCR n") == 1
-    assert "the only policy is noeviction" in client.ask("CONFIG SET maxmemory 1 maxmemory-policy allkeys-lru")
+    assert "a CONFIG SET of its own" in client.ask("CONFIG SET maxmemory 1 maxmemory-policy allkeys-lru")
     assert client.ask("INCR n") == 2
     client.ask("CONFIG SET maxmemory 1")
     assert client.ask("INCR n") == OOM
@@ -160,7 +160,7 @@ def test_the_setting_is_off_by_default_and_takes_the_units_of_redis():
     assert load({"id": "A"}, {}).maxmemory == 0
     assert load({"id": "A", "maxmemory": "1gb"}, {}).maxmemory == 2**30
     assert load({"id": "A"}, {"KVNODE_MAXMEMORY": "100m"}).maxmemory == 10**8
-    with pytest.raises(ConfigError, match="never evicts"):
+    with pytest.raises(ConfigError, match="kvnode config set maxmemory_policy volatile-lru"):
         load({"id": "A", "maxmemory_policy": "volatile-lru"}, {})
 
 

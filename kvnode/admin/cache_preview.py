@@ -1,0 +1,74 @@
+"""Finds what a declaration of cache keys would cover, before `kvnode config` logs it."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+from kvclient import KVError
+from kvclient.requests import command
+from kvnode import versions
+from kvnode.admin.cluster.connector import is_unsupported
+from kvnode.admin.cluster.live_cluster import REQUEST_TIMEOUT_S, LiveCluster
+from kvnode.admin.cluster.retrying import PATIENCE_S
+from kvnode.admin.errors import NotYet, Refusal
+from kvnode.config.cache_settings import NO_EVICTION_YET
+from kvnode.config.settings import SETTINGS
+
+
+@dataclass(slots=True)
+class Coverage:
+    """The number of all keys, and of those that would be cache keys. The sets have examples, with their databases."""
+
+    has_limit: bool
+    total: int = 0
+    keys: int = 0
+    memory: int = 0
+    queues: set[tuple[int, bytes]] = field(default_factory=set)
+    locks: set[tuple[int, bytes]] = field(default_factory=set)
+
+
+def may_widen(changes: Mapping[str, str]) -> bool:
+    """Return whether new values of the cache settings can make more keys evictable."""
+    return any(
+        name == "cache_exempt_keys" or value.lower() != SETTINGS[name].default for name, value in changes.items()
+    )
+
+
+def coverage_of(cluster: LiveCluster, changes: Mapping[str, str]) -> Coverage:
+    """Raises Refusal if a value is invalid, and Failure if the cluster is not available."""
+    words = [os.fsencode(word) for pair in changes.items() for word in pair]
+    return cluster.retrier.repeat(lambda: _count(cluster, words), PATIENCE_S)
+
+
+def _count(cluster: LiveCluster, words: list[bytes]) -> Coverage:
+    """A cursor is valid only at its node, so each attempt starts over."""
+    state = cluster.state()
+    if state.view.cluster_version < versions.EVICTION:
+        raise Refusal(NO_EVICTION_YET)
+
+    def ask(address: str, cursor: int) -> Any:
+        request = command("CONFIG", "CACHEKEYS", cursor, *words)
+        return cluster.connector.execute(address, request, REQUEST_TIMEOUT_S, any_member=True)
+
+    found, cursor = Coverage(has_limit=state.leader.maxmemory_bytes > 0), 0
+    while True:
+        try:
+            cursor, total, keys, memory, queues, locks = ask(state.leader_address, cursor)
+        except KVError as error:
+            if error.code == "ERR" and not is_unsupported(error):
+                raise Refusal(error.text.removeprefix("ERR ")) from None
+            raise NotYet(f"cannot count the cache keys ({error.reason}); nothing was changed") from None
+        found.total, found.keys, found.memory = found.total + total, found.keys + keys, found.memory + memory
+        found.queues.update(map(tuple, queues))
+        found.locks.update(map(tuple, locks))
+        if not cursor:
+            break
+    # An empty queue is no key, so only the node of a waiting worker knows it.
+    for address in sorted(set(state.addresses.values()) - {state.leader_address}):
+        with suppress(KVError):
+            found.queues.update(map(tuple, ask(address, 0)[4]))
+    return found

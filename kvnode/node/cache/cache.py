@@ -1,0 +1,70 @@
+"""The declaration of cache keys that is in a node's log, and what the node reports about those keys."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from kvnode.node.cache.rules import CacheRules
+from kvnode.node.cache.sizes import cache_memory
+from kvnode.node.turn import Turn
+from kvnode.store.keyspace import KeySpace
+from kvnode.store.setting_names import config_in
+
+ESTIMATE_MS: Final = 1_000.0
+"""How long an estimate of the cache's memory is reused."""
+POPPED_MAX: Final = 64
+POPPED_MS: Final = 3_600_000.0
+"""A cache key counts as a queue for this long after a blocking command has named it."""
+
+
+class Cache:
+    def __init__(self, keyspace: KeySpace, turn: Turn) -> None:
+        self._keyspace = keyspace
+        self._turn = turn
+        self._settings: dict[bytes, bytes] = {}  # The keyspace replaces this object with each change and each rollback.
+        self._rules = CacheRules({})
+        self._other_bytes = 0
+        self._estimate_due_ms = 0.0
+        self._popped_ms: dict[tuple[int, bytes], float] = {}
+
+    @property
+    def rules(self) -> CacheRules:
+        """The same object is returned until the declaration changes.
+
+        Safety: The rules come from the log up to the last entry in the keyspace, and never from the node's `Config`. No
+        eviction can therefore follow the entry that exempts its key, even before that has committed."""
+        if self._keyspace.settings is not self._settings:
+            self._settings = self._keyspace.settings
+            rules = CacheRules(config_in(self._settings))
+            if rules.values != self._rules.values:
+                self._rules, self._estimate_due_ms = rules, 0.0
+        return self._rules
+
+    def has(self, number: int, key: bytes) -> bool:
+        """Return whether a key is a cache key, or would be one if it existed."""
+        rules = self.rules
+        has_ttl = rules.is_volatile and self._keyspace.database(number).expiries.time_of(key) > 0
+        return rules.covers(number, key, has_ttl)
+
+    def memory(self) -> int:
+        """Estimate the memory of the cache keys. A change since the last sample is attributed to them."""
+        if not self.rules.is_declared:
+            return 0
+        if self._turn.now_ms >= self._estimate_due_ms:
+            self._estimate_due_ms = self._turn.now_ms + ESTIMATE_MS
+            self._other_bytes = self._keyspace.memory - cache_memory(self._keyspace, self.rules)
+        return max(0, self._keyspace.memory - self._other_bytes)
+
+    def note_pop(self, number: int, key: bytes) -> None:
+        if self.rules.is_declared and self.has(number, key):
+            self._popped_ms[number, key] = self._turn.now_ms
+            if len(self._popped_ms) > POPPED_MAX:
+                del self._popped_ms[next(iter(self._popped_ms))]
+
+    def count_queues(self, awaited: Iterable[tuple[int, bytes]]) -> int:
+        """Count the cache keys among those that this node's clients wait for, or have lately waited for."""
+        if not self.rules.is_declared:
+            return 0
+        recent = {name for name, time_ms in self._popped_ms.items() if self._turn.now_ms - time_ms < POPPED_MS}
+        return len([key for number, key in recent.union(awaited) if self.has(number, key)])

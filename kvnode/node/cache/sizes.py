@@ -1,0 +1,62 @@
+"""Estimates the memory of the cache keys from a sample, so that no write has to keep a count."""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Final
+
+from kvnode.node.cache.hand import end_of
+from kvnode.node.cache.rules import CacheRules
+from kvnode.store.database import EXPIRY_BYTES, KEY_BYTES, Database
+from kvnode.store.keyspace import KeySpace
+from kvnode.store.table import Table, memory_of
+
+SAMPLE_KEYS: Final = 500
+"""The size of the sample in each database, which its prefixes share."""
+
+
+def key_memory(db: Database, key: bytes) -> int:
+    """Return what a key counts toward `maxmemory`, apart from the index of field TTLs. A missing one counts 0."""
+    value = db.get(key)
+    if value is None:
+        return 0
+    return KEY_BYTES + len(key) + memory_of(value) + (EXPIRY_BYTES + len(key) if db.expiries.time_of(key) else 0)
+
+
+def cache_memory(keyspace: KeySpace, rules: CacheRules) -> int:
+    return sum([max(0, min(db.memory, _in_database(number, db, rules))) for number, db in keyspace.databases.items()])
+
+
+def _in_database(number: int, db: Database, rules: CacheRules) -> int:
+    if number in rules.databases:
+        sample = _sample(db)
+        return db.memory - _scaled(
+            db, [key for key in sample if not rules.covers(number, key, False)], sample, db.count
+        )
+    total = 0
+    if rules.is_volatile:
+        sample = _sample(db.expiries)
+        total += _scaled(db, [key for key in sample if rules.covers(number, key, True)], sample, db.expiries.count)
+    for prefix in rules.prefixes if db.count else []:
+        end = end_of(prefix)
+        first, stop = db.index.bisect_left(prefix), len(db.index) if end is None else db.index.bisect_left(end)
+        stride = 1 + (stop - first) * len(rules.prefixes) // SAMPLE_KEYS
+        sample = [db.index[at] for at in range(first, stop, stride)]
+        uncounted = [key for key in sample if not (rules.is_volatile and db.expiries.time_of(key))]
+        total += _scaled(db, [key for key in uncounted if rules.covers(number, key, False)], sample, stop - first)
+    return total
+
+
+def _sample(table: Table) -> list[bytes]:
+    """Each dict of a table holds a random share of its keys, in the order of their age."""
+    sample: list[bytes] = []
+    for dict_ in table.dicts:
+        sample += islice(dict_, 0, None, max(1, len(dict_) // SAMPLE_KEYS))
+        if len(sample) >= SAMPLE_KEYS:
+            break
+    return sample
+
+
+def _scaled(db: Database, chosen: list[bytes], sample: list[bytes], count: int) -> int:
+    """Extrapolate the memory of some keys in a sample to the `count` keys that the sample stands for."""
+    return sum([key_memory(db, key) for key in chosen]) * count // len(sample) if chosen else 0
