@@ -66,7 +66,7 @@ class ServerTarget:
                 self._value_bytes_max = int(fields(limits)[b"value_bytes_max"])
         elif server.info.get("role") == "slave":
             raise MigrationError(f"{server.name} is a replica; name its primary")
-        else:
+        if server.info or not server.is_kvnode:  # A cluster evicts only what its operator has declared.
             check_eviction(server, report)
 
     def _await_cluster_version(self) -> None:

@@ -13,9 +13,6 @@ from kvnode.store.setting_names import config_in
 
 ESTIMATE_MS: Final = 1_000.0
 """How long an estimate of the cache's memory is reused."""
-POPPED_MAX: Final = 64
-POPPED_MS: Final = 3_600_000.0
-"""A cache key counts as a queue for this long after a blocking command has named it."""
 
 
 class Cache:
@@ -26,7 +23,6 @@ class Cache:
         self._rules = CacheRules({})
         self._other_bytes = 0
         self._estimate_due_ms = 0.0
-        self._popped_ms: dict[tuple[int, bytes], float] = {}
 
     @property
     def rules(self) -> CacheRules:
@@ -56,15 +52,5 @@ class Cache:
             self._other_bytes = self._keyspace.memory - cache_memory(self._keyspace, self.rules)
         return max(0, self._keyspace.memory - self._other_bytes)
 
-    def note_pop(self, number: int, key: bytes) -> None:
-        if self.rules.is_declared and self.has(number, key):
-            self._popped_ms[number, key] = self._turn.now_ms
-            if len(self._popped_ms) > POPPED_MAX:
-                del self._popped_ms[next(iter(self._popped_ms))]
-
-    def count_queues(self, awaited: Iterable[tuple[int, bytes]]) -> int:
-        """Count the cache keys among those that this node's clients wait for, or have lately waited for."""
-        if not self.rules.is_declared:
-            return 0
-        recent = {name for name, time_ms in self._popped_ms.items() if self._turn.now_ms - time_ms < POPPED_MS}
-        return len([key for number, key in recent.union(awaited) if self.has(number, key)])
+    def count_among(self, names: Iterable[tuple[int, bytes]]) -> int:
+        return len([key for number, key in set(names) if self.has(number, key)]) if self.rules.is_declared else 0

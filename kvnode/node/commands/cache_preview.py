@@ -47,7 +47,7 @@ def config_cachekeys(host: NodeHost, session: Session, args: Command) -> LongCom
 
 def _count(host: NodeHost, part: int, rules: CacheRules) -> LongCommand:
     keyspace = host.node.keyspace
-    queues = [] if part else [name for name in host.waiters.awaited_keys() if rules.covers(*name, False)]
+    queues = [] if part else sorted({name for name in host.waiters.awaited_keys() if rules.covers(*name, False)})
     locks: list[tuple[int, bytes]] = []
     total = covered = memory = work = 0
     for number, db in sorted(keyspace.databases.items()):

@@ -207,7 +207,7 @@ def info_(host: Host, session: Session, args: Command) -> Reply:
     if isinstance(host, NodeHost):
         rights = session.login.permissions
         queues = host.waiters.protection.info_fields(rights)
-        cached = [("cache_queues", host.node.cache.count_queues(host.waiters.awaited_keys()))]
+        cached = [("cache_queues", host.node.cache.count_among(host.waiters.awaited_keys()))]
         sections["Raft"] = chain(sections["Raft"], queues, cached, host.margin.info_fields())
         may_back_up = rights is not None and rights.check(resolve(_BACKUP), _BACKUP) is None
         sections["Security"] = chain(sections["Security"], [("backup_allowed", int(may_back_up))])

@@ -144,13 +144,13 @@ class Waiters:
     # Queues
 
     def awaited_keys(self) -> Iterator[tuple[int, bytes]]:
-        for key, queues in self._queues.items():
-            for queue in queues.values():
-                yield queue.database, key
+        """Yield the keys of each connection's last blocking command, with their database."""
+        for database, wait in self.last_waits.values():
+            for demand in wait.demands:
+                yield database, demand.key
 
     def _join_queues(self, waiter: Waiter) -> None:
         for demand in waiter.wait.demands:
-            self._node.cache.note_pop(waiter.database, demand.key)
             queues = self._queues.setdefault(demand.key, {})
             name = waiter.database, demand.queue
             queue = queues.get(name)
