@@ -132,14 +132,15 @@ groups:
             The disk of {{ $labels.instance }} is full. Add the space that `kvnode status` asks for, and writes resume
             automatically. Never delete files in the data directory.
 
+      # A cache is meant to fill the memory. Nodes before release 0.6.0 report none.
       - alert: KvnodeNearMaxmemory
-        expr: kvnode_dataset_bytes / (kvnode_maxmemory_bytes > 0) > 0.9
+        expr: ((kvnode_dataset_bytes - kvnode_cache_bytes) or kvnode_dataset_bytes) / (kvnode_maxmemory_bytes > 0) > 0.9
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: >-
-            The data uses {{ $value | humanizePercentage }} of maxmemory on {{ $labels.instance }}. Delete keys or raise
-            the limit before writes are refused.
+            Data that cannot be evicted uses {{ $value | humanizePercentage }} of maxmemory on {{ $labels.instance }}.
+            `kvnode usage` shows what it is. Delete keys or raise the limit before writes are refused.
 
       - alert: KvnodeClockSkew
         expr: abs(kvnode_clock_skew_seconds) > 1

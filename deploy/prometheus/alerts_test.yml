@@ -224,12 +224,19 @@ tests:
       - {series: 'kvnode_maxmemory_bytes{job="kvnode",cluster="ok",instance="a"}', values: 100x10}
       - {series: 'kvnode_dataset_bytes{job="kvnode",cluster="ok",instance="b"}', values: 95x10}
       - {series: 'kvnode_maxmemory_bytes{job="kvnode",cluster="ok",instance="b"}', values: 0x10}
+      - {series: 'kvnode_dataset_bytes{job="kvnode",cluster="ok",instance="c"}', values: 99x10}
+      - {series: 'kvnode_cache_bytes{job="kvnode",cluster="ok",instance="c"}', values: 60x10}
+      - {series: 'kvnode_maxmemory_bytes{job="kvnode",cluster="ok",instance="c"}', values: 100x10}
+      - {series: 'kvnode_dataset_bytes{job="kvnode",cluster="bad",instance="c"}', values: 99x10}
+      - {series: 'kvnode_cache_bytes{job="kvnode",cluster="bad",instance="c"}', values: 4x10}
+      - {series: 'kvnode_maxmemory_bytes{job="kvnode",cluster="bad",instance="c"}', values: 100x10}
     promql_expr_test:
       - {expr: *firing, eval_time: 4m, exp_samples: []}
       - expr: *firing
         eval_time: 6m
         exp_samples:
           - {labels: '{alertname="KvnodeNearMaxmemory",cluster="bad",instance="a"}', value: 1}
+          - {labels: '{alertname="KvnodeNearMaxmemory",cluster="bad",instance="c"}', value: 1}
 
   - name: the archive lags through a failover, but a partitioned member and a cluster without a limit are ignored
     interval: 1m

@@ -140,7 +140,7 @@ class Node:
         self._status_queries = self.reporter.queries  # Compiled code reads its own attributes faster.
         feed = FeedSource(peers, applier, self.checkpoints, repair)
         self.services = Services(node, sessions, reads, peers, cluster, status, feed, process, self.long_turns.pulse)
-        self.usage = self.services.host.usage
+        self.usage = self.services.usage
         self.restart = Restart(node, sessions, repair.checkpoint_receiver, self.services.scheduler, self._stop_serving)
 
         self._followed_term, self._followed_leader = raft.term, raft.leader
@@ -205,7 +205,6 @@ class Node:
             **self.repair.message_handlers(),
             **self.reporter.message_handlers(),
             **self.services.message_handlers(),
-            **self.usage.headcount.message_handlers(),
             forwarding.Forward: self._on_forward,
             forwarding.LoggedForward: self._on_forward,
             Busy: self.long_turns.on_busy,
@@ -386,7 +385,6 @@ class Node:
         self.cluster.time.sweep()
         self.status.sweep()
         self.services.sweep()
-        self.usage.sweep()
         self.peers.sweep()
         self.clients.sweep()
         self.repair.sweep()

@@ -30,6 +30,11 @@ EXPIRY_BYTES: Final = 110
 """The memory that each key, and each expiry time, takes in addition to the key and the value."""
 
 
+def key_overhead(key: bytes, has_ttl: bool) -> int:
+    """Return what a key counts toward `maxmemory` besides its value."""
+    return KEY_BYTES + len(key) + (EXPIRY_BYTES + len(key) if has_ttl else 0)
+
+
 class Saved:
     """What an open snapshot needs to know about the changes since it was taken.
 

@@ -20,6 +20,7 @@ NAMES = {
     "celery-separator": "mail",
     "celery-no-priorities": "mail",
     "rq": "rq:queue:mail",
+    "rq-prefix": "{shop}:queue:mail",
     "huey": "huey.redis.mail",
     "huey-priorities": "huey.redis.mail",
     "sidekiq": "queue:mail",

@@ -3,6 +3,7 @@
 There are 12 jobs, each of which runs until the key `go` exists.
 """
 
+import os
 import sys
 import time
 from functools import partial
@@ -11,6 +12,7 @@ import redis
 
 URL, LIBRARY, ACTION = sys.argv[1:]
 JOBS = 12
+LONG = "x" * 5000
 
 
 def job():
@@ -28,10 +30,11 @@ def celery(**options):
     if ACTION == "work":
         app.worker_main(["-q", "worker", "-Q", "mail", "-c", "1", "--without-mingle"])
     for number in range(JOBS):
-        task.apply_async(queue="mail", priority=number % 10)
+        task.apply_async(queue="mail", priority=number % 10, reply_to=LONG, headers={"trace": LONG})
 
 
-def rq():
+def rq(prefix="rq"):
+    os.environ["RQ_KEY_PREFIX"] = prefix
     from rq import Queue, Worker
 
     queue = Queue("mail", connection=redis.Redis.from_url(URL))
@@ -59,6 +62,7 @@ if __name__ == "__main__":
         "celery-separator": partial(celery, sep=":", priority_steps=list(range(10))),
         "celery-no-priorities": partial(celery, priority_steps=[0]),
         "rq": rq,
+        "rq-prefix": partial(rq, "{shop}"),
         "huey": partial(huey, "RedisHuey"),
         "huey-priorities": partial(huey, "PriorityRedisHuey"),
     }[LIBRARY]()

@@ -45,6 +45,7 @@ Other modules check the remaining invariants:
     S38  Above maxmemory, the data stays within the margin and the queues drain (full_memory.py).
     S39  Undoing entries of the committed log gives what they removed (undo_checks.py).
     S40  Only the keys that the log declares as cache are evicted (eviction.py).
+    S41  USAGE reports the keys and the depths of queues that the log gives (usage.py).
 """
 
 from __future__ import annotations

@@ -162,6 +162,7 @@ class Options:
     users: int = 0
     changes_settings: bool = False
     archives: bool = False
+    views_usage: bool = False
     job_workers: int = 0
     fills_memory: bool = False
     evicts: bool = False
@@ -280,7 +281,8 @@ def draw(
     if options.readers or options.caches:
         options = _with_fields(options)
     if mixed:
-        options = _with_stale_settings(_with_jobs(replace(options, users=3, changes_settings=True, archives=True)))
+        options = replace(options, users=3, changes_settings=True, archives=True, views_usage=True)
+        options = _with_stale_settings(_with_jobs(options))
     if fills_memory:
         options = _with_full_memory(options)
     elif options.members > 1 and seed % 19 == 14:

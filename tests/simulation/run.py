@@ -42,6 +42,7 @@ from tests.simulation.stale_founders import StaleFounders
 from tests.simulation.time_checks import SETTLE_MS, check_settled_time, check_timestamps
 from tests.simulation.topology import TopologyClient
 from tests.simulation.undo_checks import check_undo
+from tests.simulation.usage import UsageViewer
 from tests.simulation.users import Users
 from tests.simulation.world import Violation, World
 
@@ -99,6 +100,7 @@ class Simulation:
         self.users = Users(self.checks) if options.users else None
         self.settings = SettingsAdmin(self.checks) if options.changes_settings else None
         self.archiver = Archiver(self.checks) if options.archives else None
+        self.usage = UsageViewer(self.checks) if options.views_usage else None
         has_stale_founders = options.stale_every_ms != NEVER
         self.stale_founders = StaleFounders(self.operator, model) if self.operator and has_stale_founders else None
 
@@ -130,7 +132,7 @@ class Simulation:
             world.run_until(self.options.begin_ms)
         for client in self.clients:
             world.after(random.random() * 1500, client.connect)
-        workloads = self.queues, self.feed, self.caches, self.jobs, self.users, self.settings, self.archiver
+        workloads = self.queues, self.feed, self.caches, self.jobs, self.users, self.settings, self.archiver, self.usage
         for part in (*workloads, self.evictions, self.fields, self.topology, self.operator, self.stale_founders):
             if part:
                 part.start()
@@ -161,6 +163,8 @@ class Simulation:
         check_history(self._committed_records(), self.history, world.rolled_back_at)
         if self.options.archives:
             check_undo(world, self._committed_records())
+        if self.usage:
+            self.usage.check(self._committed_records())
         version = max(host.node.applier.keyspace.version for host in self.hosts if host.node)
         world.count(f"runs from version {self.options.first_version} to {version}")
         if world.were_clocks_ahead or self.options.clock_drift:

@@ -35,6 +35,7 @@ CALM = {
     "archives": False,
     "fills_memory": False,
     "evicts": False,
+    "views_usage": False,
 }
 PAUSES = {"client_pause_every_ms": 1000}
 USERS = {"job_workers": 0, "members": 3, "users": 3, "safety_ms": 3000}
@@ -99,6 +100,12 @@ def test_the_checks_detect_the_eviction_of_an_undeclared_key(monkeypatch) -> Non
     monkeypatch.setattr(Cache, "has", lambda *_: True)
     with pytest.raises(Violation, match="S40 seq"):
         run_calm_seeds(EVICTION)
+
+
+def test_the_checks_detect_a_queue_that_usage_misses(monkeypatch) -> None:
+    monkeypatch.setattr("kvnode.node.usage.census.queues_in", lambda *_: [])
+    with pytest.raises(Violation, match="S41"):
+        run_calm_seeds({"views_usage": True, "job_workers": 0, "safety_ms": 3000})
 
 
 def test_the_checks_detect_an_outdated_setting(monkeypatch) -> None:

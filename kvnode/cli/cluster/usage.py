@@ -18,6 +18,7 @@ from kvnode.cli.connecting import Connect, connection_options
 from kvnode.cli.finding import find_overview, members_option
 
 HIDDEN = "(hidden)"
+EVICTABLE = "The evictable queues are declared as cache, so their jobs can be lost. Add them to cache_exempt_keys."
 MEMORY_HEADER = ("db", "memory", "share", "no TTL", "keys")
 QUEUES_HEADER = ("db", "depth", "growth/s", "waiting", "busy", "state", "library", "queue")
 
@@ -115,12 +116,15 @@ def _queues(report: Report) -> Iterator[str]:
 def _queue(row: dict[str, Any]) -> Cells:
     growth = "-" if row["growth_per_s"] is None else f"{row['growth_per_s']:+,.1f}" if row["growth_per_s"] else "0"
     name = _name(row["name"]) + ("" if row["group"] is None else f" (group {row['group']})")
+    state = row["state"] + (", evictable" if row["is_cache"] else "")
     workers = str(row["waiting_workers"]), str(row["busy_workers"])
-    return str(row["db"]), f"{row['depth']:,}", growth, *workers, row["state"], row["library"], name
+    return str(row["db"]), f"{row['depth']:,}", growth, *workers, state, row["library"], name
 
 
 def _notes(report: Report) -> list[str]:
     notes: list[str] = [styled(warning, fg="yellow") for warning in report["warnings"]]
+    if any(row["is_cache"] for row in report["queues"]):
+        notes.append(styled(EVICTABLE, fg="red"))
     names = {"prefixes": "prefix", "largest_keys": "key", "queues": "name"}
     if any(row[field] is None for table, field in names.items() for row in report[table]):
         notes.append("The hidden names belong to keys that this user may not read.")

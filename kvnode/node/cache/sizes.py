@@ -7,7 +7,7 @@ from typing import Final
 
 from kvnode.node.cache.hand import end_of
 from kvnode.node.cache.rules import CacheRules
-from kvnode.store.database import EXPIRY_BYTES, KEY_BYTES, Database
+from kvnode.store.database import Database, key_overhead
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.table import Table, memory_of
 
@@ -20,7 +20,7 @@ def key_memory(db: Database, key: bytes) -> int:
     value = db.get(key)
     if value is None:
         return 0
-    return KEY_BYTES + len(key) + memory_of(value) + (EXPIRY_BYTES + len(key) if db.expiries.time_of(key) else 0)
+    return memory_of(value) + key_overhead(key, db.expiries.time_of(key) > 0)
 
 
 def cache_memory(keyspace: KeySpace, rules: CacheRules) -> int:

@@ -33,7 +33,6 @@ from kvnode.node.sessions.gate import Gate
 from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import NO_LEADER, Sessions
 from kvnode.node.tracking.tracking import Tracking
-from kvnode.node.usage.headcount import Headcount
 from kvnode.node.usage.usage import Usage
 from kvnode.reply import CommandError
 from kvnode.store.setting_names import CONFIG, config_in
@@ -169,6 +168,7 @@ class NodeHost(Host):
         relay: Relay,
         record_server: RecordServer,
         waiters: Waiters,
+        usage: Usage,
         margin: WorkerMargin,
         readers: Readers,
         subscriptions: Subscriptions,
@@ -190,7 +190,7 @@ class NodeHost(Host):
         self.relay = relay
         self.record_server = record_server
         self.waiters = waiters
-        self.usage = Usage(node, Headcount(node, status.peers, waiters, status.health.is_reachable))
+        self.usage = usage
         self.margin = margin
         self.replica_waits = ReplicaWaits(node, sessions)
         self.readers = readers

@@ -389,10 +389,6 @@ class NodeStatus:
 
     # Diagnostics
 
-    @property
-    def peers(self) -> Peers:
-        return self._peers
-
     def sweep(self) -> None:
         """Log one warning for each lasting problem: no leader, clock skew, an overdue checkpoint or a limit."""
         turn = self.turn

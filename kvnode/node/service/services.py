@@ -51,6 +51,8 @@ from kvnode.node.service.scheduler import Scheduler
 from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.tracking.tracking import Tracking
+from kvnode.node.usage.headcount import Headcount
+from kvnode.node.usage.usage import Usage
 from kvnode.raft.leader import URGENT_NOTICE_ENTRIES_MAX
 from kvnode.scripting.scripts import Scripts
 from kvnode.store.execution.spec import Command
@@ -86,6 +88,7 @@ class Services:
         self._workers = Workers(node, peers)
         self._margin = WorkerMargin(node, sessions, self.queues, self._workers)
         self.waiters = Waiters(node, sessions, self.queues, self.receipts, self._workers)
+        self.usage = Usage(node, Headcount(node, peers, self.waiters, status.health.is_reachable))
         self._notices = CommitNotices(node, peers)
         self.readers = Readers(node, sessions, read_barriers, self._notices, feed)
         self.counts = ClusterCounts(peers, node.evaluation)
@@ -108,6 +111,7 @@ class Services:
             self.relay,
             feed.record_server,
             self.waiters,
+            self.usage,
             self._margin,
             self.readers,
             self.subscriptions,
@@ -153,6 +157,7 @@ class Services:
             Stamps: self.sender.on_stamps,
             SubscriberCounts: self.counts.on_counts,
             **self.host.script_kills.message_handlers(),
+            **self.usage.headcount.message_handlers(),
             **self.relay.message_handlers(),
             **self.transfer.message_handlers(),
             **self.member_requests.message_handlers(),
@@ -283,6 +288,7 @@ class Services:
         self.waiters.sweep()
         self.readers.sweep()
         self.queues.sweep()
+        self.usage.sweep()
         self._workers.sweep()
         self._margin.sweep()
         self._delays.sweep()

@@ -65,12 +65,18 @@ class Backlog:
         self.type = "stream" if queue.library == STREAM else "list"  # of its main key, when that last existed
         self.depth = 0
         self.is_paused = self.has_running_job = False
+        self.is_cache = False  # whether its jobs can be evicted
         self.used_ms = now_ms  # when it last had jobs or workers
         self.moved_ms = now_ms  # when it was found, was last empty or last lost a job
         self.consumed_ms: float | None = None  # when it last lost a job
         self.measured_ms = now_ms
         self.history: deque[tuple[float, int]] = deque(maxlen=HISTORY_MAX)  # times and depths
         self._parts: dict[bytes, Part] = {}
+
+    @property
+    def used_keys(self) -> set[bytes]:
+        """The main key, and the others that have jobs."""
+        return {self.queue.keys[0], *self._parts}
 
     def measure(self, db: Database | None, now_ms: float) -> None:
         parts = _parts(self.queue, db)

@@ -12,7 +12,7 @@ from collections import Counter
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from kvnode.store.database import EXPIRY_BYTES, KEY_BYTES
+from kvnode.store.database import key_overhead
 from kvnode.store.execution.slicing import Work
 
 NOTABLE_SHARE: Final = 0.005
@@ -41,7 +41,7 @@ class Key(NamedTuple):
     @property
     def memory(self) -> int:
         """The reply of MEMORY USAGE."""
-        return KEY_BYTES + len(self.name) + self.value_bytes + (EXPIRY_BYTES + len(self.name) if self.has_ttl else 0)
+        return self.value_bytes + key_overhead(self.name, self.has_ttl)
 
 
 @dataclass(slots=True)
@@ -76,10 +76,11 @@ def group_by_prefix(sample: list[Key]) -> Work:
     choices = []
     for key in sample:
         choices.append(patterns_of(key.name))
+        size = key.weight * key.memory
         for pattern in (b"", *choices[-1]):
             seen[pattern] += 1
             keys[pattern] += key.weight
-            memory[pattern] += key.weight * key.memory
+            memory[pattern] += size
         yield KEY_WORK
     keys_min, memory_min = NOTABLE_SHARE * keys[b""], NOTABLE_SHARE * memory[b""]
     groups: dict[bytes, Group] = {}

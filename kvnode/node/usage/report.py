@@ -18,6 +18,8 @@ from kvnode.node.usage.usage import Usage
 
 PREFIXES_MAX: Final = 15
 NAME_BYTES_MAX: Final = 120
+HASHED_BYTES_MAX: Final = 2048
+"""The name of a queue or a group has at most half as many bytes."""
 OBSERVED_MS_MIN: Final = 500.0
 """A queue's growth and state are unknown until it has been measured for this long."""
 POLLING_MS: Final = 60_000.0
@@ -48,11 +50,13 @@ def usage_report(usage: Usage, permissions: Permissions | None) -> Row | None:
 
 
 def as_text(name: bytes) -> str:
-    """Return a short, printable form of a name. Different names stay different, as the labels of a metric must."""
+    """Return a short, printable form of a name. Those of queues stay distinct, as the labels of a metric must."""
     text = name[:NAME_BYTES_MAX].replace(b"\\", b"\\\\").decode(errors="backslashreplace")
     if not text.isprintable():
         text = "".join(each if each.isprintable() else "".join(map("\\x{:02x}".format, each.encode())) for each in text)
-    return text if len(name) <= NAME_BYTES_MAX else f"{text}...{blake2b(name[:2048], digest_size=6).hexdigest()}"
+    if len(name) <= NAME_BYTES_MAX:
+        return text
+    return f"{text}...{blake2b(name[:HASHED_BYTES_MAX], digest_size=6).hexdigest()}"
 
 
 # Memory
@@ -114,6 +118,7 @@ def _queue(usage: Usage, backlog: Backlog, permissions: Permissions | None) -> R
         "library": queue.library,
         "name": as_text(queue.name) if is_shown else None,
         "group": as_text(queue.group) if is_shown and queue.library == STREAM else None,
+        "is_cache": backlog.is_cache,
         "depth": backlog.depth,
         "growth_per_s": None if growth is None else round(growth, 2),
         "observed_ms": int(observed_ms),

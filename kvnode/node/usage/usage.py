@@ -12,6 +12,7 @@ from math import inf
 from typing import Any, Final
 
 from kvnode.node.context import NodeContext
+from kvnode.node.turn import SLICE_COST
 from kvnode.node.usage.backlog import MEASURE_MS, Backlog, depth_of
 from kvnode.node.usage.census import QUEUES_MAX, Census
 from kvnode.node.usage.headcount import Headcount
@@ -61,6 +62,7 @@ class Usage:
                     return False
                 self._running = self._running or self._take_census()
                 next(self._running, None)
+                self._turn.budget -= SLICE_COST  # These slices count double, to keep the turns short.
                 yield
         self._measure()
         return True
@@ -93,13 +95,18 @@ class Usage:
         now_ms = self._turn.now_ms
         self.headcount.add_up()
         for queue, backlog in list(self.backlogs.items()):
-            backlog.measure(self.node.keyspace.databases.get(queue.database), now_ms)
+            self._measure_one(backlog)
             if queue in self.headcount.waiting:
                 backlog.used_ms = now_ms
             elif now_ms - backlog.used_ms > UNUSED_MS:
                 del self.backlogs[queue]
         if not self.has_more_queues:
             self._follow(list(self.headcount.waiting)[: QUEUES_MAX + 1])
+
+    def _measure_one(self, backlog: Backlog) -> None:
+        number, cache = backlog.queue.database, self.node.cache
+        backlog.measure(self.node.keyspace.databases.get(number), self._turn.now_ms)
+        backlog.is_cache = cache.rules.is_declared and any(cache.has(number, key) for key in backlog.used_keys)
 
     def _follow(self, queues: Iterable[Queue]) -> None:
         """Add queues, and keep the deepest."""
@@ -118,4 +125,4 @@ class Usage:
         for queue in deepest:
             if queue not in self.backlogs:
                 self.backlogs[queue] = Backlog(queue, next(numbers), now_ms)
-                self.backlogs[queue].measure(databases.get(queue.database), now_ms)
+                self._measure_one(self.backlogs[queue])

@@ -110,9 +110,11 @@ DEFINITIONS: Final = {
     "expiring_keys": D("Keys with a TTL.", label="db"),
     "expired_keys_total": D("Keys that this node has expired as leader.", "expired_keys"),
     "expired_fields_total": D("Hash fields that this node has expired as leader.", "expired_subkeys"),
+    "evicted_keys_total": D("Cache keys that this node has evicted as leader.", "evicted_keys"),
     "redelivered_elements_total": D("Popped elements that this node has returned as leader.", "redelivered_elements"),
     "dataset_bytes": D("The size of the data as maxmemory counts it.", "dataset_bytes"),
     "maxmemory_bytes": D("The limit on that size, or 0 for none.", "maxmemory_bytes"),
+    "cache_bytes": D("An estimate of the part of the data that is declared as cache.", "cache_bytes"),
     # Clients
     "clients": D("Open client connections."),
     "clients_max": D("The limit on client connections."),

@@ -34,7 +34,7 @@ LATE_MS: Final = 2000.0
 USERS_MAX: Final = 200
 """With more users, only `kvnode status` compares them, because that would take too long on the event loop."""
 RESOURCES: Final = (
-    *("dataset_bytes", "maxmemory_bytes", "memory_bytes"),
+    *("dataset_bytes", "cache_bytes", "maxmemory_bytes", "memory_bytes"),
     *("disk_free_bytes", "disk_size_bytes", "disk_full", "log_bytes", "checkpoint_bytes"),
     *("connected_clients", "maxclients", "blocked_clients"),
 )

@@ -20,6 +20,7 @@ from tests.support.cluster.browser import CHROMEDRIVER, CHROMIUM, Browser, HttpC
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import HANG_S, HOST, eventually, free_ports
 from tests.support.cluster.load import load
+from tests.support.cluster.web import fetch
 from tests.support.node.usage import HOSTILE_NAMES
 
 pytestmark = pytest.mark.skipif(not (CHROMIUM and CHROMEDRIVER), reason="chromium or chromedriver is not installed")
@@ -516,3 +517,18 @@ def test_hostile_key_names_stay_text_and_fit_a_phone(page, make):
     assert page.run("return document.querySelectorAll('img, .label *').length") == 0
     assert page.run("return document.documentElement.scrollWidth") == 360
     assert page.console() == []
+
+
+def test_a_full_cache_is_drawn_apart_and_raises_no_alarm(page, make):
+    cluster = started(make("A", maxmemory="4MiB"))
+    client = cluster.client("A")
+    client.execute_command("CONFIG", "CLUSTERSET", "cache_databases", 0)
+    for number in range(100):
+        client.set(f"page:{number}", bytes(50_000))
+    page.open(cluster.url("A"))
+    gauge = '.gauge[data-key="Memory"][data-level="good"]'
+    page.wait_for(gauge, "MiB is cache.")
+    assert page.box(f"{gauge} .cache")["width"] > 0.9 * page.box(f"{gauge} .bar")["width"]
+    metrics = dict(line.rsplit(" ", 1) for line in fetch(cluster, "A", "/metrics").text.splitlines())
+    assert float(metrics["kvnode_evicted_keys_total"]) == 100 - client.dbsize() > 0
+    assert float(metrics["kvnode_cache_bytes"]) > 0.9 * 4 * 2**20

@@ -81,7 +81,15 @@ class Application:
     @contextmanager
     def running(self, seed: str, *, only_workers: bool = False) -> Iterator[None]:
         workers: list[Role] = [partial(self._work, pop) for pop in POPS * 2]
-        roles: list[Role] = [self._produce, self._count, self._follow, self._copy, self._fill, *workers]
+        roles: list[Role] = [
+            self._produce,
+            self._count,
+            self._follow,
+            self._copy,
+            self._fill,
+            self._view_usage,
+            *workers,
+        ]
         roles += [partial(self._cache, mode) for mode in TRACKING_MODES]
         roles += [
             partial(self._administer, task) for task in (self._admins.grant_and_revoke, self._admins.change_setting)
@@ -127,6 +135,13 @@ class Application:
             job = b"job%d" % next(self._numbers)
             connection.ask(*random.choice(PUSHES), job)
             self.pushed.add(job)
+
+    def _view_usage(self, connect: Connect, random: Random) -> None:
+        """The set makes the two keys queues of Sidekiq."""
+        connection = connect()
+        connection.ask("SADD", "queues", *(key.removeprefix(b"queue:") for key in (LIST, SORTED_SET)))
+        self.counts["usage reports"] += connection.ask("USAGE", 0) is not None
+        self._is_done.wait(random.random())
 
     def _work(self, pop: tuple[Any, ...], connect: Connect, random: Random) -> None:
         """Record each job on the same connection, like RQ, or on a second, like Celery. Drop it if that fails."""

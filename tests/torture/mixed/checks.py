@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import zip_longest
 from typing import Any
@@ -10,6 +11,7 @@ import msgpack
 import redis
 
 from kvnode.store.commands.receipts import RECEIPTS
+from tests.support.cluster.harness import eventually
 from tests.torture.checks import FAULTS_SHOWN, Entries, require
 from tests.torture.mixed.application import COUNTERS, LIST, PAGE_PREFIX, RECORDED, SORTED_SET
 
@@ -25,6 +27,15 @@ def check_jobs(client: redis.Redis, owed: set[bytes], dropped: Mapping[bytes, st
     lost = sorted(owed.difference(*places, *(msgpack.unpackb(receipt)[3] for receipt in receipts)))
     reasons = {job: dropped.get(job, "no worker received it") for job in lost[:FAULTS_SHOWN]}
     require(not lost, f"{len(lost)} jobs are lost: {reasons}")
+
+
+def check_usage(client: redis.Redis) -> None:
+    """Check the depths that a node reports. No worker may be running, but receipts can still return jobs."""
+    before = client.llen(LIST) + client.zcard(SORTED_SET)
+    report = json.loads(eventually(lambda: client.execute_command("USAGE", 0), "the census ends"))
+    after = client.llen(LIST) + client.zcard(SORTED_SET)
+    depth = sum(row["depth"] for row in report["queues"] if row["library"] == "sidekiq")
+    require(before <= depth <= after, f"{before} to {after} jobs wait, but USAGE reports {report['queues']}")
 
 
 def _effects(entry: Sequence[Any], database: int = 0) -> Iterator[tuple[Any, ...]]:

@@ -34,7 +34,7 @@ from tests.torture.mixed.application import (
     seq_of,
 )
 from tests.torture.mixed.backups import Backups
-from tests.torture.mixed.checks import check_copies, check_evictions, check_feed, check_jobs, check_pauses
+from tests.torture.mixed.checks import check_copies, check_evictions, check_feed, check_jobs, check_pauses, check_usage
 from tests.torture.mixed.cluster import MACHINES, ChangingCluster
 from tests.torture.mixed.connection import Connection
 from tests.torture.mixed.nemesis import IN_EVERY_ROUND, KINDS, MEMBERS_MAX, SCRIPT_KEY, Operator
@@ -48,7 +48,16 @@ OVERTIME_S = 1.0
 """How much longer than the socket timeout a pause or a freeze lasts."""
 CLIENT_PAUSE_MS = 100.0
 BACKLOG = [b"backlog%d" % number for number in range(200)]
-PROGRESS = ("jobs recorded", "invalidations", "changes", "copies", "evictions", "revocations", "settings")
+PROGRESS = (
+    "jobs recorded",
+    "invalidations",
+    "changes",
+    "copies",
+    "evictions",
+    "revocations",
+    "settings",
+    "usage reports",
+)
 
 
 class MixedRounds(Rounds):
@@ -123,6 +132,8 @@ class MixedRounds(Rounds):
         application, nemesis = self.application, self.nemesis
         self._ask("LPUSH", LIST, *BACKLOG)
         application.pushed.update(BACKLOG)
+        for id in self.cluster.ids:
+            check_usage(self.cluster.client(id, db=DATABASE))
         self._ask("CONFIG", "CLUSTERSET", "maxmemory", 1, "drain_when_full", 1)
         with application.running(f"drain {self.seed}", only_workers=True):
             self._wait_for_progress(("jobs recorded",))

@@ -4,15 +4,17 @@ import { UNKNOWN, byId, fromTemplate, integer, isNumber, setText, size, syncChil
 
 const WARNING_SHARE = 0.9;
 
-/** A gauge's `share` is not a number if its limit is unknown or absent. */
+/** A gauge's `share` is not a number if its limit is unknown or absent. A full cache is normal, so it is drawn apart. */
 function gaugesOf(info) {
+  const cache = info.cache_bytes ?? 0;
   return [
     {
       name: "Memory",
       value: size(info.dataset_bytes),
       limit: info.maxmemory_bytes ? `of ${size(info.maxmemory_bytes)}` : "with no limit",
-      share: info.dataset_bytes / info.maxmemory_bytes,
-      about: `The whole process uses ${size(info.memory_bytes)}`,
+      share: (info.dataset_bytes - cache) / info.maxmemory_bytes,
+      cacheShare: cache / info.maxmemory_bytes,
+      about: `${cache ? `${size(cache)} is cache. ` : ""}The whole process uses ${size(info.memory_bytes)}`,
     },
     {
       name: "Disk",
@@ -31,10 +33,12 @@ function gaugesOf(info) {
   ];
 }
 
-function drawGauge(element, { name, value, limit, share, about }) {
+function drawGauge(element, { name, value, limit, share, cacheShare, about }) {
   const level = !isNumber(share) ? "none" : share >= 1 ? "bad" : share > WARNING_SHARE ? "warning" : "good";
   element.dataset.level = level;
-  element.querySelector("i").style.width = `${isNumber(share) ? 100 * Math.min(share, 1) : 0}%`;
+  const width = (part) => `${isNumber(part) ? 100 * Math.min(part, 1) : 0}%`;
+  element.querySelector("i").style.width = width(share);
+  element.querySelector(".cache").style.width = width(cacheShare);
   setText(element.querySelector(".name"), name + ({ bad: " full", warning: " nearly full" }[level] ?? ""));
   setText(element.querySelector("strong"), value);
   setText(element.querySelector(".limit"), limit);

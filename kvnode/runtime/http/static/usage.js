@@ -32,8 +32,8 @@ function drawQueues({ queues, has_more_queues: hasMore, uncounted_members: uncou
   const rows = queues.map((queue) => ({
     name: queue.group === null ? queue.name : `${queue.name} (group ${queue.group})`,
     title: `(hidden ${queue.number})`,
-    tag: queue.state,
-    level: LEVELS[queue.state],
+    tag: queue.state + (queue.is_cache ? ", evictable" : ""),
+    level: queue.is_cache ? "bad" : LEVELS[queue.state],
     value: count(queue.depth, "job"),
     shares: [queue.depth / queues[0].depth],
     about: [

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvnode.reply import CommandError, Reply
-from kvnode.store.database import EXPIRY_BYTES, KEY_BYTES
+from kvnode.store.database import key_overhead
 from kvnode.store.execution.arguments import parse_int64, syntax_error
 from kvnode.store.execution.spec import command
 from kvnode.store.table import memory_of
@@ -54,5 +54,4 @@ def memory_usage(view: View, args: list[bytes]) -> Reply:
     value = view.lookup(args[2])
     if value is None:
         return None
-    expiry_bytes = EXPIRY_BYTES + len(args[2]) if view.expires_ms(args[2]) else 0
-    return KEY_BYTES + len(args[2]) + memory_of(value) + expiry_bytes
+    return memory_of(value) + key_overhead(args[2], view.expires_ms(args[2]) > 0)

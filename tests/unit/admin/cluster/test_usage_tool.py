@@ -101,3 +101,10 @@ def test_hostile_names_are_printed_as_text(tools):
     assert all(line.isprintable() and len(line) < 400 for line in output.split("\n"))
     assert all(f"  {text}" in output and f"(group {text}" in output for text in HOSTILE_NAMES.values())
     assert len({row["name"] for row in json.loads(tools.run("usage --json"))["queues"]}) == len(HOSTILE_NAMES)
+
+
+def test_a_queue_that_is_declared_as_cache_is_marked(tools, client):
+    assert client.wait_for("CONFIG CLUSTERSET cache_databases 0") == b"OK"
+    assert ROW.format("no workers, evictable") in lines(tools.run("usage"))
+    assert client.wait_for("CONFIG CLUSTERSET cache_exempt_keys rq:*") == b"OK"
+    assert "evictable" not in tools.run("usage")

@@ -44,6 +44,7 @@ def test_workers_are_counted_at_every_member_whether_they_wait_or_are_busy():
         (f"RPUSH {MAIL} a b", f"SET {MAIL} text", -1, "empty"),
         (f"RPUSH {MAIL} a b", "FLUSHALL", -1, "empty"),
         ("SADD queues q; LPUSH queue:q a b", "RPOP queue:q; LPUSH queue:q c", 0, "steady"),
+        ("SADD {a}:queues q; LPUSH {a}:queue:q a", "PING", 0, "no workers"),
         ("ZADD huey.redis.q 2 a", "ZADD huey.redis.q 1 urgent", 0.5, "no workers"),
         ("ZADD huey.redis.q 2 a", "ZADD huey.redis.q 3 b; ZPOPMIN huey.redis.q", 0, "steady"),
         ("HSET b:q:meta v 1; LPUSH b:q:wait 1", "ZADD b:q:prioritized 1 2", 0.5, "no workers"),
