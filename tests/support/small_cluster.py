@@ -553,11 +553,12 @@ class Cluster:
     def settle(self) -> None:
         """Deliver messages and complete disk operations until the cluster is idle. No time passes."""
         for _ in range(STEPS_MAX):
-            if not self._step():
+            if not self.step():
                 return
         raise AssertionError(f"the cluster never becomes idle: {self!r}")
 
-    def _step(self) -> bool:
+    def step(self) -> bool:
+        """Do one round of `settle`, and return whether anything happened."""
         moved = False
         for host in self.hosts.values():
             if host.machine is None:

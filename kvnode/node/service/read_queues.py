@@ -66,7 +66,7 @@ class ReadQueues:
         return None
 
     def on_progress(self, pending: PendingReply) -> None:
-        """Keep a running read, and those behind it, from timing out, because what it waits for has advanced."""
+        """Keep a running read, and those behind it, from timing out, because it or what it waits for advanced."""
         self._sessions.deadlines.wait_in_queue(pending, self._turn.now_ms)
         for queue in self.queues.values():
             if queue.running is pending:

@@ -419,6 +419,8 @@ class Reads:
             pending.is_detached |= pause == DETACHED
             if pause != BLOCKED:
                 self._long.append(pending)
+                if not isinstance(pending.session, RemoteSession):  # Only the client's node can move a deadline.
+                    self._queues.on_progress(pending)
             return bool(pause != BLOCKED)
         self._turn.charge_copy(len(pending.replies[-1]))
         self._queues.on_done(pending)
