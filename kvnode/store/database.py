@@ -13,6 +13,8 @@ from sortedcontainers import SortedList, SortedSet
 
 from kvnode.store.expiries import Expiries
 from kvnode.store.key_batches import take_last
+from kvnode.store.key_index import add_sorted
+from kvnode.store.scan_order import GROUPED_START, GroupedOrder
 from kvnode.store.table import Garbage, Table
 
 DATABASES: Final = 16
@@ -38,8 +40,8 @@ def key_overhead(key: bytes, has_ttl: bool) -> int:
 class Saved:
     """What an open snapshot needs to know about the changes since it was taken.
 
-    `keys` maps each changed key to its value and expiry time before the first change. `unindexed` holds the keys that
-    have been removed from the index.
+    `keys` maps each changed key to its value and expiry time before the first change. `unindexed` holds keys of the
+    snapshot that the index may lack.
 
     The snapshot reads only the keys in `wanted`, unless that is None. It reads the contents of a value that can change
     in place only if that is an instance of `copied`."""
@@ -66,9 +68,11 @@ class Database(Table):
         self._unmerged: list[bytes] = []
         self._unmerged_before = 0  # the size of `_unmerged` after the last proportional merge
         self._removed_bytes = 0  # If it is 0, the unmerged keys are distinct, and none is in the index.
+        self._grouped_order: GroupedOrder | None = None
 
     def __del__(self) -> None:
         self.garbage += (self._unmerged, self.index)
+        self._drop_grouped_order()
         super().__del__()
 
     def _new_dict(self) -> dict[bytes, Any]:
@@ -103,8 +107,30 @@ class Database(Table):
     def unmerged(self) -> int:
         return len(self._unmerged)
 
+    @property
+    def may_index_deleted_keys(self) -> bool:
+        return self._removed_bytes > 0
+
+    def unmerged_with(self, prefix: bytes, start: int, end: int) -> list[bytes]:
+        """Return the unmerged keys at these positions that have a prefix. A key keeps its position until its merge."""
+        return [key for key in self._unmerged[start:end] if key.startswith(prefix)]
+
+    def page(self, place: int, count: int, bytes_max: int) -> tuple[list[bytes], int] | None:
+        if place < GROUPED_START:
+            return super().page(place, count, bytes_max)
+        if self._grouped_order is None:
+            self._grouped_order = GroupedOrder(self.dicts)
+        return self._grouped_order.page(self.get, place, count, bytes_max)
+
+    def _drop_grouped_order(self) -> None:
+        if self._grouped_order is not None:
+            self.garbage += self._grouped_order.lists()
+            self._grouped_order = None
+
     def _count_changed(self, name: bytes, by: int) -> None:
         self._unmerged.append(name)
+        if self._grouped_order is not None and self._grouped_order.touch(name) > self.footprint():
+            self._drop_grouped_order()
         if by < 0:
             self._removed_bytes += KEY_BYTES + len(name)
         super()._count_changed(name, by)
@@ -121,23 +147,28 @@ class Database(Table):
 
     def merge_some(self, count: int = MERGE_SLICE) -> bool:
         """Update the index for up to `count` keys, and return whether more remain."""
-        index = self.index
         added = take_last(self._unmerged, count, MERGE_SLICE_BYTES)
         if self._removed_bytes:
-            keys = set(added)
-            added = [key for key in keys if self.get(key) is not None and key not in index]
+            keys, added = sorted(set(added)), []
             for key in keys:
-                if self.get(key) is None and key in index:
-                    index.remove(key)
-                    for saved in self.snapshots:
-                        if saved.wanted is None:
-                            saved.unindexed.add(key)
+                if self.get(key) is None:
+                    self._unindex(key)
+                else:
+                    added.append(key)
             if not self._unmerged:
                 self._removed_bytes = 0
-        added.sort()
-        for key in added:  # `update` would sort a small index all over again.
-            index.add(key)
+        else:
+            added.sort()
+        if added:
+            add_sorted(self.index, added)
         return bool(self._unmerged)
+
+    def _unindex(self, key: bytes) -> None:
+        """Safety: an open snapshot still finds a key that was deleted after it was taken, whether indexed or not."""
+        self.index.discard(key)
+        for saved in self.snapshots:
+            if saved.wanted is None and key in saved.keys and saved.keys[key][0] is not None:
+                saved.unindexed.add(key)
 
     def release_removed(self) -> bool:
         """Merge a slice if deleted keys take too much memory. Return whether that is still so."""

@@ -46,6 +46,11 @@ class Pattern:
         self._runs = _parse(text)
         self._regex = _compile(_translate(self._runs))
 
+    @cached_property
+    def prefix(self) -> bytes:
+        """The bytes that every match starts with."""
+        return literals_of(self.text)[0]
+
     def select(self, keys: Sequence[bytes]) -> Generator[None, None, Sequence[bytes]]:
         """Return the matching keys. Yields after each slice, even in the middle of a long key."""
         if self.text == b"*":

@@ -5,11 +5,16 @@ therefore has a *place*, the 48-bit BLAKE2b hash of its bytes, and a cursor hold
 place must be returned together. A cryptographic hash keeps clients from creating many of those.
 
 The order is built by the first scan, and later scans update it for the names that were added or removed since.
+
+With millions of keys, that would delay the first page by a minute. A scan of a large database therefore uses the
+*grouped order*, whose places have a range of their own. It divides the keys into groups by their CRC-32, which is quick
+to compute, and orders a group only when a scan reaches it. A scan stays in the order in which it began.
 """
 
 from __future__ import annotations
 
 from array import array
+from binascii import crc32
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable
 from hashlib import blake2b
@@ -24,6 +29,15 @@ UPDATE_SLICE_BYTES: Final = 2 * 1024 * 1024
 PENDING_BYTES: Final = 90
 """The memory that a removed name takes in addition to its bytes, until the order is updated."""
 
+GROUPS: Final = 256
+GROUP_SHIFT: Final = 6
+GROUP_PLACES: Final = PLACES >> GROUP_SHIFT
+"""Within its group, a name has the upper 42 bits of its place."""
+GROUPED_START: Final = 1 << 50
+GROUPED_END: Final = GROUPED_START + GROUPS * GROUP_PLACES
+GROUPING_SLICE: Final = 20_000  # names, at 0.3 to 0.7 microseconds each
+
+_crc32: Final[Any] = crc32
 _new_hash: Final = blake2b(digest_size=6).copy  # Copying is twice as fast as constructing.
 
 
@@ -33,14 +47,20 @@ def place_of(name: bytes) -> int:
     return int.from_bytes(hash_.digest(), "big")
 
 
+def group_of(name: bytes) -> int:
+    checksum: int = _crc32(name)
+    return checksum & (GROUPS - 1)
+
+
 class ScanOrder:
     """A table's names, sorted by place and split into leaves. `_starts` holds the first place of each leaf."""
 
-    def __init__(self, dicts: list[dict[bytes, Any]]) -> None:
-        self._unlisted = list(dicts)  # dicts whose names have yet to be added to `_pending`
-        self._pending: list[bytes] = []  # names that may have to be added or removed
-        self._touched_bytes = 0
-        self._left = -1  # the length of `_pending` after the last slice, or -1 if that completed the order
+    def __init__(self, dicts: list[dict[bytes, Any]], shift: int = 0) -> None:
+        self._shift = shift  # the number of low bits that are dropped from each place
+        self._unlisted = list(dicts)  # dicts whose names have yet to be added to `pending`
+        self.pending: list[bytes] = []  # names that may have to be added or removed
+        self.touched_bytes = 0
+        self._left = -1  # the length of `pending` after the last slice, or -1 if that completed the order
         self._starts = [0]
         self._leaves: list[tuple[Any, list[bytes]]] = [(array("Q"), [])]
 
@@ -48,24 +68,24 @@ class ScanOrder:
         """Note that a name was added or removed. Return the memory of such names that are pending.
 
         That counts as 0 while a scan is catching up, which would start over if the table dropped the order."""
-        self._pending.append(name)
-        self._touched_bytes += PENDING_BYTES + len(name)
-        is_catching_up = self._left >= 0 and self._touched_bytes <= UPDATE_SLICE_BYTES
-        return 0 if is_catching_up else self._touched_bytes
+        self.pending.append(name)
+        self.touched_bytes += PENDING_BYTES + len(name)
+        is_catching_up = self._left >= 0 and self.touched_bytes <= UPDATE_SLICE_BYTES
+        return 0 if is_catching_up else self.touched_bytes
 
     def update_some(self, get: Callable[[bytes], Any]) -> bool:
         """Check a slice of the pending names against the table's `get`. Return whether more remain."""
-        count = UPDATE_SLICE if self._left < 0 else UPDATE_SLICE + min(len(self._pending) - self._left, CATCH_UP_MAX)
-        while self._unlisted and len(self._pending) < count:
-            self._pending += self._unlisted.pop()
-        for name in take_last(self._pending, count, UPDATE_SLICE_BYTES):
+        count = UPDATE_SLICE if self._left < 0 else UPDATE_SLICE + min(len(self.pending) - self._left, CATCH_UP_MAX)
+        while self._unlisted and len(self.pending) < count:
+            self.pending += self._unlisted.pop()
+        for name in take_last(self.pending, count, UPDATE_SLICE_BYTES):
             self._update(name, get(name) is not None)
-            self._touched_bytes = max(0, self._touched_bytes - PENDING_BYTES - len(name))
-        self._left = len(self._pending) if self._pending or self._unlisted else -1
+            self.touched_bytes = max(0, self.touched_bytes - PENDING_BYTES - len(name))
+        self._left = len(self.pending) if self.pending or self._unlisted else -1
         return self._left >= 0
 
     def _update(self, name: bytes, exists: bool) -> None:
-        place = place_of(name)
+        place = place_of(name) >> self._shift
         number = bisect_right(self._starts, place) - 1
         places, names = self._leaves[number]
         index = bisect_left(places, place)
@@ -123,4 +143,55 @@ class ScanOrder:
 
     def lists(self) -> list[list[bytes]]:
         """Return all lists of names, so that they can be freed incrementally."""
-        return [self._pending, *(names for _, names in self._leaves)]
+        return [self.pending, *(names for _, names in self._leaves)]
+
+
+class GroupedOrder:
+    """A database's keys in the grouped order. Each group is a `ScanOrder`."""
+
+    def __init__(self, dicts: list[dict[bytes, Any]]) -> None:
+        self._unlisted = list(dicts)  # dicts whose names have yet to be added to `_ungrouped`
+        self._ungrouped: list[bytes] = []
+        self._groups = [ScanOrder([], GROUP_SHIFT) for _ in range(GROUPS)]
+        self._touched_bytes = 0  # of all groups
+        self._is_catching_up = False
+
+    def touch(self, name: bytes) -> int:
+        """See `ScanOrder.touch`."""
+        self._groups[group_of(name)].touch(name)
+        self._touched_bytes += PENDING_BYTES + len(name)
+        return 0 if self._is_catching_up and self._touched_bytes <= UPDATE_SLICE_BYTES else self._touched_bytes
+
+    def page(
+        self, get: Callable[[bytes], Any], place: int, count: int, bytes_max: int
+    ) -> tuple[list[bytes], int] | None:
+        """Like `Table.page`. A page ends with its group at the latest, and PLACES follows the last group."""
+        number, offset = divmod(place - GROUPED_START, GROUP_PLACES)
+        self._is_catching_up = self._group_some() or self._update_some(self._groups[number], get)
+        if self._is_catching_up:
+            return None
+        names, end = self._groups[number].page(offset, count, bytes_max)
+        place += min(end, GROUP_PLACES) - offset
+        return names, PLACES if place == GROUPED_END else place
+
+    def _group_some(self) -> bool:
+        """Hand a slice of the names to their groups, and return whether more remain."""
+        ungrouped, groups = self._ungrouped, self._groups
+        while self._unlisted and len(ungrouped) < GROUPING_SLICE:
+            ungrouped += self._unlisted.pop()
+        count = size = 0
+        while ungrouped and count < GROUPING_SLICE and size < UPDATE_SLICE_BYTES:
+            name = ungrouped.pop()
+            groups[group_of(name)].pending.append(name)
+            count += 1
+            size += len(name)
+        return bool(ungrouped or self._unlisted)
+
+    def _update_some(self, group: ScanOrder, get: Callable[[bytes], Any]) -> bool:
+        before = group.touched_bytes
+        has_more = group.update_some(get)
+        self._touched_bytes -= before - group.touched_bytes
+        return has_more
+
+    def lists(self) -> list[list[bytes]]:
+        return [self._ungrouped, *[names for group in self._groups for names in group.lists()]]

@@ -10,8 +10,9 @@ from itertools import islice
 from typing import Any, Final
 
 from kvnode.store.contents import LIBRARIES, SCRIPTS, SETTINGS
-from kvnode.store.database import MERGE_SLICE, Database, Saved
-from kvnode.store.key_batches import CATCH_UP_MAX
+from kvnode.store.database import MERGE_SLICE, MERGE_SLICE_BYTES, Database, Saved
+from kvnode.store.glob import Pattern
+from kvnode.store.key_batches import CATCH_UP_MAX, take_last
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.libraries import Library
 from kvnode.store.table import Collection, Table
@@ -120,6 +121,7 @@ class Snapshot(View):
         self._now_ms = view.now_ms
         self._db = view.keyspace.db if db is None else db
         self._saved = Saved(None if keys is None else set(keys), copied)
+        self._may_list_deleted_keys = self._db.may_index_deleted_keys
 
     def __enter__(self) -> Snapshot:
         self._db.snapshots.append(self._saved)
@@ -129,6 +131,8 @@ class Snapshot(View):
         self._db.snapshots.remove(self._saved)
         if self._saved.keys:
             self._db.garbage.append(self._saved.keys)
+        if self._saved.unindexed:
+            self._db.garbage.append(self._saved.unindexed)
 
     def lookup(self, key: bytes) -> Any:
         saved = self._saved.keys.get(key)
@@ -147,6 +151,35 @@ class Snapshot(View):
         self, start: bytes | None = None, end: bytes | None = None, *, count: int = READ_SLICE
     ) -> Iterator[list[bytes]]:
         """Yield the keys in [start, end) in order, up to `count` at a time. The snapshot must come from `indexed`."""
+        return map(self.existing, self.candidates(start, end, count))
+
+    def existing(self, keys: list[bytes]) -> list[bytes]:
+        """Return those of the candidates that are in the snapshot."""
+        may_differ = self._may_list_deleted_keys or self._saved.keys or (self.hides_expired and self._db.has_ttls)
+        return [key for key in keys if self.lookup(key) is not None] if may_differ else keys
+
+    def include_unmerged(self, pattern: Pattern) -> Generator[None, None, None]:
+        """Make candidates of the matching keys that are not indexed yet. That is far cheaper than indexing all keys.
+
+        Each match also pays for indexing two keys, so that patterns which match many keys complete the index."""
+        db = self._db
+        end = db.unmerged
+        while end:
+            start = max(0, end - READ_SLICE)
+            matching = list((yield from pattern.select(db.unmerged_with(pattern.prefix, start, end))))
+            while matching and start < db.unmerged:  # Otherwise these keys have been merged.
+                keys = take_last(matching, MERGE_SLICE // 2, MERGE_SLICE_BYTES)
+                db.merge_some(2 * len(keys))
+                if start < db.unmerged:
+                    for key in self.existing(keys):
+                        self._saved.unindexed.add(key)
+                if matching:
+                    yield
+            end = min(start, db.unmerged)
+            yield
+
+    def candidates(self, start: bytes | None, end: bytes | None, count: int = READ_SLICE) -> Iterator[list[bytes]]:
+        """Like `slices`, but keys that were deleted before the snapshot, or created after it, may be among them."""
         inclusive = True, False
         while True:  # The index keeps changing, so each slice is looked up afresh.
             keys = list(islice(self._db.index.irange(start, end, inclusive), count))
@@ -155,8 +188,7 @@ class Snapshot(View):
             if not keys:
                 return
             start, inclusive = keys[-1], (False, False)
-            may_differ = self._saved.keys or (self.hides_expired and self._db.has_ttls)
-            yield [key for key in keys if self.lookup(key) is not None] if may_differ else keys
+            yield keys
             if len(keys) < count:
                 return
 

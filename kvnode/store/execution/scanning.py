@@ -10,7 +10,7 @@ from kvnode.store.execution.arguments import each_option, keyword, parse_int64, 
 from kvnode.store.execution.slicing import LIVE, LongCommand, run_read
 from kvnode.store.glob import Pattern
 from kvnode.store.limits import Limits
-from kvnode.store.scan_order import PLACES
+from kvnode.store.scan_order import GROUPED_END, GROUPED_START, PLACES
 from kvnode.store.table import SPREAD_MIN, Map
 from kvnode.store.view import View
 
@@ -43,16 +43,17 @@ def parse_scan_options(limits: Limits, name: bytes, options: list[bytes]) -> tup
     return Pattern(pattern), count, type_, no_values
 
 
-def parse_cursor(data: bytes) -> int:
-    """Return the place at which a scan continues."""
+def parse_cursor(data: bytes, *, of_keys: bool = False) -> int:
+    """Return the place at which a scan continues. Only a scan of keys can be in the grouped order."""
     if len(data) > 20 or not data.isdigit() or int(data) >= 2**64:
         raise CommandError("ERR invalid cursor")
     cursor = int(data)
     if cursor == 0:
         return 0
-    if not CURSOR_OF_PLACE_0 <= cursor < CURSOR_OF_PLACE_0 + PLACES:
+    place = cursor - CURSOR_OF_PLACE_0
+    if not (0 <= place < PLACES or (of_keys and GROUPED_START <= place < GROUPED_END)):
         raise CommandError(f"ERR unknown cursor {cursor}; restart the scan with cursor 0")
-    return cursor - CURSOR_OF_PLACE_0
+    return place
 
 
 class Page(NamedTuple):
@@ -89,7 +90,7 @@ def scan_pages(
 def empty_page(cursor: bytes) -> LongCommand:
     """Safety: A scan that cannot read yet keeps its place. Returning the cursor 0 would end it."""
     yield
-    return [b"%d" % (CURSOR_OF_PLACE_0 + parse_cursor(cursor)), []]
+    return [b"%d" % (CURSOR_OF_PLACE_0 + parse_cursor(cursor, of_keys=True)), []]
 
 
 def scan_elements(

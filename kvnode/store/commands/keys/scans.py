@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvnode import versions
 from kvnode.reply import CommandError, Reply
 from kvnode.store.events import RECEIPTS
 from kvnode.store.execution.arguments import INT64_MAX, keyword, parse_int64, syntax_error
@@ -16,11 +17,13 @@ from kvnode.store.execution.scanning import Page, parse_cursor, parse_scan_optio
 from kvnode.store.execution.slicing import LongCommand
 from kvnode.store.execution.spec import command
 from kvnode.store.glob import Pattern
+from kvnode.store.scan_order import GROUPED_START
 from kvnode.store.types.registry import TYPES, type_name
 from kvnode.store.types.strings import string_of
-from kvnode.store.view import DETACHED, READ_SLICE, View, indexed
+from kvnode.store.view import DETACHED, READ_SLICE, Snapshot, View, indexed
 
 DRAWS_MAX: Final = 100
+GROUPED_KEYS_MIN: Final = 100_000
 
 
 def _listed(keys: list[bytes]) -> list[bytes]:
@@ -47,14 +50,24 @@ def keys(view: View, args: list[bytes]) -> LongCommand:
 def _keys(view: View, pattern: Pattern) -> LongCommand:
     found: list[Reply] = []
     size = 0
-    with (yield from indexed(view, copied=())) as snapshot:
-        for part in snapshot.slices():
+    is_indexed = not view.keyspace.db.merge_some()
+    with Snapshot(view, copied=()) as snapshot:
+        if not is_indexed:
             yield DETACHED
-            matching = yield from pattern.select(_listed(part))
+            yield from snapshot.include_unmerged(pattern)
+        for part in snapshot.candidates(pattern.prefix, _end_of(pattern.prefix)):
+            yield DETACHED
+            matching = snapshot.existing(_listed(list((yield from pattern.select(part)))))
             size += sum(map(len, matching))
             view.limits.check_reply_bytes(size)
             found += matching
     return found
+
+
+def _end_of(prefix: bytes) -> bytes | None:
+    """Return the lowest key above all that have this prefix, or None if there is none."""
+    stem = prefix.rstrip(b"\xff")
+    return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
 
 
 @command(
@@ -112,7 +125,7 @@ def randomkey(view: View, args: list[bytes]) -> LongCommand:
     complexity="O(N) for N keys scanned (COUNT, default 10)",
 )
 def scan(view: View, args: list[bytes]) -> LongCommand:
-    place = parse_cursor(args[1])
+    place = parse_cursor(args[1], of_keys=True) or _first_place(view)
     pattern, count, type_, _ = parse_scan_options(view.limits, args[0], args[2:])
     types = [name for name in TYPES if type_ in (b"", name.encode())]
 
@@ -126,3 +139,11 @@ def scan(view: View, args: list[bytes]) -> LongCommand:
         return Page(keys, None, len(page[0]), page[1])
 
     return scan_pages(view, read_page, place, count, pattern)
+
+
+def _first_place(view: View) -> int:
+    """Choose the order of a scan that has returned no key yet.
+
+    Safety: the client may continue at any member, so all of them must know the order."""
+    is_large = view.keyspace.db.count >= GROUPED_KEYS_MIN
+    return GROUPED_START if is_large and view.keyspace.version >= versions.GROUPED_SCANS else 0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from hashlib import blake2b
+from random import Random
 
 import pytest
 from hypothesis import given
@@ -11,6 +12,7 @@ from hypothesis import strategies as st
 from kvnode.reply import Reply
 from kvnode.store.command_table import resolve
 from kvnode.store.digest import digest
+from kvnode.store.glob import matcher
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
 from kvnode.store.types.interface import DIGEST_SLICE_BYTES
@@ -29,6 +31,44 @@ MANY = [b"%06d" % number for number in range(7_000)]  # several slices
 
 def test_keys_are_listed_in_sorted_order() -> None:
     assert run(view_of(b"b", b"a", b"c1", b"c"), b"KEYS", b"?") == [b"a", b"b", b"c"]
+
+
+@pytest.mark.parametrize("pattern", [b"", b"a", b"a*", b"a\xff*", b"\xff*", b"a\\**", b"\\a*", b"a[*b]", b"a\\", b"*b"])
+def test_keys_finds_every_match_in_the_range_of_its_prefix(pattern: bytes) -> None:
+    keys = [b"", b"a", b"a*", b"a\\", b"ab", b"a\xff", b"a\xff\xff", b"b", b"\xff", b"\xff\xff"]
+    assert run(view_of(*keys), b"KEYS", pattern) == list(filter(matcher(pattern), keys))
+
+
+def test_keys_with_a_prefix_neither_builds_nor_reads_the_whole_index() -> None:
+    view = view_of(*MANY)
+    assert run(view, b"KEYS", b"00001*") == MANY[10:20]
+    assert view.keyspace.db.unmerged > len(MANY) // 2
+    assert run(view, b"KEYS", b"*") == MANY
+    assert view.keyspace.db.unmerged == 0
+    assert len(list(begin(view, b"KEYS", b"00001*"))) == 1
+
+
+@pytest.mark.parametrize("pattern", [b"*", b"1*", b"*77"])
+@pytest.mark.parametrize("seed", range(forms.size(2, 20)))
+def test_keys_shows_one_moment_while_the_index_is_incomplete(pattern: bytes, seed: int) -> None:
+    random, view = Random(seed), view_of()
+    db = view.keyspace.db
+
+    def change(count: int) -> None:
+        keys = [b"%d" % number for number in random.sample(range(5_000), count)]
+        view.keyspace.apply([("SET", key, b"") if db.get(key) is None else ("DEL", key) for key in keys])
+
+    change(2_000)
+    db.merge_some()
+    change(4_000)
+    change(3_000)
+    expected = sorted(filter(matcher(pattern), db.names()))
+    long_read = begin(view, b"KEYS", pattern)
+    for _ in range(2 * (seed % 2)):
+        next(long_read)
+        change(500)
+        db.merge_some(random.randint(1_000, 4_000))
+    assert drain(long_read) == expected
 
 
 def test_dbsize() -> None:
@@ -99,6 +139,7 @@ def test_a_long_read_shows_one_moment(args: tuple[bytes, ...]) -> None:
 
 def test_an_abandoned_read_releases_its_snapshot() -> None:
     view = view_of(*MANY)
+    run(view, b"KEYS", b"*")  # This completes the index.
     long_read = begin(view, b"KEYS", b"*")
     while not has_snapshot(view):
         next(long_read)
