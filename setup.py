@@ -58,8 +58,8 @@ COMPILED = {
     "kvnode/runtime/tls": "connection transport",
     "kvnode/scripting": "clock machine memory scripts source stopped_calls values",
     "kvnode/store": "command_table contents database digits effects evaluation events expiries field_expiry host "
-    "journal key_batches keyspace libraries limits memory_limit nested_calls running scan_order script_sources "
-    "sequence table use_counts view watches",
+    "journal key_batches key_index keyspace libraries limits loading memory_limit nested_calls running scan_order "
+    "script_sources sequence stored_digest table use_counts view watches",
     "kvnode/store/commands": "functions lists receipts scripts transactions",
     "kvnode/store/commands/hashes": "field_requests field_ttls hashes",
     "kvnode/store/commands/keys": "expiry",

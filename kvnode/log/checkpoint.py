@@ -51,6 +51,7 @@ PREAMBLE: Final = ("VERSION", "IDENTITY", "MEMBERS", "SETTING", "FUNCTIONLOAD", 
 """The entries before the first key."""
 BLOCK_BYTES: Final = 64 * 1024
 DIGEST_BYTES: Final = 16
+ARRAY_HEADER_BYTES_MAX: Final = 5
 WHOLE: Final = ".checkpoint"
 RECEIVED: Final = ".received"
 _NAME: Final = re.compile(r"([0-9]{20})(\.[a-z]+)")
@@ -181,9 +182,10 @@ def read_checkpoint(
 ) -> Checkpoint:
     """Read and verify a checkpoint. See `blocks` for `start` and for the exceptions.
 
-    `on_entries` is called with each block in order, before the file as a whole has been verified.
+    `on_entries` is called with each block in order, before the file as a whole has been verified. Without it, the
+    entries are parsed and counted, but no objects are created for them.
     """
-    reading = blocks(files, path, start)
+    reading = blocks(files, path, start, decodes=on_entries is not None)
     while True:
         try:
             block = next(reading)
@@ -194,10 +196,13 @@ def read_checkpoint(
             on_entries(block)
 
 
-def blocks(files: Files, path: Path, start: int = 0) -> Generator[Sequence[Any], None, Checkpoint]:
+def blocks(
+    files: Files, path: Path, start: int = 0, *, decodes: bool = True
+) -> Generator[Sequence[Any], None, Checkpoint]:
     """Yield a checkpoint's entries block by block. The digest is only verified after the last block.
 
     If `start` is above 0, the checkpoint is embedded in a larger file at that offset, and other data may follow it.
+    If `decodes` is false, only the length of a block has a meaning.
     Raises BadRecord if the checkpoint is corrupt, ForeignLogError if its format is newer, or OSError.
     """
     fd = files.open_read(path)
@@ -223,7 +228,7 @@ def blocks(files: Files, path: Path, start: int = 0) -> Generator[Sequence[Any],
         while True:
             digest.update(data)
             size += len(data)
-            block, data = _read_frame(files, fd, start + size)
+            block, data = _read_frame(files, fd, start + size, decodes=decodes)
             if block[0] == "end":
                 break
             count += 1
@@ -395,7 +400,7 @@ def end_of_frames(files: Files, path: Path) -> int:
         files.close(fd)
 
 
-def _read_frame(files: Files, fd: int, offset: int) -> tuple[tuple[Any, ...], bytes]:
+def _read_frame(files: Files, fd: int, offset: int, *, decodes: bool = True) -> tuple[tuple[Any, ...], bytes]:
     """Return the non-empty array in the frame at `offset`, and the frame's raw bytes. Raises BadRecord."""
     try:
         head = files.pread(fd, HEADER_BYTES, offset)
@@ -403,7 +408,9 @@ def _read_frame(files: Files, fd: int, offset: int) -> tuple[tuple[Any, ...], by
     except OSError as error:
         raise BadRecord(read_error_to_bad_record(error).reason, offset) from error
     try:
-        items = msgpack.unpackb(unframe(data)[1], use_list=False)
+        payload = unframe(data)[1]
+        count = 0 if decodes else _count_entries(payload)
+        items = (None,) * count if count else msgpack.unpackb(payload, use_list=False)
     except BadRecord as bad:
         raise BadRecord(bad.reason, offset) from None
     except ValueError as error:
@@ -411,3 +418,18 @@ def _read_frame(files: Files, fd: int, offset: int) -> tuple[tuple[Any, ...], by
     if type(items) is not tuple or not items:
         raise BadRecord("the payload is not an array", offset)
     return items, data
+
+
+def _count_entries(payload: bytes) -> int:
+    """Return the number of entries in a well-formed block of the usual size, or 0 for any other payload."""
+    if not BLOCK_BYTES // 2 < len(payload) < 4 * BLOCK_BYTES:  # The trailer is smaller.
+        return 0
+    whole, head = msgpack.Unpacker(read_size=len(payload)), msgpack.Unpacker(read_size=ARRAY_HEADER_BYTES_MAX)
+    whole.feed(payload)
+    head.feed(payload[:ARRAY_HEADER_BYTES_MAX])
+    try:
+        whole.skip()
+        count: int = head.read_array_header()
+    except (ValueError, msgpack.OutOfData):
+        return 0
+    return count if whole.tell() == len(payload) else 0

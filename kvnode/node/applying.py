@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from math import inf
 from typing import Final
 
@@ -17,6 +18,7 @@ from kvnode.store.effects import Entry
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.host import REPLAY, EvaluationHost
 from kvnode.store.keyspace import KeySpace
+from kvnode.store.loading import load_block
 from kvnode.store.running import grows, run
 
 ENTRIES_PER_TURN = 20_000
@@ -127,7 +129,7 @@ class Applier:
         self.keyspace.replace_settings({})
         self.keyspace.identity = ""
         self.keyspace.membership = None
-        return self.keyspace.apply
+        return partial(load_block, self.keyspace)
 
     def recover(self, record: Record) -> None:
         """Replay one record of the log at startup.

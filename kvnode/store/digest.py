@@ -10,14 +10,11 @@ The databases follow in order. Each that has keys, except database 0, starts wit
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Generator, Iterator
 from contextlib import ExitStack
 from hashlib import blake2b
-from itertools import groupby
 from typing import Any
 
-from kvnode.store.effects import Entry, unwrap
-from kvnode.store.keyspace import KeySpace
 from kvnode.store.types.interface import DIGEST_BYTES, DIGEST_ITEM_BYTES, DIGEST_SLICE_BYTES, DigestPiece, length_of
 from kvnode.store.types.registry import type_of
 from kvnode.store.view import DETACHED, Snapshot, View
@@ -48,40 +45,24 @@ def digest(view: View) -> Generator[Any, None, str]:
 def _pieces_of_all(snapshots: dict[int, Snapshot]) -> Iterator[DigestPiece]:
     for number, snapshot in snapshots.items():
         if number:
-            yield _heading(number), 0
+            yield database_piece(number), 0
         for keys in snapshot.slices():
             for key in keys:
-                yield from _pieces(key, snapshot.lookup(key), snapshot.expires_ms(key))
+                yield from key_pieces(key, snapshot.lookup(key), snapshot.expires_ms(key))
 
 
-def _heading(number: int) -> bytes:
+def database_piece(number: int) -> bytes:
     return b"\xff\xff\xff\xfc" + bytes([number])
 
 
-def _pieces(key: bytes, value: Any, expires_ms: int) -> Iterator[DigestPiece]:
+def key_pieces(key: bytes, value: Any, expires_ms: int) -> Iterator[DigestPiece]:
     pieces = type_of(value).digest(value)
     first, cost = next(pieces)  # The type copies the value before the caller can pause.
     yield length_of(key) + key + first, cost
     yield from pieces
     if expires_ms:
-        yield b"\xff\xff\xff\xff" + expires_ms.to_bytes(8, "big"), 0
+        yield expiry_piece(expires_ms), 0
 
 
-def digest_of_log(folded: Iterable[Entry]) -> tuple[int, str]:
-    """Return the number of keys and the digest of the state that a checkpoint's key entries create."""
-    state = blake2b(digest_size=DIGEST_BYTES)
-    scratch = KeySpace()
-    keys = previous = 0
-    for (number, key), entries in groupby(map(unwrap, folded), key=lambda pair: (pair[0], pair[1][1])):
-        keys += 1
-        if number != previous:
-            state.update(_heading(number))
-            previous = number
-        for _, entry in entries:
-            scratch.apply_entry(entry)
-        for piece, _ in _pieces(key, scratch.lookup(key), scratch.expires_ms(key)):
-            state.update(piece)
-        scratch.apply((("DEL", key),))
-        while scratch.free_some():
-            pass
-    return keys, state.hexdigest()
+def expiry_piece(expires_ms: int) -> bytes:
+    return b"\xff\xff\xff\xff" + expires_ms.to_bytes(8, "big") if expires_ms else b""

@@ -14,8 +14,8 @@ from kvnode import versions
 from kvnode.admin.backup.file import BackupWriter, read_backup
 from kvnode.admin.backup.source import LogSource, first_identity, settings_in, split_preamble
 from kvnode.admin.logged_members import last_membership
+from kvnode.log.checkpoint import BLOCK_BYTES, write_checkpoint, write_state
 from kvnode.log.checkpoint import DIRECTORY as CHECKPOINTS
-from kvnode.log.checkpoint import write_checkpoint, write_state
 from kvnode.log.errors import LogError
 from kvnode.log.files import Files, make_directories
 from kvnode.log.mark import BEGINNING, RecordEnd
@@ -24,9 +24,9 @@ from kvnode.membership import Membership
 from kvnode.node.checkpoint_builder.changes import Preamble
 from kvnode.node.checkpoint_builder.fold import Folding
 from kvnode.store.commands import pause
-from kvnode.store.digest import digest_of_log
 from kvnode.store.effects import Entry, unwrap
 from kvnode.store.setting_names import USER
+from kvnode.store.stored_digest import digest_of_log
 
 Report = Callable[[int], None]
 
@@ -79,7 +79,8 @@ class State:
         return self._folding.entries(self._source.state, self._report_block)
 
     def _report_block(self, block: Sequence[Entry]) -> None:
-        self._report(sum([len(each) for entry in block for each in unwrap(entry)[1] if type(each) is bytes]))
+        """Estimate the block's size. Only its last entry can take it beyond BLOCK_BYTES."""
+        self._report(max(BLOCK_BYTES, sum([len(each) for each in unwrap(block[-1])[1] if type(each) is bytes])))
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ from kvnode.admin.backup.build import Summary, summarize, write_backup
 from kvnode.admin.backup.choose_node import CERTIFICATE, CLIENT_PORT_ADVICE, REQUEST_TIMEOUT_S, BackupPlan, choose_node
 from kvnode.admin.backup.data_dir import scan_directory
 from kvnode.admin.backup.download import fetch_backup
-from kvnode.admin.backup.file import BackupWriter, read_backup
+from kvnode.admin.backup.file import BackupWriter, VerifiedBackup
 from kvnode.admin.backup.replacing import publish, refuse_bad_target
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.survey import ask_each, pinned_to_view
@@ -27,6 +27,7 @@ from kvnode.admin.fetching.errors import (
 from kvnode.admin.logged_members import why_no_voter
 from kvnode.admin.reporter import Reporter
 from kvnode.config.members import Address
+from kvnode.log.checkpoint import Checkpoint
 from kvnode.log.directory import LOCK, lock
 from kvnode.log.errors import LockedError, LogError
 from kvnode.log.files import REAL
@@ -196,20 +197,24 @@ def _read(directory: Path, made: Path, reporter: Reporter, *, with_log: bool) ->
 
 
 def _fetch(plan: BackupPlan, made: Path, fetched: Path, reporter: Reporter, *, with_log: bool) -> None:
-    _download(plan, made if with_log else fetched, reporter, from_oldest=with_log)
+    state = _download(plan, made if with_log else fetched, reporter, from_oldest=with_log)
     if not with_log:
-        source = read_backup(REAL, fetched)
+        source = VerifiedBackup(REAL, fetched, state).source(fetched)
         with reporter.progress("saving", source.size) as progress:
             write_backup(REAL, made, source, with_log=False, report=progress.add)
 
 
-def _download(plan: BackupPlan, path: Path, reporter: Reporter, *, from_oldest: bool) -> None:
-    """Write a backup with the whole retained log, or only with the log after the newest checkpoint."""
+def _download(plan: BackupPlan, path: Path, reporter: Reporter, *, from_oldest: bool) -> Checkpoint | None:
+    """Write a backup with the whole retained log, or only with the log after the newest checkpoint.
+
+    Return the checkpoint that was fetched and verified, if any."""
     fd = REAL.create(path)
+    writers: list[BackupWriter] = []
 
     def begin() -> BackupWriter:
         REAL.truncate(fd, 0)
-        return BackupWriter(REAL, path, fd)
+        writers.append(BackupWriter(REAL, path, fd))
+        return writers[-1]
 
     try:
         with closing(plan.fetcher) as members, reporter.progress("fetching") as progress:
@@ -226,3 +231,4 @@ def _download(plan: BackupPlan, path: Path, reporter: Reporter, *, from_oldest: 
         REAL.fsync(fd)
     finally:
         REAL.close(fd)
+    return writers[-1].verified_state

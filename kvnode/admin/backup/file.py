@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 
 from kvnode.admin.backup.source import IndexedRecords, LogSource, end_of
-from kvnode.log.backup_format import HEAD, HEAD_BYTES_MAX, START, open_backup, trailer
+from kvnode.log.backup_format import HEAD, HEAD_BYTES_MAX, START, Backup, open_backup, trailer
 from kvnode.log.checkpoint import Checkpoint, StoredState, read_checkpoint, write_state
 from kvnode.log.files import Files, file_size
 from kvnode.log.mark import RecordEnd
@@ -27,10 +27,12 @@ def read_backup(files: Files, path: Path) -> LogSource:
 class VerifiedBackup:
     """What reading a whole backup file has shown. It remains valid if the file is renamed."""
 
-    def __init__(self, files: Files, path: Path) -> None:
-        """Raises BadRecord, OSError, or ForeignLogError for a newer file format."""
+    def __init__(self, files: Files, path: Path, state: Checkpoint | None = None) -> None:
+        """`state` is the `verified_state` of the file's writer, which saves reading the checkpoint again.
+
+        Raises BadRecord, OSError, or ForeignLogError for a newer file format."""
         self._files, self._size = files, file_size(files, path)
-        self._backup = backup = open_backup(files, path)
+        self._backup = backup = open_backup(files, path) if state is None else Backup(state, START)
         offset, last = backup.start + backup.state.size, None
         self._index = [(offset, backup.state.end)]
         """Offsets in the log, each with the end of the record before it."""
@@ -87,6 +89,7 @@ class BackupWriter:
     def __init__(self, files: Files, path: Path, fd: int) -> None:
         self.path = path
         self.size = 0
+        self.verified_state: Checkpoint | None = None
         self._files = files
         self._fd = fd
         self.add(HEAD)
@@ -100,7 +103,8 @@ class BackupWriter:
 
     def end_state(self) -> Checkpoint:
         """Verify and return the checkpoint once all of its pieces have been added. Raises BadRecord."""
-        return read_checkpoint(self._files, self.path, start=START)
+        self.verified_state = read_checkpoint(self._files, self.path, start=START)
+        return self.verified_state
 
     def finish(self, end: RecordEnd) -> None:
         """Write the trailer. `end` is the end of the last record."""

@@ -34,6 +34,12 @@ TIME_BYTES: Final = len(str(EXPIRES_MS_MAX))
 PACKED_TIMES_BYTES: Final = 120
 """The memory that the expiry times of a packed hash take in addition to their string."""
 
+_TEMPLATES: Final = [SEPARATOR + (b"%b" + EQUALS + b"%b" + SEPARATOR) * count for count in range(SMALL.count + 1)]
+"""The format of a packed hash, by its number of fields."""
+_FIELDS_MARK: Final = b"\xff\xff\xff\xfe"
+_new_hash: Final = blake2b(digest_size=DIGEST_BYTES).copy  # Copying is twice as fast as constructing.
+_from_bytes: Final[Any] = int.from_bytes
+
 
 class FieldTimes(SortedSet):
     """Maps the fields that have a TTL to their expiry times."""
@@ -170,6 +176,22 @@ class PackedTimedHash(PackedHash):
         return self  # An unpacked table would lack the times.
 
 
+def _are_distinct_fields(items: tuple[bytes, ...]) -> bool:
+    """Return whether `items` are one or more fields, each followed by its value, and no field occurs twice."""
+    return 0 < len(items) == 2 * len(set(items[::2]))
+
+
+def pack_plain_hash(items: tuple[bytes, ...]) -> PackedHash | None:
+    """Pack alternating fields and values in one step. Return None unless they are a small hash without escapes."""
+    count = len(items) >> 1
+    if count >= len(_TEMPLATES) or not _are_distinct_fields(items):
+        return None
+    text = b"".join(items)
+    if not SMALL.allows(count, len(text)) or len(escape(text)) > len(text):
+        return None
+    return PackedHash(_TEMPLATES[count] % items, count, len(text))
+
+
 def times_of(value: Any) -> AnySortedSet:
     """Return the expiry times of any value's fields."""
     if isinstance(value, PackedTimedHash):
@@ -270,14 +292,35 @@ def _digest(mark: bytes, table: Map) -> Iterator[DigestPiece]:
     total = work = 0
     for dict_ in table.unpacked().dicts:
         for field, each in dict_.items():
-            data = length_of(field) + field + (each if isinstance(each, bytes) else b"%d" % int(each))
-            total += int.from_bytes(blake2b(data, digest_size=DIGEST_BYTES).digest(), "big")
-            work += 2 * DIGEST_ITEM_BYTES + len(data)
+            value = each if isinstance(each, bytes) else b"%d" % int(each)
+            total += _hash_field(field, value)
+            work += 2 * DIGEST_ITEM_BYTES + len(field) + len(value)
             if work > DIGEST_SLICE_BYTES:
                 yield b"", work
                 work = 0
+    yield _encode_sum(mark, table.count, total), work
+
+
+def digest_of_fields(items: tuple[bytes, ...]) -> bytes | None:
+    """Return the digest of a hash from its alternating fields and values, or None if they are not distinct fields."""
+    if not _are_distinct_fields(items):
+        return None
+    total = 0
+    for i in range(0, len(items), 2):
+        total += _hash_field(items[i], items[i + 1])
+    return _encode_sum(_FIELDS_MARK, len(items) >> 1, total)
+
+
+def _hash_field(field: bytes, value: bytes) -> int:
+    hashed = _new_hash()
+    hashed.update(b"%b%b%b" % (length_of(field), field, value))
+    number: int = _from_bytes(hashed.digest())
+    return number
+
+
+def _encode_sum(mark: bytes, count: int, total: int) -> bytes:
     total %= 1 << 8 * DIGEST_BYTES
-    yield mark + table.count.to_bytes(8, "big") + total.to_bytes(DIGEST_BYTES, "big"), work
+    return mark + count.to_bytes(8, "big") + total.to_bytes(DIGEST_BYTES, "big")
 
 
 class HashType(TableType):
@@ -334,7 +377,7 @@ class HashType(TableType):
         A field's hash is the BLAKE2b of its length (4 bytes), the field and the value. Any expiry times follow in the
         same way, in decimal and after `ff ff ff fb`."""
         fields = self.read(value).copy()
-        yield from _digest(b"\xff\xff\xff\xfe", fields)
+        yield from _digest(_FIELDS_MARK, fields)
         if times_of(fields).count:
             yield from _digest(b"\xff\xff\xff\xfb", times_of(fields))
 

@@ -104,3 +104,13 @@ def test_checkpoint_is_complete_or_absent_after_a_crash(model: str) -> None:
         found.add(is_there)
         calls += 1
     assert found == {False, True}
+
+
+@pytest.mark.parametrize("payload", [msgpack.packb(ENTRIES[:5])[:-1], msgpack.packb(ENTRIES[:5]) + b"\0", b"\xc1" * 99])
+def test_a_block_that_is_not_msgpack_is_detected_without_decoding(payload: bytes) -> None:
+    disk = MemoryDisk()
+    path = write(disk).path
+    data = bytes(disk.file(path).data)
+    disk.put(path, data[: 11 + int.from_bytes(data[7:11])] + frame(payload)[0])
+    with pytest.raises(BadRecord, match="not valid msgpack"):
+        read_checkpoint(disk, path)

@@ -10,9 +10,10 @@ from hypothesis import strategies as st
 
 from kvnode.invariant import InvariantError
 from kvnode.node.checkpoint_builder.changes import LogChanges, Preamble, fold
-from kvnode.store.digest import digest, digest_of_log
+from kvnode.store.digest import digest
 from kvnode.store.effects import Entry
 from kvnode.store.keyspace import KeySpace
+from kvnode.store.stored_digest import digest_of_log
 from kvnode.store.view import View
 from tests.support.key_space import content, plain
 from tests.support.leader import drain as finish
