@@ -3,7 +3,8 @@
     python -m benchmarks.usage_scale DIRECTORY [--keys N] [--fill COMMAND]
 
 The longest stall is the most CPU time that the node's event loop used while one PING waited. That covers one turn or
-two, and leaves out the time in which other processes had the CPU.
+two, and leaves out the time in which other processes had the CPU. A PING is *clean* if this process hardly had to wait
+for a CPU itself. The others also cover the turns that followed their reply.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from kvclient import KVClient
 
 ROUNDS = 3
 SCRAPES = 20
+CLEAN_WAIT_S_MAX = 0.005
 
 
 class OneNode(Kvnode):
@@ -54,19 +56,26 @@ def main(directory: str, keys: int, fill: str) -> None:
         _scrape(http_port)
 
 
+def _own_wait_s() -> float:
+    return int(Path("/proc/self/schedstat").read_text().split()[1]) / 1e9
+
+
 def _run_tool(node: OneNode, client: KVClient) -> None:
     command = [sys.executable, "-m", "kvnode", "usage", "--json", f"--node={HOST}:{node.ports['A']}"]
-    started_s, cpu_s, stall_s = time.monotonic(), node.loop_cpu_s(), 0.0
+    started_s, cpu_s = time.monotonic(), node.loop_cpu_s()
+    stalls_s: dict[bool, list[float]] = {True: [], False: []}  # by whether the PING was clean
     with subprocess.Popen(command, cwd=node.home, stdout=subprocess.PIPE) as tool:
         while tool.poll() is None:
-            before_s = node.loop_cpu_s()
+            waited_s, before_s = _own_wait_s(), node.loop_cpu_s()
             client.command("PING")
-            stall_s = max(stall_s, node.loop_cpu_s() - before_s)
+            stall_s = node.loop_cpu_s() - before_s
+            stalls_s[_own_wait_s() - waited_s < CLEAN_WAIT_S_MAX].append(stall_s)
             time.sleep(0.002)
         report = json.loads(tool.communicate()[0])
     click.echo(
         f"{report['keys']:,} keys: {time.monotonic() - started_s:.1f} s, {node.loop_cpu_s() - cpu_s:.1f} s of the "
-        f"node's CPU, longest stall {1000 * stall_s:.0f} ms; "
+        f"node's CPU, longest stall {1000 * max(stalls_s[True]):.0f} ms in {len(stalls_s[True])} clean PINGs "
+        f"({1000 * max(stalls_s[False], default=0):.0f} ms in {len(stalls_s[False])} others); "
         f"found {report['largest_keys'][0]['key']} and {report['queues'][0]['name']}"
     )
 

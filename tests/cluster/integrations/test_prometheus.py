@@ -121,7 +121,7 @@ def test_promtool_accepts_the_metrics_the_config_and_the_rules(node):
 
 @needs_promtool
 def test_hostile_queue_names_make_valid_labels_whose_number_is_bounded(make_cluster):
-    cluster = started(make_cluster("A", http_key_names=1).with_http())
+    cluster = started(make_cluster("A", {"http_key_names": 1}).with_http())
     with cluster.client("A").pipeline() as pipeline:
         for name in HOSTILE_NAMES:
             pipeline.rpush(b"rq:queue:" + name, "a", "b")
