@@ -1,4 +1,4 @@
-"""Adds keys to a database's sorted index in bulk.
+"""Finds the range of a prefix in a database's sorted index, and adds keys to the index in bulk.
 
 `SortedList` cannot append, and needs two searches to add a key only if it is missing. This module therefore uses its
 fields: `_lists` has the keys, `_maxes` the last key of each list, and `_index` caches the lists' positions.
@@ -9,21 +9,26 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import Any, Final
 
-APPEND_MIN: Final = 100
-"""Fewer keys do not get a list of their own."""
-
 _search: Final[Any] = bisect_left
 
 
+def end_of(prefix: bytes) -> bytes | None:
+    """Return the lowest key above all that have this prefix, or None if there is none."""
+    stem = prefix.rstrip(b"\xff")
+    return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
+
+
 def add_sorted(index: Any, keys: list[bytes]) -> None:
-    """Add those of `keys` that are missing. They must be sorted and distinct."""
+    """Add those of `keys` that are missing. They must be sorted and distinct, and there must be one at least."""
     lists: list[list[bytes]] = index._lists
     maxes: list[bytes] = index._maxes
-    if APPEND_MIN <= len(keys) <= 2 * index._load and (not maxes or maxes[-1] < keys[0]):  # as from a checkpoint
-        lists.append(list(keys))
-        maxes.append(keys[-1])
+    if maxes and maxes[-1] < keys[0]:  # as from a checkpoint
+        lists[-1].extend(keys)
+        maxes[-1] = keys[-1]
         index._len += len(keys)
         index._index.clear()
+        while len(lists[-1]) > 2 * index._load:
+            index._expand(len(lists) - 1)
         return
     for key in keys:
         number: int = _search(maxes, key)

@@ -10,6 +10,7 @@ from itertools import islice
 from typing import Final
 
 from kvnode.node.cache.rules import CacheRules
+from kvnode.store.key_index import end_of
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.table import Table
 
@@ -54,9 +55,3 @@ def _with_prefix(keyspace: KeySpace, number: int, prefix: bytes) -> Iterator[lis
         if len(keys) < RANGE_STEP:
             return
         start = keys[-1] + b"\0"
-
-
-def end_of(prefix: bytes) -> bytes | None:
-    """Return the first key after all that have a prefix, or None if there is none."""
-    stem = prefix.rstrip(b"\xff")
-    return stem[:-1] + bytes([stem[-1] + 1]) if stem else None

@@ -5,9 +5,9 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
-from kvnode.node.cache.hand import end_of
 from kvnode.node.cache.rules import CacheRules
 from kvnode.store.database import Database, key_overhead
+from kvnode.store.key_index import end_of
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.table import Table, memory_of
 

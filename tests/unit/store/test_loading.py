@@ -80,6 +80,7 @@ def test_loading_completes_the_index_which_later_writes_keep_intact() -> None:
     for start, end in (0, 5), (5, 300), (300, 500), (500, 3_000):
         load_block(keyspace, [("SET", key, b"") for key in keys[start:end]])
         assert (db.unmerged, list(db.index), db.index[end // 2]) == (0, keys[:end], keys[end // 2])
+        db.index._check()
     for _ in range(4):
         for key in [b"%04d" % random.randrange(20_000) for _ in range(1_500)] + keys[:400] * 2:
             keyspace.apply([("SET", key, b"") if db.get(key) is None else ("DEL", key)])
@@ -87,3 +88,4 @@ def test_loading_completes_the_index_which_later_writes_keep_intact() -> None:
             pass
         expected = sorted(db.names())
         assert (list(db.index), len(db.index), db.index[1_500]) == (expected, len(expected), expected[1_500])
+        db.index._check()

@@ -17,6 +17,7 @@ from kvnode.store.execution.scanning import Page, parse_cursor, parse_scan_optio
 from kvnode.store.execution.slicing import LongCommand
 from kvnode.store.execution.spec import command
 from kvnode.store.glob import Pattern
+from kvnode.store.key_index import end_of
 from kvnode.store.scan_order import GROUPED_START
 from kvnode.store.types.registry import TYPES, type_name
 from kvnode.store.types.strings import string_of
@@ -55,19 +56,13 @@ def _keys(view: View, pattern: Pattern) -> LongCommand:
         if not is_indexed:
             yield DETACHED
             yield from snapshot.include_unmerged(pattern)
-        for part in snapshot.candidates(pattern.prefix, _end_of(pattern.prefix)):
+        for part in snapshot.candidates(pattern.prefix, end_of(pattern.prefix)):
             yield DETACHED
             matching = snapshot.existing(_listed(list((yield from pattern.select(part)))))
             size += sum(map(len, matching))
             view.limits.check_reply_bytes(size)
             found += matching
     return found
-
-
-def _end_of(prefix: bytes) -> bytes | None:
-    """Return the lowest key above all that have this prefix, or None if there is none."""
-    stem = prefix.rstrip(b"\xff")
-    return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
 
 
 @command(
