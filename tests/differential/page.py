@@ -22,7 +22,8 @@ GENERAL_DIFFERENCES = (
     "`CLIENT`, `COMMAND`, `CONFIG`, `HELLO`, `INFO`, `LATENCY`, `MEMORY`, `ROLE` and `SLOWLOG` apply to the node that "
     "you are connected to, and the details of their replies differ.",
     "The leader's [`maxmemory`](../operate/SIZING.md#limiting-memory) applies to the whole cluster, and only "
-    "[cache keys](../use/CACHE.md) are evicted, in one order for all policies. Like `MEMORY USAGE`, it counts only data.",
+    "[cache keys](../use/CACHE.md) are evicted, in one order for all policies. "
+    "Like `MEMORY USAGE`, it counts only data.",
     "Every node answers [`SENTINEL`](../use/FAILOVER.md#sentinel-clients), which Redis has only in Sentinel mode.",
 )
 HIDDEN_IN_REDIS = {"DEBUG|DIGEST"}

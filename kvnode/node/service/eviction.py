@@ -87,7 +87,7 @@ class Eviction:
     def run(self) -> None:
         """Call this after the commands of a turn."""
         self._refresh()
-        if self._rules.prefixes and self._merge_index(UNMERGED_MAX):
+        if self._merge_index(UNMERGED_MAX):
             self._turn.outputs.wants_turn = True
         if self._node.raft.leading is not None and self._is_due() and self.evict_some() and self._is_due():
             self._turn.outputs.wants_turn = True
@@ -99,11 +99,11 @@ class Eviction:
         return self._keyspace.memory - self._bytes_max * TARGET_PERCENT // 100
 
     def _merge_index(self, unmerged_max: int) -> bool:
-        """Update the indexes in which the hand looks for prefixes, by one slice. Return whether one is still behind."""
-        for number, db in self._keyspace.databases.items():
-            if db.unmerged > unmerged_max and number not in self._rules.databases and db.merge_some():
-                return True
-        return False
+        """Update the sorted indexes by one slice. Return whether one is still behind.
+
+        The hand needs them for patterns. In any cache, the names of evicted keys would otherwise pile up, and all be
+        merged in a burst that slows the node for seconds."""
+        return any(db.unmerged > unmerged_max and db.merge_some() for db in self._keyspace.databases.values())
 
     def evict_some(self) -> bool:
         """Move the hand by one slice, or until the data is below the target. Return False if it cannot move now."""
