@@ -33,7 +33,8 @@ def archive_script(folder: Path, tag: str = "") -> str:
     """Return the path of a copy of the image's script that has `folder` as /etc/kvnode."""
     copy = folder.with_suffix(".sh")
     path = "docker/archive.sh"
-    script = release_file(tag, f"deploy/{path}") if tag in COMMITS else (DEPLOY / path).read_text()
+    is_released = tag in COMMITS and tag != "0.4.0"  # That image has no archiver.
+    script = release_file(tag, f"deploy/{path}") if is_released else (DEPLOY / path).read_text()
     copy.write_text(script.replace(CONFIG, str(folder)))
     return str(copy)
 

@@ -20,6 +20,7 @@ import pytest
 import redis
 
 from kvnode.local.ports import reserve_port
+from kvnode.versions import SUPPORTED
 from tests.support.cluster.harness import (
     HANG_S,
     ROOT,
@@ -51,7 +52,7 @@ PRINTED = {
         "kvclient --node 10.0.0.1:3000 get greeting": "goodbye",
     },
     ("UPGRADES.md", "Finish"): {"kvnode upgrade finish": "has risen"},
-    ("../reference/CONTAINERS.md", "Adopt the manifests of 0.4.0"): {"kvnode upgrade finish": "from 3 to 4"},
+    ("../reference/CONTAINERS.md", "Adopt the manifests of 0.4.0"): {"kvnode upgrade finish": f"from 3 to {SUPPORTED}"},
 }
 """What the shell commands of a page's section must print."""
 
