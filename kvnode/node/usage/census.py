@@ -8,7 +8,9 @@ Writes continue meanwhile, so the result is not a snapshot.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from heapq import nlargest
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from kvnode.node.usage.backlog import depth_of
@@ -27,6 +29,10 @@ LARGEST_MAX: Final = 10
 QUEUES_MAX: Final = 100
 BATCH_KEYS: Final = 500
 """The values of a batch stay in the CPU's cache between the passes over them."""
+DICT_STRIDE: Final = 16
+"""Each dict of a database has a random share of its keys, so a large one is sampled in only every 16th dict."""
+SKIMMED_KEYS_MAX: Final = 50_000
+"""A larger dict is copied and then examined in slices, which takes longer in all but has shorter steps."""
 SAMPLED_WORK: Final = 10
 QUEUE_WORK: Final = 50
 
@@ -56,7 +62,7 @@ class Census:
         # The state for the current database
         self._number = 0
         self._sample: list[Key] = []
-        self._stride = 1
+        self._stride = self._dict_stride = 1
         self._large_bytes = 0  # A value of this size is always in the sample.
         self._visited = 0
 
@@ -73,13 +79,14 @@ class Census:
             groups = yield from group_by_prefix(self._sample)
             if count:
                 self.databases.append(DatabaseUsage(number, count, memory, len(self._sample), groups))
-                self.is_sampled |= self._stride > 1
+                self.is_sampled |= self._stride * self._dict_stride > 1
         self._sample = []
 
     def _visit_database(self) -> Work:
         wanted = max(DATABASE_SAMPLE_KEYS_MIN, SAMPLE_KEYS * self._db.count // max(1, len(self._keyspace)))
         self._sample, self._visited = [], 0
-        self._stride = max(1, self._db.count // wanted)
+        self._dict_stride = DICT_STRIDE if self._db.count >= DICT_STRIDE * wanted else 1
+        self._stride = max(1, self._db.count // (wanted * self._dict_stride))
         self._large_bytes = 2 * self._db.memory // wanted
         for at in range(len(self._db.dicts)):
             if at >= len(self._db.dicts):  # Nearly all keys were deleted, and the rest are now in one dict.
@@ -87,19 +94,38 @@ class Census:
                 self._largest_bytes_min = 0
                 yield from self._visit_database()
                 return
-            keys, values = list(self._db.dicts[at]), list(self._db.dicts[at].values())
-            yield len(keys)
-            while keys:
-                yield from self._visit(keys[-BATCH_KEYS:], values[-BATCH_KEYS:])
-                del keys[-BATCH_KEYS:], values[-BATCH_KEYS:]
+            is_sampled = at % self._dict_stride == 0
+            batches = self._batches(self._db.dicts[at], is_sampled)
+            yield len(self._db.dicts[at])
+            while batches:
+                yield from self._visit(*batches.pop(), is_sampled)
 
-    def _visit(self, keys: list[bytes], values: list[Any]) -> Work:
-        """Most batches have no large value and no queue. The built-in functions find that out without a Python loop."""
+    def _batches(self, dict_: dict[bytes, Any], is_sampled: bool) -> list[tuple[list[bytes], list[Any]]]:
+        """Copy the keys and values that need a visit. Most dicts have none, which saves a cache miss for each key."""
+        takes_all = is_sampled or len(dict_) > SKIMMED_KEYS_MAX
+        rest, taken = iter(dict_.values()), {}
+        for start in range(0, len(dict_), BATCH_KEYS):
+            values = list(islice(rest, BATCH_KEYS))
+            if takes_all or self._may_have_large_value_or_queue(values):
+                taken[start] = values
+        keys = list(dict_) if taken else []
+        return [(keys[start : start + BATCH_KEYS], values) for start, values in taken.items()]
+
+    def _may_have_large_value_or_queue(self, values: list[Any]) -> bool:
         classes = set(map(type, values))
-        sizes = list(map(len if classes == {bytes} else memory_of, values))
+        if not classes.isdisjoint(QUEUE_CLASSES):
+            return True
+        return max(_sizes(values, classes)) >= min(self._large_bytes, self._largest_bytes_min)
+
+    def _visit(self, keys: list[bytes], values: list[Any], is_sampled: bool) -> Work:
+        classes = set(map(type, values))
+        sizes = list(_sizes(values, classes))
         size_max = max(sizes)
-        weights = dict.fromkeys(range(-self._visited % self._stride, len(keys), self._stride), self._stride)
-        self._visited += len(keys)
+        weights: dict[int, int] = {}  # by the positions of the sampled keys
+        if is_sampled:
+            positions = range(-self._visited % self._stride, len(keys), self._stride)
+            weights = dict.fromkeys(positions, self._stride * self._dict_stride)
+            self._visited += len(keys)
         if size_max >= self._large_bytes:
             weights |= {at: 1 for at, size in enumerate(sizes) if size >= self._large_bytes}
         self._sample += [self._describe(keys[at], values[at], weight) for at, weight in weights.items()]
@@ -129,3 +155,7 @@ class Census:
         self.queues.setdefault(queue, depth_of(queue, self._db))
         if len(self.queues) > 2 * QUEUES_MAX:
             self.queues = dict(nlargest(QUEUES_MAX + 1, self.queues.items(), key=lambda each: each[1]))
+
+
+def _sizes(values: list[Any], classes: set[type]) -> Iterator[int]:
+    return map(len if classes == {bytes} else memory_of, values)

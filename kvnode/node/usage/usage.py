@@ -7,12 +7,11 @@ not depend on the number of keys. A census does, so the more keys there are, the
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable
-from itertools import count, islice
+from itertools import count
 from math import inf
 from typing import Any, Final
 
 from kvnode.node.context import NodeContext
-from kvnode.node.turn import SLICE_COST
 from kvnode.node.usage.backlog import MEASURE_MS, Backlog, depth_of
 from kvnode.node.usage.census import QUEUES_MAX, Census
 from kvnode.node.usage.headcount import Headcount
@@ -24,7 +23,6 @@ REUSE_MS_MIN: Final = 5_000.0
 REUSE_MS_PER_KEY: Final = 0.06
 REUSE_MS_PER_SAMPLED_KEY: Final = 2.0
 """These are about a hundred times what a key costs a census, which therefore takes about 1% of a CPU."""
-SLICES_PER_SWEEP: Final = 3
 HURRY_MS_MAX: Final = 500.0
 """How long one command works on a census, which may take longer than a request's timeout."""
 UNUSED_MS: Final = 600_000.0
@@ -43,6 +41,7 @@ class Usage:
         self.has_more_queues = False
         self._turn = node.turn
         self._running: Generator[None, None, Any] | None = None
+        self._hurried_turn = 0  # While a command works on the census, the sweeps do not.
         self._watch_end_ms: float | None = None
         self._census_due_ms = self._measure_due_ms = -inf
 
@@ -62,7 +61,8 @@ class Usage:
                     return False
                 self._running = self._running or self._take_census()
                 next(self._running, None)
-                self._turn.budget -= SLICE_COST  # These slices count double, to keep the turns short.
+                self._hurried_turn = self._turn.number
+                self._turn.budget = 0  # A slice can take most of a turn.
                 yield
         self._measure()
         return True
@@ -74,7 +74,8 @@ class Usage:
                 self._measure()
                 self.headcount.ask()
             elif self._running is not None:
-                list(islice(self._running, SLICES_PER_SWEEP))
+                if self._turn.number > self._hurried_turn + 1:
+                    next(self._running, None)
             elif self._turn.now_ms >= self._watch_end_ms:
                 self._watch_end_ms, self.census, self.backlogs = None, None, {}
                 self.census_ms = self._census_due_ms = -inf

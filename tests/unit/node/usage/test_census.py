@@ -73,12 +73,13 @@ def test_a_sample_misses_neither_a_large_key_nor_a_small_queue(client):
     fill(client, "cache:{n}", 5000, expires_ms=2**50)
     fill(client, "user:{n}", 5000)
     client.ask(f"ZADD board 1 {'x' * 50_000}"), client.ask(f"RPUSH trail {'x' * 40_000}")
+    client.ask(f"SET blob {'x' * 30_000}")
     client.ask(f"RPUSH rq:queue:mail {'x' * 200}")
     report = ask_usage(client)
     keys = {row["prefix"]: row["keys"] for row in report["prefixes"]}
-    assert 500 <= report["sampled_keys"] < 510
-    assert (keys["board*"], keys["trail*"], keys["cache:*"]) == (1, 1, pytest.approx(5000, rel=0.25))
-    assert [row["key"] for row in report["largest_keys"][:3]] == ["board", "trail", "rq:queue:mail"]
+    assert report["sampled_keys"] == pytest.approx(10_000 / census.DICT_STRIDE, rel=0.25)
+    assert (keys["board*"], keys["trail*"], keys["cache:*"]) == (1, 1, pytest.approx(5000, rel=0.33))
+    assert [row["key"] for row in report["largest_keys"][:4]] == ["board", "trail", "blob", "rq:queue:mail"]
     assert [(row["name"], row["depth"]) for row in report["queues"]] == [("rq:queue:mail", 1)]
 
 
