@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
-from benchmarks.cases import cliffs, eviction, one_key
+from benchmarks.cases import all_keys, cliffs, eviction, one_key
 from benchmarks.plots import PLOTS
 from benchmarks.results import Part, percentile
 from benchmarks.tables import MIB, cell_text, mebibytes, quotient, span, table
@@ -298,6 +298,17 @@ def one_key_recoveries(parts: Parts) -> Iterator[str]:
     yield from table(head, rows, text_columns=2)
 
 
+def jobs_on_all_keys(parts: Parts) -> Iterator[str]:
+    part = _part(parts, "all_keys")
+    rows = []
+    for job, label in all_keys.JOBS.items():
+        for size in part.sizes(job):
+            medians = [part.median(f"{job}/{size}", system, "cpu_seconds") for system in ("kvnode", "valkey")]
+            times = [cell_text(median, ".2f") for median in medians]
+            rows.append([label, f"{size:,}", *times, quotient(*times)])
+    yield from table(["Job", "Keys", "kvnode (CPU s)", "Valkey (CPU s)", "Ratio"], rows)
+
+
 def _durations(part: Part, work: str, way: str, baseline: str) -> list[str]:
     pair = (work, way), (work, baseline)
     times = [cell_text(part.median(*each, "seconds"), ".2f") for each in pair]
@@ -566,6 +577,7 @@ BLOCKS: dict[str, Block] = {
     "recover": recoveries,
     "eviction": evictions,
     "one_key": one_key_recoveries,
+    "all_keys": jobs_on_all_keys,
     "archive": archive,
     "archive_memory": archive_memory,
     "branch": branch,

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from benchmarks.bench import Bench, Measured
 from benchmarks.cases import (
+    all_keys,
     archiving,
     branching,
     catch_up,
@@ -46,6 +47,7 @@ CASES: dict[str, Callable[[Bench], Measured]] = {
     "import": importing.measure,
     "follow": following.measure,
     "one_key": one_key.measure,
+    "all_keys": all_keys.measure,
     "archive": archiving.measure,
     "branch": branching.measure,
     "expiry": expiry.measure,
@@ -65,5 +67,5 @@ CASES: dict[str, Callable[[Bench], Measured]] = {
 }
 
 DEFAULT_ROUNDS = 3
-ROUNDS = {"valkey": 5, "import": 1, "follow": 1, "one_key": 1}
+ROUNDS = {"valkey": 5, "import": 1, "follow": 1, "one_key": 1, "all_keys": 1}
 """The README cites `valkey`. A round of the others takes minutes."""

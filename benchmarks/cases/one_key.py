@@ -1,7 +1,6 @@
 """Measures how long it takes to get one deleted key back, beside a restart of the single node that has the data.
 
-Two thirds of the keys are 100-byte strings with a TTL, and the others are hashes of five fields. One sorted set and one
-stream have an element per six keys. Each recovery starts without a saved log, and its result is checked.
+The node holds the data of mix.py. Each recovery starts without a saved log, and its result is checked.
 """
 
 from __future__ import annotations
@@ -11,18 +10,17 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
 from benchmarks.ask import ask
 from benchmarks.bench import Bench, Measured, in_turn
-from benchmarks.cases.importing import EXPIRY_MS, Command, time_pipe
+from benchmarks.cases.importing import EXPIRY_MS, time_pipe
+from benchmarks.cases.mix import VALUE, write_mix
 from benchmarks.keys import key_name
 from benchmarks.load import LoadError
 from benchmarks.results import Sample
 from benchmarks.systems.kvnode import NO_CHECKPOINT, WHOLE_LOG, Kvnode
 from benchmarks.systems.processes import HOST, POLL_SECONDS, ask_line, resident_bytes
-from kvclient.wire import pack
 
 LAYOUTS = {"log": "The log", "both": "Both", "checkpoint": "A checkpoint"}
 """Where the keys are. With both, a restart reads the checkpoint, but a recovery saves and reads the whole log."""
@@ -31,7 +29,8 @@ TOOLS = {
     "undo": "`recover --undo SEQ`",
     "inspect": "`inspect-log --state-at SEQ --key KEY`",
 }
-KEY, VALUE = key_name(1), "v" * 100
+KEY = key_name(1)
+KVNODE = sys.executable, "-m", "kvnode"
 
 
 class SingleNode(Kvnode):
@@ -48,7 +47,7 @@ class SingleNode(Kvnode):
         self.launch("A")
         seconds = self.wait_for("a read", lambda: ask_line(self.ports["A"], f"EXISTS {KEY}") == b":1\r\n")
         peak_bytes = resident_bytes(self.processes["A"].pid, peak=True)
-        return {"seconds": seconds, "cpu_seconds": self._cpu_seconds(), "peak_bytes": peak_bytes}
+        return {"seconds": seconds, "cpu_seconds": self.cpu_seconds(), "peak_bytes": peak_bytes}
 
     def compact(self) -> None:
         """Delete the log before the existing checkpoint, which takes a second checkpoint."""
@@ -58,24 +57,11 @@ class SingleNode(Kvnode):
         self.wait_for("compaction", lambda: not (self.data("A") / f"{1:020d}.log").exists())
 
 
-def commands_for(number: int) -> Iterator[Command]:
-    key = key_name(number)
-    if number % 3:
-        yield "SET", key, VALUE, "PXAT", EXPIRY_MS + number
-    else:
-        yield "HSET", key, *(word for at in range(5) for word in (f"field{at}", VALUE[:20]))
-    if number % 6 == 0:
-        yield "ZADD", "schedule", number, key
-        yield "XADD", "events", "*", "key", key
-
-
 def measure(bench: Bench) -> Measured:
     if shutil.which("redis-cli") is None:
         return
     keys, commands = bench.keys * 6 // 10, bench.home / "commands.resp"
-    with commands.open("wb") as file:
-        for number in range(keys):
-            file.writelines(map(pack, commands_for(number)))
+    write_mix(commands, keys)
     with SingleNode(bench.home / "kvnode", bench.tools) as node:
         time_pipe(node.ports["A"], commands)
         for layout in LAYOUTS:
@@ -109,8 +95,11 @@ def _get_back(node: SingleNode, tool: str) -> dict[str, float]:
 
 
 def _run(home: Path, *arguments: str) -> dict[str, float]:
+    return run_program(home, "env", f"XDG_STATE_HOME={home.resolve() / 'state'}", *KVNODE, *arguments)
+
+
+def run_program(home: Path, *command: str) -> dict[str, float]:
     """Return the costs of a tool. Its peak memory is polled, because `ru_maxrss` would include that of this process."""
-    command = ["env", f"XDG_STATE_HOME={home.resolve() / 'state'}", sys.executable, "-m", "kvnode", *arguments]
     begin, before, peak_bytes = time.monotonic(), os.times(), 0
     with (
         (home / "output").open("w") as output,
@@ -120,7 +109,7 @@ def _run(home: Path, *arguments: str) -> dict[str, float]:
             peak_bytes = resident_bytes(process.pid, peak=True) or peak_bytes
             time.sleep(POLL_SECONDS)
     if process.returncode:
-        raise LoadError(f"kvnode {' '.join(arguments)} failed: {(home / 'output').read_text()[-500:]}")
+        raise LoadError(f"{' '.join(command)} failed: {(home / 'output').read_text()[-500:]}")
     after = os.times()
     cpu_seconds = after.children_user + after.children_system - before.children_user - before.children_system
     return {"seconds": time.monotonic() - begin, "cpu_seconds": cpu_seconds, "peak_bytes": peak_bytes}

@@ -153,11 +153,11 @@ class Servers:
         self.wait_for("the servers to become idle", self._is_at_rest, seconds_max=REST_SECONDS_MAX)
 
     def _is_at_rest(self) -> bool:
-        begin, before = time.monotonic(), self._cpu_seconds()
+        begin, before = time.monotonic(), self.cpu_seconds()
         time.sleep(1.0)
-        return self._cpu_seconds() - before < AT_REST_CORES_MAX * (time.monotonic() - begin)
+        return self.cpu_seconds() - before < AT_REST_CORES_MAX * (time.monotonic() - begin)
 
-    def _cpu_seconds(self) -> float:
+    def cpu_seconds(self) -> float:
         """Return the user and system CPU time that the servers have used so far."""
         ticks = 0
         for process in self.processes.values():
