@@ -21,14 +21,16 @@ from kvnode.config.settings import SETTINGS
 
 @dataclass(slots=True)
 class Coverage:
-    """The number of all keys, and of those that would be cache keys. The sets have examples, with their databases."""
+    """The number of all keys, and of those that would be cache keys.
+
+    Among the latter, `queues` has examples of queues, and `locks` has patterns for locks and logins."""
 
     has_limit: bool
     total: int = 0
     keys: int = 0
     memory: int = 0
     queues: set[tuple[int, bytes]] = field(default_factory=set)
-    locks: set[tuple[int, bytes]] = field(default_factory=set)
+    locks: set[str] = field(default_factory=set)
 
 
 def may_widen(changes: Mapping[str, str]) -> bool:
@@ -64,7 +66,7 @@ def _count(cluster: LiveCluster, words: list[bytes]) -> Coverage:
             raise NotYet(f"cannot count the cache keys ({error.reason}); nothing was changed") from None
         found.total, found.keys, found.memory = found.total + total, found.keys + keys, found.memory + memory
         found.queues.update(map(tuple, queues))
-        found.locks.update(map(tuple, locks))
+        found.locks.update(pattern.decode() for pattern in locks)
         if not cursor:
             break
     # An empty queue is no key, so only the node of a waiting worker knows it.

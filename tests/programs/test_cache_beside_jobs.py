@@ -14,7 +14,7 @@ from tests.programs.job_application import PROGRAMS, RECOVERY_S, Application, ki
 from tests.programs.launching import SERVER
 from tests.support.cli.running import output_of
 from tests.support.cluster.fixtures import started
-from tests.support.cluster.harness import eventually
+from tests.support.cluster.harness import Cluster, eventually
 from tests.support.cluster.migration import nodes
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")]
@@ -25,7 +25,8 @@ ORDERS = [f"order:{number}" for number in range(100)]
 
 
 def test_no_request_gets_oom_and_no_job_lock_or_undeclared_key_is_lost(tmp_path: Path) -> None:
-    with started(tmp_path / "cluster") as cluster, ExitStack() as stack:
+    with closing(Cluster(tmp_path / "cluster")) as cluster, ExitStack() as stack:
+        started(cluster)
 
         def deploy(name, program, variables, workers):
             return stack.enter_context(closing(Application(program, [], tmp_path / name, variables, workers)))

@@ -121,11 +121,15 @@ def _preview_cache(cluster: LiveCluster, values: Mapping[str, str | None], yes: 
         return
     found = coverage_of(cluster, changes)
     echo(f"The cache would cover {found.keys:,} of {found.total:,} keys ({size(found.memory)}).")
-    advice = "Narrow the declaration, or add them to cache_exempt_keys"
+    if found.total and not found.keys:
+        warn("it covers no existing key, so it frees no memory now. `kvnode usage` shows the databases and prefixes")
     if found.queues:
-        warn(f"it covers keys that look like queues, whose jobs can be lost: {_examples(found.queues)}. {advice}")
-    if found.locks:
-        warn(f"it covers keys that look like locks or logins: {_examples(found.locks)}. {advice}")
+        warn(
+            f"it covers keys that look like queues, whose jobs can be lost: {_examples(found.queues)}. Narrow the "
+            "declaration, or add them to cache_exempt_keys"
+        )
+    if patterns := " ".join(sorted(found.locks)):
+        warn(f"it covers keys that look like locks or logins. To keep them, add '{patterns}' to cache_exempt_keys")
     if not found.has_limit and "maxmemory" not in values:
         warn(NO_LIMIT)
     ask_on_terminal("Allow the cluster to evict such keys?", yes=yes)

@@ -19,7 +19,7 @@ from kvnode.cli.finding import find_overview, members_option
 
 HIDDEN = "(hidden)"
 EVICTABLE = "The evictable queues are declared as cache, so their jobs can be lost. Add them to cache_exempt_keys."
-MEMORY_HEADER = ("db", "memory", "share", "no TTL", "keys")
+MEMORY_HEADER = ("db", "memory", "share", "no TTL", "cache", "keys")
 QUEUES_HEADER = ("db", "depth", "growth/s", "waiting", "busy", "state", "library", "queue")
 
 Cells = tuple[str, ...]
@@ -77,7 +77,11 @@ def _name(name: str | None) -> str:
 
 def _memory(report: Report) -> Iterator[str]:
     def cells(row: dict[str, Any]) -> Cells:
-        shares = min(1, row["bytes"] / report["bytes"]), row["bytes_without_ttl"] / row["bytes"]
+        shares = (
+            min(1, row["bytes"] / report["bytes"]),
+            row["bytes_without_ttl"] / row["bytes"],
+            row["cache_bytes"] / row["bytes"],
+        )
         return str(row.get("db", "")), size(row["bytes"]), *(f"{share:.0%}" for share in shares), f"{row['keys']:,}"
 
     limit = report["maxmemory_bytes"]
@@ -85,13 +89,15 @@ def _memory(report: Report) -> Iterator[str]:
     yield f"Memory at {report['node']}: {size(report['bytes'])} in {count(report['keys'], 'key')}{share}."
     if not report["keys"]:
         return
+    if cache := sum(row["cache_bytes"] for row in report["databases"]):
+        yield f"Of that, {size(cache)} is declared as cache, which is evicted to stay within maxmemory."
     if report["sampled_keys"]:
-        yield f"Prefixes and shares without a TTL are estimated from a sample of {report['sampled_keys']:,} keys."
-    yield from _table(MEMORY_HEADER, [cells(row) for row in report["databases"]], range(5))
+        yield f"Prefixes and shares are estimated from a sample of {report['sampled_keys']:,} keys."
+    yield from _table(MEMORY_HEADER, [cells(row) for row in report["databases"]], range(6))
     prefixes = [(*cells(row), _name(row["prefix"])) for row in report["prefixes"]]
     if report["other_prefixes"]["keys"]:
         prefixes.append((*cells(report["other_prefixes"]), "(all others)"))
-    yield from _table((*MEMORY_HEADER, "prefix"), prefixes, range(5))
+    yield from _table((*MEMORY_HEADER, "prefix"), prefixes, range(6))
     largest: list[Cells] = [
         (str(row["db"]), size(row["bytes"]), row["type"], "yes" if row["has_ttl"] else "no", _name(row["key"]))
         for row in report["largest_keys"]

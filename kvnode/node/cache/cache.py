@@ -12,7 +12,8 @@ from kvnode.store.keyspace import KeySpace
 from kvnode.store.setting_names import config_in
 
 ESTIMATE_MS: Final = 1_000.0
-"""How long an estimate of the cache's memory is reused."""
+CHANGE_DIVISOR: Final = 20
+"""A sample of the cache's memory is reused for this long, unless the size of the data changes by this fraction."""
 
 
 class Cache:
@@ -21,7 +22,7 @@ class Cache:
         self._turn = turn
         self._settings: dict[bytes, bytes] = {}  # The keyspace replaces this object with each change and each rollback.
         self._rules = CacheRules({})
-        self._other_bytes = 0
+        self._cache_bytes = self._sampled_bytes = 0  # the cache and all data, as of the last sample
         self._estimate_due_ms = 0.0
 
     @property
@@ -44,13 +45,14 @@ class Cache:
         return rules.covers(number, key, has_ttl)
 
     def memory(self) -> int:
-        """Estimate the memory of the cache keys. A change since the last sample is attributed to them."""
+        """Estimate the memory of the cache keys."""
         if not self.rules.is_declared:
             return 0
-        if self._turn.now_ms >= self._estimate_due_ms:
+        has_changed = abs(self._keyspace.memory - self._sampled_bytes) > self._sampled_bytes // CHANGE_DIVISOR
+        if has_changed or self._turn.now_ms >= self._estimate_due_ms:
             self._estimate_due_ms = self._turn.now_ms + ESTIMATE_MS
-            self._other_bytes = self._keyspace.memory - cache_memory(self._keyspace, self.rules)
-        return max(0, self._keyspace.memory - self._other_bytes)
+            self._cache_bytes, self._sampled_bytes = cache_memory(self._keyspace, self.rules), self._keyspace.memory
+        return self._cache_bytes * self._keyspace.memory // max(1, self._sampled_bytes)
 
     def count_among(self, names: Iterable[tuple[int, bytes]]) -> int:
         return len([key for number, key in set(names) if self.has(number, key)]) if self.rules.is_declared else 0

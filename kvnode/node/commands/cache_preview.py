@@ -27,7 +27,9 @@ _OF_JOBS: Final = re.compile(
     rb"(?:^|:)(?:rq:|bull:|huey\.|_kombu\.binding\.|(?:unacked|queues|schedule|retry)$)|:(?:stalled-check|marker)$"
 )
 """The keys of job libraries that exist even while their queues are empty."""
-_OF_LOCKS: Final = re.compile(rb"(?<![a-z])(?:(?:red)?locks?|mutex)(?![a-z])|django\.contrib\.sessions\.cache(?!d_db)")
+_OF_LOCKS: Final = re.compile(
+    rb"(?<![a-z])(?:(?:red)?locks?|mutex)(?![a-z])|django\.contrib\.sessions\.(?=cache(?!d_db))"
+)
 
 
 @command(
@@ -36,8 +38,8 @@ _OF_LOCKS: Final = re.compile(rb"(?<![a-z])(?:(?:red)?locks?|mutex)(?![a-z])|dja
     "Count the keys that these settings would declare as cache, in the part of this node's data at a cursor",
 )
 def config_cachekeys(host: NodeHost, session: Session, args: Command) -> LongCommand:
-    """The reply has the next cursor or 0, the number of keys, the number and the memory of those that are covered, and
-    examples of covered queues and of covered locks or logins. An example is a database and a key."""
+    """The reply has the next cursor or 0, the number of keys, the number and the memory of those that are covered,
+    examples of covered queues with their databases, and patterns for the covered locks and logins."""
     check_size(args)
     part = parse_int64(args[2])
     if not 0 <= part < PARTITIONS:
@@ -48,7 +50,7 @@ def config_cachekeys(host: NodeHost, session: Session, args: Command) -> LongCom
 def _count(host: NodeHost, part: int, rules: CacheRules) -> LongCommand:
     keyspace = host.node.keyspace
     queues = [] if part else sorted({name for name in host.waiters.awaited_keys() if rules.covers(*name, False)})
-    locks: list[tuple[int, bytes]] = []
+    locks: set[bytes] = set()
     total = covered = memory = work = 0
     for number, db in sorted(keyspace.databases.items()):
         keys = list(db.dicts[part]) if part < len(db.dicts) else []
@@ -63,10 +65,10 @@ def _count(host: NodeHost, part: int, rules: CacheRules) -> LongCommand:
             covered, memory = covered + 1, memory + key_memory(db, key)
             if type(value) is not bytes and (type_name(value) in ("list", "stream") or _OF_JOBS.search(key)):
                 queues.append((number, key))
-            elif _OF_LOCKS.search(key):
-                locks.append((number, key))
+            elif word := _OF_LOCKS.search(key):
+                locks.add(b"*%b*" % word[0])  # The whole name of a login is a secret.
     has_more = any(part + 1 < len(db.dicts) for db in keyspace.databases.values())
-    return [part + 1 if has_more else 0, total, covered, memory, _examples(queues), _examples(locks)]
+    return [part + 1 if has_more else 0, total, covered, memory, _examples(queues), [*sorted(locks)]]
 
 
 def _examples(names: list[tuple[int, bytes]]) -> Reply:

@@ -13,6 +13,7 @@ from heapq import nlargest
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
+from kvnode.node.cache.rules import CacheRules
 from kvnode.node.usage.backlog import depth_of
 from kvnode.node.usage.libraries import QUEUE_CLASSES, Queue, candidates, queues_in
 from kvnode.node.usage.prefixes import Group, Key, group_by_prefix
@@ -52,12 +53,13 @@ class Census:
 
     It holds no database between slices. After a flush, it would otherwise free all those keys in one step."""
 
-    def __init__(self, keyspace: KeySpace) -> None:
+    def __init__(self, keyspace: KeySpace, rules: CacheRules) -> None:
         self.databases: list[DatabaseUsage] = []
         self.largest: list[Key] = []
         self.queues: dict[Queue, int] = {}  # the deepest queues, with their depths
         self.is_sampled = False
         self._keyspace = keyspace
+        self._rules = rules
         self._largest_bytes_min = 0  # A smaller value cannot be among the largest.
         # The state for the current database
         self._number = 0
@@ -142,7 +144,8 @@ class Census:
 
     def _describe(self, name: bytes, value: Any, weight: int = 1) -> Key:
         has_ttl = self._db.expiries.time_of(name) > 0
-        return Key(memory_of(value), self._number, name, type_name(value), has_ttl, weight)
+        is_cache = self._rules.is_declared and self._rules.covers(self._number, name, has_ttl)
+        return Key(memory_of(value), self._number, name, type_name(value), has_ttl, is_cache, weight)
 
     def _add_largest(self, keys: list[Key]) -> None:
         self.largest = nlargest(LARGEST_MAX, self.largest + keys)

@@ -36,6 +36,7 @@ class Key(NamedTuple):
     name: bytes
     type: str
     has_ttl: bool
+    is_cache: bool
     weight: int = 1
 
     @property
@@ -53,6 +54,7 @@ class Group:
     keys: int = 0
     memory: int = 0
     memory_without_ttl: int = 0
+    cache_memory: int = 0
 
 
 def patterns_of(name: bytes) -> list[bytes]:
@@ -94,5 +96,6 @@ def group_by_prefix(sample: list[Key]) -> Work:
         group.keys += key.weight
         group.memory += key.weight * key.memory
         group.memory_without_ttl += 0 if key.has_ttl else key.weight * key.memory
+        group.cache_memory += key.weight * key.memory if key.is_cache else 0
         yield KEY_WORK // 3
     return list(groups.values())

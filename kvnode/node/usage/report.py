@@ -72,13 +72,14 @@ def _sums(groups: list[Group]) -> Row:
         "keys": sum(group.keys for group in groups),
         "bytes": sum(group.memory for group in groups),
         "bytes_without_ttl": sum(group.memory_without_ttl for group in groups),
+        "cache_bytes": sum(group.cache_memory for group in groups),
     }
 
 
 def _database(db: DatabaseUsage) -> Row:
     sample = _sums(db.groups)
-    without_ttl = db.memory * sample["bytes_without_ttl"] // max(1, sample["bytes"])
-    return {"db": db.number, "keys": db.keys, "bytes": db.memory, "bytes_without_ttl": without_ttl}
+    parts = {name: db.memory * sample[name] // max(1, sample["bytes"]) for name in ("bytes_without_ttl", "cache_bytes")}
+    return {"db": db.number, "keys": db.keys, "bytes": db.memory, **parts}
 
 
 def _prefixes(census: Census, permissions: Permissions | None) -> Row:

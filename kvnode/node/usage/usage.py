@@ -82,7 +82,7 @@ class Usage:
         self.headcount.sweep()
 
     def _take_census(self) -> Generator[None, None, None]:
-        census = Census(self.node.keyspace)
+        census = Census(self.node.keyspace, self.node.cache.rules)
         yield from paced(census.run())
         self.census, self.census_ms, self._running = census, self._turn.now_ms, None
         reuse_ms = sum(

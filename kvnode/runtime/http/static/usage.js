@@ -47,10 +47,15 @@ function drawQueues({ queues, has_more_queues: hasMore, uncounted_members: uncou
 
 function drawMemory(usage) {
   const tag = (row) => (usage.databases.length > 1 ? `db ${row.db}` : "");
-  const figures = ({ keys, bytes, bytes_without_ttl: lasting }) => ({
+  const figures = ({ keys, bytes, bytes_without_ttl: lasting, cache_bytes: cache }) => ({
     value: size(bytes),
     shares: [lasting / usage.bytes, (bytes - lasting) / usage.bytes],
-    about: [`${percent(bytes, usage.bytes)} of the data`, count(keys, "key"), `${percent(lasting, bytes)} without a TTL`],
+    about: [
+      `${percent(bytes, usage.bytes)} of the data`,
+      count(keys, "key"),
+      `${percent(lasting, bytes)} without a TTL`,
+      cache && `${percent(cache, bytes)} cache`,
+    ],
   });
   const prefixes = usage.prefixes.map((row) => ({ name: row.prefix, tag: tag(row), ...figures(row) }));
   if (usage.other_prefixes.keys) prefixes.push({ title: "All others", ...figures(usage.other_prefixes) });

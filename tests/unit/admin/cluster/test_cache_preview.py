@@ -12,18 +12,20 @@ def test_the_preview_counts_the_keys_and_names_queues_and_locks(tools):
     client = tools.cluster.client("A")
     fill(client, "page:", 1500, 10)
     pipeline(client, ["RPUSH jobs\x1b 1", "SADD rq:queues x", "SET lock:1 1", "SET page:blocks 1"])
+    client.ask("SET :1:django.contrib.sessions.cacheTOKEN 1")
+    assert "covers no existing key" in run(tools, "config set cache_keys page:")
     tools.cluster.client("C").send("SELECT 3", "BLPOP empty 0")
     text = run(tools, "config set cache_keys page:*")
-    assert text.startswith("The cache would cover 1,501 of 1,504 keys (")
+    assert text.startswith("The cache would cover 1,501 of 1,505 keys (")
     assert "look like" not in text
     assert "maxmemory is not set" in text
     text = run(tools, "config set cache_databases 0,3 maxmemory 1GiB")
     assert r'can be lost: "jobs\x1b", "rq:queues", "empty" (database 3).' in text
-    assert 'locks or logins: "lock:1".' in text
+    assert "To keep them, add '*django.contrib.sessions.* *lock*' to cache_exempt_keys" in text
     assert "maxmemory is not set" not in text
     assert "Clients of C wait for queues" in run(tools, "status")
-    assert "cover 3 of" in run(tools, "config set cache_exempt_keys page:*")
-    assert "cover 1,504 of" in run(tools, "config unset cache_exempt_keys")
+    assert "cover 4 of" in run(tools, "config set cache_exempt_keys page:*")
+    assert "cover 1,505 of" in run(tools, "config unset cache_exempt_keys")
     assert "cover" not in run(tools, "config unset cache_keys cache_databases")
 
 

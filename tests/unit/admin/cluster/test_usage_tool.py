@@ -27,7 +27,7 @@ def lines(output):
 def test_a_follower_reports_the_memory_and_a_queue_without_workers(tools, client):
     output = lines(tools.refused("usage", code=0))
     assert output[0].startswith("Memory at B: 99 KiB in 2 keys")
-    assert {"0 98 KiB 100% 0% 1 cache:*", "0 98 KiB string yes cache:1", ROW.format("no workers")} <= set(output)
+    assert {"0 98 KiB 100% 0% 0% 1 cache:*", "0 98 KiB string yes cache:1", ROW.format("no workers")} <= set(output)
     assert output[-1] == "3 jobs have no worker."
 
 
@@ -107,4 +107,5 @@ def test_a_queue_that_is_declared_as_cache_is_marked(tools, client):
     assert client.wait_for("CONFIG CLUSTERSET cache_databases 0") == b"OK"
     assert ROW.format("no workers, evictable") in lines(tools.run("usage"))
     assert client.wait_for("CONFIG CLUSTERSET cache_exempt_keys rq:*") == b"OK"
-    assert "evictable" not in tools.run("usage")
+    assert "evictable" not in (output := tools.run("usage"))
+    assert "0 98 KiB 100% 0% 100% 1 cache:*" in lines(output)

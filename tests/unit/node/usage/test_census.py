@@ -33,13 +33,14 @@ def fill(client, form, count, value=b"v", expires_ms=0):
 def test_a_small_store_is_counted_exactly(client):
     for command in ("SET cache:1 a EX 100", "SET cache:2 bb", "SELECT 3", "HSET user:1 name ann"):
         client.ask(command)
+    client.wait_for("CONFIG CLUSTERSET cache_databases 3")
     user = client.ask("MEMORY USAGE user:1")
     client.ask("SELECT 0")
     expiring, lasting = client.ask("MEMORY USAGE cache:1"), client.ask("MEMORY USAGE cache:2")
     report = ask_usage(client)
     databases = [
-        {"db": 0, "keys": 2, "bytes": expiring + lasting, "bytes_without_ttl": lasting},
-        {"db": 3, "keys": 1, "bytes": user, "bytes_without_ttl": user},
+        {"db": 0, "keys": 2, "bytes": expiring + lasting, "bytes_without_ttl": lasting, "cache_bytes": 0},
+        {"db": 3, "keys": 1, "bytes": user, "bytes_without_ttl": user, "cache_bytes": user},
     ]
     assert (report["databases"], report["sampled_keys"]) == (databases, None)
     assert report["prefixes"] == [databases[0] | {"prefix": "cache:*"}, databases[1] | {"prefix": "user:*"}]
