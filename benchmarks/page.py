@@ -272,8 +272,8 @@ def evictions(parts: Parts) -> Iterator[str]:
     part = _part(parts, "eviction")
     names = {"database": "kvnode, `cache_databases`", "pattern": "kvnode, `cache_keys`", "valkey": "Valkey"}
     rows = []
-    for label, name in names.items():
-        row = [name, cell_text(part.median("zipf", label, "keys"), ",.0f")]
+    for label in [label for label in names if part.of("zipf", label)]:
+        row = [names[label], cell_text(part.median("zipf", label, "keys"), ",.0f")]
         row.append(cell_text(part.median("zipf", label, "hits_percent"), ".1f"))
         for depth in eviction.PIPELINES:
             row.append(

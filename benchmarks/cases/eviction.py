@@ -81,7 +81,7 @@ def measure(bench: Bench) -> Measured:
         for number in range(bench.rounds):
             for cache in in_turn(caches, number):
                 yield from _rates(bench, cache, number)
-        for cache in caches if bench.wants("zipf") else ():
+        for cache in caches:
             yield Sample("zipf", cache.label, 0, _hits(cache, max(bench.keys // 100, 2 * BATCH_KEYS)))
         yield kvnode.prove()
 

@@ -14,9 +14,12 @@ from kvnode import versions
 from kvnode.admin.cluster.connector import is_unsupported
 from kvnode.admin.cluster.live_cluster import REQUEST_TIMEOUT_S, LiveCluster
 from kvnode.admin.cluster.retrying import PATIENCE_S
+from kvnode.admin.cluster_config import read
 from kvnode.admin.errors import NotYet, Refusal
 from kvnode.config.cache_settings import NO_EVICTION_YET
+from kvnode.config.parsing import clean
 from kvnode.config.settings import SETTINGS
+from kvnode.node.cache.rules import CacheRules
 
 
 @dataclass(slots=True)
@@ -31,6 +34,10 @@ class Coverage:
     memory: int = 0
     queues: set[tuple[int, bytes]] = field(default_factory=set)
     locks: set[str] = field(default_factory=set)
+    exempt: list[str] = field(default_factory=list)
+    """The patterns that would be exempt."""
+    dropped: dict[str, list[str]] = field(default_factory=dict)
+    """The databases or patterns that each changed setting would lose."""
 
 
 def may_widen(changes: Mapping[str, str]) -> bool:
@@ -43,7 +50,17 @@ def may_widen(changes: Mapping[str, str]) -> bool:
 def coverage_of(cluster: LiveCluster, changes: Mapping[str, str]) -> Coverage:
     """Raises Refusal if a value is invalid, and Failure if the cluster is not available."""
     words = [os.fsencode(word) for pair in changes.items() for word in pair]
-    return cluster.retrier.repeat(lambda: _count(cluster, words), PATIENCE_S)
+    found = cluster.retrier.repeat(lambda: _count(cluster, words), PATIENCE_S)
+    leader = cluster.state().leader.node
+    old = CacheRules(
+        {name: each[leader].value for name, each in read(cluster).settings.items() if leader in each}
+    ).values
+    new = CacheRules(old | {name: clean(value) for name, value in changes.items()}).values
+    found.exempt = new.get("cache_exempt_keys", "").split()
+    for name in sorted(changes.keys() - {"maxmemory_policy"}):
+        if dropped := [word for word in old.get(name, "").split() if word not in new.get(name, "").split()]:
+            found.dropped[name] = dropped
+    return found
 
 
 def _count(cluster: LiveCluster, words: list[bytes]) -> Coverage:

@@ -57,7 +57,9 @@ def _measure(system: System, connection: Connection, interval_s: float, timeout:
 
     def ask(age_ms_max: int) -> Any:
         started_s, waited_ms = system.now_s(), 0
-        while (reply := connection.execute(command("USAGE", age_ms_max + waited_ms), timeout)) is None:
+        while (
+            reply := connection.execute(command("USAGE", age_ms_max + waited_ms, int(1000 * interval_s)), timeout)
+        ) is None:
             waited_ms = int(1000 * (system.now_s() - started_s))
         return reply
 

@@ -13,19 +13,17 @@ import click
 
 from kvclient.cli.terminal import aligned, echo
 from kvnode.admin.errors import Failure, Refusal
-from kvnode.cli.common import ask_on_terminal, interruptible, warn
+from kvnode.cli.common import interruptible, warn
 from kvnode.cli.finding import cluster_options, find_cluster
-from kvnode.config.cache_settings import CACHE_SETTINGS
 from kvnode.config.parsing import GIB, KIB, MIB, SIZES, clean, units_of
-from kvnode.config.settings import SETTINGS
 from kvnode.diagnosis.jobs import DRAINING
 
 if TYPE_CHECKING:
-    from kvnode.admin.cluster.live_cluster import LiveCluster
     from kvnode.admin.cluster_config import Listing, Setting
 
-EXAMPLES_MAX = 5
-yes_option = click.option("--yes", is_flag=True, help="Declare a cache without asking. Only a terminal is asked.")
+yes_option = click.option(
+    "--yes", is_flag=True, help="Declare a cache without asking, even if it covers queues or locks."
+)
 
 
 @click.group(short_help="Change and list the settings of the whole cluster.")
@@ -111,37 +109,6 @@ def _name(text: str) -> str:
     return clean(text).lower().replace("-", "_")
 
 
-def _preview_cache(cluster: LiveCluster, values: Mapping[str, str | None], yes: bool) -> None:
-    from kvclient.diagnosis import size
-    from kvnode.admin.cache_preview import coverage_of, may_widen
-    from kvnode.diagnosis.memory import NO_LIMIT
-
-    changes = {name: values[name] or str(SETTINGS[name].default) for name in CACHE_SETTINGS if name in values}
-    if not may_widen(changes):
-        return
-    found = coverage_of(cluster, changes)
-    echo(f"The cache would cover {found.keys:,} of {found.total:,} keys ({size(found.memory)}).")
-    if found.total and not found.keys:
-        warn("it covers no existing key, so it frees no memory now. `kvnode usage` shows the databases and prefixes")
-    if found.queues:
-        warn(
-            f"it covers keys that look like queues, whose jobs can be lost: {_examples(found.queues)}. Narrow the "
-            "declaration, or add them to cache_exempt_keys"
-        )
-    if patterns := " ".join(sorted(found.locks)):
-        warn(f"it covers keys that look like locks or logins. To keep them, add '{patterns}' to cache_exempt_keys")
-    if not found.has_limit and "maxmemory" not in values:
-        warn(NO_LIMIT)
-    ask_on_terminal("Allow the cluster to evict such keys?", yes=yes)
-
-
-def _examples(names: set[tuple[int, bytes]]) -> str:
-    from kvclient.cli.render import quoted
-
-    shown = [quoted(key) + (f" (database {db})" if db else "") for db, key in sorted(names)[:EXAMPLES_MAX]]
-    return ", ".join(shown) + " and others" * (len(names) > EXAMPLES_MAX)
-
-
 def _change(
     action: str, words: Sequence[str], values: Mapping[str, str | None], yes: bool, options: Mapping[str, Any]
 ) -> None:
@@ -149,9 +116,10 @@ def _change(
     names = list(values)
     with interruptible("nothing was changed"):
         from kvnode.admin.cluster_config import change, maxmemory_warnings, read
+        from kvnode.cli.cluster.config_cache import confirm_cache
 
         cluster = find_cluster(timeout=inf, **options)
-        _preview_cache(cluster, values, yes)
+        confirm_cache(cluster, values, yes=yes)
     with interruptible("the change may have been made; run the command again, or see `kvnode config list`"):
         change(cluster, action, words)
         echo("The change is committed. Members that are down or behind get it when they catch up.")

@@ -18,7 +18,7 @@ from kvnode.cli.connecting import Connect, connection_options
 from kvnode.cli.finding import find_overview, members_option
 
 HIDDEN = "(hidden)"
-EVICTABLE = "The evictable queues are declared as cache, so their jobs can be lost. Add them to cache_exempt_keys."
+EVICTABLE = "The evictable queues are declared as cache, so their jobs can be lost. Narrow that declaration."
 MEMORY_HEADER = ("db", "memory", "share", "no TTL", "cache", "keys")
 QUEUES_HEADER = ("db", "depth", "growth/s", "waiting", "busy", "state", "library", "queue")
 

@@ -9,10 +9,10 @@ from typing import Any, Final
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.monitoring import info
 from kvnode.node.sessions.session import Session
-from kvnode.node.usage.report import usage_report
+from kvnode.node.usage.report import GROWTH_MS, usage_report
 from kvnode.reply import OK, CommandError, Reply, Verbatim
 from kvnode.store.digest import digest
-from kvnode.store.execution.arguments import parse_int64
+from kvnode.store.execution.arguments import parse_int64, syntax_error
 from kvnode.store.execution.slicing import LongCommand
 from kvnode.store.execution.spec import Command, command
 from kvnode.store.view import View
@@ -110,7 +110,7 @@ def memory_stats(host: NodeHost, session: Session, args: Command) -> Reply:
 
 
 @command(
-    "USAGE max-age-ms:int",
+    "USAGE max-age-ms:int [growth-ms:int]",
     "session no_multi retryable @dangerous",
     "Return this node's report for `kvnode usage` as JSON, or null if it is still examining its keys",
     complexity="O(N) for N keys in the store, unless they were examined within max-age-ms",
@@ -119,8 +119,11 @@ def usage(host: NodeHost, session: Session, args: Command) -> LongCommand:
     age_ms_max = parse_int64(args[1])
     if age_ms_max < 0:
         raise CommandError("ERR the age must not be negative")
+    if len(args) > 3:
+        raise syntax_error()
+    growth_ms = max([GROWTH_MS, *map(parse_int64, args[2:])])
     is_ready = yield from host.usage.hurry(age_ms_max)
-    return json.dumps(usage_report(host.usage, session.login.permissions)).encode() if is_ready else None
+    return json.dumps(usage_report(host.usage, session.login.permissions, growth_ms)).encode() if is_ready else None
 
 
 @command("MODULE|LIST", "session", "Return an empty list, because kvnode has no modules")

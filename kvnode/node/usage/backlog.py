@@ -19,7 +19,7 @@ from kvnode.store.types.stream_value import Stream
 
 MEASURE_MS: Final = 1000.0
 HISTORY_MAX: Final = 60
-"""Growth is taken over this many measurements."""
+"""Growth is taken over at most this many measurements."""
 OVERTAKING_MAX: Final = 1000
 """If more jobs than this are put at the front of a list between two measurements, it appears to be consumed."""
 ACTIVE_JOBS_MAX: Final = 16
@@ -73,10 +73,11 @@ class Backlog:
         self.history: deque[tuple[float, int]] = deque(maxlen=HISTORY_MAX)  # times and depths
         self._parts: dict[bytes, Part] = {}
 
-    @property
-    def used_keys(self) -> set[bytes]:
-        """The main key, and the others that have jobs."""
-        return {self.queue.keys[0], *self._parts}
+    def growth_per_s(self, window_ms: float) -> float:
+        """Return the change of the depth since the last measurement before the window, or else since the first."""
+        earlier = [each for each in self.history if each[0] <= self.measured_ms - window_ms]
+        time_ms, depth = earlier[-1] if earlier else self.history[0]
+        return 1000 * (self.depth - depth) / (self.measured_ms - time_ms)
 
     def measure(self, db: Database | None, now_ms: float) -> None:
         parts = _parts(self.queue, db)

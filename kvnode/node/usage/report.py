@@ -24,11 +24,13 @@ OBSERVED_MS_MIN: Final = 500.0
 """A queue's growth and state are unknown until it has been measured for this long."""
 POLLING_MS: Final = 60_000.0
 """A worker that polls is not counted, so a queue that has lost a job within this time is assumed to have one."""
+GROWTH_MS: Final = 10_000
+"""Growth is taken over this long by default. Over a minute, a queue would seem to grow long after workers start."""
 
 Row = dict[str, Any]
 
 
-def usage_report(usage: Usage, permissions: Permissions | None) -> Row | None:
+def usage_report(usage: Usage, permissions: Permissions | None, growth_ms: int = GROWTH_MS) -> Row | None:
     """Return None until the first census has ended."""
     census, node = usage.census, usage.node
     if census is None:
@@ -43,7 +45,7 @@ def usage_report(usage: Usage, permissions: Permissions | None) -> Row | None:
         "databases": [_database(db) for db in census.databases],
         **_prefixes(census, permissions),
         "largest_keys": [_key(key, permissions) for key in sorted(census.largest, key=lambda key: -key.memory)],
-        "queues": queue_rows(usage, permissions),
+        "queues": queue_rows(usage, permissions, growth_ms),
         "has_more_queues": usage.has_more_queues,
         "uncounted_members": usage.headcount.uncounted,
     }
@@ -101,17 +103,16 @@ def _key(key: Key, permissions: Permissions | None) -> Row:
 # Queues
 
 
-def queue_rows(usage: Usage, permissions: Permissions | None) -> list[Row]:
+def queue_rows(usage: Usage, permissions: Permissions | None, growth_ms: int = GROWTH_MS) -> list[Row]:
     backlogs = sorted(usage.backlogs.values(), key=lambda backlog: (-backlog.depth, backlog.number))
-    return [_queue(usage, backlog, permissions) for backlog in backlogs]
+    return [_queue(usage, backlog, permissions, growth_ms) for backlog in backlogs]
 
 
-def _queue(usage: Usage, backlog: Backlog, permissions: Permissions | None) -> Row:
+def _queue(usage: Usage, backlog: Backlog, permissions: Permissions | None, growth_ms: int) -> Row:
     queue, headcount = backlog.queue, usage.headcount
     is_shown = may_see_name(permissions, queue.database, queue.keys[0], backlog.type)
-    first_ms, first_depth = backlog.history[0]
-    observed_ms = backlog.measured_ms - first_ms
-    growth = 1000 * (backlog.depth - first_depth) / observed_ms if observed_ms >= OBSERVED_MS_MIN else None
+    observed_ms = backlog.measured_ms - backlog.history[0][0]
+    growth = backlog.growth_per_s(growth_ms) if observed_ms >= OBSERVED_MS_MIN else None
     waiting, busy = headcount.waiting[queue], max(headcount.busy[queue], int(backlog.has_running_job))
     return {
         "number": backlog.number,

@@ -107,7 +107,7 @@ class Usage:
     def _measure_one(self, backlog: Backlog) -> None:
         number, cache = backlog.queue.database, self.node.cache
         backlog.measure(self.node.keyspace.databases.get(number), self._turn.now_ms)
-        backlog.is_cache = cache.rules.is_declared and any(cache.has(number, key) for key in backlog.used_keys)
+        backlog.is_cache = cache.rules.is_declared and any(cache.has(number, key) for key in backlog.queue.keys)
 
     def _follow(self, queues: Iterable[Queue]) -> None:
         """Add queues, and keep the deepest."""

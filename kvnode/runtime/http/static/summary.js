@@ -10,7 +10,7 @@ const STATE_LABELS = new Map([
   ["damage", "corrupt"],
   ["strays", "diverged"],
 ]);
-const BACKLOG_JOBS = 1000; // Even a queue with workers gets a headline if it is this deep, and does not shrink for this long.
+const BACKLOG_JOBS = 1000; // Even a queue with workers gets a headline if it is this deep, known this long, and not shrinking.
 const BACKLOG_MS = 30_000;
 const LOOPBACK = /^(127\.|localhost:|\[::1\]:)/;
 

@@ -26,7 +26,7 @@ function drawRows(parent, rows) {
 }
 
 function drawQueues({ queues, has_more_queues: hasMore, uncounted_members: uncounted }) {
-  const scope = hasMore ? `The ${queues.length} deepest queues.` : "Waiting jobs, and their growth in the last minute.";
+  const scope = hasMore ? `The ${queues.length} deepest queues.` : "Waiting jobs, and their growth in the last 10 seconds.";
   const missing = uncounted.length ? ` The workers at ${list(uncounted)} are not counted.` : "";
   setText(byId("queues").querySelector(".title p"), scope + missing);
   const rows = queues.map((queue) => ({

@@ -19,14 +19,22 @@ def test_the_preview_counts_the_keys_and_names_queues_and_locks(tools):
     assert text.startswith("The cache would cover 1,501 of 1,505 keys (")
     assert "look like" not in text
     assert "maxmemory is not set" in text
-    text = run(tools, "config set cache_databases 0,3 maxmemory 1GiB")
+    text = run(tools, "config set cache_databases 0,3 maxmemory 1GiB --yes")
     assert r'can be lost: "jobs\x1b", "rq:queues", "empty" (database 3).' in text
-    assert "To keep them, add '*django.contrib.sessions.* *lock*' to cache_exempt_keys" in text
+    assert "To keep them, set cache_exempt_keys '*django.contrib.sessions.* *lock*'" in text
     assert "maxmemory is not set" not in text
     assert "Clients of C wait for queues" in run(tools, "status")
-    assert "cover 4 of" in run(tools, "config set cache_exempt_keys page:*")
-    assert "cover 1,505 of" in run(tools, "config unset cache_exempt_keys")
+    assert "cover 4 of" in run(tools, "config set cache_exempt_keys page:* --yes")
+    assert "cover 1,505 of" in run(tools, "config unset cache_exempt_keys --yes")
     assert "cover" not in run(tools, "config unset cache_keys cache_databases")
+
+
+def test_a_script_does_not_drop_the_exemption_of_a_held_lock(tools):
+    tools.cluster.client("A").ask("SET lock:1 held")
+    tools.run("config set cache_databases 0 cache_exempt_keys *lock*,a*")
+    text = " ".join(tools.refused("config set cache_exempt_keys a*,b*").split())
+    assert "replaces the old one, and so drops '*lock*'" in text
+    assert "set cache_exempt_keys 'a* b* *lock*'" in text
 
 
 def test_a_bad_or_declined_declaration_changes_nothing(tools, monkeypatch):
@@ -35,7 +43,7 @@ def test_a_bad_or_declined_declaration_changes_nothing(tools, monkeypatch):
 
     assert "use cache_databases" in tools.refused("config set cache_keys *")
     assert "'cache:* views/*'" in tools.refused("config set cache_keys a:* b:*")
-    monkeypatch.setattr("kvnode.cli.cluster.config.ask_on_terminal", decline)
+    monkeypatch.setattr("kvnode.cli.cluster.config_cache.ask_on_terminal", decline)
     assert "would cover 0 of 0 keys" in tools.refused("config set cache_databases 0", code=1)
 
 

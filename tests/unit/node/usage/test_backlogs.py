@@ -64,6 +64,22 @@ def test_growth_and_consumption_are_told_apart(client, setup, changes, growth, s
     assert state != "no workers" or row["unconsumed_ms"] == row["observed_ms"]
 
 
+def test_a_queue_is_draining_soon_after_its_workers_start(client):
+    client.ask(f"RPUSH {MAIL} a")
+    ask_usage(client)
+    for command in [f"RPUSH {MAIL} a b c"] * 20 + [f"LPOP {MAIL}"] * 12:
+        client.ask(command)
+        client.host.cluster.run(1000)
+    assert ask_usage(client)["queues"][0]["state"] == "draining"
+    assert json.loads(client.ask("USAGE 0 60000"))["queues"][0]["state"] == "growing"
+
+
+def test_a_queue_is_evictable_if_one_of_its_priorities_is(client):
+    client.wait_for("CONFIG CLUSTERSET cache_databases 0 cache_exempt_keys idle")
+    client.host.cluster.client("A").send("BRPOP idle idle\x06\x163 idle\x06\x166 idle\x06\x169 0")
+    assert observe(client)["idle"]["is_cache"]
+
+
 def test_each_group_of_a_stream_has_its_own_depth_and_workers(client):
     for command in ("XADD s 1 f v", "XADD s 2 f v", "XGROUP CREATE s late 0", "XGROUP CREATE s current $"):
         client.ask(command)

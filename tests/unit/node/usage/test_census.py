@@ -111,6 +111,6 @@ def test_a_node_works_only_while_it_is_asked_and_reuses_a_census(client):
     assert (watched.census, watched.backlogs) == (None, {})
 
 
-@pytest.mark.parametrize("command", ["USAGE", "USAGE -1", "USAGE soon", "USAGE 1 2", "EVAL redis.call('USAGE',0) 0"])
+@pytest.mark.parametrize("command", ["USAGE", "USAGE -1", "USAGE soon", "USAGE 1 2 3", "EVAL redis.call('USAGE',0) 0"])
 def test_misuse_gets_an_error(client, command):
     assert client.ask(command).startswith("-ERR")
