@@ -1,7 +1,7 @@
 """Django's cache, as a producer of job_application.py whose jobs are page views. It uses the file of generated.py.
 
-Each view caches a large page and some fragments. Every tenth also logs a user in, and takes a lock for good. At the
-end, `result N` means that the session and the lock of view N are still there.
+Each view reads one popular key, and caches a large page and some fragments. Every tenth also logs a user in, and takes
+a lock for good. At the end, `result N` means that the session and the lock of view N are still there.
 """
 
 from __future__ import annotations
@@ -21,6 +21,9 @@ kept = {}
 
 
 def view(number: int) -> None:
+    if cache.get("menu") is None:
+        report(f"missed {number}")
+        cache.set("menu", "popular", 3600)
     cache.set(f"page:{number}", os.urandom(int(os.environ["PAGE_BYTES"])), 3600)
     cache.set_many({f"fragment:{number}:{part}": "text" * 50 for part in range(10)}, None)
     if number % 10 == 0:

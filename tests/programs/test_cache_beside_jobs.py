@@ -63,6 +63,7 @@ def test_no_request_gets_oom_and_no_job_lock_or_undeclared_key_is_lost(tmp_path:
         eventually(lambda: len(site.lines("produce", "sent")) == total, "all pages are cached", RECOVERY_S)
         site.finish()
         assert site.lines("produce", "result") == [*map(str, range(0, total, 10))]
+        assert len(site.lines("produce", "missed")) <= 1 + KILLS, "only a new leader may evict the popular key"
         for queue in queues:
             queue.wait_for_all_jobs(settle_s=0)
             print(counts := queue.finish())

@@ -24,15 +24,16 @@ def key_memory(db: Database, key: bytes) -> int:
 
 
 def cache_memory(keyspace: KeySpace, rules: CacheRules) -> int:
-    return sum([max(0, min(db.memory, _in_database(number, db, rules))) for number, db in keyspace.databases.items()])
+    return sum([min(db.memory, _in_database(number, db, rules)) for number, db in keyspace.databases.items()])
 
 
 def _in_database(number: int, db: Database, rules: CacheRules) -> int:
     if number in rules.databases:
+        if not rules.values.get("cache_exempt_keys"):
+            return db.memory
+        # A sample misses one huge key, such as an exempt queue. That key must count as other data, not as cache.
         sample = _sample(db)
-        return db.memory - _scaled(
-            db, [key for key in sample if not rules.covers(number, key, False)], sample, db.count
-        )
+        return _scaled(db, [key for key in sample if rules.covers(number, key, False)], sample, db.count)
     total = 0
     if rules.is_volatile:
         sample = _sample(db.expiries)

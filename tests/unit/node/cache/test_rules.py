@@ -64,6 +64,12 @@ def test_a_lap_and_the_estimate_have_all_cache_keys(settings, count, error):
     assert cache_memory(keyspace, rules) == pytest.approx(size, abs=error * keyspace.memory)
 
 
+def test_one_huge_exempt_key_does_not_count_as_cache():
+    keyspace = filled(250)
+    keyspace.apply([("RPUSH", b"jobs", bytes(10**7))])
+    assert cache_memory(keyspace, CacheRules({"cache_databases": 0, "cache_exempt_keys": "jobs"})) < 10**6
+
+
 def test_a_lap_passes_no_key_outside_the_prefixes():
     assert {key[:2] for _, keys in lap(filled(250), CacheRules({"cache_keys": "b:*"})) for key in keys} == {b"b:"}
 
