@@ -52,6 +52,8 @@ PREAMBLE: Final = ("VERSION", "IDENTITY", "MEMBERS", "SETTING", "FUNCTIONLOAD", 
 BLOCK_BYTES: Final = 64 * 1024
 DIGEST_BYTES: Final = 16
 ARRAY_HEADER_BYTES_MAX: Final = 5
+_PACKED_END: Final[bytes] = msgpack.packb("end")
+"""The first item of the trailer, which follows an array header of one byte."""
 WHOLE: Final = ".checkpoint"
 RECEIVED: Final = ".received"
 _NAME: Final = re.compile(r"([0-9]{20})(\.[a-z]+)")
@@ -421,8 +423,8 @@ def _read_frame(files: Files, fd: int, offset: int, *, decodes: bool = True) -> 
 
 
 def _count_entries(payload: bytes) -> int:
-    """Return the number of entries in a well-formed block of the usual size, or 0 for any other payload."""
-    if not BLOCK_BYTES // 2 < len(payload) < 4 * BLOCK_BYTES:  # The trailer is smaller.
+    """Return the number of entries in a well-formed block that is not huge, or 0 for any other payload."""
+    if not 0 < len(payload) < 4 * BLOCK_BYTES or payload.startswith(_PACKED_END, 1):
         return 0
     whole, head = msgpack.Unpacker(read_size=len(payload)), msgpack.Unpacker(read_size=ARRAY_HEADER_BYTES_MAX)
     whole.feed(payload)

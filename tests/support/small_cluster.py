@@ -553,12 +553,11 @@ class Cluster:
     def settle(self) -> None:
         """Deliver messages and complete disk operations until the cluster is idle. No time passes."""
         for _ in range(STEPS_MAX):
-            if not self.step():
+            if not self._step():
                 return
         raise AssertionError(f"the cluster never becomes idle: {self!r}")
 
-    def step(self) -> bool:
-        """Do one round of `settle`, and return whether anything happened."""
+    def _step(self) -> bool:
         moved = False
         for host in self.hosts.values():
             if host.machine is None:
