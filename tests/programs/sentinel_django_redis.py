@@ -1,7 +1,8 @@
-"""django-redis's SentinelClient. test_sentinel_clients.py describes the arguments and the output."""
+"""django-redis through Sentinel. test_sentinel_clients.py describes the arguments and the output."""
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 
 from caches import CACHES, ERRORS
@@ -17,7 +18,9 @@ def repeat(command: Callable[[str], int]) -> int:
             print("failed", repr(error), flush=True)
 
 
+if "replicas" in sys.argv:  # Release 0.5.0 printed this client, whose reads go to a replica.
+    CACHES["default"]["OPTIONS"]["CLIENT_CLASS"] = "django_redis.client.SentinelClient"
 settings.configure(CACHES=CACHES)
 cache.set("counter", 0, timeout=None)
 while True:
-    print("count", repeat(cache.incr), repeat(cache.get), flush=True)  # The read goes to a replica.
+    print("count", repeat(cache.incr), repeat(cache.get), flush=True)

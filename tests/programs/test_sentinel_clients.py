@@ -33,7 +33,7 @@ pytestmark = pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode 
 
 LONG = ["sentinel_redis_py.py asyncio", "sentinel_django_redis.py", "sentinel-ioredis.mjs", "sentinel-node-redis.mjs"]
 PREDIS = "sentinel_predis.php"
-ALL = ["sentinel_redis_py.py", *LONG, PREDIS]
+ALL = ["sentinel_redis_py.py", *LONG, "sentinel_django_redis.py replicas", PREDIS]
 GENERATED = {"sentinel_redis_py.py": "redis-py", "sentinel_django_redis.py": "django"}
 DEFAULTS = [f"{program} defaults" for program in ALL if "django" not in program and program != PREDIS]
 

@@ -14,6 +14,7 @@ from click.testing import CliRunner
 from kvnode import __version__
 from kvnode.cli import main
 from kvnode.cli.common import describe_default
+from kvnode.config.cache_settings import CACHE_SETTINGS
 from kvnode.config.config import CHANGEABLE, SETTINGS, WITHOUT_EFFECT
 from kvnode.config.layers import CLUSTER_SETTINGS
 
@@ -53,7 +54,8 @@ def test_obsolete_settings_are_accepted_but_hidden() -> None:
 
 @pytest.mark.parametrize("name", USED)
 def test_every_setting_is_an_option_and_is_documented_with_its_default(name: str) -> None:
-    assert f"--{name.replace('_', '-')}" in CliRunner().invoke(main, ["start", "--help"]).output
+    is_offered = f"--{name.replace('_', '-')}" in CliRunner().invoke(main, ["start", "--help"]).output
+    assert is_offered == (name not in CACHE_SETTINGS), "only the log declares a cache"
     lines = (DOCS / "reference/CONFIGURATION.md").read_text("utf-8").splitlines()
     row = next(line for line in lines if line.startswith(f"| `{name}`"))
     summary = SETTINGS[name].metadata["summary"]

@@ -34,6 +34,7 @@ def test_every_command_has_a_test() -> None:
         "MEMBER": "test_member_changes.py",
         "MONITOR": "test_monitor.py",
         "SAVE": "test_save.py",
+        "USAGE": "test_census.py",
         "WAITAOF": "test_wait.py",
     }
     elsewhere |= dict.fromkeys(("MULTI", "EXEC", "DISCARD", "WATCH", "UNWATCH"), "test_transactions.py")

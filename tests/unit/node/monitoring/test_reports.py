@@ -61,7 +61,7 @@ class Viewer:
         answered = self.refresh()
         self.cluster.settle()
         self.status._end_wait(answered)  # A timer does this in a real node.
-        document: dict[str, Any] = self.status.document([], NO_LOGIN)
+        document: dict[str, Any] = self.status.document(None, NO_LOGIN)
         return document | {member["id"]: member for member in document["members"]}
 
 

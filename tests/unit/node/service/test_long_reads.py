@@ -40,7 +40,7 @@ def test_a_read_that_makes_progress_does_not_time_out(member: str, monkeypatch: 
         cluster.now_ms += 200
         for host in cluster.hosts.values():
             host.turn()
-        cluster.step()
+        cluster._step()
     cluster.settle()
     assert first.take() == [[b"399"], 1]
     assert second.take() == [[b"399"]]
