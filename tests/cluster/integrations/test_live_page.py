@@ -134,6 +134,9 @@ def test_a_queue_is_named_until_it_is_protected_at_its_workers_node(page, make):
     cluster = started(make())
     page.open(cluster.url("A"))
     cluster.client("B").brpop("myapp:queue:default", 0.01)
+    page.wait_for("#warnings", "a client pops from the keys that")
+    assert "myapp" not in page.driver.page_source
+    cluster.client("B").execute_command("CONFIG", "CLUSTERSET", "http_key_names", "true")
     page.wait_for("#warnings", "a client pops from myapp:queue:default.")
     cluster.client("B").config_set("redeliver_extra_keys", "myapp:queue:*")
     eventually(lambda: "myapp:queue:default" not in page.text("#warnings"), "the warning ends")
