@@ -13,8 +13,12 @@ from kvclient.migration.pieces import LIST, NO_EXPIRY, STREAM, STRING
 
 _CACHE_PREFIX = re.compile(rb"[\w.-]{0,40}cache[\w.-]{0,20}?[:/_]|:\d{1,4}:|views/", re.IGNORECASE)
 """A prefix that says so, Django's default prefix, or that of Rails' fragments."""
-_KEPT = re.compile(rb"(?<![a-z])(?:red)?(lock|mutex|sess(?:ion)?)s?(?![a-z])")
-_OF_JOBS = re.compile(rb"(?:^|:)(?:rq:|bull:|huey\.|_kombu\.|celery-task-meta-|queues$)")
+# kvnode/node/commands/cache_preview.py has a copy of these three patterns, and a test compares them.
+JOB_COLLECTIONS = re.compile(rb"(?:^|:)(?:rq:|bull:|huey\.|_kombu\.|(?:unacked|queues|schedule|retry)$)|:marker$")
+"""The hashes and sets of job libraries, which exist even while their queues are empty."""
+JOB_STRINGS = re.compile(rb"(?:^|:)celery-task-meta-|:stalled-check$")
+LOCKS_AND_LOGINS = re.compile(rb"(?<![a-z])(?:red)?(lock|mutex|sess(?:ion)?|SESSION)s?(?![a-z]|\.cached_db)")
+"""Django's `cached_db` logins may be evicted, because its database has them too."""
 PREFIXES_MAX = 1000
 SUGGESTED_MAX = 5
 
@@ -27,11 +31,12 @@ class CacheAdvice:
         self._has_queues = False
 
     def examine_key(self, db: int, key: bytes, type: bytes, expires_ms: int) -> None:
-        is_of_jobs = type in (LIST, STREAM) or _OF_JOBS.search(key) is not None
+        of_jobs = JOB_STRINGS if type == STRING else JOB_COLLECTIONS
+        is_of_jobs = type in (LIST, STREAM) or of_jobs.search(key) is not None
         prefix = None if is_of_jobs else _CACHE_PREFIX.match(key)
         if prefix and (len(self._prefixes) < PREFIXES_MAX or prefix[0] in self._prefixes):
             self._prefixes[prefix[0]] += 1
-        if kept := _KEPT.search(key):
+        if kept := LOCKS_AND_LOGINS.search(key):
             self._kept_words.add(kept[1].decode())
         is_cached = prefix is not None or (type == STRING and expires_ms != NO_EXPIRY and not is_of_jobs and not kept)
         self._is_all_cache[db] = self._is_all_cache.get(db, True) and is_cached

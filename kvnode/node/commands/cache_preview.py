@@ -23,13 +23,14 @@ SLICE_BYTES: Final = 64 * 1024
 KEY_COST_BYTES: Final = 32
 EXAMPLES_MAX: Final = 10
 EXAMPLE_BYTES_MAX: Final = 200
-_OF_JOBS: Final = re.compile(
-    rb"(?:^|:)(?:rq:|bull:|huey\.|_kombu\.binding\.|(?:unacked|queues|schedule|retry)$)|:(?:stalled-check|marker)$"
+# kvclient/migration/check/cache_advice.py has a copy of these three patterns, and a test compares them.
+JOB_COLLECTIONS: Final = re.compile(
+    rb"(?:^|:)(?:rq:|bull:|huey\.|_kombu\.|(?:unacked|queues|schedule|retry)$)|:marker$"
 )
-"""The keys of job libraries that exist even while their queues are empty."""
-_OF_LOCKS: Final = re.compile(
-    rb"(?<![a-z])(?:(?:red)?locks?|mutex)(?![a-z])|django\.contrib\.sessions\.(?=cache(?!d_db))"
-)
+"""The hashes and sets of job libraries, which exist even while their queues are empty."""
+JOB_STRINGS: Final = re.compile(rb"(?:^|:)celery-task-meta-|:stalled-check$")
+LOCKS_AND_LOGINS: Final = re.compile(rb"(?<![a-z])(?:red)?(lock|mutex|sess(?:ion)?|SESSION)s?(?![a-z]|\.cached_db)")
+"""Django's `cached_db` logins may be evicted, because its database has them too."""
 
 
 @command(
@@ -63,10 +64,11 @@ def _count(host: NodeHost, part: int, rules: CacheRules) -> LongCommand:
             if not rules.covers(number, key, has_ttl) or (value := db.get(key)) is None:
                 continue
             covered, memory = covered + 1, memory + key_memory(db, key)
-            if type(value) is not bytes and (type_name(value) in ("list", "stream") or _OF_JOBS.search(key)):
+            of_jobs = JOB_STRINGS if type(value) is bytes else JOB_COLLECTIONS
+            if type_name(value) in ("list", "stream") or of_jobs.search(key):
                 queues.append((number, key))
-            elif word := _OF_LOCKS.search(key):
-                locks.add(b"*%b*" % word[0])  # The whole name of a login is a secret.
+            elif word := LOCKS_AND_LOGINS.search(key):
+                locks.add(b"*%b*" % word[1])  # The whole name of a login is a secret.
     has_more = any(part + 1 < len(db.dicts) for db in keyspace.databases.values())
     return [part + 1 if has_more else 0, total, covered, memory, _examples(queues), [*sorted(locks)]]
 

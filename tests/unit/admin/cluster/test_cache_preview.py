@@ -21,7 +21,7 @@ def test_the_preview_counts_the_keys_and_names_queues_and_locks(tools):
     assert "maxmemory is not set" in text
     text = run(tools, "config set cache_databases 0,3 maxmemory 1GiB --yes")
     assert r'can be lost: "jobs\x1b", "rq:queues", "empty" (database 3).' in text
-    assert "To keep them, set cache_exempt_keys '*django.contrib.sessions.* *lock*'" in text
+    assert "To keep them, set cache_exempt_keys '*lock* *session*'" in text
     assert "maxmemory is not set" not in text
     assert "Clients of C wait for queues" in run(tools, "status")
     assert "cover 4 of" in run(tools, "config set cache_exempt_keys page:* --yes")
