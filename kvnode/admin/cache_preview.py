@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from kvclient import KVError
+from kvclient import KVError, PermissionDenied
 from kvclient.requests import command
 from kvnode import versions
-from kvnode.admin.cluster.connector import is_unsupported
-from kvnode.admin.cluster.live_cluster import REQUEST_TIMEOUT_S, LiveCluster
+from kvnode.admin.cluster.connection import Connection
+from kvnode.admin.cluster.connector import OutOfReach, is_unsupported
+from kvnode.admin.cluster.live_cluster import REQUEST_TIMEOUT_S, LeaderState, LiveCluster
 from kvnode.admin.cluster.retrying import PATIENCE_S
 from kvnode.admin.cluster_config import read
 from kvnode.admin.errors import NotYet, Refusal
@@ -38,6 +39,13 @@ class Coverage:
     """The patterns that would be exempt."""
     dropped: dict[str, list[str]] = field(default_factory=dict)
     """The databases or patterns that each changed setting would lose."""
+    is_declared: bool = False
+    """Whether any cache would be declared."""
+
+    @property
+    def is_risky(self) -> bool:
+        """Whether jobs, locks or logins may be lost. An exemption also protects locks that nobody holds right now."""
+        return bool(self.queues or self.locks or (self.is_declared and "cache_exempt_keys" in self.dropped))
 
 
 def may_widen(changes: Mapping[str, str]) -> bool:
@@ -55,39 +63,58 @@ def coverage_of(cluster: LiveCluster, changes: Mapping[str, str]) -> Coverage:
     old = CacheRules(
         {name: each[leader].value for name, each in read(cluster).settings.items() if leader in each}
     ).values
-    new = CacheRules(old | {name: clean(value) for name, value in changes.items()}).values
-    found.exempt = new.get("cache_exempt_keys", "").split()
+    new = CacheRules(old | {name: clean(value) for name, value in changes.items()})
+    found.exempt, found.is_declared = new.values.get("cache_exempt_keys", "").split(), new.is_declared
     for name in sorted(changes.keys() - {"maxmemory_policy"}):
-        if dropped := [word for word in old.get(name, "").split() if word not in new.get(name, "").split()]:
+        if dropped := [word for word in old.get(name, "").split() if word not in new.values.get(name, "").split()]:
             found.dropped[name] = dropped
     return found
 
 
 def _count(cluster: LiveCluster, words: list[bytes]) -> Coverage:
-    """A cursor is valid only at its node, so each attempt starts over."""
+    """A cursor is valid only at its node, so each attempt holds one connection and starts over."""
     state = cluster.state()
     if state.view.cluster_version < versions.EVICTION:
         raise Refusal(NO_EVICTION_YET)
 
-    def ask(address: str, cursor: int) -> Any:
-        request = command("CONFIG", "CACHEKEYS", cursor, *words)
-        return cluster.connector.execute(address, request, REQUEST_TIMEOUT_S, any_member=True)
+    found = Coverage(has_limit=state.leader.maxmemory_bytes > 0)
+    try:
+        with closing(_connect(cluster, state)) as connection:
+            _add_parts(found, connection, words)
+    except PermissionDenied as error:
+        raise Refusal(f"{error.text}; pass another --user, or change this one's rules") from None
+    except KVError as error:
+        if error.code == "ERR" and not is_unsupported(error):
+            raise Refusal(error.text.removeprefix("ERR ")) from None
+        raise NotYet(f"cannot count the cache keys ({error.reason}); nothing was changed") from None
+    # An empty queue is no key, so only the node of a waiting worker knows it.
+    for id in sorted(state.addresses.keys() - {connection.info.node}):
+        with suppress(KVError), closing(cluster.connector.connect(state.addresses[id], REQUEST_TIMEOUT_S)) as other:
+            found.queues.update(map(tuple, _ask(other, 0, words)[4]))
+    return found
 
-    found, cursor = Coverage(has_limit=state.leader.maxmemory_bytes > 0), 0
+
+def _connect(cluster: LiveCluster, state: LeaderState) -> Connection:
+    """Prefer the leader, whose data is current. A tunnel may lead only to one of its followers."""
+    leader = state.leader.node
+    followers = [id for id, info in state.infos.items() if id != leader and info.leader == leader]
+    *preferred, last = (state.addresses[id] for id in (leader, *followers))
+    for address in preferred:
+        with suppress(OutOfReach):
+            return cluster.connector.connect(address, REQUEST_TIMEOUT_S)
+    return cluster.connector.connect(last, REQUEST_TIMEOUT_S)
+
+
+def _add_parts(found: Coverage, connection: Connection, words: list[bytes]) -> None:
+    cursor = 0
     while True:
-        try:
-            cursor, total, keys, memory, queues, locks = ask(state.leader_address, cursor)
-        except KVError as error:
-            if error.code == "ERR" and not is_unsupported(error):
-                raise Refusal(error.text.removeprefix("ERR ")) from None
-            raise NotYet(f"cannot count the cache keys ({error.reason}); nothing was changed") from None
+        cursor, total, keys, memory, queues, locks = _ask(connection, cursor, words)
         found.total, found.keys, found.memory = found.total + total, found.keys + keys, found.memory + memory
         found.queues.update(map(tuple, queues))
         found.locks.update(pattern.decode() for pattern in locks)
         if not cursor:
-            break
-    # An empty queue is no key, so only the node of a waiting worker knows it.
-    for address in sorted(set(state.addresses.values()) - {state.leader_address}):
-        with suppress(KVError):
-            found.queues.update(map(tuple, ask(address, 0)[4]))
-    return found
+            return
+
+
+def _ask(connection: Connection, cursor: int, words: list[bytes]) -> Any:
+    return connection.execute(command("CONFIG", "CACHEKEYS", cursor, *words), REQUEST_TIMEOUT_S)

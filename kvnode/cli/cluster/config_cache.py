@@ -32,7 +32,7 @@ def confirm_cache(cluster: LiveCluster, values: Mapping[str, str | None], *, yes
     if not found.has_limit and "maxmemory" not in values:
         warn(NO_LIMIT)
     # Safety: A full cluster evicts within seconds, long before anybody reads a script's warning.
-    if (found.queues or found.locks) and not yes and not (sys.stdin is not None and sys.stdin.isatty()):
+    if found.is_risky and not yes and not (sys.stdin is not None and sys.stdin.isatty()):
         raise Refusal("nothing was changed, because there is no terminal to ask. If those keys may be lost, pass --yes")
     ask_on_terminal("Allow the cluster to evict such keys?", yes=yes)
 

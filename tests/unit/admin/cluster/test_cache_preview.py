@@ -1,7 +1,10 @@
 """What `kvnode config` shows before it declares a cache."""
 
+import pytest
+
 from kvnode.admin.errors import Failure
 from tests.support.node.caching import fill, pipeline
+from tests.support.node.secured import load_users
 
 
 def run(tools, command):
@@ -37,6 +40,19 @@ def test_a_script_does_not_drop_the_exemption_of_a_held_lock(tools):
     assert "set cache_exempt_keys 'a* b* *lock*'" in text
 
 
+@pytest.mark.parametrize("change", ["set cache_exempt_keys a*", "unset cache_exempt_keys"])
+def test_a_script_needs_yes_to_drop_an_exemption_while_no_lock_is_held(tools, change):
+    tools.run("config set cache_databases 0 cache_exempt_keys *lock*")
+    tools.run("config set cache_databases 1 cache_exempt_keys *lock*,a*")
+    assert "pass --yes" in tools.refused(f"config {change}")
+    tools.run(f"config {change} --yes")
+
+
+def test_a_script_can_unset_the_exemptions_together_with_the_cache(tools):
+    tools.run("config set cache_databases 0 cache_exempt_keys *lock*")
+    assert "--yes" not in tools.run("config unset cache_databases cache_exempt_keys")
+
+
 def test_a_bad_or_declined_declaration_changes_nothing(tools, monkeypatch):
     def decline(question, *, yes):
         raise Failure("nothing was changed")
@@ -52,3 +68,24 @@ def test_the_preview_starts_over_at_the_next_leader(tools):
     tools.when_sent("CACHEKEYS\r\n$2\r\n50", lambda *_: tools.cluster.crash("A"))
     assert "1,500 of 1,500 keys" in run(tools, "config set cache_keys page:*")
     assert tools.cluster.leader != "A"
+
+
+@pytest.mark.parametrize(("ids", "counter"), [("BCA", "A"), ("C", "C")], ids=["load balancer", "tunnel"])
+def test_one_member_counts_all_parts_behind_a_single_address(tools, ids, counter):
+    def note_later_parts(id, data):
+        if b"CACHEKEYS" in data and b"CACHEKEYS\r\n$1\r\n0" not in data:
+            asked.add(id)
+
+    fill(tools.cluster.client("A"), "page:", 1500, 10)
+    tools.cluster.client("C").send("BLPOP empty 0")
+    asked, tools.hidden, tools.on_send = set(), set("ABC"), note_later_parts
+    text = run(tools, f"config set cache_databases 0 --yes --node {tools.tunnel('entrance:1', ids)}")
+    assert asked == {counter}
+    assert "1,500 of 1,500 keys" in text
+    assert 'can be lost: "empty"' in text
+
+
+def test_a_restricted_user_is_refused_at_once(tools):
+    load_users(tools.cluster, b"user default on nopass ~shop:* +@all")
+    assert "pass another --user" in tools.refused("config set cache_databases 0")
+    assert tools.waited_s < 1
