@@ -22,7 +22,9 @@ kept = {}
 
 def view(number: int) -> None:
     if cache.get("menu") is None:
-        report(f"missed {number}")
+        # A leader that is deposed keeps its clients, and its successor does not see their reads.
+        if cache.client.get_client(write=True).info("replication")["role"] == "master":
+            report(f"missed {number}")
         cache.set("menu", "popular", 3600)
     cache.set(f"page:{number}", os.urandom(int(os.environ["PAGE_BYTES"])), 3600)
     cache.set_many({f"fragment:{number}:{part}": "text" * 50 for part in range(10)}, None)

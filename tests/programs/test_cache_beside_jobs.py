@@ -45,6 +45,7 @@ def test_no_request_gets_oom_and_no_job_lock_or_undeclared_key_is_lost(tmp_path:
             deploy(name, PROGRAMS[name], generate(name, cluster, tmp_path / name) | {"VISIBILITY_TIMEOUT": "10"}, 1)
             for name in ("celery", "bullmq")
         ]
+        first_term = cluster.info(cluster.wait_for_leader())["term"]
         for _ in range(KILLS):
             for queue in queues:
                 queue.run_some(JOBS)
@@ -63,7 +64,8 @@ def test_no_request_gets_oom_and_no_job_lock_or_undeclared_key_is_lost(tmp_path:
         eventually(lambda: len(site.lines("produce", "sent")) == total, "all pages are cached", RECOVERY_S)
         site.finish()
         assert site.lines("produce", "result") == [*map(str, range(0, total, 10))]
-        assert len(site.lines("produce", "missed")) <= 1 + KILLS, "only a new leader may evict the popular key"
+        elections = cluster.info(cluster.wait_for_leader())["term"] - first_term
+        assert len(site.lines("produce", "missed")) <= 1 + elections, "only a new leader may evict the popular key"
         for queue in queues:
             queue.wait_for_all_jobs(settle_s=0)
             print(counts := queue.finish())
