@@ -40,7 +40,8 @@ Exit codes:
 def _cluster_options(command: Command) -> Command:
     command = connection_options(command)
     _login_option(command).opts.append("--login-password-file")
-    return node_option("Use the cluster of this node. The default is KVCLIENT_NODES.")(config_option(command))
+    text = "Use the cluster of this node. The default is KVNODE_CLUSTER, then KVCLIENT_NODES."
+    return node_option(text)(config_option(command))
 
 
 def _login_option(command: Any) -> Any:

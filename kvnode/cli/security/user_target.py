@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 
+from kvclient.nodes import address_variables
 from kvnode.admin.cluster.live_cluster import LiveCluster
 from kvnode.admin.errors import Denied, Refusal
 from kvnode.admin.security.acl_file import AclFile, editing
@@ -17,9 +18,8 @@ from kvnode.admin.security.user_editor import UserEditor
 from kvnode.cli.common import interruptible, warn
 from kvnode.cli.connecting import Connect
 from kvnode.cli.finding import find_cluster
-from kvnode.cli.node_addresses import nodes_in_environment
 from kvnode.cli.security.user_output import TerminalDialog, say, warn_if_open
-from kvnode.config.config import load_access_files
+from kvnode.config.config import config_file, load_access_files
 
 
 class Target:
@@ -38,8 +38,14 @@ class Target:
         self.path = Path(paths["acl_file"]) if paths["acl_file"] and not nodes else None
         self.node_password_file = paths["password_file"]
         self.options = ["--acl-file", str(self.path)] if self.path else []
-        self._names_cluster = bool(nodes or nodes_in_environment(None, file))
+        config, variables = config_file(os.environ, file), address_variables(os.environ)
+        self._names_cluster = bool(nodes or (variables and not config))
         if self.path is None and not self._names_cluster:
+            if variables:
+                raise Refusal(
+                    f"{config} overrides {' and '.join(variables)} for this command, but no ACL file is set there. "
+                    "Pass --node for the cluster's users, or --acl-file for a node's own"
+                )
             raise Refusal(
                 "no cluster is named and no ACL file is set. Source operator/env.sh or pass --node; for a node's own "
                 "users, use --acl-file, KVNODE_ACL_FILE, or --config with a file that sets acl_file"

@@ -92,3 +92,15 @@ def test_client_config_advises_adding_the_user(tools):
 def test_client_config_says_what_may_not_fit_the_application(tools, options, code, text):
     tools.tunnel("tunnel:1", "B")
     assert text in tools.run(f"client-config rq {options}", code)
+
+
+def test_the_user_tool_follows_kvnode_cluster_like_the_other_tools(tools, monkeypatch):
+    monkeypatch.setenv("KVNODE_CLUSTER", ",".join(f"{id}={tools.address(id)}" for id in "ABC"))
+    tools.run("user add app --save-password app.password")
+    assert can_log_in(tools, "app.password")
+
+
+def test_the_user_tool_names_the_config_file_that_overrides_kvclient_nodes(tools, monkeypatch):
+    Path("node.toml").touch()
+    monkeypatch.setenv("KVNODE_CONFIG", "node.toml")
+    assert "node.toml overrides KVCLIENT_NODES" in tools.refused("user add app")
