@@ -11,17 +11,20 @@ from kvclient.cluster.view import Answer, ClusterView
 from kvclient.requests import command
 from kvnode.admin.cluster.connector import Connector
 from kvnode.admin.cluster.retrying import Retrier
-from kvnode.admin.errors import Failure, NoAnswer
+from kvnode.admin.errors import Failure, NoAnswer, Refusal
 
 REQUEST_TIMEOUT_S = 5.0
 START_TIMEOUT_S = 30.0
 """How long to wait for a member to start its checkpoint."""
 
 
-def create_checkpoints(connector: Connector, view: ClusterView, show: Callable[[str], None]) -> list[NodeInfo]:
-    """Return the INFO of the members that are up, once they have one checkpoint with all writes so far.
+def create_checkpoints(
+    connector: Connector, view: ClusterView, show: Callable[[str], None]
+) -> tuple[list[NodeInfo], list[str]]:
+    """Wait until each member that is up has failed, or has the same checkpoint with all writes so far.
 
-    `show` is told repeatedly what the command is waiting for. Raises Failure."""
+    Return the INFO of those that have it, and the problems of the others. `show` is told repeatedly what the command
+    is waiting for. Raises Failure."""
     if view.best_informed is None:
         raise Failure("no member is available")
     try:
@@ -29,14 +32,22 @@ def create_checkpoints(connector: Connector, view: ClusterView, show: Callable[[
     except KVError as error:
         raise Failure(error.text) from None
     members, seq = {each.id: each for each in view.up}, max(node.last_seq for node in view.nodes)
+    problems: dict[str, str] = {}
     while True:
         made = []
         for number, member in enumerate(members.values(), 1):
+            if member.id in problems:
+                continue
             text = f"waiting for the checkpoint of {member.id}, member {number} of {len(members)}"
-            made.append(_wait_for(connector, member, seq, partial(show, text)))
+            try:
+                made.append(_wait_for(connector, member, seq, partial(show, text)))
+            except Refusal:
+                raise
+            except Failure as error:
+                problems[member.id] = str(error)
         seqs = {node.checkpoint_seq or 0 for node in made}
-        if len(seqs) == 1:
-            return made
+        if len(seqs) <= 1:
+            return made, list(problems.values())
         seq = max(seqs)  # A newer checkpoint has begun.
 
 

@@ -41,13 +41,15 @@ def checkpoint(connect: Connect, cluster: str | None, file: Path | None, nodes: 
         echo(f"kvnode: {member.id} at {member.address}: {member.problem}", err=True)
     try:
         with StatusLine() as line:
-            made = create_checkpoints(connector, overview.view, line.show)
+            made, problems = create_checkpoints(connector, overview.view, line.show)
     except KeyboardInterrupt:
         echo("kvnode: interrupted; the members continue in the background", err=True)
         sys.exit(INTERRUPTED)
-    width = max(len(node.node) for node in made)
+    for problem in problems:
+        echo(f"kvnode: {problem}", err=True)
+    width = max((len(node.node) for node in made), default=0)
     for node in made:
         bytes_ = size(node.checkpoint_bytes)
         echo(f"{node.node:{width}}  seq {node.checkpoint_seq}  digest {node.checkpoint_digest}  {bytes_}")
     require_same_data(made)
-    sys.exit(1 if silent else 0)
+    sys.exit(1 if silent or problems else 0)

@@ -32,6 +32,14 @@ def test_a_crash_during_a_checkpoint_is_reported(tools, id, reason):
     assert reason in tools.run("checkpoint", code=1)
 
 
+@pytest.mark.parametrize("silent", ["B", "BC", "ABC"])
+def test_the_others_are_compared_if_members_fall_silent_during_a_checkpoint(tools, silent):
+    tools.when_sent("BGSAVE", lambda: tools.cluster.run(100) or tools.cluster.crash(*silent))
+    output = tools.run("checkpoint", code=1)
+    for id in "ABC":
+        assert (f"{id} at {tools.address(id)}: " if id in silent else f"{id}  seq ") in output
+
+
 def test_a_member_that_never_starts_its_checkpoint_is_reported(tools, monkeypatch):
     monkeypatch.setattr("kvnode.admin.checkpoint.START_TIMEOUT_S", 1)
     tools.cluster.partition("C")
