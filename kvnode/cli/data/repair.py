@@ -10,7 +10,7 @@ import click
 
 from kvclient.cli.terminal import echo, joined
 from kvnode.admin.formatting import count
-from kvnode.cli.common import INTERRUPTED, config_option, warn_if_not_owner
+from kvnode.cli.common import INTERRUPTED, config_option, warn, warn_if_not_owner
 from kvnode.cli.connecting import Connect, connection_options
 from kvnode.cli.data.verify import directory_lines, exit_code_of
 from kvnode.cli.node_addresses import node_option, parse_addresses
@@ -57,6 +57,11 @@ def repair(connect: Connect, data: Path, nodes: tuple[str, ...], file: Path | No
         echo("kvnode: interrupted. Completed repairs are kept; run the command again to continue.", err=True)
         sys.exit(INTERRUPTED)
     echo(joined(directory_lines(report, only_bad=True)))
+    if any(check["check"] == "history" and check["status"] != "OK" for check in report["checks"]):
+        warn(
+            "the log before the checkpoint was not repaired. No current data is lost, because the checkpoint covers "
+            "it. To restore or recover from that time, use another member or an archive"
+        )
     sys.exit(exit_code_of(report))
 
 

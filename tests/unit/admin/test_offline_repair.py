@@ -14,7 +14,9 @@ from click.testing import CliRunner, Result
 
 from kvnode.admin.fetching import fetcher
 from kvnode.cli import main
+from kvnode.log.files import REAL
 from kvnode.log.record import Record, encode
+from kvnode.node.checkpoint_builder.fold import make_checkpoint
 from tests.support.cli.damaged_logs import (
     CLUSTER,
     corrupt_a_header,
@@ -97,6 +99,16 @@ def test_repair_does_not_change_an_intact_log(good: Path, data: Path) -> None:
     assert {path.replace(str(data), ""): digest for path, digest in after.items() if "lock" not in path} == {
         path.replace(str(good), ""): digest for path, digest in before.items() if "lock" not in path
     }
+
+
+def test_corruption_before_the_checkpoint_is_reported_as_not_repaired(data: Path) -> None:
+    make_checkpoint(REAL, data, 54)
+    corrupt_a_record(data)
+    with member() as peer:
+        result = repair(data, peer.address)
+    assert result.exit_code == CliRunner().invoke(main, ["verify", str(data)]).exit_code == 0
+    assert "the log before seq 37 cannot be read" in result.stdout
+    assert "the log before the checkpoint was not repaired" in result.stderr
 
 
 # Corruption that only `kvnode start` can repair
