@@ -64,13 +64,13 @@ def as_script(transcript):
                 yield "until kvnode status --writes > /dev/null; do sleep 0.5; done"
 
 
-def run_transcripts(tmp_path, *pages):
-    transcript = "".join(block for page in pages for block in blocks(page, "console"))
-    return run_script(tmp_path, "\n".join(as_script(transcript)))
+def script_of(*pages):
+    return "\n".join(as_script("".join(block for page in pages for block in blocks(page, "console"))))
 
 
 def test_the_readme_example_shows_a_killed_node_catching_up(tmp_path):
-    output = run_transcripts(tmp_path, "README.md")
+    script = script_of("README.md").replace("kvnode recover", "kvclient raw FLUSHALL\nkvnode recover")
+    output = run_script(tmp_path, script)
     assert 'node=B event="caught up"' in output
     assert re.search(r"SET +color green\n.*UPD +color blue\n(.*\n)*.*SET +size large\n", output)
     assert re.search(r"Recovered 2 keys\.\n(.*\n)*blue\n", output)
@@ -87,12 +87,22 @@ def test_the_development_node_serves_alone_and_keeps_its_data(tmp_path):
 
 
 def test_the_tour_repairs_a_corrupt_log(tmp_path):
-    output = run_transcripts(
-        tmp_path, "docs/start/GETTING_STARTED.md", "docs/operate/INSPECT_LOG.md", "docs/use/KVCLIENT.md"
-    )
-    for text in ("checksum mismatch", "healed: the log is whole again", "both logs end there and are identical"):
-        assert text in output
-        assert text in "".join(blocks("docs/start/GETTING_STARTED.md", "console"))
+    script = f"""
+        {script_of("docs/start/GETTING_STARTED.md")}
+        printf X | dd of=data/B/00000000000000000001.log bs=1 seek=209 conv=notrunc status=none
+        kvnode verify data/B | grep -v OK
+        kvnode start --id B --data data/B &
+        {WAIT_FOR_ALL}
+        kvnode inspect-log --diff data/A data/B
+        kill $!; wait
+        {script_of("docs/operate/INSPECT_LOG.md", "docs/use/KVCLIENT.md")}
+    """
+    before, _, after = run_script(tmp_path, script).partition("healed: the log is whole again")
+    for text in ("checksum mismatch", "`kvnode start` would enter repair mode"):
+        assert text in before
+        assert text in "".join(blocks("docs/operate/INSPECT_LOG.md", "text"))
+    for output in (before, after, "".join(blocks("docs/start/GETTING_STARTED.md", "console"))):
+        assert "both logs end there and are identical" in output
 
 
 def test_the_python_examples_work(make_cluster):
