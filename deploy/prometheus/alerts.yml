@@ -21,7 +21,7 @@ groups:
         annotations:
           summary: >-
             Other members cannot reach member {{ $labels.peer }}. Start it, or check the network and the certificates of
-            its peer port. If it is gone for good, remove it with `kvnode member remove`.
+            its peer port. If it is gone for good, run `kvnode member replace`.
 
       - alert: KvnodeNoLeader
         expr: max by (job, namespace, cluster) (kvnode_has_leader) == 0
@@ -250,8 +250,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            The cluster's CA expires in {{ $value | humanizeDuration }}. Replace it as "Rotate passwords and
-            certificates" in docs/operate/SECURITY.md describes.
+            The cluster's CA expires in {{ $value | humanizeDuration }}. Follow "Replace the CA" in
+            docs/operate/SECURITY.md.
 
       - alert: KvnodeReloadFailed
         expr: kvnode_reload_failed == 1
