@@ -96,6 +96,15 @@ def test_a_broken_connection_changes_nothing(root, tmp_path):
     assert files(tmp_path / "A") == before
 
 
+@pytest.mark.parametrize(("name", "key"), [("operator/ca.key", "ca.key"), ("operator", "operator/ca.key")])
+def test_the_key_of_the_ca_reaches_no_server(root, tmp_path, name, key):
+    push(root, "A")
+    before = files(tmp_path / "A")
+    (root / "node-A" / (root / name).name).symlink_to(root / name)
+    assert f"node-A/{key} would let that server issue any certificate" in push(root, "A", code=1)
+    assert files(tmp_path / "A") == before
+
+
 def test_mistakes_are_refused(root, tmp_path):
     push(root)
     before = files(tmp_path / "AA")

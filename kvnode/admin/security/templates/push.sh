@@ -88,6 +88,8 @@ for id; do
     fail "its kvnode.toml has no address for $id"
   elif [ "$(for each in node-*; do host_of "${each#node-}"; done 2>/dev/null | grep -cxF -- "$host")" -gt 1 ]; then
     fail "another folder is for $host too, and this script sets up one member per server"
+  elif key=$(find -L "node-$id" -name ca.key | head -n 1) && [ -n "$key" ]; then
+    fail "$key would let that server issue any certificate; keep the CA's key only in the folder operator"
   elif [ "$users" -nt operator/users.acl ] && ! cmp -s operator/users.acl "$users"; then
     fail "$users is newer than operator/users.acl; copy the right one over the other"
   elif cp -p operator/users.acl "$users" && cat kvnode.service "node-$id"/node.* >/dev/null &&
