@@ -15,8 +15,8 @@ A tool retries what may pass without the operator, and gives up at once on every
 It retries every POLL_S for PATIENCE_S, and then fails with the last reason. These commands differ:
 
 - `status`, `client-config` and the `list` commands need no leader, and ask once. `status --wait` polls.
-- `checkpoint` and `transfer-leader` send their request once, and then poll for its effect. `checkpoint` fails as soon
-  as a member falls silent, or does not begin within 30 s.
+- `checkpoint` and `transfer-leader` send their request once, and then poll for its effect. `checkpoint` gives up on
+  a member that falls silent or does not begin within 30 s, and fails once the others have finished.
 - `member` waits for a new node and for its catch-up until --timeout.
 - `archive` is a service, so it outlasts any outage. With --once, it retries each step for 15 s.
 - A tool that reads an archive in a bucket repeats each request for 5 minutes (archive/stores/patient.py).

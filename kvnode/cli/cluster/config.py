@@ -22,7 +22,9 @@ if TYPE_CHECKING:
     from kvnode.admin.cluster_config import Listing, Setting
 
 yes_option = click.option(
-    "--yes", is_flag=True, help="Declare a cache without asking, even if it covers queues or locks."
+    "--yes",
+    is_flag=True,
+    help="Change the cache without asking, even if it covers queues or locks, or drops an exemption.",
 )
 
 
