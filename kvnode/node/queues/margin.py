@@ -168,11 +168,14 @@ class WorkerMargin:
             self._retries.clear()
         if not self._node.applier.is_halfway and not self._limit.used_margin():
             self._end_break(0)
-            kept_bytes = self._node.keyspace.memory - self._node.cache.memory()
-            is_tight = self._limit.is_exceeded_by(int(kept_bytes / RELAXED_SHARE))
-            if not is_tight and self._node.raft.has_disk_space:
+            if (self._producers or self._workers.has_refusals) and self._is_relaxed():
                 self._producers.clear()
                 self._workers.forget_refusals()
+
+    def _is_relaxed(self) -> bool:
+        """Return whether there is ample space. This may sample the cache's keys."""
+        kept_bytes = self._node.keyspace.memory - self._node.cache.memory()
+        return self._node.raft.has_disk_space and not self._limit.is_exceeded_by(int(kept_bytes / RELAXED_SHARE))
 
     def info_fields(self) -> Iterator[tuple[str, object]]:
         node, cause = self._node, ""

@@ -141,6 +141,10 @@ class Workers:
             return WORKER + 1 + session.id
         return OUTSIDER
 
+    @property
+    def has_refusals(self) -> bool:
+        return bool(self._refusals)
+
     def forget_refusals(self) -> None:
         self._refusals.clear()
 

@@ -10,6 +10,7 @@ from kvnode.node.queues.margin import FIRST_BREAK_MS, NEIGHBOR_RETRIES_MAX, STEP
 from kvnode.node.queues.receipts import SCAN_MS
 from kvnode.node.queues.workers import PRODUCER_REFUSALS, REPORT_LASTS_MS
 from tests.support.cli.views import node_info
+from tests.support.node.caching import with_cache
 from tests.support.node.space import LOW_DISK, exceed_maxmemory, fill_disks, free_disks
 from tests.support.small_cluster import led_by
 
@@ -280,6 +281,13 @@ def test_neither_an_earlier_shortage_nor_one_large_result_makes_a_job_a_producer
     exceed_maxmemory(cluster)
     busy_worker(cluster, "B")
     assert (job.ask(f"SET result {JOB * 20}"), job.ask("RPUSH queue:q child")) == (b"OK", 3)
+
+
+def test_the_cache_is_not_sampled_while_there_is_no_producer_to_forget(monkeypatch):
+    cluster, samples = with_cache(), []
+    monkeypatch.setattr("kvnode.node.cache.cache.cache_memory", lambda *_: samples.append(cluster.now_ms) or 0)
+    cluster.run(2_500)
+    assert samples == []
 
 
 @any_node
