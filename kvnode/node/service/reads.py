@@ -337,12 +337,17 @@ class Reads:
 
     def _wait_in(self, queue: ReadQueue, pending: PendingReply) -> None:
         """A forwarded request does not wait here, because the writes before this read would time out with it."""
-        session = pending.session
-        if isinstance(session, RemoteSession) and (session.done or len(session.pending_replies) > 1):
-            pending.cancel()
-            self._sessions.cut_short(session)
-        else:
+        if not self._send_back(pending):
             queue.waiting.append(pending)
+
+    def _send_back(self, pending: PendingReply) -> bool:
+        """If a read was forwarded behind other commands, leave it to its client's node. Return whether it was."""
+        session = pending.session
+        if not isinstance(session, RemoteSession) or not (session.done or len(session.pending_replies) > 1):
+            return False
+        pending.cancel()
+        self._sessions.cut_short(session)
+        return True
 
     def _read(self, view: View, spec: CommandSpec, command: Command) -> Any:
         """Return the reply to a read, which may be an error, or a LongCommand if it takes long."""
@@ -421,6 +426,8 @@ class Reads:
                 self._long.append(pending)
                 if not isinstance(pending.session, RemoteSession):  # Only the client's node can move a deadline.
                     self._queues.on_progress(pending)
+                elif pending.deadline_ms - self._turn.now_ms < self._node.config.request_timeout_ms / 2:
+                    self._send_back(pending)
             return bool(pause != BLOCKED)
         self._turn.charge_copy(len(pending.replies[-1]))
         self._queues.on_done(pending)

@@ -5,7 +5,7 @@ deadline, merged batches keep their earliest, and a forwarded request takes the 
 
     The command waits for                                     Does the time count?                  Method
     a leader, a quorum, a disk, or AUTH throttling            Yes
-    its own slices as a long read                             Only if it was forwarded              wait_in_queue
+    its own slices as a long read                             Only if it was forwarded by itself    wait_in_queue
     a cluster version                                         Yes, and it fails at half the time
     parsing, or an earlier AUTH of its connection             No, it has not begun                  for_input
     the current cluster users, before it is checked           No, that wait has its own timeout     for_input

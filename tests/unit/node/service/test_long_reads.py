@@ -27,21 +27,38 @@ def test_keys_waits_for_an_uncommitted_flush_without_busy_looping() -> None:
     assert all(other.take() == [[]] for other in others)
 
 
+def _run_slowly(cluster, is_done):
+    """Let 200 ms pass every few turns, and return the time until `is_done`."""
+    began_ms = cluster.now_ms
+    while not is_done():
+        cluster.now_ms += 200
+        for host in cluster.hosts.values():
+            host.turn()
+        for _ in range(3):  # Each step delivers one message per link.
+            cluster._step()
+    return cluster.now_ms - began_ms
+
+
 @pytest.mark.parametrize("member", ["A", "B"])
 def test_a_read_that_makes_progress_does_not_time_out(member: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Neither do the commands behind it, in its pipeline or in its queue."""
     cluster = led_by("A")
-    cluster.client("A").ask([b"MSET", *(word for number in range(400) for word in (b"%03d" % number, b"v"))])
+    cluster.client("A").ask([b"MSET", *(word for number in range(900) for word in (b"%03d" % number, b"v"))])
     monkeypatch.setattr(glob, "STEPS_MAX", 20)  # Each key takes a slice.
     keys = "KEYS *399"
     first, second = cluster.client(member).send(keys, "INCR n"), cluster.client(member).send(keys)
-    began_ms = cluster.now_ms
-    while not first.replies:
-        cluster.now_ms += 200
-        for host in cluster.hosts.values():
-            host.turn()
-        cluster._step()
+    took_ms = _run_slowly(cluster, lambda: first.replies)
     cluster.settle()
     assert first.take() == [[b"399"], 1]
     assert second.take() == [[b"399"]]
-    assert cluster.now_ms - began_ms > 2 * cluster.hosts[member].up.config.request_timeout_ms
+    assert took_ms > 2 * cluster.hosts[member].up.config.request_timeout_ms
+
+
+def test_a_long_read_that_was_forwarded_with_a_write_returns_to_its_follower(monkeypatch: pytest.MonkeyPatch) -> None:
+    """At the leader it would time out, and the outcome of the write would be unknown."""
+    cluster = led_by("A")
+    cluster.client("A").ask([b"SADD", b"set", *(b"%03d" % number for number in range(900))])
+    monkeypatch.setattr(glob, "STEPS_MAX", 20)
+    client = cluster.client("B").send("INCR n", "SSCAN set 0 MATCH *399", "GET n")
+    assert _run_slowly(cluster, lambda: len(client.replies) == 3) > 2 * cluster.hosts["B"].up.config.request_timeout_ms
+    assert client.take() == [1, [b"0", [b"399"]], b"1"]
